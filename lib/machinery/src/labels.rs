@@ -12,7 +12,7 @@ use crate::names;
 use lexer::{Context, Lexer, Token};
 
 /// How a requirement compares.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Operator {
     In,
     NotIn,
@@ -221,25 +221,27 @@ impl Requirement {
 
     /// Whether the label's value (or its absence) satisfies this.
     pub fn matches(&self, value: Option<&str>) -> bool {
-        let listed = |value: &str| self.values.iter().any(|one| one == value);
-        match self.operator {
-            Operator::In | Operator::Equals | Operator::DoubleEquals => value.is_some_and(listed),
-            Operator::NotIn | Operator::NotEquals => !value.is_some_and(listed),
-            Operator::Exists => value.is_some(),
-            Operator::DoesNotExist => value.is_none(),
-            Operator::GreaterThan => self.compare(value, |label, bound| label > bound),
-            Operator::LessThan => self.compare(value, |label, bound| label < bound),
-        }
+        self.operator.matches(&self.values, value)
     }
+}
 
-    fn compare(&self, value: Option<&str>, holds: fn(i64, i64) -> bool) -> bool {
-        let number = |text: &str| text.parse::<i64>().ok();
-        match (
-            value.and_then(number),
-            self.values.first().and_then(|text| number(text)),
-        ) {
-            (Some(label), Some(bound)) => holds(label, bound),
-            _ => false,
+impl Operator {
+    /// Whether a label's value, or its absence, satisfies this operator with `values`.
+    pub fn matches(self, values: &[impl AsRef<str>], value: Option<&str>) -> bool {
+        let listed = |value: &str| values.iter().any(|one| one.as_ref() == value);
+        let numbers = || {
+            Some((
+                value?.parse::<i64>().ok()?,
+                values.first()?.as_ref().parse::<i64>().ok()?,
+            ))
+        };
+        match self {
+            Self::In | Self::Equals | Self::DoubleEquals => value.is_some_and(listed),
+            Self::NotIn | Self::NotEquals => !value.is_some_and(listed),
+            Self::Exists => value.is_some(),
+            Self::DoesNotExist => value.is_none(),
+            Self::GreaterThan => numbers().is_some_and(|(label, bound)| label > bound),
+            Self::LessThan => numbers().is_some_and(|(label, bound)| label < bound),
         }
     }
 }

@@ -6,7 +6,11 @@
 use std::cmp::Ordering;
 use std::fmt;
 
+use serde_json::Value;
+
 const NANO: i128 = 1_000_000_000;
+/// Larger magnitudes saturate here, in nano-units.
+const CAP: i128 = i128::MAX / 2;
 
 /// How a quantity was written, and so is printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,6 +34,15 @@ const WRONG_FORMAT: &str =
     "quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'";
 const WRONG_SUFFIX: &str = "unable to parse quantity's suffix";
 
+/// Why a quantity cannot be read. The texts are upstream's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ParseError {
+    #[error("{WRONG_FORMAT}")]
+    Format,
+    #[error("{WRONG_SUFFIX}")]
+    Suffix,
+}
+
 impl Quantity {
     /// Zero, decimal.
     pub const ZERO: Self = Self {
@@ -42,25 +55,53 @@ impl Quantity {
     /// # Errors
     /// Upstream's text for a wrong form or an unknown suffix.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let (negative, body) = match text.as_bytes().first() {
-            Some(b'-') => (true, &text[1..]),
-            Some(b'+') => (false, &text[1..]),
-            _ => (false, text),
-        };
-        let number_len = body
-            .find(|c: char| !c.is_ascii_digit() && c != '.')
-            .unwrap_or(body.len());
-        let (number, suffix) = body.split_at(number_len);
-        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-        if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') || !suffix_shaped(suffix) {
-            return Err(WRONG_FORMAT.to_owned());
+        text.parse().map_err(|error: ParseError| error.to_string())
+    }
+
+    /// Reads a quantity that the API server has validated; unreadable text counts as zero.
+    pub fn parse_or_zero(text: &str) -> Self {
+        text.trim().parse().unwrap_or_default()
+    }
+
+    /// Reads a JSON string or number.
+    pub fn from_json(value: &Value) -> Option<Self> {
+        match value {
+            Value::String(text) => text.trim().parse().ok(),
+            Value::Number(number) => number.to_string().parse().ok(),
+            _ => None,
         }
-        let (base, exponent, format) = interpret(suffix).ok_or(WRONG_SUFFIX)?;
-        let nano = scaled(whole, fraction, base, exponent);
-        let nano = if negative { -nano } else { nano };
-        let below_one = format == Format::BinarySi && nano > 0 && nano < NANO;
-        let format = if below_one { Format::DecimalSi } else { format };
-        Ok(Self { nano, format })
+    }
+
+    /// The text that the API stores for `text`: the canonical form, or `text` where upstream keeps it (`1.234`, `12E6`).
+    pub fn stored_text(text: &str) -> Result<String, ParseError> {
+        let literal = Literal::split(text)?;
+        let quantity = literal.quantity();
+        Ok(if literal.is_kept() || quantity.nano.abs() == CAP {
+            text.to_owned()
+        } else {
+            quantity.to_string()
+        })
+    }
+
+    /// Rounded away from zero to thousandths, as the amounts of a resource list are.
+    #[must_use]
+    pub fn rounded_to_milli(&self) -> Self {
+        if self.nano.saturating_abs() >= CAP {
+            return *self;
+        }
+        Self {
+            nano: divide_up(self.nano, NANO / 1000) * (NANO / 1000),
+            format: self.format,
+        }
+    }
+
+    /// The product, saturating.
+    #[must_use]
+    pub fn times(&self, factor: i64) -> Self {
+        Self {
+            nano: self.nano.saturating_mul(factor.into()),
+            format: self.format,
+        }
     }
 
     /// A whole number, decimal.
@@ -155,6 +196,26 @@ impl Quantity {
     }
 }
 
+impl std::str::FromStr for Quantity {
+    type Err = ParseError;
+
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        Literal::split(text).map(|literal| literal.quantity())
+    }
+}
+
+impl Default for Quantity {
+    fn default() -> Self {
+        Self::ZERO
+    }
+}
+
+impl std::iter::Sum for Quantity {
+    fn sum<I: Iterator<Item = Self>>(parts: I) -> Self {
+        parts.fold(Self::ZERO, |sum, part| sum.add(&part))
+    }
+}
+
 impl PartialEq for Quantity {
     fn eq(&self, other: &Self) -> bool {
         self.nano == other.nano
@@ -177,9 +238,9 @@ impl Ord for Quantity {
 
 impl fmt::Display for Quantity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let small = self.nano.abs() < 1024 * NANO;
+        let has_binary_form = self.nano.saturating_abs() >= 1024 * NANO && self.nano % NANO == 0;
         match self.format {
-            Format::BinarySi if !small => self.fmt_binary(f),
+            Format::BinarySi if has_binary_form => self.fmt_binary(f),
             Format::DecimalExponent => self.fmt_decimal(f, true),
             _ => self.fmt_decimal(f, false),
         }
@@ -268,43 +329,95 @@ fn interpret(suffix: &str) -> Option<(i128, i32, Format)> {
     }
 }
 
-/// `whole.fraction * base^exponent` in nano-units, rounded up, saturating.
-fn scaled(whole: &str, fraction: &str, base: i128, exponent: i32) -> i128 {
-    const CAP: i128 = i128::MAX / 2;
-    let fraction = fraction.trim_end_matches('0');
-    let mut value: i128 = 0;
-    for digit in whole.bytes().chain(fraction.bytes()) {
-        let Some(next) = value
-            .checked_mul(10)
-            .and_then(|v| v.checked_add(i128::from(digit - b'0')))
-        else {
-            return CAP;
+/// The parts of a quantity's text: `whole.fraction * base^exponent`.
+struct Literal<'a> {
+    negative: bool,
+    /// Without leading zeros.
+    whole: &'a str,
+    fraction: &'a str,
+    base: i128,
+    exponent: i64,
+    format: Format,
+}
+
+impl<'a> Literal<'a> {
+    fn split(text: &'a str) -> Result<Self, ParseError> {
+        let body = text.strip_prefix(['-', '+']).unwrap_or(text);
+        let number_len = body
+            .find(|c: char| !c.is_ascii_digit() && c != '.')
+            .unwrap_or(body.len());
+        let (number, suffix) = body.split_at(number_len);
+        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+        if text.is_empty() || fraction.contains('.') || !suffix_shaped(suffix) {
+            return Err(ParseError::Format);
+        }
+        let (base, exponent, format) = interpret(suffix).ok_or(ParseError::Suffix)?;
+        Ok(Self {
+            negative: text.starts_with('-'),
+            whole: whole.trim_start_matches('0'),
+            fraction,
+            base,
+            exponent: exponent.into(),
+            format,
+        })
+    }
+
+    fn quantity(&self) -> Quantity {
+        let binary = self.format == Format::BinarySi;
+        let cap = if binary { i128::from(i64::MAX) * NANO } else { CAP };
+        let nano = self.nanos().map_or(cap, |nano| nano.min(cap));
+        Quantity {
+            nano: if self.negative { -nano } else { nano },
+            format: if binary && (1..NANO).contains(&nano) {
+                Format::DecimalSi
+            } else {
+                self.format
+            },
+        }
+    }
+
+    /// The magnitude in nano-units, rounded up; `None` on overflow.
+    fn nanos(&self) -> Option<i128> {
+        let (factor, shift) = if self.base == 2 {
+            (1i128 << self.exponent, 9)
+        } else {
+            (1, 9 + self.exponent)
         };
-        value = next;
+        let mut power = shift - self.fraction.len() as i64;
+        let (mut total, mut carry, mut inexact) = (0i128, 0, false);
+        // Long multiplication from the last digit, so that any number of digits stays exact.
+        let mut digits = self.whole.bytes().chain(self.fraction.bytes()).rev();
+        while let Some(digit) = digits.next().or((carry > 0).then_some(b'0')) {
+            carry += i128::from(digit - b'0') * factor;
+            match (carry % 10, u32::try_from(power)) {
+                (0, _) => {}
+                (digit, Ok(power)) => {
+                    total = total.checked_add(10i128.checked_pow(power)?.checked_mul(digit)?)?
+                }
+                (_, Err(_)) => inexact = true,
+            }
+            carry /= 10;
+            power += 1;
+        }
+        total.checked_add(inexact.into())
     }
-    let mut ten = 9 - i64::try_from(fraction.len()).unwrap_or(i64::MAX / 2);
-    if base == 2 {
-        let Some(next) = value.checked_mul(1 << exponent) else {
-            return CAP;
-        };
-        value = next;
-    } else {
-        ten += i64::from(exponent);
+
+    /// Whether upstream takes the text as canonical without reformatting it.
+    fn is_kept(&self) -> bool {
+        let digits = [self.whole, self.fraction].concat();
+        if self.format == Format::BinarySi {
+            let short = digits.len() as i64 + self.exponent * 3 / 10 <= 14;
+            return short
+                && self.fraction.is_empty()
+                && digits.parse::<u64>().is_ok_and(|value| value % 8 != 0);
+        }
+        let scale = self.exponent - self.fraction.len() as i64;
+        !self.whole.is_empty()
+            && digits.len() <= 18
+            && scale >= -9
+            && scale % 3 == 0
+            && !digits.ends_with("000")
     }
-    while ten > 0 && value != 0 {
-        let Some(next) = value.checked_mul(10) else {
-            return CAP;
-        };
-        value = next;
-        ten -= 1;
-    }
-    let mut inexact = false;
-    while ten < 0 && value != 0 {
-        inexact |= value % 10 != 0;
-        value /= 10;
-        ten += 1;
-    }
-    value + i128::from(inexact)
 }
 
 #[cfg(test)]
@@ -346,7 +459,7 @@ mod tests {
 
     #[test]
     fn wrong_forms_are_told_apart() {
-        for text in ["", "a", "-", "1.1.1", "1 ", ".", "1Gi2x", "1%"] {
+        for text in ["", "a", "1.1.1", "1 ", "1Gi2x", "1%"] {
             assert_eq!(Quantity::parse(text).unwrap_err(), WRONG_FORMAT, "{text}");
         }
         for text in ["1i", "1mm", "1e", "1mi"] {
@@ -376,5 +489,29 @@ mod tests {
             "2Gi"
         );
         assert!(Quantity::parse("1").unwrap() > Quantity::parse("999m").unwrap());
+    }
+
+    #[test]
+    fn stored_texts_match_upstream() {
+        for (text, stored) in [
+            ("1.2Gi", "1288490188800m"),
+            ("100Ei", "9223372036854775807"),
+            ("1.234", "1.234"),
+            ("12E6", "12E6"),
+            ("+8Ki", "8Ki"),
+            ("Mi", "0"),
+            ("-", "0"),
+            ("1e-10", "1e-9"),
+            (
+                "0.12345678901234567890123456789012345678901234567890",
+                "123456790n",
+            ),
+        ] {
+            assert_eq!(Quantity::stored_text(text).unwrap(), stored);
+        }
+        assert_eq!(
+            Quantity::parse_or_zero("0.0005").rounded_to_milli().to_string(),
+            "1m"
+        );
     }
 }

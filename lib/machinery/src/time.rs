@@ -1,6 +1,25 @@
 //! Times and durations as Kubernetes writes them; no clock is read here.
 
-use jiff::Timestamp;
+mod rfc3339;
+
+use std::time::Duration;
+
+use jiff::{SignedDuration, Timestamp};
+
+pub use rfc3339::TimeError;
+
+/// Why a duration cannot be read. The texts are Go's.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DurationError {
+    #[error("time: invalid duration {0:?}")]
+    Invalid(String),
+    #[error("time: missing unit in duration {0:?}")]
+    MissingUnit(String),
+    #[error("time: unknown unit {unit:?} in duration {text:?}")]
+    UnknownUnit { unit: String, text: String },
+    #[error("duration {0:?} must not be negative")]
+    Negative(String),
+}
 
 /// `metav1.Time`: RFC 3339 in UTC with whole seconds, e.g. `2026-01-02T15:04:05Z`.
 pub fn format_rfc3339(at: Timestamp) -> String {
@@ -17,20 +36,12 @@ pub fn format_micro(at: Timestamp) -> String {
 /// # Errors
 /// Go's text: `parsing time "x" as "2006-01-02T15:04:05Z07:00": cannot parse ...`.
 pub fn parse(text: &str) -> Result<Timestamp, String> {
-    let refused = || {
-        format!("parsing time {text:?} as \"2006-01-02T15:04:05Z07:00\": cannot parse {text:?} as \"2006\"")
-    };
-    let bytes = text.as_bytes();
-    // Go accepts only the strict form: four-digit year, upper-case T, seconds, Z or an offset.
-    let strict = bytes.len() >= 20
-        && bytes[..4].iter().all(u8::is_ascii_digit)
-        && bytes[4] == b'-'
-        && bytes[10] == b'T'
-        && bytes[16] == b':';
-    if !strict {
-        return Err(refused());
-    }
-    text.parse::<Timestamp>().map_err(|_| refused())
+    rfc3339::parse(text, false).map_err(|error| error.to_string())
+}
+
+/// Reads a `metav1.MicroTime`, which has exactly six fractional digits.
+pub fn parse_micro(text: &str) -> Result<Timestamp, TimeError> {
+    rfc3339::parse(text, true)
 }
 
 /// kubectl's AGE form of a span in seconds: `45s`, `5m3s`, `3d4h`, `2y10d`.
@@ -60,7 +71,28 @@ pub fn human_duration(seconds: i64) -> String {
 /// # Errors
 /// Go's text: `time: invalid duration "x"`, with the missing or unknown unit named.
 pub fn parse_duration(text: &str) -> Result<i64, String> {
-    let invalid = || format!("time: invalid duration {text:?}");
+    nanoseconds(text).map_err(|error| error.to_string())
+}
+
+/// Reads a Go duration that is not negative. Usable as a clap `value_parser`.
+pub fn parse_std_duration(text: &str) -> Result<Duration, DurationError> {
+    u64::try_from(nanoseconds(text)?)
+        .map(Duration::from_nanos)
+        .map_err(|_| DurationError::Negative(text.to_owned()))
+}
+
+/// Reads a Go duration of either sign.
+pub fn parse_signed_duration(text: &str) -> Result<SignedDuration, DurationError> {
+    nanoseconds(text).map(SignedDuration::from_nanos)
+}
+
+/// [`format_duration`] for a [`Duration`], saturating at Go's maximum.
+pub fn format_std_duration(duration: Duration) -> String {
+    format_duration(i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX))
+}
+
+fn nanoseconds(text: &str) -> Result<i64, DurationError> {
+    let invalid = || DurationError::Invalid(text.to_owned());
     let (negative, mut rest) = match text.as_bytes().first() {
         Some(b'-') => (true, &text[1..]),
         Some(b'+') => (false, &text[1..]),
@@ -72,8 +104,8 @@ pub fn parse_duration(text: &str) -> Result<i64, String> {
     if rest.is_empty() {
         return Err(invalid());
     }
-    let mut total: f64 = 0.0;
-    let mut exact: i128 = 0;
+
+    let mut nanos: i128 = 0;
     while !rest.is_empty() {
         let digits = rest
             .find(|c: char| !c.is_ascii_digit() && c != '.')
@@ -93,8 +125,13 @@ pub fn parse_duration(text: &str) -> Result<i64, String> {
             "s" => 1_000_000_000,
             "m" => 60_000_000_000,
             "h" => 3_600_000_000_000,
-            "" => return Err(format!("time: missing unit in duration {text:?}")),
-            _ => return Err(format!("time: unknown unit {unit:?} in duration {text:?}")),
+            "" => return Err(DurationError::MissingUnit(text.to_owned())),
+            _ => {
+                return Err(DurationError::UnknownUnit {
+                    unit: unit.to_owned(),
+                    text: text.to_owned(),
+                });
+            }
         };
         let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
         let whole: i128 = if whole.is_empty() {
@@ -102,16 +139,16 @@ pub fn parse_duration(text: &str) -> Result<i64, String> {
         } else {
             whole.parse().map_err(|_| invalid())?
         };
-        exact = whole
+        let fraction = fraction
+            .bytes()
+            .rev()
+            .fold(0, |lower, digit| (lower + i128::from(digit - b'0') * scale) / 10);
+        nanos = whole
             .checked_mul(scale)
-            .and_then(|add| exact.checked_add(add))
+            .and_then(|part| part.checked_add(fraction)?.checked_add(nanos))
             .ok_or_else(invalid)?;
-        if !fraction.is_empty() {
-            total += format!("0.{fraction}").parse::<f64>().map_err(|_| invalid())? * scale as f64;
-        }
         rest = next;
     }
-    let nanos = exact.checked_add(total as i128).ok_or_else(invalid)?;
     i64::try_from(if negative { -nanos } else { nanos }).map_err(|_| invalid())
 }
 
@@ -207,5 +244,27 @@ mod tests {
             parse_duration("5d").unwrap_err(),
             "time: unknown unit \"d\" in duration \"5d\""
         );
+    }
+
+    #[test]
+    fn std_durations_are_exact_and_not_negative() {
+        assert_eq!(parse_std_duration("1m0.29s"), Ok(Duration::from_millis(60_290)));
+        assert_eq!(format_std_duration(Duration::from_secs(90)), "1m30s");
+        assert_eq!(
+            parse_std_duration("-1s"),
+            Err(DurationError::Negative("-1s".into()))
+        );
+    }
+
+    #[test]
+    fn micro_times_need_six_digits() {
+        assert!(parse_micro("2024-01-01T10:00:00.000001Z").is_ok());
+        for bad in [
+            "2024-01-01T10:00:00Z",
+            "2024-01-01T10:00:00.123Z",
+            "2024-01-01T10:00:00.123456789Z",
+        ] {
+            assert!(parse_micro(bad).is_err(), "{bad}");
+        }
     }
 }
