@@ -68,10 +68,15 @@ fn alnum(byte: u8) -> bool {
     byte.is_ascii_alphanumeric()
 }
 
+/// The length error of names. Label keys and values count bytes instead.
+fn max_characters_error(length: usize) -> String {
+    format!("must be no more than {length} characters")
+}
+
 fn checked(text: &str, max: usize, shaped: bool, refusal: impl FnOnce() -> String) -> Vec<String> {
     let mut errors = Vec::new();
     if text.len() > max {
-        errors.push(max_len_error(max));
+        errors.push(max_characters_error(max));
     }
     if !shaped {
         errors.push(refusal());
@@ -82,6 +87,9 @@ fn checked(text: &str, max: usize, shaped: bool, refusal: impl FnOnce() -> Strin
 /// A lowercase RFC 1123 label: namespaces, container names.
 pub fn is_dns1123_label(text: &str) -> Vec<String> {
     checked(text, DNS1123_LABEL_MAX, label_shaped(text), || {
+        if subdomain_shaped(text) {
+            return "must not contain dots".to_owned();
+        }
         let message = "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', \
                        and must start and end with an alphanumeric character";
         regex_error(message, LABEL_FMT, &["my-name", "123-abc"])
@@ -99,11 +107,13 @@ pub fn is_dns1123_subdomain(text: &str) -> Vec<String> {
 
 /// An RFC 1123 subdomain that may hold underscores in its labels.
 pub fn is_dns1123_subdomain_with_underscore(text: &str) -> Vec<String> {
-    let shaped = text.split('.').all(|label| framed(label, lower_alnum, b"-_"));
+    let shaped = text
+        .split('.')
+        .all(|label| framed(label.strip_prefix('_').unwrap_or(label), lower_alnum, b"-_"));
     checked(text, DNS1123_SUBDOMAIN_MAX, shaped, || {
-        let message = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', \
+        let message = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '_', '-' or '.', \
                        and must start and end with an alphanumeric character";
-        let format = r"[a-z0-9]([-_a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-_a-z0-9]*[a-z0-9])?)*";
+        let format = r"_?[a-z0-9]([-_a-z0-9]*[a-z0-9])?(\._?[a-z0-9]([-_a-z0-9]*[a-z0-9])?)*";
         regex_error(message, format, &["example.com"])
     })
 }
@@ -187,20 +197,20 @@ pub fn is_qualified_name(text: &str) -> Vec<String> {
 
 /// A label's value; "" is one.
 pub fn is_valid_label_value(text: &str) -> Vec<String> {
-    checked(
-        text,
-        DNS1123_LABEL_MAX,
-        text.is_empty() || framed(text, alnum, b"-_."),
-        || {
-            let message = "a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or '.', \
+    let mut errors = Vec::new();
+    if text.len() > DNS1123_LABEL_MAX {
+        errors.push(max_len_error(DNS1123_LABEL_MAX));
+    }
+    if !text.is_empty() && !framed(text, alnum, b"-_.") {
+        let message = "a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or '.', \
                        and must start and end with an alphanumeric character";
-            regex_error(
-                message,
-                &format!("({QUALIFIED_FMT})?"),
-                &["MyValue", "my_value", "12345"],
-            )
-        },
-    )
+        errors.push(regex_error(
+            message,
+            &format!("({QUALIFIED_FMT})?"),
+            &["MyValue", "my_value", "12345"],
+        ));
+    }
+    errors
 }
 
 /// A path with a domain before it: `example.com/foo`.
@@ -220,7 +230,7 @@ pub fn is_domain_prefixed_path(text: &str) -> Result<(), (bool, String)> {
     if let Some(first) = is_dns1123_subdomain(host).into_iter().next() {
         return Err((true, first));
     }
-    let segment = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:@".contains(&byte);
+    let segment = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:".contains(&byte);
     if path.bytes().all(segment) {
         Ok(())
     } else {
@@ -259,7 +269,7 @@ pub fn is_valid_group_id(id: i64) -> Vec<String> {
 pub fn is_valid_port_name(text: &str) -> Vec<String> {
     let mut errors = Vec::new();
     if text.len() > PORT_NAME_MAX {
-        errors.push(max_len_error(PORT_NAME_MAX));
+        errors.push(max_characters_error(PORT_NAME_MAX));
     }
     if text.is_empty() || !text.bytes().all(|byte| lower_alnum(byte) || byte == b'-') {
         errors.push("must contain only alpha-numeric characters (a-z, 0-9), and hyphens (-)".to_owned());
@@ -305,7 +315,7 @@ pub fn parse_ip_sloppy(text: &str) -> Option<IpAddr> {
 pub fn is_config_map_key(text: &str) -> Vec<String> {
     let mut errors = Vec::new();
     if text.len() > CONFIG_MAP_KEY_MAX {
-        errors.push(max_len_error(CONFIG_MAP_KEY_MAX));
+        errors.push(max_characters_error(CONFIG_MAP_KEY_MAX));
     }
     if text.is_empty() || !text.bytes().all(|byte| alnum(byte) || b"-._".contains(&byte)) {
         let message = "a valid config key must consist of alphanumeric characters, '-', '_' or '.'";
@@ -314,9 +324,8 @@ pub fn is_config_map_key(text: &str) -> Vec<String> {
             "[-._a-zA-Z0-9]+",
             &["key.name", "KEY_NAME", "key-name"],
         ));
-    } else {
-        errors.extend(dot_prefix(text));
     }
+    errors.extend(dot_prefix(text));
     errors
 }
 
@@ -423,7 +432,7 @@ mod tests {
         assert_eq!(is_dns1123_label("A"), [text]);
         assert_eq!(
             is_dns1123_label(&"a".repeat(64)),
-            ["must be no more than 63 bytes"]
+            ["must be no more than 63 characters"]
         );
         assert!(!is_dns1035_label("1a").is_empty());
         assert!(!is_dns1035_label("").is_empty());
@@ -479,5 +488,11 @@ mod tests {
                 assert!(!check(text).is_empty(), "{index} {text:?}");
             }
         }
+    }
+
+    #[test]
+    fn search_domains_may_start_with_an_underscore() {
+        assert!(is_dns1123_subdomain_with_underscore("_sip._tcp.a_b.example.com").is_empty());
+        assert!(!is_dns1123_subdomain_with_underscore("__sip.example.com").is_empty());
     }
 }
