@@ -140,7 +140,7 @@ fn devices_of_a_slice() {
             "spec.devices[0].attributes[v].version: Invalid value: \"1\": must be a string compatible with semver.org spec 2.0.0",
             "spec.devices[1].taints[0].effect: Unsupported value: \"Never\": supported values: \"NoExecute\", \"NoSchedule\", \
              \"None\"",
-            "spec.devices[1]: Invalid value: \"null\": `nodeName`, `nodeSelector` and `allNodes` can only be set if \
+            "spec.devices[1]: Invalid value: null: `nodeName`, `nodeSelector` and `allNodes` can only be set if \
              `perDeviceNodeSelection` is set to true in the ResourceSlice spec",
             "spec.devices[1]: Duplicate value: \"d\"",
         ]

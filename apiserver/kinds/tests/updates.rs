@@ -46,7 +46,7 @@ fn what_was_said_once_stays() {
             "storageclasses",
             json!({"provisioner": "a.b/c", "parameters": {"a": "b"}}),
             json!({"provisioner": "a.b/c"}),
-            vec!["parameters: Invalid value: \"null\": field is immutable"],
+            vec!["parameters: Invalid value: null: field is immutable"],
         ),
         (
             "",

@@ -14,10 +14,13 @@
 //! assert_eq!(errors.to_string(), "spec.containers[0].name: Required value");
 //! ```
 
+use std::collections::HashSet;
 use std::fmt;
 use std::rc::Rc;
 
 use serde_json::Value;
+
+use crate::go;
 
 static NULL: Value = Value::Null;
 
@@ -155,61 +158,9 @@ impl FieldError {
     }
 }
 
-/// A value as upstream's field errors show it: strings as Go quotes them, nothing as the string it stands for, numbers
-/// plain, composites as Go writes JSON.
+/// A value as field errors show it: strings quoted, anything else as JSON.
 fn go_value(value: &Value) -> String {
-    match value {
-        Value::Null => "\"null\"".to_owned(),
-        Value::String(text) => go_quoted(text),
-        Value::Array(_) | Value::Object(_) => go_json(value),
-        plain => plain.to_string(),
-    }
-}
-
-/// `%q`.
-fn go_quoted(text: &str) -> String {
-    let mut out = String::with_capacity(text.len() + 2);
-    out.push('"');
-    for letter in text.chars() {
-        match letter {
-            '"' => out.push_str("\\\""),
-            '\\' => out.push_str("\\\\"),
-            '\x07' => out.push_str("\\a"),
-            '\x08' => out.push_str("\\b"),
-            '\x0b' => out.push_str("\\v"),
-            '\x0c' => out.push_str("\\f"),
-            '\n' => out.push_str("\\n"),
-            '\r' => out.push_str("\\r"),
-            '\t' => out.push_str("\\t"),
-            // Of what Go does not call printable, only the control characters are told apart here.
-            control if control.is_control() && control.is_ascii() => {
-                out.push_str(&format!("\\x{:02x}", u32::from(control)));
-            }
-            control if control.is_control() => out.push_str(&format!("\\u{:04x}", u32::from(control))),
-            plain => out.push(plain),
-        }
-    }
-    out.push('"');
-    out
-}
-
-/// `json.Marshal`, which keeps HTML out of what it writes.
-fn go_json(value: &Value) -> String {
-    let text = value.to_string();
-    if !text.contains(['<', '>', '&', '\u{2028}', '\u{2029}']) {
-        return text;
-    }
-    // These stand in strings alone: JSON itself has no use for them.
-    let mut out = String::with_capacity(text.len());
-    for letter in text.chars() {
-        match letter {
-            '<' | '>' | '&' | '\u{2028}' | '\u{2029}' => {
-                out.push_str(&format!("\\u{:04x}", u32::from(letter)));
-            }
-            plain => out.push(plain),
-        }
-    }
-    out
+    value.as_str().map_or_else(|| go::json(value), go::quote)
 }
 
 impl fmt::Display for FieldError {
@@ -276,7 +227,10 @@ impl FieldErrors {
             ErrorType::TooLong,
             path,
             None,
-            format!("may not be more than {max} bytes"),
+            format!(
+                "may not be more than {max} {}",
+                if max == 1 { "byte" } else { "bytes" }
+            ),
         );
     }
 
@@ -295,14 +249,10 @@ impl FieldErrors {
 /// Joined as upstream's aggregate prints: one alone, several in brackets, duplicates once.
 impl fmt::Display for FieldErrors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut seen: Vec<String> = Vec::new();
-        for error in &self.0 {
-            let text = error.to_string();
-            if !seen.contains(&text) {
-                seen.push(text);
-            }
-        }
-        match seen.as_slice() {
+        let mut seen = HashSet::new();
+        let mut texts: Vec<String> = self.0.iter().map(ToString::to_string).collect();
+        texts.retain(|text| seen.insert(text.clone()));
+        match texts.as_slice() {
             [one] => f.write_str(one),
             many => write!(f, "[{}]", many.join(", ")),
         }
@@ -425,7 +375,7 @@ mod tests {
     #[test]
     fn values_are_shown_as_go_shows_them() {
         for (value, shown) in [
-            (json!(null), r#""null""#),
+            (json!(null), "null"),
             (json!(true), "true"),
             (json!(-1), "-1"),
             (json!("a \"b\" \\ <c>"), r#""a \"b\" \\ <c>""#),

@@ -5,6 +5,7 @@
 
 pub mod field;
 pub mod fields;
+pub mod go;
 pub mod gvk;
 pub mod int_or_string;
 pub mod labels;
@@ -14,6 +15,7 @@ pub mod quantity;
 pub mod reader;
 pub mod status;
 pub mod time;
+pub mod yaml;
 
 pub use field::{Cursor, FieldError, FieldErrors, Path};
 pub use gvk::{GroupKind, GroupResource, GroupVersion, GroupVersionKind, GroupVersionResource};

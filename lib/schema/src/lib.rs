@@ -8,4 +8,5 @@ pub mod protobuf;
 pub mod resources;
 pub mod structural;
 pub mod types;
-pub mod yaml;
+
+pub use keelson_machinery::yaml;

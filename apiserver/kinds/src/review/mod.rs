@@ -184,7 +184,7 @@ mod tests {
             SelfSubjectAccessReview
                 .validate(&json!({"spec": {}}), None)
                 .to_string(),
-            "spec.resourceAttributes: Invalid value: \"null\": exactly one of nonResourceAttributes or \
+            "spec.resourceAttributes: Invalid value: null: exactly one of nonResourceAttributes or \
              resourceAttributes must be specified"
         );
         assert_eq!(

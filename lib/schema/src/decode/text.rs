@@ -18,9 +18,7 @@ pub(super) fn parse(bytes: &[u8]) -> Result<(Value, Vec<String>), String> {
 }
 
 /// As [`parse`], from any reader that describes itself.
-pub(crate) fn from_reader<'de, D: serde::Deserializer<'de>>(
-    reader: D,
-) -> Result<(Value, Vec<String>), D::Error> {
+fn from_reader<'de, D: serde::Deserializer<'de>>(reader: D) -> Result<(Value, Vec<String>), D::Error> {
     let mut notes = Notes::default();
     let value = Seed(&mut notes).deserialize(reader)?;
     Ok((value, notes.duplicates))
