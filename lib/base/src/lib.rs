@@ -1,4 +1,4 @@
-//! What every binary shares: TLS, logging, metrics, health endpoints, shutdown.
+//! Process infrastructure for all programs: settings, TLS, logging, metrics, health endpoints, shutdown.
 //!
 //! Invariant: TLS is configured here and nowhere else, with one crypto provider, so that a change of policy is one edit.
 
@@ -15,13 +15,14 @@ pub mod metrics;
 pub mod notify;
 pub mod runtime;
 pub mod self_signed;
+pub mod settings;
 pub mod shutdown;
 pub mod socket;
 pub mod tls;
-pub mod unused_flags;
 pub mod version;
 
 pub use accept::accept;
 pub use any_client::any_client;
 pub use any_server::any_server_config;
+pub use settings as unused_flags;
 pub use shutdown::Shutdown;
