@@ -45,6 +45,7 @@ where
         let shutdown = Shutdown::default();
         shutdown.on_signals()?;
         tokio::spawn(footprint::keep_small());
+        tokio::spawn(crate::notify::ping_watchdog());
         let outcome = run(shutdown).await;
         crate::notify::stopping();
         outcome
