@@ -1,8 +1,15 @@
-//! What tests of several crates share: a fixed set of objects to read from, the tables of the specification, and inputs
-//! that are nearly right.
+//! Test support for several crates: sample objects, interface tables, mutated inputs and upstream's programs.
+
+use std::path::{Path, PathBuf};
 
 pub mod mutations;
 pub mod objects;
 pub mod specification;
+pub mod upstream;
 
 pub use objects::Objects;
+
+/// The root of the source tree.
+pub fn repository() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
+}

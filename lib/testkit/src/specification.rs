@@ -1,4 +1,4 @@
-//! The tables of facts beside the workspace (`../shared/spec`, or `KEELSON_SPEC`).
+//! The interface tables in `tests/spec`, and upstream's fixture files, which are outside the repository.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -6,15 +6,24 @@ use std::path::{Path, PathBuf};
 /// One line of a table, by the names of its columns.
 pub type Row = BTreeMap<String, String>;
 
-/// Where they lie; `None`, with a message, where they are absent.
+/// The directory of the tables.
+pub fn tables() -> PathBuf {
+    crate::repository().join("tests/spec")
+}
+
+/// The directory that holds upstream's `fixtures/`, if it exists: `KEELSON_SPEC`, or `../shared/spec`.
 pub fn directory() -> Option<PathBuf> {
-    let beside = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/spec");
+    let beside = crate::repository().join("../shared/spec");
     let spec = std::env::var_os("KEELSON_SPEC").map_or(beside, PathBuf::from);
-    if !spec.join("fields.tsv").exists() {
-        println!("skipped: no specification in ../shared/spec");
-        return None;
-    }
-    Some(spec)
+    spec.join("fixtures").exists().then_some(spec)
+}
+
+/// [`directory`], for tests that the runner skips unless the fixtures are present.
+///
+/// # Panics
+/// The fixtures are missing.
+pub fn external() -> PathBuf {
+    directory().expect("upstream's fixtures are missing: see tests/spec/README.md")
 }
 
 /// A table's lines.
