@@ -1,17 +1,19 @@
 #!/usr/bin/env bash
-# Unpacks reference programs from Debian packages beside the tree, without installing them:
+# Unpacks reference programs beside the tree, without installing them:
 #   fetch.sh etcd         etcd and etcdctl 3.5 from a newer suite      -> target/reference/etcd/usr/bin
 #   fetch.sh kubectl      kubectl 1.32 or newer from the next suite    -> target/reference/kubectl/usr/bin
 #   fetch.sh kubectl-old  kubectl 1.20 of Debian 12                    -> target/reference/kubectl-old/usr/bin
 #   fetch.sh containerd   containerd 2 from a newer suite              -> target/reference/containerd/usr/bin
 #   fetch.sh etcd-old     etcd 3.4 of Debian 12                        -> target/reference/etcd-old/usr/bin
 #   fetch.sh docker-registry  the registry of Debian 12                -> target/reference/docker-registry/usr/bin
+#   fetch.sh kubernetes   Kubernetes and Helm from conda-forge         -> target/reference/kubernetes/bin
 # Prints the directory of the programs.
 set -euo pipefail
-name=${1:?usage: fetch.sh etcd|etcd-old|kubectl|kubectl-old|containerd|docker-registry}
+name=${1:?usage: fetch.sh etcd|etcd-old|kubectl|kubectl-old|containerd|docker-registry|kubernetes}
 root=$(cd "$(dirname "$0")/../.." && pwd)
 out=${CARGO_TARGET_DIR:-$root/target}/reference
 case $name in
+    kubernetes) exec "$root/tests/reference/conda.sh" "$out/kubernetes" ;;
     etcd) suite=sid packages="etcd-server etcd-client" ;;
     containerd) suite=sid packages=containerd ;;
     kubectl) suite=trixie packages=kubectl ;;
@@ -20,6 +22,9 @@ case $name in
     docker-registry) suite=bookworm packages=docker-registry ;;
     *) echo "unknown reference $name" >&2; exit 2 ;;
 esac
+mkdir -p "$out"
+exec 9> "$out/apt.lock"
+flock 9
 if [ ! -e "$out/$name/.done" ]; then
     apt=$out/apt-$suite
     mkdir -p "$apt"/{lists/partial,cache/archives/partial} "$out/$name"
