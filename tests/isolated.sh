@@ -1,0 +1,97 @@
+#!/usr/bin/env bash
+# Runs a command on a private test host: new network, mount, PID and cgroup namespaces with no route to the outside.
+#   tests/isolated.sh COMMAND...
+# Several clusters can run side by side this way. All processes, mounts, rules and cgroups end with the command.
+set -euo pipefail
+
+# One line per cgroup hierarchy: mount point, file system type, options.
+hierarchies() { findmnt -rn -t cgroup,cgroup2 -o TARGET,FSTYPE,FS-OPTIONS | grep '^/sys/fs/cgroup'; }
+
+enter_cgroups() {
+    local at _ file
+    while read -r at _; do
+        mkdir "$at/$group"
+        for file in cpuset.cpus cpuset.mems; do
+            [ ! -e "$at/$file" ] || cat "$at/$file" > "$at/$group/$file"
+        done
+        echo "$BASHPID" > "$at/$group/cgroup.procs"
+    done <<< "$(hierarchies)"
+}
+
+remove_cgroups() {
+    local at _
+    while read -r at _; do
+        find "$at/$group" -depth -type d -exec rmdir {} + || true
+    done <<< "$(hierarchies)"
+}
+
+mount_cgroups() {
+    local known at type options
+    known=$(hierarchies)
+    umount -l /sys
+    mount -t sysfs sysfs /sys
+    mount -t tmpfs tmpfs /sys/fs/cgroup
+    while read -r at type options; do
+        mkdir -p "$at"
+        mount -t "$type" -o "$options" cgroup "$at"
+    done <<< "$known"
+    [ -e /sys/fs/cgroup/cgroup.controllers ] || return 0
+    # A cgroup v2 group can delegate controllers only while it has no processes of its own.
+    mkdir /sys/fs/cgroup/init
+    echo $$ > /sys/fs/cgroup/init/cgroup.procs
+    sed 's/[^ ]\+/+&/g' /sys/fs/cgroup/cgroup.controllers > /sys/fs/cgroup/cgroup.subtree_control
+}
+
+# shadow FILE TEXT: replaces a file on this test host only.
+shadow() {
+    local copy
+    copy=$(mktemp -p /run)
+    printf '%s\n' "$2" > "$copy"
+    chmod 644 "$copy"
+    mount --bind "$copy" "$1"
+}
+
+mount_private_files() {
+    local path resolv_conf
+    resolv_conf=$(realpath -m /etc/resolv.conf)
+    for path in /run /var/log /var/lib/cni; do
+        mkdir -p "$path"
+        mount -t tmpfs -o mode=755 tmpfs "$path"
+    done
+    [ -e "$resolv_conf" ] || install -D /dev/null "$resolv_conf"
+    shadow "$resolv_conf" "nameserver 127.0.0.1"
+    # Kubelets set these kernel parameters, which no namespace covers.
+    for path in /proc/sys/{vm/{overcommit_memory,panic_on_oom},kernel/{panic,panic_on_oops,keys/root_max{keys,bytes}}}; do
+        [ ! -e "$path" ] || shadow "$path" "$(cat "$path")"
+    done
+    mount --make-rshared /
+}
+
+create_network() {
+    ip link set lo up
+    ip link add eth0 type veth peer name uplink
+    ip address add 198.51.100.2/24 dev eth0
+    ip link set uplink up
+    ip link set eth0 up
+    ip route add default via 198.51.100.1
+}
+
+case ${1:?usage: isolated.sh COMMAND...} in
+    --enter)
+        group=$2
+        enter_cgroups
+        exec unshare --cgroup "$0" --init "${@:3}"
+        ;;
+    --init)
+        mount_cgroups
+        mount_private_files
+        create_network
+        # This shell stays as process 1 to reap orphans.
+        "${@:2}" || exit
+        ;;
+    *)
+        group=keelson-test-$$
+        trap remove_cgroups EXIT
+        unshare --net --mount --pid --kill-child --mount-proc "$0" --enter "$group" "$@"
+        ;;
+esac
