@@ -1,4 +1,4 @@
-//! Takes connections for the small servers of the components: a task each, so many at a time.
+//! The accept loop of the components' servers: one task per connection, up to a limit.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -24,7 +24,7 @@ pub fn limit() -> usize {
 #[expect(unsafe_code, reason = "the limits of a process have no safe form in std")]
 pub fn raise_limit() -> usize {
     let Some(limit) = read_limit() else {
-        tracing::warn!(error = %std::io::Error::last_os_error(), "the limit of open files is not known");
+        tracing::warn!(error = %std::io::Error::last_os_error(), "cannot read the open file limit");
         return usize::MAX;
     };
     let raised = libc::rlimit {

@@ -1,4 +1,4 @@
-//! Gives memory back that only the start of a component needed.
+//! Releases memory that a component needed only at startup.
 //!
 //! Reading certificates, building clients and filling caches runs code once and frees most of what it allocates. Both
 //! would stay resident for as long as the machine has memory to spare: the code as pages of the program's file, the
@@ -33,7 +33,7 @@ pub(crate) fn share_heaps() {
     // SAFETY: no pointers; other threads do not run yet.
     let set = unsafe { libc::mallopt(libc::M_ARENA_MAX, ARENAS_FEW) };
     if set == 0 {
-        tracing::debug!("the allocator keeps its own number of heaps");
+        tracing::debug!("cannot limit allocator arenas");
     }
 }
 
@@ -45,7 +45,7 @@ pub(crate) async fn keep_small() {
         pause = (pause * 2).min(LAST);
         // Milliseconds of the kernel's time, not to be spent on a thread that serves.
         if let Err(error) = tokio::task::spawn_blocking(give_back).await {
-            tracing::debug!(error = error::chain(&error), "memory not given back");
+            tracing::debug!(error = error::chain(&error), "cannot release startup memory");
         }
     }
 }
@@ -54,7 +54,7 @@ fn give_back() {
     trim_heaps();
     match std::fs::read_to_string("/proc/self/smaps") {
         Ok(text) => clean_file_mappings(&text).iter().for_each(release),
-        Err(error) => tracing::debug!(%error, "mappings not read"),
+        Err(error) => tracing::debug!(%error, "cannot read memory mappings"),
     }
 }
 

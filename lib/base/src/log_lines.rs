@@ -1,4 +1,4 @@
-//! Log lines on their way out, and whether they get there: a full pipe holds up whoever logs.
+//! The log writer and its health check: a full pipe blocks the thread that logs.
 
 use std::io;
 use std::time::{Duration, Instant};

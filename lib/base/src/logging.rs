@@ -13,7 +13,7 @@ use crate::log_lines::Followed;
 /// The flags of logging, flattened into each binary's own.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
-    /// Number for the log level verbosity: 0-1 warnings and information, 4 debug, 6 and more trace.
+    /// Log verbosity: 0 for warnings and information, 4 for debug, 6 or more for trace.
     #[arg(short = 'v', long = "v", default_value_t = 0)]
     pub verbosity: u8,
     /// Format of log lines: text or json.
@@ -90,7 +90,7 @@ where
         builder.try_init()
     };
     if started.is_err() {
-        tracing::debug!("logging was started before");
+        tracing::debug!("logging is already initialized");
     }
 }
 

@@ -34,7 +34,7 @@ impl Registry {
     pub fn render_registered(&self) -> String {
         let mut text = String::new();
         if encode(&mut text, &self.lock()).is_err() {
-            tracing::error!("a metric cannot be written as text");
+            tracing::error!("cannot encode metrics");
         }
         text
     }

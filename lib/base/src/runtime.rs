@@ -1,4 +1,4 @@
-//! How every binary starts and ends.
+//! Startup and exit of every program.
 
 use std::future::Future;
 use std::process::ExitCode;
@@ -67,6 +67,6 @@ fn refuse_huge_pages() {
     // SAFETY: this option takes plain numbers and touches no memory of ours.
     let outcome = unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, 1, 0, 0, 0) };
     if outcome != 0 {
-        tracing::debug!(error = %std::io::Error::last_os_error(), "huge pages stay on: more memory is resident");
+        tracing::debug!(error = %std::io::Error::last_os_error(), "cannot disable transparent huge pages");
     }
 }

@@ -1,4 +1,4 @@
-//! A certificate of our own making, for servers that were given none: encrypts, proves nothing.
+//! Self-signed certificates for servers that have none configured.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::tls::provider;
 /// Why none could be made.
 #[derive(Debug, thiserror::Error)]
 pub enum SelfSignedError {
-    #[error("cannot make a self-signed certificate")]
+    #[error("cannot generate a self-signed certificate")]
     Generate(#[from] rcgen::Error),
     #[error("cannot use a self-signed certificate")]
     Use(#[from] rustls::Error),

@@ -19,7 +19,7 @@ pub fn long_lived(stream: &TcpStream) {
         .and_then(|()| SockRef::from(stream).set_tcp_keepalive(&alive));
     if let Err(error) = set {
         // The other end has gone already; the next read says so.
-        tracing::debug!(%error, "cannot prepare a connection");
+        tracing::debug!(%error, "cannot set socket options");
     }
 }
 

@@ -204,7 +204,7 @@ impl Candidate {
                     tracing::warn!(
                         lease = self.config.name,
                         error = keelson_base::error::chain(error),
-                        "cannot acquire the lease; trying again"
+                        "cannot acquire the lease; retrying"
                     );
                 }
                 Ok(Err(error)) => {

@@ -1,4 +1,4 @@
-//! Telling people what happened: core/v1 Events, written in the background.
+//! The event recorder: core/v1 Events, written in the background.
 //!
 //! `Recorder::event` never waits and never fails: when more events wait than `limits::EVENTS_QUEUED_MAX`, new ones
 //! are dropped, as upstream does. Counting and combining is [`crate::correlator`].

@@ -1,4 +1,4 @@
-//! `rest_client_*` and `leader_election_*`: what a component asks of the API server, and whether it leads.
+//! The `rest_client_*` and `leader_election_*` metrics.
 //!
 //! One set per process: a component's clients and elections are made in many places, and talk to one server.
 

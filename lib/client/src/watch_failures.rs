@@ -1,4 +1,4 @@
-//! What a watch does about its failures: how long it pauses, and who tells of them.
+//! Backoff and logging for failed watches.
 //!
 //! An API server that restarts fails every watch of the process many times; the log gets one line when it goes and
 //! one when it is back. A watch that is refused (403, 404) is first taken for one that came before the server's
@@ -120,7 +120,7 @@ impl WatchFailures {
         // The end of refusals is no news: nobody was waiting for a server.
         REFUSED.lock().succeeded(Instant::now());
         if let Some(lasted) = UNREACHABLE.lock().succeeded(Instant::now()) {
-            tracing::info!(seconds = lasted.as_secs_f32(), "the API server answers again");
+            tracing::info!(seconds = lasted.as_secs_f32(), "connection to the API server restored");
         }
     }
 
@@ -137,12 +137,12 @@ impl WatchFailures {
         let begins = outage.lock().failed(now);
         let cause = cause(error);
         if self.backoff.tell_refused(now) {
-            tracing::warn!(%kind, error = cause, "the API server refuses the watch; still trying");
+            tracing::warn!(%kind, error = cause, "watch is still refused; retrying");
         } else if begins && refused {
             // Roles that come later are part of a start: only what lasts is worth a warning.
-            tracing::info!(%kind, error = cause, "the API server refuses watches; trying again until it does not");
+            tracing::info!(%kind, error = cause, "watch refused; retrying");
         } else if begins {
-            tracing::warn!(%kind, error = cause, "watches fail; trying again until the API server answers");
+            tracing::warn!(%kind, error = cause, "watch failed; retrying");
         } else {
             tracing::debug!(%kind, error = cause, "watch failed");
         }
