@@ -9,6 +9,7 @@ pub mod error;
 pub mod files;
 mod footprint;
 pub mod health;
+pub mod kubeconfig;
 pub mod log_lines;
 pub mod logging;
 pub mod metrics;

@@ -78,13 +78,20 @@ fn process_figures() -> String {
          # TYPE process_resident_memory_bytes gauge\nprocess_resident_memory_bytes {}\n",
         (user + system) / 100.0,
         pages * 4096.0
-    ) + &fields.get(19).and_then(|ticks| start_time(*ticks)).unwrap_or_default()
+    ) + &fields
+        .get(19)
+        .and_then(|ticks| start_time(*ticks))
+        .unwrap_or_default()
 }
 
 /// `process_start_time_seconds`, from the clock ticks between boot and the start of the process.
 fn start_time(ticks: f64) -> Option<String> {
     let stat = std::fs::read_to_string("/proc/stat").ok()?;
-    let boot: f64 = stat.lines().find_map(|line| line.strip_prefix("btime "))?.parse().ok()?;
+    let boot: f64 = stat
+        .lines()
+        .find_map(|line| line.strip_prefix("btime "))?
+        .parse()
+        .ok()?;
     Some(format!(
         "# HELP process_start_time_seconds Start time of the process since unix epoch in seconds.\n\
          # TYPE process_start_time_seconds gauge\nprocess_start_time_seconds {}\n",
@@ -121,7 +128,12 @@ mod tests {
         counter.inc();
         let text = registry.render();
         assert!(text.contains("requests_total 1\n"), "{text}");
-        for own in ["resident_memory_bytes", "start_time_seconds", "open_fds", "max_fds"] {
+        for own in [
+            "resident_memory_bytes",
+            "start_time_seconds",
+            "open_fds",
+            "max_fds",
+        ] {
             assert!(text.contains(&format!("\nprocess_{own} ")), "{own}: {text}");
         }
         assert!(text.ends_with("# EOF\n"), "{text}");

@@ -20,16 +20,18 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::{Client as HyperClient, Error as HyperError};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use kube::client::{Body, ClientBuilder, ConfigExt};
-use kube::config::{KubeConfigOptions, Kubeconfig};
 use parking_lot::Mutex;
 use tower::{Service, ServiceBuilder};
 
+use crate::config::{certificate_files, with_current_certificate};
+pub use crate::config::{load_config, load_config_at};
+use crate::token_file::TokenFile;
 use crate::{limits, metrics};
 
 /// Why no client could be made.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    /// The kubeconfig cannot be read or is not one.
+    /// The kubeconfig's certificates cannot be loaded.
     #[error("cannot load kubeconfig {path}")]
     Kubeconfig {
         /// The file.
@@ -37,6 +39,24 @@ pub enum ConnectError {
         /// What kube says.
         #[source]
         source: Box<kube::config::KubeconfigError>,
+    },
+    /// The kubeconfig is missing or malformed.
+    #[error("cannot load kubeconfig {path}")]
+    InvalidKubeconfig {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        #[source]
+        source: tower::BoxError,
+    },
+    /// The token file is unreadable or holds no token.
+    #[error("cannot read a token from {path}")]
+    TokenFile {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        #[source]
+        source: std::io::Error,
     },
     /// No kubeconfig was named and this is not a pod.
     #[error("no kubeconfig given and the in-cluster configuration cannot be loaded")]
@@ -59,45 +79,6 @@ pub enum ConnectError {
 /// in the server's logs and managedFields.
 pub async fn connect(kubeconfig: Option<&Path>, user_agent: &str) -> Result<kube::Client, ConnectError> {
     connect_config(load_config(kubeconfig).await?, user_agent)
-}
-
-/// The configuration `connect` uses; may be changed and given to `connect_config`.
-pub async fn load_config(kubeconfig: Option<&Path>) -> Result<kube::Config, ConnectError> {
-    let Some(path) = kubeconfig else {
-        return kube::Config::incluster().map_err(|e| ConnectError::InCluster(Box::new(e)));
-    };
-    let failed = |source| ConnectError::Kubeconfig {
-        path: path.to_owned(),
-        source: Box::new(source),
-    };
-    let file = Kubeconfig::read_from(path).map_err(failed)?;
-    kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default())
-        .await
-        .map_err(failed)
-}
-
-/// The configuration `--kubeconfig` and `--master` stand for: the second replaces the address of the first, or stands alone.
-pub async fn load_config_at(
-    kubeconfig: Option<&Path>,
-    master: Option<&str>,
-) -> Result<kube::Config, ConnectError> {
-    let Some(master) = master else {
-        return load_config(kubeconfig).await;
-    };
-    let scheme = match kubeconfig {
-        _ if master.contains("://") => "",
-        Some(_) => "https://",
-        None => "http://",
-    };
-    let address: Uri = format!("{scheme}{master}")
-        .parse()
-        .map_err(|_| ConnectError::Address(master.to_owned()))?;
-    let Some(kubeconfig) = kubeconfig else {
-        return Ok(kube::Config::new(address));
-    };
-    let mut config = load_config(Some(kubeconfig)).await?;
-    config.cluster_url = address;
-    Ok(config)
 }
 
 /// A client for a configuration at hand. Each call makes a connection of its own.
@@ -134,17 +115,29 @@ impl Connection {
             .headers
             .push((http::header::USER_AGENT, self.agent.clone()));
         let credentials = |e| ConnectError::Credentials(Box::new(e));
-        let auth = match token {
-            None => config.auth_layer().map_err(credentials)?,
-            Some(_) => None,
+        let token_file = config
+            .auth_info
+            .token_file
+            .as_ref()
+            .filter(|_| token.is_none() && config.auth_info.token.is_none());
+        let token_file = token_file
+            .map(|path| TokenFile::open(path.into()).map(Arc::new))
+            .transpose()?;
+        let auth = match (&token, &token_file) {
+            (None, None) => config.auth_layer().map_err(credentials)?,
+            _ => None,
         };
         let service = ServiceBuilder::new()
             .layer(config.base_uri_layer())
             .option_layer(auth)
             .layer(config.extra_headers_layer().map_err(credentials)?)
             .map_request(move |mut request: Request<Body>| {
-                if let Some(token) = &token {
-                    let value = token.lock().clone();
+                let from_file = || token_file.as_ref().map(|file| file.header(Instant::now()));
+                if let Some(value) = token
+                    .as_ref()
+                    .map(|token| token.lock().clone())
+                    .or_else(from_file)
+                {
                     request.headers_mut().insert(http::header::AUTHORIZATION, value);
                 }
                 request
@@ -181,10 +174,7 @@ struct Current {
 
 impl Transport {
     fn new(config: kube::Config) -> Result<Self, ConnectError> {
-        let files: Vec<PathBuf> = [&config.auth_info.client_certificate, &config.auth_info.client_key]
-            .into_iter()
-            .filter_map(|path| path.as_ref().map(PathBuf::from))
-            .collect();
+        let files = certificate_files(&config.auth_info);
         let current = Current {
             pools: vec![pool(&config)?],
             watched: HashMap::new(),
@@ -249,7 +239,7 @@ impl Current {
                 Err(error) => {
                     tracing::warn!(
                         error = keelson_base::error::chain(&error),
-                        "no further connection"
+                        "cannot open another connection for watches"
                     );
                     break;
                 }
@@ -294,7 +284,7 @@ fn pool(config: &kube::Config) -> Result<Pool, ConnectError> {
     http.set_nodelay(true);
     http.set_keepalive(Some(Duration::from_secs(30)));
     http.set_connect_timeout(Some(limits::CONNECT_TIMEOUT));
-    let tls = config
+    let tls = with_current_certificate(config)?
         .rustls_client_config()
         .map_err(|e| ConnectError::Credentials(Box::new(e)))?;
     let mut builder = hyper_rustls::HttpsConnectorBuilder::new()

@@ -9,6 +9,7 @@
 #![warn(missing_docs)]
 
 pub mod changes;
+mod config;
 pub mod connection;
 pub mod correlator;
 pub mod election;
@@ -18,6 +19,7 @@ mod limits;
 pub mod metrics;
 pub mod store;
 pub mod subscription;
+mod token_file;
 pub mod watch_failures;
 
 pub use connection::{ConnectError, Connection, Token, connect, connect_config, load_config, load_config_at};

@@ -120,7 +120,10 @@ impl WatchFailures {
         // The end of refusals is no news: nobody was waiting for a server.
         REFUSED.lock().succeeded(Instant::now());
         if let Some(lasted) = UNREACHABLE.lock().succeeded(Instant::now()) {
-            tracing::info!(seconds = lasted.as_secs_f32(), "connection to the API server restored");
+            tracing::info!(
+                seconds = lasted.as_secs_f32(),
+                "connection to the API server restored"
+            );
         }
     }
 
