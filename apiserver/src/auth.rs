@@ -9,9 +9,9 @@ use keelson_auth::build::{Auth, Config, FrontProxy, build as join};
 use keelson_auth::token::discovery;
 use keelson_machinery::ObjectReader;
 
-use crate::cache::reader::CacheReader;
-use crate::discovery::oidc::Documents;
+use crate::handlers::discovery::oidc::Documents;
 use crate::options::Options;
+use crate::registry::reader::CacheReader;
 
 /// Paths that need no authorization, as upstream's default.
 const ALWAYS_ALLOWED: &[&str] = &["/healthz", "/readyz", "/livez"];

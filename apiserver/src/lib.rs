@@ -1,41 +1,50 @@
-//! kube-apiserver: the Kubernetes API over an etcd v3 store, served from bytes.
+//! kube-apiserver: the Kubernetes API over an etcd v3 store.
 //!
-//! A request comes in at `connection`, passes the `filters`, and is answered by a verb (`verbs`), a subresource
-//! (`subresources`) or discovery. Reads are slices of the watch `cache`; writes run through `verbs::transaction`
-//! into `storage`. What a kind means stands in `keelson-kinds`, not here.
+//! The modules are layers, declared below from top to bottom. A module may use only those declared after it, which
+//! `tests/api/layers.rs` checks. The rules of each kind are in `keelson-kinds`.
 
-mod aggregator;
-pub mod allocators;
-pub mod audit;
-pub mod auth;
-pub mod auth_files;
-pub mod bootstrap;
-pub mod build_info;
-pub mod cache;
-pub mod changes;
-pub mod connection;
-pub mod context;
-pub mod convert;
-pub mod customs;
-pub mod discovery;
-pub mod filters;
-pub mod foreign;
-pub mod forms;
-pub mod gathered;
-pub mod handler;
-pub mod health;
-mod hooks;
-pub mod limits;
-pub mod metrics;
-pub mod options;
-pub mod own;
-pub mod registry;
+mod compat;
+
+// Start-up.
 pub mod run;
-pub mod sending;
+
+pub mod auth;
+
+// HTTP: connections and routing.
 pub mod server;
+
+// Authentication, auditing, request limits and authorization.
+pub mod filters;
+
+// Background loops.
+pub mod controllers;
+
+// Verbs, admission, encodings, discovery and proxies.
+pub mod handlers;
+
+// Resources, transactions and per-kind hooks.
+pub mod registry;
+
+pub mod metrics;
+
+pub mod request;
+
+pub mod outbound;
+
+// The watch cache.
+pub mod cache;
+
+// The store client.
 pub mod storage;
-pub mod streams;
-pub mod subresources;
-mod tasks;
-pub mod verbs;
+
+// Modules without server state.
 pub mod wire;
+
+pub mod options;
+
+pub mod build_info;
+pub mod limits;
+mod tasks;
+
+#[doc(hidden)]
+pub use compat::*;

@@ -2,7 +2,6 @@
 
 mod admission;
 mod aggregated;
-mod audits;
 mod authentication;
 mod caches;
 mod conversions;
@@ -15,6 +14,7 @@ mod watches;
 use jiff::Timestamp;
 use keelson_base::metrics::Registry;
 use keelson_machinery::gvk::Name;
+use keelson_schema::resources::ResourceInfo;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -22,18 +22,18 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::metrics::info::Info;
 
 use crate::build_info;
-use crate::limits::STORE_SIZE_WAIT;
-use crate::server::Server;
+use crate::cache::ResourceCache;
 
+pub use crate::request::Running;
+pub use crate::request::audit::metrics::Audits;
 pub use admission::{Admission, Step};
 pub use aggregated::Aggregated;
-pub use audits::Audits;
 pub use authentication::Authentication;
 pub use caches::Caches;
 pub use conversions::{Conversion, Conversions};
 pub use hooks::{Asked, Hooks};
 pub use repairs::{Repaired, Repairs};
-pub use requests::{Abort, Requests, Running};
+pub use requests::{Abort, Requests};
 pub use store::StoreCalls;
 pub use watches::{WatchEvents, Watches};
 
@@ -153,32 +153,28 @@ impl Metrics {
             .observe((ends_s - now.as_second()) as f64);
     }
 
-    /// Figures that are read when asked for.
-    pub async fn refresh(&self, server: &Server) {
-        let (reads, writes) = server.in_flight.in_use();
+    /// Sets the gauges of read-only and mutating requests in flight.
+    pub fn set_in_flight(&self, (reads, writes): (usize, usize)) {
         for (request_kind, used) in [("readOnly", reads), ("mutating", writes)] {
             let used = i64::try_from(used).unwrap_or(i64::MAX);
             self.in_flight
                 .get_or_create(&InFlightLabels { request_kind })
                 .set(used);
         }
-        for hub in server.registry.hubs() {
-            let info = hub.kind.info();
-            let count = i64::try_from(hub.cache.len()).unwrap_or(i64::MAX);
-            let resource = info.group_resource().to_string();
-            self.objects
-                .get_or_create(&ResourceLabels { resource })
-                .set(count);
-            let labels = GroupResourceLabels {
-                group: info.group.clone(),
-                resource: info.resource.clone(),
-            };
-            self.resource_objects.get_or_create(&labels).set(count);
-            self.caches.add(&labels, &hub.cache.take_figures());
-        }
-        // A store that does not answer must not hold up what tells of it: the last size stays.
-        if let Ok(Ok(bytes)) = tokio::time::timeout(STORE_SIZE_WAIT, server.store.size()).await {
-            self.store.set_size(bytes);
-        }
+    }
+
+    /// Sets the gauges of one resource from its cache.
+    pub fn observe_cache(&self, info: &ResourceInfo, cache: &ResourceCache) {
+        let count = i64::try_from(cache.len()).unwrap_or(i64::MAX);
+        let resource = info.group_resource().to_string();
+        self.objects
+            .get_or_create(&ResourceLabels { resource })
+            .set(count);
+        let labels = GroupResourceLabels {
+            group: info.group.clone(),
+            resource: info.resource.clone(),
+        };
+        self.resource_objects.get_or_create(&labels).set(count);
+        self.caches.add(&labels, &cache.take_figures());
     }
 }

@@ -1,37 +1,37 @@
 //! From the command line to a running server, and its end.
 
+mod backend;
+mod checks;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::Context as _;
-use keelson_base::health::Checks;
+use keelson_base::Shutdown;
 use keelson_base::tls::{ClientAuth, ServerTls};
-use keelson_base::{Shutdown, log_lines};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
-use crate::aggregator::{self, Aggregator};
-use crate::allocators::Allocators;
-use crate::audit::Audit;
-use crate::auth_files::AuthFiles;
-use crate::bootstrap;
-use crate::cache::Progress;
-use crate::cache::feed::Feed;
-use crate::cache::reader::CacheReader;
-use crate::discovery::Discovery;
-use crate::filters::InFlight;
-use crate::hooks::{Clients, Configured, Waiting};
-use crate::metrics::Metrics;
+use crate::auth;
+use crate::controllers;
+use crate::controllers::bootstrap;
+use crate::filters::auth_files::AuthFiles;
+use crate::filters::{Filters, InFlight};
+use crate::handlers::Api;
+use crate::handlers::admission::{Configured, Waiting};
+use crate::handlers::aggregator::{self, Aggregator};
+use crate::handlers::discovery::Discovery;
+use crate::handlers::streams::Kubelets;
+use crate::handlers::subresources::token::TokenOptions;
 use crate::options::Options;
-use crate::registry::Registry;
+use crate::registry::Backend;
+use crate::request::audit::Audit;
+use crate::server::connection;
 use crate::server::{RequestOptions, Server};
-use crate::storage::endpoints::EndpointOptions;
-use crate::storage::keys::Keys;
-use crate::storage::leases::Leases;
-use crate::storage::{Etcd, compact};
-use crate::streams::Kubelets;
-use crate::subresources::token::TokenOptions;
-use crate::{auth, connection, customs, tasks};
+use crate::storage::compact;
+use crate::tasks;
+use backend::backend;
+use checks::checks;
 
 /// Runs until shutdown.
 ///
@@ -59,41 +59,41 @@ pub async fn serve(options: Options, listener: TcpListener, shutdown: Shutdown) 
     .context("--tls-cert-file and --tls-private-key-file")?;
     let done = bootstrap::Done::default();
     let server = build(&options, &done, &shutdown)?;
-    let made = start_tasks(&server, &options, done);
+    let made = start_tasks(&server.api, &options, done);
     tracing::info!(address = %listener.local_addr()?, "serving");
     keelson_base::notify::ready();
     let streams = options.serving.http2_max_streams_per_connection;
     connection::serve(server.clone(), listener, server_tls, streams, shutdown).await;
     // It takes this server out of the endpoints.
     let _ = made.await;
-    if let Some(audit) = &server.audit {
+    if let Some(audit) = &server.filters.audit {
         audit.flush().await;
     }
     Ok(())
 }
 
 /// Starts what runs beside the requests; the handle is of what says of this server that it is there.
-fn start_tasks(server: &Arc<Server>, options: &Options, done: bootstrap::Done) -> JoinHandle<()> {
-    let own = server.clone();
+fn start_tasks(api: &Arc<Api>, options: &Options, done: bootstrap::Done) -> JoinHandle<()> {
+    let own = api.clone();
     tokio::spawn(tasks::keep("caches", move || {
         own.feed.clone().run(own.shutdown.clone())
     }));
-    let own = server.clone();
+    let own = api.clone();
     tokio::spawn(tasks::keep("custom resources", move || {
-        customs::follow::run(own.clone())
+        controllers::crd::run(own.backend.clone())
     }));
-    let own = server.clone();
+    let own = api.clone();
     tokio::spawn(tasks::keep("aggregated API servers", move || {
         aggregator::follow::run(own.clone())
     }));
     let interval = options.store.etcd_compaction_interval;
     if !interval.is_zero() {
-        let own = server.clone();
+        let own = api.clone();
         tokio::spawn(tasks::keep("compaction", move || {
             compact::run(own.store.clone(), interval, own.shutdown.clone())
         }));
     }
-    let (own, identity) = (server.clone(), identity(options));
+    let (own, identity) = (api.backend.clone(), identity(options));
     tokio::spawn(tasks::keep("own objects", move || {
         bootstrap::run(own.clone(), identity.clone(), done.clone())
     }))
@@ -112,68 +112,46 @@ fn identity(options: &Options) -> bootstrap::Identity {
     }
 }
 
-fn build(options: &Options, done: &bootstrap::Done, shutdown: &Shutdown) -> anyhow::Result<Arc<Server>> {
-    let own = options
-        .store
-        .etcd_certfile
-        .clone()
-        .zip(options.store.etcd_keyfile.clone());
-    let store = Etcd::new(&EndpointOptions {
-        servers: options.store.etcd_servers.clone(),
-        ca: options.store.etcd_cafile.clone(),
-        cert_key: own,
-    })?;
-    let keys = Keys::new(&options.store.etcd_prefix);
-    let progress = Progress::start(store.clone(), &keys.other("progress"));
-    let registry = Arc::new(Registry::new(&progress));
-    let feed = Arc::new(Feed::new(
-        store.clone(),
-        keys.root(),
-        registry.routes(),
-        progress.clone(),
-    ));
-    let reader = Arc::new(CacheReader::new(registry.clone()));
-    let auth_files = AuthFiles::new(options);
-    let auth = auth::build(options, &reader)?;
-    let metrics = Metrics::default();
-    let admission = auth::admission(options)?.each(|plugin| metrics.admission.observed(plugin));
+fn api(options: &Options, backend: Arc<Backend>) -> anyhow::Result<Api> {
+    let auth = auth::build(options, &backend.reader)?;
+    let admission = auth::admission(options)?.each(|plugin| backend.metrics.admission.observed(plugin));
     let address = SocketAddr::new(advertised(options), options.serving.secure_port).to_string();
-    let allocators = Allocators::new(options, &keys)?;
-    let followed = customs::Followed::default();
-    let checks = checks(&feed, &followed, done, shutdown);
-    Ok(Arc::new(Server {
+    Ok(Api {
         options: RequestOptions {
             request_timeout: options.request_timeout,
             allow_privileged: options.allow_privileged,
         },
         discovery: Discovery::new(&address, auth::oidc(options, &auth, &address)),
-        store,
-        keys,
-        progress,
-        feed,
-        bootstrapped: done.clone(),
-        registry,
-        followed,
-        reader,
         auth,
-        auth_files,
-        audit: Audit::new(&options.audit, &metrics.audits)?,
         admission,
         configured: Configured::default(),
-        hooks: Clients::default(),
         waiting: Waiting::new(options.max_mutating_requests_inflight),
         aggregator: Aggregator::new(&options.authn)?,
-        leases: Leases::new(options.event_ttl.as_secs().cast_signed()),
+        tokens: TokenOptions::new(options),
+        kubelets: Kubelets::new(&options.kubelet)?,
+        backend,
+    })
+}
+
+/// Builds the layers from the bottom up.
+fn build(options: &Options, done: &bootstrap::Done, shutdown: &Shutdown) -> anyhow::Result<Arc<Server>> {
+    let backend = Arc::new(backend(options, shutdown)?);
+    let auth_files = AuthFiles::new(options);
+    let api = Arc::new(api(options, backend)?);
+    let filters = Filters {
+        api: api.clone(),
+        auth_files,
+        audit: Audit::new(&options.audit, &api.metrics.audits)?,
         in_flight: InFlight::new(
             options.max_requests_inflight,
             options.max_mutating_requests_inflight,
         ),
-        allocators,
-        checks,
-        metrics,
-        tokens: TokenOptions::new(options),
-        kubelets: Kubelets::new(&options.kubelet)?,
-        shutdown: shutdown.clone(),
+    };
+    Ok(Arc::new(Server {
+        checks: checks(&api, done),
+        filters,
+        api,
+        bootstrapped: done.clone(),
     }))
 }
 
@@ -192,41 +170,4 @@ pub fn advertised(options: &Options) -> std::net::IpAddr {
             });
             route.map_or(std::net::Ipv4Addr::LOCALHOST.into(), |address| address.ip())
         })
-}
-
-/// By upstream's names. Readiness: the caches are full, custom resources are served, the server's own objects exist, and it
-/// is to go on.
-fn checks(
-    feed: &Arc<Feed>,
-    followed: &customs::Followed,
-    done: &bootstrap::Done,
-    shutdown: &Shutdown,
-) -> Checks {
-    let connected = |feed: &Arc<Feed>| {
-        let feed = feed.clone();
-        move || holds(feed.is_connected(), "the store does not answer")
-    };
-    let (informers, hooks) = (feed.clone(), done.clone());
-    let (followed, shutdown) = (followed.clone(), shutdown.clone());
-    Checks::default()
-        .live("log", || holds(!log_lines::are_blocked(), "logging blocked"))
-        .live("etcd", connected(feed))
-        .ready("etcd-readiness", connected(feed))
-        .ready("informer-sync", move || {
-            holds(informers.is_ready(), "the caches are being filled")
-        })
-        .started("poststarthook/crd-informer-synced", move || {
-            let why = "the definitions of custom resources are not served yet";
-            holds(followed.has_started(), why)
-        })
-        .started("poststarthook/rbac/bootstrap-roles", move || {
-            holds(hooks.is_done(), "the server's own objects are not there yet")
-        })
-        .ready("shutdown", move || {
-            holds(!shutdown.is_set(), "process is shutting down")
-        })
-}
-
-fn holds(condition: bool, otherwise: &str) -> Result<(), String> {
-    condition.then_some(()).ok_or_else(|| otherwise.to_owned())
 }

@@ -9,9 +9,9 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use keelson_machinery::{Status, Value};
 
-use super::text::{Stretches, Text};
-use crate::forms::message::Message;
-use crate::forms::row::Row;
+use super::text::{Interner, Text};
+use crate::cache::message::Message;
+use crate::cache::row::Row;
 use crate::storage::codec;
 use crate::wire::Rope;
 
@@ -41,7 +41,7 @@ impl Entry {
         served: codec::Served,
         fields: &[(impl AsRef<str>, String)],
         keep_parsed: bool,
-        stretches: &Stretches,
+        stretches: &Interner,
     ) -> Self {
         let mut joined = String::new();
         for (name, value) in fields {
@@ -277,7 +277,7 @@ mod tests {
             served,
             &[("spec.x", "1".to_owned())],
             false,
-            &Stretches::default(),
+            &Interner::default(),
         ))
     }
 

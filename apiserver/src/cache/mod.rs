@@ -6,9 +6,10 @@
 
 pub mod entry;
 pub mod feed;
+pub mod message;
 pub mod progress;
-pub mod reader;
 pub mod resource;
+pub mod row;
 pub mod selection;
 pub mod text;
 
@@ -16,3 +17,6 @@ pub use entry::{Entry, Event};
 pub use progress::Progress;
 pub use resource::{ResourceCache, Subscription};
 pub use selection::Selection;
+
+#[doc(hidden)]
+pub use crate::compat::reader;

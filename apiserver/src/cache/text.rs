@@ -43,7 +43,7 @@ impl Text {
     }
 
     /// An object's JSON, whose metadata stand at `metadata`.
-    pub fn of(json: Bytes, metadata: Range<usize>, stretches: &Stretches) -> Self {
+    pub fn of(json: Bytes, metadata: Range<usize>, stretches: &Interner) -> Self {
         let places: Vec<Range<usize>> = codec::owned_fields(&json, metadata)
             .into_iter()
             .filter(|place| place.len() >= SHARED_BYTES_MIN)
@@ -156,7 +156,7 @@ impl Text {
 
 /// The stretches that texts share; those that no text has any more are forgotten in time.
 #[derive(Debug, Default)]
-pub struct Stretches {
+pub struct Interner {
     known: Mutex<Known>,
 }
 
@@ -170,7 +170,7 @@ struct Known {
 /// Fewer stretches than this are not looked through for forgotten ones.
 const SWEEP_MIN: usize = 1_024;
 
-impl Stretches {
+impl Interner {
     /// The one copy of this text.
     fn of(&self, text: &[u8]) -> Bytes {
         let mut known = self.known.lock();
@@ -200,6 +200,9 @@ impl Stretches {
     }
 }
 
+#[doc(hidden)]
+pub use Interner as Stretches;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -220,14 +223,14 @@ mod tests {
         .into()
     }
 
-    fn text(json: &Bytes, stretches: &Stretches) -> Text {
+    fn text(json: &Bytes, stretches: &Interner) -> Text {
         let metadata = codec::member(json, 0, "metadata").unwrap();
         Text::of(json.clone(), metadata, stretches)
     }
 
     #[test]
     fn a_text_reads_as_it_was_and_shares_what_is_alike() {
-        let stretches = Stretches::default();
+        let stretches = Interner::default();
         let (a, b) = (fields("a"), fields("b"));
         let cases: &[(&[&str], usize)] = &[
             (&[], 0),
@@ -276,7 +279,7 @@ mod tests {
 
     #[test]
     fn what_no_text_has_any_more_is_forgotten() {
-        let stretches = Stretches::default();
+        let stretches = Interner::default();
         let kept = text(&object("x", &[&fields("a")]), &stretches);
         for number in 0..4 * SWEEP_MIN {
             text(&object("x", &[&fields(&format!("b{number}"))]), &stretches);
@@ -292,7 +295,7 @@ mod tests {
 
     #[test]
     fn a_mention_is_found_in_every_piece() {
-        let stretches = Stretches::default();
+        let stretches = Interner::default();
         let text = text(&object("x", &[&fields("a"), &fields("b")]), &stretches);
         for wanted in ["\"name\":\"x\"", "aaaa", "bbbb", "\"spec\":{"] {
             assert!(text.mentions(wanted.as_bytes()), "{wanted}");

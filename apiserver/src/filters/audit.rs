@@ -2,12 +2,12 @@
 
 use keelson_machinery::Status;
 
-use crate::context::Context;
-use crate::server::Server;
+use super::Filters;
+use crate::request::context::Context;
 
-pub fn apply(server: &Server, context: &mut Context) -> Result<(), Status> {
-    if let Some(audit) = &server.audit {
-        context.audit = audit.record(context, &server.metrics.audits);
+pub async fn apply(filters: &Filters, context: &mut Context) -> Result<(), Status> {
+    if let Some(audit) = &filters.audit {
+        context.audit = audit.record(context, &filters.api.metrics.audits);
     }
     Ok(())
 }

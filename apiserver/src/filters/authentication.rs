@@ -7,27 +7,31 @@ use keelson_auth::Credentials;
 use keelson_auth::authn::bearer;
 use keelson_machinery::Status;
 
-use crate::context::Context;
-use crate::server::Server;
+use super::Filters;
+use crate::request::context::Context;
 
-pub fn apply(server: &Server, context: &mut Context) -> Result<(), Status> {
-    server.auth_files.follow(&server.auth);
-    if server.auth.takes_certificates()
+pub async fn apply(filters: &Filters, context: &mut Context) -> Result<(), Status> {
+    filters.auth_files.follow(&filters.api.auth);
+    if filters.api.auth.takes_certificates()
         && let Some(ends_s) = context.peer.certificate_ends_s
     {
-        server.metrics.certificate_shown(ends_s, context.now);
+        filters.api.metrics.certificate_shown(ends_s, context.now);
     }
     let credentials = Credentials {
         client_certificates: &context.peer.certificates,
         headers: &context.parts.headers,
     };
     let start = Instant::now();
-    let outcome = server.auth.authenticator.authenticate(&credentials, context.now);
-    let metrics = &server.metrics.authentication;
+    let outcome = filters
+        .api
+        .auth
+        .authenticator
+        .authenticate(&credentials, context.now);
+    let metrics = &filters.api.metrics.authentication;
     metrics.attempted(&outcome, start.elapsed());
     context.parts.headers.remove(AUTHORIZATION);
     bearer::strip(&mut context.parts.headers);
-    if let Some(proxy) = &server.auth.front_proxy {
+    if let Some(proxy) = &filters.api.auth.front_proxy {
         proxy.strip(&mut context.parts.headers);
     }
     match outcome {

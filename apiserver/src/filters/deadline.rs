@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use keelson_machinery::{Status, time};
 
-use crate::context::Context;
-use crate::server::Server;
+use super::Filters;
+use crate::request::context::Context;
 
-pub fn apply(server: &Server, context: &mut Context) -> Result<(), Status> {
+pub async fn apply(filters: &Filters, context: &mut Context) -> Result<(), Status> {
     if context.info.is_long_running() {
         return Ok(());
     }
-    let limit = server.options.request_timeout;
+    let limit = filters.api.options.request_timeout;
     let asked = match context.query.get("timeout") {
         None | Some("") => limit,
         Some(text) => {

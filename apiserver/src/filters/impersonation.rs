@@ -3,12 +3,12 @@
 use keelson_auth::impersonation;
 use keelson_machinery::Status;
 
-use crate::context::Context;
-use crate::server::Server;
+use super::Filters;
+use crate::request::context::Context;
 
-pub fn apply(server: &Server, context: &mut Context) -> Result<(), Status> {
+pub async fn apply(filters: &Filters, context: &mut Context) -> Result<(), Status> {
     let headers = &context.parts.headers;
-    if let Some(user) = impersonation::resolve(headers, &context.user, &*server.auth.authorizer)? {
+    if let Some(user) = impersonation::resolve(headers, &context.user, &*filters.api.auth.authorizer)? {
         context.user = user;
         impersonation::strip(&mut context.parts.headers);
     }

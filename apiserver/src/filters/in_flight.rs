@@ -10,9 +10,9 @@ use keelson_auth::user::MASTERS;
 use keelson_machinery::Status;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::context::Context;
+use super::Filters;
 use crate::limits::LONG_RUNNING_MAX;
-use crate::server::Server;
+use crate::request::context::Context;
 use crate::wire::RequestInfo;
 
 /// The places for requests in flight; `None`: no limit.
@@ -87,9 +87,9 @@ fn is_heartbeat(info: &RequestInfo) -> bool {
     )
 }
 
-pub fn apply(server: &Server, context: &mut Context) -> Result<(), Status> {
+pub async fn apply(filters: &Filters, context: &mut Context) -> Result<(), Status> {
     if !context.user.in_group(MASTERS) {
-        context.permit = server.in_flight.take(&context.info)?;
+        context.permit = filters.in_flight.take(&context.info)?;
     }
     Ok(())
 }

@@ -3,7 +3,7 @@
 //! Answers are followed to their end: a list's size is known when its last piece was sent; a watch runs until its body is
 //! dropped, and what goes on as an upgraded connection (exec, attach, port-forward) until that ends.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use http::{HeaderMap, StatusCode, header};
 use keelson_base::metrics::Registry;
@@ -12,10 +12,9 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
-use tokio::sync::OwnedSemaphorePermit;
 
-use crate::audit::Record;
-use crate::context::Context;
+use crate::request::Running;
+use crate::request::context::Context;
 use crate::wire::{Body, RequestInfo, Response, Rope};
 
 /// What every metric of requests is labeled by.
@@ -287,37 +286,6 @@ fn verb(info: &RequestInfo, headers: &HeaderMap) -> String {
         "update" => "PUT".to_owned(),
         "patch" if applies() => "APPLY".to_owned(),
         other => other.to_ascii_uppercase(),
-    }
-}
-
-/// A long-running request while it lives, with its place among them.
-#[derive(Debug)]
-pub struct Running {
-    gauge: Gauge,
-    _place: Option<OwnedSemaphorePermit>,
-    ending: OnceLock<Box<Record>>,
-}
-
-impl Running {
-    fn new(gauge: Gauge, place: Option<OwnedSemaphorePermit>) -> Self {
-        gauge.inc();
-        Self {
-            gauge,
-            _place: place,
-            ending: OnceLock::new(),
-        }
-    }
-
-    /// Drops this at the request's end.
-    pub fn end_with(&self, ending: Box<Record>) {
-        // A request is answered once.
-        let _ = self.ending.set(ending);
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        self.gauge.dec();
     }
 }
 

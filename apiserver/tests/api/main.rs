@@ -21,6 +21,7 @@ mod field_validation;
 mod history;
 mod hook;
 mod hostile;
+mod layers;
 mod metrics;
 mod operations;
 mod patches;

@@ -1,7 +1,7 @@
 //! The cache under the loads it is bounded for: many readers, slow watchers, long histories, many pods.
 
 use super::*;
-use crate::cache::text::Stretches;
+use crate::cache::text::Interner;
 use crate::storage::Etcd;
 use crate::storage::codec;
 
@@ -19,7 +19,7 @@ fn entry(key: &str, node: &str, revision: i64, padding: usize) -> Entry {
         "x".repeat(padding)
     );
     let served = codec::with_revision(text.as_bytes(), revision).unwrap();
-    let stretches = Stretches::default();
+    let stretches = Interner::default();
     Entry::new(
         key,
         revision,

@@ -1,0 +1,187 @@
+//! What the server makes itself, once the caches are full: namespaces, policy, the `kubernetes` Service,
+//! APIServices.
+
+pub mod authentication_config;
+pub mod identity_lease;
+pub mod kubernetes_service;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures::{StreamExt, TryStreamExt};
+use keelson_auth::bootstrap::{self, Action};
+use keelson_machinery::{GroupResource, ObjectReader, Status, Value, meta};
+use serde_json::{Map, json};
+use tokio::sync::watch;
+
+use crate::handlers::aggregator::register;
+use crate::registry::Backend;
+use crate::registry::allocators::repair::Repair;
+
+/// Objects written at once.
+const WRITES_MAX: usize = 32;
+
+/// How far it is.
+#[derive(Clone, Debug, Default)]
+pub struct Done {
+    /// Namespaces, roles and bindings are there.
+    policy: Arc<watch::Sender<bool>>,
+    all: Arc<AtomicBool>,
+}
+
+impl Done {
+    pub fn is_done(&self) -> bool {
+        self.all.load(Ordering::Relaxed)
+    }
+
+    /// Returns once the policy is there, or after `patience`.
+    pub async fn wait_policy(&self, patience: Duration) {
+        if *self.policy.borrow() {
+            return;
+        }
+        let mut policy = self.policy.subscribe();
+        // Late is no error: what of the policy is in the store already holds.
+        let _ = tokio::time::timeout(patience, policy.wait_for(|there| *there)).await;
+    }
+}
+
+/// What the server's own objects say of it.
+#[derive(Clone, Debug)]
+pub struct Identity {
+    pub place: kubernetes_service::Place,
+    pub hostname: String,
+    pub authentication: Map<String, Value>,
+}
+
+/// Makes everything; tries again until it is made. Then keeps alive what says that this server is.
+pub async fn run(backend: Arc<Backend>, identity: Identity, done: Done) {
+    let mut pause = Duration::from_millis(20);
+    let mut repair = Repair::default();
+    loop {
+        if backend.feed.is_ready() {
+            match all(&backend, &identity, &done, &mut repair).await {
+                Ok(()) => {
+                    done.all.store(true, Ordering::Relaxed);
+                    let id = uuid::Uuid::new_v4().to_string();
+                    tokio::join!(
+                        kubernetes_service::keep(backend.clone(), identity.place),
+                        identity_lease::keep(backend.clone(), identity.hostname.clone(), id),
+                        repair.keep(backend.clone()),
+                    );
+                    return;
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "the server's own objects could not be made; trying again")
+                }
+            }
+        }
+        tokio::select! {
+            () = backend.shutdown.wait() => return,
+            () = tokio::time::sleep(pause) => {}
+        }
+        if backend.feed.is_ready() {
+            pause = (pause * 2).min(Duration::from_secs(2));
+        }
+    }
+}
+
+async fn all(backend: &Backend, identity: &Identity, done: &Done, repair: &mut Repair) -> Result<(), Status> {
+    policy(backend).await?;
+    done.policy.send_replace(true);
+    authentication_config::write(backend, &identity.authentication).await?;
+    service_cidr(backend).await?;
+    kubernetes_service::service(backend, identity.place).await?;
+    register::own_groups(backend).await?;
+    repair.pass(backend).await
+}
+
+/// The default ServiceCIDR: the flag's ranges.
+async fn service_cidr(backend: &Backend) -> Result<(), Status> {
+    let resource = GroupResource::new("networking.k8s.io", "servicecidrs");
+    let cidrs: Vec<String> = backend
+        .allocators
+        .ips
+        .ranges()
+        .iter()
+        .map(ToString::to_string)
+        .collect();
+    let now = keelson_machinery::time::format_rfc3339(jiff::Timestamp::now());
+    let object = json!({
+        "metadata": {"name": "kubernetes"},
+        "spec": {"cidrs": cidrs},
+        "status": {"conditions": [{
+            "type": "Ready", "status": "True", "reason": "", "lastTransitionTime": now,
+            "message": "Kubernetes default Service CIDR is ready",
+        }]},
+    });
+    backend.create_own(&resource, object).await.map(drop)
+}
+
+/// Namespaces, roles, bindings, priority classes, flow control.
+async fn policy(backend: &Backend) -> Result<(), Status> {
+    let shipped: Vec<_> = bootstrap::objects()
+        .into_iter()
+        .filter(|(resource, _)| backend.registry.cached(resource).is_some())
+        .collect();
+    let actions = bootstrap::plan(&shipped, |resource, namespace, name| {
+        backend.reader.get(resource, namespace, name)
+    });
+    // None needs another; side by side they share the store's syncs.
+    futures::stream::iter(actions)
+        .map(|action| apply(backend, action))
+        .buffer_unordered(WRITES_MAX)
+        .try_collect()
+        .await
+}
+
+async fn apply(backend: &Backend, action: Action) -> Result<(), Status> {
+    match action {
+        Action::Create { resource, object } => backend.create_own(&resource, object).await.map(drop),
+        Action::Update { resource, object } => update(backend, &resource, object).await,
+        Action::Recreate {
+            resource,
+            uid,
+            object,
+        } => {
+            let (namespace, name) = (meta::namespace(&object), meta::name(&object));
+            backend
+                .delete_own(&resource, namespace, name, |stored| meta::uid(stored) == uid)
+                .await?;
+            backend.create_own(&resource, object).await.map(drop)
+        }
+    }
+}
+
+async fn update(backend: &Backend, resource: &GroupResource, object: Value) -> Result<(), Status> {
+    let version = meta::resource_version(&object).to_owned();
+    let (namespace, name) = (
+        meta::namespace(&object).to_owned(),
+        meta::name(&object).to_owned(),
+    );
+    backend
+        .update_own(resource, &namespace, &name, |stored| {
+            stored
+                .is_some_and(|stored| meta::resource_version(stored) == version)
+                .then(|| object.clone())
+        })
+        .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn requests_wait_for_the_policy_and_not_for_ever() {
+        let done = Done::default();
+        done.wait_policy(Duration::from_millis(1)).await;
+        let waiting = tokio::spawn({
+            let done = done.clone();
+            async move { done.wait_policy(Duration::from_secs(3_600)).await }
+        });
+        done.policy.send_replace(true);
+        waiting.await.unwrap();
+        assert!(!done.is_done(), "the rest may take longer");
+    }
+}

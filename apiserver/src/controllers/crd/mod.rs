@@ -1,0 +1,168 @@
+//! Follows the definitions: accepts their names, serves what they define, says so, and empties them before they go.
+//!
+//! The thin driver around [`lifecycle`], which decides. Several servers may do the same at once: each step is a change of
+//! the definition as it is in the store, and one that another server took is none any more.
+
+mod cleanup;
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use keelson_kinds::extensions::lifecycle;
+use keelson_machinery::{ObjectReader, Status, Value, meta};
+
+use crate::registry::Backend;
+use crate::registry::changes::Changes;
+use crate::registry::crd::{CustomResources, DEFINITIONS, Defined};
+use crate::tasks;
+
+/// Runs until shutdown.
+pub async fn run(backend: Arc<Backend>) {
+    let shutdown = backend.shutdown.clone();
+    tokio::select! {
+        () = shutdown.wait() => {}
+        () = follow(backend) => {}
+    }
+}
+
+async fn follow(backend: Arc<Backend>) {
+    while !backend.feed.wait_ready(Duration::from_secs(60)).await {}
+    let mut changes = Changes::new(&backend, vec![DEFINITIONS], None);
+    let mut follower = Follower {
+        backend: backend.clone(),
+        looked_at: HashMap::new(),
+        emptied: HashSet::new(),
+    };
+    loop {
+        let outcome = follower.sync().await;
+        changes.next_look(outcome, "custom resources").await;
+    }
+}
+
+struct Follower {
+    backend: Arc<Backend>,
+    /// Definitions that need nothing, by name, and the version they were looked at in.
+    looked_at: HashMap<String, String>,
+    /// Definitions whose instances are being deleted, by uid.
+    emptied: HashSet<String>,
+}
+
+impl Follower {
+    /// One look at all definitions. What is written here comes back as a change and is looked at again.
+    async fn sync(&mut self) -> Result<(), Status> {
+        let backend = self.backend.clone();
+        let generation = backend.reader.generation(&DEFINITIONS);
+        let all = backend.reader.list(&DEFINITIONS, None);
+        self.serve(&all).await?;
+        backend.followed.reached(generation.max(1));
+        self.looked_at
+            .retain(|name, _| all.iter().any(|definition| meta::name(definition) == name));
+        self.emptied
+            .retain(|uid| all.iter().any(|definition| meta::uid(definition) == uid));
+        // One that cannot be written does not hold up the others.
+        let mut outcome = Ok(());
+        for definition in &all {
+            let (name, version) = (meta::name(definition), meta::resource_version(definition));
+            if self.looked_at.get(name).is_some_and(|seen| seen == version) {
+                continue;
+            }
+            if let Err(error) = self.advance(definition, &all).await {
+                outcome = Err(error);
+                continue;
+            }
+            // One without its names gets them when another definition gives them up.
+            if lifecycle::is_true(definition, "NamesAccepted") {
+                self.looked_at.insert(name.to_owned(), version.to_owned());
+            }
+        }
+        outcome
+    }
+
+    /// The next step in a definition's life.
+    async fn advance(&mut self, definition: &Arc<Value>, all: &[Arc<Value>]) -> Result<(), Status> {
+        let now = Timestamp::now();
+        let name = meta::name(definition);
+        if lifecycle::named(definition, all, now).is_some() {
+            // Another one may have got the same names since, from the last step here or from another server.
+            self.backend.progress.wait_current().await?;
+            let all = self.backend.reader.list(&DEFINITIONS, None);
+            return write(&self.backend, name, |stored| lifecycle::named(stored, &all, now)).await;
+        }
+        if lifecycle::established(definition, now).is_some() {
+            return write(&self.backend, name, |stored| lifecycle::established(stored, now)).await;
+        }
+        if lifecycle::is_cleaned_up(definition) && self.emptied.insert(meta::uid(definition).to_owned()) {
+            let (backend, name) = (self.backend.clone(), name.to_owned());
+            tokio::spawn(tasks::keep("clean-up of custom resources", move || {
+                cleanup::run(backend.clone(), name.clone())
+            }));
+        }
+        Ok(())
+    }
+
+    /// Serves what the definitions define now.
+    async fn serve(&self, all: &[Arc<Value>]) -> Result<(), Status> {
+        let (backend, old) = (&self.backend, self.backend.registry.custom_resources());
+        let mut new = CustomResources::default();
+        let mut made: Vec<Arc<Defined>> = Vec::new();
+        for definition in all.iter().filter(|definition| lifecycle::is_served(definition)) {
+            let name = meta::name(definition);
+            let kept = old.0.get(name).and_then(|defined| defined.renewed(definition));
+            let defined = Arc::new(match kept {
+                Some(kept) => kept,
+                None => {
+                    let defined = Defined::new(definition, backend);
+                    let added = backend.feed.add(defined.storage_prefix(), defined.routes());
+                    if let Err(error) = added.await {
+                        made.iter()
+                            .chain([&Arc::new(defined)])
+                            .for_each(|one| self.forget(one));
+                        return Err(error.into());
+                    }
+                    defined
+                }
+            });
+            if !old.0.get(name).is_some_and(|old| is_same(old, &defined)) {
+                made.push(defined.clone());
+            }
+            new.0.insert(name.to_owned(), defined);
+        }
+        let gone = old.0.iter().filter(|(name, old)| {
+            let now = new.0.get(*name);
+            !now.is_some_and(|now| is_same(old, now))
+        });
+        let gone: Vec<Arc<Defined>> = gone.map(|(_, defined)| defined.clone()).collect();
+        backend.registry.set_custom_resources(new);
+        gone.iter().for_each(|defined| self.forget(defined));
+        Ok(())
+    }
+
+    /// Ends what is fed and watched of a definition that is served no more, or otherwise.
+    fn forget(&self, defined: &Defined) {
+        let caches = defined.caches();
+        self.backend.feed.remove(defined.storage_prefix(), &caches);
+        caches.iter().for_each(|cache| cache.end_watches());
+    }
+}
+
+/// Whether both are served by the same caches.
+fn is_same(a: &Defined, b: &Defined) -> bool {
+    match (a.versions.first(), b.versions.first()) {
+        (Some(a), Some(b)) => Arc::ptr_eq(&a.served, &b.served),
+        (None, None) => true,
+        _ => false,
+    }
+}
+
+/// Changes a definition in the store, where `step` still finds something to do.
+pub(super) async fn write(
+    backend: &Backend,
+    name: &str,
+    step: impl Fn(&Value) -> Option<Value>,
+) -> Result<(), Status> {
+    backend
+        .update_own(&DEFINITIONS, "", name, |stored| step(stored?))
+        .await
+}

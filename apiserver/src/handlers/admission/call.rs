@@ -1,0 +1,74 @@
+//! Calls one admission webhook, records its metrics and applies its failure policy.
+
+use std::time::Instant;
+
+use keelson_admission::dynamic::Seen;
+use keelson_admission::dynamic::webhook::Answer;
+use keelson_auth::user::MASTERS;
+use keelson_machinery::Status;
+
+use super::Question;
+use crate::handlers::Api;
+use crate::metrics::{Asked, Step};
+use crate::outbound::webhook::{Call, Failure};
+
+/// Asks a webhook and counts how it went. `None`: it failed, and its failure policy ignores that.
+///
+/// # Errors
+/// It failed, or must not be asked at all, or too many wait for it.
+pub(super) async fn call(
+    api: &Api,
+    seen: &Seen<'_>,
+    question: &Question<'_>,
+    step: Step,
+) -> Result<Option<Answer>, Status> {
+    let webhook = question.webhook;
+    // Who has no limit elsewhere has none here.
+    let is_counted = !seen.attributes.user.in_group(MASTERS);
+    let _waiter = match is_counted {
+        true => Some(api.waiting.join(&webhook.key)?),
+        false => None,
+    };
+    let uid = uuid::Uuid::new_v4().to_string();
+    let review = webhook.review(seen, question.form, &question.object, &question.old, &uid)?;
+    let start = Instant::now();
+    let call = Call {
+        place: &webhook.place,
+        ca_bundle: &webhook.ca_bundle,
+        timeout: webhook.timeout,
+    };
+    let answer = match api.webhooks.post(call, &review).await {
+        Ok(body) => webhook
+            .answer(&body, &uid, step == Step::Admit)
+            .map_err(|why| Failure::new(format!("received invalid webhook response: {why}"))),
+        Err(failure) => Err(failure.within("failed to call webhook")),
+    };
+    api.metrics.hooks.asked(&Asked {
+        name: &webhook.name,
+        operation: seen.attributes.operation,
+        step,
+        answer: answer
+            .as_ref()
+            .ok()
+            .map(|answer| answer.refusal.as_ref().map(|refusal| refusal.code)),
+        ignored: webhook.ignores_failure,
+        took: start.elapsed(),
+    });
+    match answer {
+        Ok(answer) => Ok(Some(answer)),
+        Err(Failure { logged, told }) => {
+            let open = webhook.ignores_failure;
+            tracing::warn!(
+                webhook = webhook.name,
+                open,
+                why = logged,
+                "failed calling webhook"
+            );
+            if open {
+                Ok(None)
+            } else {
+                Err(webhook.failed(&told))
+            }
+        }
+    }
+}

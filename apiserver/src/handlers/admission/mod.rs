@@ -1,0 +1,118 @@
+//! Webhooks and policies, run: the drivers of `keelson_admission::dynamic`, between the stages of the admission chain.
+//!
+//! Order, as upstream: mutating policies, mutating webhooks one after the other, and both once more where something
+//! changed; after the kind's own validation, validating policies, then all validating webhooks at once.
+
+mod authorizer;
+mod call;
+mod configured;
+mod mutate;
+mod validate;
+mod versions;
+mod waiting;
+
+use keelson_admission::dynamic::Seen;
+use keelson_admission::dynamic::inputs::Inputs;
+use keelson_admission::dynamic::webhook::Webhook;
+use keelson_admission::{AdmissionAttributes, Operation};
+use keelson_machinery::{Status, Value};
+use serde_json::json;
+
+use crate::handlers::Api;
+use crate::registry::aside;
+use crate::request::context::Context;
+
+use versions::Shown;
+
+pub use configured::Configured;
+pub use mutate::mutate;
+pub use validate::validate;
+pub use waiting::Waiting;
+
+/// A webhook that is to be asked, and what it shall see.
+struct Question<'a> {
+    webhook: &'a Webhook,
+    form: usize,
+    object: Value,
+    old: Value,
+}
+
+/// Whether the webhook is to be asked about the write.
+///
+/// # Errors
+/// That cannot be told, and the webhook must not be left out.
+async fn question<'a>(
+    api: &Api,
+    context: &Context,
+    (seen, versions): (&Seen<'_>, &Shown),
+    webhook: &'a Webhook,
+    object: &Value,
+) -> Result<Option<Question<'a>>, Status> {
+    loop {
+        let question = question_at_hand(api, context, seen, webhook, object);
+        if !versions.complete(api).await? {
+            return question;
+        }
+    }
+}
+
+fn question_at_hand<'a>(
+    api: &Api,
+    context: &Context,
+    seen: &Seen<'_>,
+    webhook: &'a Webhook,
+    object: &Value,
+) -> Result<Option<Question<'a>>, Status> {
+    let Some(form) = webhook.matching.matches_by_rule(seen, object, &*api.reader)? else {
+        return Ok(None);
+    };
+    let shown = |object: &Value| match object {
+        Value::Null => Value::Null,
+        object => seen.versions.shown(object, form),
+    };
+    let question = Question {
+        webhook,
+        form,
+        object: shown(object),
+        old: seen.attributes.old.map_or(Value::Null, shown),
+    };
+    if webhook.conditions.is_empty() {
+        return Ok(Some(question));
+    }
+    let authorizer = authorizer::of(api, context);
+    let (object_shown, old) = (&question.object, &question.old);
+    let inputs = Inputs::new(seen, form, object_shown, old, &*api.reader, &authorizer);
+    match aside(|| webhook.conditions.hold(&inputs)) {
+        Ok(holds) => Ok(holds.then_some(question)),
+        Err(_) if webhook.ignores_failure => Ok(None),
+        Err(why) => Err(seen.attributes.forbidden(object, &why)),
+    }
+}
+
+/// The options of the write as an object; those of a delete came as one.
+fn options(context: &Context, a: &AdmissionAttributes<'_>) -> Value {
+    let kind = match a.operation {
+        Operation::Create => "CreateOptions",
+        Operation::Update => "UpdateOptions",
+        Operation::Delete => "DeleteOptions",
+        Operation::Connect => return Value::Null,
+    };
+    let mut options = a.options.clone();
+    if !options.is_object() {
+        options = json!({});
+    }
+    options["kind"] = kind.into();
+    options["apiVersion"] = "meta.k8s.io/v1".into();
+    if a.operation == Operation::Delete {
+        return options;
+    }
+    for name in ["fieldManager", "fieldValidation"] {
+        if let Some(value) = context.query.get(name).filter(|value| !value.is_empty()) {
+            options[name] = value.into();
+        }
+    }
+    if a.dry_run {
+        options["dryRun"] = json!(["All"]);
+    }
+    options
+}

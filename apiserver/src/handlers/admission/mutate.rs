@@ -1,0 +1,158 @@
+//! What changes an object: mutating policies and webhooks, in two rounds where it takes them.
+
+use std::sync::Arc;
+
+use keelson_admission::dynamic::policy::{self, Policy};
+use keelson_admission::dynamic::reinvocation::Reinvocation;
+use keelson_admission::dynamic::webhook::Webhook;
+use keelson_admission::dynamic::{Seen, is_exempt};
+use keelson_admission::plugins::{MUTATING_POLICY, MUTATING_WEBHOOK};
+use keelson_machinery::{Status, Value};
+
+use super::versions::Shown;
+use super::{authorizer, options, question};
+use crate::handlers::Api;
+use crate::handlers::verbs::admit::Write;
+use crate::metrics::Step;
+use crate::registry::aside;
+use crate::request::context::Context;
+
+/// What is configured, as it was when the write came in.
+struct Configured {
+    policies: Arc<Vec<Policy>>,
+    webhooks: Arc<Vec<Webhook>>,
+}
+
+/// Changes the object as policies and webhooks say. Where any did, the plugins of the chain are asked once more, and so
+/// are those policies and webhooks that want to be.
+///
+/// # Errors
+/// One refuses, or failed and must not.
+pub async fn mutate(
+    api: &Api,
+    context: &mut Context,
+    write: &Write<'_>,
+    object: &mut Value,
+) -> Result<(), Status> {
+    let (reader, chain) = (&*api.reader, &api.admission);
+    let configured = Configured {
+        policies: match chain.runs(MUTATING_POLICY) {
+            true => api.configured.mutating_policies(reader),
+            false => Arc::default(),
+        },
+        webhooks: match chain.runs(MUTATING_WEBHOOK) {
+            true => api.configured.mutating_webhooks(reader),
+            false => Arc::default(),
+        },
+    };
+    if configured.policies.is_empty() && configured.webhooks.is_empty() {
+        return Ok(());
+    }
+    let mut attributes = write.attributes(api, context);
+    if is_exempt(&attributes) {
+        return Ok(());
+    }
+    let options = options(context, &attributes);
+    attributes.options = &options;
+    let versions = Shown::new(api, &write.target.served, &write.kind);
+    let seen = Seen {
+        attributes: &attributes,
+        versions: &versions,
+    };
+    let (mut policies, mut webhooks) = (Reinvocation::default(), Reinvocation::default());
+    if round(
+        api,
+        context,
+        (&seen, &versions),
+        &configured,
+        object,
+        (&mut policies, &mut webhooks),
+    )
+    .await?
+    {
+        chain.mutate(&write.attributes(api, context), object, reader)?;
+        policies.start_again(object);
+        webhooks.start_again(object);
+        round(
+            api,
+            context,
+            (&seen, &versions),
+            &configured,
+            object,
+            (&mut policies, &mut webhooks),
+        )
+        .await?;
+    }
+    Ok(())
+}
+
+/// `true`: the object was changed.
+async fn round(
+    api: &Api,
+    context: &mut Context,
+    (seen, versions): (&Seen<'_>, &Shown),
+    configured: &Configured,
+    object: &mut Value,
+    (policies, webhooks): (&mut Reinvocation, &mut Reinvocation),
+) -> Result<bool, Status> {
+    let mut changed = false;
+    let (own, reader) = (&configured.policies, &*api.reader);
+    if policy::concern(own, seen, object, reader) {
+        let authorizer = authorizer::of(api, context);
+        let kept = versions
+            .are_converted()
+            .then(|| (object.clone(), policies.clone()));
+        let before = std::mem::take(object);
+        let mut outcome = aside(|| policy::mutate(own, seen, before, reader, &authorizer, policies));
+        while let Some((before, rounds)) = &kept
+            && versions.complete(api).await?
+        {
+            policies.clone_from(rounds);
+            outcome = aside(|| policy::mutate(own, seen, before.clone(), reader, &authorizer, policies));
+        }
+        let mutated = outcome?;
+        *object = mutated.object;
+        changed = mutated.changed;
+    }
+    policies.end_round(object);
+    for webhook in configured.webhooks.iter() {
+        changed |= ask(api, context, (seen, versions), webhook, object, webhooks).await?;
+    }
+    webhooks.end_round(object);
+    Ok(changed)
+}
+
+/// Asks one webhook, where it is to be asked, and does what it says.
+async fn ask(
+    api: &Api,
+    context: &mut Context,
+    (seen, versions): (&Seen<'_>, &Shown),
+    webhook: &Webhook,
+    object: &mut Value,
+    rounds: &mut Reinvocation,
+) -> Result<bool, Status> {
+    if !rounds.takes(&webhook.key) {
+        return Ok(false);
+    }
+    let Some(question) = question(api, context, (seen, versions), webhook, object).await? else {
+        return Ok(false);
+    };
+    let Some(answer) = super::call::call(api, seen, &question, Step::Admit).await? else {
+        return Ok(false);
+    };
+    for warning in answer.warnings {
+        context.warn(warning);
+    }
+    if let Some(refusal) = answer.refusal {
+        return Err(refusal);
+    }
+    let mut changed = false;
+    if let Some(operations) = answer.patch {
+        let patched = webhook.patched(&question.object, &operations)?;
+        let made = versions.taken_back(api, patched, question.form).await?;
+        changed = made != *object;
+        *object = made;
+    }
+    rounds.asked(webhook.key.clone(), changed, webhook.reinvoked);
+    Ok(changed)
+}

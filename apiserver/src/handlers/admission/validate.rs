@@ -1,0 +1,97 @@
+//! What refuses an object: validating policies, then validating webhooks, all at once.
+
+use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt};
+use keelson_admission::dynamic::policy;
+use keelson_admission::dynamic::webhook::Answer;
+use keelson_admission::dynamic::{Seen, is_exempt};
+use keelson_admission::plugins::{VALIDATING_POLICY, VALIDATING_WEBHOOK};
+use keelson_machinery::{Status, Value};
+
+use super::versions::Shown;
+use super::{authorizer, options, question};
+use crate::handlers::Api;
+use crate::handlers::verbs::admit::Write;
+use crate::limits::WEBHOOKS_AT_ONCE;
+use crate::metrics::Step;
+use crate::registry::aside;
+use crate::request::context::Context;
+
+/// Lets policies and webhooks look at the object as it will be stored; null for deletes.
+///
+/// # Errors
+/// One refuses, or failed and must not.
+pub async fn validate(
+    api: &Api,
+    context: &mut Context,
+    write: &Write<'_>,
+    object: &Value,
+) -> Result<(), Status> {
+    let (reader, chain) = (&*api.reader, &api.admission);
+    let policies = api.configured.validating_policies(reader);
+    let webhooks = api.configured.validating_webhooks(reader);
+    let (has_policies, has_webhooks) = (
+        chain.runs(VALIDATING_POLICY) && !policies.is_empty(),
+        chain.runs(VALIDATING_WEBHOOK) && !webhooks.is_empty(),
+    );
+    if !has_policies && !has_webhooks {
+        return Ok(());
+    }
+    let mut attributes = write.attributes(api, context);
+    if is_exempt(&attributes) {
+        return Ok(());
+    }
+    let options = options(context, &attributes);
+    attributes.options = &options;
+    let versions = Shown::new(api, &write.target.served, &write.kind);
+    let seen = Seen {
+        attributes: &attributes,
+        versions: &versions,
+    };
+    if has_policies && policy::concern(&policies, &seen, object, reader) {
+        let authorizer = authorizer::of(api, context);
+        let verdict = loop {
+            let verdict = aside(|| policy::validate(&policies, &seen, object, reader, &authorizer));
+            if !versions.complete(api).await? {
+                break verdict;
+            }
+        };
+        for check in verdict.checks {
+            api.metrics.hooks.checked(check);
+        }
+        for warning in verdict.warnings {
+            context.warn(warning);
+        }
+        if let Some(refusal) = verdict.refusal {
+            return Err(refusal);
+        }
+    }
+    if !has_webhooks {
+        return Ok(());
+    }
+    let mut questions = Vec::new();
+    for webhook in webhooks.iter() {
+        questions.extend(question(api, context, (&seen, &versions), webhook, object).await?);
+    }
+    // Nobody waits for another; what is told is told in the order of the configurations.
+    let mut asked: Vec<BoxFuture<'_, Result<Option<Answer>, Status>>> = Vec::new();
+    for question in &questions {
+        asked.push(super::call::call(api, &seen, question, Step::Validate).boxed());
+    }
+    let answers: Vec<_> = futures::stream::iter(asked)
+        .buffered(WEBHOOKS_AT_ONCE)
+        .collect()
+        .await;
+    let mut refusal = None;
+    for answer in answers {
+        match answer {
+            Ok(None) => {}
+            Ok(Some(answer)) => {
+                answer.warnings.into_iter().for_each(|text| context.warn(text));
+                refusal = refusal.or(answer.refusal);
+            }
+            Err(failure) => refusal = refusal.or(Some(failure)),
+        }
+    }
+    refusal.map_or(Ok(()), Err)
+}

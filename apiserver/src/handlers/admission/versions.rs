@@ -1,0 +1,138 @@
+//! The versions in which the object of a write can be shown to webhooks and policies.
+
+use std::sync::Arc;
+
+use futures::FutureExt;
+use keelson_admission::dynamic::{Form, Versions};
+use keelson_machinery::{GroupVersionKind, Status, Value};
+use keelson_schema::decode;
+use keelson_schema::types::{self, TypeDef};
+
+use crate::handlers::Api;
+use crate::handlers::verbs::decode::check_kind;
+use crate::registry::Served;
+use crate::registry::crd::Views;
+
+/// The object of one write.
+pub struct Shown {
+    forms: Vec<Form>,
+    /// One for each form; none for objects that are no whole resource: `Scale`, `Binding`, the options of `exec`.
+    served: Vec<Arc<Served>>,
+    /// The definition of such an object.
+    part: Option<&'static TypeDef>,
+    /// What a webhook made of the object, where one converts it.
+    views: Option<Views>,
+}
+
+impl Shown {
+    /// `kind` is the object's own. Whole resources are also shown as every other version they are served in.
+    pub fn new(api: &Api, served: &Arc<Served>, kind: &GroupVersionKind) -> Self {
+        let form = |served: &Arc<Served>| Form {
+            resource: served.info.group_version_resource(),
+            kind: served.gvk.clone(),
+        };
+        if *kind != served.gvk {
+            let own = Form {
+                kind: kind.clone(),
+                ..form(served)
+            };
+            return Self {
+                forms: vec![own],
+                served: Vec::new(),
+                part: types::of_kind(kind),
+                views: None,
+            };
+        }
+        let others = api.registry.equivalents(served);
+        let all: Vec<Arc<Served>> = [served.clone()].into_iter().chain(others).collect();
+        Self {
+            forms: all.iter().map(form).collect(),
+            served: all,
+            part: None,
+            views: Views::of(&served.hub),
+        }
+    }
+
+    /// Whether objects are shown as a webhook converts them.
+    pub fn are_converted(&self) -> bool {
+        self.views.is_some()
+    }
+
+    /// To be asked after everything that looked at objects here. `true`: what it saw was not complete, and it must look
+    /// again.
+    ///
+    /// # Errors
+    /// The webhook that converts them does not.
+    pub async fn complete(&self, api: &Api) -> Result<bool, Status> {
+        match &self.views {
+            Some(views) => views.complete(api).boxed().await,
+            None => Ok(false),
+        }
+    }
+
+    /// [`Versions::taken`], once everything is there that it takes.
+    ///
+    /// # Errors
+    /// As that, and as [`Self::complete`].
+    pub async fn taken_back(&self, api: &Api, shown: Value, form: usize) -> Result<Value, Status> {
+        if !self.are_converted() {
+            return self.taken(shown, form);
+        }
+        loop {
+            let taken = self.taken(shown.clone(), form);
+            if !self.complete(api).await? {
+                return taken;
+            }
+        }
+    }
+}
+
+impl Versions for Shown {
+    fn forms(&self) -> &[Form] {
+        &self.forms
+    }
+
+    fn definition(&self, form: usize) -> Option<&TypeDef> {
+        self.served
+            .get(form)
+            .map_or(self.part, |served| Some(&*served.def))
+    }
+
+    fn shown(&self, object: &Value, form: usize) -> Value {
+        let kind = &self.forms[form].kind;
+        if let Some(views) = &self.views {
+            return views.get(object, &kind.api_version());
+        }
+        let mut object = object.clone();
+        if let Some(conversion) = self.served.get(form).and_then(|served| served.conversion) {
+            (conversion.from_hub)(&mut object);
+        }
+        object["apiVersion"] = kind.api_version().into();
+        object["kind"] = kind.kind.as_ref().into();
+        object
+    }
+
+    fn taken(&self, mut shown: Value, form: usize) -> Result<Value, Status> {
+        check_kind(&mut shown, &self.forms[form].kind).map_err(|error| Status::internal(error.message))?;
+        if let Some(definition) = self.definition(form) {
+            decode::normalize(&mut shown, definition).map_err(Status::internal)?;
+        }
+        let conversion = self.served.get(form).and_then(|served| served.conversion);
+        if let Some(conversion) = conversion {
+            (conversion.to_hub)(&mut shown);
+        }
+        if let Some(asked) = self.served.first() {
+            let hub = &asked.hub;
+            if let Some(views) = &self.views {
+                shown = views.get(&shown, &hub.gvk.api_version());
+            }
+            shown["apiVersion"] = hub.gvk.api_version().into();
+            shown["kind"] = hub.gvk.kind.as_ref().into();
+            if form != 0 {
+                decode::normalize(&mut shown, &hub.def).map_err(Status::internal)?;
+            }
+            asked.kind.set_defaults(&mut shown);
+        }
+        Ok(shown)
+    }
+}

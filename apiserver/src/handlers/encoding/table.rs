@@ -1,0 +1,152 @@
+//! `meta.k8s.io/v1 Table`: what `kubectl get` shows.
+
+use bytes::Bytes;
+use keelson_kinds::Column;
+use keelson_machinery::Value;
+
+use super::{IncludeObject, View, metadata, object};
+use crate::cache::Entry;
+use crate::cache::row::Row;
+use crate::registry::{KindRef, Served};
+use crate::storage::codec::member;
+use crate::wire::Rope;
+
+/// Everything before the rows; with the column definitions or, for later events of a watch, without.
+pub fn head(served: &Served, list_meta: &str, with_columns: bool) -> String {
+    head_of(with_columns.then(|| served.kind.columns()), list_meta)
+}
+
+fn head_of(columns: Option<&[Column]>, list_meta: &str) -> String {
+    let columns = columns.map_or_else(|| "null".to_owned(), definitions);
+    format!(
+        r#"{{"kind":"Table","apiVersion":"meta.k8s.io/v1","metadata":{list_meta},"columnDefinitions":{columns},"rows":["#
+    )
+}
+
+/// What closes a table.
+pub const FOOT: &str = "]}";
+
+fn definitions(columns: &[Column]) -> String {
+    let mut out = String::from("[");
+    for (index, column) in columns.iter().enumerate() {
+        if index > 0 {
+            out.push(',');
+        }
+        let text = |value: &str| Value::from(value).to_string();
+        out.push_str(&format!(
+            r#"{{"name":{},"type":{},"format":{},"description":{},"priority":{}}}"#,
+            text(&column.name),
+            text(&column.type_),
+            text(&column.format),
+            text(&column.description),
+            column.priority
+        ));
+    }
+    out.push(']');
+    out
+}
+
+/// Appends the row of a cached object; it is made once where it can be kept.
+pub fn write_row(served: &Served, entry: &Entry, view: View, out: &mut Rope) {
+    out.put(b"{\"cells\":[");
+    match entry.row() {
+        Some(row) => row.write(view.now, out),
+        None => {
+            let value = entry.value();
+            // The rows of a kind made at run time may differ between its versions.
+            let same_for_all = matches!(served.kind, KindRef::Static(_));
+            let row = Row::keepable(&value, view.now, |now| served.kind.cells(&value, now));
+            match row.filter(|_| same_for_all) {
+                Some(row) => {
+                    row.write(view.now, out);
+                    entry.keep_row(row);
+                }
+                None => write_cells(&served.kind.cells(&value, view.now), out),
+            }
+        }
+    }
+    write_object(
+        view,
+        out,
+        |out| metadata::write_partial(entry, out),
+        |out| object::write_versioned(served, entry, out),
+    );
+}
+
+fn write_cells(cells: &[Value], out: &mut Rope) {
+    for (index, cell) in cells.iter().enumerate() {
+        if index > 0 {
+            out.put(b",");
+        }
+        out.put(cell.to_string().as_bytes());
+    }
+}
+
+/// Appends what of the object a row carries, and closes the row.
+fn write_object(view: View, out: &mut Rope, partial: impl FnOnce(&mut Rope), whole: impl FnOnce(&mut Rope)) {
+    out.put(b"],\"object\":");
+    match view.include {
+        IncludeObject::None => out.put(b"null"),
+        IncludeObject::Metadata => partial(out),
+        IncludeObject::Object => whole(out),
+    }
+    out.put(b"}");
+}
+
+/// A table of one object, as GET answers; `cached` is the object's JSON in the cached version.
+pub fn of_one(served: &Served, cached: &Bytes, view: View) -> Bytes {
+    let value: Value = serde_json::from_slice(cached).unwrap_or(Value::Null);
+    let cells = served.kind.cells(&value, view.now);
+    one(served.kind.columns(), &cells, cached, view, || {
+        object::versioned(served, cached)
+    })
+}
+
+/// A table of one object of no stored resource: a Scale.
+pub fn of_value(columns: &[Column], cells: &[Value], json: &Bytes, view: View) -> Bytes {
+    one(columns, cells, json, view, || json.clone())
+}
+
+fn one(
+    columns: &[Column],
+    cells: &[Value],
+    json: &Bytes,
+    view: View,
+    whole: impl FnOnce() -> Bytes,
+) -> Bytes {
+    let own_metadata = metadata::of(json);
+    let revision = member(own_metadata, 0, "resourceVersion").map_or("\"\"".into(), |range| {
+        String::from_utf8_lossy(&own_metadata[range])
+    });
+    let mut out = open(Some(columns), &revision);
+    out.put(b"{\"cells\":[");
+    write_cells(cells, &mut out);
+    write_object(
+        view,
+        &mut out,
+        |out| out.share(metadata::partial(json)),
+        |out| out.share(whole()),
+    );
+    out.put(FOOT.as_bytes());
+    out.join()
+}
+
+/// A table of one object, as watches send them: the columns only with the first.
+pub fn of_event(served: &Served, entry: &Entry, view: View, with_columns: bool) -> Bytes {
+    let columns = with_columns.then(|| served.kind.columns());
+    let mut out = open(columns, &format!("\"{}\"", entry.revision));
+    write_row(served, entry, view, &mut out);
+    out.put(FOOT.as_bytes());
+    out.join()
+}
+
+/// A table up to its rows; `revision` as JSON.
+fn open(columns: Option<&[Column]>, revision: &str) -> Rope {
+    let meta = format!(r#"{{"resourceVersion":{revision}}}"#);
+    Bytes::from(head_of(columns, &meta)).into()
+}
+
+/// A table without rows: a bookmark.
+pub fn bookmark(served: &Served, metadata: &str) -> Bytes {
+    format!("{}{FOOT}", head(served, metadata, false)).into()
+}

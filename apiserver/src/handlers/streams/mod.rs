@@ -1,0 +1,112 @@
+//! The way to nodes, pods and services behind log, exec, attach, port-forward and proxy.
+//!
+//! Here it is decided where a request goes; `keelson-streams` moves the bytes.
+
+mod kubelet;
+mod options;
+mod proxy;
+
+use bytes::Bytes;
+use http_body_util::{Either, Empty};
+use hyper::body::Incoming;
+use keelson_admission::Operation;
+use keelson_machinery::Status;
+use keelson_streams::location;
+
+use crate::handlers::Api;
+use crate::handlers::authorization::may_create;
+use crate::handlers::verbs::admit::Write;
+use crate::handlers::verbs::{Target, get};
+use crate::request::context::Context;
+use crate::wire::{Body, Response};
+
+pub use crate::outbound::service::endpoints;
+pub use kubelet::{Kubelets, any_server};
+
+/// Answers a streaming subresource.
+pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<Response, Status> {
+    // With WebSockets these are GETs, which the right to read must not be enough for.
+    if matches!(target.subresource.as_str(), "exec" | "attach" | "portforward") {
+        may_create(api, context)?;
+    }
+    if target.subresource == "proxy" {
+        admit(api, context, target).await?;
+        return proxy::serve(api, context, target).await;
+    }
+    let pod = get::fetch(api, context, target).await?.value();
+    if target.subresource != "log" {
+        admit(api, context, target).await?;
+    }
+    let query = context.query.pairs();
+    let container = || location::container(&pod, context.query.get("container").unwrap_or_default());
+    let node = pod["spec"]["nodeName"].as_str().unwrap_or_default();
+    let onward = |path_and_query: String| -> Result<keelson_streams::Target, Status> {
+        if node.is_empty() {
+            let name = &target.name;
+            return Err(Status::bad_request(format!(
+                "pod {name} does not have a host assigned"
+            )));
+        }
+        Ok(keelson_streams::Target {
+            backend: api.kubelets.backend(&*api.reader, node)?,
+            path_and_query,
+        })
+    };
+    let all = |name: &str| {
+        context
+            .query
+            .all(name)
+            .map(str::to_owned)
+            .collect::<Vec<String>>()
+    };
+    let answer = match target.subresource.as_str() {
+        "log" => keelson_streams::log(onward(location::log(&pod, &container()?, query))?).await?,
+        "exec" => {
+            let streams = location::streams(query)?;
+            let path = location::exec(&pod, &container()?, streams, &all("command"));
+            let onward = onward(path)?;
+            keelson_streams::exec(request(api, context), onward, streams).await?
+        }
+        "attach" => {
+            let streams = location::streams(query)?;
+            let onward = onward(location::attach(&pod, &container()?, streams))?;
+            keelson_streams::exec(request(api, context), onward, streams).await?
+        }
+        "portforward" => {
+            let onward = onward(location::port_forward(&pod, &all("ports")))?;
+            keelson_streams::port_forward(request(api, context), onward).await?
+        }
+        _ => return Err(Status::no_such_path()),
+    };
+    Ok(answer.map(Body::wrap))
+}
+
+/// Admission of a connection; the object is the options it is asked for with.
+async fn admit(api: &Api, context: &mut Context, target: &Target) -> Result<(), Status> {
+    let Some(info) = target.served.info.subresource(&target.subresource) else {
+        return Err(Status::no_such_path());
+    };
+    let (_, path) = proxy::mount(context.parts.uri.path());
+    let mut write = Write::new(target, Operation::Connect, None, false);
+    let mut options;
+    (write.kind, options) = options::of(info, &context.query, path);
+    write.mutate(api, context, &mut options).await?;
+    write.validate(api, context, &options).await
+}
+
+/// The request itself, its upgrade included; it runs until its streams end.
+pub fn request(api: &Api, context: &mut Context) -> http::Request<Either<Incoming, Empty<Bytes>>> {
+    let running = api.metrics.requests.running(context);
+    let body = context
+        .body
+        .take()
+        .map_or(Either::Right(Empty::new()), Either::Left);
+    let mut request = http::Request::new(body);
+    *request.method_mut() = context.parts.method.clone();
+    *request.uri_mut() = context.parts.uri.clone();
+    *request.version_mut() = context.parts.version;
+    *request.headers_mut() = context.parts.headers.clone();
+    *request.extensions_mut() = std::mem::take(&mut context.parts.extensions);
+    request.extensions_mut().insert(keelson_streams::Held(running));
+    request
+}

@@ -1,0 +1,218 @@
+//! The `proxy` subresource of pods, services and nodes: `[scheme:]name[:port]` and a path.
+
+use std::net::IpAddr;
+
+use keelson_machinery::{GroupResource, ObjectReader, Status, Value};
+use keelson_streams::{Backend, Tls};
+use rand::seq::IndexedRandom;
+
+use super::kubelet::any_server;
+use crate::handlers::Api;
+use crate::handlers::verbs::{Target, method_not_allowed};
+use crate::outbound::service::endpoints;
+use crate::request::context::Context;
+use crate::wire::{Body, Response};
+
+const PODS: GroupResource = GroupResource::new("", "pods");
+const SERVICES: GroupResource = GroupResource::new("", "services");
+const SLICES: GroupResource = GroupResource::new("discovery.k8s.io", "endpointslices");
+
+/// A proxy request's name: which scheme, object and port.
+#[derive(Debug, PartialEq)]
+struct Place<'a> {
+    scheme: &'a str,
+    name: &'a str,
+    port: &'a str,
+}
+
+/// Splits `[scheme:]name[:port]`.
+fn split(id: &str) -> Option<Place<'_>> {
+    let parts: Vec<&str> = id.split(':').collect();
+    match parts[..] {
+        [name] => Some(Place {
+            scheme: "",
+            name,
+            port: "",
+        }),
+        [name, port] => Some(Place {
+            scheme: "",
+            name,
+            port,
+        }),
+        [scheme @ ("http" | "https" | ""), name, port] => Some(Place { scheme, name, port }),
+        _ => None,
+    }
+}
+
+pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<Response, Status> {
+    let place = split(&target.name).ok_or_else(|| {
+        Status::bad_request(format!(
+            "invalid {} request {:?}",
+            target.served.info.singular, target.name
+        ))
+    })?;
+    api.progress.wait_current().await?;
+    let backend = match target.served.info.resource.as_ref() {
+        "pods" => pod(api, target, &place)?,
+        "services" => service(api, target, &place)?,
+        "nodes" => api.kubelets.backend(&*api.reader, place.name)?,
+        _ => return Err(method_not_allowed()),
+    };
+    let (mount, rest) = mount(context.parts.uri.path());
+    let query = context
+        .parts
+        .uri
+        .query()
+        .map_or_else(String::new, |query| format!("?{query}"));
+    let (mount, path_and_query) = (mount.to_owned(), format!("{rest}{query}"));
+    let onward = keelson_streams::Target {
+        backend,
+        path_and_query,
+    };
+    let answer = keelson_streams::proxy(super::request(api, context), onward, &mount).await?;
+    Ok(answer.map(Body::wrap))
+}
+
+/// The path up to and including `/proxy`, and what follows, as sent.
+pub(super) fn mount(path: &str) -> (&str, &str) {
+    match path.find("/proxy/") {
+        Some(at) => path.split_at(at + "/proxy".len()),
+        None => (path, ""),
+    }
+}
+
+fn with_scheme(scheme: &str, host: String, port: u16) -> Result<Backend, Status> {
+    let tls = match scheme {
+        "https" => Some(Tls {
+            config: any_server().map_err(|error| Status::internal(error.to_string()))?,
+            server_name: None,
+        }),
+        _ => None,
+    };
+    Ok(Backend { host, port, tls })
+}
+
+fn pod(api: &Api, target: &Target, place: &Place<'_>) -> Result<Backend, Status> {
+    let pod = api
+        .reader
+        .get(&PODS, Some(&target.namespace), place.name)
+        .ok_or_else(|| Status::not_found(&PODS, place.name))?;
+    let ip = pod["status"]["podIP"].as_str().unwrap_or_default();
+    if !is_proxyable(ip) {
+        return Err(Status::bad_request("address not allowed"));
+    }
+    let port = match place.port {
+        "" => first_port(&pod).unwrap_or(80),
+        text => text
+            .parse()
+            .ok()
+            .or_else(|| named_port(&pod, text))
+            .ok_or_else(|| {
+                Status::service_unavailable(format!("no port {text:?} in pod {:?}", place.name))
+            })?,
+    };
+    with_scheme(place.scheme, ip.to_owned(), port)
+}
+
+fn has_ip(pod: &Value, ip: &str) -> bool {
+    let ips = pod["status"]["podIPs"].as_array();
+    ips.into_iter().flatten().any(|one| one["ip"] == ip) || pod["status"]["podIP"] == ip
+}
+
+/// Whether an address can be a pod's. This machine's own, and those of its link, have things behind them that trust it.
+fn is_proxyable(ip: &str) -> bool {
+    ip.parse::<IpAddr>().is_ok_and(|ip| {
+        let ip = ip.to_canonical();
+        let is_link_local = match ip {
+            IpAddr::V4(v4) => v4.is_link_local() || v4.is_broadcast(),
+            IpAddr::V6(v6) => v6.is_unicast_link_local(),
+        };
+        !(ip.is_loopback() || ip.is_unspecified() || ip.is_multicast() || is_link_local)
+    })
+}
+
+fn container_ports(pod: &Value) -> impl Iterator<Item = &Value> {
+    let containers = pod["spec"]["containers"].as_array().into_iter().flatten();
+    containers.flat_map(|container| container["ports"].as_array().into_iter().flatten())
+}
+
+fn number(value: &Value) -> Option<u16> {
+    value.as_u64().and_then(|port| u16::try_from(port).ok())
+}
+
+fn first_port(pod: &Value) -> Option<u16> {
+    container_ports(pod).find_map(|port| number(&port["containerPort"]))
+}
+
+fn named_port(pod: &Value, name: &str) -> Option<u16> {
+    container_ports(pod)
+        .find(|port| port["name"] == name)
+        .and_then(|port| number(&port["containerPort"]))
+}
+
+fn service(api: &Api, target: &Target, place: &Place<'_>) -> Result<Backend, Status> {
+    let service = api
+        .reader
+        .get(&SERVICES, Some(&target.namespace), place.name)
+        .ok_or_else(|| Status::not_found(&SERVICES, place.name))?;
+    let slices = api.reader.list(&SLICES, Some(&target.namespace));
+    let mut ready = endpoints(&slices, place.name, port_name(&service, place.port));
+    // Whoever writes slices must not choose what this server connects to.
+    let pods = api.reader.list(&PODS, Some(&target.namespace));
+    ready.retain(|(host, port)| *port != 0 && is_proxyable(host) && pods.iter().any(|pod| has_ip(pod, host)));
+    match ready.choose(&mut rand::rng()) {
+        Some((host, port)) => with_scheme(place.scheme, host.clone(), *port),
+        None => Err(Status::service_unavailable(format!(
+            "no endpoints available for service {:?}",
+            place.name
+        ))),
+    }
+}
+
+/// The name of the port asked for, by name or number; the first where none is.
+fn port_name<'a>(service: &'a Value, asked: &'a str) -> &'a str {
+    let ports = service["spec"]["ports"].as_array();
+    let found = ports.into_iter().flatten().find(|port| {
+        asked.is_empty() || port["name"] == asked || port["port"].as_u64() == asked.parse().ok()
+    });
+    found.map_or(asked, |port| port["name"].as_str().unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+    use std::sync::Arc;
+
+    #[test]
+    fn names_carry_scheme_and_port() {
+        for (id, want) in [
+            ("a", Some(("", "a", ""))),
+            ("a:80", Some(("", "a", "80"))),
+            ("https:a:web", Some(("https", "a", "web"))),
+            ("http:a:", Some(("http", "a", ""))),
+            ("ftp:a:1", None),
+            ("a:b:c:d", None),
+        ] {
+            assert_eq!(
+                split(id).map(|place| (place.scheme, place.name, place.port)),
+                want,
+                "{id}"
+            );
+        }
+    }
+
+    #[test]
+    fn only_ready_endpoints_of_the_service_are_used() {
+        let slice = Arc::new(json!({
+            "metadata": {"labels": {"kubernetes.io/service-name": "web"}},
+            "ports": [{"name": "http", "port": 8080}],
+            "endpoints": [
+                {"addresses": ["10.0.0.1"], "conditions": {"ready": true}},
+                {"addresses": ["10.0.0.2"], "conditions": {"ready": false}},
+            ],
+        }));
+        let found = endpoints(&[slice], "web", "http");
+        assert_eq!(found, [("10.0.0.1".to_owned(), 8080)]);
+    }
+}

@@ -1,0 +1,150 @@
+//! `scale`: an `autoscaling/v1 Scale` over whatever has replicas.
+
+use http::StatusCode;
+use keelson_admission::Operation;
+use keelson_kinds::scale;
+use keelson_machinery::{GroupVersionKind, Status, Value};
+use keelson_schema::{decode as schema_decode, types};
+
+use crate::handlers::Api;
+use crate::handlers::encoding::object::{plain_json, respond_json};
+use crate::handlers::encoding::{metadata, table};
+use crate::handlers::verbs::admit::Write;
+use crate::handlers::verbs::update::{Change, Managed};
+use crate::handlers::verbs::{Target, decode, get, method_not_allowed, patch, rules};
+use crate::registry::hooks::Reservation;
+use crate::registry::transaction::{Current, Outcome, Transaction};
+use crate::request::context::Context;
+use crate::wire::Response;
+use crate::wire::negotiate::Shape;
+
+const SCALE: GroupVersionKind = GroupVersionKind::new("autoscaling", "v1", "Scale");
+
+/// Answers get, update and patch of a Scale.
+pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<Response, Status> {
+    match context.info.verb.as_str() {
+        "get" => {
+            let entry = get::fetch(api, context, target).await?;
+            respond(target, &target.served.kind.scale_of(&entry.value()))
+        }
+        "update" | "patch" => write(api, context, target).await,
+        _ => Err(method_not_allowed()),
+    }
+}
+
+/// The Scale, or the row of it that kubectl shows.
+fn respond(target: &Target, scale: &Value) -> Result<Response, Status> {
+    let (json, form) = (plain_json(scale), target.form);
+    let json = match form.shape {
+        Shape::Whole => json,
+        Shape::Metadata => metadata::partial(&json),
+        Shape::Table => {
+            let cells = scale::cells(scale, target.view.now);
+            table::of_value(scale::COLUMNS, &cells, &json, target.view)
+        }
+    };
+    respond_json(StatusCode::OK, json, form)
+}
+
+/// What the client sent: a whole Scale, or a patch of one.
+enum Sent {
+    Whole(Value),
+    Patch(bytes::Bytes),
+}
+
+async fn write(api: &Api, context: &mut Context, target: &Target) -> Result<Response, Status> {
+    let def = types::of_kind(&SCALE).ok_or_else(Status::no_such_path)?;
+    let sent = match context.info.verb.as_str() {
+        "update" => {
+            let mut whole = decode::object(context, &SCALE, def).await?;
+            rules::name(&mut whole, target)?;
+            rules::place(&mut whole, target)?;
+            Sent::Whole(whole)
+        }
+        _ => Sent::Patch(decode::read_body(context).await?),
+    };
+    let dry_run = context.dry_run()?;
+    let mut transaction = Transaction::begin(api, &target.served.hub, target.key());
+    loop {
+        let decided = match transaction.current() {
+            None => Err(target.not_found()),
+            Some(current) => {
+                let wanted = match &sent {
+                    Sent::Whole(whole) => Ok(whole.clone()),
+                    Sent::Patch(body) => {
+                        let scale = target.served.kind.scale_of(&current.value);
+                        patched(context, target, &scale, body, def)
+                    }
+                };
+                match wanted {
+                    Err(status) => Err(status),
+                    Ok(wanted) => decide(api, context, target, current, wanted, dry_run).await,
+                }
+            }
+        };
+        match decided {
+            Ok(decided) => {
+                if let Some(done) = transaction.commit_reserved(decided).await? {
+                    let object: Value = serde_json::from_slice(&done.json).unwrap_or(Value::Null);
+                    return respond(target, &target.served.kind.scale_of(&object));
+                }
+            }
+            Err(status) => {
+                if !transaction.reconsider().await? {
+                    return Err(status);
+                }
+            }
+        }
+    }
+}
+
+/// Admission judges the Scale; then the object itself changes, by its own rules: only its replicas can have moved.
+async fn decide(
+    api: &Api,
+    context: &mut Context,
+    target: &Target,
+    current: &Current,
+    mut wanted: Value,
+    dry_run: bool,
+) -> Result<(Outcome, Reservation), Status> {
+    let old = target.served.kind.scale_of(&current.value);
+    let mut write = Write::new(target, Operation::Update, Some(&old), dry_run);
+    write.kind = SCALE;
+    write.mutate(api, context, &mut wanted).await?;
+    let new = checked(target, &current.value, &wanted)?;
+    write.validate(api, context, &wanted).await?;
+    let own = Target {
+        subresource: String::new(),
+        ..target.clone()
+    };
+    let change = Change {
+        target: &own,
+        managed: Managed::Update,
+        dry_run,
+        admitted: true,
+    };
+    change.decide(api, context, current, new).await
+}
+
+fn patched(
+    context: &mut Context,
+    target: &Target,
+    scale: &Value,
+    body: &[u8],
+    def: &types::TypeDef,
+) -> Result<Value, Status> {
+    let merged = patch::plain(context, target, scale, body, def)?;
+    let decoded = schema_decode::value(merged, def, decode::strictness(context)?)?;
+    for warning in decoded.warnings {
+        context.warn(warning);
+    }
+    Ok(decoded.value)
+}
+
+fn checked(target: &Target, object: &Value, wanted: &Value) -> Result<Value, Status> {
+    let errors = scale::validate(wanted);
+    if !errors.is_empty() {
+        return Err(Status::invalid(&SCALE.group_kind(), &target.name, &errors));
+    }
+    Ok(target.served.kind.apply_scale(object, wanted))
+}

@@ -1,0 +1,78 @@
+//! DELETE on a collection: every object selected, several at a time.
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use keelson_machinery::Status;
+
+use super::delete_options::DeleteOptions;
+use super::list_options::ListOptions;
+use super::{Target, delete, list};
+use crate::cache::Entry;
+use crate::cache::resource::{Listing, Page};
+use crate::handlers::Api;
+use crate::handlers::encoding;
+use crate::handlers::encoding::protobuf::ListMeta;
+use crate::limits::DELETE_COLLECTION_WORKERS;
+use crate::request::context::Context;
+use crate::wire::Response;
+
+pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<Response, Status> {
+    let options = DeleteOptions::read(context).await?;
+    let selected = ListOptions::parse(&context.query, target, false)?;
+    api.progress.wait_current().await?;
+    let listing = select(api, target, &selected).await?;
+    let meta = ListMeta {
+        resource_version: listing.revision.to_string(),
+        ..ListMeta::default()
+    };
+    let context = &*context;
+    let mut waiting = listing.entries.iter();
+    let mut running = FuturesUnordered::new();
+    loop {
+        while running.len() < DELETE_COLLECTION_WORKERS
+            && let Some(entry) = waiting.next()
+        {
+            running.push(one(api, context, target, entry, &options));
+        }
+        match running.next().await {
+            Some(outcome) => outcome?,
+            None => break,
+        }
+    }
+    drop(running);
+    encoding::list::respond(&target.served, listing.entries, &meta, target.form, target.view).await
+}
+
+async fn select(api: &Api, target: &Target, options: &ListOptions) -> Result<Listing, Status> {
+    let hub = &target.served.hub;
+    let page = |limit| Page {
+        limit,
+        ..Page::default()
+    };
+    if hub.converted.is_none() {
+        return Ok(hub.cache.list(&options.selection, &page(options.limit)));
+    }
+    let found = match options.selection.place() {
+        Some(place) => hub.cache.list(&place, &page(0)),
+        None => hub.cache.list(&options.selection, &page(options.limit)),
+    };
+    list::converted(api, target, options, found).await
+}
+
+/// Deletes one; what is gone already is no error.
+async fn one(
+    api: &Api,
+    context: &Context,
+    target: &Target,
+    entry: &Entry,
+    options: &DeleteOptions,
+) -> Result<(), Status> {
+    let mut target = target.clone();
+    entry.name().clone_into(&mut target.name);
+    entry.namespace().clone_into(&mut target.namespace);
+    let mut own = context.for_one_more();
+    match delete::run(api, &mut own, &target, options, false).await {
+        Err(status) if status.code != 404 => Err(status),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,32 @@
+//! GET of one object: the cached bytes.
+
+use std::sync::Arc;
+
+use keelson_machinery::Status;
+
+use super::Target;
+use super::list_options::parse_revision;
+use crate::cache::Entry;
+use crate::handlers::Api;
+use crate::handlers::encoding::object;
+use crate::request::context::Context;
+use crate::wire::Response;
+
+pub async fn serve(api: &Api, context: &Context, target: &Target) -> Result<Response, Status> {
+    let entry = fetch(api, context, target).await?;
+    object::respond_cached(&target.served, &entry, target.form, target.view)
+}
+
+/// The object, as recent as the request asks for.
+pub async fn fetch(api: &Api, context: &Context, target: &Target) -> Result<Arc<Entry>, Status> {
+    match context.query.get("resourceVersion") {
+        None | Some("") => api.progress.wait_current().await?,
+        Some("0") => {}
+        Some(text) => api.progress.wait_for(parse_revision(text)?).await?,
+    }
+    let hub = &target.served.hub;
+    match hub.cache.get(&target.key()) {
+        Some(entry) => hub.shown(api, entry).await,
+        None => Err(target.not_found()),
+    }
+}

@@ -1,0 +1,260 @@
+//! LIST: slices of the cache, as recent as asked for, or as they were.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::StatusCode;
+use keelson_machinery::Status;
+use keelson_proto::etcd::etcdserverpb as pb;
+use keelson_proto::etcd::mvccpb::KeyValue;
+
+use super::Target;
+use super::continue_token::Continue;
+use super::list_options::{ListOptions, Match};
+use crate::cache::Entry;
+use crate::cache::feed::Decode;
+use crate::cache::resource::{Listing, Page};
+use crate::handlers::Api;
+use crate::handlers::encoding::list;
+use crate::handlers::encoding::object::respond_value;
+use crate::handlers::encoding::protobuf::ListMeta;
+use crate::limits::{CONVERSION_OBJECTS_MAX, CONVERSIONS_AT_ONCE, STORE_PAGE};
+use crate::registry::Hub;
+use crate::request::context::Context;
+use crate::storage::StoreError;
+use crate::storage::keys::range_end;
+use crate::wire::Response;
+
+const TOO_OLD: &str = "The provided continue parameter is too old to display a consistent list result. \
+You can start a new list without the continue parameter, or use the continue token in this response to \
+retrieve the remainder of the results. Continuing with the provided token results in an inconsistent list - \
+objects that were created, modified, or deleted between the time the first chunk was returned and now may \
+show up in the list.";
+
+pub async fn serve(api: &Api, context: &Context, target: &Target) -> Result<Response, Status> {
+    let options = ListOptions::parse(&context.query, target, false)?;
+    let (listing, consistent) = match shown(api, target, &options).await {
+        Ok(listing) => listing,
+        Err(Refusal::Status(status)) => return Err(status),
+        Err(Refusal::Expired(after)) => return expired(&after, target),
+    };
+    let (meta, listing) = meta(listing, consistent, &options, target);
+    list::respond(&target.served, listing.entries, &meta, target.form, target.view).await
+}
+
+/// What keeps a list from being read.
+enum Refusal {
+    Status(Status),
+    /// History does not reach back that far; the page would go on after this key.
+    Expired(String),
+}
+
+impl From<Status> for Refusal {
+    fn from(status: Status) -> Self {
+        Self::Status(status)
+    }
+}
+
+/// The list in the version asked for, and whether its pages are of one revision.
+async fn shown(api: &Api, target: &Target, options: &ListOptions) -> Result<(Listing, bool), Refusal> {
+    if target.served.hub.converted.is_none() {
+        return read(api, target, options).await;
+    }
+    let mut wide = options.clone();
+    if let Some(place) = options.selection.place() {
+        let is_exact = options.limit > 0 && options.revision.is_some_and(|revision| revision > 0);
+        wide.revision_match = options.revision_match.or(is_exact.then_some(Match::Exact));
+        (wide.selection, wide.limit) = (place, 0);
+    }
+    let (listing, consistent) = read(api, target, &wide).await?;
+    let listing = converted(api, target, options, listing).await?;
+    Ok((listing, consistent))
+}
+
+/// Objects that are cached as they are stored, in the version asked for: only there it shows what a selector selects. The
+/// listing holds all that are in the right place, or without further selectors a page of them.
+pub async fn converted(
+    api: &Api,
+    target: &Target,
+    options: &ListOptions,
+    listing: Listing,
+) -> Result<Listing, Status> {
+    let hub = &target.served.hub;
+    if options.selection.place().is_none() {
+        let entries = Arc::new(hub.all_shown(api, &listing.entries).await?);
+        return Ok(Listing { entries, ..listing });
+    }
+    let limit = if options.limit == 0 {
+        usize::MAX
+    } else {
+        options.limit
+    };
+    let mut entries = Vec::new();
+    for some in listing
+        .entries
+        .chunks(CONVERSION_OBJECTS_MAX * CONVERSIONS_AT_ONCE)
+    {
+        let shown = hub.all_shown(api, some).await?;
+        entries.extend(shown.into_iter().filter(|entry| options.selection.matches(entry)));
+        if entries.len() > limit {
+            break;
+        }
+    }
+    let more = entries.len() > limit;
+    entries.truncate(limit);
+    Ok(Listing {
+        entries: Arc::new(entries),
+        revision: listing.revision,
+        remaining: 0,
+        more,
+    })
+}
+
+/// The objects as they are cached, and whether pages of them are of one revision.
+async fn read(api: &Api, target: &Target, options: &ListOptions) -> Result<(Listing, bool), Refusal> {
+    let page = Page {
+        after: options
+            .next
+            .as_ref()
+            .map_or_else(String::new, |next| format!("{}{}", scope(target), next.after)),
+        limit: options.limit,
+    };
+    let cache = &target.served.hub.cache;
+    let at = match (&options.next, options.revision, options.revision_match) {
+        (Some(next), _, _) => next.revision,
+        (None, Some(revision), Some(Match::Exact)) => Some(revision),
+        // Upstream reads a limit with a revision and no match as "exact" of old.
+        (None, Some(revision), None) if options.limit > 0 && revision > 0 => Some(revision),
+        _ => None,
+    };
+    let Some(at) = at else {
+        match (&options.next, options.revision) {
+            (Some(_), _) | (None, None) => api.progress.wait_current().await?,
+            (None, Some(0)) => {}
+            (None, Some(revision)) => api.progress.wait_for(revision).await?,
+        }
+        return Ok((cache.list(&options.selection, &page), options.next.is_none()));
+    };
+    api.progress.wait_for(at).await?;
+    match cache.list_at(at, &options.selection, &page) {
+        Ok(listing) => Ok((listing, true)),
+        Err(_) => from_store(api, target, options, &page, at).await,
+    }
+}
+
+/// A page out of the store's history, read in pieces and no further than it reaches.
+async fn from_store(
+    api: &Api,
+    target: &Target,
+    options: &ListOptions,
+    page: &Page,
+    at: i64,
+) -> Result<(Listing, bool), Refusal> {
+    let hub = &target.served.hub;
+    let prefix = api.keys.resource(hub.kind.info());
+    let scope = match &options.selection.namespace {
+        Some(namespace) => format!("{prefix}{namespace}/"),
+        None => prefix.clone(),
+    };
+    let mut start = Bytes::from(match page.after.is_empty() {
+        true => scope.clone(),
+        false => format!("{prefix}{}\0", page.after),
+    });
+    let limit = if page.limit == 0 { usize::MAX } else { page.limit };
+    let mut piece = i64::try_from(limit).unwrap_or(STORE_PAGE).min(STORE_PAGE);
+    let mut entries = Vec::new();
+    loop {
+        let request = pb::RangeRequest {
+            key: start,
+            range_end: range_end(scope.as_bytes()).into(),
+            revision: at,
+            limit: piece,
+            ..Default::default()
+        };
+        let call = api.store.range(request);
+        let answer = match api.metrics.store.observe("list", hub.kind.info(), call).await {
+            Ok(answer) => answer,
+            Err(StoreError::Compacted) => return Err(Refusal::Expired(page.after.clone())),
+            Err(error) => return Err(Refusal::Status(error.into())),
+        };
+        // Counted from the piece's start to the end of the range.
+        let mut unread = usize::try_from(answer.count).unwrap_or(0);
+        for kv in &answer.kvs {
+            if entries.len() == limit {
+                break;
+            }
+            unread = unread.saturating_sub(1);
+            let entry = then(hub, &prefix, kv);
+            entries.extend(entry.filter(|entry| options.selection.matches(entry)));
+        }
+        match answer.kvs.last() {
+            Some(last) if answer.more && entries.len() < limit => {
+                start = [&last.key[..], &[0]].concat().into()
+            }
+            _ => {
+                let listing = Listing {
+                    entries: Arc::new(entries),
+                    revision: at,
+                    remaining: unread,
+                    more: unread > 0,
+                };
+                return Ok((listing, true));
+            }
+        }
+        // As upstream: what is selected may be rare.
+        piece = (2 * piece).min(STORE_PAGE);
+    }
+}
+
+/// An object as it was. One that has not changed since is the cache's own, and costs its readers nothing.
+fn then(hub: &Hub, prefix: &str, kv: &KeyValue) -> Option<Arc<Entry>> {
+    let key = String::from_utf8_lossy(&kv.key);
+    let key = key.strip_prefix(prefix)?;
+    let now = hub
+        .cache
+        .get(key)
+        .filter(|entry| entry.revision == kv.mod_revision);
+    now.or_else(|| hub.entry(key, &kv.value, kv.mod_revision).map(Arc::new))
+}
+
+/// What a token leaves out of the keys: the namespace of a list of one. Upstream's tokens do, and either server goes on
+/// where the other stopped.
+fn scope(target: &Target) -> String {
+    match target.namespace.is_empty() || !target.served.info.namespaced {
+        true => String::new(),
+        false => format!("{}/", target.namespace),
+    }
+}
+
+/// A token that goes on after a key.
+fn token(after: &str, revision: Option<i64>, target: &Target) -> String {
+    let after = after.strip_prefix(&scope(target)).unwrap_or(after).to_owned();
+    Continue { revision, after }.encode()
+}
+
+fn meta(listing: Listing, consistent: bool, options: &ListOptions, target: &Target) -> (ListMeta, Listing) {
+    let next = match (listing.more, listing.entries.last()) {
+        (true, Some(last)) => token(&last.key, consistent.then_some(listing.revision), target),
+        _ => String::new(),
+    };
+    let plain = options.selection.is_plain();
+    let remaining = (listing.more && plain).then(|| i64::try_from(listing.remaining).unwrap_or(i64::MAX));
+    let meta = ListMeta {
+        resource_version: listing.revision.to_string(),
+        next,
+        remaining,
+    };
+    (meta, listing)
+}
+
+/// 410, with a token that goes on inconsistently.
+fn expired(after: &str, target: &Target) -> Result<Response, Status> {
+    if after.is_empty() {
+        return Err(Status::expired(
+            "The resourceVersion for the provided list is too old.",
+        ));
+    }
+    let mut status = Status::expired(TOO_OLD).to_value();
+    status["metadata"]["continue"] = token(after, None, target).into();
+    respond_value(StatusCode::GONE, &status, target.form)
+}

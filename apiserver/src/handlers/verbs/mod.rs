@@ -1,0 +1,163 @@
+//! The verbs, written once for all kinds.
+//!
+//! A verb reads the request, asks the kind's pure rules, and drives admission and the store. What a kind is special in
+//! stands in its `Kind`; what a subresource is special in, in `subresources`.
+
+pub mod admit;
+pub mod continue_token;
+pub mod create;
+pub mod decode;
+pub mod delete;
+pub mod delete_collection;
+pub mod delete_options;
+pub mod get;
+pub mod list;
+pub mod list_options;
+mod owners;
+pub mod patch;
+mod privileged;
+pub mod rules;
+pub mod update;
+pub mod watch;
+mod write_options;
+
+use std::sync::Arc;
+
+use keelson_machinery::Status;
+
+use crate::handlers::Api;
+use crate::handlers::encoding::{IncludeObject, View};
+use crate::handlers::subresources;
+use crate::registry::Served;
+use crate::registry::crd;
+pub use crate::registry::transaction;
+use crate::request::context::Context;
+use crate::storage::keys;
+use crate::wire::negotiate::Form;
+use crate::wire::{RequestInfo, Response};
+
+/// What a request is about.
+#[derive(Clone, Debug)]
+pub struct Target {
+    pub served: Arc<Served>,
+    pub namespace: String,
+    pub name: String,
+    /// Empty where the resource itself is meant.
+    pub subresource: String,
+    pub form: Form,
+    pub view: View,
+}
+
+impl Target {
+    /// The object's key below its resource.
+    pub fn key(&self) -> String {
+        let namespace = if self.served.info.namespaced {
+            &self.namespace
+        } else {
+            ""
+        };
+        keys::local(namespace, &self.name)
+    }
+
+    pub fn not_found(&self) -> Status {
+        Status::not_found(&self.served.group_resource(), &self.name)
+    }
+}
+
+/// Answers a request for a resource.
+pub async fn serve(api: &Api, context: &mut Context) -> Result<Response, Status> {
+    if let Some(answer) = subresources::virtual_resource(api, context).await {
+        return answer;
+    }
+    let info = &context.info;
+    let info_verb = info.verb.clone();
+    let Some(served) = find(api, info).await? else {
+        return Err(Status::no_such_path());
+    };
+    if served.info.namespaced && info.namespace.is_empty() && !matches!(info_verb.as_str(), "list" | "watch")
+    {
+        return Err(method_not_allowed());
+    }
+    // A namespace lies in itself; in another one it would be judged by the roles there, as any cluster-wide resource.
+    let is_itself = served.info.resource == "namespaces" && info.namespace == info.name;
+    if !served.info.namespaced && !info.namespace.is_empty() && !is_itself {
+        return Err(Status::no_such_path());
+    }
+    let target = target(context, served)?;
+    write_options::check(&info_verb, &context.query, &context.parts.headers)?;
+    if let Some(text) = target.served.kind.deprecation() {
+        api.metrics.requests.deprecated(&context.info);
+        context.warn(text);
+    }
+    if !target.subresource.is_empty() {
+        return subresources::serve(api, context, &target).await;
+    }
+    if !target.served.info.has_verb(&info_verb) {
+        return Err(method_not_allowed());
+    }
+    match info_verb.as_str() {
+        "get" => get::serve(api, context, &target).await,
+        "list" => list::serve(api, context, &target).await,
+        "watch" => watch::serve(api, context, &target).await,
+        "create" if context.info.name.is_empty() => {
+            api.registry.custom_resources().refuse_create(&target.served)?;
+            create::serve(api, context, &target).await
+        }
+        "update" => update::serve(api, context, &target).await,
+        "patch" => patch::serve(api, context, &target).await,
+        "delete" => delete::serve(api, context, &target).await,
+        "deletecollection" => delete_collection::serve(api, context, &target).await,
+        _ => Err(method_not_allowed()),
+    }
+}
+
+/// The resource a path names. One that is not known may have been defined a moment ago, through another server.
+async fn find(api: &Api, info: &RequestInfo) -> Result<Option<Arc<Served>>, Status> {
+    let find = || api.registry.find(&info.group, &info.version, &info.resource);
+    match find() {
+        // Groups of definitions are domains.
+        None if info.group.contains('.') => {
+            crd::settle(api).await?;
+            Ok(find())
+        }
+        found => Ok(found),
+    }
+}
+
+/// The verb does not exist at this path.
+pub fn method_not_allowed() -> Status {
+    Status::method_not_allowed("the server does not allow this method on the requested resource")
+}
+
+/// The request's target, with the form its answer is wanted in.
+pub fn target(context: &Context, served: Arc<Served>) -> Result<Target, Status> {
+    let info = &context.info;
+    let watch = info.verb == "watch";
+    let form = match served.def.custom {
+        Some(_) => Form::negotiate_custom(&context.parts.headers, &context.query, watch)?,
+        None => Form::negotiate(&context.parts.headers, &context.query, watch)?,
+    };
+    let include = match context.query.get("includeObject") {
+        None | Some("" | "Metadata") => IncludeObject::Metadata,
+        Some("None") => IncludeObject::None,
+        Some("Object") => IncludeObject::Object,
+        Some(other) => {
+            return Err(Status::bad_request(format!(
+                "unrecognized includeObject value: {other:?}"
+            )));
+        }
+    };
+    let lists = matches!(info.verb.as_str(), "list" | "watch" | "deletecollection");
+    Ok(Target {
+        served,
+        namespace: info.namespace.clone(),
+        // A name taken from a field selector is the selector's business.
+        name: if lists { String::new() } else { info.name.clone() },
+        subresource: info.subresource.clone(),
+        form,
+        view: View {
+            include,
+            now: context.now,
+        },
+    })
+}

@@ -1,0 +1,181 @@
+//! PUT, and what every change of an existing object goes through.
+
+use http::StatusCode;
+use keelson_admission::Operation;
+use keelson_kinds::ratchet;
+use keelson_machinery::{Status, Value, meta};
+
+use super::admit::Write;
+use super::{Target, create, decode, owners, privileged, rules};
+use crate::handlers::Api;
+use crate::handlers::encoding::object;
+use crate::registry::hooks::{self, Reservation};
+use crate::registry::transaction::{Current, Done, Outcome, Transaction};
+use crate::request::context::Context;
+use crate::wire::Response;
+
+pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<Response, Status> {
+    let served = &target.served;
+    let mut value = decode::object(context, &served.gvk, &served.def).await?;
+    rules::name(&mut value, target)?;
+    rules::place(&mut value, target)?;
+    if let Some(conversion) = &served.conversion {
+        (conversion.to_hub)(&mut value);
+    }
+    served.kind.set_defaults(&mut value);
+    let dry_run = context.dry_run()?;
+    let mut transaction = Transaction::begin(api, &served.hub, target.key());
+    loop {
+        let decided = match transaction.current() {
+            None if served.kind.create_on_update() && target.subresource.is_empty() => {
+                if !transaction.reconsider().await? {
+                    let done = create::run(api, context, target, value).await?;
+                    return respond(target, &done);
+                }
+                continue;
+            }
+            None => Err(target.not_found()),
+            Some(current) => {
+                let change = Change {
+                    target,
+                    managed: Managed::Update,
+                    dry_run,
+                    admitted: false,
+                };
+                change.decide(api, context, current, value.clone()).await
+            }
+        };
+        match decided {
+            Ok(decided) => {
+                if let Some(done) = transaction.commit_reserved(decided).await? {
+                    return respond(target, &done);
+                }
+            }
+            Err(status) => {
+                if !transaction.reconsider().await? {
+                    return Err(status);
+                }
+            }
+        }
+    }
+}
+
+pub fn respond(target: &Target, done: &Done) -> Result<Response, Status> {
+    let code = if done.created {
+        StatusCode::CREATED
+    } else {
+        StatusCode::OK
+    };
+    object::respond(code, &target.served, &done.json, target.form, target.view)
+}
+
+/// Who keeps managedFields.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Managed {
+    /// The change is an update by the request's manager.
+    Update,
+    /// The new object's managedFields are right already.
+    Done,
+}
+
+/// A change of an existing object.
+pub struct Change<'a> {
+    pub target: &'a Target,
+    pub managed: Managed,
+    pub dry_run: bool,
+    /// Admission has judged the part that was sent (a `Scale`), and is not asked about the whole.
+    pub admitted: bool,
+}
+
+impl Change<'_> {
+    /// From the stored object and the one asked for, both in the cached version, to what is stored, and what was taken
+    /// for it.
+    pub async fn decide(
+        &self,
+        api: &Api,
+        context: &mut Context,
+        current: &Current,
+        mut new: Value,
+    ) -> Result<(Outcome, Reservation), Status> {
+        let (target, served) = (self.target, &self.target.served);
+        let old: &Value = &current.value;
+        rules::check_version(&new, old, target)?;
+        if self.managed == Managed::Update {
+            owners::updated(api, context, target, old, &mut new).await?;
+        }
+        let write = Write::new(target, Operation::Update, Some(old), self.dry_run);
+        if !self.admitted {
+            write.mutate(api, context, &mut new).await?;
+        }
+        rules::keep_metadata(&mut new, old);
+        let hooks = hooks::of(&served.hub);
+        match target.subresource.is_empty() {
+            true => {
+                served.kind.prepare_update(&mut new, old);
+                hooks.prepare(api, &mut new, Some(old), &context.user)?;
+            }
+            false => {
+                let part = self.subresource()?;
+                part.prepare_update(&mut new, old);
+                part.stamp(&mut new, old, context.now);
+            }
+        }
+        self.check(api, context, &mut new, old)?;
+        let mut reservation = Reservation::default();
+        if !self.admitted {
+            if target.subresource.is_empty() {
+                reservation = hooks.reserve(api, &mut new, Some(old), self.dry_run).await?;
+            }
+            if let Err(status) = write.validate(api, context, &new).await {
+                reservation.release(api).await;
+                return Err(status);
+            }
+        }
+        rules::ignore_managed_times(&mut new, old);
+        let outcome = match (self.dry_run, rules::is_finished(&new)) {
+            (true, _) => Outcome::Show(new),
+            (false, true) if meta::deletion_timestamp(old).is_some() => Outcome::Remove(Some(new)),
+            (false, _) => Outcome::Put(new),
+        };
+        Ok((outcome, reservation))
+    }
+
+    fn subresource(&self) -> Result<&dyn keelson_kinds::Subresource, Status> {
+        let kind = &self.target.served.kind;
+        kind.subresource(&self.target.subresource)
+            .ok_or_else(Status::no_such_path)
+    }
+
+    /// The kind's rules.
+    fn check(&self, api: &Api, context: &mut Context, new: &mut Value, old: &Value) -> Result<(), Status> {
+        let served = &self.target.served;
+        let (mut errors, warnings) = match self.target.subresource.is_empty() {
+            true => (
+                served.validate(new, Some(old)),
+                served.kind.warnings(new, Some(old)),
+            ),
+            false => {
+                let part = self.subresource()?;
+                let errors = served.judge(|| part.validate(new, old));
+                let errors = ratchet::not_excused_by(part, errors, old);
+                (errors, part.warnings(new, old))
+            }
+        };
+        let changes_containers = matches!(&*self.target.subresource, "" | "ephemeralcontainers");
+        if !api.options.allow_privileged && changes_containers {
+            privileged::refuse(&mut errors, new, &served.hub.def);
+        }
+        if !errors.is_empty() {
+            return Err(Status::invalid(
+                &served.gvk.group_kind(),
+                &self.target.name,
+                &errors,
+            ));
+        }
+        for warning in warnings {
+            context.warn(warning);
+        }
+        served.kind.canonicalize(new);
+        Ok(())
+    }
+}

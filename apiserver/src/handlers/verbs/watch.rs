@@ -1,0 +1,420 @@
+//! WATCH: the cache's changes, selected and framed, as long as the client listens.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::Stream;
+use http::StatusCode;
+use jiff::Timestamp;
+use keelson_machinery::Status;
+use rand::Rng;
+use tokio::sync::mpsc::error::TryRecvError;
+use tokio::time::{Instant, Sleep};
+
+use super::Target;
+use super::list_options::ListOptions;
+use crate::cache::entry::Event;
+use crate::cache::{Entry, Selection, Subscription};
+use crate::handlers::Api;
+use crate::handlers::encoding::watch::{Framer, content_type};
+use crate::limits::{FRAME_BYTES, FRAME_COPIED_BYTES};
+use crate::metrics::WatchEvents;
+use crate::registry::{Backend, Hub, Served};
+use crate::request::context::Context;
+use crate::wire::Rope;
+use crate::wire::body::{self, Body, Response};
+use crate::wire::negotiate::Shape;
+
+/// Between bookmarks, as upstream.
+const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
+/// A watch without `timeoutSeconds` lives this long, up to twice, as upstream.
+const LIFE_S_MIN: u64 = 1_800;
+/// The last bookmark comes this long before the end.
+const LAST_BOOKMARK: Duration = Duration::from_secs(2);
+
+pub async fn serve(api: &Api, context: &Context, target: &Target) -> Result<Response, Status> {
+    let mut options = ListOptions::parse(&context.query, target, true)?;
+    if !context.info.name.is_empty() {
+        // The path may name one object, and then only that was authorized.
+        options.selection.name = Some(context.info.name.clone());
+    }
+    let from = start(api, &options).await?;
+    let hub = &target.served.hub;
+    let converting = hub
+        .converted
+        .is_some()
+        .then(|| Converting::new(api, &options.selection));
+    let selection = converting.as_ref().map_or(&options.selection, |own| &own.place);
+    let subscription = hub.cache.watch(from, selection).map_err(|beyond| {
+        let asked = from.unwrap_or(0);
+        Status::expired(format!("too old resource version: {asked} ({})", beyond.floor))
+    });
+    let framer = Framer::new(target.form, target.view);
+    let stream = match subscription {
+        Ok(mut subscription) => {
+            if let Some(converting) = &converting {
+                converting
+                    .begin(hub, &mut subscription, &options.selection)
+                    .await?;
+            }
+            let events = api.metrics.watches.of(&target.served.info);
+            let mut watch = Watch::new(target.served.clone(), subscription, framer, events, &options);
+            watch.converting = converting;
+            watch.stream()
+        }
+        // As upstream: the stream opens, and says that it cannot go on.
+        Err(status) => {
+            let frame = framer.error(&status);
+            let mut response = body::response(StatusCode::OK, content_type(target.form), Body::whole(frame));
+            *response.status_mut() = StatusCode::OK;
+            return Ok(response);
+        }
+    };
+    Ok(body::response(
+        StatusCode::OK,
+        content_type(target.form),
+        Body::stream(stream),
+    ))
+}
+
+/// The revision to watch from; `None`: from the state now.
+async fn start(api: &Api, options: &ListOptions) -> Result<Option<i64>, Status> {
+    match (options.send_initial_events, options.revision) {
+        (Some(true), None) | (None | Some(false), None) => {
+            api.progress.wait_current().await?;
+        }
+        (_, Some(0)) => {}
+        (Some(true), Some(revision)) => api.progress.wait_for(revision).await?,
+        (_, Some(revision)) => return Ok(Some(revision)),
+    }
+    match options.send_initial_events {
+        // "From now on": everything up to the present is known to the client, or of no interest.
+        Some(false) => Ok(Some(api.progress.revision())),
+        _ => Ok(None),
+    }
+}
+
+/// What a watch needs whose objects a webhook converts.
+struct Converting {
+    backend: Arc<Backend>,
+    /// What of the selection can be told before.
+    place: Selection,
+    /// Whether there is more.
+    selects: bool,
+}
+
+impl Converting {
+    fn new(api: &Api, selection: &Selection) -> Self {
+        let place = selection.place();
+        Self {
+            backend: api.backend.clone(),
+            selects: place.is_some(),
+            place: place.unwrap_or_else(|| selection.clone()),
+        }
+    }
+
+    /// Converts what the watch starts with, many objects at once.
+    async fn begin(
+        &self,
+        hub: &Hub,
+        subscription: &mut Subscription,
+        selection: &Selection,
+    ) -> Result<(), Status> {
+        let mut initial = hub.all_shown(&self.backend, &subscription.initial).await?;
+        initial.retain(|entry| selection.matches(entry));
+        subscription.initial = Arc::new(initial);
+        let told = subscription.backlog.iter();
+        let told = told.filter(|event| self.place.event(event).is_some());
+        let objects: Vec<Arc<Entry>> = told
+            .flat_map(|event| event.new.iter().chain(&event.old))
+            .cloned()
+            .collect();
+        hub.all_shown(&self.backend, &objects).await.map(drop)
+    }
+
+    /// The change in the version asked for; one that is told to nobody here stays as it is.
+    async fn shown(&self, hub: &Hub, event: Arc<Event>) -> Result<Arc<Event>, Status> {
+        match self.place.event(&event) {
+            Some(_) => hub.change_shown(&self.backend, &event, self.selects).await,
+            None => Ok(event),
+        }
+    }
+}
+
+/// One running watch.
+struct Watch {
+    served: Arc<Served>,
+    selection: Selection,
+    subscription: Subscription,
+    /// Objects of the initial state that were sent.
+    shown: usize,
+    framer: Framer,
+    events: WatchEvents,
+    bookmarks: bool,
+    /// Whether the end of the initial events is still to be said.
+    initial_end: bool,
+    /// The newest revision the client has been told of.
+    told: i64,
+    next_bookmark: std::pin::Pin<Box<Sleep>>,
+    end: Instant,
+    is_table: bool,
+    /// `None`: objects are cached in the version asked for.
+    converting: Option<Converting>,
+    /// The client was told why it gets no more.
+    has_failed: bool,
+}
+
+impl Watch {
+    fn new(
+        served: Arc<Served>,
+        mut subscription: Subscription,
+        framer: Framer,
+        events: WatchEvents,
+        options: &ListOptions,
+    ) -> Self {
+        let life = options
+            .timeout_s
+            .filter(|seconds| *seconds > 0)
+            .unwrap_or_else(|| rand::rng().random_range(LIFE_S_MIN..2 * LIFE_S_MIN));
+        let end = Instant::now() + Duration::from_secs(life);
+        // Popped from the back.
+        subscription.backlog.reverse();
+        Self {
+            served,
+            selection: options.selection.clone(),
+            told: subscription.revision,
+            subscription,
+            shown: 0,
+            is_table: framer.shape() == Shape::Table,
+            framer,
+            events,
+            bookmarks: options.bookmarks,
+            initial_end: options.bookmarks && options.send_initial_events == Some(true),
+            next_bookmark: Box::pin(tokio::time::sleep_until(next_bookmark(end))),
+            end,
+            converting: None,
+            has_failed: false,
+        }
+    }
+
+    fn stream(self) -> impl Stream<Item = Rope> + Send + use<> {
+        futures::stream::unfold(self, |mut watch| async move {
+            let frame = watch.next().await?;
+            Some((frame, watch))
+        })
+    }
+
+    /// The next bytes to send: at least one frame, more where more are at hand.
+    async fn next(&mut self) -> Option<Rope> {
+        if self.is_table {
+            self.framer.set_now(Timestamp::now());
+        }
+        if let Some(ready) = self.ready().await {
+            return Some(ready);
+        }
+        while !self.has_failed {
+            tokio::select! {
+                biased;
+                event = self.subscription.events.recv() => {
+                    let event = event?;
+                    if let Some(frame) = self.frame(event).await {
+                        return Some(self.with_more(frame).await);
+                    }
+                }
+                () = self.next_bookmark.as_mut() => {
+                    if Instant::now() >= self.end {
+                        return None;
+                    }
+                    self.next_bookmark.as_mut().reset(next_bookmark(self.end));
+                    if self.bookmarks
+                        && let Some(frame) = self.bookmark().await
+                    {
+                        return Some(frame);
+                    }
+                }
+            }
+        }
+        None
+    }
+
+    /// What the watch starts with, a frame's worth at a time.
+    async fn ready(&mut self) -> Option<Rope> {
+        let mut gathered = Rope::default();
+        while has_room(&gathered)
+            && let Some(entry) = self.subscription.initial.get(self.shown)
+        {
+            let before = gathered.len();
+            if let Err(status) = self.framer.initial(&self.served, entry, &mut gathered) {
+                return Some(self.framer.error(&status).into());
+            }
+            self.events.sent(gathered.len() - before);
+            self.shown += 1;
+        }
+        if self.shown == self.subscription.initial.len() && has_room(&gathered) {
+            // The last reader of a state lets it go.
+            self.subscription.initial = Arc::default();
+            self.shown = 0;
+            if std::mem::take(&mut self.initial_end)
+                && let Ok(frame) = self
+                    .framer
+                    .bookmark(&self.served, self.subscription.revision, true)
+            {
+                self.events.sent(frame.len());
+                gathered.share(frame);
+            }
+            while has_room(&gathered)
+                && !self.has_failed
+                && let Some(event) = self.subscription.backlog.pop()
+            {
+                if let Some(frame) = self.frame(event).await {
+                    gathered.share(frame);
+                }
+            }
+        }
+        (!gathered.is_empty()).then_some(gathered)
+    }
+
+    async fn frame(&mut self, mut event: Arc<Event>) -> Option<Bytes> {
+        if event.revision <= self.subscription.revision {
+            return None;
+        }
+        if let Some(converting) = &self.converting {
+            event = match converting.shown(&self.served.hub, event).await {
+                Ok(shown) => shown,
+                Err(status) => {
+                    self.has_failed = true;
+                    return Some(self.framer.error(&status));
+                }
+            };
+        }
+        self.told = self.told.max(event.revision);
+        let kind = self.selection.event(&event)?;
+        let frame = self.framer.event(&self.served, &event, kind);
+        let frame = frame.unwrap_or_else(|status| Some(self.framer.error(&status)))?;
+        self.events.sent(frame.len());
+        Some(frame)
+    }
+
+    /// Adds what is queued already.
+    async fn with_more(&mut self, first: Bytes) -> Rope {
+        let mut gathered = Rope::from(first);
+        while has_room(&gathered)
+            && !self.has_failed
+            && let Ok(event) = self.subscription.events.try_recv()
+        {
+            if let Some(frame) = self.frame(event).await {
+                gathered.share(frame);
+            }
+        }
+        gathered
+    }
+
+    /// What is queued, and then how far the stream has come: everything up to the revision read first is in the queue or was
+    /// sent. Of a queue that ran over that is not so, and the client must not go on from there.
+    async fn bookmark(&mut self) -> Option<Rope> {
+        let revision = self.subscription.cache_revision();
+        let mut gathered = Rope::default();
+        let end = loop {
+            match self.subscription.events.try_recv() {
+                Ok(event) => {
+                    if let Some(frame) = self.frame(event).await {
+                        gathered.share(frame);
+                    }
+                    if self.has_failed {
+                        return Some(gathered);
+                    }
+                }
+                Err(end) => break end,
+            }
+        };
+        if end == TryRecvError::Empty {
+            self.told = self.told.max(revision);
+            if let Ok(frame) = self.framer.bookmark(&self.served, self.told, false) {
+                self.events.sent(frame.len());
+                gathered.share(frame);
+            }
+        }
+        (!gathered.is_empty()).then_some(gathered)
+    }
+}
+
+/// Whether a frame takes more: of what is copied into it less than of what it shares.
+fn has_room(gathered: &Rope) -> bool {
+    gathered.len() < FRAME_BYTES && gathered.copied() < FRAME_COPIED_BYTES
+}
+
+/// The next minute, the last moments before the end, or the end.
+fn next_bookmark(end: Instant) -> Instant {
+    let now = Instant::now();
+    let last = end.checked_sub(LAST_BOOKMARK).unwrap_or(now);
+    match now < last {
+        true => last.min(now + BOOKMARK_INTERVAL),
+        false => end,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cache::Progress;
+    use crate::cache::feed::Decode;
+    use crate::cache::resource::Change;
+    use crate::handlers::encoding::{IncludeObject, View};
+    use crate::limits::WATCHER_EVENTS_MAX;
+    use crate::metrics::Watches;
+    use crate::registry::Registry;
+    use crate::storage::Etcd;
+    use crate::wire::negotiate::Form;
+
+    const MAP: &str = r#"{"kind":"ConfigMap","apiVersion":"v1","metadata":{"name":"a","namespace":"n"}}"#;
+
+    fn watch(served: &Arc<Served>) -> Watch {
+        let options = ListOptions {
+            selection: Selection::all(None),
+            revision: None,
+            revision_match: None,
+            limit: 0,
+            next: None,
+            timeout_s: None,
+            bookmarks: true,
+            send_initial_events: None,
+        };
+        let view = View {
+            include: IncludeObject::None,
+            now: Timestamp::UNIX_EPOCH,
+        };
+        let subscription = served.hub.cache.watch(None, &options.selection).unwrap();
+        let events = Watches::new(&keelson_base::metrics::Registry::default()).of(&served.info);
+        let framer = Framer::new(Form::PLAIN, view);
+        Watch::new(served.clone(), subscription, framer, events, &options)
+    }
+
+    fn text(rope: Option<Rope>) -> String {
+        let bytes = rope.map(Rope::join).unwrap_or_default();
+        String::from_utf8(bytes.to_vec()).unwrap()
+    }
+
+    #[tokio::test]
+    async fn no_bookmark_covers_changes_that_found_no_room() {
+        let registry = Registry::new(&Progress::start(Etcd::nowhere(), "/progress"));
+        let served = registry.find("", "v1", "configmaps").unwrap();
+        let change = |revision| Change {
+            key: "n/a".to_owned(),
+            revision,
+            entry: served.hub.entry("n/a", MAP.as_bytes(), revision),
+        };
+        let mut watch = watch(&served);
+        served.hub.cache.apply(vec![change(1)]);
+        let told = text(watch.bookmark().await);
+        assert!(told.contains("ADDED") && told.contains("BOOKMARK"), "{told}");
+        let more = i64::try_from(WATCHER_EVENTS_MAX).unwrap() + 1;
+        served.hub.cache.apply((2..2 + more).map(change).collect());
+        let told = text(watch.bookmark().await);
+        assert!(told.contains("MODIFIED") && !told.contains("BOOKMARK"), "{told}");
+        assert!(
+            watch.next().await.is_none(),
+            "the client resumes from what it was told"
+        );
+    }
+}

@@ -1,0 +1,120 @@
+//! The HTTP client for requests that the API server sends: webhooks of every kind, token issuers and aggregated API servers.
+
+pub mod dial;
+pub mod kubeconfig;
+pub mod service;
+pub mod trust;
+pub mod webhook;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Request, Response};
+use http_body_util::{BodyExt, Either, Full, Limited};
+use hyper::body::Incoming;
+use hyper_rustls::HttpsConnector;
+use hyper_util::client::legacy;
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+
+use crate::limits::{WEBHOOK_IDLE_CONNECTIONS, WEBHOOK_IDLE_TIME};
+use dial::Dial;
+
+/// HTTP/2 keep-alive, with client-go's values.
+const PING_INTERVAL: Duration = Duration::from_secs(30);
+const PING_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// A request body: streamed from a client, or in memory.
+pub type Payload = Either<Incoming, Full<Bytes>>;
+
+/// Why a request got no response. The texts are Go's, because clients see them.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("context deadline exceeded")]
+    Timeout,
+    #[error("{0}")]
+    Transport(String),
+    /// An unusable CA bundle, credential or URL.
+    #[error("{0}")]
+    Configuration(String),
+}
+
+/// A connection pool; clones share it.
+#[derive(Clone)]
+pub struct Client(legacy::Client<HttpsConnector<Dial>, Payload>);
+
+impl Client {
+    pub fn new(connector: HttpsConnector<Dial>) -> Self {
+        let client = legacy::Client::builder(TokioExecutor::new())
+            .timer(TokioTimer::new())
+            .pool_timer(TokioTimer::new())
+            .pool_max_idle_per_host(WEBHOOK_IDLE_CONNECTIONS)
+            .pool_idle_timeout(WEBHOOK_IDLE_TIME)
+            .http2_keep_alive_interval(PING_INTERVAL)
+            .http2_keep_alive_timeout(PING_TIMEOUT)
+            .build(connector);
+        Self(client)
+    }
+
+    /// An HTTPS-only client that trusts a PEM bundle, or the system's roots if it is empty.
+    pub fn trusting(ca_bundle: &[u8]) -> Result<Self, Error> {
+        let config = trust::config(ca_bundle).map_err(Error::Configuration)?;
+        let mut connector = HttpsConnector::from((Dial { services: None }, Arc::new(config)));
+        connector.enforce_https();
+        Ok(Self::new(connector))
+    }
+
+    /// Sends a request and returns as soon as the response headers arrive.
+    pub async fn send(&self, request: Request<Payload>) -> Result<Response<Incoming>, Error> {
+        let response = self.0.request(request).await;
+        response.map_err(|error| Error::Transport(reason(&error)))
+    }
+
+    /// Sends a request and reads the whole response, of at most `bytes_max`, within `timeout`.
+    pub async fn fetch(
+        &self,
+        request: Request<Bytes>,
+        timeout: Duration,
+        bytes_max: usize,
+    ) -> Result<Response<Bytes>, Error> {
+        let request = request.map(|body| Either::Right(Full::new(body)));
+        let exchange = async {
+            let (head, body) = self.send(request).await?.into_parts();
+            let body = Limited::new(body, bytes_max).collect().await;
+            let body = body.map_err(|error| Error::Transport(error.to_string()))?;
+            Ok(Response::from_parts(head, body.to_bytes()))
+        };
+        tokio::time::timeout(timeout, exchange)
+            .await
+            .unwrap_or(Err(Error::Timeout))
+    }
+}
+
+/// The innermost reason, as Go words it.
+fn reason(error: &dyn std::error::Error) -> String {
+    let mut innermost = error;
+    while let Some(source) = innermost.source() {
+        innermost = source;
+    }
+    let text = innermost.to_string();
+    let known = [
+        ("UnknownIssuer", "certificate signed by unknown authority"),
+        ("BadSignature", "certificate signed by unknown authority"),
+        (
+            "certificate expired",
+            "certificate has expired or is not yet valid",
+        ),
+        (
+            "not valid for name",
+            "certificate is not valid for any names, or not for this one",
+        ),
+        (
+            "NotValidForName",
+            "certificate is not valid for any names, or not for this one",
+        ),
+    ];
+    match known.iter().find(|(ours, _)| text.contains(ours)) {
+        Some((_, theirs)) => format!("tls: failed to verify certificate: x509: {theirs}"),
+        None => text,
+    }
+}

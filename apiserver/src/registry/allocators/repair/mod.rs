@@ -1,0 +1,200 @@
+//! Brings what is allocated in step with the Services: at the start and every three minutes, after a crash between taking
+//! and writing, or what another server left.
+//!
+//! What a pass finds taken and unused may belong to a Service that is about to be written, here or by another server. It is
+//! given back when as many passes as upstream's found it so; what a Service holds and nobody took is taken at once.
+
+mod addresses;
+mod ports;
+
+use std::collections::HashMap;
+use std::hash::Hash;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use keelson_machinery::{GroupResource, Status, Value, meta, time};
+use serde_json::json;
+use sha2::{Digest, Sha256};
+
+use crate::metrics::Repaired;
+use crate::registry::Backend;
+
+const SERVICES: GroupResource = GroupResource::new("", "services");
+const EVENTS: GroupResource = GroupResource::new("", "events");
+
+/// Between two passes, as upstream.
+const INTERVAL: Duration = Duration::from_secs(180);
+/// Passes in a row that find something unused before it is given back, as upstream.
+const PASSES: u8 = 3;
+/// Attempts of one pass while node ports are being given out.
+const ATTEMPTS: usize = 10;
+
+/// What the last passes found taken and unused.
+#[derive(Debug, Default)]
+pub struct Repair {
+    ports: Unused<u16>,
+    /// IPAddresses by uid: one made anew is another one.
+    addresses: Unused<String>,
+}
+
+impl Repair {
+    /// One pass.
+    ///
+    /// # Errors
+    /// What keeps the store from being read or written.
+    pub async fn pass(&mut self, backend: &Backend) -> Result<(), Status> {
+        let addresses = addresses::pass(backend, &mut self.addresses).await;
+        let ports = ports::pass(backend, &mut self.ports).await;
+        report(backend, Repaired::Addresses, addresses).await?;
+        report(backend, Repaired::Ports, ports).await
+    }
+
+    /// Passes until shutdown, after the first.
+    pub async fn keep(mut self, backend: Arc<Backend>) {
+        loop {
+            tokio::select! {
+                () = backend.shutdown.wait() => return,
+                () = tokio::time::sleep(INTERVAL) => {}
+            }
+            if let Err(error) = self.pass(&backend).await {
+                tracing::warn!(%error, "Services' addresses and node ports could not be repaired; the next pass tries again");
+            }
+        }
+    }
+}
+
+/// How many passes in a row found what unused.
+#[derive(Clone, Debug)]
+struct Unused<K>(HashMap<K, u8>);
+
+impl<K> Default for Unused<K> {
+    fn default() -> Self {
+        Self(HashMap::new())
+    }
+}
+
+impl<K: Clone + Eq + Hash> Unused<K> {
+    /// Takes note of what this pass found, and tells what enough of them did.
+    fn found(&mut self, unused: impl IntoIterator<Item = K>) -> Vec<K> {
+        let before = std::mem::take(&mut self.0);
+        let mut given_up = Vec::new();
+        for one in unused {
+            let passes = before.get(&one).copied().unwrap_or(0) + 1;
+            match passes >= PASSES {
+                true => given_up.push(one),
+                false => drop(self.0.insert(one, passes)),
+            }
+        }
+        given_up
+    }
+}
+
+/// Something a pass found wrong.
+#[derive(Clone, Debug)]
+struct Finding {
+    /// Whose; `None`: nobody's.
+    service: Option<Arc<Value>>,
+    /// As upstream's metrics name it.
+    error: &'static str,
+    /// As upstream's events name it.
+    reason: &'static str,
+    note: String,
+}
+
+impl Finding {
+    fn of(service: &Arc<Value>, error: &'static str, reason: &'static str, note: String) -> Self {
+        Self {
+            service: Some(service.clone()),
+            error,
+            reason,
+            note,
+        }
+    }
+
+    fn leak(note: String) -> Self {
+        Self {
+            service: None,
+            error: "leak",
+            reason: "",
+            note,
+        }
+    }
+
+    /// The servers write their own Service without taking anything for it, and leave that to the first pass.
+    fn is_expected(&self) -> bool {
+        let service = self.service.as_deref().unwrap_or(&Value::Null);
+        self.error == "repair" && (meta::namespace(service), meta::name(service)) == ("default", "kubernetes")
+    }
+}
+
+/// Counts what was found, and says it where people look.
+async fn report(
+    backend: &Backend,
+    what: Repaired,
+    findings: Result<Vec<Finding>, Status>,
+) -> Result<(), Status> {
+    let findings = findings.inspect_err(|_| backend.metrics.repairs.failed(what))?;
+    for finding in findings.iter().filter(|finding| !finding.is_expected()) {
+        backend.metrics.repairs.found(what, finding.error);
+        tracing::warn!(reason = finding.reason, "{}", finding.note);
+        if let Some(service) = &finding.service {
+            let event = event(service, what, finding, Timestamp::now());
+            backend.create_own(&EVENTS, event).await?;
+        }
+    }
+    Ok(())
+}
+
+/// The event of a finding. One that is found again has the name of the first, and is none as long as that one lives.
+fn event(service: &Value, what: Repaired, finding: &Finding, now: Timestamp) -> Value {
+    let (controller, action) = match what {
+        Repaired::Addresses => ("ipallocator-repair-controller", "ClusterIPAllocation"),
+        Repaired::Ports => ("portallocator-repair-controller", "PortAllocation"),
+    };
+    let digest = Sha256::digest(format!("{}/{}", meta::uid(service), finding.note));
+    let hash: String = digest.iter().take(8).map(|byte| format!("{byte:02x}")).collect();
+    json!({
+        "metadata": {"name": format!("{}.{hash}", meta::name(service)), "namespace": meta::namespace(service)},
+        "involvedObject": {
+            "kind": "Service", "apiVersion": "v1", "namespace": meta::namespace(service), "name": meta::name(service),
+            "uid": meta::uid(service), "resourceVersion": meta::resource_version(service),
+        },
+        "type": "Warning", "reason": finding.reason, "message": finding.note, "action": action,
+        "eventTime": time::format_micro(now),
+        "reportingComponent": controller, "reportingInstance": controller,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_unused_for_so_many_passes_is_given_up() {
+        let mut unused = Unused::default();
+        for pass in 1..PASSES {
+            assert!(unused.found([1, 2]).is_empty(), "pass {pass}");
+        }
+        assert_eq!(unused.found([2]), [2]);
+        assert!(
+            unused.found([1, 2]).is_empty(),
+            "both were in use meanwhile, or given up"
+        );
+    }
+
+    #[test]
+    fn a_finding_has_one_event_as_long_as_that_lives() {
+        let service = Arc::new(json!({"metadata": {"name": "a", "namespace": "b", "uid": "u"}}));
+        let finding = Finding::of(&service, "duplicate", "PortAlreadyAllocated", "Port 1".to_owned());
+        let named = |at: &str, finding: &Finding| {
+            let event = event(&service, Repaired::Ports, finding, at.parse().unwrap());
+            assert_eq!(event["involvedObject"]["name"], "a");
+            meta::name(&event).to_owned()
+        };
+        let first = named("2026-01-01T00:00:00Z", &finding);
+        assert_eq!(first, named("2026-01-01T00:03:00Z", &finding));
+        let other = Finding::of(&service, "duplicate", "PortAlreadyAllocated", "Port 2".to_owned());
+        assert_ne!(first, named("2026-01-01T00:00:00Z", &other));
+    }
+}

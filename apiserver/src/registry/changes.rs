@@ -1,0 +1,74 @@
+//! What keeps the server's own followers going: changes of what they follow, and another try after a failure.
+
+use std::time::Duration;
+
+use futures::future::select_all;
+use keelson_machinery::{GroupResource, Status};
+
+use crate::cache::{Selection, Subscription};
+use crate::registry::Backend;
+
+/// Between attempts while something fails: the first, and the longest.
+pub const PAUSE: Duration = Duration::from_millis(200);
+pub const PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// Tells that something of some resources changed.
+pub struct Changes<'a> {
+    backend: &'a Backend,
+    resources: Vec<GroupResource>,
+    selection: Selection,
+    watches: Vec<Subscription>,
+    /// Before the next attempt, if the last one failed.
+    pause: Duration,
+}
+
+impl<'a> Changes<'a> {
+    /// Of built-in resources, once the caches are filled.
+    pub fn new(backend: &'a Backend, resources: Vec<GroupResource>, namespace: Option<&str>) -> Self {
+        let mut changes = Self {
+            backend,
+            resources,
+            selection: Selection::all(namespace.map(str::to_owned)),
+            watches: Vec::new(),
+            pause: PAUSE,
+        };
+        changes.begin();
+        changes
+    }
+
+    fn begin(&mut self) {
+        let served = self.resources.iter();
+        let served = served.filter_map(|resource| self.backend.registry.cached(resource));
+        // From now on is always within the window.
+        let watches = served.filter_map(|served| served.hub.cache.watch(None, &self.selection).ok());
+        self.watches = watches.collect();
+    }
+
+    /// Returns after the next change; what came meanwhile is one.
+    pub async fn wait(&mut self) {
+        let next = self.watches.iter_mut();
+        let next = next.map(|watch| Box::pin(watch.events.recv()));
+        let (event, ..) = select_all(next).await;
+        if event.is_none() {
+            // It was too far behind, or the store was read anew.
+            return self.begin();
+        }
+        for watch in &mut self.watches {
+            while watch.events.try_recv().is_ok() {}
+        }
+    }
+
+    /// Returns when it is time for the next look at `what`: after a change, or a while after a look that failed.
+    pub async fn next_look(&mut self, last: Result<(), Status>, what: &str) {
+        let Err(error) = last else {
+            self.pause = PAUSE;
+            return self.wait().await;
+        };
+        tracing::warn!(%error, "{what} cannot be brought up to date; trying again");
+        let pause = self.pause;
+        self.pause = tokio::select! {
+            () = self.wait() => PAUSE,
+            () = tokio::time::sleep(pause) => (2 * pause).min(PAUSE_MAX),
+        };
+    }
+}

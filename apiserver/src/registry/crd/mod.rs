@@ -1,0 +1,352 @@
+//! What CustomResourceDefinitions define: resources that are made, changed and taken away at run time.
+//!
+//! Every API server follows the definitions by its own watch (`controllers::crd`) and swaps what it serves as a whole
+//! ([`CustomResources`]), so that a request pays one look-up and sees one state. The verbs do not know the difference: a custom
+//! resource is a [`Served`] like all others, with a kind and a definition made from its schema.
+//!
+//! Versions that are alike have a cache each, as upstream. Where a webhook converts between them they share one
+//! ([`versions`]).
+
+mod review;
+pub mod versions;
+mod views;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use keelson_kinds::Kind;
+use keelson_kinds::custom::CustomResource;
+use keelson_kinds::extensions::lifecycle;
+use keelson_machinery::{GroupResource, GroupVersionKind, Status, Value, meta};
+use keelson_openapi::Custom;
+use keelson_schema::resources::ResourceInfo;
+use keelson_schema::structural;
+use keelson_schema::types::TypeRef;
+use tokio::sync::watch;
+
+pub use versions::Converted;
+pub use views::Views;
+
+use crate::cache::ResourceCache;
+use crate::cache::feed::Route;
+use crate::limits::{CACHE_WAIT, START_WAIT};
+use crate::registry::Backend;
+use crate::registry::{Hub, KindRef, Served};
+use crate::storage::codec;
+use review::Webhook;
+use versions::Versions;
+
+/// The definitions themselves.
+pub const DEFINITIONS: GroupResource =
+    GroupResource::new("apiextensions.k8s.io", "customresourcedefinitions");
+
+/// What is defined, as of one moment, by the definitions' names.
+#[derive(Default)]
+pub struct CustomResources(pub(crate) BTreeMap<String, Arc<Defined>>);
+
+/// What one definition defines.
+pub struct Defined {
+    pub definition: Arc<Value>,
+    /// The served versions, and those that objects may be stored in.
+    pub(crate) versions: Vec<Version>,
+}
+
+#[derive(Clone)]
+pub(crate) struct Version {
+    pub(crate) served: Arc<Served>,
+    /// What is stored is cached also where nobody may ask for it: its objects are deleted with the definition.
+    is_served: bool,
+}
+
+impl CustomResources {
+    pub fn find(&self, group: &str, version: &str, resource: &str) -> Option<Arc<Served>> {
+        let defined = self.0.get(&format!("{resource}.{group}"))?;
+        let mut versions = defined.served();
+        versions.find(|served| served.info.version == version).cloned()
+    }
+
+    /// Every resource in every served version.
+    pub fn served(&self) -> impl Iterator<Item = &Arc<Served>> {
+        self.0.values().flat_map(|defined| defined.served())
+    }
+
+    /// What OpenAPI tells of them.
+    pub fn published(&self) -> Vec<Custom<'_>> {
+        self.0.values().flat_map(|defined| defined.published()).collect()
+    }
+
+    /// Where the objects of a resource are cached, in whichever version.
+    pub fn cache(&self, resource: &GroupResource) -> Option<&Arc<ResourceCache>> {
+        let name = format!("{}.{}", resource.resource, resource.group);
+        Some(&self.0.get(&name)?.versions.first()?.served.hub.cache)
+    }
+
+    /// Upstream's refusal of new objects whose definition is being deleted.
+    pub fn refuse_create(&self, served: &Served) -> Result<(), Status> {
+        let name = format!("{}.{}", served.info.resource, served.info.group);
+        match self.0.get(&name) {
+            Some(defined) if lifecycle::is_true(&defined.definition, "Terminating") => {
+                Err(Status::method_not_allowed(
+                    "create not allowed while custom resource definition is terminating",
+                ))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Defined {
+    pub(crate) fn new(definition: &Arc<Value>, backend: &Backend) -> Self {
+        let forms: Vec<Form> = CustomResource::all(definition)
+            .into_iter()
+            .map(Form::new)
+            .collect();
+        let versions = match Webhook::of(definition) {
+            None => {
+                let own = forms.into_iter().map(|form| {
+                    let hub = form.hub(form.cache(backend), backend, true);
+                    form.version(hub)
+                });
+                own.collect()
+            }
+            Some(webhook) => converted(webhook, forms, backend),
+        };
+        Self {
+            definition: definition.clone(),
+            versions,
+        }
+    }
+
+    /// The same, as a later version of the definition that says nothing else of what is served.
+    pub(crate) fn renewed(&self, definition: &Arc<Value>) -> Option<Self> {
+        let (old, new) = (&self.definition, definition);
+        // Most are the very same, and large.
+        let same = Arc::ptr_eq(old, new)
+            || old["metadata"]["uid"] == new["metadata"]["uid"]
+                && old["spec"] == new["spec"]
+                && old["status"]["acceptedNames"] == new["status"]["acceptedNames"];
+        same.then(|| Self {
+            definition: definition.clone(),
+            versions: self.versions.clone(),
+        })
+    }
+
+    pub fn served(&self) -> impl Iterator<Item = &Arc<Served>> {
+        let served = self.versions.iter().filter(|version| version.is_served);
+        served.map(|version| &version.served)
+    }
+
+    fn published(&self) -> impl Iterator<Item = Custom<'_>> {
+        let (uid, generation) = (meta::uid(&self.definition), meta::generation(&self.definition));
+        self.served().map(move |served| {
+            let versions = self.definition["spec"]["versions"].as_array();
+            let mut versions = versions.into_iter().flatten();
+            let version = versions.find(|version| version["name"] == *served.info.version);
+            Custom {
+                info: &served.info,
+                list_kind: &served.list_kind,
+                schema: version.map_or(&Value::Null, |version| &version["schema"]["openAPIV3Schema"]),
+                stamp: format!("{uid}/{generation}/{}/{}", served.info.version, served.info.kind),
+            }
+        })
+    }
+
+    pub(crate) fn hubs(&self) -> impl Iterator<Item = &Arc<Hub>> {
+        self.versions.iter().map(|version| &version.served.hub)
+    }
+
+    /// Where changes of its objects go.
+    pub(crate) fn routes(&self) -> Vec<Route> {
+        let mut routes: Vec<Route> = Vec::new();
+        for hub in self.hubs() {
+            if !routes.iter().any(|known| Arc::ptr_eq(&known.cache, &hub.cache)) {
+                routes.push(hub.route());
+            }
+        }
+        routes
+    }
+
+    pub(crate) fn caches(&self) -> Vec<Arc<ResourceCache>> {
+        self.hubs().map(|hub| hub.cache.clone()).collect()
+    }
+
+    /// `GROUP/PLURAL`.
+    pub(crate) fn storage_prefix(&self) -> &str {
+        self.versions
+            .first()
+            .map_or("", |version| &version.served.hub.storage_prefix)
+    }
+}
+
+/// The versions between which a webhook converts: one cache for all.
+fn converted(webhook: Webhook, forms: Vec<Form>, backend: &Backend) -> Vec<Version> {
+    let Some(cache) = forms.first().map(|form| form.cache(backend)) else {
+        return Vec::new();
+    };
+    let stored = forms
+        .iter()
+        .map(|form| Arc::new(form.hub(cache.clone(), backend, false)));
+    let versions = Arc::new(Versions::new(webhook, stored.collect()));
+    let shown = forms.into_iter().map(|form| {
+        let mut hub = form.hub(cache.clone(), backend, false);
+        hub.converted = Some(Converted::new(versions.clone()));
+        form.version(hub)
+    });
+    shown.collect()
+}
+
+/// A version, as its kind and its schema make it.
+struct Form {
+    info: ResourceInfo,
+    gvk: GroupVersionKind,
+    /// The front of every object.
+    head: String,
+    list_kind: String,
+    def: TypeRef,
+    kind: KindRef,
+    has_expressions: bool,
+    is_served: bool,
+}
+
+impl Form {
+    fn new(kind: CustomResource) -> Self {
+        let info = kind.info().clone();
+        let gvk = info.group_version_kind();
+        let name = keelson_openapi::definition_name(&gvk.group, &gvk.version, &gvk.kind);
+        Self {
+            head: codec::head(&gvk.kind, &gvk.api_version()),
+            list_kind: kind.list_kind().to_owned(),
+            def: TypeRef::Made(Arc::new(structural::definition(
+                name.into(),
+                kind.schema().clone(),
+            ))),
+            has_expressions: kind.has_expressions(),
+            is_served: kind.is_served(),
+            kind: KindRef::Shared(Arc::new(kind)),
+            info,
+            gvk,
+        }
+    }
+
+    fn cache(&self, backend: &Backend) -> Arc<ResourceCache> {
+        Arc::new(ResourceCache::awaited(
+            self.info.namespaced,
+            backend.progress.clone(),
+        ))
+    }
+
+    /// `alike`: all versions have the same fields.
+    fn hub(&self, cache: Arc<ResourceCache>, backend: &Backend, alike: bool) -> Hub {
+        Hub {
+            gvk: self.gvk.clone(),
+            def: self.def.clone(),
+            kind: self.kind.clone(),
+            head: self.head.clone(),
+            storage_prefix: self.info.storage_prefix.clone(),
+            cache,
+            stretches: backend.registry.stretches.clone(),
+            expires: false,
+            alike,
+            converted: None,
+        }
+    }
+
+    fn version(self, hub: Hub) -> Version {
+        let served = Served {
+            api_version: self.gvk.api_version(),
+            info: self.info,
+            gvk: self.gvk,
+            list_kind: self.list_kind,
+            head: self.head,
+            def: self.def,
+            kind: self.kind,
+            strict: None,
+            has_expressions: self.has_expressions,
+            hub: Arc::new(hub),
+            conversion: None,
+        };
+        Version {
+            served: Arc::new(served),
+            is_served: self.is_served,
+        }
+    }
+}
+
+/// How far this server has followed the definitions: the generation of their cache that is served.
+#[derive(Clone, Debug, Default)]
+pub struct Followed(Arc<watch::Sender<u64>>);
+
+impl Followed {
+    pub(crate) fn reached(&self, generation: u64) {
+        self.0.send_replace(generation);
+    }
+
+    /// Whether what was defined when the server started is served.
+    pub fn has_started(&self) -> bool {
+        *self.0.borrow() > 0
+    }
+
+    /// Returns once it is.
+    ///
+    /// # Errors
+    /// 503 where that takes longer than `patience`: whoever is told of the other resources alone takes these for gone.
+    pub async fn wait_started(&self, patience: Duration) -> Result<(), Status> {
+        if self.has_started() {
+            return Ok(());
+        }
+        let mut followed = self.0.subscribe();
+        let started = followed.wait_for(|reached| *reached > 0);
+        match tokio::time::timeout(patience, started).await {
+            Ok(_) => Ok(()),
+            Err(_) => Err(too_early()),
+        }
+    }
+}
+
+/// Upstream's answer as long as a server does not know all resources.
+fn too_early() -> Status {
+    Status::service_unavailable(
+        "the request has been made before all known HTTP paths have been installed, please try again",
+    )
+}
+
+/// Returns once this server serves what the store defines: what is not found then is not there, whichever server the
+/// definition was made by.
+///
+/// # Errors
+/// 503 where that takes too long.
+pub async fn settle(backend: &Backend) -> Result<(), Status> {
+    backend.followed.wait_started(START_WAIT).await?;
+    backend.progress.wait_current().await?;
+    let Some(definitions) = backend.registry.cached(&DEFINITIONS) else {
+        return Ok(());
+    };
+    let wanted = definitions.hub.cache.generation();
+    let mut followed = backend.followed.0.subscribe();
+    let reached = followed.wait_for(|reached| *reached >= wanted);
+    let is_late = tokio::time::timeout(CACHE_WAIT, reached).await.is_err();
+    if is_late {
+        // Not found would tell the garbage collector that owners are gone.
+        return Err(too_early());
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn who_asks_before_the_definitions_are_served_is_told_so() {
+        let followed = Followed::default();
+        let early = followed.wait_started(Duration::from_millis(1)).await;
+        assert_eq!(early.unwrap_err().code, 503);
+        let waiting = tokio::spawn({
+            let followed = followed.clone();
+            async move { followed.wait_started(Duration::from_secs(3_600)).await }
+        });
+        followed.reached(1);
+        assert_eq!(waiting.await.unwrap(), Ok(()));
+    }
+}

@@ -1,0 +1,425 @@
+//! Objects whose versions a webhook converts.
+//!
+//! They are cached once, as they are stored, whichever version that is: who asks for it pays nothing. Who asks for another
+//! has the webhook asked, many objects at once, and what it made serves everyone as long as the cache has the object.
+//!
+//! Invariant: nobody waits for a webhook but who asked for what only it can make; the feed and the other versions go on.
+//! What waits is boxed, so that requests and watches of everything else are no larger for it.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use std::time::Instant;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt, TryStreamExt};
+use keelson_machinery::{GroupVersionKind, Status, Value, meta};
+use keelson_schema::{decode, json};
+use parking_lot::Mutex;
+use serde::Deserialize;
+use tokio::sync::{OnceCell, Semaphore};
+
+use super::review::{Failure, Webhook, kind_of};
+use crate::cache::{Entry, Event};
+use crate::limits::{
+    CONVERSION_BYTES, CONVERSION_OBJECTS_MAX, CONVERSION_TIMEOUT, CONVERSIONS_AT_ONCE, CONVERSIONS_MAX,
+};
+use crate::metrics::Conversion;
+use crate::outbound::webhook::Call;
+use crate::registry::Backend;
+use crate::registry::Hub;
+use crate::storage::codec;
+
+/// The versions of one definition, and the webhook between them.
+pub struct Versions {
+    webhook: Webhook,
+    /// How what is stored in each version is read, without asking anyone.
+    stored: Vec<Arc<Hub>>,
+    places: Semaphore,
+}
+
+/// One of the versions, as it is asked for.
+pub struct Converted {
+    pub versions: Arc<Versions>,
+    /// The lock is held for a look at the map.
+    forms: Mutex<Forms>,
+}
+
+/// What was made of cached objects, by where these are: an address is not used again while a form remembers it.
+#[derive(Default)]
+struct Forms {
+    known: HashMap<usize, Arc<Form>>,
+    /// Times to be asked before forms of objects that are gone are looked for.
+    patience: usize,
+}
+
+/// Fewer forms than this are not looked through.
+const SWEEP_MIN: usize = 1_024;
+
+/// One object in another version. Who asks while it is made waits for the same answer, also where that is a refusal.
+struct Form {
+    of: Weak<Entry>,
+    made: OnceCell<Result<Arc<Entry>, Status>>,
+}
+
+impl Form {
+    fn at_hand(&self) -> Option<Arc<Entry>> {
+        self.made.get()?.as_ref().ok().cloned()
+    }
+}
+
+impl Versions {
+    pub fn new(webhook: Webhook, stored: Vec<Arc<Hub>>) -> Self {
+        Self {
+            webhook,
+            stored,
+            places: Semaphore::new(CONVERSIONS_MAX),
+        }
+    }
+
+    /// The version with this name, as it is stored.
+    pub fn find(&self, api_version: &str) -> Option<&Arc<Hub>> {
+        self.stored
+            .iter()
+            .find(|hub| hub.gvk.api_version() == api_version)
+    }
+
+    /// Who reads a stored value. One of a version that is defined no more is kept as it is.
+    fn reader(&self, value: &[u8]) -> Option<&Arc<Hub>> {
+        #[derive(Deserialize)]
+        #[serde(rename_all = "camelCase")]
+        struct Type {
+            api_version: String,
+        }
+        let own = self
+            .stored
+            .iter()
+            .find(|hub| value.starts_with(hub.head.as_bytes()));
+        own.or_else(|| {
+            let stored: Type = serde_json::from_slice(value).ok()?;
+            self.find(&stored.api_version)
+        })
+        .or_else(|| self.stored.first())
+    }
+
+    /// Objects in another version; the webhook is asked about those that are not in it.
+    ///
+    /// # Errors
+    /// As upstream: 500 with the reason the webhook gives, or the lack of an answer.
+    pub async fn convert(
+        &self,
+        backend: &Backend,
+        mut objects: Vec<Value>,
+        desired: &str,
+    ) -> Result<Vec<Value>, Status> {
+        let unknown = |way: &str, version: &str| {
+            refusal(format!(
+                "request to convert CR {way} an invalid group/version: {version}"
+            ))
+        };
+        let target = self.find(desired).ok_or_else(|| unknown("to", desired))?;
+        let others: Vec<usize> = (0..objects.len())
+            .filter(|index| meta::api_version(&objects[*index]) != desired)
+            .collect();
+        let asked: Vec<Value> = others.iter().map(|index| objects[*index].take()).collect();
+        let Some(first) = asked.first() else {
+            return Ok(objects);
+        };
+        let mut versions = asked.iter().map(meta::api_version);
+        if let Some(version) = versions.find(|version| self.find(version).is_none()) {
+            return Err(unknown("from", version));
+        }
+        let from = kind_of(first);
+        let converted = self.ask(backend, &asked, &from, &target.gvk).await?;
+        for (index, mut object) in others.into_iter().zip(converted) {
+            decode::normalize(&mut object, &target.def).map_err(refusal)?;
+            objects[index] = object;
+        }
+        Ok(objects)
+    }
+
+    async fn ask(
+        &self,
+        backend: &Backend,
+        objects: &[Value],
+        from: &GroupVersionKind,
+        to: &GroupVersionKind,
+    ) -> Result<Vec<Value>, Status> {
+        // Whoever waits has a place among the requests in flight, which others need.
+        let _place = self.places.try_acquire().map_err(|_| {
+            let of = &self.webhook.definition;
+            let message = format!(
+                "{CONVERSIONS_MAX} requests wait for the conversion webhook of {of} already, please try again later"
+            );
+            Status::too_many_requests(message, 1)
+        })?;
+        let (start, desired) = (Instant::now(), to.api_version());
+        let uid = uuid::Uuid::new_v4().to_string();
+        let review = self.webhook.review(objects, &desired, &uid).map_err(refusal)?;
+        let call = Call {
+            place: &self.webhook.place,
+            ca_bundle: &self.webhook.ca_bundle,
+            timeout: CONVERSION_TIMEOUT,
+        };
+        let answer = match backend.webhooks.post(call, &review).await {
+            Ok(body) => self.webhook.answer(&body, &uid, objects, &desired),
+            Err(failure) => {
+                let (definition, why) = (&self.webhook.definition, failure.logged);
+                tracing::warn!(definition, why, "failed calling conversion webhook");
+                Err(Failure::call(&failure.told))
+            }
+        };
+        backend.metrics.conversions.asked(Conversion {
+            definition: &self.webhook.definition,
+            from: from.version.clone(),
+            to: to.version.clone(),
+            failure: answer.as_ref().err().map(|failure| failure.counted_as),
+            took: start.elapsed(),
+        });
+        answer.map_err(|failure| refusal(format!("conversion webhook for {from} {}", failure.why)))
+    }
+}
+
+/// As upstream tells what it has no reason for.
+fn refusal(message: String) -> Status {
+    Status::new(500, "", message, Value::Null)
+}
+
+impl Converted {
+    pub fn new(versions: Arc<Versions>) -> Self {
+        Self {
+            versions,
+            forms: Mutex::default(),
+        }
+    }
+
+    fn form(&self, entry: &Arc<Entry>) -> Arc<Form> {
+        let mut forms = self.forms.lock();
+        match forms.patience.checked_sub(1) {
+            Some(left) => forms.patience = left,
+            None => {
+                forms.known.retain(|_, form| form.of.strong_count() > 0);
+                forms.patience = forms.known.len().max(SWEEP_MIN);
+            }
+        }
+        let form = forms.known.entry(place(entry)).or_insert_with(|| {
+            Arc::new(Form {
+                of: Arc::downgrade(entry),
+                made: OnceCell::new(),
+            })
+        });
+        form.clone()
+    }
+
+    /// So that who comes later asks again.
+    fn forget(&self, entry: &Arc<Entry>, failed: &Arc<Form>) {
+        let mut forms = self.forms.lock();
+        if forms
+            .known
+            .get(&place(entry))
+            .is_some_and(|form| Arc::ptr_eq(form, failed))
+        {
+            forms.known.remove(&place(entry));
+        }
+    }
+
+    async fn one(&self, backend: &Backend, hub: &Hub, entry: Arc<Entry>) -> Result<Arc<Entry>, Status> {
+        let form = self.form(&entry);
+        let make = || async {
+            let mut made = self.make(backend, hub, &[&entry]).await?;
+            made.pop()
+                .ok_or_else(|| Status::internal("a converted object is missing"))
+        };
+        let made = form.made.get_or_init(make).await.clone();
+        if made.is_err() {
+            self.forget(&entry, &form);
+        }
+        made
+    }
+
+    async fn all(
+        &self,
+        backend: &Backend,
+        hub: &Hub,
+        entries: &[Arc<Entry>],
+    ) -> Result<Vec<Arc<Entry>>, Status> {
+        let mut shown: Vec<Option<Arc<Entry>>> =
+            entries.iter().map(|entry| hub.at_hand(entry.clone())).collect();
+        let missing: Vec<usize> = (0..entries.len())
+            .filter(|index| shown[*index].is_none())
+            .collect();
+        let mut asked: Vec<BoxFuture<'_, Result<Vec<Arc<Entry>>, Status>>> = Vec::new();
+        let batches: Vec<&[usize]> = batches(&missing, |index| entries[index].text.len()).collect();
+        for batch in &batches {
+            let of: Vec<&Arc<Entry>> = batch.iter().map(|index| &entries[*index]).collect();
+            asked.push(async move { self.make(backend, hub, &of).await }.boxed());
+        }
+        let made: Vec<_> = futures::stream::iter(asked)
+            .buffered(CONVERSIONS_AT_ONCE)
+            .try_collect()
+            .await?;
+        for (batch, made) in batches.into_iter().zip(made) {
+            for (index, made) in batch.iter().zip(made) {
+                // Where somebody else makes the same just now, theirs is kept.
+                let _ = self.form(&entries[*index]).made.set(Ok(made.clone()));
+                shown[*index] = Some(made);
+            }
+        }
+        Ok(shown.into_iter().flatten().collect())
+    }
+
+    /// An object of the version of `hub` as it is stored.
+    ///
+    /// # Errors
+    /// Nobody converts it.
+    pub async fn to_stored(&self, backend: &Backend, hub: &Hub, object: &Bytes) -> Result<Bytes, Status> {
+        let wanted = &hub.kind.info().storage_version;
+        let Some(stored) = self.versions.find(wanted).filter(|stored| stored.gvk != hub.gvk) else {
+            return Ok(object.clone());
+        };
+        let object = serde_json::from_slice(object).map_err(|error| Status::internal(error.to_string()))?;
+        let converted = self.versions.convert(backend, vec![object], wanted).await?;
+        let object = converted.first().unwrap_or(&Value::Null);
+        Ok(json::to_vec(object, &stored.def).into())
+    }
+
+    async fn make(
+        &self,
+        backend: &Backend,
+        hub: &Hub,
+        entries: &[&Arc<Entry>],
+    ) -> Result<Vec<Arc<Entry>>, Status> {
+        let objects = entries.iter().map(|entry| Value::clone(&entry.value())).collect();
+        let converted = self
+            .versions
+            .convert(backend, objects, &hub.gvk.api_version())
+            .await?;
+        let pairs = entries.iter().zip(converted);
+        pairs
+            .map(|(entry, object)| {
+                let text = json::to_vec(&object, &hub.def);
+                let served =
+                    codec::serve(&text, entry.revision).map_err(|error| refusal(error.to_string()))?;
+                Ok(Arc::new(hub.entry_of(&entry.key, entry.revision, served)))
+            })
+            .collect()
+    }
+}
+
+fn place(entry: &Arc<Entry>) -> usize {
+    Arc::as_ptr(entry).addr()
+}
+
+impl Hub {
+    /// Who reads a value as it is stored.
+    pub fn reader(&self, value: &[u8]) -> &Self {
+        let reader = self.converted.as_ref().and_then(|own| own.versions.reader(value));
+        reader.map_or(self, |hub| &**hub)
+    }
+
+    /// The same resource as it is stored, in whichever version: for changes that mean the same in all.
+    pub fn as_stored(self: &Arc<Self>) -> &Arc<Self> {
+        let stored = self
+            .converted
+            .as_ref()
+            .and_then(|own| own.versions.stored.first());
+        stored.unwrap_or(self)
+    }
+
+    /// Whether a cached object is of this version.
+    fn has(&self, entry: &Entry) -> bool {
+        self.converted.is_none() || entry.text.front().starts_with(self.head.as_bytes())
+    }
+
+    /// A cached object in this version, where nobody need be asked.
+    pub fn at_hand(&self, entry: Arc<Entry>) -> Option<Arc<Entry>> {
+        match &self.converted {
+            Some(converted) if !self.has(&entry) => converted.form(&entry).at_hand(),
+            _ => Some(entry),
+        }
+    }
+
+    /// A cached object in this version.
+    ///
+    /// # Errors
+    /// Nobody converts it.
+    pub async fn shown(&self, backend: &Backend, entry: Arc<Entry>) -> Result<Arc<Entry>, Status> {
+        match self.converted.as_ref().filter(|_| !self.has(&entry)) {
+            Some(converted) => converted.one(backend, self, entry).boxed().await,
+            None => Ok(entry),
+        }
+    }
+
+    /// The same for many.
+    ///
+    /// # Errors
+    /// Nobody converts one of them.
+    pub async fn all_shown(
+        &self,
+        backend: &Backend,
+        entries: &[Arc<Entry>],
+    ) -> Result<Vec<Arc<Entry>>, Status> {
+        match &self.converted {
+            Some(converted) => converted.all(backend, self, entries).boxed().await,
+            None => Ok(entries.to_vec()),
+        }
+    }
+
+    /// A change in this version. `selects`: whether it depends on more than the place of an object if it is told.
+    ///
+    /// # Errors
+    /// Nobody converts what it is about.
+    pub async fn change_shown(
+        &self,
+        backend: &Backend,
+        event: &Event,
+        selects: bool,
+    ) -> Result<Arc<Event>, Status> {
+        let new = match &event.new {
+            Some(new) => Some(self.shown(backend, new.clone()).await?),
+            None => None,
+        };
+        let old = match &event.old {
+            Some(old) if selects || new.is_none() => Some(self.shown(backend, old.clone()).await?),
+            // Only that there was one is told.
+            old => old.clone(),
+        };
+        Ok(Arc::new(Event::new(event.revision, old, new)))
+    }
+}
+
+/// What is asked at once: so many objects, or so many bytes of them.
+fn batches(indexes: &[usize], weigh: impl Fn(usize) -> usize) -> impl Iterator<Item = &[usize]> {
+    let mut rest = indexes;
+    std::iter::from_fn(move || {
+        let mut bytes = 0;
+        let fits = rest.iter().take(CONVERSION_OBJECTS_MAX).take_while(|index| {
+            let has_room = bytes < CONVERSION_BYTES;
+            bytes += weigh(**index);
+            has_room
+        });
+        let (batch, left) = rest.split_at(fits.count());
+        rest = left;
+        (!batch.is_empty()).then_some(batch)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_question_is_about_so_many_objects_and_so_many_bytes() {
+        let indexes: Vec<usize> = (0..2 * CONVERSION_OBJECTS_MAX + 1).collect();
+        let lengths =
+            |weight: usize| -> Vec<usize> { batches(&indexes, |_| weight).map(<[usize]>::len).collect() };
+        assert_eq!(lengths(1), [CONVERSION_OBJECTS_MAX, CONVERSION_OBJECTS_MAX, 1]);
+        let heavy = lengths(CONVERSION_BYTES / 2);
+        assert_eq!((heavy[0], heavy.iter().sum::<usize>()), (2, indexes.len()));
+        assert_eq!(
+            lengths(2 * CONVERSION_BYTES).len(),
+            indexes.len(),
+            "one is always asked about"
+        );
+    }
+}

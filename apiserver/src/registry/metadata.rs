@@ -1,0 +1,62 @@
+//! The metadata that the server owns, and when finalizers allow an object to be removed.
+
+use jiff::Timestamp;
+use keelson_machinery::{Value, meta, time};
+
+/// Fills in what the server gives a new object.
+pub fn fill_metadata(object: &mut Value, now: Timestamp, uid: &str) {
+    let metadata = meta::of_mut(object);
+    metadata.remove("deletionTimestamp");
+    metadata.remove("deletionGracePeriodSeconds");
+    metadata.remove("selfLink");
+    metadata.insert("creationTimestamp".to_owned(), time::format_rfc3339(now).into());
+    metadata.insert("uid".to_owned(), uid.into());
+}
+
+/// Keeps what no client may change by an update.
+pub fn keep_metadata(object: &mut Value, old: &Value) {
+    let kept = [
+        "uid",
+        "creationTimestamp",
+        "deletionTimestamp",
+        "deletionGracePeriodSeconds",
+        "selfLink",
+        "generation",
+        "resourceVersion",
+    ];
+    let metadata = meta::of_mut(object);
+    for field in kept {
+        match old["metadata"].get(field) {
+            Some(value) => {
+                metadata.insert(field.to_owned(), value.clone());
+            }
+            None => {
+                metadata.remove(field);
+            }
+        }
+    }
+    if metadata.get("generateName").is_none()
+        && let Some(prefix) = old["metadata"].get("generateName")
+    {
+        metadata.insert("generateName".to_owned(), prefix.clone());
+    }
+}
+
+/// Whether an update was the last one: deletion was asked for, and nothing holds the object any more.
+pub fn is_finished(object: &Value) -> bool {
+    meta::deletion_timestamp(object).is_some()
+        && meta::deletion_grace_period_seconds(object).unwrap_or(0) == 0
+        && !is_held(object)
+}
+
+/// Whether finalizers hold the object: its own, and of a namespace those of its spec.
+pub fn is_held(object: &Value) -> bool {
+    let contents = &object["spec"]["finalizers"];
+    let has_contents = is_namespace(object) && contents.as_array().is_some_and(|list| !list.is_empty());
+    has_contents || meta::finalizers(object).next().is_some()
+}
+
+/// Custom resources may have the same kind, and any spec.
+pub fn is_namespace(object: &Value) -> bool {
+    object["apiVersion"] == "v1" && object["kind"] == "Namespace"
+}

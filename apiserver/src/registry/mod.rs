@@ -1,0 +1,356 @@
+//! Every resource this server serves: names, rules, stored form, cache.
+//!
+//! A resource served in several versions or groups (`horizontalpodautoscalers`, `events`) has one stored form and one
+//! cache; its other forms are converted at the edge. What CustomResourceDefinitions define comes and goes at run time
+//! ([`crate::registry::crd`]); each of its versions has a cache of its own, as upstream, but where a webhook converts them.
+
+pub mod allocators;
+mod backend;
+pub mod changes;
+pub mod convert;
+pub mod crd;
+pub mod hooks;
+pub mod internal;
+pub mod metadata;
+pub mod reader;
+pub mod stored;
+pub mod traits;
+pub mod transaction;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use keelson_kinds::{Kind, ratchet};
+use keelson_machinery::gvk::Name;
+use keelson_machinery::{FieldErrors, GroupResource, GroupVersionKind, Value};
+use keelson_schema::resources::{self, ResourceInfo};
+use keelson_schema::types::{self, TypeRef};
+use parking_lot::RwLock;
+
+use crate::cache::entry::Entry;
+use crate::cache::feed::{Decode, Route, Routes};
+use crate::cache::text::Interner;
+use crate::cache::{Progress, ResourceCache};
+use crate::registry::crd::{Converted, CustomResources};
+use crate::storage::codec;
+pub use backend::Backend;
+
+/// Between a served version and the cached one.
+#[derive(Clone, Copy)]
+pub struct Conversion {
+    pub to_hub: fn(&mut Value),
+    pub from_hub: fn(&mut Value),
+}
+
+/// A stored resource: the version it is cached in.
+pub struct Hub {
+    pub gvk: GroupVersionKind,
+    pub def: TypeRef,
+    pub kind: KindRef,
+    /// The front of every cached object.
+    pub head: String,
+    /// Below the root: `pods`, `services/specs`.
+    pub storage_prefix: Name,
+    pub cache: Arc<ResourceCache>,
+    /// What the texts of all resources' objects share.
+    pub stretches: Arc<Interner>,
+    /// Whether objects expire by a lease.
+    pub expires: bool,
+    /// Whether an object stored in another version can be read as one of this.
+    pub alike: bool,
+    /// `None`: objects are cached in this version. Otherwise as they are stored, and a webhook converts them.
+    pub converted: Option<Converted>,
+}
+
+/// A resource in one version.
+pub struct Served {
+    pub info: ResourceInfo,
+    pub gvk: GroupVersionKind,
+    pub api_version: String,
+    pub list_kind: String,
+    /// The front of every object of this version.
+    pub head: String,
+    pub def: TypeRef,
+    /// The rules, which know the cached version.
+    pub kind: KindRef,
+    /// Stricter rules of this version alone; they take objects of the cached version too.
+    pub strict: Option<KindRef>,
+    /// Judging an object runs or compiles expressions that users wrote.
+    pub has_expressions: bool,
+    pub hub: Arc<Hub>,
+    /// `None`: this is the cached version.
+    pub conversion: Option<Conversion>,
+}
+
+impl Served {
+    pub fn group_resource(&self) -> GroupResource {
+        self.info.group_resource()
+    }
+
+    /// Judges an object by rules of its kind.
+    pub fn judge<T>(&self, rules: impl FnOnce() -> T) -> T {
+        match self.has_expressions {
+            true => aside(rules),
+            false => rules(),
+        }
+    }
+
+    /// Every error of a create or an update; the objects are of the cached version.
+    pub fn validate(&self, new: &Value, old: Option<&Value>) -> FieldErrors {
+        let rules = self.strict.as_ref().unwrap_or(&self.kind);
+        let errors = self.judge(|| rules.validate(new, old));
+        match old {
+            Some(old) if !errors.is_empty() => ratchet::not_excused(&**rules, errors, old),
+            _ => errors,
+        }
+    }
+}
+
+/// Runs expressions that users wrote: within what they may cost they can take a second. Meanwhile another thread takes this
+/// one's other tasks over.
+pub fn aside<T>(run: impl FnOnce() -> T) -> T {
+    tokio::task::block_in_place(run)
+}
+
+impl std::fmt::Debug for Served {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Served({})", self.gvk)
+    }
+}
+
+/// All served resources.
+pub struct Registry {
+    by_path: HashMap<(String, String, String), Arc<Served>>,
+    hubs: Vec<Arc<Hub>>,
+    /// Swapped as a whole: readers share what was there when they looked.
+    custom_resources: RwLock<Arc<CustomResources>>,
+    pub stretches: Arc<Interner>,
+}
+
+impl Registry {
+    /// Every built-in kind with its cache.
+    pub fn new(progress: &Progress) -> Self {
+        let mut hubs: HashMap<Name, Arc<Hub>> = HashMap::new();
+        let stretches: Arc<Interner> = Arc::default();
+        for &kind in keelson_kinds::kinds() {
+            let info = kind.info();
+            if is_other_form(info) {
+                continue;
+            }
+            if let Some(hub) = hub(kind, info, progress, &stretches) {
+                hubs.insert(hub_name(info), Arc::new(hub));
+            }
+        }
+        let mut by_path = HashMap::new();
+        for info in resources::all().iter().filter(|info| info.by_default) {
+            if let Some(hub) = hubs.get(&hub_name(info))
+                && let Some(served) = served(info, hub)
+            {
+                by_path.insert(
+                    path_key(&info.group, &info.version, &info.resource),
+                    Arc::new(served),
+                );
+            }
+        }
+        let mut hubs: Vec<Arc<Hub>> = hubs.into_values().collect();
+        hubs.sort_by(|a, b| a.storage_prefix.cmp(&b.storage_prefix));
+        Self {
+            by_path,
+            hubs,
+            custom_resources: RwLock::default(),
+            stretches,
+        }
+    }
+
+    pub fn find(&self, group: &str, version: &str, resource: &str) -> Option<Arc<Served>> {
+        let built_in = self.by_path.get(&path_key(group, version, resource));
+        built_in
+            .cloned()
+            .or_else(|| self.custom_resources().find(group, version, resource))
+    }
+
+    /// What CustomResourceDefinitions define now.
+    pub fn custom_resources(&self) -> Arc<CustomResources> {
+        self.custom_resources.read().clone()
+    }
+
+    pub fn set_custom_resources(&self, custom_resources: CustomResources) {
+        *self.custom_resources.write() = Arc::new(custom_resources);
+    }
+
+    /// The built-in resource in the version it is cached in.
+    pub fn cached(&self, resource: &GroupResource) -> Option<&Arc<Served>> {
+        self.by_path.values().find(|served| {
+            served.conversion.is_none()
+                && served.info.group == resource.group
+                && served.info.resource == resource.resource
+        })
+    }
+
+    /// The same objects in every other version they are served in, by group and version.
+    pub fn equivalents(&self, served: &Arc<Served>) -> Vec<Arc<Served>> {
+        let custom_resources = self.custom_resources();
+        let built_in = self.by_path.values();
+        let built_in = built_in.filter(|other| Arc::ptr_eq(&other.hub, &served.hub));
+        // Each version of a custom resource has a cache of its own.
+        let custom = custom_resources.served();
+        let custom = custom.filter(|other| other.group_resource() == served.group_resource());
+        let others = built_in.chain(custom).filter(|other| other.gvk != served.gvk);
+        let mut others: Vec<Arc<Served>> = others.cloned().collect();
+        others.sort_by(|a, b| (&a.info.group, &a.info.version).cmp(&(&b.info.group, &b.info.version)));
+        others
+    }
+
+    /// Everything that is cached.
+    pub fn hubs(&self) -> Vec<Arc<Hub>> {
+        let custom_resources = self.custom_resources();
+        let made = custom_resources.served().map(|served| &served.hub);
+        self.hubs.iter().chain(made).cloned().collect()
+    }
+
+    /// Where the feed sends changes of built-in resources.
+    pub fn routes(&self) -> Routes {
+        self.hubs
+            .iter()
+            .filter(|hub| !hub.storage_prefix.is_empty())
+            .map(|hub| (hub.storage_prefix.to_string(), vec![hub.route()]))
+            .collect()
+    }
+
+    /// The built-in caches by group and resource, also under the other names they are served by.
+    pub fn caches(&self) -> HashMap<GroupResource, Arc<ResourceCache>> {
+        self.by_path
+            .values()
+            .map(|served| (served.group_resource(), served.hub.cache.clone()))
+            .collect()
+    }
+}
+
+fn path_key(group: &str, version: &str, resource: &str) -> (String, String, String) {
+    (group.to_owned(), version.to_owned(), resource.to_owned())
+}
+
+/// What forms of one resource share: where they are stored, or, of what is not stored, the name.
+fn hub_name(info: &ResourceInfo) -> Name {
+    match info.storage_prefix.is_empty() {
+        true => info.resource.clone(),
+        false => info.storage_prefix.clone(),
+    }
+}
+
+/// A form converted from another: `events` of events.k8s.io, `horizontalpodautoscalers` v1.
+fn is_other_form(info: &ResourceInfo) -> bool {
+    convert::conversion(&info.group, &info.version, &info.resource).is_some()
+}
+
+fn hub(
+    kind: &'static dyn Kind,
+    info: &ResourceInfo,
+    progress: &Progress,
+    stretches: &Arc<Interner>,
+) -> Option<Hub> {
+    let gvk = info.group_version_kind();
+    let def = types::reference(&gvk)?;
+    Some(Hub {
+        head: codec::head(&gvk.kind, &gvk.api_version()),
+        def,
+        kind: KindRef::Static(kind),
+        storage_prefix: info.storage_prefix.clone(),
+        cache: Arc::new(ResourceCache::new(info.namespaced, progress.clone())),
+        stretches: stretches.clone(),
+        expires: traits::expires(info),
+        alike: true,
+        converted: None,
+        gvk,
+    })
+}
+
+fn served(info: &ResourceInfo, hub: &Arc<Hub>) -> Option<Served> {
+    let gvk = info.group_version_kind();
+    Some(Served {
+        info: info.clone(),
+        api_version: gvk.api_version(),
+        list_kind: format!("{}List", gvk.kind),
+        head: codec::head(&gvk.kind, &gvk.api_version()),
+        def: types::reference(&gvk)?,
+        kind: hub.kind.clone(),
+        strict: keelson_kinds::find(&info.group, &info.resource)
+            .filter(|_| traits::has_stricter_rules(info))
+            .map(KindRef::Static),
+        has_expressions: traits::has_expressions(info),
+        conversion: convert::conversion(&info.group, &info.version, &info.resource),
+        hub: hub.clone(),
+        gvk,
+    })
+}
+
+impl Decode for Hub {
+    fn entry(&self, key: &str, value: &[u8], revision: i64) -> Option<Entry> {
+        let reader = self.reader(value);
+        match reader.serve(value, revision) {
+            Ok(served) => Some(reader.entry_of(key, revision, served)),
+            Err(error) => {
+                let resource = &self.storage_prefix;
+                tracing::error!(%resource, key, %error, "a stored object cannot be read; it is left out");
+                None
+            }
+        }
+    }
+}
+
+impl Hub {
+    /// Where changes of its objects go.
+    pub fn route(self: &Arc<Self>) -> Route {
+        Route {
+            cache: self.cache.clone(),
+            decode: self.clone(),
+        }
+    }
+
+    /// A stored value as it is served.
+    ///
+    /// # Errors
+    /// What is encrypted, or no object of the kind.
+    pub fn serve(&self, stored: &[u8], revision: i64) -> Result<codec::Served, codec::CodecError> {
+        let made;
+        // The schema of a custom resource may be another than when the object was written.
+        let own = match self.def.custom.is_none() && stored::is_own(stored, &self.head) {
+            true => stored,
+            false => {
+                made = stored::normal(stored, self)?;
+                &made[..]
+            }
+        };
+        codec::serve(own, revision)
+    }
+
+    /// A cache entry of an object that is ready to be served.
+    pub fn entry_of(&self, key: &str, revision: i64, served: codec::Served) -> Entry {
+        let names = self.kind.selectable_field_names();
+        let fields = match names.is_empty() {
+            true => Vec::new(),
+            // A pod's fields are a small part of it: the rest is not read for them.
+            false => self.kind.selectable_fields(&codec::parts(&served, names)),
+        };
+        let keep = traits::is_kept_parsed(self.kind.info());
+        Entry::new(key, revision, served, &fields, keep, &self.stretches)
+    }
+}
+
+/// A kind of the built-in table, or one made at run time.
+#[derive(Clone)]
+pub enum KindRef {
+    Static(&'static dyn Kind),
+    Shared(Arc<dyn Kind>),
+}
+
+impl std::ops::Deref for KindRef {
+    type Target = dyn Kind;
+
+    fn deref(&self) -> &Self::Target {
+        match self {
+            Self::Static(kind) => *kind,
+            Self::Shared(kind) => &**kind,
+        }
+    }
+}

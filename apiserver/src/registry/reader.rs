@@ -1,0 +1,62 @@
+//! The caches as authorizers, admission and verbs read them.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use keelson_machinery::{GroupResource, ObjectReader, Value};
+
+use crate::cache::entry::Entry;
+use crate::cache::resource::{Page, ResourceCache};
+use crate::cache::selection::Selection;
+use crate::registry::Registry;
+use crate::storage::keys;
+
+/// Reads the caches of all resources.
+pub struct CacheReader {
+    built_in: HashMap<GroupResource, Arc<ResourceCache>>,
+    /// Custom resources come and go.
+    registry: Arc<Registry>,
+}
+
+impl CacheReader {
+    pub fn new(registry: Arc<Registry>) -> Self {
+        Self {
+            built_in: registry.caches(),
+            registry,
+        }
+    }
+
+    fn cache(&self, resource: &GroupResource) -> Option<Arc<ResourceCache>> {
+        let built_in = self.built_in.get(resource).cloned();
+        built_in.or_else(|| self.registry.custom_resources().cache(resource).cloned())
+    }
+}
+
+impl ObjectReader for CacheReader {
+    fn get(&self, resource: &GroupResource, namespace: Option<&str>, name: &str) -> Option<Arc<Value>> {
+        let key = keys::local(namespace.unwrap_or_default(), name);
+        self.cache(resource)?.get(&key).map(|entry| entry.value())
+    }
+
+    fn list(&self, resource: &GroupResource, namespace: Option<&str>) -> Vec<Arc<Value>> {
+        let Some(cache) = self.cache(resource) else {
+            return Vec::new();
+        };
+        let selection = Selection::all(namespace.map(str::to_owned));
+        let listing = cache.list(&selection, &Page::default());
+        listing.entries.iter().map(|entry| entry.value()).collect()
+    }
+
+    fn pods_on_node(&self, namespace: &str, node: &str, mention: &str) -> Vec<Arc<Value>> {
+        let Some(cache) = self.cache(&GroupResource::new("", "pods")) else {
+            return Vec::new();
+        };
+        let mentions = |entry: &Arc<Entry>| entry.text.mentions(mention.as_bytes());
+        let pods = cache.on_node(namespace, node).into_iter().filter(mentions);
+        pods.map(|entry| entry.value()).collect()
+    }
+
+    fn generation(&self, resource: &GroupResource) -> u64 {
+        self.cache(resource).map_or(0, |cache| cache.generation())
+    }
+}

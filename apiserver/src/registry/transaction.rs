@@ -1,0 +1,333 @@
+//! Read, decide, write if nothing changed: the loop every write runs.
+//!
+//! The first reading comes from the cache and may be stale: a decision to refuse, or to change nothing, counts only
+//! when it was made on what the store holds. What only a webhook could make of the cached object is not looked at there.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use keelson_machinery::{Status, Value, meta};
+use keelson_proto::etcd::mvccpb::KeyValue;
+use keelson_schema::{decode, json};
+
+use crate::cache::Entry;
+use crate::cache::feed::Decode;
+use crate::limits::UPDATE_ATTEMPTS_MAX;
+use crate::registry::Backend;
+use crate::registry::Hub;
+use crate::registry::convert;
+use crate::registry::hooks::{self, Reservation};
+use crate::storage::{StoreError, Written, codec};
+
+/// The object as read.
+#[derive(Clone, Debug)]
+pub struct Current {
+    pub value: Arc<Value>,
+    pub revision: i64,
+    /// As served, in the cached version.
+    pub json: Bytes,
+}
+
+impl Current {
+    fn of(entry: &Entry) -> Self {
+        Self {
+            value: entry.value(),
+            revision: entry.revision,
+            json: entry.json(),
+        }
+    }
+}
+
+/// What to do with it.
+#[derive(Debug)]
+pub enum Outcome {
+    /// Store this.
+    Put(Value),
+    /// Remove it; the answer shows it as it was, or as given.
+    Remove(Option<Value>),
+    /// Show this, store nothing.
+    Show(Value),
+}
+
+/// What was done.
+#[derive(Debug)]
+pub struct Done {
+    /// The object as served, in the cached version.
+    pub json: Bytes,
+    pub created: bool,
+    pub removed: bool,
+}
+
+/// One read-modify-write of one key.
+pub struct Transaction<'a> {
+    backend: &'a Backend,
+    hub: &'a Hub,
+    key: String,
+    current: Option<Current>,
+    /// `current` as it is stored, where it was read from the store.
+    stored: Option<Bytes>,
+    /// Whether `current` was read from the store.
+    fresh: bool,
+    attempts: usize,
+}
+
+impl<'a> Transaction<'a> {
+    /// Starts with what the cache has.
+    pub fn begin(backend: &'a Backend, hub: &'a Hub, key: String) -> Self {
+        let cached = hub.cache.get(&key).and_then(|entry| hub.at_hand(entry));
+        Self {
+            backend,
+            hub,
+            key,
+            current: cached.map(|entry| Current::of(&entry)),
+            stored: None,
+            fresh: false,
+            attempts: 0,
+        }
+    }
+
+    /// Starts a write of a key that should not exist.
+    pub fn create(backend: &'a Backend, hub: &'a Hub, key: String) -> Self {
+        Self {
+            backend,
+            hub,
+            key,
+            current: None,
+            stored: None,
+            fresh: true,
+            attempts: 0,
+        }
+    }
+
+    pub fn current(&self) -> Option<&Current> {
+        self.current.as_ref()
+    }
+
+    /// After a refusal: reads anew where that may change it. `true`: decide again.
+    pub async fn reconsider(&mut self) -> Result<bool, Status> {
+        if self.fresh {
+            return Ok(false);
+        }
+        let before = self.current.as_ref().map(|current| current.revision);
+        self.refresh().await?;
+        Ok(before != self.current.as_ref().map(|current| current.revision))
+    }
+
+    async fn refresh(&mut self) -> Result<(), Status> {
+        let key = self.full_key();
+        let call = self.backend.store.get(&key);
+        let found = self.counted("get", call).await?;
+        self.take(found).await
+    }
+
+    /// What the store holds is what is decided on from now on.
+    async fn take(&mut self, found: Option<KeyValue>) -> Result<(), Status> {
+        self.current = match &found {
+            Some(kv) => Some(self.read(&kv.value, kv.mod_revision).await?),
+            None => None,
+        };
+        self.stored = found.map(|kv| kv.value);
+        self.fresh = true;
+        Ok(())
+    }
+
+    async fn counted<T>(
+        &self,
+        operation: &'static str,
+        call: impl Future<Output = Result<T, StoreError>>,
+    ) -> Result<T, StoreError> {
+        let calls = &self.backend.metrics.store;
+        calls.observe(operation, self.hub.kind.info(), call).await
+    }
+
+    fn full_key(&self) -> String {
+        format!(
+            "{}{}/{}",
+            self.backend.keys.root(),
+            self.hub.storage_prefix,
+            self.key
+        )
+    }
+
+    async fn read(&self, stored: &[u8], revision: i64) -> Result<Current, Status> {
+        let internal = |error: &dyn std::error::Error| Status::internal(error.to_string());
+        if self.hub.converted.is_some() {
+            // What is made of the cached object serves others too.
+            let cached = self.hub.cache.get(&self.key);
+            let entry = cached
+                .filter(|entry| entry.revision == revision)
+                .or_else(|| self.hub.entry(&self.key, stored, revision).map(Arc::new))
+                .ok_or_else(|| Status::internal("the stored object cannot be read"))?;
+            let shown = self.hub.shown(self.backend, entry).await?;
+            return Ok(Current::of(&shown));
+        }
+        let served = self
+            .hub
+            .serve(stored, revision)
+            .map_err(|error| internal(&error))?;
+        let value = serde_json::from_slice(&served.json).map_err(|error| internal(&error))?;
+        Ok(Current {
+            value: Arc::new(value),
+            revision,
+            json: served.json,
+        })
+    }
+
+    /// Carries the decision out. `None`: the object changed meanwhile; decide again.
+    pub async fn commit(&mut self, outcome: Outcome) -> Result<Option<Done>, Status> {
+        self.attempts += 1;
+        if self.attempts > UPDATE_ATTEMPTS_MAX {
+            return Err(Status::modified(
+                &self.hub.kind.info().group_resource(),
+                &self.key,
+            ));
+        }
+        match outcome {
+            Outcome::Put(value) => self.put(value).await,
+            Outcome::Remove(last) => self.remove(last).await,
+            Outcome::Show(mut value) => Ok(Some(Done {
+                json: encoded(&mut value, self.hub),
+                created: false,
+                removed: false,
+            })),
+        }
+    }
+
+    /// The same for a decision that something was taken for, which is kept or given back as it turns out.
+    pub async fn commit_reserved(
+        &mut self,
+        (outcome, reservation): (Outcome, Reservation),
+    ) -> Result<Option<Done>, Status> {
+        let written = self.commit(outcome).await;
+        reservation.settle(self.backend, &written).await;
+        written
+    }
+
+    async fn put(&mut self, mut value: Value) -> Result<Option<Done>, Status> {
+        meta::of_mut(&mut value).remove("resourceVersion");
+        let bytes = encoded(&mut value, self.hub);
+        let expected = self.current.as_ref().map_or(0, |current| current.revision);
+        if let Some(current) = &self.current
+            && may_be_equal(&bytes, current)
+            && served(&bytes, current.revision)? == current.json
+        {
+            if !self.fresh && self.reconsider().await? {
+                return Ok(None);
+            }
+            if !self.is_outdated() {
+                return Ok(self.current.as_ref().map(|current| Done {
+                    json: current.json.clone(),
+                    created: false,
+                    removed: false,
+                }));
+            }
+        }
+        let lease = match self.hub.expires {
+            true => self.backend.leases.get(&self.backend.store).await?,
+            false => 0,
+        };
+        let stored = match &self.hub.converted {
+            Some(converted) => {
+                let stored = converted.to_stored(self.backend, self.hub, &bytes);
+                stored.boxed().await?
+            }
+            None => stored_form(&bytes, self.hub),
+        };
+        let key = self.full_key();
+        let call = self.backend.store.put_if(&key, expected, stored.clone(), lease);
+        let operation = if expected == 0 { "create" } else { "update" };
+        let written = self.counted(operation, call).await?;
+        match written {
+            Written::Done(revision) => {
+                self.backend.wrote(self.hub, revision).await;
+                let json = match self.hub.converted.is_some() && stored != bytes {
+                    // What was stored, as upstream shows it: less than was sent, where a version knows less.
+                    true => self.read(&stored, revision).await?.json,
+                    false => served(&bytes, revision)?,
+                };
+                Ok(Some(Done {
+                    json,
+                    created: expected == 0,
+                    removed: false,
+                }))
+            }
+            Written::Conflict(found) => self.take(found).await.map(|()| None),
+        }
+    }
+
+    /// Whether a custom resource is stored in another version than it would be now: writing the same again migrates it.
+    fn is_outdated(&self) -> bool {
+        let differs = |stored: &Bytes| {
+            let head = codec::head(&self.hub.gvk.kind, &self.hub.kind.info().storage_version);
+            !stored.starts_with(head.as_bytes())
+        };
+        let migrates = self.hub.alike || self.hub.converted.is_some();
+        self.hub.def.custom.is_some() && migrates && self.stored.as_ref().is_some_and(differs)
+    }
+
+    async fn remove(&mut self, last: Option<Value>) -> Result<Option<Done>, Status> {
+        let Some(current) = &self.current else {
+            return Ok(None);
+        };
+        let json = match last {
+            None => current.json.clone(),
+            Some(mut value) => {
+                meta::of_mut(&mut value).remove("resourceVersion");
+                encoded(&mut value, self.hub)
+            }
+        };
+        let key = self.full_key();
+        let call = self.backend.store.delete_if(&key, current.revision);
+        match self.counted("delete", call).await? {
+            Written::Done(revision) => {
+                let json = served(&json, revision)?;
+                self.backend.wrote(self.hub, revision).await;
+                hooks::of(self.hub).after_delete(self.backend, &json).await;
+                Ok(Some(Done {
+                    json,
+                    created: false,
+                    removed: true,
+                }))
+            }
+            Written::Conflict(found) => self.take(found).await.map(|()| None),
+        }
+    }
+}
+
+/// The object's bytes, in the form Go would give them.
+pub fn encoded(value: &mut Value, hub: &Hub) -> Bytes {
+    decode::complete(value, &hub.def);
+    json::to_vec(value, &hub.def).into()
+}
+
+/// Whether the bytes are as many as those of the current object without its revision: most changes need no closer look.
+fn may_be_equal(bytes: &[u8], current: &Current) -> bool {
+    let revision = format!(r#","resourceVersion":"{}""#, current.revision);
+    // Of metadata that hold nothing else there is no comma.
+    [revision.len(), revision.len() - 1].contains(&current.json.len().saturating_sub(bytes.len()))
+}
+
+/// The object's bytes with its revision in place.
+fn served(bytes: &[u8], revision: i64) -> Result<Bytes, Status> {
+    codec::with_revision(bytes, revision)
+        .map(|served| served.json)
+        .ok_or_else(|| Status::internal("an object without metadata cannot be stored"))
+}
+
+/// The bytes as stored: with the `apiVersion` upstream stores, where that is another.
+fn stored_form(bytes: &Bytes, hub: &Hub) -> Bytes {
+    let stored = &hub.kind.info().storage_version;
+    if let Some((convert, def)) = convert::to_stored(&hub.gvk.kind, stored)
+        && let Ok(mut value) = serde_json::from_slice(bytes)
+    {
+        convert(&mut value);
+        return json::to_vec(&value, def).into();
+    }
+    let is_kept = stored.is_empty() || **stored == hub.gvk.api_version() || !hub.alike;
+    if is_kept || !bytes.starts_with(hub.head.as_bytes()) {
+        return bytes.clone();
+    }
+    let head = codec::head(&hub.gvk.kind, stored);
+    [head.as_bytes(), &bytes[hub.head.len()..]].concat().into()
+}

@@ -1,0 +1,308 @@
+//! The audit log: who asked for what, and how it was answered (`--audit-policy-file`, `--audit-log-path`,
+//! `--audit-webhook-config-file`).
+//!
+//! [`policy`] decides, [`event`] words it, [`log`] writes it and [`webhook`] sends it. A request that is logged carries a
+//! [`Record`], which grows as the request goes on and gives an event at each stage. Left out: annotations of admission.
+
+pub mod backends;
+pub mod event;
+pub mod log;
+pub mod metrics;
+pub mod policy;
+pub mod webhook;
+
+use std::sync::Arc;
+
+use http::header::{CONTENT_ENCODING, USER_AGENT};
+use http::{HeaderValue, StatusCode};
+use jiff::Timestamp;
+use keelson_auth::UserInfo;
+use keelson_machinery::{Status, Value};
+use keelson_schema::{protobuf, yaml};
+use serde_json::json;
+
+use crate::options::AuditOptions;
+use crate::request;
+use crate::request::audit::metrics::Audits;
+use crate::request::context::Context;
+use crate::wire::{Body, Response, Rope};
+use backends::Backends;
+use event::{About, Answer, ObjectRef};
+use log::{Log, Rotation};
+use policy::{Decision, Level, Policy, Stage};
+use webhook::Webhook;
+
+/// Names a request in log and answer.
+const AUDIT_ID: &str = "audit-id";
+/// What upstream cuts longer ones to.
+const AUDIT_ID_LENGTH_MAX: usize = 64;
+const DECISION: &str = "authorization.k8s.io/decision";
+const REASON: &str = "authorization.k8s.io/reason";
+const TRUNCATED: &str = "audit.k8s.io/truncated";
+const MIB: u64 = 1 << 20;
+
+/// The policy and where the events go.
+#[derive(Debug)]
+pub struct Audit {
+    policy: Policy,
+    backends: Backends,
+}
+
+impl Audit {
+    /// `None` where nothing is to be logged.
+    ///
+    /// # Errors
+    /// A file that cannot be read or written, by its flag.
+    pub fn new(options: &AuditOptions, metrics: &Audits) -> anyhow::Result<Option<Self>> {
+        let (log, webhook) = (&options.audit_log_path, &options.audit_webhook_config_file);
+        let has_backend = log.is_some() || webhook.is_some();
+        let Some(policy) = options.audit_policy_file.as_ref().filter(|_| has_backend) else {
+            if options.audit_policy_file.is_some() || has_backend {
+                tracing::warn!(
+                    "nothing is audited: that takes --audit-policy-file, and --audit-log-path or --audit-webhook-config-file"
+                );
+            }
+            return Ok(None);
+        };
+        let refuse = |why: String| anyhow::anyhow!("--audit-policy-file {}: {why}", policy.display());
+        let file = std::fs::read(policy).map_err(|error| refuse(error.to_string()))?;
+        let rotation = Rotation {
+            bytes_max: match options.audit_log_maxsize {
+                0 => 100 * MIB,
+                size => size * MIB,
+            },
+            days_max: options.audit_log_maxage,
+            backups_max: options.audit_log_maxbackup,
+        };
+        let log = log
+            .as_ref()
+            .map(|path| Log::open(path, rotation, metrics.lost("log")));
+        let webhook = webhook.as_ref().map(|config| {
+            let refuse = |why| anyhow::anyhow!("--audit-webhook-config-file {}: {why}", config.display());
+            Webhook::new(config, options, metrics).map_err(refuse)
+        });
+        Ok(Some(Self {
+            policy: Policy::parse(&file).map_err(refuse)?,
+            backends: Backends {
+                log: log.transpose()?,
+                webhook: webhook.transpose()?,
+            },
+        }))
+    }
+
+    /// Returns once what was logged is written.
+    pub async fn flush(&self) {
+        self.backends.flush().await;
+    }
+
+    /// What is logged of a request whose user is known.
+    pub fn record(&self, context: &Context, metrics: &Audits) -> Option<Box<Record>> {
+        let request = request::attributes(context);
+        let decision = self.policy.decide(&request);
+        metrics.decided(decision.level);
+        if decision.level == Level::None {
+            return None;
+        }
+        let id = match context.header(AUDIT_ID) {
+            "" => uuid::Uuid::new_v4().to_string(),
+            given => given.chars().take(AUDIT_ID_LENGTH_MAX).collect(),
+        };
+        Some(Box::new(Record {
+            about: About {
+                level: decision.level,
+                id,
+                uri: context.parts.uri.to_string(),
+                verb: request.verb.to_string(),
+                user: context.user.clone(),
+                source_ips: source_ips(context),
+                user_agent: context.header(USER_AGENT.as_str()).to_owned(),
+                object: ObjectRef::of(&request),
+                received: context.now,
+                impersonated: None,
+                annotations: Default::default(),
+                request: None,
+            },
+            decision,
+            answer: Answer::default(),
+            backends: self.backends.clone(),
+            metrics: metrics.clone(),
+            is_received: false,
+            is_ended: false,
+        }))
+    }
+}
+
+/// A request was answered: gives the events that are left. Of a long-running one the last comes when it has ended.
+pub async fn answered(
+    audit: Option<&Audit>,
+    metrics: &Audits,
+    context: &mut Context,
+    response: &mut Response,
+    refusal: Option<&Status>,
+    has_panicked: bool,
+) {
+    let is_nobody = context.audit.is_none() && response.status() == StatusCode::UNAUTHORIZED;
+    if is_nobody && let Some(audit) = audit {
+        context.user = Arc::default();
+        context.audit = audit.record(context, metrics);
+    }
+    let Some(mut record) = context.audit.take() else {
+        return;
+    };
+    if let Ok(id) = HeaderValue::from_str(&record.about.id) {
+        response.headers_mut().insert(AUDIT_ID, id);
+    }
+    if !is_nobody {
+        record.received(&context.user).await;
+    }
+    record.take_answer(response, refusal);
+    match &context.running {
+        _ if has_panicked => record.stage(Stage::Panic).await,
+        // As upstream: nobody's request has no other event.
+        _ if is_nobody => record.stage(Stage::ResponseStarted).await,
+        None => record.stage(Stage::ResponseComplete).await,
+        Some(running) => {
+            record.stage(Stage::ResponseStarted).await;
+            return running.end_with(record);
+        }
+    }
+    record.is_ended = true;
+}
+
+/// Gives the last event of a long-running request when that is over, and of any other whose client has hung up: what was
+/// done by then may stand.
+impl Drop for Record {
+    fn drop(&mut self) {
+        if !self.is_ended
+            && let Some(line) = self.line(Stage::ResponseComplete)
+        {
+            self.backends.write_aside(line);
+        }
+    }
+}
+
+/// The client and the proxies before it, as upstream lists them.
+fn source_ips(context: &Context) -> Vec<String> {
+    let forwarded = context.header("x-forwarded-for").split(',');
+    let real = [context.header("x-real-ip")];
+    let told = forwarded.chain(real).map(str::trim);
+    let mut ips: Vec<String> = told
+        .filter(|ip| ip.parse::<std::net::IpAddr>().is_ok())
+        .map(str::to_owned)
+        .collect();
+    ips.push(context.peer.address.ip().to_string());
+    ips.dedup();
+    ips
+}
+
+/// What is known of one request that is logged.
+#[derive(Debug)]
+pub struct Record {
+    about: About,
+    decision: Decision,
+    answer: Answer,
+    backends: Backends,
+    metrics: Audits,
+    /// Whether its first event was made.
+    is_received: bool,
+    /// Whether its last one was.
+    is_ended: bool,
+}
+
+impl Record {
+    /// Names the request, also to servers it is passed on to.
+    pub fn id(&self) -> &str {
+        &self.about.id
+    }
+
+    /// The authorizer's verdict.
+    pub fn authorized(&mut self, is_allowed: bool, reason: &str) {
+        let decision = if is_allowed { "allow" } else { "forbid" };
+        self.about.annotations.insert(DECISION, decision.to_owned());
+        self.about.annotations.insert(REASON, reason.to_owned());
+    }
+
+    /// The body, as it was sent.
+    pub fn sent(&mut self, body: &[u8]) {
+        if self.decision.level < Level::Request || body.is_empty() {
+            return;
+        }
+        let Some(object) = self.object(body) else { return };
+        if let Some(reference) = &mut self.about.object {
+            reference.complete(&object);
+        }
+        self.about.request = Some(object);
+    }
+
+    /// An object in any encoding.
+    fn object(&self, bytes: &[u8]) -> Option<Value> {
+        let object = match bytes.first() {
+            _ if protobuf::is_framed(bytes) => protobuf::decode(bytes).ok(),
+            Some(b'{' | b'[') => serde_json::from_slice(bytes).ok(),
+            _ => yaml::to_value(bytes).ok(),
+        };
+        match self.decision.omits_managed_fields {
+            true => object.map(event::without_managed_fields),
+            false => object,
+        }
+    }
+
+    /// The request has passed the filters, or was refused by one.
+    pub async fn received(&mut self, acting: &Arc<UserInfo>) {
+        if std::mem::replace(&mut self.is_received, true) {
+            return;
+        }
+        self.stage(Stage::RequestReceived).await;
+        if !Arc::ptr_eq(&self.about.user, acting) {
+            self.about.impersonated = Some(acting.clone());
+        }
+    }
+
+    /// Takes note of the answer: its status, and what it shows.
+    fn take_answer(&mut self, response: &mut Response, refusal: Option<&Status>) {
+        let code = response.status().as_u16();
+        let is_compressed = response.headers().contains_key(CONTENT_ENCODING);
+        let mut shown = refusal.map(Status::to_value);
+        if shown.is_none() && self.decision.level == Level::RequestResponse {
+            match response.body_mut() {
+                Body::Whole(rope) if !is_compressed => {
+                    let bytes = std::mem::take(rope).join();
+                    *rope = Rope::from(bytes.clone());
+                    shown = self.object(&bytes);
+                }
+                // Lists that are made as they are sent.
+                Body::Whole(_) | Body::Pieces(_) => {
+                    self.about.annotations.insert(TRUNCATED, "true".to_owned());
+                }
+                Body::Empty | Body::Stream(_) => {}
+            }
+        }
+        let mut status = json!({"metadata": {}, "code": code});
+        if let Some(told) = shown.as_ref().filter(|shown| shown["kind"] == "Status") {
+            for field in ["status", "message", "reason", "details"] {
+                if let Some(value) = told.get(field) {
+                    status[field] = value.clone();
+                }
+            }
+        }
+        self.answer.status = Some(status);
+        if self.decision.level == Level::RequestResponse {
+            self.answer.object = shown;
+        }
+    }
+
+    async fn stage(&self, stage: Stage) {
+        if let Some(line) = self.line(stage) {
+            self.backends.write(line).await;
+        }
+    }
+
+    /// The event of a stage; `None`: it is left out.
+    fn line(&self, stage: Stage) -> Option<Vec<u8>> {
+        if self.decision.omitted.contains(&stage) {
+            return None;
+        }
+        self.metrics.logged();
+        Some(event::line(&self.about, stage, &self.answer, Timestamp::now()))
+    }
+}

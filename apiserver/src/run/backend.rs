@@ -1,0 +1,60 @@
+//! Builds the storage, cache and registry layers from the flags.
+
+use std::sync::Arc;
+
+use keelson_base::Shutdown;
+
+use crate::cache::Progress;
+use crate::cache::feed::Feed;
+use crate::metrics::Metrics;
+use crate::options::Options;
+use crate::outbound::{dial, webhook};
+use crate::registry::allocators::Allocators;
+use crate::registry::crd;
+use crate::registry::reader::CacheReader;
+use crate::registry::{Backend, Registry};
+use crate::storage::Etcd;
+use crate::storage::endpoints::EndpointOptions;
+use crate::storage::keys::Keys;
+use crate::storage::leases::Leases;
+
+pub fn backend(options: &Options, shutdown: &Shutdown) -> anyhow::Result<Backend> {
+    let own = options
+        .store
+        .etcd_certfile
+        .clone()
+        .zip(options.store.etcd_keyfile.clone());
+    let store = Etcd::new(&EndpointOptions {
+        servers: options.store.etcd_servers.clone(),
+        ca: options.store.etcd_cafile.clone(),
+        cert_key: own,
+    })?;
+    let keys = Keys::new(&options.store.etcd_prefix);
+    let progress = Progress::start(store.clone(), &keys.other("progress"));
+    let registry = Arc::new(Registry::new(&progress));
+    let feed = Arc::new(Feed::new(
+        store.clone(),
+        keys.root(),
+        registry.routes(),
+        progress.clone(),
+    ));
+    let reader = Arc::new(CacheReader::new(registry.clone()));
+    let services = dial::Services {
+        reader: reader.clone(),
+        by_endpoint: options.authn.enable_aggregator_routing,
+    };
+    Ok(Backend {
+        allocators: Allocators::new(options, &keys)?,
+        store,
+        keys,
+        leases: Leases::new(options.event_ttl.as_secs().cast_signed()),
+        progress,
+        feed,
+        registry,
+        followed: crd::Followed::default(),
+        reader,
+        webhooks: webhook::Clients::new(services),
+        metrics: Metrics::default(),
+        shutdown: shutdown.clone(),
+    })
+}

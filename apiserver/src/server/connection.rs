@@ -1,0 +1,168 @@
+//! TCP to requests: accept, TLS, HTTP/1.1 or HTTP/2, upgrades passed through.
+//!
+//! A connection ends when its client goes, when nothing was asked on it for `IDLE_TIMEOUT`, or at shutdown. So clients that
+//! were forgotten, or mean harm, do not keep others out for long.
+
+mod activity;
+mod limit;
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto;
+use keelson_auth::authn::client_ca::not_after_s;
+use keelson_base::{Shutdown, socket};
+use rustls::ServerConfig;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
+use tokio_rustls::TlsAcceptor;
+
+pub use activity::{Activity, Asked};
+pub use limit::Place;
+
+use crate::limits::{DRAIN_TIMEOUT, HANDSHAKE_TIMEOUT, HEADER_BYTES_MAX, IDLE_TIMEOUT, REFUSED_IDLE_TIMEOUT};
+use crate::request::context::Peer;
+use crate::server::Server;
+use crate::server::coalescing::{Coalesced, coalesce_writes};
+use crate::server::routing::{handle, no_room};
+use limit::ConnectionLimit;
+
+/// What all connections share.
+struct Listening {
+    server: Arc<Server>,
+    acceptor: TlsAcceptor,
+    builder: auto::Builder<TokioExecutor>,
+    limit: ConnectionLimit,
+    shutdown: Shutdown,
+}
+
+/// Serves until shutdown, then lets running requests end.
+pub async fn serve(
+    server: Arc<Server>,
+    listener: TcpListener,
+    tls: Arc<ServerConfig>,
+    http2_streams_max: u32,
+    shutdown: Shutdown,
+) {
+    let listening = Arc::new(Listening {
+        server,
+        acceptor: TlsAcceptor::from(tls),
+        builder: builder(http2_streams_max),
+        limit: ConnectionLimit::new(),
+        shutdown,
+    });
+    // Closed once every connection has let go of it.
+    let (open, mut closed) = mpsc::channel::<Infallible>(1);
+    tokio::select! {
+        () = listening.shutdown.wait() => {}
+        never = accept(&listening, &listener, &open) => match never {},
+    }
+    drop((listener, open));
+    for hub in listening.server.api.registry.hubs() {
+        hub.cache.end_watches();
+    }
+    if tokio::time::timeout(DRAIN_TIMEOUT, closed.recv()).await.is_err() {
+        tracing::info!("some connections were still open at the end of the drain");
+    }
+}
+
+async fn accept(
+    listening: &Arc<Listening>,
+    listener: &TcpListener,
+    open: &mpsc::Sender<Infallible>,
+) -> Infallible {
+    loop {
+        let waited = listening.limit.wait().await;
+        match listener.accept().await {
+            Ok((stream, address)) => {
+                let place = listening.limit.take(waited);
+                let (listening, open) = (listening.clone(), open.clone());
+                tokio::spawn(async move {
+                    connection(&listening, stream, address, place).await;
+                    drop(open);
+                });
+            }
+            Err(error) => {
+                // Out of descriptors, mostly: wait for connections to end.
+                tracing::warn!(%error, "cannot accept a connection");
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        }
+    }
+}
+
+fn builder(http2_streams_max: u32) -> auto::Builder<TokioExecutor> {
+    let mut builder = auto::Builder::new(TokioExecutor::new());
+    builder
+        .http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(IDLE_TIMEOUT)
+        .max_buf_size(HEADER_BYTES_MAX as usize * 2);
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .max_concurrent_streams(http2_streams_max)
+        .max_header_list_size(HEADER_BYTES_MAX)
+        .keep_alive_interval(Some(Duration::from_secs(30)))
+        .keep_alive_timeout(Duration::from_secs(15));
+    builder
+}
+
+async fn connection(listening: &Listening, stream: TcpStream, address: SocketAddr, place: Place) {
+    socket::long_lived(&stream);
+    let accepting = listening.acceptor.accept(stream);
+    let stream = match tokio::time::timeout(HANDSHAKE_TIMEOUT, accepting).await {
+        Ok(Ok(stream)) => stream,
+        Ok(Err(error)) => {
+            tracing::debug!(%error, peer = %address, "TLS handshake failed");
+            return;
+        }
+        Err(_) => return,
+    };
+    let certificates = stream.get_ref().1.peer_certificates();
+    let certificates = certificates.map(<[_]>::to_vec).unwrap_or_default();
+    let peer = Peer {
+        address,
+        certificate_ends_s: certificates.first().and_then(not_after_s),
+        certificates: certificates.into(),
+    };
+    let refused = matches!(place, Place::Refused(_));
+    let patience = if refused {
+        REFUSED_IDLE_TIMEOUT
+    } else {
+        IDLE_TIMEOUT
+    };
+    let (activity, most) = (Activity::default(), listening.limit.most());
+    let requests = activity.clone();
+    let service = service_fn(move |request| {
+        let (server, peer, asked) = (listening.server.clone(), peer.clone(), requests.asked());
+        async move {
+            match refused {
+                true => Ok(no_room(&request, most, asked)),
+                false => handle(server, peer, asked, request).await,
+            }
+        }
+    });
+    let stream = Coalesced::new(stream, place);
+    let serving = listening
+        .builder
+        .serve_connection_with_upgrades(TokioIo::new(stream.clone()), service);
+    let serving = async {
+        let mut serving = std::pin::pin!(serving);
+        tokio::select! {
+            biased;
+            outcome = serving.as_mut() => return outcome,
+            () = activity.idle_for(patience) => {}
+            () = listening.shutdown.wait() => {}
+        }
+        serving.as_mut().graceful_shutdown();
+        serving.await
+    };
+    if let Err(error) = coalesce_writes(serving, stream).await {
+        tracing::debug!(%error, peer = %address, "connection ended");
+    }
+}

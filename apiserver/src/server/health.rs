@@ -1,0 +1,67 @@
+//! `/healthz`, `/livez`, `/readyz`, `/version` and `/metrics`.
+
+use http::StatusCode;
+
+use crate::build_info;
+use crate::limits::STORE_SIZE_WAIT;
+use crate::request::context::Context;
+use crate::server::Server;
+use crate::wire::body::{self, Body, Response};
+
+/// Whether the path is asked to learn how the server is, so that it must be answered in every state.
+pub fn tells_state(path: &str) -> bool {
+    ["/healthz", "/livez", "/readyz"].iter().any(|probe| {
+        path.strip_prefix(probe)
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    })
+}
+
+/// The answer, where the path is one of these.
+pub async fn serve(server: &Server, context: &Context) -> Option<Response> {
+    if !matches!(context.info.verb.as_str(), "get" | "head") {
+        return None;
+    }
+    let path = context.info.path.trim_end_matches('/');
+    if path == "/metrics" {
+        refresh_gauges(server).await;
+    }
+    if path == "/version" {
+        let text = serde_json::to_string_pretty(&build_info::version()).unwrap_or_default();
+        return Some(body::response(
+            StatusCode::OK,
+            "application/json",
+            Body::whole(text),
+        ));
+    }
+    let query = context.parts.uri.query();
+    let response = keelson_base::health::respond(path, query, &server.checks, server.api.metrics.registry())?;
+    Some(response.map(Body::wrap))
+}
+
+/// Updates the gauges that are computed at scrape time.
+async fn refresh_gauges(server: &Server) {
+    let api = &server.api;
+    api.metrics.set_in_flight(server.filters.in_flight.in_use());
+    for hub in api.registry.hubs() {
+        api.metrics.observe_cache(hub.kind.info(), &hub.cache);
+    }
+    // An unresponsive store must not block the scrape: the last size stays.
+    if let Ok(Ok(bytes)) = tokio::time::timeout(STORE_SIZE_WAIT, api.store.size()).await {
+        api.metrics.store.set_size(bytes);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn probes_are_told_from_other_paths() {
+        for path in ["/healthz", "/livez", "/readyz", "/readyz/", "/readyz/etcd"] {
+            assert!(tells_state(path), "{path}");
+        }
+        for path in ["/", "/api", "/metrics", "/version", "/healthzz", "/api/healthz"] {
+            assert!(!tells_state(path), "{path}");
+        }
+    }
+}

@@ -1,0 +1,24 @@
+//! The HTTP layer: connections, routing and health endpoints.
+
+pub mod coalescing;
+pub mod connection;
+pub mod health;
+pub mod routing;
+pub mod sending;
+
+use std::sync::Arc;
+
+use keelson_base::health::Checks;
+
+use crate::controllers::bootstrap::Done;
+use crate::filters::Filters;
+use crate::handlers::Api;
+pub use crate::handlers::RequestOptions;
+
+/// The state of the HTTP layer.
+pub struct Server {
+    pub filters: Filters,
+    pub api: Arc<Api>,
+    pub bootstrapped: Done,
+    pub checks: Checks,
+}

@@ -1,0 +1,179 @@
+//! From a request to its answer: filters, then discovery, a verb or another server, then warnings, metrics and the log.
+
+use std::convert::Infallible;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+
+use futures::FutureExt;
+use http::{HeaderMap, HeaderValue, Method, Version, header};
+use hyper::body::Incoming;
+use jiff::Timestamp;
+use keelson_machinery::Status;
+
+use crate::filters;
+use crate::handlers::aggregator;
+use crate::handlers::discovery;
+use crate::handlers::encoding::object::respond_status;
+use crate::handlers::verbs;
+use crate::limits::START_WAIT;
+use crate::request::audit;
+use crate::request::context::{Context, Peer};
+use crate::server::Server;
+use crate::server::connection::Asked;
+use crate::server::health;
+use crate::server::sending::{self, Sending};
+use crate::wire::negotiate::{Form, Shape};
+use crate::wire::{Body, Query, Response};
+
+/// Answers one request; never fails, whatever happens inside.
+pub async fn handle(
+    server: Arc<Server>,
+    peer: Peer,
+    asked: Asked,
+    request: http::Request<Incoming>,
+) -> Result<http::Response<Sending>, Infallible> {
+    let mut context = Context::new(request, peer, Timestamp::now());
+    let outcome = AssertUnwindSafe(answer(&server, &mut context))
+        .catch_unwind()
+        .await;
+    let has_panicked = outcome.is_err();
+    let outcome = outcome.unwrap_or_else(|_| {
+        tracing::error!(path = context.info.path, "a request made the server panic");
+        let told = "This request caused apiserver to panic. Look in the logs for details.";
+        Err(Status::internal(told))
+    });
+    let (mut response, refusal) = match outcome {
+        Ok(response) => (response, None),
+        Err(status) => (
+            refuse(&context.parts.headers, &context.query, &status),
+            Some(status),
+        ),
+    };
+    add_warnings(&context, &mut response);
+    if context.parts.method == Method::HEAD {
+        *response.body_mut() = Body::Empty;
+    }
+    let mut response = server.api.metrics.requests.answered(&mut context, response);
+    audit::answered(
+        server.filters.audit.as_ref(),
+        &server.api.metrics.audits,
+        &mut context,
+        &mut response,
+        refusal.as_ref(),
+        has_panicked,
+    )
+    .await;
+    tracing::debug!(
+        verb = context.info.verb,
+        path = context.info.path,
+        user = context.user.name,
+        status = response.status().as_u16(),
+        micros = u64::try_from(context.received.elapsed().as_micros()).unwrap_or(u64::MAX),
+        "request"
+    );
+    Ok(sending::send(
+        response,
+        asked,
+        &mut context,
+        &server.api.metrics.requests,
+    ))
+}
+
+/// Refuses what is asked on a connection for which there is no room.
+pub fn no_room(request: &http::Request<Incoming>, most: usize, asked: Asked) -> http::Response<Sending> {
+    let message = format!("too many connections: {most} are open, and this server takes no more");
+    let status = Status::too_many_requests(message, 1);
+    let query = Query::parse(request.uri().query());
+    let mut response = refuse(request.headers(), &query, &status);
+    if request.version() < Version::HTTP_2 {
+        let close = HeaderValue::from_static("close");
+        response.headers_mut().insert(header::CONNECTION, close);
+    }
+    sending::refuse(response, asked)
+}
+
+async fn answer(server: &Arc<Server>, context: &mut Context) -> Result<Response, Status> {
+    wait_for_policy(server, context).await?;
+    filters::apply(&server.filters, context).await?;
+    if let Some(record) = &mut context.audit {
+        record.received(&context.user).await;
+    }
+    let Some(deadline) = context.deadline else {
+        return route(server, context).await;
+    };
+    match tokio::time::timeout_at(deadline.into(), route(server, context)).await {
+        Ok(outcome) => outcome,
+        Err(_) => Err(Status::timeout(
+            "Timeout: request did not complete within the allotted timeout",
+            0,
+        )),
+    }
+}
+
+/// Until its caches are filled, and in a new store the policy is written, a server knows no roles and no service
+/// accounts, and would refuse whom it must serve.
+async fn wait_for_policy(server: &Server, context: &Context) -> Result<(), Status> {
+    if health::tells_state(&context.info.path) {
+        return Ok(());
+    }
+    if server.api.feed.wait_ready(START_WAIT).await {
+        server.bootstrapped.wait_policy(START_WAIT).await;
+        return Ok(());
+    }
+    Err(Status::service_unavailable(
+        "this server is starting and has not yet read the store: try again, and see /readyz?verbose if it stays so",
+    ))
+}
+
+async fn route(server: &Arc<Server>, context: &mut Context) -> Result<Response, Status> {
+    if let Some(remote) = server
+        .api
+        .aggregator
+        .find(&*server.api.reader, &context.info.path)
+    {
+        return aggregator::proxy::serve(&server.api, context, &remote).await;
+    }
+    if context.info.is_resource {
+        return verbs::serve(&server.api, context).await;
+    }
+    if let Some(response) = health::serve(server, context).await {
+        return Ok(response);
+    }
+    if discovery::tells_resources(&context.info.path) {
+        server.api.followed.wait_started(START_WAIT).await?;
+    }
+    if let Some(outcome) = discovery::serve(&server.api, context) {
+        return outcome;
+    }
+    Err(Status::no_such_path())
+}
+
+/// A refusal in the encoding the client takes, where that can be told.
+fn refuse(headers: &HeaderMap, query: &Query, status: &Status) -> Response {
+    let form = Form::negotiate(headers, query, false).unwrap_or(Form::PLAIN);
+    let form = Form {
+        shape: Shape::Whole,
+        ..form
+    };
+    respond_status(status, form)
+}
+
+/// `Warning: 299 - "text"`, at most 4 KiB of them, as upstream.
+fn add_warnings(context: &Context, response: &mut Response) {
+    const TOTAL_MAX: usize = 4 * 1024;
+    let mut total = 0;
+    for warning in &context.warnings {
+        let escaped = warning
+            .replace('\\', "\\\\")
+            .replace('"', "\\\"")
+            .replace(['\n', '\r'], " ");
+        let line = format!("299 - \"{escaped}\"");
+        total += line.len();
+        if total > TOTAL_MAX {
+            return;
+        }
+        if let Ok(value) = HeaderValue::from_bytes(line.as_bytes()) {
+            response.headers_mut().append(header::WARNING, value);
+        }
+    }
+}

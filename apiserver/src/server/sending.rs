@@ -1,0 +1,161 @@
+//! An answer on its way out, with what lives until its last byte was taken.
+//!
+//! A list counts as in flight while its client reads it. At the request's deadline it ends: what was not asked for by then is
+//! not made, and the stream is cut, as upstream does. A client that has stopped reading altogether keeps its
+//! connection's buffers, but no longer its place.
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{self, Poll};
+use std::time::Instant;
+
+use http_body::{Frame, SizeHint};
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
+
+use crate::metrics::{Abort, Requests, Running};
+use crate::request::context::Context;
+use crate::server::connection::Asked;
+use crate::wire::body::{Body, BodyError};
+use crate::wire::{Response, Rope};
+
+/// The bytes of an answer and what they hold.
+pub struct Sending {
+    body: Body,
+    /// When a list ends that was not read by then.
+    deadline: Option<Instant>,
+    /// Counts that it did.
+    abort: Option<Abort>,
+    _asked: Asked,
+    _running: Option<Arc<Running>>,
+    _place: Option<Place>,
+}
+
+/// A list's place among the requests in flight: given back when this is dropped, or at the deadline.
+type Place = oneshot::Sender<Infallible>;
+
+/// The answer to a request.
+pub fn send(
+    response: Response,
+    asked: Asked,
+    context: &mut Context,
+    requests: &Requests,
+) -> http::Response<Sending> {
+    let (running, permit) = (context.running.take(), context.permit.take());
+    response.map(|body| {
+        let mut sending = Sending::new(body, asked, running, permit, context.deadline);
+        sending.abort = sending.deadline.map(|_| requests.abort(context));
+        sending
+    })
+}
+
+/// The answer to a request that was refused before it was one.
+pub fn refuse(response: Response, asked: Asked) -> http::Response<Sending> {
+    response.map(|body| Sending::new(body, asked, None, None, None))
+}
+
+impl Sending {
+    fn new(
+        body: Body,
+        asked: Asked,
+        running: Option<Arc<Running>>,
+        permit: Option<OwnedSemaphorePermit>,
+        deadline: Option<Instant>,
+    ) -> Self {
+        // What is whole is as good as sent.
+        let deadline = deadline.filter(|_| matches!(body, Body::Pieces(_)));
+        let place = permit
+            .zip(deadline)
+            .map(|(permit, deadline)| lend(permit, deadline));
+        Self {
+            body,
+            deadline,
+            abort: None,
+            _asked: asked,
+            _running: running,
+            _place: place,
+        }
+    }
+}
+
+fn lend(permit: OwnedSemaphorePermit, deadline: Instant) -> Place {
+    let (place, sent) = oneshot::channel();
+    tokio::spawn(async move {
+        // Its end and the deadline both give the place back.
+        let _ = tokio::time::timeout_at(deadline.into(), sent).await;
+        drop(permit);
+    });
+    place
+}
+
+impl http_body::Body for Sending {
+    type Data = Rope;
+    type Error = BodyError;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut task::Context<'_>,
+    ) -> Poll<Option<Result<Frame<Rope>, BodyError>>> {
+        if self.deadline.is_some_and(|deadline| deadline <= Instant::now()) {
+            if let Some(abort) = self.abort.take() {
+                abort.count();
+            }
+            return Poll::Ready(Some(Err(
+                "the answer was not taken within the allotted timeout".into()
+            )));
+        }
+        Pin::new(&mut self.body).poll_frame(cx)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use http_body_util::BodyExt;
+    use tokio::sync::Semaphore;
+
+    use super::*;
+    use crate::server::connection::Activity;
+
+    fn endless() -> Body {
+        Body::pieces(|out: &mut Rope| {
+            out.put(&[7; 1_000]);
+            true
+        })
+    }
+
+    fn sending(body: Body, places: &Arc<Semaphore>, patience: Duration) -> Sending {
+        let permit = places.clone().try_acquire_owned().unwrap();
+        let deadline = Some(Instant::now() + patience);
+        Sending::new(body, Activity::default().asked(), None, Some(permit), deadline)
+    }
+
+    #[tokio::test]
+    async fn a_list_is_in_flight_until_it_was_read_or_given_up() {
+        let (places, long) = (Arc::new(Semaphore::new(1)), Duration::from_secs(600));
+        let _whole = sending(Body::whole("whole"), &places, long);
+        assert_eq!(places.available_permits(), 1, "what is whole is as good as sent");
+        let mut list = sending(endless(), &places, long);
+        assert!(list.frame().await.unwrap().is_ok());
+        assert_eq!(places.available_permits(), 0);
+        drop(list);
+        assert!(places.acquire().await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn a_list_that_is_not_read_loses_its_place_at_the_deadline_and_is_cut() {
+        let (places, short) = (Arc::new(Semaphore::new(1)), Duration::from_millis(20));
+        let mut list = sending(endless(), &places, short);
+        assert!(places.acquire().await.is_ok());
+        assert!(list.frame().await.unwrap().is_err());
+    }
+}
