@@ -1,0 +1,16 @@
+//! Kubernetes rules that more than one component applies. No I/O.
+//!
+//! Each rule is implemented once, over borrowed strings or a small neutral type. Thin adapters feed it from JSON values
+//! (the API server) and from `k8s-openapi` types (the other components).
+
+pub mod cron;
+pub mod devices;
+mod json;
+pub mod node_affinity;
+pub mod quota;
+pub mod resources;
+pub mod selector;
+pub mod taints;
+pub mod volumes;
+
+pub use keelson_machinery::{quantity, time, yaml};

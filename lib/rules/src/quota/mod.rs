@@ -1,0 +1,133 @@
+//! ResourceQuota evaluation. Admission charges writes and the quota controller recounts with the same rules.
+
+mod scopes;
+#[cfg(test)]
+mod tests;
+mod usage;
+
+use keelson_machinery::{GroupResource, meta};
+pub use scopes::in_scopes;
+use serde_json::Value;
+pub use usage::{PLAIN_COUNTS, tracks, usage, usage_at};
+
+use crate::json::{items, str_of};
+use crate::resources::{PodResources, ResourceList, list_from_json};
+
+/// Why a quota rejects a write. The texts are upstream's.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum QuotaError {
+    #[error("failed quota: {quota}: must specify {missing}")]
+    MissingResources { quota: String, missing: String },
+    #[error("status unknown for quota: {quota}, resources: {resources}")]
+    StatusUnknown { quota: String, resources: String },
+    #[error("exceeded quota: {quota}, requested: {requested}, used: {used}, limited: {limited}")]
+    Exceeded {
+        quota: String,
+        requested: String,
+        used: String,
+        limited: String,
+    },
+}
+
+/// Whether an update of this resource and subresource can increase usage or move the object into a scope.
+pub fn handles_update(resource: &GroupResource, subresource: &str) -> bool {
+    resource.group.is_empty()
+        && matches!(
+            (resource.resource.as_ref(), subresource),
+            ("services", "") | ("persistentvolumeclaims", "" | "status") | ("pods", "" | "resize")
+        )
+}
+
+/// Charges a create (`old` is `None`) or an update to one quota. Returns the quota with its new `status.used`, or `None`
+/// if the write adds nothing to it. An update that moves an object into the quota's scope is charged in full.
+///
+/// # Errors
+/// The reason for which the write must be rejected.
+pub fn charge(
+    resource: &GroupResource,
+    quota: &Value,
+    object: &Value,
+    old: Option<&Value>,
+) -> Result<Option<Value>, QuotaError> {
+    let mut hard = list_from_json(&quota["status"]["hard"]);
+    hard.retain(|name, _| tracks(resource, name));
+    if hard.is_empty() || !in_scopes(resource, quota, object) {
+        return Ok(None);
+    }
+    let counted = old.filter(|old| in_scopes(resource, quota, old));
+    let mut requested = usage(resource, object);
+    for (name, before) in counted.map(|old| usage(resource, old)).unwrap_or_default() {
+        requested.entry(name).and_modify(|now| *now = now.sub(&before));
+    }
+    requested.retain(|name, quantity| quantity.sign() > 0 && hard.contains_key(name));
+    if old.is_some() && requested.is_empty() {
+        return Ok(None);
+    }
+    let quota_name = || meta::name(quota).to_owned();
+    if counted.is_none() && resource.group.is_empty() && resource.resource == "pods" {
+        let missing = missing_resources(&object["spec"], &hard).join("; ");
+        if !missing.is_empty() {
+            return Err(QuotaError::MissingResources {
+                quota: quota_name(),
+                missing,
+            });
+        }
+    }
+    let used = list_from_json(&quota["status"]["used"]);
+    let unknown: Vec<&str> = hard
+        .keys()
+        .map(String::as_str)
+        .filter(|name| !used.contains_key(*name))
+        .collect();
+    if !unknown.is_empty() {
+        return Err(QuotaError::StatusUnknown {
+            quota: quota_name(),
+            resources: unknown.join(","),
+        });
+    }
+    let mut exceeded = Vec::new();
+    let mut charged = quota.clone();
+    for (name, more) in &requested {
+        let total = used[name].add(more);
+        if total > hard[name] {
+            exceeded.push(name.as_str());
+        }
+        charged["status"]["used"][name] = total.to_string().into();
+    }
+    if exceeded.is_empty() {
+        return Ok((!requested.is_empty()).then_some(charged));
+    }
+    Err(QuotaError::Exceeded {
+        quota: quota_name(),
+        requested: render(&requested, &exceeded),
+        used: render(&used, &exceeded),
+        limited: render(&hard, &exceeded),
+    })
+}
+
+fn render(list: &ResourceList, names: &[&str]) -> String {
+    let pairs: Vec<String> = names
+        .iter()
+        .map(|name| format!("{name}={}", list[*name]))
+        .collect();
+    pairs.join(",")
+}
+
+/// Under a quota on cpu or memory every container must state its amount, or it would go uncounted.
+fn missing_resources(spec: &Value, hard: &ResourceList) -> Vec<String> {
+    if PodResources::from_json_spec(spec).has_pod_level() {
+        return Vec::new();
+    }
+    let missing = hard.keys().filter_map(|key| {
+        let (field, resource) = key.split_once('.').unwrap_or(("requests", key));
+        if !matches!((field, resource), ("requests" | "limits", "cpu" | "memory")) {
+            return None;
+        }
+        let containers = items(&spec["containers"]).chain(items(&spec["initContainers"]));
+        let lacking = containers.filter(|container| container["resources"][field].get(resource).is_none());
+        let mut names: Vec<&str> = lacking.map(|container| str_of(&container["name"])).collect();
+        names.sort_unstable();
+        (!names.is_empty()).then(|| format!("{key} for: {}", names.join(",")))
+    });
+    missing.collect()
+}

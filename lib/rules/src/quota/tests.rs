@@ -1,0 +1,65 @@
+//! Scope changes and usage of pods and claims.
+
+use serde_json::json;
+
+use super::*;
+
+const PODS: GroupResource = GroupResource::new("", "pods");
+const CLAIMS: GroupResource = GroupResource::new("", "persistentvolumeclaims");
+
+fn scoped(expression: Value) -> Value {
+    json!({
+        "metadata": {"name": "q"}, "spec": {"scopeSelector": {"matchExpressions": [expression]}},
+        "status": {"hard": {"pods": "1"}, "used": {"pods": "1"}},
+    })
+}
+
+#[test]
+fn update_into_a_scope_is_charged_in_full() {
+    let quota = scoped(json!({"scopeName": "Terminating", "operator": "Exists"}));
+    let (old, new) = (json!({"spec": {}}), json!({"spec": {"activeDeadlineSeconds": 5}}));
+    assert!(handles_update(&PODS, ""));
+    assert_eq!(
+        charge(&PODS, &quota, &new, Some(&old)).unwrap_err().to_string(),
+        "exceeded quota: q, requested: pods=1, used: pods=1, limited: pods=1"
+    );
+    assert_eq!(charge(&PODS, &quota, &new, Some(&new)), Ok(None));
+}
+
+#[test]
+fn claim_is_in_scope_of_its_desired_current_and_target_class() {
+    let claim = json!({
+        "spec": {"volumeAttributesClassName": "a"},
+        "status": {
+            "currentVolumeAttributesClassName": "b",
+            "modifyVolumeStatus": {"targetVolumeAttributesClassName": "c"},
+        },
+    });
+    for (class, expected) in [("a", true), ("b", true), ("c", true), ("d", false)] {
+        let quota =
+            scoped(json!({"scopeName": "VolumeAttributesClass", "operator": "In", "values": [class]}));
+        assert_eq!(in_scopes(&CLAIMS, &quota, &claim), expected, "{class}");
+    }
+}
+
+#[test]
+fn pod_stuck_past_its_grace_period_is_not_charged() {
+    let pod =
+        json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z", "deletionGracePeriodSeconds": 30}});
+    let charged = |now: &str| usage_at(&PODS, &pod, now.parse().unwrap()).contains_key("pods");
+    assert!(charged("2026-01-01T00:00:29Z"));
+    assert!(!charged("2026-01-01T00:00:31Z"));
+}
+
+#[test]
+fn devices_are_charged_by_class() {
+    let resource = GroupResource::new("resource.k8s.io", "resourceclaims");
+    let devices = |count: i64| json!({"deviceClassName": "gpu", "count": count});
+    let requests = json!([{"exactly": devices(2)}, {"firstAvailable": [devices(3), devices(1)]}]);
+    let name = "gpu.deviceclass.resource.k8s.io/devices";
+    assert!(tracks(&resource, name));
+    assert_eq!(
+        usage(&resource, &json!({"spec": {"devices": {"requests": requests}}}))[name].value(),
+        5
+    );
+}

@@ -1,0 +1,67 @@
+//! Reads a pod's resource fields from JSON.
+
+use keelson_machinery::quantity::Quantity;
+use serde_json::Value;
+
+use super::{Amounts, Container, PodResources, ResourceList};
+use crate::json::items;
+
+/// Parses a resource list. Invalid quantities are left out; validation reports them.
+pub fn list_from_json(list: &Value) -> ResourceList {
+    let parse = |value: &Value| match value {
+        Value::String(text) => Quantity::parse(text).ok(),
+        Value::Number(number) => Quantity::parse(&number.to_string()).ok(),
+        _ => None,
+    };
+    let entries = list.as_object().into_iter().flatten();
+    entries
+        .filter_map(|(name, value)| Some((name.clone(), parse(value)?)))
+        .collect()
+}
+
+fn amounts(resources: &Value) -> Amounts {
+    Amounts {
+        requests: list_from_json(&resources["requests"]),
+        limits: list_from_json(&resources["limits"]),
+    }
+}
+
+fn container(spec: &Value, statuses: &Value, is_init: bool) -> Container {
+    let status = items(statuses)
+        .find(|status| status["name"] == spec["name"])
+        .unwrap_or(&Value::Null);
+    Container {
+        long_running: !is_init || spec["restartPolicy"] == "Always",
+        desired: amounts(&spec["resources"]),
+        applied: status["resources"]
+            .is_object()
+            .then(|| amounts(&status["resources"])),
+        allocated: list_from_json(&status["allocatedResources"]),
+    }
+}
+
+impl PodResources {
+    /// Reads a JSON `PodSpec`.
+    pub fn from_json_spec(spec: &Value) -> Self {
+        Self::read_json(spec, &Value::Null)
+    }
+
+    /// Reads a JSON `Pod`, including its resize status.
+    pub fn from_json_pod(pod: &Value) -> Self {
+        Self::read_json(&pod["spec"], &pod["status"])
+    }
+
+    fn read_json(spec: &Value, status: &Value) -> Self {
+        let init =
+            items(&spec["initContainers"]).map(|c| container(c, &status["initContainerStatuses"], true));
+        let regular = items(&spec["containers"]).map(|c| container(c, &status["containerStatuses"], false));
+        Self {
+            containers: init.chain(regular).collect(),
+            pod_level: amounts(&spec["resources"]),
+            pod_level_applied: amounts(&status["resources"]),
+            overhead: list_from_json(&spec["overhead"]),
+            resize_infeasible: items(&status["conditions"])
+                .any(|c| c["type"] == "PodResizePending" && c["reason"] == "Infeasible"),
+        }
+    }
+}
