@@ -1,0 +1,159 @@
+# Fixed requests by suite. A row is a request line followed by bodies, each sent on its own; a string is sent as it is.
+# `~` stands for namespaces/default. Rows without dryRun are sent first, in order, and must succeed.
+bodies:
+  - - POST /api/v1/~/secrets?dryRun=All
+    - '{"metadata":{"name":"a"},"stringData":{"a":"\ud83d","b":"\ude00\ud83d\ude00","c":"\\ud83d"}}'
+    - {metadata: {name: a}, data: {a: "aGVs\nbG8=\n", b: null, c: aGl=, d: [104, 105]}}
+    - {metadata: {name: a}, data: {a: aGk}}
+    - {metadata: {name: a}, data: {a: aGk=aGk=}}
+    - {metadata: {name: a}, data: {a: "aG\n=k"}}
+    - {metadata: {name: a}, data: {a: aG=}}
+    - {metadata: {name: a}, data: {a: 1.5}}
+    - {metadata: {name: a}, data: []}
+    - {metadata: {name: 1}}
+    - {metadata: {generateName: generated-}}
+    - {metadata: {name: a, creationTimestamp: "2001-02-30T00:00:00Z"}}
+    - {metadata: {name: a, creationTimestamp: "2001-02-03T00:00:60Z"}}
+    - {metadata: {name: a, creationTimestamp: "2001-02-03T00:00:00z"}}
+    - {metadata: {name: a, creationTimestamp: "2001-02-03T00:00:00+0100"}}
+    - {metadata: {name: a, creationTimestamp: 1}}
+    - {metadata: {name: a, managedFields: [{}]}}
+    - {metadata: {name: a, managedFields: [{manager: a, operation: Apply, fieldsV1: {"f:type": {}}}]}}
+    - '{"metadata":{"name":"a","generation":2.0}}'
+    - '{"metadata":{"name":"a"},"metadata":{"labels":{"a":"b"}}}'
+    - '{"metadata":{"name":"a"},}'
+    - '{"immutable":trux}'
+    - '[]'
+  - - POST /api/v1/~/configmaps?dryRun=All&fieldValidation=Strict
+    - '{"z":1,"metadata":{"name":"a","name":"a","b":{"c":1,"c":2}},"a":1,"a":2,"data":{"k":"1","k":"2"}}'
+  - - POST-YAML /api/v1/~/configmaps?dryRun=All&fieldValidation=Strict
+    - &repeated "metadata: {name: a}\nother: 1\ndata:\n  a: b\n  a: c\n"
+  - - POST-YAML /api/v1/~/configmaps?dryRun=All
+    - *repeated
+    - "\uFEFFmetadata:\r\n  name: a\r\n---\r\n"
+    - "metadata: {name: a}\ndata:\n  on: \"one\n  two\"\n  0x10: 2001-01-01\n"
+    - "metadata: {name: a}\ndata: {a: yes}"
+    - "metadata: {name: a}\ndata: a: b"
+patches:
+  - - POST /apis/apps/v1/~/deployments
+    - &deployment
+      apiVersion: apps/v1
+      kind: Deployment
+      metadata: {name: patched, labels: {a: b}}
+      spec:
+        selector: {matchLabels: {app: a}}
+        template:
+          metadata: {labels: {app: a}}
+          spec: {containers: [{name: app, image: a, args: [a, b], env: [{name: A}, {name: B}, {name: A, value: b}], resources: {limits: {memory: 1Gi}}}]}
+  - - STRATEGIC /apis/apps/v1/~/deployments/patched?dryRun=All
+    - '{"spec":{"replicas":2.0}}'
+    - {spec: {replicas: 2.5}}
+    - {spec: {replicas: "2"}}
+    - {spec: {paused: 1}}
+    - {spec: a}
+    - {spec: {other: {a: b}}}
+    - {metadata: {labels: invalid}}
+    - {metadata: {labels: [a]}}
+    - {metadata: {labels: {a: 1}}}
+    - {metadata: {labels: {a: true}}}
+    - {metadata: {finalizers: a}}
+    - {metadata: {finalizers: {a: b}}}
+    - {spec: {strategy: {$retainKeys: [type], type: Recreate, rollingUpdate: null}}}
+    - {spec: {strategy: {$retainKeys: type}}}
+    - {spec: {template: {spec: {containers: [{image: b}]}}}}
+    - {spec: {template: {spec: {containers: [a]}}}}
+    - {spec: {template: {spec: {$setElementOrder/containers: a}}}}
+    - {spec: {template: {spec: {containers: [{name: app, env: [{name: A, value: c}]}]}}}}
+    - {spec: {template: {spec: {containers: [{name: app, resources: {limits: {memory: "1073741824"}}}]}}}}
+    - '[]'
+    - '{'
+  - - MERGE /apis/apps/v1/~/deployments/patched?dryRun=All
+    - '{"spec":{"replicas":2.0}}'
+    - {metadata: {labels: invalid}}
+    - {metadata: {managedFields: []}}
+    - {metadata: {managedFields: [{}]}}
+    - '[]'
+  - - JSON-PATCH /apis/apps/v1/~/deployments/patched?dryRun=All
+    - [{op: remove, path: /spec/template/spec/containers/0/args/-1}]
+    - [{op: add, path: /spec/template/spec/containers/0/args/-1, value: c}]
+    - [{op: replace, path: /spec/template/spec/containers/-1/args/-2, value: c}]
+    - [{op: other, path: /spec}]
+    - [{op: remove}]
+    - [{op: add, path: spec/replicas, value: 2}]
+    - [{op: test, path: /spec/paused, value: null}]
+    - {}
+  - - APPLY /apis/apps/v1/~/deployments/patched?dryRun=All&fieldManager=a&force=true
+    - '{"apiVersion":"apps/v1","kind":"Deployment","metadata":{"name":"patched"},"spec":{"replicas":2.0}}'
+    - *deployment
+    - {<<: *deployment, spec: {replicas: "2"}}
+    - {<<: *deployment, spec: {other: 1}}
+    - {<<: *deployment, spec: {template: {metadata: {labels: {a: 1}}}}}
+    - {<<: *deployment, spec: {template: {spec: {containers: [{image: b}]}}}}
+    - {<<: *deployment, spec: {template: {spec: {containers: [{name: app, env: [{name: A, value: c}]}]}}}}
+  - - MERGE /apis/apps/v1/~/deployments/patched/scale?dryRun=All
+    - {spec: {replicas: 0}}
+    - {spec: {replicas: -1}}
+schedules:
+  - - POST /apis/batch/v1/~/cronjobs
+    - {metadata: {name: timed}, spec: {schedule: "@daily", jobTemplate: {spec: {template: {spec: {restartPolicy: Never, containers: &containers [{name: app, image: a}]}}}}}}
+  - - MERGE /apis/batch/v1/~/cronjobs/timed?dryRun=All
+    - {spec: {timeZone: Europe/Berlin}}
+    - {spec: {timeZone: europe/berlin}}
+    - {spec: {timeZone: utc}}
+    - {spec: {timeZone: Local}}
+    - {spec: {timeZone: local}}
+    - {spec: {timeZone: Etc/Unknown}}
+    - {spec: {timeZone: ../UTC}}
+    - {spec: {schedule: "0,30, * * * *"}}
+    - {spec: {schedule: "60 * * * *"}}
+    - {spec: {schedule: "TZ=UTC * * * *"}}
+    - {spec: {schedule: "@every 1d"}}
+pod-subresources:
+  - - POST /api/v1/~/pods
+    - {metadata: {name: parts}, spec: {containers: [{name: app, image: a, resources: {requests: {cpu: 1}}}]}}
+  - - STRATEGIC /api/v1/~/pods/parts/resize?dryRun=All
+    - {spec: {containers: [{name: app, resources: {requests: {cpu: 2}}}]}}
+    - {spec: {containers: [{name: app, resources: {requests: null}}]}}
+    - {spec: {containers: [{name: app, resources: {requests: {ephemeral-storage: 1}}}]}}
+    - {spec: {containers: [{name: app, resizePolicy: [{resourceName: cpu, restartPolicy: RestartContainer}]}]}}
+  - - STRATEGIC /api/v1/~/pods/parts/ephemeralcontainers?dryRun=All
+    - {spec: {ephemeralContainers: [{name: debug, image: a, targetContainerName: app}]}}
+    - {spec: {ephemeralContainers: [{name: app, image: a, ports: [{containerPort: 1}]}]}}
+  - - POST /api/v1/~/pods/parts/binding?dryRun=All
+    - {metadata: {name: parts}, target: {name: a}}
+    - {metadata: {name: parts}, target: {kind: Pod}}
+warnings:
+  - - POST /api/v1/~/podtemplates?dryRun=All
+    - metadata: {name: a}
+      template:
+        metadata:
+          annotations:
+            scheduler.alpha.kubernetes.io/critical-pod: ""
+            security.alpha.kubernetes.io/sysctls: ""
+            seccomp.security.alpha.kubernetes.io/pod: runtime/default
+            container.seccomp.security.alpha.kubernetes.io/app: runtime/default
+            container.apparmor.security.beta.kubernetes.io/app: runtime/default
+        spec:
+          nodeSelector: {node-role.kubernetes.io/master: "", beta.kubernetes.io/arch: a}
+          containers:
+            - name: app
+              image: a
+              env: [{name: A}, {name: A, value: $(A)b}, {name: B}, {name: C, value: $(B)}, {name: B}, {name: C, value: $(C)}]
+              ports: [{name: a, containerPort: 1}, {containerPort: 1, hostPort: 1}, {containerPort: 1, hostPort: 1, hostIP: 192.0.2.1}]
+            - {name: other, image: a, ports: [{name: a, containerPort: 1}, {containerPort: 2, hostIP: 192.0.2.1}]}
+          volumes:
+            - {name: a, secret: {secretName: a, items: &items [{key: a, path: a}, {key: a, path: a/b}, {key: a, path: a/}]}}
+            - {name: b, downwardAPI: {items: [&file {path: a/b/c, fieldRef: {fieldPath: metadata.name}}, *file]}}
+            - {name: c, projected: {sources: [{}, {configMap: {name: a, items: *items}}, {serviceAccountToken: {path: a}}, {downwardAPI: {items: [*file]}}]}}
+  - - POST /api/v1/~/resourcequotas?dryRun=All
+    - {metadata: {name: a}, spec: {hard: {cpu: 2, limits.cpu: 1, requests.memory: 2, limits.memory: 1}}}
+  - - POST /api/v1/persistentvolumes?dryRun=All
+    - metadata: {name: a, annotations: {volume.beta.kubernetes.io/storage-class: a, volume.beta.kubernetes.io/mount-options: a}}
+      spec: {accessModes: [ReadWriteOnce], capacity: {storage: 1}, rbd: {monitors: [a], image: a}}
+  - - POST /apis/batch/v1/~/jobs?dryRun=All
+    - {metadata: {name: a}, spec: {completionMode: Indexed, completions: 100001, parallelism: 10001, template: {spec: {restartPolicy: Never, containers: *containers}}}}
+  - - POST /api/v1/~/secrets?dryRun=All
+    - {metadata: {name: a}, type: kubernetes.io/tls, stringData: {tls.crt: &key "-----BEGIN PRIVATE KEY-----\naGk=\n-----END PRIVATE KEY-----\n", tls.key: ""}}
+    - {metadata: {name: a}, type: kubernetes.io/tls, stringData: {tls.crt: &crt "-----BEGIN CERTIFICATE-----\naGk=\n-----END CERTIFICATE-----\n", tls.key: ""}}
+    - {metadata: {name: a}, type: kubernetes.io/tls, stringData: {tls.crt: *crt, tls.key: *crt}}
+    - {metadata: {name: a}, type: kubernetes.io/tls, stringData: {tls.crt: *crt, tls.key: *key}}

@@ -1,0 +1,25 @@
+//! The generators. Each takes a seeded source of randomness and a number of requests, and returns suites.
+
+mod edits;
+mod fields;
+mod listed;
+mod patches;
+mod samples;
+mod values;
+
+use anyhow::Result;
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+
+use crate::Options;
+use crate::case::Suite;
+use crate::servers::Server;
+
+pub async fn suites(options: &Options, upstream: &Server) -> Result<Vec<Suite>> {
+    let random = || StdRng::seed_from_u64(options.seed);
+    let percent = |share: usize| options.requests * share / 100;
+    let mut suites = listed::suites(&options.data.join("requests.yaml"))?;
+    suites.extend(patches::suites(&mut random(), percent(10)));
+    suites.extend(fields::suites(&mut random(), percent(80), options, upstream).await?);
+    Ok(suites)
+}

@@ -1,0 +1,94 @@
+//! The list of explained differences, `known-differences.yaml`.
+
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use regex::Regex;
+use serde::Deserialize;
+
+use crate::case::Request;
+use crate::compare::Difference;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct Known {
+    pub upstream_flags: Vec<String>,
+    /// Parts of messages that are removed from both sides before they are compared.
+    wording: Vec<Pattern>,
+    differences: Vec<Entry>,
+}
+
+/// Explains the differences that match all of its patterns.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Entry {
+    /// The suite's name, a space and the case's name.
+    case: Option<Pattern>,
+    body: Option<Pattern>,
+    at: Option<Pattern>,
+    upstream: Option<Pattern>,
+    keelson: Option<Pattern>,
+}
+
+#[derive(Deserialize)]
+#[serde(try_from = "String")]
+struct Pattern(Regex);
+
+impl TryFrom<String> for Pattern {
+    type Error = regex::Error;
+
+    fn try_from(text: String) -> Result<Self, regex::Error> {
+        Regex::new(&text).map(Self)
+    }
+}
+
+impl Known {
+    pub fn load(path: &Path) -> Result<Self> {
+        let read = || Ok::<_, anyhow::Error>(keelson_machinery::yaml::from_slice(&std::fs::read(path)?)?);
+        read().with_context(|| format!("read {}", path.display()))
+    }
+
+    /// Removes the explained differences of one request.
+    pub fn remove_from(&self, differences: &mut Vec<Difference>, case: &str, request: &Request) {
+        let reword = |text: &String| {
+            self.wording.iter().fold(text.clone(), |text, pattern| {
+                pattern.0.replace_all(&text, "").into_owned()
+            })
+        };
+        let reworded: Vec<Difference> = differences
+            .iter()
+            .map(|one| Difference {
+                at: one.at.clone(),
+                upstream: reword(&one.upstream),
+                keelson: reword(&one.keelson),
+            })
+            .collect();
+        // A reworded error shows as one that only upstream has and one that only Keelson has.
+        let mut mirrored = reworded.iter().map(|one| {
+            reworded.iter().any(|other| {
+                (&other.at, &other.upstream, &other.keelson) == (&one.at, &one.keelson, &one.upstream)
+            })
+        });
+        differences.retain(|_| mirrored.next() != Some(true));
+        differences.retain(|difference| {
+            !self
+                .differences
+                .iter()
+                .any(|entry| entry.explains(difference, case, request))
+        });
+    }
+}
+
+impl Entry {
+    fn explains(&self, difference: &Difference, case: &str, request: &Request) -> bool {
+        [
+            (&self.case, case),
+            (&self.at, &difference.at),
+            (&self.upstream, &difference.upstream),
+            (&self.keelson, &difference.keelson),
+            (&self.body, &request.body),
+        ]
+        .iter()
+        .all(|(pattern, text)| pattern.as_ref().is_none_or(|pattern| pattern.0.is_match(text)))
+    }
+}
