@@ -1,7 +1,6 @@
-//! TLS to a server that is not verified: for probes, for kubelets and peers with certificates of their own making, and for
-//! the first look of a joining machine, whose content a token's signature proves.
+//! TLS without server verification: for probes, self-signed kubelets and peers, and token-based cluster discovery.
 //!
-//! Invariant: the server still has to prove that it holds the key of the certificate it shows.
+//! The server must still prove that it holds its certificate's key.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,8 +1,11 @@
-//! TLS for servers and clients, with certificates that may be replaced on disk at any time.
+//! TLS for servers and clients, with certificates that are reloaded from disk.
 //!
-//! Invariants: one crypto provider (aws-lc-rs), TLS 1.2 and later; a key is never logged. Files are looked at again
-//! during handshakes, at most every `RELOAD_INTERVAL`, so rotation needs no signal, no timer and no restart; a
-//! replacement that cannot be loaded leaves the old certificate in use.
+//! The only crypto provider is aws-lc-rs and the oldest protocol is TLS 1.2. Files are checked for changes during
+//! handshakes, at most every `RELOAD_INTERVAL`. A replacement that fails to load leaves the old certificate in use.
+
+mod cert_dir;
+mod settings;
+mod sni;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -20,7 +23,11 @@ use rustls::{
     ServerConfig, SignatureScheme, SupportedProtocolVersion,
 };
 
-/// How old a look at the files may be.
+pub use cert_dir::certificate_in;
+pub use settings::{SecurePort, SettingError};
+pub use sni::{SniCertificate, with_sni};
+
+/// Minimum time between checks of the files.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What keeps TLS from being set up; names the file.
@@ -33,7 +40,7 @@ pub enum TlsError {
         #[source]
         source: rustls::pki_types::pem::Error,
     },
-    #[error("{} holds no certificate", path.display())]
+    #[error("{} contains no certificate", path.display())]
     NoCertificate { path: PathBuf },
     #[error("certificate {} and key {} cannot be used together", cert.display(), key.display())]
     KeyPair {
@@ -42,7 +49,7 @@ pub enum TlsError {
         #[source]
         source: rustls::Error,
     },
-    #[error("{} cannot serve as a CA bundle", path.display())]
+    #[error("{} is not a valid CA bundle", path.display())]
     Roots {
         path: PathBuf,
         #[source]

@@ -1,0 +1,81 @@
+//! The serving certificate in `--cert-dir`, generated on first start if the directory has none.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use rcgen::{BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
+
+/// The paths of `NAME.crt` and `NAME.key` in `dir`. If the certificate is missing, one is generated for `hosts`.
+/// Its file also holds the CA that signed it, so clients can use the file as their CA bundle.
+///
+/// # Errors
+/// The files cannot be written.
+pub fn certificate_in(dir: &Path, name: &str, hosts: Vec<String>) -> io::Result<(PathBuf, PathBuf)> {
+    let (cert, key) = (dir.join(format!("{name}.crt")), dir.join(format!("{name}.key")));
+    if cert.try_exists()? {
+        return Ok((cert, key));
+    }
+    fs::create_dir_all(dir)?;
+    // An existing key is kept, whether it is the operator's or left from an interrupted start.
+    if !key.try_exists()? {
+        write(
+            &key,
+            &KeyPair::generate().map_err(io::Error::other)?.serialize_pem(),
+            0o600,
+        )?;
+    }
+    let chain = sign(name, hosts, &fs::read_to_string(&key)?).map_err(io::Error::other)?;
+    write(&cert, &chain, 0o644)?;
+    File::open(dir)?.sync_all()?;
+    tracing::info!(path = %cert.display(), "generated a self-signed serving certificate");
+    Ok((cert, key))
+}
+
+fn sign(name: &str, hosts: Vec<String>, key_pem: &str) -> Result<String, rcgen::Error> {
+    let mut ca = CertificateParams::default();
+    ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    ca.distinguished_name
+        .push(DnType::CommonName, format!("{name}-ca"));
+    let ca_key = KeyPair::generate()?;
+    let ca_pem = ca.self_signed(&ca_key)?.pem();
+    let mut leaf = CertificateParams::new(hosts)?;
+    leaf.distinguished_name.push(DnType::CommonName, name);
+    leaf.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+    Ok(leaf
+        .signed_by(&KeyPair::from_pem(key_pem)?, &Issuer::new(ca, ca_key))?
+        .pem()
+        + &ca_pem)
+}
+
+fn write(path: &Path, content: &str, mode: u32) -> io::Result<()> {
+    let temporary = path.with_added_extension("tmp");
+    let mut file = File::options()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(mode)
+        .open(&temporary)?;
+    file.write_all(content.as_bytes())?;
+    file.sync_all()?;
+    fs::rename(temporary, path)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    #[test]
+    fn generates_once_with_a_private_key_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let ensure =
+            || certificate_in(&dir.path().join("new"), "apiserver", vec!["localhost".to_owned()]).unwrap();
+        let (cert, key) = ensure();
+        assert!(crate::tls::following_certificate(&cert, &key).is_ok());
+        assert_eq!(fs::metadata(key).unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(fs::read(cert).unwrap(), fs::read(ensure().0).unwrap());
+    }
+}
