@@ -23,16 +23,7 @@ use crate::authz::{self, Authorizer};
 use crate::review::RuleResolver;
 use crate::token::{Issuer, KeyError, PublicKey, Verifier, keys};
 
-/// `--requestheader-*`; the CA is the content of `--requestheader-client-ca-file`.
-#[derive(Clone, Debug)]
-pub struct FrontProxy {
-    pub ca_pem: Vec<u8>,
-    pub allowed_names: Vec<String>,
-    pub username_headers: Vec<String>,
-    pub uid_headers: Vec<String>,
-    pub group_headers: Vec<String>,
-    pub extra_header_prefixes: Vec<String>,
-}
+pub use crate::authn::request_header::FrontProxy;
 
 /// What the flags say, with the contents of the files they name.
 #[derive(Clone)]
@@ -120,14 +111,9 @@ pub fn build(config: &Config, reader: &Arc<dyn ObjectReader>) -> Result<Auth, Bu
     let mut authenticators: Vec<Arc<dyn Authenticator>> = Vec::new();
     let mut front_proxy = None;
     if let Some(proxy) = &config.front_proxy {
-        let proxy = Arc::new(RequestHeader {
-            ca: Arc::new(ca(&proxy.ca_pem, "--requestheader-client-ca-file")?),
-            allowed_names: proxy.allowed_names.clone(),
-            username_headers: proxy.username_headers.clone(),
-            uid_headers: proxy.uid_headers.clone(),
-            group_headers: proxy.group_headers.clone(),
-            extra_header_prefixes: proxy.extra_header_prefixes.clone(),
-        });
+        let flag = "--requestheader-client-ca-file";
+        let proxy = RequestHeader::new(proxy.clone()).map_err(|source| BuildError::Ca { flag, source })?;
+        let proxy = Arc::new(proxy);
         authenticators.push(proxy.clone());
         front_proxy = Some(proxy);
     }

@@ -1,10 +1,6 @@
-//! Bounds of what authentication keeps in memory.
+//! Limits on what authentication and authorization accept and cache.
 
-/// Tokens whose verified claims are kept; about 500 bytes each. When full, all are forgotten and verified anew.
+pub use keelson_identity::limits::{TOKEN_BYTES_MAX, VERIFIED_CERTIFICATE_S, VERIFIED_CERTIFICATES_MAX};
+
+/// Service account tokens whose verified claims are cached, about 500 bytes each.
 pub const VERIFIED_TOKENS_MAX: usize = 4096;
-/// Client certificates whose verified identity is kept; as above.
-pub const VERIFIED_CERTIFICATES_MAX: usize = 1024;
-/// How long a certificate chain counts as verified.
-pub const VERIFIED_CERTIFICATE_S: i64 = 300;
-/// The longest bearer token looked at, in bytes.
-pub const TOKEN_BYTES_MAX: usize = 16 * 1024;

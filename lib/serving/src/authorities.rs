@@ -1,16 +1,15 @@
-//! Whose client certificates count: the flags' files, and for what they leave out the ConfigMap in which API servers publish
-//! their own authorities (`kube-system/extension-apiserver-authentication`). Pure.
+//! The trusted client CAs: from flags, or else from the ConfigMap `kube-system/extension-apiserver-authentication`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use keelson_auth::AuthError;
-use keelson_auth::authn::Authenticator;
-use keelson_auth::authn::client_ca::ClientCa;
-use keelson_auth::authn::request_header::RequestHeader;
-use keelson_auth::authn::union::Union;
-use keelson_auth::authn::x509::X509;
-use keelson_auth::build::FrontProxy;
+use keelson_identity::AuthError;
+use keelson_identity::authn::Authenticator;
+use keelson_identity::authn::client_ca::ClientCa;
+use keelson_identity::authn::request_header::FrontProxy;
+use keelson_identity::authn::request_header::RequestHeader;
+use keelson_identity::authn::union::Union;
+use keelson_identity::authn::x509::X509;
 
 /// The CAs of clients, and the front proxy with its own.
 #[derive(Default)]
@@ -44,14 +43,7 @@ impl Authorities {
     pub(crate) fn authenticator(self) -> Result<Union, AuthError> {
         let mut authenticators: Vec<Arc<dyn Authenticator>> = Vec::new();
         if let Some(proxy) = self.front_proxy {
-            authenticators.push(Arc::new(RequestHeader {
-                ca: Arc::new(ClientCa::from_pem(&proxy.ca_pem)?),
-                allowed_names: proxy.allowed_names,
-                username_headers: proxy.username_headers,
-                uid_headers: proxy.uid_headers,
-                group_headers: proxy.group_headers,
-                extra_header_prefixes: proxy.extra_header_prefixes,
-            }));
+            authenticators.push(Arc::new(RequestHeader::new(proxy)?));
         }
         if let Some(pem) = self.client_ca_pem {
             authenticators.push(Arc::new(X509(Arc::new(ClientCa::from_pem(&pem)?))));

@@ -1,14 +1,13 @@
-//! The flags of the secure port, with upstream's names; and what they say of TLS.
+//! Flags of the secure port.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::bail;
 use clap::{ArgAction, Args};
-use keelson_auth::build::FrontProxy;
-use keelson_base::tls::{Offer, suite_named};
-use keelson_base::unused_flags::{Flag, switch, valued};
+use keelson_base::tls::{SecurePort, SniCertificate};
+use keelson_base::unused_flags::{Flag, switch};
+use keelson_identity::authn::request_header::FrontProxy;
 use keelson_machinery::time::parse_duration;
 
 /// All but `--secure-port`, whose default is each component's own.
@@ -18,7 +17,7 @@ pub struct Flags {
     /// The IP address on which to listen for the --secure-port port.
     #[arg(long, default_value = "0.0.0.0")]
     pub bind_address: IpAddr,
-    /// File containing the certificate for HTTPS; without it one is made at each start, which callers cannot check.
+    /// Serving certificate file. If unset, a self-signed certificate is generated.
     #[arg(long, requires = "tls_private_key_file")]
     pub tls_cert_file: Option<PathBuf>,
     /// File containing the private key matching --tls-cert-file.
@@ -31,6 +30,15 @@ pub struct Flags {
     #[arg(long, default_value = "VersionTLS12",
           value_parser = ["VersionTLS10", "VersionTLS11", "VersionTLS12", "VersionTLS13"])]
     pub tls_min_version: String,
+    /// Key exchange groups to allow, as IANA numbers: 23, 24, 29, 4588.
+    #[arg(long, value_delimiter = ',')]
+    pub tls_curve_preferences: Vec<u16>,
+    /// Additional certificate, selected by host name: CERT_FILE,KEY_FILE[:NAME,NAME]. Repeatable.
+    #[arg(long)]
+    pub tls_sni_cert_key: Vec<SniCertificate>,
+    /// Directory for the self-signed certificate used without --tls-cert-file. If empty, it is kept in memory.
+    #[arg(long, default_value = "")]
+    pub cert_dir: String,
     /// Serve HTTP/1.1 only.
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = false)]
     pub disable_http2_serving: bool,
@@ -38,25 +46,25 @@ pub struct Flags {
     #[arg(long, default_value_t = 0)]
     pub http2_max_streams_per_connection: u32,
 
-    /// Kubeconfig with which TokenReviews are made and the cluster's CAs are looked up; without it tokens do not count.
+    /// Kubeconfig for creating TokenReviews and looking up client CAs. If unset, bearer tokens are ignored.
     #[arg(long)]
     pub authentication_kubeconfig: Option<PathBuf>,
-    /// Do not look up CAs in the cluster that flags leave out.
+    /// Do not look up missing client CAs in the cluster.
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = false)]
     pub authentication_skip_lookup: bool,
-    /// Start although the CAs cannot be looked up: client certificates then count as soon as they can.
+    /// Start even if the client CA lookup fails, and keep retrying it.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub authentication_tolerate_lookup_failure: Option<bool>,
-    /// How long answers to TokenReviews count.
+    /// How long to cache TokenReview results.
     #[arg(long, default_value = "10s", value_parser = duration)]
     pub authentication_token_webhook_cache_ttl: Duration,
-    /// Clients whose certificates these CAs signed are known by the certificates' common names.
+    /// CA bundle for client certificates. The common name is the user name.
     #[arg(long)]
     pub client_ca_file: Option<PathBuf>,
-    /// CAs of front proxies, which tell the user in headers.
+    /// CA bundle for front proxies, which pass the user in request headers.
     #[arg(long)]
     pub requestheader_client_ca_file: Option<PathBuf>,
-    /// Common names of front proxies; any where empty.
+    /// Allowed common names of front proxies. Empty allows any.
     #[arg(long, value_delimiter = ',')]
     pub requestheader_allowed_names: Vec<String>,
     /// Headers of front proxies that name the user.
@@ -68,32 +76,29 @@ pub struct Flags {
     /// Headers of front proxies that name the user's groups.
     #[arg(long, value_delimiter = ',', default_value = "x-remote-group")]
     pub requestheader_group_headers: Vec<String>,
-    /// What headers of front proxies with more about the user begin with.
+    /// Prefixes of front proxy headers that carry extra user attributes.
     #[arg(long, value_delimiter = ',', default_value = "x-remote-extra-")]
     pub requestheader_extra_headers_prefix: Vec<String>,
 
-    /// Kubeconfig with which SubjectAccessReviews are made; without it only system:masters may read more than
+    /// Kubeconfig for creating SubjectAccessReviews. If unset, only system:masters may read more than
     /// --authorization-always-allow-paths.
     #[arg(long)]
     pub authorization_kubeconfig: Option<PathBuf>,
-    /// Paths anybody may read; a trailing '*' stands for any rest.
+    /// Paths that skip authorization. A trailing '*' matches any suffix.
     #[arg(long, value_delimiter = ',', default_value = "/healthz,/readyz,/livez")]
     pub authorization_always_allow_paths: Vec<String>,
-    /// How long the answer counts that a user may read something.
+    /// How long to cache "allowed" decisions.
     #[arg(long, default_value = "10s", value_parser = duration)]
     pub authorization_webhook_cache_authorized_ttl: Duration,
-    /// How long the answer counts that a user may not.
+    /// How long to cache "denied" decisions.
     #[arg(long, default_value = "10s", value_parser = duration)]
     pub authorization_webhook_cache_unauthorized_ttl: Duration,
 }
 
 /// Flags of upstream's secure port that change nothing here.
 pub const UNUSED: &[Flag] = &[
-    valued("cert-dir", "a certificate made at start lives in memory only"),
-    valued("tls-sni-cert-key", "one certificate is shown under every name"),
-    valued("tls-curve-preferences", "all curves that are safe are offered"),
-    switch("permit-port-sharing", "one process binds the port").harmless(&["false"]),
-    switch("permit-address-sharing", "the address is always shared").harmless(&["false", "true"]),
+    switch("permit-port-sharing", "SO_REUSEPORT is not used").harmless(&["false"]),
+    switch("permit-address-sharing", "SO_REUSEADDR is always set").harmless(&["false", "true"]),
 ];
 
 fn duration(text: &str) -> Result<Duration, String> {
@@ -103,22 +108,14 @@ fn duration(text: &str) -> Result<Duration, String> {
 }
 
 impl Flags {
-    /// What is offered in handshakes.
-    pub(crate) fn offer(&self) -> anyhow::Result<Offer> {
-        let mut suites = Vec::new();
-        for name in &self.tls_cipher_suites {
-            // Go has the suites with ChaCha20 under a short name too, and lets those of TLS 1.3 be named.
-            match suite_named(name).or_else(|| suite_named(&format!("{name}_SHA256"))) {
-                Some(suite) => suites.push(suite),
-                None if name.starts_with("TLS_AES_") || name.starts_with("TLS_CHACHA20_") => {}
-                None => bail!("--tls-cipher-suites: {name} is not offered: leave it out"),
-            }
+    pub(crate) fn tls(&self) -> SecurePort<'_> {
+        SecurePort {
+            cipher_suites: &self.tls_cipher_suites,
+            min_version: &self.tls_min_version,
+            curves: &self.tls_curve_preferences,
+            sni: &self.tls_sni_cert_key,
+            disable_http2: self.disable_http2_serving,
         }
-        Ok(Offer {
-            suites,
-            without_1_2: self.tls_min_version == "VersionTLS13",
-            without_1_3: false,
-        })
     }
 
     /// The front proxy the flags speak of, given its CAs.
@@ -151,23 +148,23 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn suites_and_versions_narrow_the_offer() {
-        let offer = flags("--tls-cipher-suites=TLS_AES_128_GCM_SHA256,TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305")
-            .offer()
-            .unwrap();
-        assert_eq!((offer.suites.len(), offer.without_1_2), (1, false));
+    fn tls_flags_restrict_the_server() {
+        let certificate = keelson_base::self_signed::certificate(Vec::new()).unwrap();
+        let config = |line: &str| flags(line).tls().config(certificate.clone());
+        let narrow =
+            config("--tls-cipher-suites=TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305 --tls-curve-preferences=29")
+                .unwrap();
+        let provider = narrow.crypto_provider();
+        let suites = provider
+            .cipher_suites
+            .iter()
+            .filter(|suite| suite.tls13().is_none());
+        assert_eq!((suites.count(), provider.kx_groups.len()), (1, 1));
         assert!(
-            flags("--tls-min-version=VersionTLS13")
-                .offer()
-                .unwrap()
-                .without_1_2
-        );
-        let error = flags("--tls-cipher-suites=TLS_RSA_WITH_RC4_128_SHA").offer();
-        assert!(
-            error
+            config("--tls-cipher-suites=TLS_TYPO")
                 .unwrap_err()
                 .to_string()
-                .contains("TLS_RSA_WITH_RC4_128_SHA")
+                .contains("TLS_TYPO")
         );
     }
 

@@ -1,4 +1,4 @@
-//! Who asks, and whether they may: decided before a request is looked at further.
+//! Authenticates and authorizes requests to the secure port.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -7,11 +7,11 @@ use http::HeaderMap;
 use http::request::Parts;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
-use keelson_auth::authn::bearer::token_of;
-use keelson_auth::authz::modes::{AlwaysAllowPaths, PrivilegedGroup};
-use keelson_auth::authz::{self, Attributes, Authorizer, Decision};
-use keelson_auth::{AuthError, Authenticator, Credentials, UserInfo};
 use keelson_client::Informer;
+use keelson_identity::authn::bearer::token_of;
+use keelson_identity::authz::fixed::{AlwaysAllowPaths, PrivilegedGroup};
+use keelson_identity::authz::{self, Attributes, Authorizer, Decision};
+use keelson_identity::{AuthError, Authenticator, Credentials, UserInfo};
 use keelson_machinery::Status;
 use rustls_pki_types::CertificateDer;
 
@@ -69,14 +69,8 @@ impl Gate {
             Ok(true) => Ok(()),
             Ok(false) => Err(asked.forbidden("")),
             Err(error) => {
-                tracing::warn!(
-                    user = asked.user.name,
-                    error,
-                    "the API server did not say who may read this"
-                );
-                Err(Status::internal(
-                    "the API server could not be asked for authorization",
-                ))
+                tracing::warn!(user = asked.user.name, error, "SubjectAccessReview failed");
+                Err(Status::internal("authorization by the API server failed"))
             }
         }
     }
@@ -91,13 +85,13 @@ impl Gate {
             Ok(Some(user)) => return Ok(user),
             Ok(None) => false,
             Err(error) => {
-                tracing::info!(%error, "a client certificate is refused");
+                tracing::info!(%error, "client certificate rejected");
                 true
             }
         };
         if let (Some(reviews), Some(token)) = (&self.tokens, token_of(headers)) {
             let user = reviews.user(&token).await.unwrap_or_else(|error| {
-                tracing::warn!(error, "the API server did not say whose token this is");
+                tracing::warn!(error, "TokenReview failed");
                 None
             });
             return user.ok_or_else(Status::unauthorized);

@@ -1,8 +1,8 @@
-//! The secure port of components that have no API of their own: health and metrics over TLS, for those who may read them.
+//! The secure port of components without an API of their own: health and metrics over TLS.
 //!
-//! Who asks and whether they may is decided as upstream's delegated authentication and authorization decides it: client
-//! certificates against the cluster's CA, tokens by TokenReview, everything but health by SubjectAccessReview.
-//! [`Reviews`] is that part by itself, for servers with routes of their own (kubelet).
+//! Authentication and authorization are delegated to the API server. Client certificates are verified against the
+//! cluster CA, tokens by TokenReview and requests by SubjectAccessReview. Servers with their own routes, such as the
+//! kubelet, use [`Reviews`] directly.
 #![warn(missing_docs)]
 
 mod authorities;
@@ -16,4 +16,4 @@ pub use flags::{Flags, UNUSED};
 pub use port::{Component, listen};
 pub use reviews::{Lifetimes, Reviews};
 
-pub use keelson_auth::{Attributes, UserInfo};
+pub use keelson_identity::{Attributes, UserInfo};

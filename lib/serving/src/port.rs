@@ -1,4 +1,4 @@
-//! The port itself: binds, speaks TLS and HTTP, asks the gate, and answers.
+//! Listens on the secure port and serves authorized health and metrics requests.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -18,8 +18,8 @@ use hyper_util::server::conn::auto::Builder;
 use k8s_openapi::api::core::v1::ConfigMap;
 use keelson_base::health::{self, Checks};
 use keelson_base::metrics::Registry;
-use keelson_base::tls::{following_certificate, server_config};
-use keelson_base::{Shutdown, accept, any_client, self_signed};
+use keelson_base::tls::{certificate_in, following_certificate};
+use keelson_base::{Shutdown, accept, self_signed};
 use keelson_client::Informer;
 use keelson_machinery::Status;
 use kube::runtime::watcher;
@@ -72,7 +72,7 @@ pub async fn listen(
     if component.port == 0 {
         return Ok(Box::pin(async {}));
     }
-    let tls = TlsAcceptor::from(tls(&flags)?);
+    let tls = TlsAcceptor::from(tls(component, &flags)?);
     let address = SocketAddr::new(flags.bind_address, component.port);
     let streams = flags.http2_max_streams_per_connection;
     let server = Arc::new(Server {
@@ -91,7 +91,7 @@ pub async fn listen(
     }))
 }
 
-fn tls(flags: &Flags) -> anyhow::Result<Arc<ServerConfig>> {
+fn tls(component: &Component, flags: &Flags) -> anyhow::Result<Arc<ServerConfig>> {
     let certificate = match (&flags.tls_cert_file, &flags.tls_private_key_file) {
         (Some(cert), Some(key)) => following_certificate(cert, key)?,
         _ => {
@@ -100,14 +100,17 @@ fn tls(flags: &Flags) -> anyhow::Result<Arc<ServerConfig>> {
                 "127.0.0.1".to_owned(),
                 flags.bind_address.to_string(),
             ];
-            self_signed::certificate(names.into())?
+            if flags.cert_dir.is_empty() {
+                self_signed::certificate(names.into())?
+            } else {
+                let program = component.user_agent.split('/').next().unwrap_or_default();
+                let (cert, key) = certificate_in(flags.cert_dir.as_ref(), program, names.into())
+                    .with_context(|| format!("--cert-dir: cannot write to {}", flags.cert_dir))?;
+                following_certificate(&cert, &key)?
+            }
         }
     };
-    let alpn: &[&str] = match flags.disable_http2_serving {
-        true => &["http/1.1"],
-        false => &["h2", "http/1.1"],
-    };
-    Ok(server_config(certificate, any_client(), alpn, &flags.offer()?)?)
+    flags.tls().config(certificate).context("invalid --tls-* flags")
 }
 
 async fn gate(component: &Component, flags: Flags) -> anyhow::Result<Gate> {

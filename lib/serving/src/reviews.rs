@@ -1,8 +1,6 @@
-//! What the API server says of tokens and of users' rights, kept for a while.
+//! Cached TokenReviews and SubjectAccessReviews against the API server.
 
-use std::collections::HashMap;
 use std::fmt::Debug;
-use std::hash::Hash;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -10,15 +8,14 @@ use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec};
 use k8s_openapi::api::authorization::v1::{
     NonResourceAttributes, ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec,
 };
-use keelson_auth::{Attributes, UserInfo};
+use keelson_identity::cache::{ExpiringCache, Key};
+use keelson_identity::{Attributes, UserInfo};
 use kube::api::{Api, PostParams};
-use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use sha2::{Digest, Sha256};
 use tokio::time::timeout;
 
-use crate::limits::{ANSWERS_MAX, QUESTION_BYTES_MAX, REVIEW_TIMEOUT};
+use crate::limits::{ANSWERS_MAX, REVIEW_TIMEOUT};
 
 /// How long answers count.
 #[derive(Clone, Copy, Debug)]
@@ -31,35 +28,13 @@ pub struct Lifetimes {
     pub denied: Duration,
 }
 
-/// Answers, each with the time until which it counts.
-struct Kept<K, V>(HashMap<K, (V, Instant)>);
-
-impl<K: Eq + Hash, V: Clone> Kept<K, V> {
-    fn new() -> Self {
-        Self(HashMap::new())
-    }
-
-    fn get(&self, question: &K, now: Instant) -> Option<V> {
-        let (answer, until) = self.0.get(question)?;
-        (now < *until).then(|| answer.clone())
-    }
-
-    fn put(&mut self, question: K, answer: V, until: Instant) {
-        if self.0.len() >= ANSWERS_MAX {
-            self.0.clear();
-        }
-        self.0.insert(question, (answer, until));
-    }
-}
-
 /// Asks the API server, and remembers.
 pub struct Reviews {
     client: kube::Client,
     lifetimes: Lifetimes,
-    /// Users by their token's hash; `None` for tokens of nobody. Guards look-ups, never held while asking.
-    users: Mutex<Kept<[u8; 32], Option<Arc<UserInfo>>>>,
-    /// Verdicts by the question as it is sent. Guards as `users` does.
-    verdicts: Mutex<Kept<String, bool>>,
+    /// `None` for an invalid token.
+    users: ExpiringCache<Option<Arc<UserInfo>>>,
+    verdicts: ExpiringCache<bool>,
 }
 
 impl Reviews {
@@ -68,8 +43,8 @@ impl Reviews {
         Self {
             client,
             lifetimes,
-            users: Mutex::new(Kept::new()),
-            verdicts: Mutex::new(Kept::new()),
+            users: ExpiringCache::new(ANSWERS_MAX),
+            verdicts: ExpiringCache::new(ANSWERS_MAX),
         }
     }
 
@@ -78,8 +53,8 @@ impl Reviews {
     /// # Errors
     /// The API server did not say, with the reason for the log.
     pub async fn user(&self, token: &str) -> Result<Option<Arc<UserInfo>>, String> {
-        let hash: [u8; 32] = Sha256::digest(token).into();
-        if let Some(known) = self.users.lock().get(&hash, Instant::now()) {
+        let key = Key::of([token]);
+        if let Some(known) = self.users.get(&key, Instant::now()) {
             return Ok(known);
         }
         let review = TokenReview {
@@ -100,7 +75,7 @@ impl Reviews {
             })
         });
         let until = Instant::now() + self.lifetimes.token;
-        self.users.lock().put(hash, user.clone(), until);
+        self.users.insert(key, user.clone(), until);
         Ok(user)
     }
 
@@ -111,7 +86,8 @@ impl Reviews {
     pub async fn allowed(&self, request: &Attributes) -> Result<bool, String> {
         let spec = question(request);
         let text = serde_json::to_string(&spec).map_err(|error| error.to_string())?;
-        if let Some(known) = self.verdicts.lock().get(&text, Instant::now()) {
+        let key = Key::of([text.as_str()]);
+        if let Some(known) = self.verdicts.get(&key, Instant::now()) {
             return Ok(known);
         }
         let review = SubjectAccessReview {
@@ -127,10 +103,7 @@ impl Reviews {
             true => self.lifetimes.allowed,
             false => self.lifetimes.denied,
         };
-        if text.len() <= QUESTION_BYTES_MAX {
-            let until = Instant::now() + lifetime;
-            self.verdicts.lock().put(text, allowed, until);
-        }
+        self.verdicts.insert(key, allowed, Instant::now() + lifetime);
         Ok(allowed)
     }
 
@@ -141,10 +114,7 @@ impl Reviews {
         let api: Api<K> = Api::all(self.client.clone());
         match timeout(REVIEW_TIMEOUT, api.create(&PostParams::default(), &review)).await {
             Ok(answer) => answer.map_err(|error| keelson_base::error::chain(&error)),
-            Err(_) => Err(format!(
-                "the API server did not answer a {} in time",
-                K::kind(&())
-            )),
+            Err(_) => Err(format!("{} request timed out", K::kind(&()))),
         }
     }
 }
@@ -179,20 +149,6 @@ fn question(request: &Attributes) -> SubjectAccessReviewSpec {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn answers_count_for_their_time_and_are_bounded() {
-        let start = Instant::now();
-        let mut kept = Kept::new();
-        kept.put(0, true, start + Duration::from_secs(10));
-        assert_eq!(kept.get(&0, start + Duration::from_secs(9)), Some(true));
-        assert_eq!(kept.get(&0, start + Duration::from_secs(10)), None);
-        for question in 1..=ANSWERS_MAX {
-            kept.put(question, false, start + Duration::from_secs(10));
-            assert!(kept.0.len() <= ANSWERS_MAX);
-        }
-        assert_eq!(kept.get(&ANSWERS_MAX, start), Some(false), "the last one stays");
-    }
 
     #[test]
     fn questions_name_the_resource_or_the_path() {

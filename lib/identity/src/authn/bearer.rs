@@ -1,4 +1,4 @@
-//! Bearer tokens: found in the `Authorization` header, or in a WebSocket's subprotocols, where browsers can put no header.
+//! Bearer tokens, from the `Authorization` header or a WebSocket subprotocol.
 
 use std::sync::Arc;
 
@@ -112,7 +112,7 @@ impl Authenticator for Bearer {
         };
         match self.review(&token, &self.audiences, now)? {
             Some((user, _)) => Ok(Some(user)),
-            None => Err(AuthError::Token("no authenticator knows it".to_owned())),
+            None => Err(AuthError::Token("not recognized by any authenticator".to_owned())),
         }
     }
 }

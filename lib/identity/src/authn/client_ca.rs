@@ -1,4 +1,4 @@
-//! A CA bundle that client certificates are checked against, with what it found kept for a while.
+//! Verifies client certificates against a CA bundle and caches the results.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::AuthError;
+use super::{AuthError, legacy_certificate};
 use crate::limits::{VERIFIED_CERTIFICATE_S, VERIFIED_CERTIFICATES_MAX};
 
 /// What a verified certificate says about its holder.
@@ -36,7 +36,13 @@ type Verified = (Arc<Subject>, i64);
 
 /// Verifies chains against the CAs of one purpose.
 pub struct ClientCa {
-    verifier: RwLock<Arc<dyn ClientCertVerifier>>,
+    bundle: RwLock<Arc<Bundle>>,
+}
+
+/// One version of the bundle. The cache is replaced with it, so a removed CA leaves no cached results behind.
+struct Bundle {
+    verifier: Arc<dyn ClientCertVerifier>,
+    roots: Vec<CertificateDer<'static>>,
     /// Verified leaves by their SHA-256. Bounded by
     /// `VERIFIED_CERTIFICATES_MAX`.
     verified: Mutex<HashMap<[u8; 32], Verified>>,
@@ -49,8 +55,7 @@ impl ClientCa {
     /// The bundle holds no certificate, or one that cannot be a CA.
     pub fn from_pem(pem: &[u8]) -> Result<Self, AuthError> {
         Ok(Self {
-            verifier: RwLock::new(verifier(pem)?),
-            verified: Mutex::default(),
+            bundle: RwLock::new(bundle(pem)?),
         })
     }
 
@@ -59,8 +64,7 @@ impl ClientCa {
     /// # Errors
     /// As [`ClientCa::from_pem`]; the old bundle stays in use.
     pub fn replace(&self, pem: &[u8]) -> Result<(), AuthError> {
-        *self.verifier.write() = verifier(pem)?;
-        self.verified.lock().clear();
+        *self.bundle.write() = bundle(pem)?;
         Ok(())
     }
 
@@ -75,19 +79,21 @@ impl ClientCa {
         };
         let hash: [u8; 32] = Sha256::digest(leaf).into();
         let now_s = now.as_second();
-        if let Some((subject, until_s)) = self.verified.lock().get(&hash)
+        let bundle = self.bundle.read().clone();
+        if let Some((subject, until_s)) = bundle.verified.lock().get(&hash)
             && now_s < *until_s
         {
             return Ok(subject.clone());
         }
         let unix = UnixTime::since_unix_epoch(Duration::from_secs(now_s.max(0).unsigned_abs()));
-        let verifier = self.verifier.read().clone();
-        verifier
-            .verify_client_cert(leaf, intermediates, unix)
-            .map_err(|error| AuthError::Certificate(error.to_string()))?;
+        if let Err(error) = bundle.verifier.verify_client_cert(leaf, intermediates, unix)
+            && !legacy_certificate::is_trusted(leaf, intermediates, &bundle.roots, now_s)
+        {
+            return Err(AuthError::Certificate(error.to_string()));
+        }
         let (subject, not_after_s) = read(leaf, &hash)?;
         let subject = Arc::new(subject);
-        let mut verified = self.verified.lock();
+        let mut verified = bundle.verified.lock();
         if verified.len() >= VERIFIED_CERTIFICATES_MAX {
             verified.clear();
         }
@@ -103,17 +109,24 @@ pub fn not_after_s(certificate: &CertificateDer<'_>) -> Option<i64> {
     Some(read.validity().not_after.timestamp())
 }
 
-fn verifier(pem: &[u8]) -> Result<Arc<dyn ClientCertVerifier>, AuthError> {
-    let unusable = |why: String| AuthError::Certificate(format!("the CA bundle cannot be used: {why}"));
-    let mut roots = RootCertStore::empty();
-    for cert in CertificateDer::pem_slice_iter(pem) {
-        let cert = cert.map_err(|error| unusable(error.to_string()))?;
-        roots.add(cert).map_err(|error| unusable(error.to_string()))?;
+fn bundle(pem: &[u8]) -> Result<Arc<Bundle>, AuthError> {
+    let invalid =
+        |error: &dyn std::error::Error| AuthError::Certificate(format!("invalid CA bundle: {error}"));
+    let roots: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
+    let roots = roots.map_err(|error| invalid(&error))?;
+    let mut store = RootCertStore::empty();
+    for root in &roots {
+        store.add(root.clone()).map_err(|error| invalid(&error))?;
     }
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
+    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(store), provider)
         .build()
-        .map_err(|error| unusable(error.to_string()))
+        .map_err(|error| invalid(&error))?;
+    Ok(Arc::new(Bundle {
+        verifier,
+        roots,
+        verified: Mutex::default(),
+    }))
 }
 
 fn read(leaf: &CertificateDer<'_>, hash: &[u8; 32]) -> Result<(Subject, i64), AuthError> {

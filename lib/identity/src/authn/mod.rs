@@ -1,15 +1,12 @@
 //! Authentication: from a request's credentials to a [`UserInfo`].
 //!
-//! One file per kind of credential, each an [`Authenticator`]. An authenticator that finds none of its credentials
-//! answers `Ok(None)`; one that finds some and refuses them answers an error, which the union keeps and reports only
-//! when no other authenticator knows the request.
+//! An [`Authenticator`] returns `Ok(None)` if the request has no credentials of its kind, and an error if they are
+//! invalid. The union reports errors only when no other authenticator accepts the request.
 
 pub mod bearer;
-pub mod bootstrap_token;
 pub mod client_ca;
+mod legacy_certificate;
 pub mod request_header;
-pub mod service_account;
-pub mod token_file;
 pub mod union;
 pub mod x509;
 

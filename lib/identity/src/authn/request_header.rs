@@ -1,4 +1,4 @@
-//! The front proxy: a trusted proxy that authenticated the user itself and says so in headers.
+//! Front proxy authentication: a trusted proxy passes the user in request headers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,18 @@ use super::client_ca::ClientCa;
 use super::{AuthError, Authenticator, Credentials};
 use crate::user::UserInfo;
 
-/// `--requestheader-*`.
+/// `--requestheader-*`; the CA is the content of `--requestheader-client-ca-file`.
+#[derive(Clone, Debug)]
+pub struct FrontProxy {
+    pub ca_pem: Vec<u8>,
+    pub allowed_names: Vec<String>,
+    pub username_headers: Vec<String>,
+    pub uid_headers: Vec<String>,
+    pub group_headers: Vec<String>,
+    pub extra_header_prefixes: Vec<String>,
+}
+
+/// Accepts the user that a front proxy names in headers.
 pub struct RequestHeader {
     /// The CA of proxies; not the one of clients.
     pub ca: Arc<ClientCa>,
@@ -23,6 +34,19 @@ pub struct RequestHeader {
 }
 
 impl RequestHeader {
+    /// # Errors
+    /// The proxy's CA bundle is invalid.
+    pub fn new(proxy: FrontProxy) -> Result<Self, AuthError> {
+        Ok(Self {
+            ca: Arc::new(ClientCa::from_pem(&proxy.ca_pem)?),
+            allowed_names: proxy.allowed_names,
+            username_headers: proxy.username_headers,
+            uid_headers: proxy.uid_headers,
+            group_headers: proxy.group_headers,
+            extra_header_prefixes: proxy.extra_header_prefixes,
+        })
+    }
+
     /// Removes the headers, so that nothing behind this server takes them for its word.
     pub fn strip(&self, headers: &mut HeaderMap) {
         let fixed = [&self.username_headers, &self.uid_headers, &self.group_headers];
@@ -47,10 +71,15 @@ impl RequestHeader {
     }
 }
 
+/// A header value as UTF-8. User and group names are not limited to ASCII.
+pub fn header_text(value: &http::HeaderValue) -> Option<&str> {
+    std::str::from_utf8(value.as_bytes()).ok()
+}
+
 fn first<'a>(headers: &'a HeaderMap, names: &[String]) -> Option<&'a str> {
     let mut found = names
         .iter()
-        .filter_map(|name| headers.get(name.as_str())?.to_str().ok());
+        .filter_map(|name| header_text(headers.get(name.as_str())?));
     found.find(|value| !value.is_empty())
 }
 
@@ -103,7 +132,7 @@ impl Authenticator for RequestHeader {
             .flat_map(|name| given.headers.get_all(name.as_str()));
         let mut extra: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for (header, value) in given.headers {
-            if let (Some(key), Ok(value)) = (self.extra_key(header.as_str()), value.to_str()) {
+            if let (Some(key), Some(value)) = (self.extra_key(header.as_str()), header_text(value)) {
                 let key = percent_decoded(&key.to_ascii_lowercase());
                 extra.entry(key).or_default().push(value.to_owned());
             }
@@ -111,10 +140,7 @@ impl Authenticator for RequestHeader {
         Ok(Some(Arc::new(UserInfo {
             name: name.to_owned(),
             uid: first(given.headers, &self.uid_headers).unwrap_or("").to_owned(),
-            groups: groups
-                .filter_map(|value| value.to_str().ok())
-                .map(str::to_owned)
-                .collect(),
+            groups: groups.filter_map(header_text).map(str::to_owned).collect(),
             extra,
         })))
     }

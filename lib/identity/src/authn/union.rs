@@ -1,7 +1,4 @@
-//! All authenticators in upstream's order, then the anonymous user.
-//!
-//! The table: front proxy, client certificates, tokens (static file, service accounts, bootstrap). Webhook and OIDC authentication wait on the network:
-//! they belong after the bootstrap tokens and are asked by the server when this union does not know a token.
+//! Tries authenticators in order, then falls back to the anonymous user.
 
 use std::sync::Arc;
 
@@ -40,7 +37,8 @@ impl Authenticator for Union {
     }
 }
 
-fn with_group(user: Arc<UserInfo>) -> Arc<UserInfo> {
+/// Adds `system:authenticated` unless the user is anonymous.
+pub fn with_group(user: Arc<UserInfo>) -> Arc<UserInfo> {
     let complete =
         user.in_group(ALL_AUTHENTICATED) || user.in_group(ALL_UNAUTHENTICATED) || user.name == ANONYMOUS;
     if complete {

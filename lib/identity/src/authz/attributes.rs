@@ -1,10 +1,10 @@
-//! What a request is, as far as authorization is concerned, and the text that refuses it.
+//! The attributes of a request that authorizers decide on.
 
 use std::sync::Arc;
 
 use keelson_machinery::gvk::Name;
-use keelson_machinery::{GroupResource, Status, fields};
-use serde_json::json;
+use keelson_machinery::{GroupResource, Status, fields, labels};
+use serde_json::{Value, json};
 
 use crate::user::UserInfo;
 
@@ -56,6 +56,58 @@ impl Attributes {
                 values: vec![requirement.value.clone()],
             })
             .collect()
+    }
+
+    /// A label selector as requirements. Invalid selectors and numeric comparisons are left out, which makes the
+    /// request look wider than it is.
+    pub fn label_requirements(selector: &str) -> Vec<SelectorRequirement> {
+        use labels::Operator;
+        let Ok(selector) = labels::Selector::parse(selector) else {
+            return Vec::new();
+        };
+        let requirements = selector.requirements().unwrap_or_default().iter();
+        let known = requirements.filter_map(|requirement| {
+            let operator = match requirement.operator {
+                Operator::In | Operator::Equals | Operator::DoubleEquals => "In",
+                Operator::NotIn | Operator::NotEquals => "NotIn",
+                Operator::Exists => "Exists",
+                Operator::DoesNotExist => "DoesNotExist",
+                Operator::GreaterThan | Operator::LessThan => return None,
+            };
+            Some(SelectorRequirement {
+                key: requirement.key.clone(),
+                operator,
+                values: requirement.values.clone(),
+            })
+        });
+        known.collect()
+    }
+
+    /// The spec of a v1 SubjectAccessReview for this request, with empty strings and lists present.
+    pub fn to_review_spec(&self) -> Value {
+        let user = &self.user;
+        let mut spec =
+            json!({"user": user.name, "uid": user.uid, "groups": user.groups, "extra": user.extra});
+        if !self.is_resource {
+            spec["nonResourceAttributes"] = json!({"path": self.path, "verb": self.verb});
+            return spec;
+        }
+        spec["resourceAttributes"] = json!({
+            "namespace": self.namespace, "verb": self.verb, "group": self.group, "version": self.version,
+            "resource": self.resource, "subresource": self.subresource, "name": self.name,
+        });
+        for (field, selector) in [
+            ("fieldSelector", &self.field_selector),
+            ("labelSelector", &self.label_selector),
+        ] {
+            if !selector.is_empty() {
+                let requirements = selector
+                    .iter()
+                    .map(|one| json!({"key": one.key, "operator": one.operator, "values": one.values}));
+                spec["resourceAttributes"][field]["requirements"] = requirements.collect();
+            }
+        }
+        spec
     }
 
     /// `pods/status`, or `pods`.

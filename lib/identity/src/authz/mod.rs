@@ -1,9 +1,7 @@
-//! Authorization: may this user do this?
+//! The [`Authorizer`] trait and its ordered union.
 
 pub mod attributes;
-pub mod modes;
-pub mod node;
-pub mod rbac;
+pub mod fixed;
 
 pub use attributes::{Attributes, SelectorRequirement};
 
