@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use rustls::ServerConfig;
 use rustls::server::ResolvesServerCert;
+use rustls::server::danger::ClientCertVerifier;
 
 use super::{Offer, SniCertificate, TlsError, suite_named, with_sni};
 
@@ -95,6 +96,18 @@ impl SecurePort<'_> {
         &self,
         certificate: Arc<dyn ResolvesServerCert>,
     ) -> Result<Arc<ServerConfig>, SettingError> {
+        self.config_verifying(certificate, crate::any_client())
+    }
+
+    /// As [`Self::config`], with client certificates checked by `verifier` during the handshake.
+    ///
+    /// # Errors
+    /// As [`Self::config`].
+    pub fn config_verifying(
+        &self,
+        certificate: Arc<dyn ResolvesServerCert>,
+        verifier: Arc<dyn ClientCertVerifier>,
+    ) -> Result<Arc<ServerConfig>, SettingError> {
         let offer = Offer::from_names(self.cipher_suites, self.min_version)?;
         let mut provider = offer.provider();
         if !self.curves.is_empty() {
@@ -108,7 +121,7 @@ impl SecurePort<'_> {
         let mut config = ServerConfig::builder_with_provider(Arc::new(provider))
             .with_protocol_versions(&offer.versions())
             .map_err(TlsError::from)?
-            .with_client_cert_verifier(crate::any_client())
+            .with_client_cert_verifier(verifier)
             .with_cert_resolver(with_sni(certificate, self.sni)?);
         if !self.disable_http2 {
             config.alpn_protocols.push(b"h2".to_vec());
