@@ -1,20 +1,20 @@
-//! The RBAC authorizer: roles and bindings, compiled once and looked up by subject.
+//! The RBAC authorizer.
 //!
-//! The compiled [`Snapshot`] is rebuilt only when the reader's generation of one of the four resources has moved. Rules only
-//! ever allow; a request nothing allows is `NoOpinion`, with the errors met on the way (bindings to roles that do not
-//! exist) as the reason.
+//! Cluster-wide bindings and the bindings of each namespace are compiled separately, when a request first needs them
+//! after a change. Rules only allow: any other request is `NoOpinion`, with dangling bindings as the reason.
 
 pub mod escalation;
 pub mod rule;
 pub mod snapshot;
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use keelson_machinery::{GroupResource, ObjectReader};
 use parking_lot::RwLock;
 
 use self::rule::Rule;
-use self::snapshot::Snapshot;
+use self::snapshot::{Grant, Snapshot};
 use super::{Attributes, Authorizer, Decision};
 use crate::user::UserInfo;
 
@@ -27,42 +27,87 @@ pub const CLUSTER_ROLE_BINDINGS: GroupResource = GroupResource::new(GROUP, "clus
 /// Decides by the cluster's roles and bindings.
 pub struct Rbac {
     reader: Arc<dyn ObjectReader>,
-    /// The generations of the four resources and what was compiled from them. Held for writing only to swap the pointer.
-    compiled: RwLock<([u64; 4], Arc<Snapshot>)>,
+    cluster: Compiled<2>,
+    namespaces: Compiled<3>,
+}
+
+/// Snapshots by namespace, valid while the generations of `N` resources stay the same.
+struct Compiled<const N: usize> {
+    resources: [GroupResource; N],
+    snapshots: RwLock<([u64; N], Snapshots)>,
+}
+
+type Snapshots = HashMap<String, Arc<Snapshot>>;
+
+impl<const N: usize> Compiled<N> {
+    fn new(resources: [GroupResource; N]) -> Self {
+        Self {
+            resources,
+            snapshots: RwLock::new(([0; N], HashMap::new())),
+        }
+    }
+
+    fn get(&self, reader: &dyn ObjectReader, namespace: &str) -> Arc<Snapshot> {
+        // Read before the objects, so a snapshot is never cached under generations newer than its contents.
+        let generations = self
+            .resources
+            .each_ref()
+            .map(|resource| reader.generation(resource));
+        if let (cached_at, snapshots) = &*self.snapshots.read()
+            && *cached_at == generations
+            && let Some(snapshot) = snapshots.get(namespace)
+        {
+            return snapshot.clone();
+        }
+        let snapshot = Arc::new(Snapshot::compile_scope(reader, namespace));
+        // Clients choose the namespace, so only those that have bindings are cached.
+        if !snapshot.is_empty() {
+            let mut cached = self.snapshots.write();
+            if cached.0 != generations {
+                *cached = (generations, HashMap::new());
+            }
+            cached.1.insert(namespace.to_owned(), snapshot.clone());
+        }
+        snapshot
+    }
 }
 
 impl Rbac {
     pub fn new(reader: Arc<dyn ObjectReader>) -> Self {
-        let empty = ([u64::MAX; 4], Arc::new(Snapshot::default()));
         Self {
             reader,
-            compiled: RwLock::new(empty),
+            cluster: Compiled::new([CLUSTER_ROLES, CLUSTER_ROLE_BINDINGS]),
+            namespaces: Compiled::new([CLUSTER_ROLES, ROLES, ROLE_BINDINGS]),
         }
     }
 
-    /// The policy as of now.
+    /// Compiles the whole current policy.
     pub fn snapshot(&self) -> Arc<Snapshot> {
-        let resources = [&ROLES, &CLUSTER_ROLES, &ROLE_BINDINGS, &CLUSTER_ROLE_BINDINGS];
-        let generations = resources.map(|resource| self.reader.generation(resource));
-        {
-            let compiled = self.compiled.read();
-            if compiled.0 == generations {
-                return compiled.1.clone();
-            }
+        Arc::new(Snapshot::compile(self.reader.as_ref()))
+    }
+
+    /// Visits the user's cluster-wide grants, then those in the namespace, until `visit` returns a value.
+    fn visit<T>(
+        &self,
+        user: &UserInfo,
+        namespace: &str,
+        mut visit: impl FnMut(&Grant) -> Option<T>,
+    ) -> Option<T> {
+        let reader = self.reader.as_ref();
+        let found = self.cluster.get(reader, "").visit(user, "", &mut visit);
+        if found.is_some() || namespace.is_empty() {
+            return found;
         }
-        // The generations were read first: what is listed now is at least as new, so a snapshot is never kept under
-        // numbers newer than its contents.
-        let snapshot = Arc::new(Snapshot::compile(self.reader.as_ref()));
-        *self.compiled.write() = (generations, snapshot.clone());
-        snapshot
+        self.namespaces
+            .get(reader, namespace)
+            .visit(user, namespace, visit)
     }
 
     /// Every rule the user holds in the namespace (empty: cluster-wide only), and what could not be resolved.
     pub fn rules_for(&self, user: &UserInfo, namespace: &str) -> (Vec<Rule>, Vec<String>) {
-        let snapshot = self.snapshot();
         let mut rules = Vec::new();
         let mut errors = Vec::new();
-        snapshot.visit(user, namespace, |grant| {
+        self.visit(user, namespace, |grant| {
             match &grant.rules {
                 Ok(own) => rules.extend(own.iter().cloned()),
                 Err(error) => errors.push(error.clone()),
@@ -75,9 +120,8 @@ impl Rbac {
 
 impl Authorizer for Rbac {
     fn authorize(&self, request: &Attributes) -> (Decision, String) {
-        let snapshot = self.snapshot();
         let mut errors: Vec<String> = Vec::new();
-        let allowed = snapshot.visit(&request.user, &request.namespace, |grant| match &grant.rules {
+        let allowed = self.visit(&request.user, &request.namespace, |grant| match &grant.rules {
             Ok(rules) => rules
                 .iter()
                 .any(|rule| rule.allows(request))

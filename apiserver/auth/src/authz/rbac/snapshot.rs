@@ -56,17 +56,40 @@ pub struct Snapshot {
 
 impl Snapshot {
     pub fn compile(reader: &dyn ObjectReader) -> Self {
-        let roles = Roles::read(reader);
-        let mut snapshot = Self::default();
-        for binding in reader.list(&CLUSTER_ROLE_BINDINGS, None) {
-            snapshot.cluster.add(&binding, "", &roles);
+        let bindings = [
+            reader.list(&CLUSTER_ROLE_BINDINGS, None),
+            reader.list(&ROLE_BINDINGS, None),
+        ];
+        Self::from_bindings(reader, &bindings[0], &bindings[1])
+    }
+
+    /// Only the bindings of one namespace, or only the cluster-wide ones if it is empty.
+    pub(super) fn compile_scope(reader: &dyn ObjectReader, namespace: &str) -> Self {
+        match namespace {
+            "" => Self::from_bindings(reader, &reader.list(&CLUSTER_ROLE_BINDINGS, None), &[]),
+            _ => Self::from_bindings(reader, &[], &reader.list(&ROLE_BINDINGS, Some(namespace))),
         }
-        for binding in reader.list(&ROLE_BINDINGS, None) {
-            let namespace = binding["metadata"]["namespace"].as_str().unwrap_or("").to_owned();
-            let scope = snapshot.namespaces.entry(namespace.clone()).or_default();
-            scope.add(&binding, &namespace, &roles);
+    }
+
+    fn from_bindings(reader: &dyn ObjectReader, cluster: &[Arc<Value>], namespaced: &[Arc<Value>]) -> Self {
+        let mut roles = Roles {
+            reader,
+            compiled: HashMap::new(),
+        };
+        let mut snapshot = Self::default();
+        for binding in cluster {
+            snapshot.cluster.add(binding, "", &mut roles);
+        }
+        for binding in namespaced {
+            let namespace = binding["metadata"]["namespace"].as_str().unwrap_or("");
+            let scope = snapshot.namespaces.entry(namespace.to_owned()).or_default();
+            scope.add(binding, namespace, &mut roles);
         }
         snapshot
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.namespaces.is_empty() && self.cluster.users.is_empty() && self.cluster.groups.is_empty()
     }
 
     /// Calls `visit` for what the user holds cluster-wide and in the namespace (where one is given) until it answers.
@@ -86,53 +109,39 @@ impl Snapshot {
     }
 }
 
-struct Roles {
-    cluster: HashMap<String, Arc<[Rule]>>,
-    namespaced: HashMap<(String, String), Arc<[Rule]>>,
+/// Compiles each referenced role once.
+struct Roles<'a> {
+    reader: &'a dyn ObjectReader,
+    compiled: HashMap<(Option<String>, String), Arc<[Rule]>>,
 }
 
-impl Roles {
-    fn read(reader: &dyn ObjectReader) -> Self {
-        let text = |value: &Value| value.as_str().unwrap_or("").to_owned();
-        let rules = |role: &Value| -> Arc<[Rule]> { Rule::list(&role["rules"]).into() };
-        let cluster = reader.list(&CLUSTER_ROLES, None);
-        let namespaced = reader.list(&ROLES, None);
-        Self {
-            cluster: cluster
-                .iter()
-                .map(|role| (text(&role["metadata"]["name"]), rules(role)))
-                .collect(),
-            namespaced: namespaced
-                .iter()
-                .map(|role| {
-                    let metadata = &role["metadata"];
-                    (
-                        (text(&metadata["namespace"]), text(&metadata["name"])),
-                        rules(role),
-                    )
-                })
-                .collect(),
-        }
-    }
-
-    fn find(&self, kind: &str, name: &str, namespace: &str) -> Result<Arc<[Rule]>, String> {
-        let (found, resource) = match kind {
-            "Role" => {
-                let key = (namespace.to_owned(), name.to_owned());
-                (self.namespaced.get(&key), "role")
-            }
-            "ClusterRole" => (self.cluster.get(name), "clusterrole"),
+impl Roles<'_> {
+    fn find(&mut self, kind: &str, name: &str, namespace: &str) -> Result<Arc<[Rule]>, String> {
+        let (resource, namespace) = match kind {
+            "Role" => (ROLES, Some(namespace)),
+            "ClusterRole" => (CLUSTER_ROLES, None),
             other => return Err(format!("unsupported role reference kind: {other:?}")),
         };
-        found
-            .cloned()
-            .ok_or_else(|| format!("{resource}.rbac.authorization.k8s.io {name:?} not found"))
+        let key = (namespace.map(str::to_owned), name.to_owned());
+        if let Some(rules) = self.compiled.get(&key) {
+            return Ok(rules.clone());
+        }
+        let role = self.reader.get(&resource, namespace, name);
+        let role = role.ok_or_else(|| {
+            format!(
+                "{}.rbac.authorization.k8s.io {name:?} not found",
+                kind.to_lowercase()
+            )
+        })?;
+        let rules: Arc<[Rule]> = Rule::list(&role["rules"]).into();
+        self.compiled.insert(key, rules.clone());
+        Ok(rules)
     }
 }
 
 impl Scope {
     /// `namespace` is the binding's own; empty for cluster-wide bindings.
-    fn add(&mut self, binding: &Value, namespace: &str, roles: &Roles) {
+    fn add(&mut self, binding: &Value, namespace: &str, roles: &mut Roles<'_>) {
         let text = |value: &Value| value.as_str().unwrap_or("").to_owned();
         let reference = &binding["roleRef"];
         let (kind, role) = (text(&reference["kind"]), text(&reference["name"]));
