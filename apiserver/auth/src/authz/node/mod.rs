@@ -5,12 +5,14 @@
 //! authorizer refuses are `NoOpinion`: roles may still allow more.
 
 mod path;
+mod volume_secrets;
 
 use std::sync::Arc;
 
 use keelson_machinery::ObjectReader;
 
 use self::path::Target;
+use self::volume_secrets::VolumeSecrets;
 use super::rbac::rule::Rule;
 use super::{Attributes, Authorizer, Decision};
 use crate::bootstrap::cluster_roles::NODE_RULES;
@@ -20,6 +22,7 @@ use crate::pod_references::Referenced;
 pub struct Node {
     reader: Arc<dyn ObjectReader>,
     rules: Vec<Rule>,
+    volume_secrets: VolumeSecrets,
 }
 
 type Verdict = Result<(), String>;
@@ -30,6 +33,7 @@ impl Node {
         Self {
             reader,
             rules: rules.collect(),
+            volume_secrets: VolumeSecrets::default(),
         }
     }
 
@@ -39,7 +43,16 @@ impl Node {
         match (request.group.as_ref(), request.resource.as_ref()) {
             ("", "secrets") => {
                 readable(request)?;
-                related(Target::Pod(Referenced::Secret))
+                related(Target::Pod(Referenced::Secret)).or_else(|why| {
+                    let (namespace, name) = (&request.namespace, &request.name);
+                    ensure(
+                        !name.is_empty()
+                            && self
+                                .volume_secrets
+                                .is_used_on(&*self.reader, node, namespace, name),
+                        &why,
+                    )
+                })
             }
             ("", "configmaps") => {
                 readable(request)?;
