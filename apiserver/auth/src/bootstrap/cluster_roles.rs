@@ -199,6 +199,7 @@ const SCHEDULER_RULES: &[Rule] = &[
     on(READ, "resource.k8s.io", "deviceclasses"),
     on(READ_UPDATE, "resource.k8s.io", "resourceclaims"),
     on(READ_UPDATE, "resource.k8s.io", "resourceclaims/status"),
+    on("update patch", "resource.k8s.io", "resourceclaims/binding"),
     on(READ_UPDATE, "core", "pods/finalizers"),
     on(READ, "resource.k8s.io", "resourceslices"),
     on(READ, "resource.k8s.io", "devicetaintrules"),

@@ -157,6 +157,7 @@ pub const CONTROLLER_ROLES: &[(&str, &[Rule])] = &[
                 "resource.k8s.io",
                 "resourceclaims resourceclaims/status",
             ),
+            on("update patch", "resource.k8s.io", "resourceclaims/binding"),
             on("update patch", "core", "pods/status"),
             EVENTS,
         ],

@@ -156,7 +156,7 @@ fn broad_schemas() -> [Value; 8] {
 }
 
 /// Some of what some subjects do.
-fn narrow_schemas() -> [Value; 5] {
+fn narrow_schemas() -> [Value; 3] {
     let by_user = Some("ByUser");
     let everyone = json!([group(ALL_UNAUTHENTICATED), group(ALL_AUTHENTICATED)]);
     let writes = ["get", "create", "update"];
@@ -185,25 +185,6 @@ fn narrow_schemas() -> [Value; 5] {
                 system_account("*")
             ]),
             Some(json!([leases()])),
-            None,
-        ),
-        schema(
-            Place("workload-leader-election", "leader-election", 200, by_user),
-            json!([system_account("*")]),
-            Some(json!([
-                resource_rule(&writes, "", &["endpoints", "configmaps"], false),
-                leases()
-            ])),
-            None,
-        ),
-        schema(
-            Place("endpoint-controller", "workload-high", 150, by_user),
-            json!([
-                user(KUBE_CONTROLLER_MANAGER),
-                system_account("endpoint-controller"),
-                system_account("endpointslicemirroring-controller"),
-            ]),
-            Some(json!([resource_rule(&writes, "", &["endpoints"], false)])),
             None,
         ),
     ]
