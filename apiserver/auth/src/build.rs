@@ -1,7 +1,6 @@
-//! Puts authentication and authorization together from what the flags say.
+//! Assembles the local authenticators and authorizers.
 //!
-//! File contents come in as bytes: the server reads them, watches them and calls the `reload` methods of [`Auth`] with new ones; nothing
-//! here touches a file.
+//! The server reads and watches the files, and passes new contents to the `reload` methods of [`Auth`].
 
 use std::sync::Arc;
 
@@ -16,11 +15,11 @@ use crate::authn::token_file::TokenFile;
 use crate::authn::union::Union;
 use crate::authn::x509::X509;
 use crate::authn::{AuthError, Authenticator};
-use crate::authz::modes::{AlwaysAllowPaths, PrivilegedGroup, authorizer};
-use crate::authz::node::Node;
+use crate::authz::modes::{AlwaysAllowPaths, PrivilegedGroup, authorizer, resolver};
 use crate::authz::rbac::Rbac;
 use crate::authz::{self, Authorizer};
 use crate::review::RuleResolver;
+use crate::token::legacy::LegacyTokens;
 use crate::token::{Issuer, KeyError, PublicKey, Verifier, keys};
 
 pub use crate::authn::request_header::FrontProxy;
@@ -79,6 +78,7 @@ pub struct Auth {
     /// For TokenReviews.
     pub bearer: Arc<Bearer>,
     pub verifier: Arc<Verifier>,
+    pub legacy_tokens: Arc<LegacyTokens>,
     /// `None` where no signing key is given: the server then issues no tokens.
     pub issuer: Option<Arc<Issuer>>,
     /// For escalation checks.
@@ -93,6 +93,18 @@ pub struct Auth {
 /// # Errors
 /// A file's content cannot be used, or a mode is unknown; says which flag.
 pub fn build(config: &Config, reader: &Arc<dyn ObjectReader>) -> Result<Auth, BuildError> {
+    build_with_lookup(config, reader, true)
+}
+
+/// As [`build`], with `--service-account-lookup`.
+///
+/// # Errors
+/// As [`build`].
+pub fn build_with_lookup(
+    config: &Config,
+    reader: &Arc<dyn ObjectReader>,
+    lookup: bool,
+) -> Result<Auth, BuildError> {
     let ca = |pem: &[u8], flag| ClientCa::from_pem(pem).map_err(|source| BuildError::Ca { flag, source });
     let audiences = match config.api_audiences.is_empty() {
         true => config.issuers.clone(),
@@ -104,10 +116,15 @@ pub fn build(config: &Config, reader: &Arc<dyn ObjectReader>) -> Result<Auth, Bu
         verifying_keys(&config.service_account_key_pems, issuer.as_deref())?,
         reader.clone(),
     ));
-    let bearer = Arc::new(Bearer {
-        kinds: token_kinds(config, &audiences, &verifier, reader)?,
-        audiences,
+    let legacy_tokens = Arc::new(LegacyTokens {
+        verifier: verifier.clone(),
+        reader: reader.clone(),
+        audiences: audiences.clone(),
+        lookup,
     });
+    let mut kinds = token_kinds(config, &audiences, &verifier, reader)?;
+    kinds.push(legacy_tokens.clone());
+    let bearer = Arc::new(Bearer { kinds, audiences });
     let mut authenticators: Vec<Arc<dyn Authenticator>> = Vec::new();
     let mut front_proxy = None;
     if let Some(proxy) = &config.front_proxy {
@@ -135,6 +152,7 @@ pub fn build(config: &Config, reader: &Arc<dyn ObjectReader>) -> Result<Auth, Bu
         front_proxy,
         bearer,
         verifier,
+        legacy_tokens,
         issuer,
         rbac,
         resolvers,
@@ -209,11 +227,7 @@ fn authorization(
     let mut resolvers: Vec<Arc<dyn RuleResolver>> = Vec::new();
     for mode in &config.modes {
         authorizers.push(authorizer(mode, reader, rbac).map_err(BuildError::Invalid)?);
-        match mode.as_str() {
-            "RBAC" => resolvers.push(rbac.clone()),
-            "Node" => resolvers.push(Arc::new(Node::new(reader.clone()))),
-            _ => {}
-        }
+        resolvers.extend(resolver(mode, reader, rbac));
     }
     Ok((Arc::new(authz::Union(authorizers)), resolvers))
 }

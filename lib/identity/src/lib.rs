@@ -5,6 +5,8 @@
 pub mod authn;
 pub mod authz;
 pub mod cache;
+pub mod jws;
+pub mod keys;
 pub mod limits;
 pub mod user;
 

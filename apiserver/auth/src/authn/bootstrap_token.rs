@@ -75,7 +75,7 @@ fn check(stored: &Value, id: &str, secret: &str, now: Timestamp) -> Option<UserI
 }
 
 /// Compares without telling by its duration where the two differ.
-pub(super) fn same(one: &[u8], other: &[u8]) -> bool {
+pub(crate) fn same(one: &[u8], other: &[u8]) -> bool {
     one.len() == other.len() && one.iter().zip(other).fold(0, |differ, (a, b)| differ | (a ^ b)) == 0
 }
 

@@ -1,7 +1,4 @@
-//! The authorization modes (`--authorization-mode`) as one table.
-//!
-//! ABAC is not built in. Webhook waits on the network: the server asks it where it stands in the list, after the modes
-//! before it had no opinion.
+//! The authorization modes that need no configuration of their own.
 
 use std::sync::Arc;
 
@@ -10,10 +7,11 @@ use keelson_machinery::ObjectReader;
 use super::Authorizer;
 use super::node::Node;
 use super::rbac::Rbac;
+use crate::review::RuleResolver;
 
 pub use keelson_identity::authz::fixed::{AlwaysAllow, AlwaysAllowPaths, AlwaysDeny, PrivilegedGroup};
 
-/// What this server can do, as named on the command line.
+/// Their names in `--authorization-mode`.
 pub const MODES: [&str; 4] = ["Node", "RBAC", "AlwaysAllow", "AlwaysDeny"];
 
 /// The authorizer of a mode.
@@ -31,8 +29,22 @@ pub fn authorizer(
         "AlwaysAllow" => Ok(Arc::new(AlwaysAllow)),
         "AlwaysDeny" => Ok(Arc::new(AlwaysDeny)),
         other => Err(format!(
-            "authorization-mode {other:?} is not a valid mode here: choose from {}",
+            "authorization-mode {other:?} is not a valid mode: choose from {}",
             MODES.join(", ")
         )),
+    }
+}
+
+/// The rule resolver of a mode; `None` if the mode allows nothing.
+pub fn resolver(
+    mode: &str,
+    reader: &Arc<dyn ObjectReader>,
+    rbac: &Arc<Rbac>,
+) -> Option<Arc<dyn RuleResolver>> {
+    match mode {
+        "Node" => Some(Arc::new(Node::new(reader.clone()))),
+        "RBAC" => Some(rbac.clone()),
+        "AlwaysAllow" => Some(Arc::new(AlwaysAllow)),
+        _ => None,
     }
 }

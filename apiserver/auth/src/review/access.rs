@@ -1,4 +1,4 @@
-//! May someone do something? SubjectAccessReview and its self and local forms.
+//! SubjectAccessReview, SelfSubjectAccessReview and LocalSubjectAccessReview.
 
 use std::sync::Arc;
 
@@ -147,14 +147,20 @@ fn attributes(spec: &Value, user: &Arc<UserInfo>) -> Attributes {
         verb: text(asked, "verb").into(),
         namespace: text(asked, "namespace"),
         group: text(asked, "group").into(),
-        version: text(asked, "version").into(),
+        version: match text(asked, "version") {
+            unset if unset.is_empty() => "*".into(),
+            version => version.into(),
+        },
         resource: text(asked, "resource").into(),
         subresource: text(asked, "subresource").into(),
         name: text(asked, "name"),
         path: String::new(),
         is_resource: true,
         field_selector: field_selector(&asked["fieldSelector"]),
-        label_selector: requirements(&asked["labelSelector"]),
+        label_selector: match asked["labelSelector"]["rawSelector"].as_str() {
+            None | Some("") => requirements(&asked["labelSelector"]),
+            Some(raw) => Attributes::label_requirements(raw),
+        },
     }
 }
 
@@ -220,7 +226,7 @@ mod tests {
         assert_eq!(
             refused.message,
             "SubjectAccessReview.authorization.k8s.io \"\" is invalid: \
-             [spec.resourceAttributes: Invalid value: \"null\": exactly one of nonResourceAttributes or resourceAttributes \
+             [spec.resourceAttributes: Invalid value: null: exactly one of nonResourceAttributes or resourceAttributes \
              must be specified, spec.user: Invalid value: \"\": at least one of user or group must be specified]"
         );
     }

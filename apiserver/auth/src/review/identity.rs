@@ -1,10 +1,11 @@
-//! TokenReview: whose token is this? SelfSubjectReview: who am I?
+//! TokenReview and SelfSubjectReview.
 
 use jiff::Timestamp;
 use keelson_machinery::Status;
 use serde_json::{Value, json};
 
-use crate::authn::bearer::Bearer;
+use crate::authn::AuthError;
+use crate::authn::bearer::{Bearer, TokenUser};
 use crate::user::{ALL_AUTHENTICATED, UserInfo};
 
 fn strings(value: &Value) -> Vec<String> {
@@ -17,6 +18,18 @@ fn strings(value: &Value) -> Vec<String> {
 /// # Errors
 /// The review names no token.
 pub fn token_review(review: &Value, bearer: &Bearer, now: Timestamp) -> Result<Value, Status> {
+    let (token, audiences) = token_to_review(review, &bearer.audiences)?;
+    Ok(reviewed_token(review, bearer.review(token, &audiences, now)))
+}
+
+/// The token of a TokenReview and the audiences to check it for.
+///
+/// # Errors
+/// The review has no token.
+pub fn token_to_review<'a>(
+    review: &'a Value,
+    api_audiences: &[String],
+) -> Result<(&'a str, Vec<String>), Status> {
     let token = review["spec"]["token"].as_str().unwrap_or("");
     if token.is_empty() {
         return Err(Status::bad_request(
@@ -24,13 +37,20 @@ pub fn token_review(review: &Value, bearer: &Bearer, now: Timestamp) -> Result<V
         ));
     }
     let asked = strings(&review["spec"]["audiences"]);
-    let audiences = if asked.is_empty() {
-        &bearer.audiences
-    } else {
-        &asked
-    };
+    Ok((
+        token,
+        if asked.is_empty() {
+            api_audiences.to_vec()
+        } else {
+            asked
+        },
+    ))
+}
+
+/// The TokenReview with `outcome` as its status.
+pub fn reviewed_token(review: &Value, outcome: Result<Option<TokenUser>, AuthError>) -> Value {
     let mut status = json!({"user": {}});
-    match bearer.review(token, audiences, now) {
+    match outcome {
         Ok(Some((user, audiences))) => {
             let mut user = UserInfo::clone(&user);
             if !user.in_group(ALL_AUTHENTICATED) {
@@ -46,7 +66,7 @@ pub fn token_review(review: &Value, bearer: &Bearer, now: Timestamp) -> Result<V
     }
     let mut answer = review.clone();
     answer["status"] = status;
-    Ok(answer)
+    answer
 }
 
 /// Answers a SelfSubjectReview.
@@ -79,6 +99,8 @@ mod tests {
             ask(json!({"token": "t2"})).unwrap()["status"],
             json!({"user": {}, "error": "invalid bearer token"})
         );
+        let other_audience = ask(json!({"token": "t1", "audiences": ["vault"]})).unwrap();
+        assert!(other_audience["status"]["authenticated"].is_null());
         assert_eq!(ask(json!({})).unwrap_err().code, 400);
     }
 }

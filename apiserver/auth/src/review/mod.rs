@@ -1,12 +1,11 @@
-//! The review kinds: questions about authentication and authorization, answered and never stored.
+//! The review kinds, which are answered and never stored.
 //!
-//! Each function takes the posted review and returns it with its status. The server has checked already that the author
-//! may post it.
+//! Each function takes the posted review and returns it with a status. The caller has already authorized the request.
 
 mod access;
 mod identity;
 mod rules;
 
 pub use access::{local_subject_access_review, self_subject_access_review, subject_access_review};
-pub use identity::{self_subject_review, token_review};
+pub use identity::{reviewed_token, self_subject_review, token_review, token_to_review};
 pub use rules::{RuleResolver, Rules, self_subject_rules_review};

@@ -1,8 +1,9 @@
-//! What may I do here? SelfSubjectRulesReview, for `kubectl auth can-i --list`.
+//! SelfSubjectRulesReview, used by `kubectl auth can-i --list`.
 
 use keelson_machinery::Status;
 use serde_json::{Value, json};
 
+use crate::authz::modes::AlwaysAllow;
 use crate::authz::node::Node;
 use crate::authz::rbac::Rbac;
 use crate::authz::rbac::rule::Rule;
@@ -29,6 +30,19 @@ impl RuleResolver for Rbac {
             rules,
             incomplete: !errors.is_empty(),
             errors,
+        }
+    }
+}
+
+impl RuleResolver for AlwaysAllow {
+    fn rules_for(&self, _user: &UserInfo, _namespace: &str) -> Rules {
+        let all = json!([
+            {"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"]},
+            {"verbs": ["*"], "nonResourceURLs": ["*"]},
+        ]);
+        Rules {
+            rules: Rule::list(&all),
+            ..Rules::default()
         }
     }
 }

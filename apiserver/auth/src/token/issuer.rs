@@ -1,8 +1,6 @@
 //! Signs tokens.
 
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use serde_json::json;
+use serde_json::Value;
 
 use super::claims::Claims;
 use super::keys::{KeyError, PrivateKey, PublicKey};
@@ -34,14 +32,11 @@ impl Issuer {
     /// The signed token; the claims get this issuer's name.
     pub fn issue(&self, mut claims: Claims) -> Result<String, KeyError> {
         claims.issuer.clone_from(&self.name);
-        let algorithm = format!("{:?}", self.key.public.algorithm);
-        let header = json!({"alg": algorithm, "kid": self.key.public.id});
-        let mut token = URL_SAFE_NO_PAD.encode(header.to_string());
-        token.push('.');
-        URL_SAFE_NO_PAD.encode_string(claims.to_value().to_string(), &mut token);
-        let signature = self.key.sign(token.as_bytes())?;
-        token.push('.');
-        URL_SAFE_NO_PAD.encode_string(signature, &mut token);
-        Ok(token)
+        self.sign(&claims.to_value())
+    }
+
+    /// A signed token with exactly this payload.
+    pub fn sign(&self, payload: &Value) -> Result<String, KeyError> {
+        keelson_identity::jws::sign(&self.key, payload)
     }
 }

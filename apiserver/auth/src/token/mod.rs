@@ -1,17 +1,18 @@
-//! Service account tokens (KEP-1205): JSON Web Tokens bound to a service account and, mostly, to a pod.
+//! Service account tokens.
 //!
-//! [`Issuer`] signs, [`Verifier`] checks signature, times and audiences and that the objects a token is bound to still
-//! exist, [`discovery`] publishes the keys (OpenID Connect discovery). Tokens without expiry, kept in Secrets, are not made
-//! here; a Secret of that type is never a credential.
+//! [`Issuer`] signs bound tokens (KEP-1205). [`Verifier`] checks their signature, times, audiences and bound objects.
+//! [`discovery`] publishes the keys, and [`legacy`] verifies tokens stored in Secrets.
 
 pub mod claims;
 pub mod discovery;
 pub mod issuer;
-pub mod keys;
+pub mod legacy;
 pub mod verifier;
 
 pub use claims::{Binding, Claims, Reference};
 pub use issuer::Issuer;
+pub use keelson_identity::jws::Jws;
+pub use keelson_identity::keys;
 pub use keys::{KeyError, PublicKey};
 pub use verifier::Verifier;
 

@@ -1,19 +1,17 @@
-//! Checks tokens: signature once, times and the bound objects at every request.
+//! Verifies bound service account tokens.
 //!
-//! A verified signature stays verified, so the claims of recent tokens are kept by the token's hash; expiry, deletion and uid changes are
-//! still seen at once because they are compared on every use.
+//! The signature check is cached by token hash. Times and bound objects are checked on every use, so expiry and
+//! deletion take effect at once.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jiff::Timestamp;
 use keelson_machinery::{GroupResource, ObjectReader};
 use parking_lot::{Mutex, RwLock};
-use serde_json::Value;
 use sha2::{Digest, Sha256};
 
+use super::Jws;
 use super::claims::{Claims, Reference};
 use super::keys::PublicKey;
 use crate::limits::VERIFIED_TOKENS_MAX;
@@ -89,23 +87,31 @@ impl Verifier {
         Ok(Some((user_of(&claims), accepted)))
     }
 
+    /// Whether the token is correctly signed and current, but the reader lacks an object it is bound to.
+    pub fn lacks_objects(&self, token: &str, now: Timestamp) -> bool {
+        let claims = self.claims(token).ok().flatten();
+        claims.is_some_and(|claims| {
+            check_times(&claims, now).is_ok() && self.check_objects(&claims, now).is_err()
+        })
+    }
+
     fn claims(&self, token: &str) -> Result<Option<Arc<Claims>>, String> {
         let hash: [u8; 32] = Sha256::digest(token).into();
         if let Some(claims) = self.verified.lock().get(&hash) {
             return Ok(Some(claims.clone()));
         }
-        let Some((signed, header, payload, signature)) = split(token) else {
+        let Some(jws) = Jws::parse(token) else {
             return Ok(None);
         };
         // Others' tokens are told by the issuer before any signature is looked at.
-        if !payload["iss"]
+        if !jws.payload["iss"]
             .as_str()
             .is_some_and(|issuer| self.issuers.iter().any(|own| own == issuer))
         {
             return Ok(None);
         }
-        self.check_signature(signed, &header, signature)?;
-        let claims = Claims::from_value(&payload).ok_or("the token is no bound service account token")?;
+        self.check_signature(&jws)?;
+        let claims = Claims::from_value(&jws.payload).ok_or("not a bound service account token")?;
         let claims = Arc::new(claims);
         let mut verified = self.verified.lock();
         if verified.len() >= VERIFIED_TOKENS_MAX {
@@ -115,22 +121,13 @@ impl Verifier {
         Ok(Some(claims))
     }
 
-    fn check_signature(&self, signed: &str, header: &Value, signature: &str) -> Result<(), String> {
+    pub(super) fn check_signature(&self, jws: &Jws<'_>) -> Result<(), String> {
         let keys = self.keys();
-        let id = header["kid"].as_str().unwrap_or("");
+        let id = jws.header["kid"].as_str().unwrap_or("");
         let named = keys.iter().filter(|key| key.id == id);
         let rest = keys.iter().filter(|key| key.id != id);
-        for key in named.chain(rest) {
-            // The key decides the algorithm; what the header says is only compared.
-            let algorithm = format!("{:?}", key.algorithm);
-            if header["alg"] != algorithm.as_str() {
-                continue;
-            }
-            let verdict =
-                jsonwebtoken::crypto::verify(signature, signed.as_bytes(), &key.decoding, key.algorithm);
-            if verdict == Ok(true) {
-                return Ok(());
-            }
+        if named.chain(rest).any(|key| jws.is_signed_by(key)) {
+            return Ok(());
         }
         Err("no key verifies the token's signature".to_owned())
     }
@@ -176,17 +173,6 @@ impl Verifier {
             )),
         }
     }
-}
-
-/// The signed part, header, payload and signature of a compact JWS.
-fn split(token: &str) -> Option<(&str, Value, Value, &str)> {
-    let (signed, signature) = token.rsplit_once('.')?;
-    let (header, payload) = signed.split_once('.')?;
-    let decode = |part: &str| -> Option<Value> {
-        let bytes = URL_SAFE_NO_PAD.decode(part).ok()?;
-        serde_json::from_slice(&bytes).ok()
-    };
-    Some((signed, decode(header)?, decode(payload)?, signature))
 }
 
 fn check_times(claims: &Claims, now: Timestamp) -> Result<(), String> {

@@ -55,7 +55,11 @@ impl Bearer {
         let mut errors = Vec::new();
         for kind in &self.kinds {
             match kind.authenticate_token(token, audiences, now) {
-                Ok(Some(user)) => return Ok(Some(user)),
+                Ok(Some((user, valid_for))) => {
+                    if let Some(shared) = shared_audiences(&valid_for, audiences) {
+                        return Ok(Some((user, shared)));
+                    }
+                }
                 Ok(None) => {}
                 Err(error) => errors.push(error),
             }
@@ -66,6 +70,16 @@ impl Bearer {
             _ => Err(AuthError::Several(errors)),
         }
     }
+}
+
+/// The `wanted` audiences that a token is valid for; `None` if some are wanted and it is valid for none of them.
+pub fn shared_audiences(valid_for: &[String], wanted: &[String]) -> Option<Vec<String>> {
+    let shared: Vec<String> = valid_for
+        .iter()
+        .filter(|one| wanted.contains(one))
+        .cloned()
+        .collect();
+    (wanted.is_empty() || !shared.is_empty()).then_some(shared)
 }
 
 /// The bearer token of a request.

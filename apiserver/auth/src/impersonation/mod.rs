@@ -1,4 +1,6 @@
-//! Acting as someone else: the `Impersonate-*` headers, each checked against the verb `impersonate`.
+//! Impersonation: reads the `Impersonate-*` headers and authorizes the requested identity.
+
+mod constrained;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,6 +8,7 @@ use std::sync::Arc;
 use http::HeaderMap;
 use keelson_machinery::Status;
 
+use self::constrained::Mode;
 use crate::authn::request_header::percent_decoded;
 use crate::authz::{Attributes, Authorizer, Decision};
 use crate::user::{
@@ -13,6 +16,7 @@ use crate::user::{
     split_service_account,
 };
 
+const AUTHENTICATION_GROUP: &str = "authentication.k8s.io";
 const USER: &str = "impersonate-user";
 const GROUP: &str = "impersonate-group";
 const UID: &str = "impersonate-uid";
@@ -21,21 +25,78 @@ const EXTRA_PREFIX: &str = "impersonate-extra-";
 /// The user a request acts as, where it carries such headers; `None` where it acts as itself.
 ///
 /// # Errors
-/// 403 where the requestor may not impersonate one of the parts; 500, as upstream, where no user is named.
+/// 403 where the requestor may not impersonate one of the parts; 400 where no user is named.
 pub fn resolve(
     headers: &HeaderMap,
     requestor: &Arc<UserInfo>,
     authorizer: &dyn Authorizer,
 ) -> Result<Option<Arc<UserInfo>>, Status> {
-    let Some(mut wanted) = wanted(headers)? else {
-        return Ok(None);
-    };
-    for attributes in checks(&wanted, requestor) {
-        let (decision, reason) = authorizer.authorize(&attributes);
-        if decision != Decision::Allow {
-            return Err(attributes.forbidden(&reason));
+    let wanted = wanted(headers)?;
+    wanted
+        .map(|wanted| unconstrained(requestor, &wanted, authorizer))
+        .transpose()
+}
+
+/// A permitted impersonation.
+#[derive(Debug)]
+pub struct Impersonation {
+    pub user: Arc<UserInfo>,
+    /// The constrained verb that permitted it; `None` for the verb `impersonate`.
+    pub constraint: Option<&'static str>,
+}
+
+/// Authorizes the user of `request` to make it as `wanted`: by a constrained mode, or else by the verb `impersonate`.
+///
+/// # Errors
+/// 403, from the first mode that was tried.
+pub fn authorize(
+    request: &Attributes,
+    wanted: &UserInfo,
+    authorizer: &dyn Authorizer,
+) -> Result<Impersonation, Status> {
+    let mut first_refusal = None;
+    for mode in Mode::applicable(&request.user, wanted) {
+        match mode.authorize(request, wanted, authorizer) {
+            Ok(user) => {
+                return Ok(Impersonation {
+                    user: with_implied_groups(user),
+                    constraint: Some(mode.verb()),
+                });
+            }
+            Err(refusal) => first_refusal = first_refusal.or(Some(refusal)),
         }
     }
+    let user = unconstrained(&request.user, wanted, authorizer)
+        .map_err(|refusal| first_refusal.unwrap_or(refusal))?;
+    Ok(Impersonation {
+        user,
+        constraint: None,
+    })
+}
+
+/// Authorizes every part of `wanted` with the verb `impersonate`.
+///
+/// # Errors
+/// 403 for the first part that is not permitted.
+pub fn unconstrained(
+    requestor: &Arc<UserInfo>,
+    wanted: &UserInfo,
+    authorizer: &dyn Authorizer,
+) -> Result<Arc<UserInfo>, Status> {
+    checks(wanted, requestor)
+        .iter()
+        .try_for_each(|check| require(check, authorizer))?;
+    Ok(with_implied_groups(wanted.clone()))
+}
+
+fn require(check: &Attributes, authorizer: &dyn Authorizer) -> Result<(), Status> {
+    match authorizer.authorize(check) {
+        (Decision::Allow, _) => Ok(()),
+        (_, reason) => Err(check.forbidden(&reason)),
+    }
+}
+
+fn with_implied_groups(mut wanted: UserInfo) -> Arc<UserInfo> {
     if let (Some((namespace, _)), true) = (split_service_account(&wanted.name), wanted.groups.is_empty()) {
         wanted.groups = service_account_groups(namespace);
     }
@@ -47,7 +108,7 @@ pub fn resolve(
     if !complete {
         wanted.groups.push(everyone.to_owned());
     }
-    Ok(Some(Arc::new(wanted)))
+    Arc::new(wanted)
 }
 
 /// Removes the headers, so that nothing behind this server impersonates again.
@@ -62,8 +123,12 @@ pub fn strip(headers: &mut HeaderMap) {
     }
 }
 
-fn wanted(headers: &HeaderMap) -> Result<Option<UserInfo>, Status> {
-    let text = |value: &http::HeaderValue| value.to_str().unwrap_or("").to_owned();
+/// The identity in the headers; `None` if there are none.
+///
+/// # Errors
+/// 400 if other parts are given without a user name.
+pub fn wanted(headers: &HeaderMap) -> Result<Option<UserInfo>, Status> {
+    let text = |value: &http::HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
     let mut extra: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (header, value) in headers {
         if let Some(key) = header.as_str().strip_prefix(EXTRA_PREFIX) {
@@ -78,7 +143,7 @@ fn wanted(headers: &HeaderMap) -> Result<Option<UserInfo>, Status> {
     };
     match user.name.is_empty() {
         true if user == UserInfo::default() => Ok(None),
-        true => Err(Status::internal(
+        true => Err(Status::bad_request(
             "requested impersonation of groups, uid or extra without impersonating a user: set Impersonate-User as well",
         )),
         false => Ok(Some(user)),
@@ -108,11 +173,11 @@ fn checks(wanted: &UserInfo, requestor: &Arc<UserInfo>) -> Vec<Attributes> {
     for (key, values) in &wanted.extra {
         checks.extend(values.iter().map(|value| Attributes {
             subresource: key.clone().into(),
-            ..ask("authentication.k8s.io", "userextras", value)
+            ..ask(AUTHENTICATION_GROUP, "userextras", value)
         }));
     }
     if !wanted.uid.is_empty() {
-        checks.push(ask("authentication.k8s.io", "uids", &wanted.uid));
+        checks.push(ask(AUTHENTICATION_GROUP, "uids", &wanted.uid));
     }
     checks
 }
@@ -173,7 +238,8 @@ mod tests {
         let refused = ask(&[("impersonate-user", "bob"), ("impersonate-group", "ops")]).unwrap_err();
         let text = r#"groups "ops" is forbidden: User "admin" cannot impersonate resource "groups" in API group "" at the cluster scope"#;
         assert_eq!(refused.message, text);
-        assert_eq!(ask(&[("impersonate-group", "dev")]).unwrap_err().code, 500);
+        assert_eq!(ask(&[("impersonate-group", "dev")]).unwrap_err().code, 400);
+        assert_eq!(ask(&[("impersonate-user", "jörg")]).unwrap_err().code, 403);
         let mut left = headers(&full);
         strip(&mut left);
         assert!(left.is_empty());
