@@ -3,6 +3,7 @@
 //! Layers, one direction: `server` and `service` (the wire) -> `api` -> `member` (Raft, log, apply) -> the crates below.
 //! `member` has no threads, sockets or clock; `driver`, `keeper` and `peer` lend it theirs.
 
+pub mod admin;
 mod again;
 pub mod api;
 mod birth;

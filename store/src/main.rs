@@ -1,5 +1,6 @@
-//! The kube-store binary: etcd's flags, and the commands `verify` and `restore`.
+//! The kube-store binary: etcd's flags, and the subcommands.
 
+use std::io::Write;
 use std::process::ExitCode;
 
 use anyhow::Context;
@@ -31,6 +32,9 @@ fn main() -> ExitCode {
     if let Err(error) = start_logging(&cli.flags) {
         return fail(error.as_ref());
     }
+    if let Some(Command::Admin(command)) = &cli.command {
+        return administer(command).map_or_else(|error| fail(error.as_ref()), |()| ExitCode::SUCCESS);
+    }
     passed_over.warn();
     if let Some(Command::Verify { dir }) = &cli.command {
         let wal_dir = cli.flags.wal_dir.as_deref();
@@ -48,6 +52,14 @@ fn main() -> ExitCode {
     keelson_base::runtime::main("kube-store", WORKERS, |shutdown| {
         kube_store::run::run(config, shutdown)
     })
+}
+
+fn administer(command: &kube_store::admin::Command) -> anyhow::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let output = runtime.block_on(kube_store::admin::run(command))?;
+    Ok(writeln!(std::io::stdout(), "{output:#}")?)
 }
 
 fn start_logging(flags: &Flags) -> anyhow::Result<()> {

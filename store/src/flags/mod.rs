@@ -45,6 +45,8 @@ pub enum Command {
     },
     /// Makes a data directory for a new cluster from a snapshot file (ours or etcd's).
     Restore(Restore),
+    #[command(flatten)]
+    Admin(crate::admin::Command),
 }
 
 /// What `restore` is asked for.

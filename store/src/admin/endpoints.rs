@@ -1,0 +1,110 @@
+//! Connection flags of the administrative subcommands, with failover between endpoints.
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use keelson_store_mvcc::ApiError;
+use tonic::Code;
+use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+
+use super::Error;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The members to connect to.
+#[derive(Debug, Args)]
+pub struct Endpoints {
+    /// Comma-separated client URLs, tried in order.
+    #[arg(long = "endpoints", global = true, value_delimiter = ',', default_value = crate::flags::CLIENT_URL)]
+    pub urls: Vec<String>,
+    /// CA bundle that verifies the members' certificates.
+    #[arg(long, global = true)]
+    cacert: Option<PathBuf>,
+    /// Client certificate file.
+    #[arg(long, global = true, requires = "key")]
+    cert: Option<PathBuf>,
+    /// Private key for --cert.
+    #[arg(long, global = true, requires = "cert")]
+    key: Option<PathBuf>,
+    /// Timeout of each request, and the period for which temporary failures are retried.
+    #[arg(long, global = true, default_value = "5s", value_parser = |text: &str| crate::config::go_duration(text).ok_or("expected a duration such as 5s"))]
+    pub command_timeout: Duration,
+}
+
+impl Endpoints {
+    /// Connects to one endpoint.
+    pub async fn connect(&self, url: &str) -> Result<Channel, Error> {
+        let failed = |source| Error::Connect {
+            endpoint: url.to_owned(),
+            source,
+        };
+        let mut endpoint = Endpoint::from_shared(url.to_owned()).map_err(failed)?;
+        if endpoint.uri().scheme_str() == Some("https") {
+            let host = endpoint.uri().host().unwrap_or_default();
+            let tls = self.tls()?.domain_name(host.trim_matches(['[', ']']));
+            endpoint = endpoint.tls_config(tls).map_err(failed)?;
+        }
+        let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT);
+        within(self.command_timeout, async {
+            endpoint.connect().await.map_err(failed)
+        })
+        .await
+    }
+
+    fn tls(&self) -> Result<ClientTlsConfig, Error> {
+        let read = |path: &Path| std::fs::read(path).map_err(Error::file("read", path));
+        let mut tls = ClientTlsConfig::new();
+        if let Some(ca) = &self.cacert {
+            tls = tls.ca_certificate(Certificate::from_pem(read(ca)?));
+        }
+        if let Some((cert, key)) = self.cert.as_ref().zip(self.key.as_ref()) {
+            tls = tls.identity(Identity::from_pem(read(cert)?, read(key)?));
+        }
+        Ok(tls)
+    }
+
+    /// Runs an idempotent operation on each endpoint in turn until it succeeds, fails permanently or times out.
+    /// Every endpoint is tried at least once.
+    pub async fn retry<T>(&self, operation: impl AsyncFn(Channel) -> Result<T, Error>) -> Result<T, Error> {
+        let start = Instant::now();
+        let mut reported = Error::Timeout;
+        loop {
+            for url in &self.urls {
+                match async { operation(self.connect(url).await?).await }.await {
+                    // A member's refusal explains more than another member being unreachable.
+                    Err(Error::Connect { .. } | Error::Timeout)
+                        if matches!(reported, Error::Request { .. }) => {}
+                    Err(error) if is_temporary(&error) => reported = error,
+                    outcome => return outcome,
+                }
+            }
+            if start.elapsed() >= self.command_timeout {
+                return Err(reported);
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+}
+
+/// Applies a timeout to a request.
+pub async fn within<T, E: Into<Error>>(
+    timeout: Duration,
+    request: impl Future<Output = Result<T, E>>,
+) -> Result<T, Error> {
+    let outcome = tokio::time::timeout(timeout, request).await;
+    outcome.map_err(|_| Error::Timeout)?.map_err(Into::into)
+}
+
+fn is_temporary(error: &Error) -> bool {
+    match error {
+        Error::Connect { .. } | Error::Timeout => true,
+        Error::Request { code, message } => {
+            matches!(code, Code::Unavailable | Code::Unknown | Code::Cancelled)
+                || message == ApiError::LearnerNotReady.text()
+                || message == ApiError::NotSupportedForLearner.text()
+        }
+        _ => false,
+    }
+}
