@@ -78,5 +78,5 @@ pub const SNAPSHOT_PIECE_BYTES: usize = 1 << 20;
 pub const REQUEST_HEADERS_BYTES_MAX: usize = 16 << 10;
 /// Bytes that are read of a body nobody asks for, before its request is answered.
 pub const BODY_PASSED_OVER_BYTES: usize = 64 << 10;
-/// Bytes queued for one connection; streams wait for room beyond that, and requests are not read.
-pub const SEND_QUEUE_BYTES_MAX: usize = 512 << 10;
+/// Response bytes buffered for one stream. No request is read from a connection while its socket is full.
+pub const SEND_QUEUE_BYTES_MAX: usize = 128 << 10;

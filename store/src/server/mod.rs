@@ -1,5 +1,6 @@
 //! Client connections: one port takes gRPC, the JSON gateway, health and metrics, over HTTP/1.1 and HTTP/2.
 
+mod backpressure;
 mod connection;
 mod counted;
 pub mod gateway;
@@ -155,8 +156,8 @@ impl Services {
             }
             "etcdserverpb.Lease" => self.lease.clone().call(request).await,
             "etcdserverpb.Cluster" => self.cluster.clone().call(request).await,
-            "etcdserverpb.Maintenance" => apart(self.maintenance.clone().call(request)).await,
-            "etcdserverpb.Auth" => apart(self.auth.clone().call(request)).await,
+            "etcdserverpb.Maintenance" => detached(self.maintenance.clone().call(request)).await,
+            "etcdserverpb.Auth" => detached(self.auth.clone().call(request)).await,
             "v3lockpb.Lock" => self.lock.clone().call(request).await,
             "v3electionpb.Election" => self.election.clone().call(request).await,
             "grpc.health.v1.Health" => Ok(http::grpc_health(method)),
@@ -189,7 +190,7 @@ impl Services {
         Ok(())
     }
 
-    /// A call of KV that comes as a general request.
+    /// Answers a KV call.
     async fn kv<B>(&self, request: Request<B>) -> Response<Body>
     where
         B: http_body::Body + Send + 'static,
@@ -207,7 +208,9 @@ impl Services {
         let answered = match unary::read(body, self.request_bytes_max).await {
             Ok(message) => kv::call(&self.api, method, &asker, message).await,
             Err(refused) => {
-                self.api.shared.metrics.refuse("message_bytes");
+                if refused.code() == tonic::Code::ResourceExhausted {
+                    self.api.shared.metrics.refuse("message_bytes");
+                }
                 Err(refused)
             }
         };
@@ -215,8 +218,8 @@ impl Services {
     }
 }
 
-/// Answers a call in a task of its own: it may take long, and streams share their connection's.
-async fn apart<F>(call: F) -> F::Output
+/// Runs a call in its own task, so that it completes and cleans up even if the client cancels it.
+async fn detached<F>(call: F) -> F::Output
 where
     F: Future<Output = Result<Response<Body>, Infallible>> + Send + 'static,
 {

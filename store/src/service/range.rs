@@ -29,15 +29,7 @@ const KVS_TAG: u32 = 2;
 
 /// Answers a request.
 pub async fn answer(api: &Arc<Api>, caller: Caller, request: pb::RangeRequest) -> Result<RangeBody, Status> {
-    let found = if request.range_end.is_empty() {
-        api.find(&caller, request).await
-    } else {
-        // The walk through the index may take long, and the other streams of the connection share this task.
-        let api = api.clone();
-        let found = tokio::spawn(async move { api.find(&caller, request).await });
-        found.await.map_err(|error| Status::internal(error.to_string()))?
-    }
-    .map_err(status)?;
+    let found = api.find(&caller, request).await.map_err(status)?;
     RangeBody::new(api.header(found.revision), found)
 }
 

@@ -21,15 +21,11 @@ use keelson_store_mvcc::command::{Command, Op};
 use keelson_store_mvcc::image::Source;
 use keelson_store_mvcc::{Mvcc, backend, heads, validate};
 use kube_store::jwt::Jwt;
-use kube_store::limits::{HELLO_BYTES_MAX, PEER_FRAME_BYTES_MAX, REQUEST_BYTES_MAX, TXN_OPS_MAX};
+use kube_store::limits::{HELLO_BYTES_MAX, PEER_FRAME_BYTES_MAX, TXN_OPS_MAX};
 use kube_store::peer::frame;
 use kube_store::server::gateway::{schema::SCHEMA, transcode};
-use kube_store::server::http2::{Counts, Wire};
 use kube_store::tls::Admission;
 use prost::Message;
-
-/// Streams a client may have open.
-const STREAMS: u32 = 100;
 
 /// Requests that are read and passed on as they are.
 const PLAIN: &[fn(&Bytes)] = &[
@@ -180,15 +176,6 @@ impl Tokens {
         believed
             .inspect(|caller| assert_eq!(*caller, signed, "nobody has signed this"))
             .count()
-    }
-}
-
-/// A client's HTTP/2 connection after its preface: frames, header blocks, Huffman's code, and calls that begin.
-pub fn http2(bytes: &[u8]) {
-    let mut wire = Wire::new(REQUEST_BYTES_MAX, STREAMS, true, Counts::default());
-    let _ = wire.take(bytes, 0);
-    for opened in wire.opened() {
-        let _ = opened.head.request(opened.message);
     }
 }
 

@@ -35,7 +35,6 @@ const TARGETS: [(&str, &str); 10] = [
     ("commands_are_applied_or_refused", "commands"),
     ("tokens_are_believed_when_they_were_signed", "tokens"),
     ("json_is_transcoded", "json"),
-    ("connections_are_read", "http2"),
     (
         "revocation_lists_are_read_or_nobody_is_let_in",
         "revocation_lists",
@@ -221,27 +220,6 @@ fn json_is_transcoded() {
     ]
     .map(|text| text.as_bytes().to_vec());
     feed("json_is_transcoded", &inputs, 10 * ROUNDS, &mut decode::json);
-}
-
-/// Frames with header blocks: two calls, one of them with Huffman's code and the table, and what a client says beside them.
-#[test]
-fn connections_are_read() {
-    let frame = |out: &mut Vec<u8>, kind: u8, flags: u8, stream: u8, payload: &[u8]| {
-        out.extend([0, 0, payload.len() as u8, kind, flags, 0, 0, 0, stream]);
-        out.extend(payload);
-    };
-    let mut calls = Vec::new();
-    frame(&mut calls, 4, 0, 0, &[0, 4, 0, 1, 0, 0]);
-    let mut head = b"\x83\x86\x44\x14/etcdserverpb.KV/Put\x5f\x10application/grpc".to_vec();
-    frame(&mut calls, 1, 4, 1, &head);
-    frame(&mut calls, 0, 1, 1, &[0, 0, 0, 0, 3, 10, 1, b'a']);
-    head = b"\x83\xbf\xbe\x41\x8c\xf1\xe3\xc2\xe5\xf2\x3a\x6b\xa0\xab\x90\xf4\xff".to_vec();
-    frame(&mut calls, 1, 0, 3, &head[..5]);
-    frame(&mut calls, 9, 4, 3, &head[5..]);
-    frame(&mut calls, 8, 0, 3, &[0, 0, 1, 0]);
-    frame(&mut calls, 6, 0, 0, b"12345678");
-    frame(&mut calls, 3, 0, 3, &[0, 0, 0, 8]);
-    feed("connections_are_read", &[calls], 20 * ROUNDS, &mut decode::http2);
 }
 
 #[test]

@@ -11,11 +11,11 @@ use kube_store::limits::{
     HELLO_BYTES_MAX, PEER_FRAME_BYTES_MAX, PEER_STREAMS_MAX, REQUEST_HEADERS_BYTES_MAX, SEND_QUEUE_BYTES_MAX,
 };
 use kube_store::peer::frame::{Hello, MAGIC, Purpose, Welcome};
+use kube_store::server::http2::PREFACE;
 use prost::Message;
 
 use super::{ANSWER, HELD, World, connect, get, metric, one_key, request, world};
 
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Kinds of frames, and the flags used here.
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -52,8 +52,8 @@ fn take(stream: &mut TcpStream) -> anyhow::Result<(u8, u8, Vec<u8>)> {
 /// A call of KV, whole.
 fn call(out: &mut Vec<u8>, stream: u32, method: &str, message: &impl Message) {
     let path = format!("/etcdserverpb.KV/{method}");
-    // POST, the path, and the content type, none of which a table keeps.
-    let mut block = vec![0x83, 0x04, path.len() as u8];
+    // POST, the scheme, the path, and the content type, none of which a table keeps.
+    let mut block = vec![0x83, 0x86, 0x04, path.len() as u8];
     block.extend(path.as_bytes());
     block.extend(b"\x0f\x10\x10application/grpc");
     put(out, HEADERS, END_HEADERS, stream, &block);
@@ -79,6 +79,13 @@ fn headers_have_a_size() -> anyhow::Result<()> {
     plain.read_exact(&mut answer)?;
     ensure!(answer == *b"HTTP/1.1 431", "{answer:?}");
 
+    let refused = world.runtime.block_on(async {
+        let mut request = tonic::Request::new(one_key());
+        request.metadata_mut().insert("long", long.parse()?);
+        anyhow::Ok(KvClient::new(connect(&world.url()).await?).range(request).await)
+    })?;
+    ensure!(format!("{refused:?}").contains("431"), "{refused:?}");
+
     let mut stream = TcpStream::connect(world.address())?;
     let mut out = PREFACE.to_vec();
     put(&mut out, SETTINGS, 0, 0, &[]);
@@ -96,7 +103,10 @@ fn headers_have_a_size() -> anyhow::Result<()> {
         1,
         &long.as_bytes()[..REQUEST_HEADERS_BYTES_MAX / 2],
     );
-    put(&mut out, CONTINUATION, 0, 1, b"x");
+    // A header block that never ends closes the connection.
+    for _ in 0..8 {
+        put(&mut out, CONTINUATION, 0, 1, b"x");
+    }
     stream.write_all(&out)?;
     let told = loop {
         let (kind, _, payload) = take(&mut stream).context("it ended without a reason")?;

@@ -1,5 +1,0 @@
-//! Clients' HTTP/2 connections.
-
-#![no_main]
-
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| keelson_store_tests::decode::http2(bytes));
