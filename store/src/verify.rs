@@ -84,7 +84,7 @@ fn check_entries(layout: &Layout) -> anyhow::Result<()> {
                 entry.index
             );
             if entry.get_entry_type() == EntryType::EntryNormal && !entry.data.is_empty() {
-                keelson_store_mvcc::Command::decode(entry.data.into())
+                keelson_store_mvcc::Command::from_entry(entry.data.into())
                     .with_context(|| format!("the command of entry {index}"))?;
             }
             next = index + 1;

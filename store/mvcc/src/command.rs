@@ -128,6 +128,18 @@ pub struct MemberChange {
 }
 
 impl MemberChange {
+    /// Decodes the context of a log entry. An unknown kind is an error, because protobuf would read it as `Add`.
+    pub fn from_entry(context: &[u8]) -> Result<Self, EntryError> {
+        let change: Self = prost::Message::decode(context)?;
+        if change
+            .steps()
+            .any(|step| MemberChangeKind::try_from(step.kind).is_err())
+        {
+            return Err(EntryError::Unknown);
+        }
+        Ok(change)
+    }
+
     /// This change and those that come with it.
     pub fn steps(&self) -> impl Iterator<Item = &Self> {
         std::iter::once(self).chain(&self.with)
@@ -166,9 +178,52 @@ pub fn header(revision: i64) -> Option<pb::ResponseHeader> {
     })
 }
 
+/// Why a log entry cannot be applied.
+#[derive(Debug, thiserror::Error)]
+pub enum EntryError {
+    #[error(transparent)]
+    Malformed(#[from] prost::DecodeError),
+    #[error("unknown command")]
+    Unknown,
+}
+
 impl Command {
+    /// Decodes a log entry. An unknown operation is an error: a member that skipped it would diverge from newer ones.
+    pub fn from_entry(data: Bytes) -> Result<Self, EntryError> {
+        let command = Self::decode(data)?;
+        if command.op.is_none() {
+            return Err(EntryError::Unknown);
+        }
+        Ok(command)
+    }
+
     /// Decodes an entry's data without copying keys and values.
     pub fn decode(data: Bytes) -> Result<Self, prost::DecodeError> {
         prost::Message::decode(data)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+
+    use super::*;
+
+    #[test]
+    fn unknown_operations_and_membership_changes_are_errors() {
+        let field_29 = Bytes::from_static(&[0xea, 0x01, 0]);
+        assert!(matches!(Command::from_entry(field_29), Err(EntryError::Unknown)));
+        let unknown = MemberChange {
+            kind: 3,
+            ..Default::default()
+        };
+        let nested = MemberChange {
+            with: vec![unknown.clone()],
+            ..Default::default()
+        };
+        for change in [unknown, nested] {
+            let decoded = MemberChange::from_entry(&change.encode_to_vec());
+            assert!(matches!(decoded, Err(EntryError::Unknown)));
+        }
     }
 }

@@ -220,7 +220,8 @@ impl Mvcc {
         }
     }
 
-    /// Applies one committed entry. The outer error is fatal: the member can no longer read its own state.
+    /// Applies one committed entry, as decoded by [`Command::from_entry`].
+    /// The outer error is fatal: the member can no longer read its own state.
     pub fn apply(
         &mut self,
         index: u64,

@@ -122,8 +122,7 @@ fn replay_one(state: &mut Mvcc, entry: Entry) -> Result<(), OpenError> {
     let (index, term) = (entry.index, entry.term);
     let changes_members = entry.get_entry_type() == EntryType::EntryConfChangeV2;
     if changes_members && !entry.context.is_empty() {
-        let change: MemberChange = prost::Message::decode(&entry.context[..])
-            .map_err(|error: prost::DecodeError| wrong(index, &error))?;
+        let change = MemberChange::from_entry(&entry.context).map_err(|error| wrong(index, &error))?;
         if state.members().check(&change).is_ok() {
             // Who votes is decided at the end.
             let conf_state = bytes::Bytes::copy_from_slice(state.conf_state());
@@ -135,8 +134,8 @@ fn replay_one(state: &mut Mvcc, entry: Entry) -> Result<(), OpenError> {
         state.advance(index, term);
         return Ok(());
     }
-    let command: Command = prost::Message::decode(bytes::Bytes::from(entry.data))
-        .map_err(|error: prost::DecodeError| wrong(index, &error))?;
+    let command =
+        Command::from_entry(bytes::Bytes::from(entry.data)).map_err(|error| wrong(index, &error))?;
     // A command that was refused is refused again.
     let _ = state.apply(index, term, command)?;
     Ok(())

@@ -97,8 +97,8 @@ impl Member {
         let member_change: Option<MemberChange> = if entry.context.is_empty() {
             None
         } else {
-            let decoded = prost::Message::decode(&entry.context[..]);
-            Some(decoded.map_err(|error: prost::DecodeError| wrong(error.to_string()))?)
+            let decoded = MemberChange::from_entry(&entry.context);
+            Some(decoded.map_err(|error| wrong(error.to_string()))?)
         };
         let id = member_change.as_ref().map_or(0, |change| change.id);
         // Two changes proposed at once were each checked against the same members.

@@ -155,6 +155,23 @@ fn renew(member: &mut Member, id: i64) -> Result<Option<i64>, ApiError> {
 }
 
 #[test]
+fn an_unknown_command_stops_the_member_without_being_applied() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut member = alone(dir.path(), &Idle::default());
+    member.process().unwrap();
+    let applied = member.shared.state.read().applied();
+    // This is how an operation of a newer version decodes.
+    let unknown = Command {
+        id: 1,
+        ..Default::default()
+    };
+    member.take(Input::Propose(unknown, oneshot::channel().0));
+    let error = member.process().unwrap_err();
+    assert!(error.to_string().contains("unknown command"), "{error}");
+    assert_eq!(member.shared.state.read().applied(), applied);
+}
+
+#[test]
 fn a_lease_has_not_ended_before_its_keys_are_gone() {
     const LEASE: i64 = 7;
     let dir = tempfile::tempdir().unwrap();

@@ -407,7 +407,8 @@ impl Member {
                 Ok((0, Ok(Response::Done(state.revision()))))
             }
             EntryType::EntryNormal => {
-                let command = Command::decode(entry.data.into()).map_err(|error| wrong(error.to_string()))?;
+                let command =
+                    Command::from_entry(entry.data.into()).map_err(|error| wrong(error.to_string()))?;
                 let id = command.id;
                 let revoked = match &command.op {
                     Some(Op::LeaseRevoke(request)) => Some(request.id),
