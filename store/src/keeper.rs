@@ -15,10 +15,10 @@ use keelson_store_mvcc::check::Check;
 use keelson_store_mvcc::image::Snapshot;
 use keelson_store_raft::SnapshotBase;
 
+use crate::abort_on_panic::AbortOnPanic;
 use crate::limits::{CHECK_PAUSE_MS, CHECK_STEP_BYTES, COMPACT_STEPS, DISK_RESERVE_BYTES, DISK_RETRY_MS};
 use crate::member::open::{Engines, Layout, load};
 use crate::member::{Fatal, Input, Keeper, Loss, Shared};
-use crate::vital::Vital;
 
 /// Time a member serves before it may start over: where that does not help, as with a broken disk, it would do nothing
 /// else.
@@ -258,7 +258,7 @@ pub fn spawn(
     let (orders, received) = mpsc::channel();
     let back = orders.clone();
     let run = move || {
-        let _vital = Vital("keeper");
+        let _guard = AbortOnPanic("keeper");
         // Snapshots being written: blocks must not be rewritten meanwhile.
         let mut snapshots = 0u32;
         let mut busy = false;
@@ -377,7 +377,7 @@ fn write_snapshot(work: &mut Work, inputs: &mpsc::Sender<Input>, back: &mpsc::Se
     };
     let ended = end.clone();
     let run = move || {
-        let _vital = Vital("snapshot");
+        let _guard = AbortOnPanic("snapshot");
         let outcome = job.and_then(|job| job.write()).map_err(|error| error.to_string());
         ended(outcome);
     };

@@ -3,11 +3,12 @@
 //! Layers, one direction: `server` and `service` (the wire) -> `api` -> `member` (Raft, log, apply) -> the crates below.
 //! `member` has no threads, sockets or clock; `driver`, `keeper` and `peer` lend it theirs.
 
+mod abort_on_panic;
 pub mod admin;
-mod again;
 pub mod api;
-mod birth;
+mod bootstrap;
 pub mod config;
+mod connection_limit;
 mod corruption;
 pub mod driver;
 pub mod flags;
@@ -18,7 +19,7 @@ pub mod limits;
 pub mod member;
 pub mod metrics;
 pub mod peer;
-mod places;
+mod reexec;
 pub mod restore;
 pub mod run;
 pub mod server;
@@ -27,7 +28,6 @@ pub mod tasks;
 pub mod tls;
 pub mod tokens;
 pub mod verify;
-mod vital;
 mod wait;
 #[cfg(test)]
 mod watched_engine;

@@ -15,18 +15,18 @@ use keelson_store_mvcc::error::Failure;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 
-use crate::again::start_over;
+use crate::abort_on_panic::AbortOnPanic;
 use crate::api::Api;
 use crate::config::{Config, go_duration};
 use crate::jwt::Jwt;
-use crate::member::alone::go_alone;
+use crate::member::force_new_cluster::force_new_cluster;
 use crate::member::open::{Engines, Layout, OpenError, Opened};
 use crate::member::{Fatal, Input, Loss, Member, Shared, open};
 use crate::peer::{Dialer, Identity, Peers};
+use crate::reexec::reexec;
 use crate::server::{self, Services};
 use crate::tls::ListenerTls;
-use crate::vital::Vital;
-use crate::{birth, corruption, driver, from_etcd, keeper, tasks};
+use crate::{bootstrap, corruption, driver, from_etcd, keeper, tasks};
 
 /// Time leadership may take to move at the end.
 const TRANSFER_PATIENCE: Duration = Duration::from_secs(2);
@@ -114,7 +114,7 @@ async fn open_or_create(
     dialer: &Dialer,
 ) -> anyhow::Result<Opened> {
     if !layout.has_member(disk.as_ref()) {
-        let genesis = birth::genesis(config, dialer).await?;
+        let genesis = bootstrap::genesis(config, dialer).await?;
         open::create(disk, layout, &genesis)?;
     }
     remove_unfinished(&layout.snap);
@@ -122,7 +122,7 @@ async fn open_or_create(
         let (disk, layout, alone) = (disk.clone(), layout.clone(), config.alone);
         move || {
             if alone {
-                go_alone(&disk, &SledEngines, &layout)?;
+                force_new_cluster(&disk, &SledEngines, &layout)?;
             }
             open::open(&disk, &SledEngines, &layout)
         }
@@ -131,7 +131,7 @@ async fn open_or_create(
     let opened = opened.map_err(|error| with_advice(error, config))?;
     let identity = identity(&opened);
     let last = opened.wal.last_index().max(opened.state.applied().0);
-    birth::check_neighbours(config, dialer, identity, &known(&opened), last).await?;
+    bootstrap::check_neighbours(config, dialer, identity, &known(&opened), last).await?;
     tracing::info!(
         cluster = format!("{:x}", identity.cluster_id),
         member = format!("{:x}", identity.member_id),
@@ -167,7 +167,7 @@ fn drive(
 ) -> std::io::Result<oneshot::Receiver<Result<(), Fatal>>> {
     let (end, ended) = oneshot::channel();
     let run = move || {
-        let _vital = Vital("member");
+        let _guard = AbortOnPanic("member");
         let _ = end.send(driver::run(member, &inputs, tick));
     };
     std::thread::Builder::new().name("member".to_owned()).spawn(run)?;
@@ -311,7 +311,7 @@ impl Running {
         }
         if (is_damaged || outcome.is_ok() && lost.is_some()) && !shutdown.is_set() {
             tracing::warn!(?outcome, "starts over, to open the state engine anew");
-            return Err(start_over()).context("cannot start over");
+            return Err(reexec()).context("cannot start over");
         }
         outcome?;
         if !is_damaged {

@@ -3,9 +3,9 @@
 //! `Member::process` does, in this order, what safety needs: send what may go before durability, append and fsync, send
 //! the rest, apply, answer. `driver` runs it on a thread of its own; a simulation runs many of them in one thread.
 
-pub mod alone;
 mod batch;
 mod change;
+pub mod force_new_cluster;
 pub mod genesis;
 pub mod open;
 pub mod pulse;
@@ -13,6 +13,11 @@ mod reads;
 pub mod shared;
 mod wal_log;
 mod work;
+
+/// The path under which 0.1.0 exported `force_new_cluster`.
+pub mod alone {
+    pub use super::force_new_cluster::force_new_cluster as go_alone;
+}
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;

@@ -15,9 +15,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::client::{MESSAGES_PER_FRAME, Stream, prepare};
 use super::frame::{self, Ask, AskKind, Frame, Hello, MAGIC, Progress, Purpose, Told, Welcome};
 use super::{Peers, arrival, hash};
+use crate::connection_limit::ConnectionLimit;
 use crate::limits::{HELLO_BYTES_MAX, PEER_ASKS_MAX, PEER_FRAME_BYTES_MAX, PEER_STREAMS_MAX};
 use crate::member::Input;
-use crate::places::Places;
 use crate::tls::Acceptor;
 
 /// Part of the text by which a removed member learns that it was removed.
@@ -28,9 +28,11 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Serves a listener until shutdown.
 pub async fn serve(listener: TcpListener, acceptor: Option<Acceptor>, peers: Peers, shutdown: Shutdown) {
     let metrics = peers.inner.shared.metrics.clone();
-    let places = Places::new(PEER_STREAMS_MAX, metrics.held_at("peer_streams"));
+    let limit = ConnectionLimit::new(PEER_STREAMS_MAX, metrics.held_at("peer_streams"));
     loop {
-        let Some(place) = places.take().await else { return };
+        let Some(place) = limit.acquire().await else {
+            return;
+        };
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             () = shutdown.wait() => return,

@@ -26,8 +26,8 @@ use tonic::server::Grpc;
 use tower::Service;
 
 use crate::api::Api;
+use crate::connection_limit::ConnectionLimit;
 use crate::limits::{CONNECTIONS_MAX, FILES_RESERVED, REQUEST_OVERHEAD_BYTES_MAX, SNAPSHOT_STREAMS_MAX};
-use crate::places::Places;
 use crate::service::watch_codec::WatchCodec;
 use crate::service::{
     Asker, Connection, auth, check_learner, cluster, election, kv, lease, lock, maintenance, status, unary,
@@ -247,9 +247,11 @@ pub async fn serve(
     let metrics = services.api.shared.metrics.clone();
     let shown = i64::try_from(most).unwrap_or(i64::MAX);
     metrics.connections_max.set(shown);
-    let places = Places::new(most, metrics.held_at("connections"));
+    let limit = ConnectionLimit::new(most, metrics.held_at("connections"));
     loop {
-        let Some(place) = places.take().await else { return };
+        let Some(place) = limit.acquire().await else {
+            return;
+        };
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             () = shutdown.wait() => return,

@@ -23,7 +23,11 @@ use super::open::{Engines, Layout, OpenError, Opened, open, unless_damaged};
 const READ_BYTES: u64 = 1 << 20;
 
 /// Makes the member of a directory the only one of its cluster.
-pub fn go_alone(disk: &Arc<dyn Disk>, engines: &dyn Engines, layout: &Layout) -> Result<(), OpenError> {
+pub fn force_new_cluster(
+    disk: &Arc<dyn Disk>,
+    engines: &dyn Engines,
+    layout: &Layout,
+) -> Result<(), OpenError> {
     let mut opened = open(disk, engines, layout)?;
     // All of it goes into a snapshot, so all of it must be there.
     if unless_damaged(opened.state.check_records(usize::MAX))?.is_none() {

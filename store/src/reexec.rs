@@ -9,15 +9,15 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Does not return but for an error. Files and sockets are closed by the system, as after any end.
-pub fn start_over() -> io::Error {
+/// Returns only on failure. The kernel closes open files and sockets.
+pub fn reexec() -> io::Error {
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_default();
     Command::new(program()).arg0(name).args(arguments).exec()
 }
 
-/// The very program that runs, whatever has its path by now. Its path, if it still has it: the system names a process
-/// after the path it was started by, and by that name it is looked for.
+/// The running executable, even if its file has been replaced. The original path is preferred because it gives the
+/// process its name.
 fn program() -> PathBuf {
     let running = PathBuf::from("/proc/self/exe");
     let file = |path: &Path| {

@@ -5,24 +5,24 @@ use std::sync::Arc;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The places.
-pub struct Places {
+/// A semaphore that counts waits.
+pub struct ConnectionLimit {
     free: Arc<Semaphore>,
-    /// How often somebody had to wait for one.
+    /// How often the limit was reached.
     held: Counter,
 }
 
-impl Places {
-    /// So many.
+impl ConnectionLimit {
+    /// Allows `most` concurrent connections.
     pub fn new(most: usize, held: Counter) -> Self {
         let free = Arc::new(Semaphore::new(most));
         Self { free, held }
     }
 
-    /// Waits for one; it is free again when the value is dropped.
-    pub async fn take(&self) -> Option<OwnedSemaphorePermit> {
-        if let Ok(place) = self.free.clone().try_acquire_owned() {
-            return Some(place);
+    /// Waits for a permit, which is released when dropped.
+    pub async fn acquire(&self) -> Option<OwnedSemaphorePermit> {
+        if let Ok(permit) = self.free.clone().try_acquire_owned() {
+            return Some(permit);
         }
         self.held.inc();
         self.free.clone().acquire_owned().await.ok()

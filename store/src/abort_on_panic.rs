@@ -2,9 +2,9 @@
 //! wait for ever: so the process ends, and its supervisor starts it again.
 
 /// Ends the process when the thread that holds it panics; the name is for the log.
-pub struct Vital(pub &'static str);
+pub struct AbortOnPanic(pub &'static str);
 
-impl Drop for Vital {
+impl Drop for AbortOnPanic {
     fn drop(&mut self) {
         if std::thread::panicking() {
             tracing::error!(
