@@ -1,5 +1,5 @@
-//! Threads without which a member is none. What one that panics held may be half changed, and whoever waits for it would
-//! wait for ever: so the process ends, and its supervisor starts it again.
+//! Aborts the process when a critical thread panics, because shared state may be inconsistent and waiters would
+//! hang.
 
 /// Ends the process when the thread that holds it panics; the name is for the log.
 pub struct AbortOnPanic(pub &'static str);
@@ -9,7 +9,7 @@ impl Drop for AbortOnPanic {
         if std::thread::panicking() {
             tracing::error!(
                 thread = self.0,
-                "a thread has panicked (what it said is on standard error): the member ends, to be started again"
+                "a critical thread panicked (see standard error); aborting"
             );
             std::process::abort();
         }

@@ -1,5 +1,4 @@
-//! How a member comes into a cluster: with the others of a new one, by joining, or back with what it has on disk; and why
-//! it is turned away.
+//! Bootstraps a new cluster, joins an existing one, and checks at restart that the data directory belongs to it.
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -98,7 +97,7 @@ async fn ask(dialer: &Dialer, other: &pb::Member) -> Option<Welcome> {
                     || tokio::time::Instant::now() >= deadline =>
             {
                 let urls = &other.peer_ur_ls;
-                tracing::warn!(?urls, %error, "a member does not say whether this one has been in the cluster");
+                tracing::warn!(?urls, %error, "cannot ask a peer whether this member was already bootstrapped");
                 return None;
             }
             Err(_) => tokio::time::sleep(ASK_AGAIN).await,
@@ -128,9 +127,9 @@ pub async fn genesis(config: &Config, dialer: &Dialer) -> anyhow::Result<Genesis
         };
         if welcome.cluster_id != genesis.cluster_id {
             bail!(
-                "the member at {:?} is of cluster {:x}, --initial-cluster and --initial-cluster-token describe cluster \
-                 {:x}: give the list and the token the others were started with, or add this member to the cluster \
-                 with `etcdctl member add` and start it with --initial-cluster-state=existing",
+                "the member at {:?} belongs to cluster {:x}, but --initial-cluster and --initial-cluster-token \
+                 describe cluster {:x}: use the same values as the other members, or add this member with `etcdctl \
+                 member add` and start it with --initial-cluster-state=existing",
                 other.peer_ur_ls,
                 welcome.cluster_id,
                 genesis.cluster_id
@@ -139,9 +138,9 @@ pub async fn genesis(config: &Config, dialer: &Dialer) -> anyhow::Result<Genesis
         let me = welcome.members.iter().find(|member| member.id == own);
         if me.is_some_and(|me| !me.name.is_empty()) {
             bail!(
-                "member {own:x} has already been bootstrapped, but {} is empty: it would forget what it has voted for. \
-                 Give it its data directory back, or remove it with `etcdctl member remove {own:x}`, add it again, and \
-                 start it with --initial-cluster-state=existing",
+                "member {own:x} has already been bootstrapped, but {} is empty. Restore its data directory, or remove \
+                 it with `etcdctl member remove {own:x}`, add it again, and start it with \
+                 --initial-cluster-state=existing",
                 config.data_dir.display()
             );
         }

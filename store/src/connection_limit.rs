@@ -1,4 +1,4 @@
-//! Places of a listener: so many connections are served at once, and the next one is accepted when another has ended.
+//! Limits a listener's concurrent connections. Further connections wait in the accept queue.
 
 use std::sync::Arc;
 

@@ -1,5 +1,4 @@
-//! Members compare what they hold, as etcd's do: before one serves, and on the leader by the clock. Replication and checksums
-//! make a difference impossible as far as they go; this finds one that came about all the same.
+//! Corruption checks: compares data hashes with peers at startup, and periodically on the leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,15 +21,15 @@ pub async fn check_at_start(shared: &Arc<Shared>, dialer: &Dialer, own: Identity
     let different = others.iter().filter(|(_, other)| differ(&hash, other));
     let different: Vec<String> = different.map(|(id, _)| format!("{id:x}")).collect();
     if different.is_empty() {
-        tracing::info!(members = others.len(), "others hold the same");
+        tracing::info!(members = others.len(), "initial corruption check passed");
         return Ok(());
     }
     let (id, revision) = (own.member_id, hash.hash_revision);
     bail!(
-        "member {id:x} found data inconsistency with peers: at revision {revision} it holds something else than {}. See \
-         which one differs from most by `etcdctl endpoint hashkv --cluster --rev={revision}`, and replace it: `etcdctl \
-         member remove`, `etcdctl member add`, an empty data directory, and a start with \
-         --initial-cluster-state=existing",
+        "member {id:x} found data inconsistency with peers: at revision {revision} its hash differs from {}. \
+         Find the member that differs from the majority with `etcdctl endpoint hashkv --cluster \
+         --rev={revision}`. Replace it: run `etcdctl member remove` and `etcdctl member add`, then start it \
+         with an empty data directory and --initial-cluster-state=existing",
         different.join(", ")
     )
 }
@@ -48,7 +47,7 @@ pub async fn watch(api: Arc<Api>, peers: Peers, interval: Duration) {
                 tracing::error!(member = format!("{member:x}"), what, "members differ");
                 raise(&api, member).await;
             }
-            Err(error) => tracing::warn!(%error, "members could not be compared"),
+            Err(error) => tracing::warn!(%error, "corruption check failed to run"),
         }
     }
 }
@@ -67,7 +66,7 @@ async fn raise(api: &Api, member: u64) {
 async fn hash(shared: &Arc<Shared>) -> anyhow::Result<KvHash> {
     let shared = shared.clone();
     let hash = tokio::task::spawn_blocking(move || shared.hash_kv(0)).await?;
-    hash.context("this member's content cannot be read")
+    hash.context("cannot hash this member's data")
 }
 
 /// The first follower that holds what it cannot, and what that is.
@@ -87,11 +86,11 @@ async fn compare(api: &Api, peers: &Peers) -> anyhow::Result<Option<(u64, &'stat
 /// What a follower's answer shows to be wrong, to a leader that has `hash` and was at a revision and a compaction afterwards.
 fn wrong(hash: &KvHash, revision: i64, compacted: i64, follower: &KvHash) -> Option<&'static str> {
     if follower.revision > revision {
-        Some("it has a revision that was never written")
+        Some("its revision is ahead of the leader's")
     } else if follower.compact_revision > compacted {
-        Some("it is compacted where nobody asked for it")
+        Some("its compact revision is ahead of the leader's")
     } else {
-        differ(hash, follower).then_some("it holds something else than the leader")
+        differ(hash, follower).then_some("its hash differs from the leader's")
     }
 }
 

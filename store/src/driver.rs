@@ -1,6 +1,6 @@
-//! The member's thread: takes inputs as they come, moves the clock, and lets the member work.
+//! The Raft thread: feeds inputs and ticks to the member.
 //!
-//! Everything that arrives while a batch is being made durable forms the next batch; that is the group commit.
+//! Inputs that arrive while one batch is being synced form the next batch (group commit).
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};

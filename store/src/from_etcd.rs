@@ -1,4 +1,4 @@
-//! Data directories that etcd has written: known by their files, and told from damaged ones of our own.
+//! Detects etcd data directories, so that they are not reported as damaged.
 
 use std::path::Path;
 
@@ -14,11 +14,11 @@ pub fn refuse(disk: &dyn Disk, data_dir: &Path, layout: &Layout) -> anyhow::Resu
     }
     let (dir, database) = (data_dir.display(), layout.snap.join("db"));
     bail!(
-        "{dir} is a data directory of etcd: it is well, but not what kube-store reads, and nothing in it was changed. To \
-         take its content over, start etcd on it again and run `etcdctl snapshot save FILE`, then `kube-store restore FILE \
-         --data-dir NEW` with this member's --name, --initial-cluster, --initial-cluster-token and \
-         --initial-advertise-peer-urls, and start with --data-dir=NEW. If etcd was stopped in order, {} can be FILE, with \
-         --skip-hash-check",
+        "{dir} is a data directory of etcd, which kube-store cannot open; it was not modified. To migrate, \
+         start etcd on it and run `etcdctl snapshot save FILE`, then `kube-store restore FILE --data-dir NEW` \
+         with this member's --name, --initial-cluster, --initial-cluster-token and \
+         --initial-advertise-peer-urls, and start with --data-dir=NEW. If etcd shut down cleanly, {} can be \
+         FILE, with --skip-hash-check",
         database.display()
     )
 }

@@ -1,8 +1,7 @@
-//! `--auth-token jwt,...`: tokens that say themselves whose they are, signed, as etcd's.
+//! `--auth-token jwt,...`: signed tokens, compatible with etcd's.
 //!
-//! A token names the user, the auth store's revision and its end. Nothing of it is stored: every member that has the
-//! public key can read it. With a public key alone a member reads tokens and gives out none. Keys and tokens are never
-//! logged.
+//! A token holds the user, the auth revision and an expiry, and is not stored. A member with only the public key
+//! verifies tokens but issues none. Keys and tokens are never logged.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -22,7 +21,8 @@ const TTL: Duration = Duration::from_secs(300);
 #[derive(Debug, thiserror::Error)]
 pub enum JwtError {
     #[error(
-        "{what} is no option of jwt: give pub-key=FILE, priv-key=FILE, sign-method=NAME and ttl=DURATION, each once"
+        "invalid jwt option {what}: use pub-key=FILE, priv-key=FILE, sign-method=NAME and ttl=DURATION, each \
+         at most once"
     )]
     Option { what: String },
     #[error(
@@ -46,7 +46,7 @@ pub enum JwtError {
         method: String,
         instead: &'static str,
     },
-    #[error("pub-key and priv-key are not of one pair")]
+    #[error("pub-key does not match priv-key")]
     Mismatch,
 }
 
@@ -224,7 +224,7 @@ fn private_key(
         AlgorithmFamily::Ec => EncodingKey::from_ec_pem(&pem),
         _ => EncodingKey::from_ed_pem(&pem),
     };
-    let instead = "give a PEM file of PKCS#8 (`openssl pkcs8 -topk8 -nocrypt` makes one of older forms)";
+    let instead = "use a PKCS#8 PEM file (convert with `openssl pkcs8 -topk8 -nocrypt`)";
     let wrong = || wrong_key(path, options, instead);
     let signing = signing.map_err(|_| wrong())?;
     let der = PrivateKeyDer::from_pem_slice(&pem).map_err(|_| wrong())?;
@@ -242,13 +242,7 @@ fn public_key(path: &Path, options: &Options<'_>) -> Result<Vec<u8>, JwtError> {
         let (_, parsed) = X509Certificate::from_der(&certificate).ok()?;
         Some(parsed.public_key().subject_public_key.data.to_vec())
     });
-    found.ok_or_else(|| {
-        wrong_key(
-            path,
-            options,
-            "give a PEM file with a PUBLIC KEY or a CERTIFICATE",
-        )
-    })
+    found.ok_or_else(|| wrong_key(path, options, "use a PEM file with a PUBLIC KEY or a CERTIFICATE"))
 }
 
 /// The key itself, without the name of its kind.
@@ -366,7 +360,7 @@ mod tests {
                 format!("sign-method=HS256,priv-key={secret},ttl=long"),
                 "ttl=long",
             ),
-            ("sign-method=HS256,sign-method=HS256".to_owned(), "each once"),
+            ("sign-method=HS256,sign-method=HS256".to_owned(), "at most once"),
             ("key=/k".to_owned(), "key=/k is no option"),
         ] {
             let refused = jwt(&options).map(drop).unwrap_err().to_string();

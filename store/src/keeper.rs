@@ -1,8 +1,7 @@
-//! The keeper: moves records from memory to the engine, carries out compactions, writes snapshots, and checks what a start
-//! has left unchecked.
+//! Background storage maintenance: flushes records, compacts, writes snapshots and finishes the startup
+//! verification.
 //!
-//! One thread, woken by the member's thread; it takes the state's lock for moments only. `Work` is the same without the
-//! thread, for a simulation to call.
+//! It runs on one thread and holds the state lock only briefly. The simulation calls `Work` directly.
 
 use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
@@ -163,7 +162,7 @@ impl Work {
             self.shared.found_damage(error);
             return;
         }
-        tracing::error!(%error, "the state engine cannot be read or written");
+        tracing::error!(%error, "storage engine I/O failed");
         if self.backend.engine().is_writable() || self.started.elapsed() < SERVED_LEAST {
             return;
         }
@@ -382,7 +381,7 @@ fn write_snapshot(work: &mut Work, inputs: &mpsc::Sender<Input>, back: &mpsc::Se
         ended(outcome);
     };
     if let Err(error) = std::thread::Builder::new().name("snapshot".to_owned()).spawn(run) {
-        end(Err(format!("no thread for it: {error}")));
+        end(Err(format!("cannot start a thread: {error}")));
     }
 }
 
@@ -417,7 +416,7 @@ fn restore(
     let old = work.layout.engine(generation - 1);
     // A reader may still hold the old engine; a leftover directory is removed by the next start.
     if let Err(error) = engines.discard(&old) {
-        tracing::debug!(%error, "the old state is removed later");
+        tracing::debug!(%error, "cannot remove the old state yet");
     }
     Ok(())
 }
@@ -478,9 +477,11 @@ impl Keeper for Handle {
     fn restore(&self, base: &SnapshotBase) -> Result<(), Fatal> {
         let (done, finished) = mpsc::channel();
         self.order(Order::Restore(base.clone(), done));
-        finished
-            .recv()
-            .unwrap_or_else(|_| Err(Fatal::Read(ReadError::damaged("the keeper has ended"))))
+        finished.recv().unwrap_or_else(|_| {
+            Err(Fatal::Read(ReadError::damaged(
+                "the storage maintenance thread has stopped",
+            )))
+        })
     }
 }
 

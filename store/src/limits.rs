@@ -1,7 +1,7 @@
-//! Bounds of one member: requests, streams, queues.
+//! Limits of one member: requests, streams and queues.
 //!
-//! What ends in `_MAX` is met by what others do: each has a metric that tells so, and a test of what happens then. The
-//! table of them is `docs/howto/read-the-stores-limits.md`, and a test keeps it whole. The rest are sizes of steps.
+//! Clients or peers can reach the constants that end in `_MAX`. Each has a metric, a test and a row in
+//! `docs/howto/read-the-stores-limits.md`. The other constants are batch sizes and intervals.
 
 /// Longest encoded request; larger ones are refused with etcd's text.
 pub const REQUEST_BYTES_MAX: usize = 3 << 19;

@@ -180,14 +180,14 @@ impl Metrics {
             deletes "etcd_mvcc_delete" "Total number of deletes seen by this member"
             ranges "etcd_mvcc_range" "Total number of ranges seen by this member"
             txns "etcd_mvcc_txn" "Total number of txns seen by this member"
-            leases "etcd_debugging_lease_total" "Leases that exist"
+            leases "etcd_debugging_lease_total" "Current number of leases"
             quota "etcd_server_quota_backend_bytes" "Current backend storage quota size in bytes"
             snapshots_sent "etcd_network_snapshot_send_success" "Total number of successful snapshot sends"
             peer_sent_bytes "etcd_network_peer_sent_bytes" "The total number of bytes sent to peers"
             peer_received_bytes "etcd_network_peer_received_bytes" "The total number of bytes received from peers"
             peer_sent_failures "etcd_network_peer_sent_failures" "The total number of send failures from peers"
             connections "etcd_network_client_connections" "Client connections that are open"
-            connections_max "kube_store_client_connections_max" "Client connections that are served at once"
+            connections_max "kube_store_client_connections_max" "Maximum number of concurrent client connections"
             peer_streams "kube_store_peer_streams" "Streams to this member's peer port that are open"
             backend_commit "etcd_disk_backend_commit_duration_seconds" "The latency distributions of commit called by backend"
             is_learner "etcd_server_is_learner" "Whether or not this member is a learner. 1 if is, 0 otherwise"
@@ -207,7 +207,7 @@ impl Metrics {
             client_bytes_received "etcd_network_client_grpc_received_bytes" "The total number of bytes received from grpc clients"
             peer_round_trips "etcd_network_peer_round_trip_time_seconds" "Round-Trip-Time histogram between peers"
             refused "kube_store_requests_refused" "Requests refused at a limit"
-            held "kube_store_held_back" "Times something waited at a limit"
+            held "kube_store_held_back" "Operations delayed by a limit"
         }
         self.calls.register(registry);
         // Shown from the start: a rate of nothing is not the same as no metric.

@@ -1,7 +1,6 @@
-//! Starting over: the program takes its own place, with the same process number, arguments and environment.
+//! Re-executes the process with the same PID, arguments and environment.
 //!
-//! What a start does (open, check, replay the log) is what mends a state engine that takes no more writes; nobody else
-//! need know, and no supervisor must be there to do it.
+//! The startup sequence recovers a storage engine that no longer accepts writes. Re-executing needs no supervisor.
 
 use std::io;
 use std::os::unix::fs::MetadataExt;

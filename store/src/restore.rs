@@ -1,11 +1,10 @@
-//! `kube-store restore FILE`: makes the data directory of a new cluster's member from a snapshot.
+//! `kube-store restore FILE`: creates the data directory of a new cluster's member from a snapshot.
 //!
-//! Every member of the new cluster is restored from the same file with the same flags. The key space, leases and users come
-//! from the file; members and Raft's state are new. So is the cluster's id, also where the flags are those of the cluster that
-//! the file is from: what one of its members has on its disk must not come into this one.
+//! All members are restored from the same file with the same cluster flags. Keys, leases and users come from the
+//! file. Membership, Raft state and the cluster ID are new, so the old cluster's data directories are rejected.
 //!
-//! The log is made first, so that a start on what an interrupted restore has left refuses it; the snapshot has its name
-//! last, so that the next restore knows it and makes everything anew.
+//! The log is created first and the snapshot renamed last. An interrupted restore therefore cannot be started, and
+//! can be repeated.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -31,7 +30,7 @@ use crate::run::{SledEngines, layout};
 pub fn restore(config: &Config, asked: &Restore) -> anyhow::Result<()> {
     let file = asked.file.as_path();
     if (asked.bump_revision > 0) != asked.mark_compacted {
-        bail!("--bump-revision (above 0) and --mark-compacted are given together or not at all");
+        bail!("--bump-revision (above 0) and --mark-compacted must be used together");
     }
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     if !snapshot::check(disk.as_ref(), file)? && !asked.skip_hash_check {
@@ -45,7 +44,7 @@ pub fn restore(config: &Config, asked: &Restore) -> anyhow::Result<()> {
     let layout = layout(&config.data_dir, config.wal_dir.as_deref());
     if is_used(disk.as_ref(), &layout) && !is_half_made(disk.as_ref(), &layout) {
         bail!(
-            "{} holds a member already: restore into an empty directory",
+            "{} already contains a member: restore into an empty directory",
             config.data_dir.display()
         );
     }
@@ -228,7 +227,7 @@ mod tests {
         restore(&config, &plainly(&file)).unwrap();
         let refused = || {
             let error = restore(&config, &plainly(&file)).unwrap_err().to_string();
-            assert!(error.contains("holds a member already"), "{error}");
+            assert!(error.contains("already contains a member"), "{error}");
         };
         refused();
         let (layout, elsewhere) = (Layout::new(&data), dir.path().join("wal"));
@@ -274,7 +273,7 @@ mod tests {
                 ..plainly(&file)
             };
             let refused = restore(&config(&data), &asked).unwrap_err().to_string();
-            assert!(refused.contains("are given together"), "{refused}");
+            assert!(refused.contains("must be used together"), "{refused}");
         }
         let asked = Restore {
             bump_revision: 1_000,

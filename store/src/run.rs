@@ -1,4 +1,4 @@
-//! Starts a member's parts in order, and ends them in order.
+//! Startup and shutdown of a member.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
@@ -68,10 +68,10 @@ fn with_advice(error: OpenError, config: &Config) -> anyhow::Error {
     let (name, dir) = (&config.name, config.data_dir.display());
     let urls = config.initial.peer_urls.join(",");
     error.context(format!(
-        "{dir} is damaged and nothing is served from it. Others have what this member had: replace it by \
-         `etcdctl member list` (its ID is beside {name}), `etcdctl member remove ID`, `etcdctl member add {name} \
-         --peer-urls={urls}`, `rm -r {dir}`, and a start with --initial-cluster-state=existing. A sole member comes \
-         back by `kube-store restore` from a saved snapshot, into an empty directory"
+        "{dir} is damaged. To replace this member from its peers, run `etcdctl member list` (find the ID of \
+         {name}), `etcdctl member remove ID`, `etcdctl member add {name} --peer-urls={urls}` and `rm -r \
+         {dir}`, then start it with --initial-cluster-state=existing. For a single-member cluster, run \
+         `kube-store restore` with a saved snapshot and an empty directory"
     ))
 }
 
@@ -82,7 +82,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
         .with_context(|| format!("cannot create --data-dir {}", config.data_dir.display()))?;
     if !config.idle_gates.is_empty() {
         let gates = config.idle_gates.join(" ");
-        tracing::warn!(gates, "these feature gates of etcd have no meaning here");
+        tracing::warn!(gates, "these etcd feature gates have no effect");
     }
     let layout = layout(&config.data_dir, config.wal_dir.as_deref());
     from_etcd::refuse(disk.as_ref(), &config.data_dir, &layout)?;
@@ -272,7 +272,7 @@ impl Running {
                 () = shutdown.wait() => return Ok(()),
                 ended = &mut self.ended => return match ended {
                     Ok(Err(fatal)) => Err(anyhow::Error::new(fatal)),
-                    _ => Err(anyhow::anyhow!("the member's thread has ended")),
+                    _ => Err(anyhow::anyhow!("the Raft thread stopped unexpectedly")),
                 },
                 _ = leaders.wait_for(|leader| *leader != 0), if !told_ready => {
                     told_ready = true;
@@ -282,9 +282,8 @@ impl Running {
                 _ = removed.wait_for(|removed| *removed) => {
                     tracing::warn!(
                         data_dir = %config.data_dir.display(),
-                        "the member has been permanently removed from the cluster and stops: its data directory is of \
-                         no more use. To bring the machine back, empty it, add a member with `etcdctl member add` and \
-                         start with --initial-cluster-state=existing"
+                        "the member has been permanently removed from the cluster and is stopping. To rejoin, empty its data \
+                         directory, run `etcdctl member add` and start with --initial-cluster-state=existing"
                     );
                     return Ok(());
                 }
@@ -310,8 +309,8 @@ impl Running {
             self.layout.distrust(&RealDisk)?;
         }
         if (is_damaged || outcome.is_ok() && lost.is_some()) && !shutdown.is_set() {
-            tracing::warn!(?outcome, "starts over, to open the state engine anew");
-            return Err(reexec()).context("cannot start over");
+            tracing::warn!(?outcome, "restarting to reopen the storage engine");
+            return Err(reexec()).context("cannot restart the process");
         }
         outcome?;
         if !is_damaged {
@@ -335,8 +334,8 @@ async fn hand_over(shared: &Shared, inputs: &mpsc::Sender<Input>) {
     let (answer, answered) = oneshot::channel();
     if inputs.send(Input::Transfer(0, answer)).is_ok() {
         match tokio::time::timeout(TRANSFER_PATIENCE, answered).await {
-            Ok(Ok(Ok(()))) => tracing::info!("handed leadership over"),
-            _ => tracing::warn!("could not hand leadership over"),
+            Ok(Ok(Ok(()))) => tracing::info!("transferred leadership"),
+            _ => tracing::warn!("leadership transfer failed"),
         }
     }
 }

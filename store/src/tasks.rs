@@ -1,4 +1,4 @@
-//! What a member does on its own: tell its name, compact, watch its space, expire tokens, compare itself with others.
+//! Background tasks: publishing member attributes, auto-compaction, disk space, token expiry and corruption checks.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,5 +1,4 @@
-//! When authentication tokens end. A token lives for a time after its last use at this member, as etcd's simple
-//! tokens do; the other members count for themselves.
+//! Expiry of simple authentication tokens. As in etcd, each member counts from a token's last use on that member.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};

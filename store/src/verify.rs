@@ -38,7 +38,7 @@ pub fn verify(dir: &Path, wal_dir: Option<&Path>) -> anyhow::Result<()> {
     );
     if report.torn_bytes > 0 {
         println!(
-            "log: the last {} bytes are an incomplete write, which a start cuts",
+            "log: the last {} bytes are an incomplete write and will be truncated at startup",
             report.torn_bytes
         );
     } else {
@@ -69,7 +69,7 @@ pub fn verify(dir: &Path, wal_dir: Option<&Path>) -> anyhow::Result<()> {
 /// no write is incomplete.
 fn check_entries(layout: &Layout) -> anyhow::Result<()> {
     let wal = wal::recover(Arc::new(RealDisk), &layout.wal)?.wal;
-    let genesis: Genesis = prost::Message::decode(wal.genesis().clone()).context("the birth record")?;
+    let genesis: Genesis = prost::Message::decode(wal.genesis().clone()).context("the bootstrap record")?;
     println!(
         "member {:x} of cluster {:x}",
         genesis.member_id, genesis.cluster_id
@@ -95,7 +95,7 @@ fn check_entries(layout: &Layout) -> anyhow::Result<()> {
 
 fn check_state(dir: &Path, layout: &Layout, first: u64, last: u64) -> anyhow::Result<()> {
     let Some(newest) = RealDisk.list(&layout.state).unwrap_or_default().pop() else {
-        println!("state: none; a start rebuilds it");
+        println!("state: none; it will be rebuilt at startup");
         return Ok(());
     };
     // A copy is opened: sled changes its files when it opens them.
@@ -116,11 +116,11 @@ fn check_state(dir: &Path, layout: &Layout, first: u64, last: u64) -> anyhow::Re
                 state.revision()
             );
             if applied > 0 && (applied + 1 < first || applied > last) {
-                println!("state: it does not fit the log; a start rebuilds it");
+                println!("state: does not match the log; it will be rebuilt at startup");
             }
         }
         Err(error) if error.is_damage() => {
-            println!("state: {error}; a start rebuilds it from snapshot and log");
+            println!("state: {error}; it will be rebuilt from snapshot and log at startup");
         }
         Err(error) => return Err(error).context("cannot check the applied state"),
     }
@@ -144,7 +144,7 @@ impl StateCopy {
 impl Drop for StateCopy {
     fn drop(&mut self) {
         if let Err(error) = SledEngine::discard(&self.0) {
-            tracing::warn!(%error, "remove it: it has a copy of all that is stored");
+            tracing::warn!(%error, "cannot delete the temporary copy of the stored data; delete it manually");
         }
     }
 }

@@ -1,8 +1,7 @@
-//! The state engine: an ordered map of bytes with atomic batches.
+//! The storage engine interface: an ordered byte map with atomic batches.
 //!
-//! What it must give: a batch is seen whole or not at all, also after a crash. What it need not give: durability. The
-//! layer above keeps the applied index inside each batch and replays the log from there, and it checks the content when
-//! it opens; an engine that lost its tail, or everything, is caught up or refilled.
+//! Batches must be atomic across crashes but need not be durable. The caller stores the applied index in each
+//! batch, verifies the content on open, and replays the log or rebuilds the engine as needed.
 
 use bytes::Bytes;
 

@@ -1,10 +1,8 @@
-//! What is on disk: segmented log, snapshots, state engine.
+//! On-disk storage: write-ahead log, snapshots and storage engine.
 //!
-//! Three layers that do not know each other: `wal` (the truth: every entry, one fsync per batch), `bbolt` (snapshots, in
-//! the file format of etcd's backend, so that a snapshot of ours is a snapshot to etcd's tools and theirs one to us), and
-//! `engine` (applied state, which can be rebuilt from the other two at any time and is never trusted unchecked).
-//! All file access of the log and the snapshots goes through `fs::Disk`, so that a simulated disk fits underneath.
-//! Nothing here knows Raft or revisions: the layers above give opaque bytes.
+//! The layers are independent. `wal` is authoritative, with one fsync per batch. `bbolt` implements etcd's snapshot
+//! format. `engine` holds applied state, which is verified on open and can be rebuilt from the other two. Log and
+//! snapshot I/O goes through `fs::Disk` so that it can be simulated. All payloads are opaque bytes.
 
 pub mod bbolt;
 pub mod engine;

@@ -108,7 +108,7 @@ impl SledEngine {
                 }
                 Ok(value.into())
             }
-            _ => Err(self.damaged("a value has no valid form")),
+            _ => Err(self.damaged("malformed value")),
         }
     }
 

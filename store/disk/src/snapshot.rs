@@ -1,9 +1,10 @@
-//! Snapshot files: a bbolt database followed by its seal. In what clients are given that is the database's SHA-256, as
-//! `etcdctl snapshot save` has it; a member's own end with a CRC-32, which is known when the last byte is written and costs
-//! a fiftieth of the time. Whoever reads a file takes either.
+//! Snapshot files: a bbolt database followed by a checksum (the seal).
 //!
-//! In a data directory they are named by term and index; a file under its final name is complete and durable. Only the
-//! newest is kept, and the one before until the newest has been checked.
+//! Snapshots for clients end with a SHA-256, as `etcdctl snapshot save` expects. Local ones use the much cheaper
+//! CRC-32. Readers accept both.
+//!
+//! Local files are named by term and index, and are complete and durable once they have their final name. The
+//! previous snapshot is kept until the newest has been verified.
 
 use std::path::{Path, PathBuf};
 
@@ -150,7 +151,7 @@ pub fn check_own(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
     Err(DiskError::corrupt(
         path,
         0,
-        "the snapshot's end, which has its checksum, is missing",
+        "the snapshot is truncated: its checksum is missing",
     ))
 }
 

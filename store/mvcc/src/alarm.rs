@@ -1,4 +1,4 @@
-//! Alarms: what a member in trouble makes the whole cluster refuse.
+//! Cluster-wide alarms (NOSPACE, CORRUPT) and the operations they block.
 
 use std::collections::BTreeSet;
 

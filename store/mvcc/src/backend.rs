@@ -1,8 +1,7 @@
-//! Between the state and the engine: what a flush writes, what opening reads and checks, what reclaiming rewrites.
+//! Flushes state to the storage engine, loads it, and reclaims space.
 //!
-//! `Backend` is the engine's only writer. Sums over everything stored are kept in the same batch as the data. That over
-//! all but the records is compared when the engine is opened, so that one that lost or changed anything is noticed and
-//! refilled; records are looked after by `Check`, and by every snapshot.
+//! `Backend` is the engine's only writer and stores checksums in the same batch as the data. Opening verifies
+//! everything except records, which `Check` and each snapshot verify.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -103,9 +102,7 @@ impl Meta {
         let whole: Self =
             prost::Message::decode(bytes).map_err(|error| ReadError::damaged(error.to_string()))?;
         if whole.seal() != bytes {
-            return Err(ReadError::damaged(
-                "what the state stands for does not match its checksum",
-            ));
+            return Err(ReadError::damaged("metadata checksum mismatch"));
         }
         Ok(whole)
     }
@@ -264,7 +261,7 @@ pub fn read_rows(
                 visit_block(block, dead);
             }
         } else {
-            let (table, key) = Table::parse(key).ok_or("a key has no meaning")?;
+            let (table, key) = Table::parse(key).ok_or("unrecognized key")?;
             row(table, key, value);
         }
         Ok(())
@@ -273,9 +270,7 @@ pub fn read_rows(
         scan_ahead(engine, &[table], &[table + 1], &mut visit)?;
     }
     if sum != meta.rows_sum {
-        return Err(ReadError::damaged(
-            "what is stored does not add up to what was written",
-        ));
+        return Err(ReadError::damaged("checksum mismatch over the stored rows"));
     }
     Ok(())
 }
@@ -286,7 +281,8 @@ pub fn read_dead(engine: &dyn Engine, sum: &mut u64) -> Result<BTreeMap<Revision
     let mut failed = None;
     engine.scan(&[rows::DEAD], &[rows::DEAD + 1], &mut |key, value| {
         *sum = sum.wrapping_add(sum_of(key, &value));
-        let first = Revision::from_bytes(&key[1..]).ok_or_else(|| "a list's key is wrong".to_owned());
+        let first =
+            Revision::from_bytes(&key[1..]).ok_or_else(|| "malformed key of a dead-record list".to_owned());
         match first.and_then(|first| Ok((first, rows::decode_dead(&value)?))) {
             Ok((first, list)) => {
                 dead.insert(first, list);

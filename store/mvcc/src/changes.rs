@@ -1,4 +1,4 @@
-//! What one batch changes in the engine, with the heads and the sums that belong to it.
+//! Builds one engine batch, including record headers and checksums.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,6 @@
-//! Checking that every record is what was written, a part at a time: a start reads only their heads, and as many records
-//! as it may without being noticed; the rest is checked while the member serves.
+//! Verifies records incrementally: a bounded amount at startup, the rest while serving.
 //!
-//! What is not checked yet gives no wrong answer: each record has a checksum, which every reader looks at.
+//! Unverified records are safe to serve, because every read checks the record's checksum.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

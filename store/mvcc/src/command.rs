@@ -1,4 +1,4 @@
-//! What goes through the log, and what comes out of applying it.
+//! Replicated log commands and their responses.
 
 use bytes::Bytes;
 use keelson_proto::etcd::etcdserverpb as pb;

@@ -1,8 +1,8 @@
-//! Heads: what the key index must know of each record, stored apart from the records. So a start reads the keys of a large
-//! state, and not its values.
+//! Record headers (heads), stored apart from the records so that startup builds the key index without reading
+//! values.
 //!
-//! A row holds the heads of all blocks that begin in one span of revisions: rows as long as a page are read faster than
-//! many short ones. They are written and removed in the same batch as their blocks.
+//! A row holds the headers of all blocks that start in one span of revisions, because page-sized rows are faster to
+//! read. Headers change in the same batch as their blocks.
 
 use bytes::Bytes;
 use prost::Message;
@@ -114,9 +114,9 @@ pub fn encode(blocks: Vec<BlockHeads>) -> Bytes {
 
 /// The reverse of `encode`.
 pub fn decode(row: Bytes) -> Result<Vec<BlockHeads>, String> {
-    let row = Row::decode(row).map_err(|error| format!("heads of records cannot be read: {error}"))?;
+    let row = Row::decode(row).map_err(|error| format!("cannot decode record headers: {error}"))?;
     if row.blocks.iter().any(|block| block.heads.is_empty()) {
-        return Err("a block has no heads".to_owned());
+        return Err("a block has no record headers".to_owned());
     }
     Ok(row.blocks)
 }

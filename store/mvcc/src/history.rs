@@ -248,7 +248,7 @@ impl History {
             return;
         };
         self.live_bytes -= live_bytes(info);
-        assert!(info.live > 0, "a record of block {first:?} died twice");
+        assert!(info.live > 0, "a record of block {first:?} was marked dead twice");
         info.live -= 1;
         self.live_bytes += live_bytes(info);
         self.dead.entry(*first).or_default().push(revision);

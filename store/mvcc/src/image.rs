@@ -86,9 +86,7 @@ impl Snapshot {
         })?;
         // What is missing here would be missing for ever.
         if failed.is_none() && sum != self.meta.blocks_sum {
-            failed = Some(damaged(
-                "its records do not add up to what was written".to_owned(),
-            ));
+            failed = Some(damaged("checksum mismatch over its records".to_owned()));
         }
         failed.map_or(Ok(()), Err)
     }
@@ -228,7 +226,7 @@ impl Loader<'_> {
             what: what.to_owned(),
         };
         let (revision, tombstone) =
-            Revision::from_etcd_bytes(key).ok_or_else(|| damaged("a revision has a wrong form"))?;
+            Revision::from_etcd_bytes(key).ok_or_else(|| damaged("malformed revision"))?;
         let mut kv =
             KeyValue::decode(Bytes::copy_from_slice(value)).map_err(|error| damaged(&error.to_string()))?;
         self.last = self.last.max(revision.main);

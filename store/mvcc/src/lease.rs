@@ -1,4 +1,4 @@
-//! Leases and the keys attached to them: the replicated part. When they expire is `lessor`'s.
+//! The replicated part of leases and their attached keys. `lessor` handles expiry.
 
 use std::collections::{BTreeMap, BTreeSet};
 

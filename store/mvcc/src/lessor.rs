@@ -1,7 +1,6 @@
-//! When leases expire: known to the leader alone, measured on a clock that is handed in.
+//! Lease expiry, tracked only by the leader against a clock that the caller supplies.
 //!
-//! A lease ends `ttl` after the leader last heard of it. A new leader has heard of none, so it gives each its full time
-//! from its own start: a lease may live longer than its TTL, never shorter.
+//! A new leader restarts every lease's TTL, so a lease may expire late but never early.
 
 use std::collections::{BTreeMap, BTreeSet};
 

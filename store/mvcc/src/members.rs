@@ -181,7 +181,7 @@ impl Members {
                 let id = std::str::from_utf8(key)
                     .ok()
                     .and_then(|hex| u64::from_str_radix(hex, 16).ok());
-                self.removed.insert(id.ok_or("a removed member's id is wrong")?);
+                self.removed.insert(id.ok_or("malformed ID of a removed member")?);
             }
             Table::Cluster if key == b"clusterVersion" => {
                 self.version = String::from_utf8_lossy(value).into_owned()

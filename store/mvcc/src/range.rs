@@ -1,7 +1,7 @@
-//! Reading: which keys a request means, and its answer in two steps.
+//! Range reads in two steps, so that a long range does not block writers.
 //!
-//! `plan` needs the state only for the index walk; `Plan::finish` reads records without it, so a long range holds up
-//! no writer. A place that went stale in between (its block was rewritten) is looked up again.
+//! `plan` walks the index under the state lock; `Plan::finish` reads records without it. A record whose block was
+//! rewritten in between is looked up again.
 
 use std::sync::Arc;
 

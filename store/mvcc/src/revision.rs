@@ -1,4 +1,4 @@
-//! A change's place in history.
+//! Revisions: the position of a change in history.
 
 /// Transaction number and position within the transaction.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

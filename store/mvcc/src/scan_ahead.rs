@@ -1,5 +1,5 @@
-//! Scanning an engine on a thread of its own, ahead of whoever looks at what it finds: opening a large state is reading
-//! and checking in equal parts. Order and outcome are those of a plain scan.
+//! Read-ahead for engine scans on a separate thread, so that I/O and verification overlap. Results equal a plain
+//! scan's.
 
 use std::sync::mpsc::sync_channel;
 

@@ -1,4 +1,4 @@
-//! What a request must satisfy before it is proposed. Pure over the request.
+//! Validates requests before they are proposed.
 
 use std::collections::BTreeMap;
 

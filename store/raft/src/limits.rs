@@ -1,4 +1,4 @@
-//! Bounds of what a node has under way. What ends in `_MAX` is met by what others do.
+//! Limits on in-flight Raft data. Constants that end in `_MAX` can be reached by clients or peers.
 
 /// Messages to one follower that may be under way at once.
 pub const INFLIGHT_MESSAGES: usize = 256;

@@ -1,4 +1,4 @@
-//! What RawNode may ask of the log: recent entries from memory, older ones from the owner's log.
+//! RawNode's storage: recent entries from memory, older ones from the owner's log.
 
 use std::cell::Cell;
 use std::collections::VecDeque;

@@ -28,15 +28,15 @@ pub enum Role {
 /// Why a proposal was not taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    #[error("there is no leader, or it is handing over")]
+    #[error("no leader, or a leadership transfer is in progress")]
     NoLeader,
-    #[error("too much is waiting to be committed")]
+    #[error("too many uncommitted entries")]
     Busy,
 }
 
 /// Why a message was not taken; the sender is at fault.
 #[derive(Debug, thiserror::Error)]
-#[error("a Raft message cannot be taken: {what}")]
+#[error("cannot process a Raft message: {what}")]
 pub struct StepError {
     what: String,
 }

@@ -1,4 +1,4 @@
-//! Leases: the leader alone knows how long they last.
+//! Lease operations. Only the leader knows the remaining TTLs.
 
 use keelson_proto::etcd::authpb::permission::Type as Need;
 use keelson_proto::etcd::etcdserverpb as pb;

@@ -1,6 +1,6 @@
-//! The members a cluster begins with, as `--initial-cluster` and `--initial-advertise-peer-urls` name them.
+//! The initial members, from `--initial-cluster` and `--initial-advertise-peer-urls`.
 //!
-//! They are judged where a member has no data yet, and nowhere else: as in etcd, the flags of one that has may be old.
+//! As in etcd, the flags are validated only when the member has no data, because they may be stale afterwards.
 
 use std::net::{SocketAddr, ToSocketAddrs};
 

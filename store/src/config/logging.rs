@@ -1,4 +1,4 @@
-//! What etcd's flags of logging mean.
+//! Validates the logging flags.
 
 use keelson_base::logging::Output;
 
@@ -23,14 +23,14 @@ impl TryFrom<&Flags> for Logging {
             "warn" => "warn",
             "error" | "dpanic" | "panic" | "fatal" => "error",
             other => {
-                let what = "is no level: give debug, info, warn, error, panic or fatal";
+                let what = "must be debug, info, warn, error, panic or fatal";
                 return refuse("log-level", other, what);
             }
         };
         let json = match flags.log_format.as_str() {
             "" | "console" => false,
             "json" => true,
-            other => return refuse("log-format", other, "is no format: give console or json"),
+            other => return refuse("log-format", other, "must be console or json"),
         };
         let mut outputs = Vec::new();
         for output in flags.log_outputs.split(',').filter(|output| !output.is_empty()) {

@@ -1,4 +1,4 @@
-//! What the flags mean, checked once.
+//! Validates the flags into a member's configuration.
 
 pub mod initial;
 pub mod logging;
@@ -108,7 +108,7 @@ impl TryFrom<Flags> for Config {
         let joining = match flags.initial_cluster_state.as_str() {
             "new" => false,
             "existing" => true,
-            other => return refuse("initial-cluster-state", other, "give new or existing"),
+            other => return refuse("initial-cluster-state", other, "must be new or existing"),
         };
         if flags.heartbeat_interval == 0 || flags.election_timeout < 5 * flags.heartbeat_interval {
             let what = "must be at least five times --heartbeat-interval, which must be above 0";
@@ -174,7 +174,7 @@ impl TryFrom<Flags> for Config {
 
 fn options(flags: &Flags) -> Result<Options, ConfigError> {
     if flags.max_request_bytes > LONGEST_REQUEST_BYTES {
-        let what = format!("is more than members can tell each other: at most {LONGEST_REQUEST_BYTES}");
+        let what = format!("exceeds the peer protocol's limit of {LONGEST_REQUEST_BYTES}");
         return refuse("max-request-bytes", &flags.max_request_bytes.to_string(), what);
     }
     let keepalive = duration("grpc-keepalive-interval", &flags.grpc_keepalive_interval)?;
@@ -245,9 +245,7 @@ fn machines_roots() -> RootCertStore {
     let mut roots = RootCertStore::empty();
     let (taken, _) = roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     if taken == 0 {
-        tracing::warn!(
-            "this machine trusts no authority: without --peer-trusted-ca-file no https peer is reached"
-        );
+        tracing::warn!("no system CA certificates found: https peers require --peer-trusted-ca-file");
     }
     roots
 }
@@ -276,7 +274,7 @@ fn urls(flag: &'static str, text: &str, has_certificate: bool) -> Result<Vec<Str
             return refuse(
                 flag,
                 url,
-                "is https but there is no certificate: give the cert-file and key-file flags",
+                "is https but there is no certificate: set the cert-file and key-file flags",
             );
         }
         urls.push(url.to_owned());
@@ -290,12 +288,18 @@ fn open_gates(text: &str) -> Result<Vec<String>, ConfigError> {
     for pair in text.split(',').map(str::trim).filter(|pair| !pair.is_empty()) {
         let (gate, value) = pair.split_once('=').unwrap_or((pair, ""));
         if !FEATURE_GATES.contains(&gate) {
-            return refuse("feature-gates", text, format!("there is no gate {gate}"));
+            return refuse("feature-gates", text, format!("unknown feature gate {gate}"));
         }
         match switch(value) {
             Ok(true) => open.push(gate.to_owned()),
             Ok(false) => {}
-            Err(_) => return refuse("feature-gates", text, format!("give {gate}=true or {gate}=false")),
+            Err(_) => {
+                return refuse(
+                    "feature-gates",
+                    text,
+                    format!("must be {gate}=true or {gate}=false"),
+                );
+            }
         }
     }
     Ok(open)
@@ -358,7 +362,7 @@ fn compaction(mode: &str, retention: &str) -> Result<Compaction, ConfigError> {
             retention,
             "is not a number of revisions",
         ),
-        _ => refuse("auto-compaction-mode", mode, "give periodic or revision"),
+        _ => refuse("auto-compaction-mode", mode, "must be periodic or revision"),
     }
 }
 

@@ -1,4 +1,4 @@
-//! What the flags of TLS and authentication mean.
+//! Validates the TLS and authentication flags.
 
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
@@ -128,7 +128,7 @@ impl Side<'_> {
             (crl, self.crl.is_some()),
         ] {
             if wanted && self.ca.is_none() {
-                let what = format!("needs {ca_flag}: without it nobody's certificate would be asked for");
+                let what = format!("needs {ca_flag} to verify client certificates");
                 return refuse(flag, "true", what);
             }
         }
@@ -164,7 +164,7 @@ fn dial(flags: &Security, made: Option<&Automatic>) -> Result<Dial, ConfigError>
         (Some(cert), Some(key)) => Some((cert.clone(), key.clone())),
         (None, None) => None,
         (Some(file), None) | (None, Some(file)) => {
-            let what = "is one of two: give both the certificate and its key";
+            let what = "requires both a certificate and its key";
             return refuse("peer-client-cert-file", &file.display().to_string(), what);
         }
     };
@@ -208,7 +208,7 @@ fn offer(flags: &Security) -> Result<Offer, ConfigError> {
         "" => Ok(default),
         "TLS1.2" => Ok(2),
         "TLS1.3" => Ok(3),
-        _ => refuse(flag, text, "is not a version: give TLS1.2 or TLS1.3"),
+        _ => refuse(flag, text, "must be TLS1.2 or TLS1.3"),
     };
     let least = version("tls-min-version", &flags.tls_min_version, 2)?;
     let most = version("tls-max-version", &flags.tls_max_version, 3)?;
@@ -227,14 +227,14 @@ fn offer(flags: &Security) -> Result<Offer, ConfigError> {
         match suite_named(name).or_else(|| suite_named(&long)) {
             Some(suite) => suites.push(suite),
             None if SUITES_NOT_OFFERED.contains(&name.as_str()) => {}
-            None => return refuse("cipher-suites", name, "is no suite that etcd knows"),
+            None => return refuse("cipher-suites", name, "is not a known cipher suite"),
         }
     }
     if !names.is_empty() && (suites.is_empty() || least == 3) {
         let what = if least == 3 {
-            "choose suites of TLS 1.2, which --tls-min-version leaves out"
+            "applies only to TLS 1.2, which --tls-min-version disables"
         } else {
-            "name no suite that is safe to offer: give some of TLS_ECDHE_*_WITH_AES_*_GCM_* and \
+            "contains no supported suite: use TLS_ECDHE_*_WITH_AES_*_GCM_* or \
              TLS_ECDHE_*_WITH_CHACHA20_POLY1305_SHA256"
         };
         return refuse("cipher-suites", &flags.cipher_suites, what);
@@ -254,7 +254,7 @@ pub fn bcrypt_cost(asked: u32) -> u32 {
     tracing::warn!(
         asked,
         taken = BCRYPT_COST,
-        "--bcrypt-cost is out of its range, from 4 to 31"
+        "--bcrypt-cost must be between 4 and 31"
     );
     BCRYPT_COST
 }
@@ -274,11 +274,7 @@ pub fn jwt_options(flags: &Security) -> Result<Option<String>, ConfigError> {
     match (kind, options) {
         ("" | "simple", "") => Ok(None),
         ("jwt", options) => Ok(Some(options.to_owned())),
-        _ => refuse(
-            "auth-token",
-            text,
-            "is no kind of token: give simple, or jwt with its options",
-        ),
+        _ => refuse("auth-token", text, "must be simple, or jwt with its options"),
     }
 }
 
@@ -337,16 +333,16 @@ mod tests {
         let suites = offer(&format!("--cipher-suites={chosen}")).unwrap().suites;
         assert_eq!(suites.len(), 2);
         for (line, part) in [
-            ("--cipher-suites=TLS_NULL", "no suite that etcd knows"),
+            ("--cipher-suites=TLS_NULL", "not a known cipher suite"),
             (
                 "--cipher-suites=TLS_RSA_WITH_AES_128_CBC_SHA",
-                "no suite that is safe",
+                "no supported suite",
             ),
-            ("--tls-min-version=TLS1.1", "give TLS1.2 or TLS1.3"),
+            ("--tls-min-version=TLS1.1", "must be TLS1.2 or TLS1.3"),
             ("--tls-min-version=TLS1.3 --tls-max-version=TLS1.2", "above"),
             (
                 "--tls-min-version=TLS1.3 --cipher-suites=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
-                "leaves out",
+                "disables",
             ),
         ] {
             let refused = offer(line).unwrap_err().to_string();

@@ -31,7 +31,8 @@ pub fn arguments(path: &Path, names: &Names, passed_over: &mut PassedOver) -> Re
             passed_over.keys.push(name);
             continue;
         }
-        let value = shown(&name, &value, names).ok_or_else(|| wrong(format!("{name} is not one value")))?;
+        let value =
+            shown(&name, &value, names).ok_or_else(|| wrong(format!("{name} must be a scalar or a list")))?;
         arguments.push(format!("--{name}={value}"));
     }
     let (arguments, ignored) = normalize(arguments.into_iter())?;
@@ -44,7 +45,7 @@ pub fn arguments(path: &Path, names: &Names, passed_over: &mut PassedOver) -> Re
 fn flags(keys: &Mapping) -> Result<Vec<(String, Value)>, String> {
     let mut flags = Vec::new();
     for (key, value) in keys {
-        let key = key.as_str().ok_or("a key is not text")?.to_lowercase();
+        let key = key.as_str().ok_or("keys must be strings")?.to_lowercase();
         let prefixes = match key.as_str() {
             "client-transport-security" => ["", "client-"],
             "peer-transport-security" => ["peer-", "peer-"],
@@ -54,7 +55,7 @@ fn flags(keys: &Mapping) -> Result<Vec<(String, Value)>, String> {
             }
         };
         for (field, value) in value.as_mapping().into_iter().flatten() {
-            let field = field.as_str().ok_or("a key is not text")?.to_lowercase();
+            let field = field.as_str().ok_or("keys must be strings")?.to_lowercase();
             flags.push((of_section(prefixes, &field), value.clone()));
         }
     }

@@ -1,4 +1,4 @@
-//! etcd's flags: those that mean something here, and by `table` the others. `read` says where they come from.
+//! The implemented etcd flags and the subcommands. `table` lists the other flags; `read` merges their sources.
 
 mod environment;
 mod file;
@@ -43,7 +43,7 @@ pub enum Command {
         /// The data directory.
         dir: PathBuf,
     },
-    /// Makes a data directory for a new cluster from a snapshot file (ours or etcd's).
+    /// Creates a data directory for a new cluster from a kube-store or etcd snapshot.
     Restore(Restore),
     #[command(flatten)]
     Admin(crate::admin::Command),
@@ -57,7 +57,7 @@ pub struct Restore {
     /// Accepts a file without a hash, copied from a data directory of etcd.
     #[arg(long)]
     pub skip_hash_check: bool,
-    /// By how much the revision is raised, so that none is given twice that was given after the snapshot.
+    /// Raises the revision by N, so that revisions issued after the snapshot are not reused.
     #[arg(
         long,
         value_name = "N",
@@ -65,7 +65,7 @@ pub struct Restore {
         value_parser = clap::value_parser!(i64).range(0..=REVISION_BUMP_MAX)
     )]
     pub bump_revision: i64,
-    /// Takes everything up to the raised revision for compacted, so that watches begin anew; goes with --bump-revision.
+    /// Marks the raised revision as compacted, so that watchers list again. Required with --bump-revision.
     #[arg(long)]
     pub mark_compacted: bool,
 }
@@ -81,7 +81,7 @@ pub fn switch(text: &str) -> Result<bool, &'static str> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-        _ => Err("give true or false"),
+        _ => Err("must be true or false"),
     }
 }
 
@@ -100,33 +100,37 @@ pub struct Flags {
     /// Human-readable name of this member.
     #[arg(long, default_value = "default", global = true)]
     pub name: String,
-    /// Data directory; NAME.etcd when not given.
+    /// Data directory. Defaults to NAME.etcd.
     #[arg(long, value_parser = place, default_value = "", global = true)]
     pub data_dir: Place,
-    /// Directory of the log, if not in the data directory.
+    /// Directory for the write-ahead log, if not the data directory.
     #[arg(long, value_parser = place, default_value = "", global = true)]
     pub wal_dir: Place,
-    /// http://localhost:2379 when not given.
+    /// URLs to listen on for clients. Defaults to http://localhost:2379.
     #[arg(long)]
     pub listen_client_urls: Option<String>,
-    /// Where clients are told to come; must be given with --listen-client-urls.
+    /// Client URLs to advertise. Required with --listen-client-urls.
     #[arg(long)]
     pub advertise_client_urls: Option<String>,
+    /// URLs to listen on for peers.
     #[arg(long, default_value = "http://localhost:2380")]
     pub listen_peer_urls: String,
+    /// Peer URLs to advertise when the member is bootstrapped.
     #[arg(long, default_value = "http://localhost:2380", global = true)]
     pub initial_advertise_peer_urls: String,
-    /// NAME=URL pairs; NAME=<initial-advertise-peer-urls> when not given.
+    /// Initial members as NAME=URL pairs. Defaults to this member alone.
     #[arg(long, global = true)]
     pub initial_cluster: Option<String>,
     /// `new`, or `existing` to join as an added member.
     #[arg(long, default_value = "new")]
     pub initial_cluster_state: String,
+    /// Distinguishes clusters that are bootstrapped with the same members.
     #[arg(long, default_value = "etcd-cluster", global = true)]
     pub initial_cluster_token: String,
+    /// Additional URLs that serve only health and metrics.
     #[arg(long, default_value = "")]
     pub listen_metrics_urls: String,
-    /// More addresses for clients; etcd keeps them for HTTP alone.
+    /// Additional client URLs. Unlike in etcd, they also serve gRPC.
     #[arg(long, default_value = "")]
     pub listen_client_http_urls: String,
     #[command(flatten)]
@@ -134,68 +138,74 @@ pub struct Flags {
     /// Bytes of live data at which writes are refused; 0 means 2 GiB.
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
     pub quota_backend_bytes: i64,
+    /// Maximum number of operations in a transaction.
     #[arg(long, default_value_t = crate::limits::TXN_OPS_MAX)]
     pub max_txn_ops: usize,
+    /// Maximum request size in bytes.
     #[arg(long, default_value_t = crate::limits::REQUEST_BYTES_MAX)]
     pub max_request_bytes: usize,
-    /// Members that may be there without a vote.
+    /// Maximum number of non-voting members.
     #[arg(long, alias = "experimental-max-learners", default_value_t = LEARNERS_MAX)]
     pub max_learners: usize,
-    /// `periodic` or `revision`.
+    /// Unit of --auto-compaction-retention: `periodic` or `revision`.
     #[arg(long, default_value = "periodic")]
     pub auto_compaction_mode: String,
-    /// Hours or a duration (periodic), or a number of revisions; 0 turns it off.
+    /// History to keep: hours or a duration (periodic), or a number of revisions. 0 disables compaction.
     #[arg(long, default_value = "0")]
     pub auto_compaction_retention: String,
-    /// Entries after which a snapshot may be taken.
+    /// Minimum number of log entries between snapshots.
     #[arg(long, default_value_t = 10_000)]
     pub snapshot_count: u64,
-    /// Milliseconds.
+    /// Raft heartbeat interval in milliseconds.
     #[arg(long, default_value_t = 100)]
     pub heartbeat_interval: u64,
-    /// Milliseconds.
+    /// Raft election timeout in milliseconds.
     #[arg(long, default_value_t = 1000)]
     pub election_timeout: u64,
+    /// Uses Raft pre-vote, so that a rejoining member does not disrupt the leader.
     #[arg(long, value_parser = switch, num_args = 0..=1, default_value = "true", default_missing_value = "true", require_equals = true)]
     pub pre_vote: Switch,
+    /// Interval between watch progress notifications.
     #[arg(
         long,
         alias = "experimental-watch-progress-notify-interval",
         default_value = "10m"
     )]
     pub watch_progress_notify_interval: String,
-    /// Streams one connection may have open; never more than a limit of its own.
+    /// Maximum concurrent streams per connection, capped at 16384.
     #[arg(long, default_value_t = u32::MAX)]
     pub max_concurrent_streams: u32,
-    /// How long a connection may be silent before the client is asked whether it lives; 0 never asks.
+    /// Idle time before a client is pinged. 0 disables pings.
     #[arg(long, default_value = "2h")]
     pub grpc_keepalive_interval: String,
-    /// How long its answer may take.
+    /// Time to wait for a ping response before closing the connection.
     #[arg(long, default_value = "20s")]
     pub grpc_keepalive_timeout: String,
+    /// Serves the JSON gateway under /v3.
     #[arg(long, value_parser = switch, num_args = 0..=1, default_value = "true", default_missing_value = "true", require_equals = true)]
     pub enable_grpc_gateway: Switch,
-    /// Goes on as the only member, with what is in the data directory; the others are removed.
+    /// Removes all other members and keeps the local data. Use after permanent loss of quorum.
     #[arg(long, value_parser = switch, num_args = 0..=1, default_value = "false", default_missing_value = "true", require_equals = true)]
     pub force_new_cluster: Switch,
-    /// Refuses to serve when other members hold something else.
+    /// Refuses to start if the data hash differs from the peers'.
     #[arg(long, value_parser = switch, num_args = 0..=1, default_value = "false", default_missing_value = "true", require_equals = true)]
     pub experimental_initial_corrupt_check: Switch,
-    /// Refuses changes of members after which those that answer were no majority.
+    /// Rejects membership changes that would lose quorum.
     #[arg(long, value_parser = switch, num_args = 0..=1, default_value = "true", default_missing_value = "true", require_equals = true)]
     pub strict_reconfig_check: Switch,
-    /// `NAME=true` pairs, separated by commas; `InitialCorruptCheck` is the flag above.
+    /// Comma-separated NAME=true|false pairs. Only InitialCorruptCheck has an effect.
     #[arg(long, default_value = "")]
     pub feature_gates: String,
-    /// How often the leader compares what members hold; 0 never does.
+    /// Interval between the leader's corruption checks. 0 disables them.
     #[arg(long, alias = "experimental-corrupt-check-time", default_value = "0")]
     pub corrupt_check_time: String,
+    /// Log level: debug, info, warn, error, panic or fatal.
     #[arg(long, default_value = "info", global = true)]
     pub log_level: String,
-    /// `default`, `stderr`, `stdout` or files, separated by commas.
+    /// Comma-separated log destinations: `default`, `stderr`, `stdout` or files.
     #[arg(long, default_value = "default", global = true)]
     pub log_outputs: String,
-    /// `console`, or `json`.
+    /// Log format: `console` or `json`.
     #[arg(long, default_value = "console", global = true)]
     pub log_format: String,
     /// A YAML file that replaces all flags.

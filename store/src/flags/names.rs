@@ -1,4 +1,4 @@
-//! All names of flags: ours with their old ones, and those of etcd that are taken without meaning or refused.
+//! All flag names, including aliases and unimplemented etcd flags.
 
 use clap::CommandFactory;
 

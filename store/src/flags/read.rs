@@ -1,5 +1,5 @@
-//! Where flags come from, as in etcd: the environment counts where the command line is silent, and a config file stands
-//! for both. With a command, which etcd does not have, what is said beside it counts before the file.
+//! Flag precedence, as in etcd: the command line overrides the environment, and a config file replaces both. With a
+//! subcommand, the command line overrides the file.
 
 use std::iter::once;
 
@@ -25,7 +25,7 @@ impl PassedOver {
     pub fn warn(&self) {
         if !self.flags.is_empty() {
             let flags = self.flags.join(" ");
-            tracing::warn!(flags, "these flags of etcd have no meaning here");
+            tracing::warn!(flags, "these etcd flags have no effect");
         }
         if !self.variables.is_empty() {
             let variables = self.variables.join(" ");
@@ -33,10 +33,7 @@ impl PassedOver {
         }
         if !self.keys.is_empty() {
             let keys = self.keys.join(" ");
-            tracing::warn!(
-                keys,
-                "these keys of the config file are no flags, and passed over"
-            );
+            tracing::warn!(keys, "ignoring unknown keys in the config file");
         }
     }
 }

@@ -7,67 +7,79 @@ use super::{Place, Switch, place, switch};
 /// The flags, as they were given; `config::security` says what they mean.
 #[derive(Debug, Clone, Args)]
 pub struct Security {
+    /// Server certificate for client URLs. Reloaded when it changes.
     #[arg(long, value_parser = place, default_value = "")]
     pub cert_file: Place,
+    /// Private key for --cert-file.
     #[arg(long, value_parser = place, default_value = "")]
     pub key_file: Place,
+    /// CA bundle that verifies client certificates.
     #[arg(long, value_parser = place, default_value = "")]
     pub trusted_ca_file: Place,
+    /// Requires client certificates and uses their CN as the user name.
     #[arg(long, value_parser = switch, num_args = 0..=1, default_value = "false", default_missing_value = "true", require_equals = true)]
     pub client_cert_auth: Switch,
     /// Revoked client certificates, PEM or DER.
     #[arg(long, value_parser = place, default_value = "")]
     pub client_crl_file: Place,
-    /// Names of which a client's certificate must have one.
+    /// Accepts only client certificates that are valid for one of these hostnames.
     #[arg(long, default_value = "")]
     pub client_cert_allowed_hostname: String,
-    /// Serves clients with a certificate of its own making unless one is given.
+    /// Generates a self-signed certificate if --cert-file is not set.
     #[arg(long, value_parser = switch, num_args = 0..=1, default_value = "false", default_missing_value = "true", require_equals = true)]
     pub auto_tls: Switch,
+    /// Certificate for peer connections. Reloaded when it changes.
     #[arg(long, value_parser = place, default_value = "")]
     pub peer_cert_file: Place,
+    /// Private key for --peer-cert-file.
     #[arg(long, value_parser = place, default_value = "")]
     pub peer_key_file: Place,
+    /// CA bundle that verifies peer certificates.
     #[arg(long, value_parser = place, default_value = "")]
     pub peer_trusted_ca_file: Place,
+    /// Requires a certificate from connecting peers.
     #[arg(long, value_parser = switch, num_args = 0..=1, default_value = "false", default_missing_value = "true", require_equals = true)]
     pub peer_client_cert_auth: Switch,
-    /// Certificate shown to peers, if not --peer-cert-file.
+    /// Certificate for outgoing peer connections. Defaults to --peer-cert-file.
     #[arg(long, value_parser = place, default_value = "")]
     pub peer_client_cert_file: Place,
+    /// Private key for --peer-client-cert-file.
     #[arg(long, value_parser = place, default_value = "")]
     pub peer_client_key_file: Place,
     /// Revoked peer certificates, PEM or DER.
     #[arg(long, value_parser = place, default_value = "")]
     pub peer_crl_file: Place,
-    /// Common names of which a peer's certificate must have one.
+    /// Accepts only peer certificates with one of these common names.
     #[arg(long, default_value = "")]
     pub peer_cert_allowed_cn: String,
-    /// Names of which a peer's certificate must have one.
+    /// Accepts only peer certificates that are valid for one of these hostnames.
     #[arg(long, default_value = "")]
     pub peer_cert_allowed_hostname: String,
-    /// Takes peers whose certificates are for other addresses than they come from.
+    /// Accepts peer certificates that have no SAN for the peer's address.
     #[arg(long, alias = "peer-skip-client-san-verification", value_parser = switch, num_args = 0..=1, default_value = "false", default_missing_value = "true", require_equals = true)]
     pub experimental_peer_skip_client_san_verification: Switch,
-    /// Speaks TLS between members with certificates of their own making unless some are given.
+    /// Generates a self-signed certificate if --peer-cert-file is not set.
     #[arg(long, value_parser = switch, num_args = 0..=1, default_value = "false", default_missing_value = "true", require_equals = true)]
     pub peer_auto_tls: Switch,
-    /// Years for which certificates of its own making are valid.
+    /// Validity of generated certificates in years.
     #[arg(long, default_value_t = 1)]
     pub self_signed_cert_validity: u32,
-    /// Suites offered in TLS 1.2, by Go's names; all without known weakness when not given.
+    /// TLS 1.2 cipher suites, by their Go names. Defaults to all supported suites.
     #[arg(long, default_value = "")]
     pub cipher_suites: String,
+    /// Minimum TLS version: TLS1.2 or TLS1.3.
     #[arg(long, default_value = "TLS1.2")]
     pub tls_min_version: String,
+    /// Maximum TLS version: TLS1.2 or TLS1.3.
     #[arg(long, default_value = "")]
     pub tls_max_version: String,
     /// `simple`, or `jwt,pub-key=FILE,priv-key=FILE,sign-method=NAME,ttl=DURATION`.
     #[arg(long, default_value = "simple")]
     pub auth_token: String,
-    /// Seconds a simple token lives without use.
+    /// Seconds after which an unused simple token expires.
     #[arg(long, default_value_t = 300)]
     pub auth_token_ttl: u64,
+    /// bcrypt cost for password hashes, from 4 to 31.
     #[arg(long, default_value_t = 10)]
     pub bcrypt_cost: u32,
 }

@@ -1,4 +1,4 @@
-//! Flags of etcd that are not ours: those that change nothing here, and those that would.
+//! Unimplemented etcd flags: ignored with a warning, or refused.
 
 /// Taken and named in a warning, so that an existing unit or manifest works unchanged.
 pub const WITHOUT_MEANING: &[&str] = &[
@@ -120,7 +120,7 @@ pub const REFUSED: &[Refused] = &[
     refused(
         "host-whitelist",
         &["*"],
-        "leave it out and let --listen-client-urls name the addresses",
+        "remove it and restrict addresses with --listen-client-urls",
     ),
     refused("discovery", &[], LIST),
     refused("discovery-token", &[], LIST),
@@ -128,10 +128,10 @@ pub const REFUSED: &[Refused] = &[
     refused("discovery-proxy", &[], LIST),
     refused("discovery-srv", &[], LIST),
     refused("discovery-srv-name", &[], LIST),
-    refused("proxy", &["off"], "leave it out: members do not act as proxies"),
+    refused("proxy", &["off"], "remove it: proxy mode is not implemented"),
 ];
 
-const LIST: &str = "leave it out and name the members in --initial-cluster";
+const LIST: &str = "remove it and list the members in --initial-cluster";
 
 /// Suites that etcd takes and that are never offered here: broken ones, ones without forward secrecy, and those of TLS 1.3,
 /// which Go does not choose by name either.

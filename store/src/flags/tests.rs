@@ -1,4 +1,4 @@
-//! What is read from command lines, environments and config files, beside what etcd makes of the same.
+//! Tests of command lines, environment variables and config files.
 
 use super::*;
 

@@ -1,5 +1,4 @@
-//! Commands that came together, cut into Raft's messages: each message costs a round to every member, and a very long one
-//! would hold up what comes after it.
+//! Packs commands into Raft messages: few, to save round trips, and bounded, to avoid delaying later ones.
 
 use crate::limits::PROPOSAL_BYTES;
 

@@ -41,7 +41,7 @@ impl Member {
         if to != 0 && self.node.transferring().is_none() {
             tracing::info!(
                 to = format!("{to:x}"),
-                "this member is to be removed: handing leadership over"
+                "transferring leadership before this member is removed"
             );
             self.node.transfer_leader(to);
         }

@@ -1,8 +1,8 @@
-//! `--force-new-cluster`: a member goes on alone with what it has, when the others are lost for good.
+//! `--force-new-cluster`: turns a member into a single-member cluster after permanent loss of quorum.
 //!
-//! Everything in its log is taken for committed, also what no majority has acknowledged; what only the others had is
-//! lost. The others are removed, so that they are turned away should they come back. What results is a snapshot behind
-//! which the log starts over: a crash before it is written changes nothing, one after it leaves the rest to `open`.
+//! Its whole log counts as committed; entries that only other members had are lost. The others are removed, so they
+//! are rejected if they return. The result is written as a snapshot: a crash before that changes nothing, and after
+//! that `open` completes the work.
 
 use std::sync::Arc;
 
@@ -72,7 +72,8 @@ pub fn force_new_cluster(
     wal.reset(keelson_store_raft::encode(&hard_state).into(), index)?;
     tracing::warn!(
         member = format!("{own:x}"),
-        "this member is the only one of its cluster from now on: start it without --force-new-cluster, and add others"
+        "forced a new single-member cluster: remove --force-new-cluster before the next start, then add \
+         members"
     );
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! What a member and its cluster are: written once, at the head of every log segment.
+//! The bootstrap record: member and cluster identity, repeated at the start of each log segment.
 
 use keelson_proto::etcd::etcdserverpb as pb;
 use keelson_store_raft::{ConfState, HardState, SnapshotBase};

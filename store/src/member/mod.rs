@@ -1,7 +1,7 @@
-//! One member: Raft node, log and state, driven by whoever holds it. No threads, no sockets, no clock.
+//! One member's Raft node, log and state, without threads, sockets or a clock.
 //!
-//! `Member::process` does, in this order, what safety needs: send what may go before durability, append and fsync, send
-//! the rest, apply, answer. `driver` runs it on a thread of its own; a simulation runs many of them in one thread.
+//! Safety depends on the order in `Member::process`: send messages that need no durability, append and fsync, send
+//! the rest, apply, respond. `driver` runs it on a thread; the simulation runs many on one.
 
 mod batch;
 mod change;
@@ -61,7 +61,8 @@ pub enum Fatal {
     )]
     OldDisk { last: u64, acknowledged: u64 },
     #[error(
-        "entry {index} of the log is not a command: {what}; the member runs another version or its log is damaged"
+        "cannot apply log entry {index}: {what}. Upgrade this member to the version of its peers; if the \
+         versions match, its log is damaged"
     )]
     Command { index: u64, what: String },
 }
@@ -250,7 +251,7 @@ impl Member {
             },
             Input::SnapshotLost(index) => {
                 if self.node.lose_snapshot(index) {
-                    tracing::error!(index, "the snapshot is damaged or gone: another one is written");
+                    tracing::error!(index, "the snapshot is damaged or missing; writing a new one");
                 }
             }
             Input::LeaseRenew(id, answer) if self.is_leader() => self.read(Read::Renewal(id, answer)),

@@ -1,8 +1,8 @@
-//! Opening a data directory: what is there, whether it can be trusted, and what is refused.
+//! Opens and verifies a data directory.
 //!
-//! Log and snapshots are the truth. The engine's content is used when it checks and the log continues it; otherwise it
-//! is thrown away and refilled from the newest snapshot and the log. What cannot be read for a cause that may pass, such
-//! as too many open files, is not taken for damage: the start ends and changes nothing.
+//! The log and snapshots are authoritative. The engine's content is used if it verifies and the log continues from
+//! it; otherwise it is rebuilt. A transient error, such as too many open files, fails the start and changes
+//! nothing.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -87,8 +87,7 @@ pub enum OpenError {
     #[error(transparent)]
     Fatal(#[from] Fatal),
     #[error(
-        "{}: this member has been removed from its cluster, so it cannot go on alone: take the directory of one that \
-         has not",
+        "{}: this member has been removed from its cluster; use --force-new-cluster on a remaining member",
         path.display()
     )]
     Removed { path: PathBuf },
@@ -119,7 +118,7 @@ pub(super) fn unless_damaged<T>(read: Result<T, ReadError>) -> Result<Option<T>,
     match read {
         Ok(read) => Ok(Some(read)),
         Err(error) if error.is_damage() => {
-            tracing::warn!(%error, "what is damaged is not used");
+            tracing::warn!(%error, "ignoring damaged data");
             Ok(None)
         }
         Err(error) => Err(error),
@@ -172,7 +171,7 @@ pub fn open(disk: &Arc<dyn Disk>, engines: &dyn Engines, layout: &Layout) -> Res
     if recovered.cut_bytes > 0 {
         tracing::warn!(
             bytes = recovered.cut_bytes,
-            "cut an incomplete write from the end of the log"
+            "truncated an incomplete write at the end of the log"
         );
     }
     let mut wal = recovered.wal;
@@ -309,7 +308,7 @@ fn open_state(
             tracing::warn!(
                 applied,
                 first = wal.first_index(),
-                "the applied state does not fit the log"
+                "the applied state does not match the log"
             );
         }
     }
@@ -637,6 +636,6 @@ mod tests {
         let length = open.metadata().unwrap().len();
         open.set_len(length - snapshot::SEAL_BYTES).unwrap();
         let refused = load().unwrap_err().to_string();
-        assert!(refused.contains("checksum, is missing"), "{refused}");
+        assert!(refused.contains("checksum is missing"), "{refused}");
     }
 }

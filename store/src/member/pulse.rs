@@ -1,5 +1,5 @@
-//! Whether the member's thread goes round. It ends requests that take too long itself, but not while it waits for a disk
-//! that does not answer: then a `Watchdog` elsewhere notices, and whoever waits for the thread is told by its `Pulse`.
+//! Detects a Raft thread that is blocked on disk I/O and therefore cannot time out its own requests. `Watchdog`
+//! notices the stall and `Pulse` notifies the waiters.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 

@@ -1,4 +1,4 @@
-//! What a member's thread shares with everyone who serves requests.
+//! State shared between the Raft thread and request handlers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -324,9 +324,7 @@ impl Shared {
             return;
         }
         if !was_silent {
-            tracing::error!(
-                "the member waits for its disk and does not answer: requests are refused until it goes on"
-            );
+            tracing::error!("disk I/O is stalled; rejecting requests until it resumes");
         }
         self.leading.store(false, Ordering::SeqCst);
         self.leader.send_if_modified(|leader| std::mem::take(leader) != 0);

@@ -1,4 +1,4 @@
-//! What a member does with its inputs: propose, append, send, apply, answer.
+//! Processes a member's inputs: propose, append, send, apply, respond.
 
 use std::fmt::Display;
 use std::time::Instant;
@@ -229,12 +229,12 @@ impl Member {
             self.engine_behind = !self.keeper.wait();
             if self.engine_behind {
                 let rest = Rest::Committed { messages, committed };
-                self.stall(rest, &"the state engine is far behind and cannot be written");
+                self.stall(rest, &"the storage engine is lagging and cannot be written");
                 return Ok(());
             }
         }
         if self.shared.set_disk_full(false) {
-            tracing::info!("the disk has room again: writes are taken");
+            tracing::info!("disk space is available again; accepting writes");
         }
         self.transport.send(messages);
         self.apply(committed)?;
@@ -244,7 +244,7 @@ impl Member {
 
     fn stall(&mut self, rest: Rest, error: &dyn Display) {
         if !self.shared.set_disk_full(true) {
-            tracing::error!(%error, "the disk is full: writes are refused until there is room");
+            tracing::error!(%error, "the disk is full; rejecting writes until space is freed");
         }
         self.stalled = Some(Stalled {
             rest,
@@ -344,7 +344,7 @@ impl Member {
         tracing::info!(
             index = base.index,
             term = base.term,
-            "taking over a snapshot from the leader"
+            "installing a snapshot from the leader"
         );
         let state = ready.hard_state.as_ref().map(keelson_store_raft::encode);
         let state = state.map_or_else(|| self.node.log().wal.state().clone(), Bytes::from);
@@ -422,9 +422,7 @@ impl Member {
                 self.note_lease(&outcome, revoked.filter(|_| outcome.is_ok()));
                 Ok((id, outcome))
             }
-            EntryType::EntryConfChange => {
-                Err(wrong("it is a configuration change of the old kind".to_owned()))
-            }
+            EntryType::EntryConfChange => Err(wrong("unsupported version 1 configuration change".to_owned())),
             EntryType::EntryConfChangeV2 => self.apply_change(state, &entry),
         }
     }
@@ -467,14 +465,14 @@ impl Member {
             let shared = self.shared.clone();
             self.lessor
                 .promote(shared.state.read().leases(), self.now_ms, extend_ms);
-            tracing::info!(term = self.node.term(), "this member leads");
+            tracing::info!(term = self.node.term(), "became leader");
         }
         if !leading && self.led_term.is_some() {
             self.lessor.demote();
             tracing::info!(
                 term = self.node.term(),
                 leader = self.node.leader(),
-                "this member no longer leads"
+                "lost leadership"
             );
         }
         self.led_term = led_term;
@@ -484,7 +482,7 @@ impl Member {
             if to != 0 {
                 tracing::warn!(
                     to = format!("{to:x}"),
-                    "the disk is slow: handing leadership over"
+                    "the disk is slow; transferring leadership"
                 );
                 self.node.transfer_leader(to);
             }

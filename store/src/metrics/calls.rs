@@ -1,7 +1,4 @@
-//! gRPC's calls by method: how many began, what came of them, and how long they took, under the names of Go's library.
-//!
-//! Every method and code is shown from the start. A method's counts are found once per call by its name, or, for the calls
-//! of KV, without looking for them.
+//! Per-method gRPC metrics, named as in go-grpc-prometheus. Every method and code is exported from startup.
 
 use std::fmt;
 use std::sync::Arc;

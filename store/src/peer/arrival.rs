@@ -1,10 +1,7 @@
-//! Snapshots that other members send, as they arrive: the file in pieces, continued where it broke off.
+//! Receives snapshots from peers in chunks, resuming interrupted transfers.
 //!
-//! What has come is kept under a name with index and term. When all of it is here and its hash is right, it gets its final
-//! name, and only then Raft is shown the message: it never sees a snapshot whose file is not here.
-//!
-//! One snapshot arrives at a time. A leader that begins anew ends what it began before, and a later leader what an earlier
-//! one sends; what came of another snapshot is removed. So the disk holds one part at most, and none when it has no room.
+//! A file gets its final name once it is complete and verified; only then does Raft see the message. A newer
+//! transfer cancels the running one, so the disk holds at most one partial file, and none when it is full.
 
 use std::fs::File;
 use std::io::Write;
@@ -81,8 +78,7 @@ impl Part {
         let (left, free) = (size - bytes, RealDisk.free_bytes(dir)?);
         if free < left.saturating_add(DISK_RESERVE_BYTES) {
             std::fs::remove_file(&path)?;
-            let what =
-                format!("there is no room for the snapshot: {left} bytes are to come, {free} are free");
+            let what = format!("not enough disk space for the snapshot: {left} bytes needed, {free} free");
             return Err(std::io::Error::new(std::io::ErrorKind::StorageFull, what));
         }
         Ok(Self {
@@ -129,12 +125,12 @@ pub(super) async fn receive(
     let metadata = message.get_snapshot().get_metadata();
     let path = snapshot::path(&inner.snapshots, metadata.term, metadata.index);
     let Some(ended) = inner.arrivals.begin(message.term) else {
-        welcome.refused = "a later leader has sent a snapshot".to_owned();
+        welcome.refused = "superseded by a snapshot from a newer leader".to_owned();
         return frame::write(&mut stream, &welcome).await;
     };
     let part = tokio::select! {
         part = take(&mut stream, inner, snapshot::part(&path), hello.size, &mut welcome) => part?,
-        _ = ended => return Err(std::io::Error::other("another transfer of a snapshot has begun")),
+        _ = ended => return Err(std::io::Error::other("superseded by another snapshot transfer")),
     };
     let finished = tokio::task::spawn_blocking(move || part.finish(&path));
     let outcome = finished.await.map_err(std::io::Error::other)?;
@@ -159,7 +155,7 @@ async fn take(
     let mut part = match Part::open(path, size, turn) {
         Ok(part) => part,
         Err(error) => {
-            tracing::error!(%error, "cannot take the leader's snapshot: this member stays behind until that is possible");
+            tracing::error!(%error, "cannot receive the leader's snapshot; this member lags until a retry succeeds");
             welcome.refused = error.to_string();
             frame::write(stream, welcome).await?;
             return Err(error);

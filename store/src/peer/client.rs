@@ -1,4 +1,4 @@
-//! Our side of the stream to one peer.
+//! The outgoing stream to one peer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -139,8 +139,8 @@ pub(super) fn prepare(tcp: &TcpStream) -> std::io::Result<()> {
 }
 
 /// What is said of a peer that speaks something else.
-const NO_MEMBER: &str = "no kube-store answers there; if it is etcd: the two form no cluster together, so all members move at once, \
-                         by `etcdctl snapshot save` and `kube-store restore`";
+const NO_MEMBER: &str = "the peer is not a kube-store. etcd and kube-store cannot share a cluster: migrate all members at \
+ once with `etcdctl snapshot save` and `kube-store restore`";
 
 /// Whether an attempt failed because nobody listens there.
 pub fn is_absent(error: &std::io::Error) -> bool {
@@ -194,9 +194,9 @@ pub(super) async fn run(inner: Arc<Inner>, id: u64, urls: Vec<String>, mut queue
                     if is_removal && !*inner.shared.removed.borrow() {
                         tracing::warn!(
                             peer = format!("{id:x}"),
-                            "this member has a leader, or had one just now, so it goes on. If that peer was started \
-                            with --force-new-cluster by mistake, end it, remove it with `etcdctl member remove \
-                            {id:x}` and add it again with an empty data directory"
+                            "ignoring the peer's removal notice because this member recently had a leader. If the peer was \
+                             started with --force-new-cluster by mistake, stop it, remove it with `etcdctl member remove {id:x}` \
+                             and add it again with an empty data directory"
                         );
                     }
                 }
@@ -301,7 +301,7 @@ mod tests {
         let dialer = Dialer::new(None, Default::default());
         let refused = introduce(&dialer, &[url], None).await.unwrap_err();
         assert!(
-            refused.to_string().contains("the two form no cluster together"),
+            refused.to_string().contains("cannot share a cluster"),
             "{refused}"
         );
     }

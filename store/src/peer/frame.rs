@@ -1,4 +1,4 @@
-//! The bytes between members: a length and a message each. Numbers are big-endian.
+//! Peer protocol framing: a big-endian length, then a message.
 
 use bytes::{Buf, Bytes, BytesMut};
 use keelson_proto::etcd::etcdserverpb as pb;

@@ -1,5 +1,4 @@
-//! What members hold, told by a hash. Each question has a stream of its own: the answer may take long, and Raft's messages must
-//! not wait for it.
+//! Fetches peers' data hashes, each on its own stream so that Raft messages are not delayed.
 
 use std::time::Duration;
 
@@ -27,7 +26,7 @@ pub async fn hashes(
         let hash = fetch(dialer, own, member, revision).await;
         let hash = hash.inspect_err(|error| {
             let member = format!("{:x}", member.id);
-            tracing::warn!(member, revision, %error, "a member's content cannot be compared");
+            tracing::warn!(member, revision, %error, "cannot fetch a member's hash");
         });
         Some((member.id, hash.ok()?))
     });

@@ -1,4 +1,4 @@
-//! The peer port: takes streams of other members.
+//! Accepts streams on the peer port.
 
 use std::time::Duration;
 

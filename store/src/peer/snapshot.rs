@@ -1,5 +1,5 @@
-//! Snapshots for other members: the file in pieces, on a stream of its own, continued where it broke off. `arrival` is the
-//! other end.
+//! Sends snapshots to peers in chunks on a separate stream, resuming interrupted transfers. `arrival` receives
+//! them.
 
 use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Members' streams over real connections. What a member's thread would do, the tests do.
+//! Tests of peer streams over real connections, without a Raft thread.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::mpsc::Receiver;
@@ -350,7 +350,7 @@ async fn a_snapshot_that_is_sent_again_ends_its_first_transfer() {
     assert!(ended.is_err());
     assert_eq!(std::fs::read(follower.path()).unwrap(), whole);
     let (_, welcome) = follower.offer(5, whole.len() as u64).await;
-    assert!(welcome.refused.contains("later leader"), "{}", welcome.refused);
+    assert!(welcome.refused.contains("newer leader"), "{}", welcome.refused);
     while !matches!(leader.next().await, Input::SnapshotSent(2, true)) {}
     let told = leader.inputs.try_iter();
     assert_eq!(

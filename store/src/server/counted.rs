@@ -1,4 +1,4 @@
-//! Calls that end with their answer's last trailer: the count of what came of them goes along with the body.
+//! Records each gRPC call's status code when its response ends.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What is not gRPC: /health, /livez, /readyz, /version, /metrics and the JSON gateway.
+//! Plain HTTP routes: /health, /livez, /readyz, /version, /metrics and the JSON gateway.
 
 use ::http::{Request, Response, StatusCode, header};
 use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! Cluster: members come, are promoted, and go.
+//! The Cluster service: adds, promotes, updates and removes members.
 
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -176,7 +176,7 @@ impl ClusterService {
             tracing::warn!(
                 %error,
                 silent = silent.join(" "),
-                "refused a change of members that could cost the majority"
+                "rejected a membership change that could lose quorum"
             );
         })
     }

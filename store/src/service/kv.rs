@@ -1,4 +1,4 @@
-//! KV: its calls by name, from a message's bytes to an answer.
+//! The KV service: decodes and dispatches its calls.
 
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
-//! Lock, and the queue of owners that elections use too.
+//! The Lock service, and the wait queue that elections share.
 //!
-//! Owners of a name are the keys below it; the one created first holds it. Everyone waits for the one before.
+//! Contenders are the keys under the lock's name. The oldest holds the lock; each other waits for its predecessor.
 
 use std::sync::Arc;
 
@@ -162,7 +162,7 @@ impl Drop for Waited {
         runtime.spawn(async move {
             let caller = as_of_now(&api, &caller);
             if let Err(error) = leave(&api, &caller, key, revision).await {
-                tracing::warn!(%error, "a client gave up waiting, and its place in the queue is left");
+                tracing::warn!(%error, "cannot remove the queue entry of a cancelled lock request");
             }
         });
     }

@@ -56,7 +56,7 @@ impl RangeBody {
         });
         let length = fields.encoded_len() + pairs.sum::<usize>();
         let prefix = u32::try_from(length).map_err(|_| {
-            Status::resource_exhausted("the answer is longer than gRPC can send; set a limit")
+            Status::resource_exhausted("the response exceeds gRPC's maximum message size; set a limit")
         })?;
         let mut head = BytesMut::with_capacity((PREFIX_BYTES + length).min(PIECE_BYTES));
         head.put_u8(0);

@@ -1,5 +1,4 @@
-//! Unary gRPC calls of the service that is asked most, without what a general server needs for them: a request is one
-//! message with its prefix, an answer is one piece and its trailers.
+//! Message framing for the KV service's unary calls, which lets range responses be streamed.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -96,7 +95,9 @@ pub fn decode<M: Message + Default>(mut prefixed: Bytes) -> Result<M, Status> {
     }
     prefixed.advance(PREFIX_BYTES);
     if prefixed.len() != length {
-        return Err(Status::internal("a unary request is one whole message"));
+        return Err(Status::internal(
+            "a unary request must contain exactly one message",
+        ));
     }
     M::decode(prefixed).map_err(|error| Status::internal(error.to_string()))
 }

@@ -1,5 +1,4 @@
-//! The stream of a Watch call: `Watches` with a client's requests and a clock, and no task of its own (the connection
-//! polls it).
+//! The response stream of a Watch call: connects `Watches` to the client's requests and a timer.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,8 +1,7 @@
-//! Whether a certificate that the authority has signed is let in: by its names, by where it comes from, and unless it
-//! is on a list of revoked ones.
+//! Checks a CA-verified certificate against allowed names, the peer's address and the revocation list.
 //!
-//! The list is read for every connection, as etcd does, so that a replaced one counts at once; one that cannot be read
-//! lets nobody in. Its signature is not checked, as in etcd: who may write the file may also replace the authority.
+//! As in etcd, the list is read for every connection and its signature is not verified. If it is unreadable, all
+//! connections are rejected.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -36,7 +35,7 @@ pub struct Admission {
 /// Why a certificate is not let in.
 #[derive(Debug, thiserror::Error)]
 pub enum Refusal {
-    #[error("the certificate of {subject} has none of the names that are allowed")]
+    #[error("the certificate of {subject} has no allowed CN or hostname")]
     Name { subject: String },
     #[error("the certificate of {subject} (serial {serial}) is revoked by {}", list.display())]
     Revoked {
@@ -44,15 +43,15 @@ pub enum Refusal {
         serial: String,
         list: PathBuf,
     },
-    #[error("the certificate of {subject} is not for {address}, from where it comes")]
+    #[error("the certificate of {subject} has no SAN for peer address {address}")]
     Elsewhere { subject: String, address: IpAddr },
-    #[error("cannot read the revocation list {}: nobody is let in without it", list.display())]
+    #[error("cannot read the revocation list {}; rejecting all connections", list.display())]
     List {
         list: PathBuf,
         #[source]
         source: std::io::Error,
     },
-    #[error("the revocation list {} is neither PEM nor DER: nobody is let in without it", list.display())]
+    #[error("the revocation list {} is neither PEM nor DER; rejecting all connections", list.display())]
     NoList { list: PathBuf },
     #[error("a certificate cannot be read")]
     Certificate,

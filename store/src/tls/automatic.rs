@@ -1,6 +1,4 @@
-//! `--auto-tls` and `--peer-auto-tls`: a certificate of the member's own making, as files, kept over restarts.
-//!
-//! It encrypts and proves nothing: clients and peers cannot verify it.
+//! `--auto-tls` and `--peer-auto-tls`: persistent self-signed certificates, which encrypt but do not authenticate.
 
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
@@ -14,7 +12,7 @@ use time::Duration;
 /// Why none could be made.
 #[derive(Debug, thiserror::Error)]
 pub enum AutomaticError {
-    #[error("cannot make a certificate for {hosts:?}")]
+    #[error("cannot generate a certificate for {hosts:?}")]
     Make {
         hosts: Vec<String>,
         #[source]
@@ -66,7 +64,7 @@ impl Automatic {
         tracing::warn!(
             certificate = %cert.display(),
             years = self.years,
-            "made a certificate that nobody can verify"
+            "generated a self-signed certificate"
         );
         Ok(())
     }

@@ -1,7 +1,4 @@
-//! TLS of the listeners: what a handshake offers, and who is let in after it.
-//!
-//! A certificate must be signed by the flags' authority (`ServerTls`); beyond that `Admission` judges it. Left out: the
-//! files themselves, which `keelson_base::tls` follows.
+//! Listener TLS: CA verification (`ServerTls`), then `Admission`. `keelson_base::tls` reloads the files.
 
 mod admission;
 pub mod automatic;

@@ -368,10 +368,7 @@ fn a_state_engine_that_found_the_disk_full_is_opened_anew() -> anyhow::Result<()
     disk.relieve()?;
     eventually(RECOVER, save).with_context(|| cluster.tails())?;
     let text = cluster.members[0].log_text();
-    ensure!(
-        text.contains("starts over, to open the state engine anew"),
-        "{text}"
-    );
+    ensure!(text.contains("restarting to reopen the storage engine"), "{text}");
     let all = pb::RangeRequest {
         key: "key".into(),
         range_end: "kez".into(),

@@ -147,7 +147,7 @@ fn clients_certificates_may_be_revoked_and_must_have_an_allowed_name() -> anyhow
     ensure!(
         cluster.members[0]
             .log_text()
-            .contains("none of the names that are allowed")
+            .contains("no allowed CN or hostname")
     );
     // A new list counts at once.
     authority.revoke(&[bob.serial])?;
@@ -193,8 +193,8 @@ fn a_peer_needs_an_allowed_name_and_its_own_address() -> anyhow::Result<()> {
     start(&mut cluster, 1, &[])?;
     serves(&cluster, 0, &[])?;
     for (pair, said) in [
-        (&named, "none of the names that are allowed"),
-        (&elsewhere, "from where it comes"),
+        (&named, "no allowed CN or hostname"),
+        (&elsewhere, "no SAN for peer address"),
     ] {
         start(&mut cluster, 2, &shows(pair))?;
         eventually(SERVE, || {

@@ -132,7 +132,7 @@ fn a_leader_whose_disk_stalls_gives_its_office_away() -> anyhow::Result<()> {
     written.abort();
     let text = cluster.members[0].log_text();
     ensure!(
-        text.contains("the disk is slow: handing leadership over"),
+        text.contains("the disk is slow; transferring leadership"),
         "{text}"
     );
     cluster.stop_all()
@@ -253,7 +253,7 @@ fn a_leader_that_ends_hands_over_and_writes_go_on() -> anyhow::Result<()> {
         ensure!(longest < ELECTION * 3 / 4, "a write took {longest:?}");
     }
     let text = cluster.members[old].log_text();
-    ensure!(text.contains("handed leadership over"), "{text}");
+    ensure!(text.contains("transferred leadership"), "{text}");
     cluster.stop_all()
 }
 
@@ -424,7 +424,7 @@ fn a_leader_whose_own_snapshot_is_damaged_writes_another() -> anyhow::Result<()>
     .with_context(|| cluster.tails())?;
     let text = cluster.members[0].log_text();
     ensure!(
-        text.contains("the snapshot is damaged or gone: another one is written"),
+        text.contains("the snapshot is damaged or missing; writing a new one"),
         "{text}"
     );
     cluster.stop_all()

@@ -148,7 +148,7 @@ fn a_directory_of_etcd_is_left_alone_and_taken_over_by_what_its_refusal_says() -
     let ended = ours.members[0].wait(SERVE)?.context("it runs on")?;
     let text = ours.members[0].log_text();
     for part in [
-        "is a data directory of etcd: it is well",
+        "is a data directory of etcd, which",
         "`etcdctl snapshot save FILE`",
         "`kube-store restore FILE --data-dir NEW`",
         "--skip-hash-check",

@@ -274,7 +274,7 @@ fn ours_saved_by_etcdctl_is_restored_under_new_names_and_again_from_our_own_snap
         .err()
         .context("a member was overwritten")?;
     ensure!(
-        format!("{refused:#}").contains("holds a member already"),
+        format!("{refused:#}").contains("already contains a member"),
         "{refused:#}"
     );
     let mut bytes = std::fs::read(&file)?;

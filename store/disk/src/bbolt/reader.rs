@@ -101,7 +101,7 @@ impl Reader {
 
     fn walk(&self, page: u64, depth: usize, visit: &mut VisitElement<'_>) -> Result<(), DiskError> {
         if depth > DEPTH_MAX || page < 2 || page >= self.pages {
-            return Err(self.damaged(page, "a page number points nowhere"));
+            return Err(self.damaged(page, "page number out of range"));
         }
         let mut head = [0; HEADER_BYTES];
         let place = page * self.page_bytes;
@@ -110,7 +110,7 @@ impl Reader {
         let length = (u64::from(overflow) + 1) * self.page_bytes;
         let id_matches = u64_at(&head, 0) == Some(page);
         if !id_matches || length > PAGE_RUN_BYTES_MAX || page + u64::from(overflow) >= self.pages {
-            return Err(self.damaged(page, "a page header is wrong"));
+            return Err(self.damaged(page, "invalid page header"));
         }
         let mut bytes =
             vec![0; usize::try_from(length).map_err(|_| self.damaged(page, "a page is too long"))?];

@@ -86,7 +86,7 @@ fn start(records: &mut Vec<u8>, kind: u8, length: usize) {
 pub fn seal(buffer: &mut Vec<u8>, offset: u64, number: u64, records: &[u8]) {
     assert!(
         records.len() <= super::FRAME_BYTES_MAX,
-        "a longer frame would not be believed"
+        "frame exceeds the size that recovery accepts"
     );
     let length = frame_bytes(records.len());
     buffer.clear();
@@ -193,7 +193,7 @@ pub fn check(bytes: &Bytes, offset: u64) -> Result<Frame, Broken> {
         return Err(if bytes.len() < HEADER_BYTES || is_zero(sector) {
             Broken::Torn(None)
         } else {
-            Broken::Damaged("no frame starts here")
+            Broken::Damaged("invalid frame header")
         });
     };
     let length = header.frame_bytes();

@@ -172,8 +172,8 @@ impl Scan {
                     last_index,
                     genesis,
                 } if head && position == 0 => self.head(first_index, last_index, genesis)?,
-                Record::Head { .. } => return Err("a segment head is in the wrong place".to_owned()),
-                _ if head && position == 0 => return Err("a segment does not start with its head".to_owned()),
+                Record::Head { .. } => return Err("unexpected segment header".to_owned()),
+                _ if head && position == 0 => return Err("missing segment header".to_owned()),
                 Record::State(state) => self.state = state,
                 Record::Entry { index, .. } => {
                     if index > self.last_index + 1 || index == 0 {

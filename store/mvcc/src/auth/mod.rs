@@ -518,7 +518,7 @@ impl AuthStore {
             }
             _ if key == ENABLED_KEY => self.enabled = value[..] == [1],
             _ if key == REVISION_KEY => {
-                let bytes = <[u8; 8]>::try_from(&value[..]).map_err(|_| "the auth revision is wrong")?;
+                let bytes = <[u8; 8]>::try_from(&value[..]).map_err(|_| "malformed auth revision")?;
                 self.revision = u64::from_be_bytes(bytes);
             }
             _ => {}

@@ -50,7 +50,11 @@ fn a_torn_tail_is_cut_and_damage_of_the_log_is_named() -> anyhow::Result<()> {
     std::fs::write(&segment, &written(&segment)?[..whole + 40])?;
     cluster.start(0)?;
     ensure!(count(&cluster, 0)? == 30);
-    ensure!(cluster.members[0].log_text().contains("cut an incomplete write"));
+    ensure!(
+        cluster.members[0]
+            .log_text()
+            .contains("truncated an incomplete write")
+    );
     cluster.kill(0)?;
     // A flipped bit is not a torn tail: nothing is cut, nothing served.
     let place = written(&segment)?.len() as u64 / 2;

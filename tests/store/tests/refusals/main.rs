@@ -415,7 +415,7 @@ fn a_member_that_goes_alone_by_mistake_does_not_end_the_others() -> anyhow::Resu
         eventually(SERVE, || {
             let text = cluster.members[place].log_text();
             ensure!(
-                text.contains("so it goes on. If that peer was started with --force-new-cluster"),
+                text.contains("had a leader. If the peer was started with --force-new-cluster"),
                 "{text}"
             );
             Ok(())
