@@ -13,13 +13,16 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use url::{Position, Url};
 
 const HOOK_HTTP_TIMEOUT: Duration = Duration::from_secs(30);
+const REDIRECTS_MAX: usize = 10;
 
 /// The answer to an HTTP request: status and the head of the body.
 pub struct HttpAnswer {
     pub status: u16,
     pub body: String,
+    location: Option<String>,
 }
 
 /// Runs a lifecycle hook; the error is what its event and log say.
@@ -56,12 +59,8 @@ pub async fn run_hook(
             http_get(container, get, ip, "kube-lifecycle/1.36"),
         )
         .await;
-        let answer = answer.map_err(|_| "context deadline exceeded".to_owned())??;
-        return if answer.status < 400 {
-            Ok(())
-        } else {
-            Err(format!("unexpected status {}", answer.status))
-        };
+        // A hook succeeds once it is delivered, whatever the status code.
+        answer.map_err(|_| "context deadline exceeded".to_owned())??;
     }
     Ok(())
 }
@@ -103,7 +102,7 @@ pub async fn tcp(host: &str, port: u16) -> Result<(), String> {
         .map_err(|e| format!("dial tcp {address}: {}", os_text(&e)))
 }
 
-/// Requests a URL of the container; no redirect is followed.
+/// Requests a URL of the container and follows redirects to the same host.
 pub async fn http_get(
     container: &Container,
     get: &HTTPGetAction,
@@ -111,58 +110,64 @@ pub async fn http_get(
     agent: &str,
 ) -> Result<HttpAnswer, String> {
     let host = get.host.as_deref().filter(|h| !h.is_empty()).unwrap_or(ip);
-    let port = port(container, &get.port)?;
-    let https = get.scheme.as_deref() == Some("HTTPS");
-    let path = get.path.as_deref().filter(|p| !p.is_empty()).unwrap_or("/");
-    let path = if path.starts_with('/') {
-        path.to_owned()
-    } else {
-        format!("/{path}")
-    };
-    let url = format!(
-        "{}://{}{path}",
-        if https { "https" } else { "http" },
-        join(host, port)
+    let scheme = get.scheme.as_deref().unwrap_or("HTTP");
+    let path = get.path.as_deref().unwrap_or_default();
+    let text = format!(
+        "{}://{}/{}",
+        scheme.to_lowercase(),
+        join(host, port(container, &get.port)?),
+        path.strip_prefix('/').unwrap_or(path)
     );
-    let address = join(host, port);
-    let fail = |why: String| format!("Get \"{url}\": {why}");
-    let stream = TcpStream::connect(&address)
-        .await
-        .map_err(|e| fail(format!("dial tcp {address}: {}", os_text(&e))))?;
-    let mut request = http::Request::get(&path);
-    let mut host_header = address.clone();
-    for header in get.http_headers.iter().flatten() {
-        if header.name.eq_ignore_ascii_case("host") {
-            host_header.clone_from(&header.value);
-        } else {
-            request = request.header(&header.name, &header.value);
+    let fail = |why: String| format!("Get \"{text}\": {why}");
+    let mut url = Url::parse(&text).map_err(|e| fail(e.to_string()))?;
+    for _ in 0..REDIRECTS_MAX {
+        let answer = request(&url, get, agent).await.map_err(fail)?;
+        let location = answer
+            .location
+            .as_ref()
+            .filter(|_| matches!(answer.status, 301..=303 | 307 | 308));
+        match location.map(|location| url.join(location)) {
+            Some(Ok(next)) if next.host() == url.host() => url = next,
+            Some(Err(error)) => return Err(fail(format!("failed to parse Location header: {error}"))),
+            _ => return Ok(answer),
         }
     }
-    let named = |name: &str| {
-        get.http_headers
+    Err(fail(format!("stopped after {REDIRECTS_MAX} redirects")))
+}
+
+async fn request(url: &Url, get: &HTTPGetAction, agent: &str) -> Result<HttpAnswer, String> {
+    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+    let address = join(host, url.port_or_known_default().unwrap_or_default());
+    let mut request = http::Request::get(&url[Position::BeforePath..Position::AfterQuery]);
+    let headers = get.http_headers.as_deref().unwrap_or_default();
+    for header in headers {
+        request = request.header(&header.name, &header.value);
+    }
+    for (name, value) in [
+        ("Host", address.as_str()),
+        ("User-Agent", agent),
+        ("Accept", "*/*"),
+        ("Connection", "close"),
+    ] {
+        if !headers
             .iter()
-            .flatten()
-            .any(|h| h.name.eq_ignore_ascii_case(name))
-    };
-    request = request.header("Host", host_header);
-    if !named("user-agent") {
-        request = request.header("User-Agent", agent);
+            .any(|header| header.name.eq_ignore_ascii_case(name))
+        {
+            request = request.header(name, value);
+        }
     }
-    if !named("accept") {
-        request = request.header("Accept", "*/*");
+    let request = request.body(Empty::new()).map_err(|e| e.to_string())?;
+    let stream = TcpStream::connect(&address)
+        .await
+        .map_err(|e| format!("dial tcp {address}: {}", os_text(&e)))?;
+    if url.scheme() != "https" {
+        return exchange(stream, request).await;
     }
-    let request = request
-        .header("Connection", "close")
-        .body(Empty::<bytes::Bytes>::new())
-        .map_err(|e| fail(e.to_string()))?;
-    if https {
-        let name = ServerName::try_from(host.to_owned()).map_err(|e| fail(e.to_string()))?;
-        let tls = tokio_rustls::TlsConnector::from(unverified());
-        let stream = tls.connect(name, stream).await.map_err(|e| fail(e.to_string()))?;
-        exchange(stream, request).await.map_err(fail)
-    } else {
-        exchange(stream, request).await.map_err(fail)
-    }
+    let name = ServerName::try_from(host.to_owned()).map_err(|e| e.to_string())?;
+    let stream = tokio_rustls::TlsConnector::from(unverified())
+        .connect(name, stream)
+        .await;
+    exchange(stream.map_err(|e| e.to_string())?, request).await
 }
 
 async fn exchange<S>(stream: S, request: http::Request<Empty<bytes::Bytes>>) -> Result<HttpAnswer, String>
@@ -186,6 +191,11 @@ where
         }
     };
     let status = answer.status().as_u16();
+    let location = answer
+        .headers()
+        .get(http::header::LOCATION)
+        .and_then(|value| value.to_str().ok())
+        .map(str::to_owned);
     let body = Limited::new(answer.into_body(), limits::PROBE_BODY_BYTES_MAX)
         .collect()
         .await;
@@ -193,7 +203,11 @@ where
     let body = body
         .map(|b| String::from_utf8_lossy(&b.to_bytes()).into_owned())
         .unwrap_or_default();
-    Ok(HttpAnswer { status, body })
+    Ok(HttpAnswer {
+        status,
+        body,
+        location,
+    })
 }
 
 /// An OS error in the words of Go's net package.
@@ -260,5 +274,41 @@ pub async fn grpc(host: &str, port: u16, service: &str) -> Result<(), String> {
                 _ => "UNKNOWN",
             }
         )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+
+    async fn serve_redirects(listener: tokio::net::TcpListener) {
+        while let Ok((stream, _)) = listener.accept().await {
+            let (mut stream, mut head) = (BufReader::new(stream), String::new());
+            while stream.read_line(&mut head).await.unwrap() > 2 {}
+            let answer = match head.split(' ').nth(1).unwrap() {
+                "/local" => "302 Found\r\nLocation: /failing",
+                "/remote" => "302 Found\r\nLocation: http://other.invalid/",
+                "/loop" => "302 Found\r\nLocation: /loop",
+                _ => "500 Internal Server Error",
+            };
+            stream
+                .write_all(format!("HTTP/1.1 {answer}\r\n\r\n").as_bytes())
+                .await
+                .unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn follows_redirects_only_to_the_same_host() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        tokio::spawn(serve_redirects(listener));
+        for (path, status) in [("/local", Some(500)), ("remote", Some(302)), ("/loop", None)] {
+            let get = serde_json::from_value(serde_json::json!({"path": path, "port": port})).unwrap();
+            let answer = http_get(&Container::default(), &get, "127.0.0.1", "test").await;
+            assert_eq!(answer.ok().map(|answer| answer.status), status, "{path}");
+        }
     }
 }

@@ -198,7 +198,7 @@ async fn watch(host: Arc<Host>, mailbox: Arc<Mailbox>, target: Target) {
         )
         .await;
         tell(&host, &target, &outcome);
-        let success = matches!(outcome, Outcome::Success);
+        let success = matches!(outcome, Outcome::Success | Outcome::Warning(_));
         if let Some(verdict) = counter.count(success, matches!(outcome, Outcome::Unknown(_))) {
             let verdict = Verdict {
                 container_id: target.container_id.clone(),
@@ -220,9 +220,15 @@ fn tell(host: &Host, target: &Target, outcome: &Outcome) {
     let title = target.type_.title();
     let message = match outcome {
         Outcome::Success => return,
+        Outcome::Warning(why) => format!("{title} probe warning: {why}"),
         Outcome::Failure(why) => format!("{title} probe failed: {why}"),
         Outcome::Unknown(why) => format!("{title} probe errored and resulted in unknown state: {why}"),
     };
     let on = pod::reference(&target.pod, Some((target.kind, &target.container.name)));
-    host.event(on, EventType::Warning, "Unhealthy", message);
+    let reason = if matches!(outcome, Outcome::Warning(_)) {
+        "ProbeWarning"
+    } else {
+        "Unhealthy"
+    };
+    host.event(on, EventType::Warning, reason, message);
 }

@@ -2,12 +2,15 @@
 
 use crate::cri::{self, Cri};
 use crate::handlers;
+use crate::runtime::expansion::expand;
 use k8s_openapi::api::core::v1::{Container, Probe};
 use std::time::Duration;
 
 /// What one probe found.
 pub(super) enum Outcome {
     Success,
+    /// A success that is reported in a `ProbeWarning` event.
+    Warning(String),
     Failure(String),
     /// The probe could not be made; it counts neither way.
     Unknown(String),
@@ -19,7 +22,17 @@ pub(super) async fn once(cri: &Cri, container: &Container, id: &str, ip: &str, p
     let timeout_s = i64::from(probe.timeout_seconds.unwrap_or(1).max(1));
     let limit = Duration::from_secs(timeout_s.unsigned_abs());
     if let Some(exec) = &probe.exec {
-        let command = exec.command.clone().unwrap_or_default();
+        // As upstream, only literal values are substituted.
+        let lookup = |name: &str| {
+            let var = container.env.iter().flatten().rfind(|var| var.name == name)?;
+            Some(var.value.clone().unwrap_or_default())
+        };
+        let command = exec
+            .command
+            .iter()
+            .flatten()
+            .map(|word| expand(word, lookup))
+            .collect();
         return exec_once(cri, id, command, timeout_s).await;
     }
     let attempt = async {
@@ -73,7 +86,11 @@ async fn http_once(
     ip: &str,
 ) -> Outcome {
     match handlers::http_get(container, get, ip, AGENT).await {
-        Ok(answer) if (200..400).contains(&answer.status) => Outcome::Success,
+        Ok(answer) if (200..300).contains(&answer.status) => Outcome::Success,
+        Ok(answer) if (300..400).contains(&answer.status) => Outcome::Warning(format!(
+            "Probe terminated redirects, Response body: {}",
+            answer.body
+        )),
         Ok(answer) => {
             tracing::debug!(status = answer.status, body = %answer.body, "HTTP probe refused");
             Outcome::Failure(format!("HTTP probe failed with statuscode: {}", answer.status))
