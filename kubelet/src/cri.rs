@@ -5,10 +5,13 @@
 
 use crate::limits;
 use crate::metrics::Metrics;
+use crate::runtime::features::{self, Features};
 use keelson_proto::cri::v1::{
     self as pb, image_service_client::ImageServiceClient, runtime_service_client::RuntimeServiceClient,
 };
+use parking_lot::Mutex;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
@@ -22,6 +25,7 @@ pub struct Cri {
     runtime: RuntimeServiceClient<Channel>,
     images: ImageServiceClient<Channel>,
     channel: Channel,
+    features: Arc<Mutex<Features>>,
     metrics: Metrics,
 }
 
@@ -51,6 +55,7 @@ impl Cri {
         let channel = crate::socket::channel(PathBuf::from(path));
         let bound = limits::CRI_MESSAGE_BYTES_MAX;
         Ok(Cri {
+            features: Arc::default(),
             runtime: RuntimeServiceClient::new(channel.clone()).max_decoding_message_size(bound),
             images: ImageServiceClient::new(channel.clone()).max_decoding_message_size(bound),
             channel,
@@ -63,24 +68,31 @@ impl Cri {
         self.channel.clone()
     }
 
+    /// The features seen in the latest `version` and `status` calls.
+    pub fn features(&self) -> Features {
+        self.features.lock().clone()
+    }
+
     pub async fn version(&self) -> Result<pb::VersionResponse, Status> {
-        call!(
-            self,
-            runtime.version,
-            pb::VersionRequest {
-                version: "0.1.0".into()
-            },
-            limits::CRI_TIMEOUT
-        )
+        let request = pb::VersionRequest {
+            version: "0.1.0".into(),
+        };
+        let version = call!(self, runtime.version, request, limits::CRI_TIMEOUT)?;
+        self.features.lock().image_volumes = features::has_image_volumes(&version);
+        Ok(version)
     }
 
     pub async fn status(&self) -> Result<pb::StatusResponse, Status> {
-        call!(
+        let status = call!(
             self,
             runtime.status,
             pb::StatusRequest { verbose: false },
             limits::CRI_TIMEOUT
-        )
+        )?;
+        let mut features = self.features.lock();
+        features.handlers.clone_from(&status.runtime_handlers);
+        features.supplemental_groups_policy = status.features.is_some_and(|f| f.supplemental_groups_policy);
+        Ok(status)
     }
 
     /// The image the runtime makes sandboxes from, where its verbose status tells (containerd, CRI-O).
@@ -273,6 +285,14 @@ impl Cri {
     /// URL of a stream to ports of the sandbox.
     pub async fn port_forward(&self, request: pb::PortForwardRequest) -> Result<String, Status> {
         call!(self, runtime.port_forward, request, limits::CRI_TIMEOUT).map(|r| r.url)
+    }
+
+    pub async fn container_stats(&self, id: &str) -> Result<pb::ContainerStats, Status> {
+        let request = pb::ContainerStatsRequest {
+            container_id: id.into(),
+        };
+        call!(self, runtime.container_stats, request, limits::CRI_TIMEOUT)
+            .map(|r| r.stats.unwrap_or_default())
     }
 
     pub async fn list_container_stats(&self) -> Result<Vec<pb::ContainerStats>, Status> {

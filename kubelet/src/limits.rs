@@ -48,3 +48,6 @@ pub const EVICTION_WAIT: Duration = Duration::from_secs(30);
 pub const GC_PERIOD: Duration = Duration::from_secs(60);
 /// Sockets of plugins that are followed, and directories they are looked for in.
 pub const PLUGINS_MAX: usize = 256;
+
+/// Largest file that `fileKeyRef` reads.
+pub const ENV_FILE_BYTES_MAX: u64 = 1 << 20;

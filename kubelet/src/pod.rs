@@ -4,7 +4,7 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
-    Container, ContainerStatus, EphemeralContainer, ObjectReference, Pod, PodSpec,
+    Container, ContainerStatus, EphemeralContainer, ObjectReference, Pod, PodSpec, Volume,
 };
 use std::borrow::Cow;
 
@@ -77,6 +77,20 @@ pub fn containers(pod: &Pod) -> &[Container] {
 
 pub fn ephemeral_containers(pod: &Pod) -> &[EphemeralContainer] {
     spec(pod).ephemeral_containers.as_deref().unwrap_or_default()
+}
+
+/// The init and regular containers, in starting order.
+pub fn workload_containers(pod: &Pod) -> impl DoubleEndedIterator<Item = &Container> {
+    init_containers(pod).iter().chain(containers(pod))
+}
+
+/// The pod's volume of that name.
+pub fn volume<'a>(pod: &'a Pod, name: &str) -> Option<&'a Volume> {
+    spec(pod)
+        .volumes
+        .iter()
+        .flatten()
+        .find(|volume| volume.name == name)
 }
 
 /// Every container: init, regular, ephemeral.
@@ -208,6 +222,7 @@ fn from_ephemeral(e: &EphemeralContainer) -> Container {
         termination_message_path: e.termination_message_path.clone(),
         termination_message_policy: e.termination_message_policy.clone(),
         tty: e.tty,
+        volume_devices: e.volume_devices.clone(),
         volume_mounts: e.volume_mounts.clone(),
         working_dir: e.working_dir.clone(),
         ..Container::default()

@@ -164,7 +164,7 @@ fn start_chores(config: &Config, host: &Arc<Host>, pods: &Arc<Pods>) {
 async fn connect_runtime(cri: &Cri, shutdown: &Shutdown) -> Option<keelson_proto::cri::v1::VersionResponse> {
     let mut pause = Duration::from_millis(50);
     loop {
-        match cri.version().await {
+        match cri.status().await.and(cri.version().await) {
             Ok(version) => return Some(version),
             Err(status) => {
                 tracing::warn!(error = %crate::cri::describe(&status), "container runtime not reachable; retrying")

@@ -78,7 +78,7 @@ fn matches(pattern: &str, name: &str) -> bool {
 }
 
 /// Names may be written with slashes; then a dot belongs to a part (`net/ipv4/conf/eth0.1/forwarding`).
-fn normalized(name: &str) -> String {
+pub fn normalized(name: &str) -> String {
     if name
         .find(['.', '/'])
         .is_some_and(|at| name[at..].starts_with('/'))

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::api::storage::v1::{CSIDriver, CSIDriverSpec};
 use keelson_proto::csi::v1::VolumeCapability;
 use keelson_proto::csi::v1::volume_capability::access_mode::Mode;
-use keelson_proto::csi::v1::volume_capability::{AccessMode, AccessType, MountVolume};
+use keelson_proto::csi::v1::volume_capability::{AccessMode, AccessType, BlockVolume, MountVolume};
 use std::collections::HashMap;
 
 /// A volume of a driver, as one pod uses it.
@@ -28,6 +28,7 @@ pub struct Source {
     pub expand_secret: Option<SecretReference>,
     /// It has become larger than its claim says.
     pub growth: Option<Growth>,
+    is_block: bool,
     fs_type: String,
     access_modes: Vec<String>,
     mount_options: Vec<String>,
@@ -48,6 +49,7 @@ impl Source {
             handle: source.volume_handle.clone(),
             name: volume.metadata.name.clone()?,
             is_inline: false,
+            is_block: crate::volumes::claims::is_block(volume),
             read_only,
             stage_secret: source.node_stage_secret_ref.clone(),
             publish_secret: source.node_publish_secret_ref.clone(),
@@ -68,6 +70,7 @@ impl Source {
             handle: names::inline_handle(pod::uid(pod), name),
             name: name.to_owned(),
             is_inline: true,
+            is_block: false,
             read_only: source.read_only == Some(true),
             stage_secret: None,
             publish_secret: secret.map(|secret| SecretReference {
@@ -133,7 +136,10 @@ impl Source {
             _ => Mode::Unknown,
         };
         VolumeCapability {
-            access_type: Some(AccessType::Mount(mount)),
+            access_type: Some(match self.is_block {
+                true => AccessType::Block(BlockVolume {}),
+                false => AccessType::Mount(mount),
+            }),
             access_mode: Some(AccessMode { mode: mode.into() }),
         }
     }
@@ -146,7 +152,7 @@ impl Source {
             .iter()
             .any(|mode| modes.contains(&mode.as_str()));
         match driver.fs_group_policy.as_deref() {
-            _ if self.read_only || can.mount_group => false,
+            _ if self.read_only || self.is_block || can.mount_group => false,
             Some("None") => false,
             Some("File") => true,
             _ => !self.fs_type.is_empty() && is_exclusive,

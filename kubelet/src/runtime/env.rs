@@ -16,6 +16,8 @@ use std::collections::{BTreeMap, HashMap};
 pub struct Sources {
     pub config_maps: HashMap<String, ConfigMap>,
     pub secrets: HashMap<String, Secret>,
+    /// Contents of the `fileKeyRef` files that exist, by volume name and path.
+    pub files: HashMap<(String, String), String>,
     /// Services of the pod's namespace, and `kubernetes` of `default`.
     pub services: Vec<std::sync::Arc<Service>>,
     pub host_ips: Vec<String>,
@@ -33,7 +35,7 @@ pub fn of_container(
     let services = service_env::variables(pod, &from.services);
     let mut vars: Vec<(String, String)> = Vec::new();
     for source in container.env_from.iter().flatten() {
-        for (name, value) in env_from(pod, source, from)? {
+        for (name, value) in env_from(source, from)? {
             set(&mut vars, name, value);
         }
     }
@@ -68,7 +70,7 @@ fn set(vars: &mut Vec<(String, String)>, name: String, value: String) {
     }
 }
 
-fn env_from(pod: &Pod, source: &EnvFromSource, from: &Sources) -> Result<Vec<(String, String)>, String> {
+fn env_from(source: &EnvFromSource, from: &Sources) -> Result<Vec<(String, String)>, String> {
     let prefix = source.prefix.as_deref().unwrap_or_default();
     let mut out = Vec::new();
     if let Some(reference) = &source.config_map_ref {
@@ -91,7 +93,7 @@ fn env_from(pod: &Pod, source: &EnvFromSource, from: &Sources) -> Result<Vec<(St
             None => return Err(format!("secret \"{}\" not found", reference.name)),
         }
     }
-    let _ = pod;
+
     Ok(out
         .into_iter()
         .map(|(k, v)| (format!("{prefix}{k}"), v))
@@ -115,6 +117,20 @@ fn value_from(
     }
     if let Some(resource) = &source.resource_field_ref {
         return resource_value(pod, container, resource, &from.allocatable).map(Some);
+    }
+    if let Some(r) = &source.file_key_ref {
+        let text = from
+            .files
+            .get(&(r.volume_name.clone(), r.path.clone()))
+            .map_or("", String::as_str);
+        return match super::env_file::lookup(text, &r.key) {
+            Ok(None) if r.optional != Some(true) => Err(format!(
+                "environment variable key {:?} not found in file {:?}",
+                r.key, r.path
+            )),
+            Ok(value) => Ok(value.map(str::to_owned)),
+            Err(error) => Err(format!("couldn't parse env file {:?}: {error}", r.path)),
+        };
     }
     let namespace = pod::namespace(pod);
     if let Some(r) = &source.config_map_key_ref {
@@ -223,7 +239,7 @@ pub fn resource_value(
         .split_once('.')
         .ok_or_else(|| format!("unsupported container resource : {}", selector.resource))?;
     let amount = match side {
-        "limits" => quantity::get(&resources.limits, name).or_else(|| allocatable.get(name)),
+        "limits" => super::resources::effective_limit(pod, target, name).or_else(|| allocatable.get(name)),
         "requests" => quantity::get(&resources.requests, name),
         _ => return Err(format!("unsupported container resource : {}", selector.resource)),
     };

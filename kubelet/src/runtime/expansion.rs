@@ -3,7 +3,7 @@
 //! `$$` is a literal `$`; a reference to an unknown variable stays as it is written.
 
 /// Replaces every `$(NAME)` that `lookup` knows.
-pub fn expand(input: &str, lookup: impl Fn(&str) -> Option<String>) -> String {
+pub fn expand(input: &str, mut lookup: impl FnMut(&str) -> Option<String>) -> String {
     let mut out = String::with_capacity(input.len());
     let mut rest = input;
     while let Some(at) = rest.find('$') {

@@ -5,6 +5,7 @@
 
 use crate::{pod, quantity};
 use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use keelson_proto::cri::v1::LinuxContainerResources;
 
 const MIN_SHARES: i64 = 2;
@@ -101,6 +102,14 @@ pub fn oom_score_adj(pod: &Pod, container: &Container, memory_capacity: i64) -> 
     }
 }
 
+/// The container's own limit, otherwise the pod-level limit.
+pub fn effective_limit<'a>(pod: &'a Pod, container: &'a Container, name: &str) -> Option<&'a Quantity> {
+    let levels = container.resources.iter().chain(&pod::spec(pod).resources);
+    levels
+        .filter_map(|level| quantity::get(&level.limits, name))
+        .find(|limit| quantity::milli(limit) > 0)
+}
+
 /// The resources message of a container.
 pub fn of_container(pod: &Pod, container: &Container, node: NodeLimits) -> LinuxContainerResources {
     let resources = container.resources.clone().unwrap_or_default();
@@ -179,6 +188,13 @@ fn total(pod: &Pod, resource: &str, side: Side) -> (i64, bool) {
 /// The pod's request in thousandths, as the scheduler counts it.
 pub fn pod_request_milli(pod: &Pod, resource: &str) -> i64 {
     total(pod, resource, Side::Request).0
+}
+
+/// The page size of a resource such as `hugepages-2Mi`.
+pub fn huge_page_bytes(resource: &str) -> Option<i64> {
+    Some(quantity::value(&Quantity(
+        resource.strip_prefix("hugepages-")?.into(),
+    )))
 }
 
 #[cfg(test)]

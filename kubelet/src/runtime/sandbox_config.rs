@@ -60,12 +60,7 @@ pub fn hostname_and_domain(pod: &Pod, cluster_domain: &str) -> (String, String) 
 }
 
 /// The whole configuration for one attempt.
-pub fn render(
-    pod: &Pod,
-    attempt: u32,
-    settings: &SandboxSettings,
-    defaults: &security::Defaults,
-) -> PodSandboxConfig {
+pub fn render(pod: &Pod, attempt: u32, settings: &SandboxSettings) -> PodSandboxConfig {
     let hostname = if pod::host_network(pod) {
         // The runtime takes the node's name for a pod on the host's network.
         String::new()
@@ -92,11 +87,11 @@ pub fn render(
         annotations: labels::sandbox_annotations(pod),
         linux: Some(LinuxPodSandboxConfig {
             cgroup_parent: settings.cgroup_parent.clone(),
-            security_context: Some(security::of_sandbox(pod, defaults)),
+            security_context: Some(security::of_sandbox(pod)),
             sysctls: sysctls
                 .into_iter()
                 .flatten()
-                .map(|s| (s.name.clone(), s.value.clone()))
+                .map(|s| (crate::sysctls::normalized(&s.name), s.value.clone()))
                 .collect(),
             overhead: None,
             resources: Some(LinuxContainerResources {

@@ -82,7 +82,7 @@ fn apparmor(profile: &AppArmorProfile) -> SecurityProfile {
     }
 }
 
-pub fn of_sandbox(pod: &Pod, defaults: &Defaults) -> LinuxSandboxSecurityContext {
+pub fn of_sandbox(pod: &Pod) -> LinuxSandboxSecurityContext {
     let context = pod::spec(pod).security_context.clone().unwrap_or_default();
     let privileged = pod::members(pod).any(|m| is_privileged(&m.container));
     LinuxSandboxSecurityContext {
@@ -93,13 +93,10 @@ pub fn of_sandbox(pod: &Pod, defaults: &Defaults) -> LinuxSandboxSecurityContext
         supplemental_groups: groups(&context),
         supplemental_groups_policy: groups_policy(&context),
         privileged,
-        // The sandbox always runs under the runtime's default profile unless the pod says otherwise.
-        seccomp: Some(match &context.seccomp_profile {
-            Some(profile) => seccomp(profile, defaults),
-            None => SecurityProfile {
-                profile_type: ProfileType::RuntimeDefault as i32,
-                localhost_ref: String::new(),
-            },
+        // The pod's own profile is for its containers; a narrow one would keep the sandbox from starting.
+        seccomp: Some(SecurityProfile {
+            profile_type: ProfileType::RuntimeDefault as i32,
+            localhost_ref: String::new(),
         }),
         ..LinuxSandboxSecurityContext::default()
     }
@@ -335,6 +332,16 @@ mod tests {
             )
             .unwrap_err()
             .contains("non-numeric user (www)")
+        );
+    }
+
+    #[test]
+    fn pod_seccomp_profile_does_not_bind_the_sandbox() {
+        let context = json!({"seccompProfile": {"type": "Localhost", "localhostProfile": "narrow"}});
+        let pod = serde_json::from_value(json!({"spec": {"securityContext": context}})).unwrap();
+        assert_eq!(
+            of_sandbox(&pod).seccomp.unwrap().profile_type(),
+            ProfileType::RuntimeDefault
         );
     }
 }

@@ -6,7 +6,7 @@
 use super::streams::Query;
 use super::{Answer, Body, Server, text};
 use crate::pod;
-use crate::runtime::{container_config, sandbox_config};
+use crate::runtime::{container_config, log_line, sandbox_config};
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use http_body_util::{BodyExt, StreamBody};
@@ -275,9 +275,11 @@ impl Reader {
 
 /// Appends what a client sees of one line.
 fn render(line: &[u8], options: &Options, out: &mut Vec<u8>) {
-    let mut fields = line.splitn(4, |b| *b == b' ');
-    let (Some(time), Some(stream), Some(tag), Some(message)) =
-        (fields.next(), fields.next(), fields.next(), fields.next())
+    let Some(log_line::Record {
+        time,
+        stream,
+        message,
+    }) = log_line::parse(line)
     else {
         return;
     };
@@ -296,13 +298,7 @@ fn render(line: &[u8], options: &Options, out: &mut Vec<u8>) {
         out.extend_from_slice(time);
         out.push(b' ');
     }
-    // A part ends without a line break of its own.
-    let partial = tag.split(|b| *b == b':').next() == Some(b"P");
-    out.extend_from_slice(if partial {
-        message.strip_suffix(b"\n").unwrap_or(message)
-    } else {
-        message
-    });
+    out.extend_from_slice(message);
 }
 
 /// Where the last `lines` lines begin.

@@ -61,10 +61,7 @@ fn write_file(dir: &Path, path: &str, file: &File, owner: Owner) -> io::Result<(
         &target,
         fs::Permissions::from_mode(effective_mode(file.mode, owner)),
     )?;
-    if owner != Owner::default() {
-        chown(&target, owner.uid, owner.gid)?;
-    }
-    Ok(())
+    chown(&target, file.uid.or(owner.uid), owner.gid)
 }
 
 /// With an fsGroup the group may read what the owner may read.
@@ -106,7 +103,7 @@ fn same(dir: &Path, payload: &Payload, owner: Owner) -> bool {
             return false;
         };
         meta.permissions().mode() & 0o7777 == effective_mode(file.mode, owner)
-            && owner.uid.is_none_or(|uid| uid == meta.uid())
+            && file.uid.or(owner.uid).is_none_or(|uid| uid == meta.uid())
             && owner.gid.is_none_or(|gid| gid == meta.gid())
             && fs::read(&target).is_ok_and(|data| data == file.data)
     })
@@ -144,6 +141,7 @@ mod tests {
                 (
                     (*path).to_owned(),
                     File {
+                        uid: None,
                         data: text.as_bytes().to_vec(),
                         mode: 0o644,
                     },

@@ -4,8 +4,9 @@
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, open, openat2};
 use nix::sys::stat::{Mode, fchmod, mkdirat};
-use std::io;
-use std::os::fd::OwnedFd;
+use std::fs::File;
+use std::io::{self, Read};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 /// How often a path is resolved anew that somebody keeps renaming.
@@ -22,6 +23,20 @@ pub fn open_or_make(base: &Path, relative: &Path, mode: u32) -> io::Result<Owned
         Errno::EXDEV => io::Error::other("it leads outside of its volume"),
         other => other.into(),
     })
+}
+
+/// Reads the regular file `relative` below `base`.
+pub fn read(base: &Path, relative: &Path, bytes_max: u64) -> io::Result<String> {
+    let base = open(base, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())?;
+    // O_PATH first: opening a FIFO or a device could block or have side effects.
+    let handle = File::from(resolve(&base, relative, OFlag::O_PATH)?);
+    let metadata = handle.metadata()?;
+    if !metadata.is_file() || metadata.len() > bytes_max {
+        return Err(io::Error::other(format!(
+            "not a regular file of at most {bytes_max} bytes"
+        )));
+    }
+    io::read_to_string(File::open(format!("/proc/self/fd/{}", handle.as_raw_fd()))?.take(bytes_max))
 }
 
 fn make(base: &OwnedFd, relative: &Path, mode: Mode) -> Result<OwnedFd, Errno> {
@@ -63,7 +78,7 @@ fn resolve(base: &OwnedFd, path: &Path, flags: OFlag) -> Result<OwnedFd, Errno> 
 mod tests {
     use super::*;
     use std::fs;
-    use std::os::fd::AsRawFd;
+
     use std::os::unix::fs::{PermissionsExt, symlink};
 
     fn opened(base: &Path, relative: &str) -> io::Result<PathBuf> {

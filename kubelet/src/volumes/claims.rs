@@ -1,5 +1,6 @@
 //! Volumes of claims: what a bound claim stands for on this node. Pure.
 
+use super::nfs::Export;
 use crate::csi::source::Source;
 use crate::pod;
 use k8s_openapi::api::core::v1::{
@@ -42,6 +43,7 @@ pub enum Place {
     Directory(HostPathVolumeSource),
     /// Something a CSI driver brings.
     Driver(Box<Source>),
+    Nfs(Export),
 }
 
 /// Where the volume of a claim is; `local` ones must be there already.
@@ -56,10 +58,12 @@ pub fn place(
     if of.is_none() || of != claim.metadata.uid.as_deref() {
         return Err(format!("PV {name} is bound to another claim"));
     }
-    if spec.volume_mode.as_deref() == Some("Block") {
-        return Err(format!(
-            "PV {name}: block devices are not supported by this kubelet yet"
-        ));
+    if let Some(source) = &spec.nfs {
+        return Ok(Place::Nfs(Export::new(
+            source,
+            spec.mount_options.unwrap_or_default(),
+            read_only,
+        )));
     }
     if let Some(source) = Source::persistent(volume, claim, read_only) {
         return Ok(Place::Driver(Box::new(source)));
@@ -68,12 +72,51 @@ pub fn place(
         (Some(source), _) => Ok(Place::Directory(source)),
         (None, Some(source)) => Ok(Place::Directory(HostPathVolumeSource {
             path: source.path,
-            type_: Some("Directory".into()),
+            type_: Some(
+                if is_block(volume) {
+                    "BlockDevice"
+                } else {
+                    "Directory"
+                }
+                .into(),
+            ),
         })),
         _ => Err(format!(
-            "PV {name}: only csi, hostPath and local volumes are supported by this kubelet"
+            "PV {name}: only csi, nfs, hostPath and local volumes are supported by this kubelet"
         )),
     }
+}
+
+/// Whether the volume is a raw block device.
+pub fn is_block(volume: &PersistentVolume) -> bool {
+    volume
+        .spec
+        .as_ref()
+        .is_some_and(|spec| spec.volume_mode.as_deref() == Some("Block"))
+}
+
+/// Describes the mistake if the pod mounts a block volume or uses a file system as a device.
+pub fn mode_mismatch(pod: &Pod, name: &str, is_block: bool) -> Option<String> {
+    let is_wrong = pod::members(pod).any(|member| match is_block {
+        true => member
+            .container
+            .volume_mounts
+            .iter()
+            .flatten()
+            .any(|mount| mount.name == name),
+        false => member
+            .container
+            .volume_devices
+            .iter()
+            .flatten()
+            .any(|device| device.name == name),
+    });
+    let (mode, field) = if is_block {
+        ("Block", "volumeMounts")
+    } else {
+        ("Filesystem", "volumeDevices")
+    };
+    is_wrong.then(|| format!("volume {name} has volumeMode {mode}, but is specified in {field}"))
 }
 
 #[cfg(test)]
@@ -119,6 +162,7 @@ mod tests {
             let volume = read(json!({"metadata": {"name": "pv"}, "spec": spec}));
             place(&claim("Bound", "x"), &volume, true).map(|place| match place {
                 Place::Directory(source) => (source.path, source.type_),
+                Place::Nfs(export) => (export.address, None),
                 Place::Driver(source) => (source.handle, source.read_only.then(|| "read-only".into())),
             })
         };
@@ -135,7 +179,23 @@ mod tests {
         assert_eq!(of(csi, "claim"), Ok(("h".into(), Some("read-only".into()))));
         assert_eq!(of(local, "other").unwrap_err(), "PV pv is bound to another claim");
         let block = json!({"local": {"path": "/dev/sdb"}, "volumeMode": "Block"});
-        assert!(of(block, "claim").unwrap_err().contains("block devices"));
-        assert!(of(json!({"nfs": {"path": "/", "server": "s"}}), "claim").is_err());
+        assert_eq!(
+            of(block, "claim"),
+            Ok(("/dev/sdb".into(), Some("BlockDevice".into())))
+        );
+        assert_eq!(
+            of(json!({"nfs": {"path": "/", "server": "s"}}), "claim"),
+            Ok(("s:/".into(), None))
+        );
+        assert!(of(json!({"rbd": {}}), "claim").is_err());
+    }
+
+    #[test]
+    fn protected_claim_stays_usable_while_it_is_being_deleted() {
+        let mut claim = claim("Bound", "x");
+        claim.metadata.deletion_timestamp = read(json!("2026-01-01T00:00:00Z"));
+        assert!(bound_to(&Pod::default(), &Volume::default(), &claim).is_err());
+        claim.metadata.finalizers = Some(vec!["kubernetes.io/pvc-protection".into()]);
+        assert_eq!(bound_to(&Pod::default(), &Volume::default(), &claim), Ok("pv"));
     }
 }

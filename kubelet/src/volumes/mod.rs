@@ -1,14 +1,14 @@
-//! Volumes of pods: made before the containers, refreshed while they run, removed after.
+//! Pod volumes: set up before the containers start, refreshed while they run and removed afterwards.
 //!
-//! Kinds: emptyDir, hostPath, configMap, secret, downwardAPI, projected, csi, and claims bound to csi, hostPath and local
-//! volumes. In-tree network volumes are refused with an event. `payload` is pure; `atomic_writer` puts files in place so that
-//! readers never see a mixture; `crate::csi` speaks to drivers.
+//! A volume type that `plugin` does not list holds its pod back with a `FailedMount` event.
 
 pub mod atomic_writer;
 pub mod beneath;
 pub mod claims;
 pub mod container_mounts;
+mod empty_dir;
 pub mod mount;
+pub mod nfs;
 pub mod ownership;
 pub mod payload;
 pub mod setup;
@@ -37,15 +37,10 @@ pub fn plugin(volume: &Volume) -> Option<&'static str> {
         v if v.host_path.is_some() => "kubernetes.io~host-path",
         v if v.csi.is_some() => names::DIRECTORY,
         v if v.persistent_volume_claim.is_some() || v.ephemeral.is_some() => "kubernetes.io~local-volume",
+        v if v.nfs.is_some() => nfs::DIRECTORY,
+        v if v.image.is_some() => "kubernetes.io~image",
         // A volume without a source is an emptyDir.
-        Volume {
-            nfs: None,
-            iscsi: None,
-            fc: None,
-            image: None,
-            git_repo: None,
-            ..
-        } => "kubernetes.io~empty-dir",
+        v if source_name(v).is_none() => "kubernetes.io~empty-dir",
         _ => return None,
     })
 }
@@ -64,4 +59,28 @@ pub fn host_path(root: &Path, pod: &Pod, volume: &Volume) -> Option<PathBuf> {
             .join(plugin(volume)?)
             .join(&volume.name),
     )
+}
+
+/// The API field that holds the volume's source, such as `cephfs`.
+fn source_name(volume: &Volume) -> Option<String> {
+    serde_json::to_value(volume)
+        .ok()?
+        .as_object()?
+        .keys()
+        .find(|field| *field != "name")
+        .cloned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unsupported_volume_types_never_become_an_empty_dir() {
+        for source in ["cephfs", "rbd", "flexVolume", "awsElasticBlockStore", "azureFile"] {
+            let volume = serde_json::from_value(serde_json::json!({"name": "v", source: {}})).unwrap();
+            assert_eq!(plugin(&volume), None, "{source}");
+        }
+        assert_eq!(plugin(&Volume::default()), Some("kubernetes.io~empty-dir"));
+    }
 }

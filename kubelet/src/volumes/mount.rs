@@ -10,15 +10,24 @@ pub fn tmpfs(dir: &Path, size_bytes: Option<i64>) -> io::Result<()> {
     if is_mount_point(dir) {
         return Ok(());
     }
-    let options = size_bytes.filter(|s| *s > 0).map(|s| format!("size={s}"));
-    mount(
-        Some("tmpfs"),
+    let size = size_bytes
+        .filter(|s| *s > 0)
+        .map(|s| format!("size={s}"))
+        .unwrap_or_default();
+    // `noswap` keeps Secrets off the disk; it needs Linux 6.4.
+    virtual_filesystem("tmpfs", dir, &format!("noswap,{size}"))
+        .or_else(|_| virtual_filesystem("tmpfs", dir, &size))
+}
+
+/// Mounts a file system that has no device.
+pub fn virtual_filesystem(kind: &str, dir: &Path, options: &str) -> io::Result<()> {
+    Ok(mount(
+        Some(kind),
         dir,
-        Some("tmpfs"),
+        Some(kind),
         MsFlags::empty(),
-        options.as_deref(),
-    )
-    .map_err(io::Error::from)
+        Some(options),
+    )?)
 }
 
 /// Bind-mounts `source` on `target`, following no links beyond what the caller resolved.
@@ -33,15 +42,15 @@ pub fn bind(source: &Path, target: &Path) -> io::Result<()> {
     .map_err(io::Error::from)
 }
 
-/// Unmounts everything at or below `dir`, deepest first.
-pub fn unmount_below(dir: &Path) -> io::Result<()> {
-    // The kernel names mounts by their real paths. The last part may be a mount that does not answer: it is not looked at.
+/// The mount points at or below `dir`, deepest first.
+pub fn mounts_below(dir: &Path) -> io::Result<Vec<String>> {
+    // The kernel lists real paths. The last component is not resolved, because it may be a hung mount.
     let (Some(parent), Some(name)) = (dir.parent(), dir.file_name()) else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
     let dir = match parent.canonicalize() {
         Ok(parent) => parent.join(name),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(error),
     };
     let mut points: Vec<String> = mount_points()?
@@ -49,7 +58,12 @@ pub fn unmount_below(dir: &Path) -> io::Result<()> {
         .filter(|p| Path::new(p).starts_with(&dir))
         .collect();
     points.sort_by_key(|p| std::cmp::Reverse(p.len()));
-    for point in points {
+    Ok(points)
+}
+
+/// Unmounts everything at or below `dir`.
+pub fn unmount_below(dir: &Path) -> io::Result<()> {
+    for point in mounts_below(dir)? {
         umount2(point.as_str(), MntFlags::UMOUNT_NOFOLLOW)
             .or_else(|_| umount2(point.as_str(), MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW))
             .map_err(io::Error::from)?;
@@ -81,4 +95,20 @@ fn unescape(path: &str) -> String {
         .replace("\\011", "\t")
         .replace("\\012", "\n")
         .replace("\\134", "\\")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_mounts_below_a_symlinked_root_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink("/", dir.path().join("root")).unwrap();
+        assert!(
+            mounts_below(&dir.path().join("root/proc"))
+                .unwrap()
+                .contains(&"/proc".to_owned())
+        );
+    }
 }

@@ -11,6 +11,8 @@ use std::collections::BTreeMap;
 pub struct File {
     pub data: Vec<u8>,
     pub mode: u32,
+    /// The owning user, if not the volume's.
+    pub uid: Option<u32>,
 }
 
 /// Files by path relative to the volume.
@@ -59,7 +61,16 @@ fn pick(all: BTreeMap<&str, Vec<u8>>, select: Select<'_>, kind: &str) -> Result<
         let mode = select.default_mode;
         return Ok(all
             .into_iter()
-            .map(|(key, data)| (key.to_owned(), File { data, mode }))
+            .map(|(key, data)| {
+                (
+                    key.to_owned(),
+                    File {
+                        data,
+                        mode,
+                        uid: None,
+                    },
+                )
+            })
             .collect());
     };
     let mut out = Payload::new();
@@ -72,6 +83,7 @@ fn pick(all: BTreeMap<&str, Vec<u8>>, select: Select<'_>, kind: &str) -> Result<
                     File {
                         data: data.clone(),
                         mode,
+                        uid: None,
                     },
                 );
             }
@@ -110,6 +122,7 @@ pub fn downward(
             File {
                 data: text.into_bytes(),
                 mode,
+                uid: None,
             },
         );
     }
@@ -125,6 +138,28 @@ pub fn clean(path: &str) -> Result<String, String> {
         ));
     }
     Ok(parts.join("/"))
+}
+
+/// A service account token. It is private to the pod's user or `fsGroup` where the spec determines one.
+pub fn token(pod: &Pod, token: String, default_mode: u32) -> File {
+    let context = pod::spec(pod).security_context.clone().unwrap_or_default();
+    let mut users = pod::workload_containers(pod).map(|c| {
+        c.security_context
+            .as_ref()
+            .and_then(|own| own.run_as_user)
+            .or(context.run_as_user)
+    });
+    let shared = users
+        .next()
+        .flatten()
+        .filter(|first| users.all(|user| user == Some(*first)));
+    let uid = shared.and_then(|uid| u32::try_from(uid).ok());
+    let is_private = uid.is_some() || context.fs_group.is_some();
+    File {
+        data: token.into_bytes(),
+        mode: if is_private { 0o600 } else { default_mode },
+        uid,
+    }
 }
 
 #[cfg(test)]
@@ -162,6 +197,7 @@ mod tests {
         assert_eq!(
             some["x/y"],
             File {
+                uid: None,
                 data: b"1".to_vec(),
                 mode: 0o400
             }

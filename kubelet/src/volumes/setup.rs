@@ -2,16 +2,18 @@
 
 use super::atomic_writer::{self, Owner};
 use super::claims::{self, Place};
-use super::payload::{self, File, Payload, Select};
+use super::empty_dir::Medium;
+use super::nfs::{self, Export};
+use super::payload::{self, Payload, Select};
 use super::tokens::Tokens;
-use super::{host_path, mount, ownership, plugin, pod_dir};
+use super::{host_path, mount, ownership, pod_dir};
 use crate::csi::{Csi, source::Source};
 use crate::objects::{Missing, Objects};
-use crate::{pod, quantity};
+use crate::pod;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
-    ConfigMap, EmptyDirVolumeSource, HostPathVolumeSource, Node, PersistentVolume, PersistentVolumeClaim,
-    Pod, Secret, Volume, VolumeProjection,
+    ConfigMap, HostPathVolumeSource, Node, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Volume,
+    VolumeProjection,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use keelson_client::Informer;
@@ -71,7 +73,8 @@ impl Volumes {
     /// Whether others have a part in a pod's volumes: they may take minutes.
     pub fn wait_for_others(pod: &Pod) -> bool {
         let mut volumes = pod::spec(pod).volumes.iter().flatten();
-        volumes.any(|volume| volume.csi.is_some() || claims::name(pod, volume).is_some())
+        volumes
+            .any(|volume| volume.csi.is_some() || volume.nfs.is_some() || claims::name(pod, volume).is_some())
     }
 
     /// Makes or refreshes every volume; answers when contents must be refreshed at the latest.
@@ -106,6 +109,7 @@ impl Volumes {
                 return Ok(());
             }
             mount::unmount_below(&dir)?;
+            nfs::remove_mount_points(&dir)?;
             // Never follows links and never crosses into a mount: a hostPath is not below this directory.
             fs::remove_dir_all(&dir)
         };
@@ -143,6 +147,17 @@ impl Volumes {
         };
         let (place, again) = match self.claimed(pod, volume, &claim).await.map_err(failed)? {
             Place::Directory(source) => (PathBuf::from(source.path), None),
+            Place::Nfs(export) => {
+                let dir = pod_dir(&self.root, pod::uid(pod))
+                    .join("volumes")
+                    .join(nfs::DIRECTORY)
+                    .join(&volume.name);
+                export
+                    .mount(&dir)
+                    .await
+                    .map_err(|error| failed(error.to_string()))?;
+                (dir, None)
+            }
             Place::Driver(source) => self.csi.mount(pod, &source, group(pod)).await?,
         };
         // What removes the pod's own never follows this link.
@@ -155,18 +170,24 @@ impl Volumes {
     /// A volume that the kubelet makes.
     async fn own(&self, pod: &Pod, volume: &Volume, context: &Context) -> Result<Option<Timestamp>, String> {
         if let Some(source) = &volume.host_path {
-            return check_host_path(source).map(|()| None);
+            return check_host_path_off_thread(source).await.map(|()| None);
         }
-        if plugin(volume).is_none() {
-            return Err(unsupported(volume));
+        if volume.image.is_some() {
+            // The runtime mounts it when it creates the container.
+            return Ok(None);
         }
         let dir = host_path(&self.root, pod, volume).ok_or_else(|| unsupported(volume))?;
+        if let Some(source) = &volume.nfs {
+            let mounted = Export::new(source, Vec::new(), false).mount(&dir).await;
+            return mounted.map(|()| None).map_err(|error| error.to_string());
+        }
         let group = group(pod);
         let (payload, refresh) = match self.contents(pod, volume, context).await? {
             Some(found) => found,
             None => {
                 let source = volume.empty_dir.clone().unwrap_or_default();
-                return empty_dir(&dir, &source, group)
+                return Medium::of(pod, &source, context.allocatable.get("memory"))
+                    .and_then(|medium| medium.create(&dir, group))
                     .map(|()| None)
                     .map_err(|e| e.to_string());
             }
@@ -205,11 +226,17 @@ impl Volumes {
         let found = volumes.get(bound).await.map_err(failed)?;
         let source = volume.persistent_volume_claim.as_ref();
         let read_only = source.is_some_and(|source| source.read_only == Some(true));
+        if let Some(mismatch) = claims::mode_mismatch(pod, &volume.name, claims::is_block(&found)) {
+            return Err(mismatch);
+        }
         let place = claims::place(&claim, &found, read_only)?;
         if let Place::Directory(source) = &place {
-            check_host_path(source)?;
+            check_host_path_off_thread(source).await?;
             let is_local = found.spec.as_ref().is_some_and(|spec| spec.local.is_some());
-            if is_local && let Some(group) = group(pod) {
+            if is_local
+                && !claims::is_block(&found)
+                && let Some(group) = group(pod)
+            {
                 let given = ownership::give_for(pod, PathBuf::from(&source.path), group).await;
                 given.map_err(|error| format!("applyFSGroup failed for vol {bound}: {error}"))?;
             }
@@ -295,10 +322,7 @@ impl Volumes {
             let audience = source.audience.as_deref().unwrap_or_default();
             let ttl = source.expiration_seconds.unwrap_or(3600);
             let held = self.tokens.get(pod, audience, ttl).await?;
-            let file = File {
-                data: held.token.into_bytes(),
-                mode: default_mode,
-            };
+            let file = payload::token(pod, held.token, default_mode);
             return Ok((
                 Payload::from([(payload::clean(&source.path)?, file)]),
                 Some(held.renew_at),
@@ -366,26 +390,18 @@ fn place_link(link: &Path, target: &Path) -> std::io::Result<()> {
 }
 
 fn unsupported(volume: &Volume) -> String {
-    let what = if volume.image.is_some() {
-        "image volumes"
-    } else {
-        "this kind of volume"
-    };
-    format!("{what} are not supported by this kubelet yet")
+    format!(
+        "{} volumes are not supported by this kubelet; use a CSI driver",
+        super::source_name(volume).unwrap_or_default()
+    )
 }
 
-fn empty_dir(dir: &Path, source: &EmptyDirVolumeSource, group: Option<u32>) -> std::io::Result<()> {
-    let medium = source.medium.as_deref().unwrap_or_default();
-    if dir.exists() && (medium != "Memory" || mount::is_mount_point(dir)) {
-        return Ok(());
-    }
-    fs::create_dir_all(dir)?;
-    if medium == "Memory" {
-        mount::tmpfs(dir, source.size_limit.as_ref().map(quantity::value))?;
-    }
-    let mode = if group.is_some() { 0o2777 } else { 0o777 };
-    chown(dir, None, group)?;
-    fs::set_permissions(dir, fs::Permissions::from_mode(mode))
+/// The path may be on a hung network mount.
+async fn check_host_path_off_thread(source: &HostPathVolumeSource) -> Result<(), String> {
+    let source = source.clone();
+    tokio::task::spawn_blocking(move || check_host_path(&source))
+        .await
+        .map_err(|error| error.to_string())?
 }
 
 /// The type check of a hostPath, with upstream's messages.
