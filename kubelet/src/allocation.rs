@@ -27,28 +27,30 @@ pub fn differs_in(a: &ResourceRequirements, b: &ResourceRequirements, resource: 
     milli(&a.requests) != milli(&b.requests) || milli(&a.limits) != milli(&b.limits)
 }
 
-fn differ(a: &Container, b: &Container) -> bool {
-    let (a, b) = (
-        a.resources.clone().unwrap_or_default(),
-        b.resources.clone().unwrap_or_default(),
-    );
+/// Whether two resource definitions differ in anything resizable.
+pub fn resources_differ(a: &Option<ResourceRequirements>, b: &Option<ResourceRequirements>) -> bool {
+    let (a, b) = (a.clone().unwrap_or_default(), b.clone().unwrap_or_default());
     RESIZABLE.iter().any(|resource| differs_in(&a, &b, resource))
-}
-
-fn sized(pod: &Pod) -> impl Iterator<Item = &Container> {
-    pod::init_containers(pod).iter().chain(pod::containers(pod))
 }
 
 /// Whether a new version of a pod asks for a resize.
 pub fn is_resize(given: &Pod, new: &Pod) -> bool {
-    let before: BTreeMap<&str, &Container> = sized(given).map(|c| (c.name.as_str(), c)).collect();
-    sized(new).any(|c| before.get(c.name.as_str()).is_some_and(|old| differ(old, c)))
+    let before: BTreeMap<&str, &Container> = pod::workload_containers(given)
+        .map(|c| (c.name.as_str(), c))
+        .collect();
+    pod::workload_containers(new).any(|c| {
+        before
+            .get(c.name.as_str())
+            .is_some_and(|old| resources_differ(&old.resources, &c.resources))
+    }) || resources_differ(&pod::spec(given).resources, &pod::spec(new).resources)
 }
 
 /// The new version with the resources that were given before.
 pub fn keep(given: &Pod, new: &Pod) -> Pod {
-    let before: BTreeMap<&str, &Container> = sized(given).map(|c| (c.name.as_str(), c)).collect();
-    replace(new, |c| {
+    let before: BTreeMap<&str, &Container> = pod::workload_containers(given)
+        .map(|c| (c.name.as_str(), c))
+        .collect();
+    replace(new, pod::spec(given).resources.clone(), |c| {
         Some(before.get(c.name.as_str())?.resources.clone().unwrap_or_default())
     })
 }
@@ -60,12 +62,24 @@ pub fn remembered(pod: &Pod) -> Pod {
         lists.into_iter().flatten().flatten()
     });
     let statuses: BTreeMap<&str, &ContainerStatus> = statuses.map(|s| (s.name.as_str(), s)).collect();
-    replace(pod, |c| statuses.get(c.name.as_str())?.resources.clone())
+    let reported = pod.status.as_ref().and_then(|status| status.resources.clone());
+    let pod_level = pod::spec(pod)
+        .resources
+        .clone()
+        .map(|wanted| reported.unwrap_or(wanted));
+    replace(pod, pod_level, |c| {
+        statuses.get(c.name.as_str())?.resources.clone()
+    })
 }
 
-fn replace(pod: &Pod, resources: impl Fn(&Container) -> Option<ResourceRequirements>) -> Pod {
+fn replace(
+    pod: &Pod,
+    pod_level: Option<ResourceRequirements>,
+    resources: impl Fn(&Container) -> Option<ResourceRequirements>,
+) -> Pod {
     let mut out = pod.clone();
     if let Some(spec) = &mut out.spec {
+        spec.resources = pod_level;
         for container in spec
             .init_containers
             .iter_mut()

@@ -36,6 +36,54 @@ pub struct Seen {
     pub restart_bounds: Option<Bounds>,
     /// Resources a container runs with, by its id; those of others are as defined.
     pub applied: BTreeMap<String, ResourceRequirements>,
+    /// The pod-level resources in effect.
+    pub applied_to_pod: Option<ResourceRequirements>,
+    /// When a failed resize may be retried.
+    pub pod_resize_retry_at: Option<Timestamp>,
+    /// Instances that were stopped in order to be replaced, by id. The restart policy does not apply to them.
+    pub superseded: BTreeMap<String, Superseded>,
+}
+
+impl Seen {
+    /// The newest instance of a container, unless it is waiting to be replaced.
+    pub fn current(&self, name: &str) -> Option<&ContainerSeen> {
+        self.runtime
+            .latest(name)
+            .filter(|c| !self.superseded.contains_key(&c.id))
+    }
+
+    /// Records that `PodAction::RestartAll` has stopped the pod's containers.
+    pub fn supersede_all(&mut self, pod: &Pod) {
+        let stopped = pod::workload_containers(pod).filter_map(|c| self.runtime.latest(&c.name));
+        self.superseded = stopped.map(|c| (c.id.clone(), Superseded::RestartAll)).collect();
+    }
+
+    /// Drops the back-offs of containers whose image was changed, so that a corrected image starts at once.
+    pub fn note_update(&mut self, old: &Pod, new: &Pod) {
+        let pairs = pod::workload_containers(old).zip(pod::workload_containers(new));
+        for (_, changed) in pairs.filter(|(old, new)| old.image != new.image) {
+            self.retry_at.remove(&changed.name);
+            self.restarts.remove(&changed.name);
+        }
+    }
+}
+
+/// Why a container instance is being replaced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Superseded {
+    /// Its image changed, or a resize requires a restart.
+    Changed,
+    RestartAll,
+}
+
+impl Superseded {
+    /// The waiting reason in the container's status.
+    pub fn reason(self) -> &'static str {
+        match self {
+            Self::Changed => "ContainerCreating",
+            Self::RestartAll => "RestartingAllContainers",
+        }
+    }
 }
 
 /// A container to start.
@@ -65,6 +113,10 @@ pub enum PodAction {
         reason: KillReason,
     },
     StartContainer(Start),
+    /// Kills every container but keeps the sandbox; the pod then starts over with its init containers.
+    RestartAll,
+    /// Applies changed pod-level resources.
+    ResizePod,
     /// Gives a running container the resources of its definition.
     ResizeContainer {
         id: String,
@@ -111,6 +163,13 @@ pub fn pod_actions(pod: &Pod, seen: &Seen, now: Timestamp) -> PodPlan {
         plan_new_sandbox(pod, seen, attempt, &mut out);
         return out.plan;
     }
+    if is_restarting_all(pod, seen) {
+        out.plan.actions.push(PodAction::RestartAll);
+        return out.plan;
+    }
+    if is_pod_level_outdated(pod, seen) && !out.waits_until(seen.pod_resize_retry_at) {
+        out.plan.actions.push(PodAction::ResizePod);
+    }
     plan_ephemeral(pod, seen, &mut out);
     if init::plan(pod, seen, &mut out) && !out.plan.finished {
         plan_regular(pod, seen, &mut out);
@@ -118,14 +177,24 @@ pub fn pod_actions(pod: &Pod, seen: &Seen, now: Timestamp) -> PodPlan {
     out.plan
 }
 
-/// Whether a running container has other resources than its definition.
+/// Whether a container's exit has triggered a restart of all containers that is not carried out yet.
+pub fn is_restarting_all(pod: &Pod, seen: &Seen) -> bool {
+    pod::workload_containers(pod).any(|c| seen.current(&c.name).is_some_and(|s| restart::restarts_all(c, s)))
+}
+
+fn is_pod_level_outdated(pod: &Pod, seen: &Seen) -> bool {
+    allocation::resources_differ(&seen.applied_to_pod, &pod::spec(pod).resources)
+}
+
+/// Whether the pod or a running container has other resources than it was allocated.
 pub fn is_resizing(pod: &Pod, seen: &Seen) -> bool {
-    pod::members(pod).any(|member| {
-        let latest = seen.runtime.latest(&member.container.name);
-        let running = latest.filter(|container| container.state == ContainerState::Running);
-        let applied = running.and_then(|container| seen.applied.get(&container.id));
-        applied.is_some_and(|applied| allocation::is_outdated(&member.container, applied))
-    })
+    is_pod_level_outdated(pod, seen)
+        || pod::members(pod).any(|member| {
+            let latest = seen.runtime.latest(&member.container.name);
+            let running = latest.filter(|container| container.state == ContainerState::Running);
+            let applied = running.and_then(|container| seen.applied.get(&container.id));
+            applied.is_some_and(|applied| allocation::is_outdated(&member.container, applied))
+        })
 }
 
 /// The attempt number of the sandbox to create, if one is needed.
@@ -140,7 +209,7 @@ fn sandbox_needed(pod: &Pod, seen: &Seen) -> Option<u32> {
 
 fn plan_new_sandbox(pod: &Pod, seen: &Seen, attempt: u32, out: &mut Builder<'_>) {
     let restarts = |c: &Container, kind| {
-        let status = seen.runtime.latest(&c.name);
+        let status = seen.current(&c.name);
         match status {
             // The sandbox died under it: it ends as if it had failed.
             Some(s) if s.state == ContainerState::Running => restart::policy(pod, c) != "Never",
@@ -190,19 +259,9 @@ fn plan_ephemeral(pod: &Pod, seen: &Seen, out: &mut Builder<'_>) {
 fn plan_regular(pod: &Pod, seen: &Seen, out: &mut Builder<'_>) {
     let mut alive = 0;
     for container in pod::containers(pod) {
-        let status = seen.runtime.latest(&container.name);
-        match status {
+        match seen.current(&container.name) {
             Some(s) if s.state == ContainerState::Running => {
-                let changed = s.hash.is_some_and(|hash| hash != container_hash::of(container));
-                if changed {
-                    let message = format!(
-                        "Container {} definition changed, will be restarted",
-                        container.name
-                    );
-                    out.kill(container, s, message, KillReason::Changed);
-                } else if !out.kill_if_unhealthy(container, s) {
-                    out.resize(container, s);
-                }
+                out.maintain(container, s);
                 alive += 1;
             }
             Some(s) if s.state == ContainerState::Unknown => {
@@ -237,13 +296,16 @@ impl Builder<'_> {
 
     /// Starts a container unless a back-off or a failed attempt holds it back.
     pub(super) fn start(&mut self, kind: Kind, container: &Container, last: Option<&ContainerSeen>) {
-        if let Some(at) = self.seen.retry_at.get(&container.name) {
-            let wait = at.duration_since(self.now);
-            if wait > SignedDuration::ZERO {
-                self.retry_in(wait);
-                return;
-            }
+        if self.waits_until(self.seen.retry_at.get(&container.name).copied()) {
+            return;
         }
+        // The container that keeps restarting the whole pod backs off like any other that crashes.
+        let trigger = self
+            .seen
+            .runtime
+            .latest(&container.name)
+            .filter(|s| restart::restarts_all(container, s));
+        let last = last.or(trigger);
         let bounds = self.seen.restart_bounds.unwrap_or(backoff::DEFAULT);
         let entry = self.seen.restarts.get(&container.name);
         let failed_at = last
@@ -292,6 +354,34 @@ impl Builder<'_> {
         }));
     }
 
+    /// Plans a running container. Returns false if it is killed.
+    pub(super) fn maintain(&mut self, container: &Container, seen: &ContainerSeen) -> bool {
+        if seen
+            .hash
+            .is_some_and(|hash| hash != container_hash::of(container))
+        {
+            let message = format!(
+                "Container {} definition changed, will be restarted",
+                container.name
+            );
+            self.kill(container, seen, message, KillReason::Changed);
+            return false;
+        }
+        if self.kill_if_unhealthy(container, seen) {
+            return false;
+        }
+        self.resize(container, seen);
+        true
+    }
+
+    /// Whether `at` is in the future; if so, the pod is planned again then.
+    fn waits_until(&mut self, at: Option<Timestamp>) -> bool {
+        let wait = at
+            .map(|at| at.duration_since(self.now))
+            .filter(SignedDuration::is_positive);
+        wait.inspect(|wait| self.retry_in(*wait)).is_some()
+    }
+
     /// Kills a running container whose liveness or startup probe failed; it is started again when its end is seen.
     pub(super) fn kill_if_unhealthy(&mut self, container: &Container, seen: &ContainerSeen) -> bool {
         let verdicts = self.seen.probes.get(&seen.id).copied().unwrap_or_default();
@@ -323,13 +413,8 @@ impl Builder<'_> {
             let message = format!("Container {} resize requires restart", container.name);
             return self.kill(container, seen, message, KillReason::Changed);
         }
-        let wait = self
-            .seen
-            .retry_at
-            .get(&container.name)
-            .map(|at| at.duration_since(self.now));
-        if let Some(wait) = wait.filter(|wait| *wait > SignedDuration::ZERO) {
-            return self.retry_in(wait);
+        if self.waits_until(self.seen.retry_at.get(&container.name).copied()) {
+            return;
         }
         self.plan.actions.push(PodAction::ResizeContainer {
             id: seen.id.clone(),
@@ -358,4 +443,4 @@ impl Builder<'_> {
 
 #[cfg(test)]
 #[path = "actions_tests.rs"]
-mod tests;
+pub(super) mod tests;

@@ -17,7 +17,7 @@ fn one(policy: &str) -> Pod {
     pod(json!({"restartPolicy": policy, "containers": [{"name": "c", "image": "i"}]}))
 }
 
-fn sandbox(attempt: u32, ready: bool) -> SandboxSeen {
+pub(in crate::plan) fn sandbox(attempt: u32, ready: bool) -> SandboxSeen {
     SandboxSeen {
         id: format!("s{attempt}"),
         attempt,
@@ -28,7 +28,12 @@ fn sandbox(attempt: u32, ready: bool) -> SandboxSeen {
     }
 }
 
-fn container(name: &str, attempt: u32, state: ContainerState, exit_code: i32) -> ContainerSeen {
+pub(in crate::plan) fn container(
+    name: &str,
+    attempt: u32,
+    state: ContainerState,
+    exit_code: i32,
+) -> ContainerSeen {
     ContainerSeen {
         id: format!("{name}-{attempt}"),
         name: name.into(),
@@ -68,6 +73,8 @@ fn text(plan: &PodPlan) -> String {
         .iter()
         .map(|a| match a {
             PodAction::KillPod { .. } => "kill-pod".into(),
+            PodAction::RestartAll => "restart-all".into(),
+            PodAction::ResizePod => "resize-pod".into(),
             PodAction::CreateSandbox { attempt } => format!("sandbox:{attempt}"),
             PodAction::KillContainer { name, reason, .. } => format!("kill:{name}:{reason:?}"),
             PodAction::StartContainer(s) => format!("start:{}:{}", s.name, s.restart_count),
@@ -298,5 +305,37 @@ fn a_running_container_gets_the_resources_of_its_definition() {
     assert_eq!(
         (plan.actions, plan.retry_after),
         (vec![], Some(SignedDuration::from_secs(10)))
+    );
+}
+
+#[test]
+fn restart_all_rule_reruns_init_containers() {
+    use ContainerState::*;
+    let rule = json!({"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [42]}});
+    let containers = json!([{"name": "a", "restartPolicyRules": [rule]}, {"name": "b"}]);
+    let pod =
+        pod(json!({"restartPolicy": "Never", "initContainers": [{"name": "i"}], "containers": containers}));
+    let instances = vec![
+        container("i", 0, Exited, 0),
+        container("a", 0, Exited, 42),
+        container("b", 0, Exited, 0),
+    ];
+    let mut seen = seen(vec![sandbox(0, true)], instances);
+    check(&pod, seen.clone(), "restart-all");
+    seen.supersede_all(&pod);
+    check(&pod, seen.clone(), "start:i:1");
+    seen.runtime.put_container(container("i", 1, Exited, 0));
+    check(&pod, seen, "start:a:1 start:b:1");
+}
+
+#[test]
+fn retries_a_sandbox_that_could_not_be_stopped() {
+    let mut seen = seen(vec![sandbox(0, false)], vec![]);
+    seen.sandbox_retry_at = Some(at(105));
+    let held = pod_actions(&one("Always"), &seen, at(101));
+    assert_eq!(held.retry_after, Some(SignedDuration::from_secs(4)));
+    assert_eq!(
+        text(&pod_actions(&one("Always"), &seen, at(105))),
+        "kill-pod sandbox:1 start:c:0"
     );
 }

@@ -11,8 +11,7 @@ pub(super) fn plan(pod: &Pod, seen: &Seen, out: &mut Builder<'_>) -> bool {
     let inits = pod::init_containers(pod);
     let sandbox = seen.runtime.sandbox().map(|s| s.id.as_str());
     let current = |c: &Container| {
-        seen.runtime
-            .latest(&c.name)
+        seen.current(&c.name)
             .filter(|s| Some(s.sandbox_id.as_str()) == sandbox)
     };
     let past_init = pod::containers(pod).iter().any(|c| current(c).is_some());
@@ -39,7 +38,10 @@ pub(super) fn plan(pod: &Pod, seen: &Seen, out: &mut Builder<'_>) -> bool {
                 return false;
             }
             Some(s) => match s.state {
-                ContainerState::Running => return false,
+                ContainerState::Running => {
+                    out.resize(container, s);
+                    return false;
+                }
                 ContainerState::Exited if s.exit_code == 0 => continue,
                 ContainerState::Unknown => {
                     out.kill_unknown(container, s);
@@ -69,10 +71,9 @@ fn sidecar(
 ) -> bool {
     match status {
         Some(s) if s.state == ContainerState::Running => {
-            if out.kill_if_unhealthy(c, s) {
+            if !out.maintain(c, s) {
                 return false;
             }
-            out.resize(c, s);
             c.startup_probe.is_none() || seen.probes.get(&s.id).is_some_and(|p| p.started == Some(true))
         }
         Some(s) if s.state == ContainerState::Unknown => {

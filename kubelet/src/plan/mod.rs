@@ -5,6 +5,8 @@
 
 pub mod actions;
 pub mod backoff;
+#[cfg(test)]
+mod convergence_tests;
 mod init;
 pub mod phase;
 pub mod restart;

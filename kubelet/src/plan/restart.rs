@@ -1,10 +1,10 @@
-//! Whether an ended container is started again.
+//! Decides whether an exited container is restarted.
 
 use crate::pod::{self, Kind};
 use crate::runtime::state::{ContainerSeen, ContainerState};
-use k8s_openapi::api::core::v1::{Container, ContainerRestartRule, Pod};
+use k8s_openapi::api::core::v1::{Container, Pod};
 
-/// The policy of one container: its own, otherwise the pod's (init steps: `Always` means retry until success).
+/// The container's own restart policy, otherwise the pod's.
 pub fn policy<'a>(pod: &'a Pod, container: &'a Container) -> &'a str {
     container
         .restart_policy
@@ -12,7 +12,7 @@ pub fn policy<'a>(pod: &'a Pod, container: &'a Container) -> &'a str {
         .unwrap_or_else(|| pod::restart_policy(pod))
 }
 
-/// Whether a container that ended as seen is to be started again.
+/// Whether a container whose newest instance is `seen` must be started.
 pub fn should_restart(pod: &Pod, container: &Container, kind: Kind, seen: Option<&ContainerSeen>) -> bool {
     if pod::deletion_time(pod).is_some() {
         return false;
@@ -21,30 +21,33 @@ pub fn should_restart(pod: &Pod, container: &Container, kind: Kind, seen: Option
         return kind != Kind::Ephemeral || !was_started(pod, container);
     };
     match seen.state {
-        ContainerState::Running => return false,
-        ContainerState::Unknown => return true,
-        // Created but not started: only a crash between the two leaves that behind.
-        ContainerState::Created | ContainerState::Exited => {}
-    }
-    if kind == Kind::Ephemeral {
-        return false;
-    }
-    if seen.state == ContainerState::Created {
-        return true;
-    }
-    if let Some(restart) = rule(
-        container.restart_policy_rules.as_deref().unwrap_or_default(),
-        seen.exit_code,
-    ) {
-        return restart;
-    }
-    match policy(pod, container) {
-        "Never" => false,
-        "OnFailure" => seen.exit_code != 0,
-        _ if kind == Kind::Init && !pod::is_sidecar(container) => seen.exit_code != 0,
-        _ => true,
+        ContainerState::Running => false,
+        ContainerState::Unknown => true,
+        _ if kind == Kind::Ephemeral => false,
+        // Only a kubelet crash between creating and starting leaves this state behind.
+        ContainerState::Created => true,
+        ContainerState::Exited if rule_action(container, seen.exit_code).is_some() => true,
+        ContainerState::Exited => match policy(pod, container) {
+            "Never" => false,
+            "OnFailure" => seen.exit_code != 0,
+            _ if kind == Kind::Init && !pod::is_sidecar(container) => seen.exit_code != 0,
+            _ => true,
+        },
     }
 }
+
+/// Whether this instance exited with a code that matches a `RestartAllContainers` rule.
+pub fn restarts_all(container: &Container, seen: &ContainerSeen) -> bool {
+    seen.state == ContainerState::Exited && rule_action(container, seen.exit_code) == Some(RESTART_ALL)
+}
+
+/// Whether any container of the pod has a `RestartAllContainers` rule.
+pub fn has_restart_all_rule(pod: &Pod) -> bool {
+    let mut rules = pod::workload_containers(pod).flat_map(|c| c.restart_policy_rules.iter().flatten());
+    rules.any(|rule| rule.action == RESTART_ALL)
+}
+
+const RESTART_ALL: &str = "RestartAllContainers";
 
 fn was_started(pod: &Pod, container: &Container) -> bool {
     pod::api_container_status(pod, Kind::Ephemeral, &container.name)
@@ -52,21 +55,16 @@ fn was_started(pod: &Pod, container: &Container) -> bool {
         .is_some_and(|s| s.terminated.is_some())
 }
 
-/// The first rule (KEP-5307) that names the exit code decides.
-fn rule(rules: &[ContainerRestartRule], exit_code: i32) -> Option<bool> {
-    rules.iter().find_map(|rule| {
+/// The action of the first rule that matches the exit code.
+fn rule_action(container: &Container, exit_code: i32) -> Option<&str> {
+    container.restart_policy_rules.iter().flatten().find_map(|rule| {
         let codes = rule.exit_codes.as_ref()?;
         let listed = codes.values.iter().flatten().any(|v| *v == exit_code);
-        let matched = if codes.operator == "NotIn" {
-            !listed
-        } else {
-            listed
-        };
-        (matched && rule.action == "Restart").then_some(true)
+        (listed != (codes.operator == "NotIn")).then_some(rule.action.as_str())
     })
 }
 
-/// Whether anything of the pod may be started again after all of it has stopped.
+/// Whether the pod gets a new sandbox after losing one.
 pub fn pod_may_restart(pod: &Pod) -> bool {
     pod::restart_policy(pod) != "Never"
         || pod::containers(pod)

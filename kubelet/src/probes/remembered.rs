@@ -6,7 +6,7 @@
 //! the pod has to be Ready as a whole: the node lifecycle controller takes that away from a node it has lost, without
 //! touching containers. Liveness is not remembered: it is assumed anyway.
 
-use crate::plan::actions::Verdicts;
+use crate::plan::actions::{Superseded, Verdicts};
 use crate::pod::{self, Kind};
 use crate::runtime::state::{ContainerState, PodSeen};
 use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
@@ -44,6 +44,16 @@ pub fn resources(pod: &Pod, runtime: &PodSeen) -> Vec<(String, ResourceRequireme
         Some((latest.id.clone(), resources.unwrap_or_default()))
     };
     pod::members(pod).filter_map(one).collect()
+}
+
+/// The instances that a restart of all containers had stopped and not yet replaced.
+pub fn superseded(pod: &Pod) -> impl Iterator<Item = (String, Superseded)> {
+    pod::members(pod).filter_map(|member| {
+        let status = pod::api_container_status(pod, member.kind, &member.container.name)?;
+        let reason = status.state.as_ref()?.waiting.as_ref()?.reason.as_deref()?;
+        let (_, id) = status.container_id.as_deref()?.split_once("://")?;
+        (reason == Superseded::RestartAll.reason()).then(|| (id.to_owned(), Superseded::RestartAll))
+    })
 }
 
 fn is_ready(pod: &Pod) -> bool {

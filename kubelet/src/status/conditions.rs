@@ -3,6 +3,7 @@
 use super::containers::whole_seconds;
 use super::generate::Known;
 use super::patch::{PASSING, TERMINATION_BY_KUBELET};
+use crate::plan::{self, Seen, restart};
 use crate::pod::{self};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodStatus};
@@ -33,14 +34,14 @@ pub(super) fn of(
     pod: &Pod,
     status: &PodStatus,
     known: &Known,
-    sandbox_ready: bool,
+    seen: &Seen,
     now: Timestamp,
 ) -> Vec<PodCondition> {
     let phase = status.phase.as_deref().unwrap_or_default();
     let containers = containers_ready(pod, status, phase);
     let ready = ready(pod, &containers);
     let network = Verdict {
-        status: sandbox_ready,
+        status: seen.runtime.ready_sandbox().is_some(),
         reason: None,
         message: None,
     };
@@ -51,18 +52,7 @@ pub(super) fn of(
         ("ContainersReady", containers),
         ("PodScheduled", YES),
     ];
-    let sometimes = |type_, reason, message: &String| {
-        let verdict = Verdict {
-            status: true,
-            reason: Some(reason),
-            message: Some(message.clone()),
-        };
-        (type_, verdict)
-    };
-    let disrupted =
-        (known.disrupted.iter()).map(|why| sometimes("DisruptionTarget", TERMINATION_BY_KUBELET, why));
-    let pending = (known.resize_pending.iter()).map(|p| sometimes("PodResizePending", p.reason, &p.message));
-    let failed = (known.resize_failed.iter()).map(|why| sometimes("PodResizeInProgress", "Error", why));
+
     let old: &[PodCondition] = pod
         .status
         .as_ref()
@@ -70,9 +60,7 @@ pub(super) fn of(
         .unwrap_or_default();
     let mut out: Vec<PodCondition> = own
         .into_iter()
-        .chain(disrupted)
-        .chain(pending)
-        .chain(failed)
+        .chain(occasional(pod, known, seen))
         .map(|(type_, verdict)| {
             let text = if verdict.status { "True" } else { "False" };
             let before = old.iter().find(|c| c.type_ == type_);
@@ -96,6 +84,43 @@ pub(super) fn of(
         .cloned()
         .collect();
     out.extend(foreign);
+    out
+}
+
+/// The conditions that exist only during an eviction or a resize, or on pods with a restart-all rule.
+fn occasional(pod: &Pod, known: &Known, seen: &Seen) -> Vec<(&'static str, Verdict)> {
+    let because = |reason, message: &str| Verdict {
+        status: true,
+        reason: Some(reason),
+        message: Some(message.into()),
+    };
+    let mut out = Vec::new();
+    if let Some(message) = &known.disrupted {
+        out.push(("DisruptionTarget", because(TERMINATION_BY_KUBELET, message)));
+    }
+    if let Some(pending) = &known.resize_pending {
+        out.push(("PodResizePending", because(pending.reason, &pending.message)));
+    }
+    // Clients take a resize for finished when its generation is observed and this condition is absent.
+    if !known.stopped && plan::is_resizing(pod, seen) {
+        out.push((
+            "PodResizeInProgress",
+            known
+                .resize_failed
+                .as_ref()
+                .map_or(YES, |why| because("Error", why)),
+        ));
+    }
+    if restart::has_restart_all_rule(pod) {
+        let verdict = match !known.stopped && plan::actions::is_restarting_all(pod, seen) {
+            true => because(
+                "RestartAllContainersStarted",
+                "container exited with restart policy rule",
+            ),
+            false => Verdict { status: false, ..YES },
+        };
+        out.push(("AllContainersRestarting", verdict));
+    }
     out
 }
 

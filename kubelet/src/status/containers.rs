@@ -24,7 +24,45 @@ pub(super) fn statuses(pod: &Pod, seen: &Seen, known: &Known) -> PodStatus {
         };
         list.get_or_insert_default().push(one);
     }
+    if known.stopped {
+        terminate_unfinished(pod, &mut status);
+    }
     status
+}
+
+/// Reports the containers of a stopped pod as terminated, except those that initialization never reached.
+fn terminate_unfinished(pod: &Pod, status: &mut PodStatus) {
+    let exit_code = |c: &ContainerStatus| Some(c.state.as_ref()?.terminated.as_ref()?.exit_code);
+    let was_created = |c: &ContainerStatus| c.container_id.is_some();
+    let inits = status.init_container_statuses.as_deref_mut().unwrap_or_default();
+    let regular = status.container_statuses.as_deref_mut().unwrap_or_default();
+    let last_init = pod::init_containers(pod).last().zip(inits.last());
+    let initialized = regular.iter().any(was_created)
+        || last_init.is_none_or(|(c, s)| exit_code(s) == Some(0) && !pod::is_sidecar(c));
+    let reached = inits.iter().rposition(was_created).unwrap_or(0) + 1;
+    let due = inits
+        .iter_mut()
+        .take(reached)
+        .chain(regular.iter_mut().filter(|_| initialized))
+        .chain(status.ephemeral_container_statuses.iter_mut().flatten());
+    for container in due.filter(|c| exit_code(c).is_none()) {
+        container.state = Some(lost(None));
+    }
+}
+
+/// The state of a container whose exit was not observed.
+fn lost(container_id: Option<String>) -> ContainerState {
+    let terminated = ContainerStateTerminated {
+        exit_code: 137,
+        reason: Some("ContainerStatusUnknown".into()),
+        message: Some("The container could not be located when the pod was terminated".into()),
+        container_id,
+        ..ContainerStateTerminated::default()
+    };
+    ContainerState {
+        terminated: Some(terminated),
+        ..ContainerState::default()
+    }
 }
 
 fn of_container(
@@ -39,7 +77,7 @@ fn of_container(
     let old = pod::api_container_status(pod, kind, &c.name);
     let mut status = match latest {
         Some(latest) => from_runtime(latest, c, known),
-        None => unseen(pod, c, kind, old, known, has_init),
+        None => unseen(pod, c, old, known, has_init),
     };
     if let Some(latest) = latest {
         let previous = seen.runtime.previous(&c.name);
@@ -47,7 +85,10 @@ fn of_container(
             old.filter(|o| o.restart_count == status.restart_count)
                 .and_then(|o| o.last_state.clone())
         });
-        overlay_waiting(pod, c, kind, latest, known, &mut status);
+        if let Some(state) = held_back(pod, c, kind, latest, seen, known) {
+            let replaced = status.state.replace(state).filter(|s| s.terminated.is_some());
+            status.last_state = replaced.or(status.last_state);
+        }
     }
     let verdicts = latest
         .and_then(|l| seen.probes.get(&l.id))
@@ -63,17 +104,18 @@ fn of_container(
         }
         _ => started && (c.readiness_probe.is_none() || verdicts.ready == Some(true)),
     };
-    let applied = latest.and_then(|l| seen.applied.get(&l.id)).cloned();
-    status.resources = applied
-        .filter(|_| c.resources.is_some())
-        .or_else(|| c.resources.clone());
-    status.resources = status.resources.filter(|_| running);
-    status.allocated_resources = c
-        .resources
-        .as_ref()
-        .and_then(|r| r.requests.clone())
-        .filter(|r| running && !r.is_empty());
-    status.volume_mounts = mounts(c);
+    if let Some(latest) = latest {
+        let allocated = c.resources.clone().unwrap_or_default();
+        status.allocated_resources = allocated.requests.clone().filter(|r| !r.is_empty());
+        status.resources = Some(
+            seen.applied
+                .get(&latest.id)
+                .filter(|_| running)
+                .cloned()
+                .unwrap_or(allocated),
+        );
+    }
+    status.volume_mounts = mounts(c, known);
     status
 }
 
@@ -87,16 +129,7 @@ fn from_runtime(seen: &ContainerSeen, c: &Container, known: &Known) -> Container
         },
         State::Exited => ended(seen, known).unwrap_or_default(),
         // Unknown ends as upstream reports it; created is still waiting.
-        State::Unknown => ContainerState {
-            terminated: Some(ContainerStateTerminated {
-                exit_code: 137,
-                reason: Some("ContainerStatusUnknown".into()),
-                message: Some("The container could not be located when the pod was terminated".into()),
-                container_id: Some(container_id(seen, known)),
-                ..ContainerStateTerminated::default()
-            }),
-            ..ContainerState::default()
-        },
+        State::Unknown => lost(Some(container_id(seen, known))),
         State::Created => waiting("ContainerCreating", ""),
     };
     ContainerStatus {
@@ -125,7 +158,6 @@ fn from_runtime(seen: &ContainerSeen, c: &Container, known: &Known) -> Container
 fn unseen(
     pod: &Pod,
     c: &Container,
-    kind: Kind,
     old: Option<&ContainerStatus>,
     known: &Known,
     has_init: bool,
@@ -147,53 +179,37 @@ fn unseen(
         {
             status.container_id = old.container_id.clone();
             status.image_id = old.image_id.clone();
-            status.state = Some(ContainerState {
-                terminated: Some(ContainerStateTerminated {
-                    exit_code: 137,
-                    reason: Some("ContainerStatusUnknown".into()),
-                    message: Some("The container could not be located when the pod was terminated".into()),
-                    ..ContainerStateTerminated::default()
-                }),
-                ..ContainerState::default()
-            });
+            status.state = Some(lost(None));
             return status;
         }
     }
     status.state = Some(match known.waiting.get(&c.name) {
         Some(w) => waiting(&w.reason, &w.message),
-        None if has_init
-            && (kind == Kind::Regular
-                || pod::init_containers(pod)
-                    .first()
-                    .is_some_and(|f| f.name != c.name)) =>
-        {
-            waiting("PodInitializing", "")
-        }
+
         None if has_init => waiting("PodInitializing", ""),
         None => waiting("ContainerCreating", ""),
     });
     status
 }
 
-/// An ended container that will be started again, and is held back, shows why; its end moves to the last state.
-fn overlay_waiting(
+/// The waiting state of an exited container that will be started again.
+fn held_back(
     pod: &Pod,
     c: &Container,
     kind: Kind,
     latest: &ContainerSeen,
+    seen: &Seen,
     known: &Known,
-    status: &mut ContainerStatus,
-) {
-    let Some(why) = known.waiting.get(&c.name) else {
-        return;
-    };
-    if latest.state == State::Running || !restart::should_restart(pod, c, kind, Some(latest)) {
-        return;
+) -> Option<ContainerState> {
+    let failure = known
+        .waiting
+        .get(&c.name)
+        .map(|why| waiting(&why.reason, &why.message));
+    match seen.superseded.get(&latest.id) {
+        _ if known.stopped => None,
+        Some(why) => failure.or_else(|| Some(waiting(why.reason(), ""))),
+        None => failure.filter(|_| restart::should_restart(pod, c, kind, Some(latest))),
     }
-    if status.state.as_ref().is_some_and(|s| s.terminated.is_some()) {
-        status.last_state = status.state.take();
-    }
-    status.state = Some(waiting(&why.reason, &why.message));
 }
 
 fn ended(seen: &ContainerSeen, known: &Known) -> Option<ContainerState> {
@@ -234,7 +250,7 @@ fn waiting(reason: &str, message: &str) -> ContainerState {
     }
 }
 
-fn mounts(c: &Container) -> Option<Vec<VolumeMountStatus>> {
+fn mounts(c: &Container, known: &Known) -> Option<Vec<VolumeMountStatus>> {
     let list = c.volume_mounts.as_ref().filter(|m| !m.is_empty())?;
     Some(
         list.iter()
@@ -243,10 +259,10 @@ fn mounts(c: &Container) -> Option<Vec<VolumeMountStatus>> {
                 mount_path: m.mount_path.clone(),
                 read_only: m.read_only.filter(|r| *r),
                 recursive_read_only: m.read_only.filter(|r| *r).map(|_| {
-                    m.recursive_read_only
-                        .clone()
-                        .filter(|r| r == "Enabled")
-                        .unwrap_or_else(|| "Disabled".into())
+                    match m.recursive_read_only.as_deref() {
+                        Some("Enabled" | "IfPossible") if known.recursive_read_only => "Enabled".into(),
+                        _ => "Disabled".into(),
+                    }
                 }),
                 ..VolumeMountStatus::default()
             })

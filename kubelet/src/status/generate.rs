@@ -28,6 +28,8 @@ pub struct Known {
     pub start_time: Option<Timestamp>,
     /// Prefix of container ids: the runtime's name.
     pub runtime_name: String,
+    /// Whether the pod's runtime handler supports recursive read-only mounts.
+    pub recursive_read_only: bool,
 }
 
 /// The status of `pod` at `now`. Conditions keep their transition times where the state did not change.
@@ -47,6 +49,12 @@ pub fn generate(pod: &Pod, seen: &Seen, known: &Known, now: Timestamp) -> PodSta
         // A terminal phase never changes.
         phase = pod::phase(pod).to_owned();
     }
+    if phase == "Pending" && pod::phase(pod) == "Running" && !seen.superseded.is_empty() {
+        // Rerunning the init containers in place does not take the pod back to Pending.
+        phase = "Running".into();
+    }
+    status.resources.clone_from(&seen.applied_to_pod);
+    status.allocated_resources = pod::spec(pod).resources.as_ref().and_then(|r| r.requests.clone());
     let sandbox = seen.runtime.ready_sandbox();
     let host_network = pod::host_network(pod);
     let ips = match sandbox {
@@ -86,7 +94,7 @@ pub fn generate(pod: &Pod, seen: &Seen, known: &Known, now: Timestamp) -> PodSta
     status.conditions = if refused {
         old.conditions
     } else {
-        Some(conditions::of(pod, &status, known, sandbox.is_some(), now))
+        Some(conditions::of(pod, &status, known, seen, now))
     };
     status
 }

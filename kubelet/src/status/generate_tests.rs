@@ -209,3 +209,20 @@ fn a_refused_pod_fails_with_its_reason() {
         (None, None, status.reason)
     );
 }
+
+#[test]
+fn resize_is_in_progress_until_the_container_has_the_new_resources() {
+    let cpu = |amount| json!({"requests": {"cpu": amount}});
+    let pod = pod(json!({"containers": [{"name": "c", "resources": cpu("2")}]}));
+    let mut seen = seen(vec![container("c", 0, ContainerState::Running, 0)]);
+    for (applied, in_progress) in [("1", true), ("2", false)] {
+        seen.applied
+            .insert("c-0".into(), serde_json::from_value(cpu(applied)).unwrap());
+        let status = generate(&pod, &seen, &Known::default(), at(50));
+        assert_eq!(line(&status).contains("PodResizeInProgress"), in_progress);
+        assert_eq!(
+            json!(status.container_statuses.unwrap()[0].resources),
+            cpu(applied)
+        );
+    }
+}

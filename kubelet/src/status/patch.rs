@@ -7,7 +7,8 @@ use k8s_openapi::api::core::v1::PodStatus;
 use serde_json::{Map, Value, json};
 
 /// Condition types the kubelet owns.
-const OWNED: [&str; 5] = [
+const OWNED: [&str; 6] = [
+    "AllContainersRestarting",
     "PodReadyToStartContainers",
     "Initialized",
     "Ready",

@@ -29,8 +29,8 @@ pub(super) fn of(pod: &Pod, status: &PodStatus, known: &Known) -> String {
         }
         .into();
     }
-    if known.stopped && pod::deletion_time(pod).is_some() && !pod::is_terminal_phase(phase) {
-        // A pod that is deleted ends in a terminal phase before its object goes (KEP-3329).
+    if known.stopped && !pod::is_terminal_phase(phase) {
+        // Nothing will be restarted, whatever the restart policy says.
         return terminal(status).into();
     }
     phase.into()

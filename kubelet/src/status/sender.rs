@@ -192,10 +192,20 @@ impl StatusSender {
                 }
                 Err(error) => {
                     tracing::warn!(%uid, error = %keelson_base::error::chain(&error), "pod status not sent; retrying");
+                    self.drop_rejected_final_status(&uid, &error);
                     tokio::time::sleep(retry).await;
                     retry = (retry * 2).min(RETRY_MAX);
                 }
             }
+        }
+    }
+
+    /// A final status that the API server rejects as invalid must not keep a deleted pod for ever.
+    fn drop_rejected_final_status(&self, uid: &str, error: &kube::Error) {
+        if matches!(error, kube::Error::Api(status) if status.code == 422)
+            && let Some(slot) = self.slots.lock().get_mut(uid).filter(|slot| slot.delete)
+        {
+            slot.wanted = None;
         }
     }
 
@@ -256,7 +266,7 @@ impl StatusSender {
     async fn is_gone(&self, step: &Step, error: &kube::Error) -> bool {
         match error {
             kube::Error::Api(status) if status.code == 404 => true,
-            kube::Error::Api(status) if status.code == 409 => {
+            kube::Error::Api(status) if matches!(status.code, 409 | 422) => {
                 let found = self.api(step).get_opt(&step.name).await;
                 found.is_ok_and(|found| found.is_none_or(|pod| pod::uid(&pod) != step.uid))
             }
