@@ -279,9 +279,25 @@ fn remove_tree(dir: &Path) -> bool {
             remove_tree(&entry.path());
         }
     }
+    kill_processes(dir);
     match std::fs::remove_dir(dir) {
         Ok(()) => true,
         Err(error) => error.kind() == io::ErrorKind::NotFound,
+    }
+}
+
+/// Kills what the runtime lost track of, such as the init process of an interrupted container start.
+fn kill_processes(dir: &Path) {
+    let listed = std::fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
+    // Processes of another PID namespace are listed as 0.
+    for pid in listed
+        .lines()
+        .filter_map(|line| line.parse().ok())
+        .filter(|pid| *pid > 1)
+    {
+        tracing::info!(pid, cgroup = %dir.display(), "killing a process left behind by a stopped pod");
+        // It may have exited meanwhile.
+        let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::SIGKILL);
     }
 }
 

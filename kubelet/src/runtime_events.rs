@@ -61,7 +61,8 @@ pub async fn follow(cri: Cri, listener: Told) {
         let result = match source {
             Source::Cri => cri_events(&cri, &listener, &relist).await,
             Source::Containerd => containerd_events(&cri, &listener, &relist).await,
-            Source::Relist => return,
+            // Returning would drop `relist` and end the periodic listing.
+            Source::Relist => std::future::pending().await,
         };
         relist.send_replace(limits::RELIST_WITHOUT_EVENTS);
         match result {
@@ -200,6 +201,7 @@ pub async fn list(cri: &Cri) -> Result<HashMap<String, Vec<(String, i32)>>, Stat
                 .push((container.id, container.state));
         }
     }
+    all.values_mut().for_each(|listing| listing.sort());
     Ok(all)
 }
 

@@ -21,7 +21,8 @@ use tokio::sync::oneshot;
 
 /// What a pod's worker is told when the kubelet itself ends the pod.
 pub struct Eviction {
-    /// Becomes the status' message; the reason is always `Evicted`.
+    /// The reason and message of the pod's final status.
+    pub reason: &'static str,
     pub message: String,
     pub grace_s: i64,
     /// The node was the reason, not the pod: Jobs may forgive that.
@@ -152,6 +153,7 @@ impl Guard {
             .pod_event(pod, EventType::Warning, "Evicted", message.clone());
         let (held, gone) = oneshot::channel();
         let eviction = Eviction {
+            reason: "Evicted",
             message,
             grace_s,
             disrupted,

@@ -2,9 +2,9 @@
 
 use super::{Next, Worker};
 use crate::cri;
-use crate::plan::actions::{KillReason, PodAction};
+use crate::plan::actions::{KillReason, PodAction, Superseded};
 use crate::pod;
-use crate::runtime::{dns, resources, sandbox_config};
+use crate::runtime::{dns, sandbox_config};
 use crate::volumes::{Volumes, setup::Context};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::node::v1::RuntimeClass;
@@ -16,78 +16,77 @@ use std::time::Instant;
 const VOLUME_RETRY_FIRST_MS: i64 = 500;
 const VOLUME_RETRY_MAX_MS: i64 = 122_000;
 const SANDBOX_RETRY_MAX_S: i64 = 60;
-const RESIZE_RETRY_S: i64 = 10;
-const KILL_RETRY_S: i64 = 5;
+const KILL_RETRY: SignedDuration = SignedDuration::from_secs(5);
 
 impl Worker {
-    /// Executes in order; the first failure ends the round.
+    /// Executes the actions in order; the first failure ends the round.
     pub(super) async fn execute(&mut self, actions: Vec<PodAction>) -> Next {
-        // What is mounted once holds nothing back when its refresh has failed.
-        let retry_at = self.volumes.retry_at.filter(|_| !self.volumes.ready);
-        if let Some(at) = retry_at.filter(|at| *at > Timestamp::now()) {
+        if let Some(at) = self.volumes.blocks_until(Timestamp::now()) {
             return Next::Wait(Some(at));
         }
-        let host = self.host.clone();
         for action in actions {
-            let done = match action {
-                PodAction::KillPod { changed } => {
-                    if changed && self.seen.runtime.sandbox().is_some() {
-                        let message = "Pod sandbox changed, it will be killed and re-created.";
-                        host.pod_event(&self.pod, EventType::Normal, "SandboxChanged", message);
-                    }
-                    let killed = self.kill_all(pod::grace_period_s(&self.pod), true).await;
-                    if !killed {
-                        // After a reboot the network's programs may not be there yet; nothing else would wake this pod.
-                        let again = SignedDuration::from_secs(KILL_RETRY_S);
-                        self.seen.sandbox_retry_at = Timestamp::now().checked_add(again).ok();
-                    }
-                    killed
-                }
-                // Volumes that others have a part in come first: a turn is too short for them.
-                PodAction::CreateSandbox { .. }
-                    if Volumes::wait_for_others(&self.pod)
-                        && !self.volumes.ready
-                        && !self.ensure_volumes().await =>
-                {
-                    false
-                }
-                PodAction::CreateSandbox { attempt } => {
-                    let _turn = host.turns.start().await;
-                    self.create_sandbox_and_volumes(attempt).await
-                }
-                PodAction::KillContainer {
-                    id,
-                    name,
-                    message,
-                    reason,
-                } => {
-                    self.kill_one(&id, &name, &message, reason).await;
-                    true
-                }
-                PodAction::ResizeContainer { id, name } => {
-                    self.resize(&id, &name).await;
-                    true
-                }
-                PodAction::StartContainer(start) => {
-                    if !self.volumes.ready && !self.ensure_volumes().await {
-                        false
-                    } else {
-                        self.start_container(&start).await;
-                        true
-                    }
-                }
-            };
-            if !done {
+            if !self.execute_one(action).await {
                 self.report();
-                return Next::Wait(
-                    [self.volumes.retry_at, self.seen.sandbox_retry_at]
-                        .into_iter()
-                        .flatten()
-                        .min(),
-                );
+                let now = Timestamp::now();
+                let retries = [self.volumes.retry_at, self.seen.sandbox_retry_at]
+                    .into_iter()
+                    .flatten();
+                return Next::Wait(retries.filter(|at| *at > now).min().or(Some(now + KILL_RETRY)));
             }
         }
         Next::Again
+    }
+
+    async fn execute_one(&mut self, action: PodAction) -> bool {
+        match action {
+            PodAction::KillPod { changed } => return self.kill_sandbox(changed).await,
+            PodAction::CreateSandbox { attempt } => {
+                // External volumes can take minutes, so they must not occupy a start slot.
+                if Volumes::wait_for_others(&self.pod) && !self.volumes.ready && !self.ensure_volumes().await
+                {
+                    return false;
+                }
+                let host = self.host.clone();
+                let _turn = host.turns.start().await;
+                return self.create_sandbox_and_volumes(attempt).await;
+            }
+            PodAction::KillContainer {
+                id,
+                name,
+                message,
+                reason,
+            } => return self.kill_one(&id, &name, &message, reason).await,
+            PodAction::RestartAll => {
+                self.probes.stop_all();
+                if !self.stop_containers(0).await {
+                    return false;
+                }
+                self.seen.supersede_all(&self.pod);
+            }
+            PodAction::ResizePod => self.resize_pod().await,
+            PodAction::ResizeContainer { id, name } => self.resize_container(&id, &name).await,
+            PodAction::StartContainer(start) => {
+                if !self.volumes.ready && !self.ensure_volumes().await {
+                    return false;
+                }
+                self.start_container(&start).await;
+            }
+        }
+        true
+    }
+
+    async fn kill_sandbox(&mut self, changed: bool) -> bool {
+        if changed && self.seen.runtime.sandbox().is_some() {
+            let message = "Pod sandbox changed, it will be killed and re-created.";
+            self.host
+                .pod_event(&self.pod, EventType::Normal, "SandboxChanged", message);
+        }
+        let killed = self.kill_all(pod::grace_period_s(&self.pod)).await;
+        if !killed {
+            // After a reboot the CNI plugins may not be installed yet.
+            self.seen.sandbox_retry_at = Some(Timestamp::now() + KILL_RETRY);
+        }
+        killed
     }
 
     /// Sandbox and volumes do not need each other: they are made at the same time.
@@ -98,7 +97,7 @@ impl Worker {
             return self
                 .sandbox_failed("user namespaces (hostUsers: false) are not supported by this kubelet");
         }
-        if let Err(error) = self.host.cgroups.create_pod(&self.pod) {
+        if let Err(error) = self.update_cgroup().await {
             return self.sandbox_failed(&format!("failed to ensure that the pod's cgroup exists: {error}"));
         }
         let handler = match self.runtime_handler().await {
@@ -123,7 +122,9 @@ impl Worker {
             volumes.metrics.step("volumes", started.elapsed());
             result
         };
-        let (sandbox, made) = tokio::join!(cri.run_pod_sandbox(config.clone(), &handler), make_volumes);
+        let request = config.clone();
+        let run = self.uninterrupted(async move { cri.run_pod_sandbox(request, &handler).await });
+        let (sandbox, made) = tokio::join!(run, make_volumes);
         self.host.metrics.step("sandbox", started.elapsed());
         self.sandbox_config = Some(config);
         let volumes_ready = self.note_volumes(made);
@@ -182,7 +183,7 @@ impl Worker {
             cluster_domain: settings.dns.domain.clone(),
             node_hostname: settings.hostname.clone(),
         };
-        sandbox_config::render(&self.pod, attempt, &inputs, &settings.security)
+        sandbox_config::render(&self.pod, attempt, &inputs)
     }
 
     /// The sandbox's configuration, made again after a restart of the kubelet.
@@ -244,52 +245,14 @@ impl Worker {
                     self.host
                         .pod_event(&self.pod, EventType::Warning, "FailedMount", error.to_string());
                 }
-                let delay = (VOLUME_RETRY_FIRST_MS << self.volumes.failures.min(8)).min(VOLUME_RETRY_MAX_MS);
-                self.volumes.failures += 1;
-                self.volumes.retry_at = Timestamp::now()
-                    .checked_add(SignedDuration::from_millis(delay))
-                    .ok();
-                self.volumes.refresh_at = self.volumes.refresh_at.and(self.volumes.retry_at);
+                self.volumes.failed(Timestamp::now());
                 false
             }
         }
     }
 
-    /// Gives a running container other resources; what fails is told and tried again.
-    async fn resize(&mut self, id: &str, name: &str) {
-        let Some(member) = pod::find(&self.pod, name) else {
-            return;
-        };
-        let limits = self.host.settings.limits;
-        let wanted = resources::of_container(&self.pod, &member.container, limits);
-        let given = member.container.resources.clone().unwrap_or_default();
-        // The pod's cgroup takes more before its container does, and less only after it: one of the two does it.
-        let made = self.host.cgroups.create_pod(&self.pod);
-        let updated = self.host.cri.update_container_resources(id, wanted).await;
-        let result = match (
-            made.and_then(|()| self.host.cgroups.create_pod(&self.pod)),
-            updated,
-        ) {
-            (_, Err(status)) => Err(cri::describe(&status)),
-            (Err(error), Ok(())) => Err(format!("cannot set the pod's cgroup: {error}")),
-            (Ok(()), Ok(())) => Ok(()),
-        };
-        self.known.resize_failed = result.err();
-        if self.known.resize_failed.is_some() {
-            let at = Timestamp::now()
-                .checked_add(SignedDuration::from_secs(RESIZE_RETRY_S))
-                .ok();
-            self.seen
-                .retry_at
-                .insert(name.to_owned(), at.unwrap_or(Timestamp::MAX));
-        } else {
-            self.seen.retry_at.remove(name);
-            self.seen.applied.insert(id.to_owned(), given);
-        }
-    }
-
     /// Stops one container of a pod that goes on.
-    async fn kill_one(&mut self, id: &str, name: &str, message: &str, reason: KillReason) {
+    async fn kill_one(&mut self, id: &str, name: &str, message: &str, reason: KillReason) -> bool {
         let member = pod::find(&self.pod, name).map(|m| (m.kind, m.container.into_owned()));
         let own = member.as_ref().and_then(|(_, c)| match reason {
             KillReason::Liveness => c.liveness_probe.as_ref()?.termination_grace_period_seconds,
@@ -298,11 +261,48 @@ impl Worker {
         });
         let grace = own.unwrap_or_else(|| pod::grace_period_s(&self.pod));
         self.probes.stop(id);
-        if let Some((kind, container)) = member {
-            self.container_event(kind, name, EventType::Normal, "Killing", message.to_owned());
-            self.stop_with_hook(id, &container, grace).await;
+        if !self.stopper(grace).stop(id, name, message).await {
+            return false;
+        }
+        if reason == KillReason::Changed {
+            self.seen.superseded.insert(id.to_owned(), Superseded::Changed);
         }
         self.seen.probes.remove(id);
         self.observe_container(id).await;
+        true
+    }
+}
+
+impl super::VolumeState {
+    /// Until when containers cannot start. A failed refresh of mounted volumes blocks nothing.
+    fn blocks_until(&self, now: Timestamp) -> Option<Timestamp> {
+        self.retry_at.filter(|at| !self.ready && *at > now)
+    }
+
+    fn failed(&mut self, now: Timestamp) {
+        let delay = (VOLUME_RETRY_FIRST_MS << self.failures.min(8)).min(VOLUME_RETRY_MAX_MS);
+        self.failures += 1;
+        self.retry_at = Some(now + SignedDuration::from_millis(delay));
+        self.refresh_at = self.refresh_at.and(self.retry_at);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_volume_refresh_backs_off_without_blocking_restarts() {
+        let now = Timestamp::UNIX_EPOCH;
+        for ready in [true, false] {
+            let mut volumes = crate::worker::VolumeState {
+                ready,
+                refresh_at: Some(now),
+                ..Default::default()
+            };
+            volumes.failed(now);
+            assert!(volumes.refresh_at > Some(now));
+            assert_eq!(volumes.blocks_until(now).is_none(), ready);
+        }
     }
 }

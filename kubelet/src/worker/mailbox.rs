@@ -83,9 +83,7 @@ impl Mailbox {
 
     /// A new version of the pod. Its own status coming back wakes nobody.
     pub fn put_pod(&self, pod: Arc<Pod>) {
-        if pod::deletion_time(&pod).is_some() {
-            self.terminate(pod::grace_period_s(&pod));
-        }
+        let grace_s = pod::deletion_time(&pod).map(|_| pod::grace_period_s(&pod));
         let mut inbox = self.inbox.lock();
         let same = inbox.pod.metadata.generation == pod.metadata.generation
             && inbox.pod.spec == pod.spec
@@ -96,9 +94,12 @@ impl Mailbox {
             && !pod::is_terminal_phase(pod::phase(&pod));
         let labelled = inbox.pod.metadata.labels != pod.metadata.labels
             || inbox.pod.metadata.annotations != pod.metadata.annotations;
-        inbox.refresh_volumes |= labelled;
+        inbox.refresh_volumes |= labelled || crate::allocation::is_resize(&inbox.pod, &pod);
         inbox.pod = pod;
         drop(inbox);
+        if let Some(grace_s) = grace_s {
+            self.terminate(grace_s);
+        }
         if !same {
             self.news.notify_one();
         }

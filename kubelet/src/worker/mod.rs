@@ -1,14 +1,18 @@
-//! One task per pod: takes the newest wish and the newest facts, asks the planner, executes, reports.
+//! One task per pod: takes the newest spec and runtime state, plans, executes and reports.
 //!
-//! The task never holds a queue: its mailbox keeps only the latest spec, the ids of containers whose state changed and
-//! the latest probe verdicts. A termination interrupts whatever the task is waiting for.
+//! The mailbox holds only the latest of each input. Termination interrupts whatever the task is waiting for, except
+//! runtime calls that create something: those always run to completion.
 
+mod configure;
 mod execute;
 mod mailbox;
 mod observe;
 mod report;
+mod resize;
 mod start;
+mod stop;
 mod terminate;
+mod termination_message;
 
 pub use mailbox::{Mailbox, Verdict};
 
@@ -24,6 +28,7 @@ use keelson_proto::cri::v1::PodSandboxConfig;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
+use tokio_util::task::TaskTracker;
 
 /// What the loop does after a step.
 enum Next {
@@ -53,6 +58,11 @@ pub struct Worker {
     adopted: bool,
     /// A plan is being executed: if it is interrupted, what it did is not known.
     executing: bool,
+    /// Calls started by `uninterrupted` that are still running.
+    in_flight: TaskTracker,
+    /// Whether the start of the current resize was announced in an event.
+    resize_announced: bool,
+    cgroup_removal_attempts: u32,
     created: Instant,
     running_noted: bool,
     /// Somebody waits for the room this pod takes.
@@ -83,13 +93,18 @@ impl Worker {
             failed: rejected,
             ..Known::default()
         };
+        let seen = Seen {
+            applied_to_pod: pod::spec(&crate::allocation::remembered(&pod)).resources.clone(),
+            superseded: crate::probes::remembered::superseded(&pod).collect(),
+            ..Seen::default()
+        };
         let probes = Probes::new(host.clone(), mailbox.clone());
         Worker {
             host,
             mailbox,
             pod,
             phase: Phase::Syncing,
-            seen: Seen::default(),
+            seen,
             known,
             probes,
             reported: None,
@@ -98,6 +113,9 @@ impl Worker {
             sandbox_failures: 0,
             adopted: fresh,
             executing: false,
+            in_flight: TaskTracker::new(),
+            resize_announced: false,
+            cgroup_removal_attempts: 0,
             created: Instant::now(),
             running_noted: false,
             evicted: None,
@@ -112,18 +130,21 @@ impl Worker {
         loop {
             self.take_mail().await;
             let next = match self.phase {
+                // Acting on an unknown state could duplicate containers, or remove volumes under running ones.
+                Phase::Syncing | Phase::Terminating if !self.adopted => Next::Wait(None),
                 Phase::Syncing => {
                     let mailbox = self.mailbox.clone();
                     tokio::select! {
-                        biased;
-                        () = mailbox.termination() => {
-                            self.note_eviction(mailbox.take_eviction());
-                            self.phase = next_phase(self.phase, PodEvent::DeleteRequested);
-                            self.adopted &= !self.executing;
-                            Next::Again
-                        }
-                        next = self.sync() => next,
-                    }
+                                            biased;
+                                            () = mailbox.termination() => {
+                                                self.note_eviction(mailbox.take_eviction());
+                                                self.phase = next_phase(self.phase, PodEvent::DeleteRequested);
+                                                self.in_flight.close(); self.in_flight.wait().await;
+                    self.adopted &= !self.executing;
+                                                Next::Again
+                                            }
+                                            next = self.sync() => next,
+                                        }
                 }
                 Phase::Terminating => self.terminate().await,
                 Phase::Terminated => self.release().await,
@@ -137,9 +158,23 @@ impl Worker {
         }
     }
 
+    /// Runs `call` to completion even if the pod is deleted meanwhile.
+    ///
+    /// A cancelled create or start call can leave a process in the pod's cgroup that the runtime no longer lists.
+    async fn uninterrupted<T: Send + 'static>(
+        &self,
+        call: impl Future<Output = Result<T, tonic::Status>> + Send + 'static,
+    ) -> Result<T, tonic::Status> {
+        self.in_flight
+            .spawn(call)
+            .await
+            .map_err(|error| tonic::Status::internal(error.to_string()))?
+    }
+
     /// Takes what came in, and reads from the runtime what changed there.
     async fn take_mail(&mut self) {
         let mail = self.mailbox.take();
+        self.seen.note_update(&self.pod, &mail.pod);
         self.pod = mail.pod;
         if mail.refresh_volumes {
             // Whatever was missing may be there now. What is mounted stays good, even if its source is gone.
@@ -147,7 +182,7 @@ impl Worker {
             self.volumes.retry_at = None;
         }
         self.note_eviction(mail.eviction);
-        self.known.resize_pending = mail.pending;
+        self.note_pending_resize(mail.pending);
         for verdict in mail.verdicts {
             self.note_verdict(&verdict);
         }
@@ -168,7 +203,7 @@ impl Worker {
     fn note_eviction(&mut self, eviction: Option<Eviction>) {
         if let Some(eviction) = eviction.filter(|_| self.phase == Phase::Syncing) {
             self.known.disrupted = eviction.disrupted.then(|| eviction.message.clone());
-            self.known.failed = Some(("Evicted".into(), eviction.message));
+            self.known.failed = Some((eviction.reason.into(), eviction.message));
             self.evicted = Some(eviction.held);
         }
     }
@@ -214,9 +249,7 @@ impl Worker {
         }
         self.known.waiting.extend(plan.waiting.clone());
         self.probes.reconcile(&self.pod, &self.seen);
-        if !crate::plan::is_resizing(&self.pod, &self.seen) {
-            self.known.resize_failed = None;
-        }
+        self.note_resize_progress();
         self.report();
         if plan.finished {
             self.phase = next_phase(self.phase, PodEvent::Finished);
@@ -229,7 +262,10 @@ impl Worker {
         self.executing = true;
         let next = self.execute(plan.actions).await;
         self.executing = false;
-        next
+        match next {
+            Next::Wait(until) => Next::Wait(until.into_iter().chain(self.deadline()).min()),
+            next => next,
+        }
     }
 
     /// The earliest of everything that has a time.

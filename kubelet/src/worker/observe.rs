@@ -1,14 +1,13 @@
 //! Reads from the runtime what it has for the pod.
 
-use super::Worker;
+use super::{Worker, termination_message};
+use crate::cri;
 use crate::pod;
 use crate::probes::remembered;
 use crate::runtime::labels;
 use crate::runtime::state::{self, ContainerSeen, ContainerState, PodSeen};
-use crate::{cri, limits};
 use keelson_proto::cri::v1::{ContainerFilter, PodSandboxFilter};
-use std::collections::{HashMap, VecDeque};
-use std::io::{BufRead, BufReader, Read};
+use std::collections::HashMap;
 use tonic::Code;
 
 impl Worker {
@@ -25,6 +24,12 @@ impl Worker {
                 }
                 self.seen
                     .applied
+                    .retain(|id, _| seen.containers.iter().any(|c| c.id == *id));
+                self.seen
+                    .superseded
+                    .retain(|id, _| seen.containers.iter().any(|c| c.id == *id));
+                self.seen
+                    .probes
                     .retain(|id, _| seen.containers.iter().any(|c| c.id == *id));
                 self.seen.runtime = seen;
                 self.adopted = true;
@@ -113,15 +118,18 @@ impl Worker {
         };
         let message = self
             .termination_file(&seen)
-            .and_then(|path| read_head(&path))
+            .map(|path| termination_message::from_file(&path))
             .unwrap_or_default();
         let fallback =
             member.container.termination_message_policy.as_deref() == Some("FallbackToLogsOnError");
-        if !message.is_empty() {
-            seen.message = message;
-        } else if fallback && seen.exit_code != 0 {
-            seen.message = log_tail(&seen.log_path);
+        let message = match message.is_empty() && fallback && seen.exit_code != 0 {
+            true => termination_message::from_log(seen.log_path.as_ref()),
+            false => message,
+        };
+        if !seen.message.is_empty() && !message.is_empty() {
+            seen.message.push_str(": ");
         }
+        seen.message.push_str(&message);
         seen
     }
 
@@ -133,37 +141,4 @@ impl Worker {
                 .join(format!("{:08x}", seen.attempt)),
         )
     }
-}
-
-fn read_head(path: &std::path::Path) -> Option<String> {
-    let mut bytes = Vec::new();
-    let file = std::fs::File::open(path).ok()?;
-    file.take(limits::TERMINATION_MESSAGE_BYTES_MAX as u64)
-        .read_to_end(&mut bytes)
-        .ok()?;
-    Some(String::from_utf8_lossy(&bytes).into_owned())
-}
-
-/// The last lines of a log, without the runtime's own prefixes.
-fn log_tail(path: &str) -> String {
-    let Ok(file) = std::fs::File::open(path) else {
-        return String::new();
-    };
-    let mut lines: VecDeque<String> = VecDeque::new();
-    for line in BufReader::new(file).lines().map_while(Result::ok) {
-        if lines.len() == limits::TERMINATION_LOG_LINES_MAX {
-            lines.pop_front();
-        }
-        lines.push_back(line.splitn(4, ' ').nth(3).unwrap_or_default().to_owned());
-    }
-    let mut text = String::new();
-    for line in lines {
-        text.push_str(&line);
-        text.push('\n');
-    }
-    let mut cut = text.len().saturating_sub(limits::TERMINATION_LOG_BYTES_MAX);
-    while !text.is_char_boundary(cut) {
-        cut += 1;
-    }
-    text.split_off(cut)
 }

@@ -12,6 +12,7 @@ impl Worker {
     /// Generates the status and hands it to the sender.
     pub(super) fn report(&mut self) {
         self.mailbox.set_fingerprint(self.seen.runtime.fingerprint());
+        self.known.recursive_read_only = self.handler_features().recursive_read_only_mounts;
         let basis = self.basis();
         let status = status::generate(&basis, &self.seen, &self.known, Timestamp::now());
         if !self.running_noted && status.phase.as_deref() == Some("Running") {

@@ -2,20 +2,19 @@
 
 use super::Worker;
 use crate::plan::actions::{Start, Waiting};
-use crate::pod::{self, Kind};
-use crate::runtime::{container_config, env, hosts_file, sandbox_config, security};
-use crate::volumes::container_mounts::{self, MountInputs};
+use crate::pod;
+use crate::runtime::{container_config, sandbox_config};
 use crate::{handlers, images};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container, Secret};
 use keelson_client::EventType;
-use keelson_proto::cri::v1::Mount;
-use std::sync::Arc;
+use keelson_proto::cri::v1::ContainerConfig;
 use std::time::Instant;
 
 /// How soon a container is tried again that could not be created, and one that could not be started.
 const CREATE_RETRY_S: i64 = 10;
 const START_RETRY_S: i64 = 1;
+const CONFIG_ERROR: &str = "CreateContainerConfigError";
 
 /// Why a start failed: the waiting reason, its message, when to try again.
 struct Failure {
@@ -72,10 +71,23 @@ impl Worker {
     async fn try_start(&mut self, start: &Start, container: &Container) -> Result<(), Failure> {
         let host = self.host.clone();
         let image = self.ensure_image(start, container).await?;
+        let configured = self.configure(start, container, &image).await;
+        let mut config = configured.map_err(|message| self.creation_failed(start, CONFIG_ERROR, &message))?;
+        self.ensure_volume_images(start, container, &mut config).await?;
+        if start.restart_count > 0 {
+            // The container may have been resized while it was not running.
+            self.update_cgroup()
+                .await
+                .map_err(|error| self.creation_failed(start, CONFIG_ERROR, &error.to_string()))?;
+        }
         let turn = host.turns.start().await;
         let began = Instant::now();
-        let id = self.create(start, container, &image).await?;
-        if let Err(status) = host.cri.start_container(&id).await {
+        let id = self.create(start, config).await?;
+        let (cri, created) = (host.cri.clone(), id.clone());
+        if let Err(status) = self
+            .uninterrupted(async move { cri.start_container(&created).await })
+            .await
+        {
             let message = status.message().to_owned();
             self.container_event(
                 start.kind,
@@ -147,174 +159,67 @@ impl Worker {
         found
     }
 
-    /// Creates the container and gives its id.
-    async fn create(
+    /// Pulls the images of the container's image volumes and puts their ids into its mounts.
+    async fn ensure_volume_images(
         &mut self,
         start: &Start,
         container: &Container,
-        image: &images::Ensured,
-    ) -> Result<String, Failure> {
-        let (env, mounts) = match self.prepare(start, container, image).await {
-            Ok(prepared) => prepared,
-            Err(message) => {
-                let event = format!("Error: {message}");
-                self.container_event(start.kind, &start.name, EventType::Warning, "Failed", event);
-                return Err(Failure::soon(
-                    "CreateContainerConfigError",
-                    message,
-                    CREATE_RETRY_S,
-                ));
+        config: &mut ContainerConfig,
+    ) -> Result<(), Failure> {
+        let pod = self.pod.clone();
+        for (wanted, mount) in container.volume_mounts.iter().flatten().zip(&mut config.mounts) {
+            let source = pod::volume(&pod, &wanted.name).and_then(|volume| volume.image.as_ref());
+            let Some((source, image)) = source.zip(mount.image.as_mut()) else {
+                continue;
+            };
+            if !self.host.cri.features().image_volumes {
+                let message = "image volumes require containerd 2.1 or CRI-O 1.31 or later";
+                return Err(self.creation_failed(start, CONFIG_ERROR, message));
             }
-        };
-        let target_id = self.target_id(start.kind, &start.name);
-        let config = container_config::render(
-            &self.pod,
-            container,
-            container_config::ContainerInputs {
-                kind: start.kind,
-                restart_count: start.restart_count,
-                image_ref: &image.id,
-                env: &env,
-                mounts,
-                image_user: image.user.clone(),
-                target_id: target_id.as_deref(),
-                node: self.host.settings.limits,
-                security: &self.host.settings.security,
-            },
-        );
+            let pulled = Container {
+                image: source.reference.clone(),
+                image_pull_policy: source.pull_policy.clone(),
+                ..Container::default()
+            };
+            image.image = self.ensure_image(start, &pulled).await?.id;
+        }
+        Ok(())
+    }
+
+    /// Creates the container and returns its id.
+    async fn create(&mut self, start: &Start, config: ContainerConfig) -> Result<String, Failure> {
         let sandbox = self
             .seen
             .runtime
             .sandbox()
             .map(|s| s.id.clone())
             .unwrap_or_default();
-        let sandbox_config = self.current_sandbox_config();
-        match self
-            .host
-            .cri
-            .create_container(&sandbox, config, sandbox_config)
-            .await
-        {
-            Ok(id) => {
-                self.container_event(
-                    start.kind,
-                    &start.name,
-                    EventType::Normal,
-                    "Created",
-                    "Container created".into(),
-                );
-                Ok(id)
-            }
-            Err(status) => {
-                let event = format!("Error: {}", status.message());
-                self.container_event(start.kind, &start.name, EventType::Warning, "Failed", event);
-                if status.code() == tonic::Code::NotFound {
-                    // The sandbox vanished meanwhile.
-                    self.mailbox.put_relist();
-                }
-                Err(Failure::soon(
-                    "CreateContainerError",
-                    status.message(),
-                    CREATE_RETRY_S,
-                ))
-            }
-        }
-    }
-
-    /// Environment and mounts, or why the container's configuration is not possible.
-    async fn prepare(
-        &self,
-        start: &Start,
-        container: &Container,
-        image: &images::Ensured,
-    ) -> Result<(Vec<(String, String)>, Vec<Mount>), String> {
-        let sources = self.env_sources(container).await?;
-        let env = env::of_container(&self.pod, container, &sources)?;
-        security::verify_non_root(&self.pod, container, &image.user)?;
-        let inputs = MountInputs {
-            root: &self.host.settings.root_dir,
-            env: &env,
-            hosts: self.hosts_text(),
-            restart_count: start.restart_count,
-        };
-        let mounts = container_mounts::prepare(&self.pod, container, &inputs)?;
-        Ok((env, mounts))
-    }
-
-    /// Everything the container's environment names, fetched.
-    async fn env_sources(&self, container: &Container) -> Result<env::Sources, String> {
-        let mut sources = env::Sources {
-            services: self.visible_services(),
-            host_ips: self.host.settings.host_ips.clone(),
-            pod_ips: self.pod_ips(),
-            allocatable: self.host.settings.allocatable.clone(),
-            ..env::Sources::default()
-        };
-        let (uid, namespace) = (pod::uid(&self.pod), pod::namespace(&self.pod));
-        let vars = container
-            .env
-            .iter()
-            .flatten()
-            .filter_map(|v| v.value_from.as_ref());
-        let from = container.env_from.iter().flatten();
-        let maps = vars
-            .clone()
-            .filter_map(|v| v.config_map_key_ref.as_ref().map(|r| &r.name));
-        let maps = maps.chain(
-            from.clone()
-                .filter_map(|f| f.config_map_ref.as_ref().map(|r| &r.name)),
+        let (cri, sandbox_config) = (self.host.cri.clone(), self.current_sandbox_config());
+        let call = async move { cri.create_container(&sandbox, config, sandbox_config).await };
+        let id = self.uninterrupted(call).await.map_err(|status| {
+            // The sandbox may be gone, or the container may exist although the call timed out.
+            self.mailbox.put_relist();
+            self.creation_failed(start, "CreateContainerError", status.message())
+        })?;
+        self.container_event(
+            start.kind,
+            &start.name,
+            EventType::Normal,
+            "Created",
+            "Container created".into(),
         );
-        for name in maps {
-            match self.host.objects.config_maps.get(uid, namespace, name).await {
-                Ok(map) => drop(sources.config_maps.insert(name.clone(), (*map).clone())),
-                Err(crate::objects::Missing::NotFound) => {}
-                Err(crate::objects::Missing::Failed(why)) => return Err(why),
-            }
-        }
-        let secrets = vars.filter_map(|v| v.secret_key_ref.as_ref().map(|r| &r.name));
-        for name in secrets.chain(from.filter_map(|f| f.secret_ref.as_ref().map(|r| &r.name))) {
-            match self.host.objects.secrets.get(uid, namespace, name).await {
-                Ok(secret) => drop(sources.secrets.insert(name.clone(), (*secret).clone())),
-                Err(crate::objects::Missing::NotFound) => {}
-                Err(crate::objects::Missing::Failed(why)) => return Err(why),
-            }
-        }
-        Ok(sources)
+        Ok(id)
     }
 
-    fn visible_services(&self) -> Vec<Arc<k8s_openapi::api::core::v1::Service>> {
-        let namespace = pod::namespace(&self.pod);
-        let mut services = self.host.services.list_namespace(namespace);
-        if namespace != "default" {
-            services.extend(self.host.services.get("default", "kubernetes"));
-        }
-        services
-    }
-
-    fn hosts_text(&self) -> Option<String> {
-        let aliases = pod::spec(&self.pod).host_aliases.as_deref().unwrap_or_default();
-        if pod::host_network(&self.pod) {
-            let own = std::fs::read_to_string("/etc/hosts").unwrap_or_default();
-            return Some(hosts_file::render_host_network(&own, aliases));
-        }
-        let (hostname, domain) =
-            sandbox_config::hostname_and_domain(&self.pod, &self.host.settings.dns.domain);
-        Some(hosts_file::render(&self.pod_ips(), &hostname, &domain, aliases))
-    }
-
-    /// The running container an ephemeral one looks into.
-    fn target_id(&self, kind: Kind, name: &str) -> Option<String> {
-        if kind != Kind::Ephemeral {
-            return None;
-        }
-        let ephemeral = pod::ephemeral_containers(&self.pod)
-            .iter()
-            .find(|e| e.name == name)?;
-        let target = ephemeral
-            .target_container_name
-            .as_deref()
-            .filter(|t| !t.is_empty())?;
-        self.seen.runtime.latest(target).map(|c| c.id.clone())
+    fn creation_failed(&self, start: &Start, reason: &'static str, message: &str) -> Failure {
+        self.container_event(
+            start.kind,
+            &start.name,
+            EventType::Warning,
+            "Failed",
+            format!("Error: {message}"),
+        );
+        Failure::soon(reason, message, CREATE_RETRY_S)
     }
 
     /// `/var/log/containers/POD_NS_NAME-ID.log`, where log collectors look. Best effort, as upstream.
@@ -358,15 +263,9 @@ impl Worker {
             "FailedPostStartHook",
             "PostStartHook failed".into(),
         );
-        let grace = pod::grace_period_s(&self.pod);
-        self.container_event(
-            start.kind,
-            &start.name,
-            EventType::Normal,
-            "Killing",
-            "FailedPostStartHook".into(),
-        );
-        self.stop_with_hook(id, container, grace).await;
+        self.stopper(pod::grace_period_s(&self.pod))
+            .stop(id, &start.name, "FailedPostStartHook")
+            .await;
         self.observe_container(id).await;
         Err(Failure::soon(
             "PostStartHookError",

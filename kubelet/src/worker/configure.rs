@@ -1,0 +1,155 @@
+//! Gathers a container's environment, mounts and devices, and builds its CRI configuration.
+
+use super::Worker;
+use crate::images::Ensured;
+use crate::objects::Missing;
+use crate::plan::Start;
+use crate::pod::{self, Kind};
+use crate::runtime::container_config::{self, ContainerInputs};
+use crate::runtime::{env, hosts_file, sandbox_config, security};
+use crate::volumes::container_mounts::{self, MountInputs};
+use k8s_openapi::api::core::v1::{Container, Service};
+use keelson_proto::cri::v1::{ContainerConfig, RuntimeHandlerFeatures};
+use std::path::Path;
+use std::sync::Arc;
+
+impl Worker {
+    /// The features of the runtime handler that runs the pod's sandbox.
+    pub(super) fn handler_features(&self) -> RuntimeHandlerFeatures {
+        self.host
+            .cri
+            .features()
+            .handler(self.seen.runtime.sandbox().map_or("", |s| &s.runtime_handler))
+    }
+
+    /// The container's configuration, or the message of its `CreateContainerConfigError`.
+    pub(super) async fn configure(
+        &self,
+        start: &Start,
+        container: &Container,
+        image: &Ensured,
+    ) -> Result<ContainerConfig, String> {
+        security::verify_non_root(&self.pod, container, &image.user)?;
+        let mut sources = self.env_sources(container).await?;
+        let (host, pod, container, image) = (
+            self.host.clone(),
+            self.pod.clone(),
+            container.clone(),
+            image.clone(),
+        );
+        let (kind, restart_count, hosts) = (start.kind, start.restart_count, self.hosts_text());
+        let (target_id, features) = (self.target_id(kind, &start.name), self.handler_features());
+        // File access can hang on a network volume, and must then block only this pod.
+        let build = move || -> Result<ContainerConfig, String> {
+            let (settings, root) = (&host.settings, &host.settings.root_dir);
+            // CRI-O does not create the container's log directory.
+            let logs =
+                Path::new(&sandbox_config::log_directory(&settings.pod_logs_dir, &pod)).join(&container.name);
+            std::fs::create_dir_all(&logs).map_err(|e| format!("cannot create {}: {e}", logs.display()))?;
+            sources.files = container_mounts::env_files(root, &pod, &container).map_err(|e| e.to_string())?;
+            let env = env::of_container(&pod, &container, &sources)?;
+            let inputs = MountInputs {
+                root,
+                env: &env,
+                hosts,
+                restart_count,
+                recursive_read_only: features.recursive_read_only_mounts,
+            };
+            let inputs = ContainerInputs {
+                kind,
+                restart_count,
+                image_ref: &image.id,
+                env: &env,
+                mounts: container_mounts::prepare(&pod, &container, &inputs).map_err(|e| e.to_string())?,
+                image_user: image.user,
+                target_id: target_id.as_deref(),
+                node: settings.limits,
+                security: &settings.security,
+            };
+            let mut config = container_config::render(&pod, &container, inputs);
+            config.devices =
+                container_mounts::block_devices(root, &pod, &container).map_err(|e| e.to_string())?;
+            Ok(config)
+        };
+        self.in_flight
+            .spawn_blocking(build)
+            .await
+            .map_err(|error| error.to_string())?
+    }
+
+    /// Everything the container's environment names, fetched.
+    async fn env_sources(&self, container: &Container) -> Result<env::Sources, String> {
+        let mut sources = env::Sources {
+            services: self.visible_services(),
+            host_ips: self.host.settings.host_ips.clone(),
+            pod_ips: self.pod_ips(),
+            allocatable: self.host.settings.allocatable.clone(),
+            ..env::Sources::default()
+        };
+        let (uid, namespace) = (pod::uid(&self.pod), pod::namespace(&self.pod));
+        let vars = container
+            .env
+            .iter()
+            .flatten()
+            .filter_map(|v| v.value_from.as_ref());
+        let from = container.env_from.iter().flatten();
+        let maps = vars
+            .clone()
+            .filter_map(|v| v.config_map_key_ref.as_ref().map(|r| &r.name));
+        let maps = maps.chain(
+            from.clone()
+                .filter_map(|f| f.config_map_ref.as_ref().map(|r| &r.name)),
+        );
+        for name in maps {
+            match self.host.objects.config_maps.get(uid, namespace, name).await {
+                Ok(map) => drop(sources.config_maps.insert(name.clone(), (*map).clone())),
+                Err(Missing::NotFound) => {}
+                Err(Missing::Failed(why)) => return Err(why),
+            }
+        }
+        let secrets = vars.filter_map(|v| v.secret_key_ref.as_ref().map(|r| &r.name));
+        for name in secrets.chain(from.filter_map(|f| f.secret_ref.as_ref().map(|r| &r.name))) {
+            match self.host.objects.secrets.get(uid, namespace, name).await {
+                Ok(secret) => drop(sources.secrets.insert(name.clone(), (*secret).clone())),
+                Err(Missing::NotFound) => {}
+                Err(Missing::Failed(why)) => return Err(why),
+            }
+        }
+        Ok(sources)
+    }
+
+    fn visible_services(&self) -> Vec<Arc<Service>> {
+        let namespace = pod::namespace(&self.pod);
+        let mut services = self.host.services.list_namespace(namespace);
+        if namespace != "default" {
+            services.extend(self.host.services.get("default", "kubernetes"));
+        }
+        services
+    }
+
+    fn hosts_text(&self) -> Option<String> {
+        let aliases = pod::spec(&self.pod).host_aliases.as_deref().unwrap_or_default();
+        if pod::host_network(&self.pod) {
+            let own = std::fs::read_to_string("/etc/hosts").unwrap_or_default();
+            return Some(hosts_file::render_host_network(&own, aliases));
+        }
+        let (hostname, domain) =
+            sandbox_config::hostname_and_domain(&self.pod, &self.host.settings.dns.domain);
+        Some(hosts_file::render(&self.pod_ips(), &hostname, &domain, aliases))
+    }
+
+    /// The running container an ephemeral one looks into.
+    fn target_id(&self, kind: Kind, name: &str) -> Option<String> {
+        if kind != Kind::Ephemeral {
+            return None;
+        }
+        let ephemeral = pod::ephemeral_containers(&self.pod)
+            .iter()
+            .find(|e| e.name == name)?;
+        let target = ephemeral
+            .target_container_name
+            .as_deref()
+            .filter(|t| !t.is_empty())?;
+        self.seen.runtime.latest(target).map(|c| c.id.clone())
+    }
+}

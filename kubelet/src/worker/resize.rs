@@ -1,0 +1,157 @@
+//! Applies in-place resizes to the pod's cgroup and its running containers.
+
+use super::Worker;
+use crate::allocation::Pending;
+use crate::runtime::{resources, state::ContainerState};
+use crate::{cri, plan, pod};
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::Container;
+use keelson_client::EventType;
+use serde_json::{Value, json};
+
+const RETRY: SignedDuration = SignedDuration::from_secs(10);
+
+#[derive(Debug, thiserror::Error)]
+enum ResizeError {
+    #[error("{}", cri::describe(.0))]
+    Runtime(#[from] tonic::Status),
+    #[error("cannot update the pod's cgroup: {0}")]
+    Cgroup(#[from] std::io::Error),
+    #[error(
+        "cannot decrease memory limits: attempting to set container {name:?} memory limit ({limit}) below current usage ({usage})"
+    )]
+    BelowUsage { name: String, limit: u64, usage: u64 },
+}
+
+impl Worker {
+    /// Applies a running container's allocated resources. A failure is reported and retried.
+    pub(super) async fn resize_container(&mut self, id: &str, name: &str) {
+        let Some(container) = pod::find(&self.pod, name).map(|m| m.container.into_owned()) else {
+            return;
+        };
+        match self.apply(&[(id, &container)]).await {
+            Ok(()) => {
+                self.seen.retry_at.remove(name);
+                self.seen
+                    .applied
+                    .insert(id.to_owned(), container.resources.unwrap_or_default());
+            }
+            Err(error) => {
+                let at = self.resize_failed(&error);
+                self.seen.retry_at.insert(name.to_owned(), at);
+            }
+        }
+    }
+
+    /// Applies pod-level resources, which also bound the containers that have no limits of their own.
+    pub(super) async fn resize_pod(&mut self) {
+        let running = pod::workload_containers(&self.pod).filter_map(|container| {
+            let latest = self.seen.runtime.latest(&container.name)?;
+            (latest.state == ContainerState::Running).then_some((latest.id.as_str(), container))
+        });
+        let running: Vec<_> = running.collect();
+        match self.apply(&running).await {
+            Ok(()) => self
+                .seen
+                .applied_to_pod
+                .clone_from(&pod::spec(&self.pod).resources),
+            Err(error) => self.seen.pod_resize_retry_at = Some(self.resize_failed(&error)),
+        }
+    }
+
+    async fn apply(&self, containers: &[(&str, &Container)]) -> Result<(), ResizeError> {
+        let wanted = |container| resources::of_container(&self.pod, container, self.host.settings.limits);
+        for (id, container) in containers {
+            let limit = wanted(container).memory_limit_in_bytes.unsigned_abs();
+            let memory = self
+                .host
+                .cri
+                .container_stats(id)
+                .await?
+                .memory
+                .unwrap_or_default();
+            let usage = memory.working_set_bytes.unwrap_or_default().value;
+            if limit > 0 && usage > limit {
+                return Err(ResizeError::BelowUsage {
+                    name: container.name.clone(),
+                    limit,
+                    usage,
+                });
+            }
+        }
+        // On cgroup v1 a parent's quota can grow only before its children's and shrink only after, so it is set twice.
+        self.update_cgroup().await?;
+        for (id, container) in containers {
+            self.host
+                .cri
+                .update_container_resources(id, wanted(container))
+                .await?;
+        }
+        Ok(self.update_cgroup().await?)
+    }
+
+    /// Creates the pod's cgroup or updates its limits.
+    pub(super) async fn update_cgroup(&self) -> std::io::Result<()> {
+        let (host, pod) = (self.host.clone(), self.pod.clone());
+        self.in_flight
+            .spawn_blocking(move || host.cgroups.create_pod(&pod))
+            .await?
+    }
+
+    /// Reports a failure and returns when to retry.
+    fn resize_failed(&mut self, error: &ResizeError) -> Timestamp {
+        self.known.resize_failed = Some(error.to_string());
+        self.resize_event(
+            EventType::Warning,
+            "ResizeError",
+            "error",
+            self.known.resize_failed.as_deref(),
+        );
+        Timestamp::now() + RETRY
+    }
+
+    /// Emits the events for the start and the end of a resize.
+    pub(super) fn note_resize_progress(&mut self) {
+        let resizing = plan::is_resizing(&self.pod, &self.seen);
+        match (std::mem::replace(&mut self.resize_announced, resizing), resizing) {
+            (false, true) => self.resize_event(EventType::Normal, "ResizeStarted", "started", None),
+            (true, false) => {
+                self.known.resize_failed = None;
+                self.resize_event(EventType::Normal, "ResizeCompleted", "completed", None);
+            }
+            _ => {}
+        }
+    }
+
+    /// Records why the node cannot accept the requested resize.
+    pub(super) fn note_pending_resize(&mut self, pending: Option<Pending>) {
+        if let Some(new) = pending.as_ref().filter(|_| pending != self.known.resize_pending) {
+            self.resize_event(
+                EventType::Warning,
+                &format!("Resize{}", new.reason),
+                new.reason,
+                Some(&new.message),
+            );
+        }
+        self.known.resize_pending = pending;
+    }
+
+    fn resize_event(&self, type_: EventType, reason: &str, state: &str, error: Option<&str>) {
+        let list = |containers: &[Container]| -> Value {
+            containers
+                .iter()
+                .map(|c| json!({"name": c.name, "resources": c.resources}))
+                .collect()
+        };
+        let mut summary = json!({"containers": list(pod::containers(&self.pod))});
+        summary["generation"] = self.pod.metadata.generation.into();
+        if !pod::init_containers(&self.pod).is_empty() {
+            summary["initContainers"] = list(pod::init_containers(&self.pod));
+        }
+        if let Some(error) = error {
+            summary["error"] = error.into();
+        }
+        self.host
+            .pod_event(&self.pod, type_, reason, format!("Pod resize {state}: {summary}"));
+    }
+}
