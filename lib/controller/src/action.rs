@@ -245,13 +245,28 @@ impl Action {
         self
     }
 
-    /// Tells of success.
+    /// Writes only if the API server confirms that the object of this kind, key and uid no longer exists.
+    pub fn if_gone<K: Kind + Default>(mut self, key: &Key, uid: &str) -> Self {
+        let target = Target {
+            namespace: key.namespace.clone(),
+            name: key.name.clone(),
+            ..Target::of(&K::default())
+        };
+        self.guard = Some(Guard {
+            target,
+            uid: uid.to_owned(),
+            gone: true,
+        });
+        self
+    }
+
+    /// Records an event on success.
     pub fn on_success(mut self, note: Note) -> Self {
         self.on_success = Some(note);
         self
     }
 
-    /// Tells of failure.
+    /// Records an event on failure.
     pub fn on_failure(mut self, note: Note) -> Self {
         self.on_failure = Some(note);
         self

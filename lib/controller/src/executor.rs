@@ -188,7 +188,7 @@ impl Executor {
         let Target { kind, name, .. } = &guard.target;
         let message = match guard.gone {
             true if !is_same => return Ok(()),
-            true => format!("{kind} {name} is still there"),
+            true => format!("{kind} {name} still exists"),
             false if is_same && answer.metadata.deletion_timestamp.is_none() => return Ok(()),
             false => format!("{kind} {name} is gone or being deleted"),
         };
@@ -224,7 +224,7 @@ impl Executor {
     }
 }
 
-/// Neighbours that may share a batch: creations of one kind, deletions; everything else alone.
+/// Neighbours that may share a batch: creations or patches of one kind, deletions; everything else alone.
 fn runs(actions: Vec<Action>) -> Vec<Vec<Action>> {
     let mut runs: Vec<Vec<Action>> = Vec::new();
     for action in actions {
@@ -233,6 +233,10 @@ fn runs(actions: Vec<Action>) -> Vec<Vec<Action>> {
                 && match action.verb {
                     Verb::Create => last.target.kind == action.target.kind,
                     Verb::Delete => true,
+                    // Ascending names are distinct objects, so their order cannot matter.
+                    Verb::StrategicPatch => {
+                        last.target.kind == action.target.kind && last.target.name < action.target.name
+                    }
                     _ => false,
                 }
         });

@@ -16,3 +16,6 @@ pub const UNSEEN_MAX: Duration = Duration::from_secs(5 * 60);
 pub const REQUESTS_MAX: usize = 64;
 /// How long one request may take.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Longer delays are cut to this, because user-supplied ones could overflow the clock. The key is then planned again.
+pub const DELAY_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);

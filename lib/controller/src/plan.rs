@@ -8,7 +8,7 @@ use crate::action::{Action, Note};
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Plan {
     /// Writes, in order; the first failure ends them. Neighbouring creations of one kind grow in batches of 1, 2,
-    /// 4, ...; neighbouring deletions run side by side.
+    /// 4, ...; neighbouring deletions, and strategic patches of one kind in name order, run concurrently.
     pub actions: Vec<Action>,
     /// Written after the actions, also when they failed.
     pub status: Option<Action>,
@@ -40,6 +40,14 @@ impl Plan {
                 notes: Vec::new(),
                 waiting: Some(why.into()),
             },
+            ..Self::default()
+        }
+    }
+
+    /// Nothing to do until `pause` has passed.
+    pub fn after(pause: Duration) -> Self {
+        Self {
+            retry_after: Some(pause),
             ..Self::default()
         }
     }

@@ -150,7 +150,9 @@ impl<K: Clone + Eq + Hash> Queue<K> {
         if pause.is_zero() {
             return self.add(key);
         }
-        self.state.lock().add_at(key, Instant::now() + pause);
+        self.state
+            .lock()
+            .add_at(key, Instant::now() + pause.min(limits::DELAY_MAX));
         self.changed.notify_one();
     }
 

@@ -42,11 +42,13 @@ pub async fn run(
     // Guards what is kept of keys; one entry per key that fails or waits now.
     let memories: Arc<Mutex<HashMap<Key, Memory>>> = Arc::default();
     let name = controller.name();
+    let timers = queue.clone();
     let work = move |key: Key| {
+        let timers = timers.clone();
         let (controller, executor, memories) = (controller.clone(), executor.clone(), memories.clone());
         async move {
             let mut memory = memories.lock().remove(&key).unwrap_or_default();
-            let outcome = work_on(controller.as_ref(), &executor, &key, &mut memory).await;
+            let outcome = work_on(controller.as_ref(), &executor, &timers, &key, &mut memory).await;
             if memory.failure.is_some() || !memory.unseen.is_empty() {
                 memories.lock().insert(key, memory);
             }
@@ -68,6 +70,7 @@ struct Memory {
 async fn work_on(
     controller: &dyn Controller,
     executor: &Executor,
+    queue: &Queue<Key>,
     key: &Key,
     memory: &mut Memory,
 ) -> Result<Option<Duration>, WorkError> {
@@ -75,19 +78,22 @@ async fn work_on(
     executor.ask(&mut memory.unseen).await?;
     executor.wait(&mut memory.unseen).await;
     if !memory.unseen.is_empty() {
-        tracing::debug!(controller = name, %key, "waiting: own writes do not show in the caches");
+        tracing::debug!(controller = name, %key, "waiting for the cache to reflect earlier writes");
         return Ok(Some(limits::UNSEEN_CHECK_PERIOD));
     }
     let plan = controller.plan(key, Timestamp::now(), memory.failure.as_ref());
     if let Some(waiting) = &plan.report.waiting {
         tracing::debug!(controller = name, %key, "waiting: {waiting}");
     }
-    let again = plan.retry_after;
+    // Set at once: a deadline must fire even while failing writes are backed off.
+    if let Some(pause) = plan.retry_after {
+        queue.add_after(key.clone(), pause);
+    }
     let outcome = executor.carry_out(plan, &mut memory.unseen).await;
     executor.wait(&mut memory.unseen).await;
     memory.failure = outcome.err();
     match &memory.failure {
-        None if memory.unseen.is_empty() => Ok(again),
+        None if memory.unseen.is_empty() => Ok(None),
         // What comes to show without an event of its own wakes nobody.
         None => Ok(Some(limits::UNSEEN_CHECK_PERIOD)),
         Some(failure) => Err(WorkError {
@@ -117,6 +123,15 @@ impl From<kube::Error> for WorkError {
     }
 }
 
+impl From<Failure> for WorkError {
+    fn from(failure: Failure) -> Self {
+        Self {
+            expected: matches!(failure.code, 404 | 409),
+            error: failure.message,
+        }
+    }
+}
+
 /// Works on a queue's keys until shutdown: `work` may ask for the key again after a pause, or fail and be retried.
 pub async fn drive<K, F, Fut>(
     name: &'static str,
@@ -132,7 +147,7 @@ pub async fn drive<K, F, Fut>(
 {
     let mut running: JoinSet<()> = JoinSet::new();
     loop {
-        while running.len() >= workers {
+        while running.len() >= workers.max(1) {
             running.join_next().await;
         }
         while running.try_join_next().is_some() {}
@@ -161,9 +176,9 @@ pub async fn drive<K, F, Fut>(
                 }
                 Err(failure) => {
                     if failure.expected {
-                        tracing::debug!(controller = name, ?key, "to be repeated: {failure}");
+                        tracing::debug!(controller = name, ?key, "retrying: {failure}");
                     } else {
-                        tracing::warn!(controller = name, ?key, "failed: {failure}");
+                        tracing::warn!(controller = name, ?key, "sync failed: {failure}");
                     }
                     queue.retry(key.clone());
                 }
