@@ -4,10 +4,11 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use jiff::Timestamp;
 use keelson_base::Shutdown;
 use keelson_client::{Cache, Informer, Informers, Key, Object, Progress, Recorder};
 use keelson_controller::runtime::WorkError;
-use keelson_controller::{Controller, Executor, Metrics, Queue, drive, run};
+use keelson_controller::{Controller, Executor, Failure, Metrics, Plan, Queue, drive, run};
 use kube::Client;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -107,6 +108,19 @@ impl Context {
         self.spawn_synced(run(controller, queue, executor, workers, metrics, shutdown));
     }
 
+    /// Runs a controller that consists of one function, called for each queued object that still exists.
+    pub fn run_each<K: Object>(
+        &self,
+        name: &'static str,
+        objects: &Informer<K>,
+        queue: Queue<Key>,
+        workers: usize,
+        plan: impl Fn(&K, Timestamp) -> Plan + Send + Sync + 'static,
+    ) {
+        let objects = objects.clone();
+        self.run(Arc::new(PerObject { name, objects, plan }), queue, name, workers);
+    }
+
     /// Runs work that is no plan (it asks the server as it goes) in the background.
     pub fn drive<K, F, Fut>(&self, name: &'static str, queue: Queue<K>, workers: usize, work: F)
     where
@@ -142,7 +156,24 @@ impl Context {
         let mut tasks = std::mem::take(&mut *self.tasks.lock());
         let all = async { while tasks.join_next().await.is_some() {} };
         if tokio::time::timeout(limits::END_WAIT, all).await.is_err() {
-            tracing::warn!("some controllers did not end in time; their writes may be cut off");
+            tracing::warn!("timed out waiting for controllers to stop; requests in flight may be aborted");
         }
+    }
+}
+
+struct PerObject<K, F> {
+    name: &'static str,
+    objects: Informer<K>,
+    plan: F,
+}
+
+impl<K: Object, F: Fn(&K, Timestamp) -> Plan + Send + Sync + 'static> Controller for PerObject<K, F> {
+    fn name(&self) -> &'static str {
+        self.name
+    }
+
+    fn plan(&self, key: &Key, now: Timestamp, _: Option<&Failure>) -> Plan {
+        let object = self.objects.get_key(key);
+        object.map_or_else(Plan::nothing, |object| (self.plan)(&object, now))
     }
 }

@@ -3,8 +3,11 @@
 //! Aggregated discovery is used where the server has it, so that one look is two requests. A group whose own server
 //! does not answer is left out and named, so that callers can tell "none" from "not known".
 
+use std::time::Instant;
+
 use kube::Client;
 use kube::api::{Api, ApiResource, DynamicObject, PartialObjectMeta};
+use parking_lot::Mutex;
 use serde::Deserialize;
 
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
@@ -121,6 +124,37 @@ struct Listed {
 #[derive(Deserialize)]
 struct Kind {
     kind: String,
+}
+
+/// Looks up single resources. Discovery is read again when it is old or lacks the resource.
+#[derive(Default)]
+pub struct Cached(Mutex<Option<(Instant, Found)>>);
+
+impl Cached {
+    /// The first served resource that `is_wanted` accepts.
+    pub async fn find(
+        &self,
+        client: &Client,
+        is_wanted: impl Fn(&Resource) -> bool,
+    ) -> Result<Option<Resource>, kube::Error> {
+        let search = |found: &Found| {
+            found
+                .resources
+                .iter()
+                .find(|resource| is_wanted(resource))
+                .cloned()
+        };
+        if let Some((read_at, found)) = &*self.0.lock()
+            && read_at.elapsed() < crate::limits::DISCOVERY_PERIOD
+            && let Some(resource) = search(found)
+        {
+            return Ok(Some(resource));
+        }
+        let found = fetch(client).await?;
+        let resource = search(&found);
+        *self.0.lock() = Some((Instant::now(), found));
+        Ok(resource)
+    }
 }
 
 /// Asks the server.

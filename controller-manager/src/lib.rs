@@ -4,7 +4,7 @@
 //! Plan`; `lib/controller` executes plans. Controllers share informers (one watch per kind) and run while this
 //! process holds the Lease `kube-system/kube-controller-manager`.
 //!
-//! Left out for now: expanding volumes, cloud integration. Making volumes is for external provisioners.
+//! Cloud controllers and in-tree volume plugins are not included: volumes are provisioned and resized by CSI drivers.
 
 mod claims;
 pub mod config;
@@ -15,15 +15,15 @@ mod discovery;
 pub mod duration;
 mod history;
 pub mod limits;
-mod node_affinity;
 mod owner;
 mod pods;
 mod protection;
 mod revision;
 mod scaled;
-mod selector;
 pub mod table;
-mod taints;
+mod template;
+#[cfg(test)]
+mod testing;
 mod triggers;
 pub mod unneeded;
 
@@ -34,6 +34,7 @@ use keelson_base::health::Checks;
 use keelson_base::metrics::Registry;
 use keelson_client::{Informers, Recorder, election};
 use keelson_controller::Metrics;
+use keelson_rules::{node_affinity, selector, taints};
 use keelson_serving::Component;
 
 pub use config::Flags;
@@ -47,11 +48,15 @@ pub const COMPONENT: &str = "kube-controller-manager";
 
 /// Runs until shutdown is set or the lease is lost.
 pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
-    let config = Arc::new(Config::try_from(flags)?);
+    let mut config = Config::try_from(flags)?;
     let registry = Registry::default();
     keelson_client::metrics::register(&registry);
     let (kubeconfig, master) = (config.kubeconfig.as_deref(), config.master.as_deref());
     let kubeconfig = keelson_client::load_config_at(kubeconfig, master).await?;
+    config.root_ca = config
+        .root_ca
+        .or_else(|| kubeconfig.root_cert.as_deref().map(pem_bundle));
+    let config = Arc::new(config);
     let agent = format!("{COMPONENT}/v1.36.0 keelson/{}", env!("CARGO_PKG_VERSION"));
     let client = keelson_client::connect_config(kubeconfig.clone(), &agent)?;
     let informers = Informers::new(client.clone());
@@ -89,12 +94,20 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
     Ok(())
 }
 
+fn pem_bundle(certificates: &[Vec<u8>]) -> String {
+    let format = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
+    certificates
+        .iter()
+        .map(|der| pem::encode_config(&pem::Pem::new("CERTIFICATE", der.as_slice()), format))
+        .collect()
+}
+
 fn checks(informers: &Informers) -> Checks {
     let informers = informers.clone();
     Checks::default()
         .live("ping", || Ok(()))
         .ready("informer-sync", move || match informers.unsynced() {
             missing if missing.is_empty() => Ok(()),
-            missing => Err(format!("not yet listed: {}", missing.join(", "))),
+            missing => Err(format!("caches not synced: {}", missing.join(", "))),
         })
 }

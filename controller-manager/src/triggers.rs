@@ -1,4 +1,6 @@
-//! Which changes put which keys on a queue.
+//! Maps informer events to work queue keys.
+
+use std::sync::Arc;
 
 use keelson_client::{Event, Informer, Key, Object};
 use keelson_controller::Queue;
@@ -10,6 +12,37 @@ use crate::owner;
 pub fn on_self<K: Object>(informer: &Informer<K>, queue: &Queue<Key>) {
     let queue = queue.clone();
     informer.on(move |event| queue.add(Key::of(event.object().as_ref())));
+}
+
+/// Like [`on_self`], for the objects that `is_relevant` accepts.
+pub fn on_self_if<K: Object>(informer: &Informer<K>, queue: &Queue<Key>, is_relevant: fn(&K) -> bool) {
+    on_change(informer, queue, move |event| {
+        is_relevant(event.object()).then(|| Key::of(event.object().as_ref()))
+    });
+}
+
+/// Each change queues the keys that `affected` returns.
+pub fn on_change<K: Object, Keys: IntoIterator<Item = Key>>(
+    informer: &Informer<K>,
+    queue: &Queue<Key>,
+    affected: impl Fn(&Event<K>) -> Keys + Send + Sync + 'static,
+) {
+    let queue = queue.clone();
+    informer.on(move |event| affected(event).into_iter().for_each(|key| queue.add(key)));
+}
+
+/// The keys of these objects.
+pub fn keys<K: Object>(objects: &[Arc<K>]) -> Vec<Key> {
+    objects.iter().map(|object| Key::of(object.as_ref())).collect()
+}
+
+/// The object before and after an event.
+pub fn before_and_after<K>(event: &Event<K>) -> (Option<&Arc<K>>, Option<&Arc<K>>) {
+    match event {
+        Event::Added(new) => (None, Some(new)),
+        Event::Modified { old, new } => (Some(old), Some(new)),
+        Event::Deleted(old) => (Some(old), None),
+    }
 }
 
 /// Each change of an object queues its controller, if that is of `kind`; a change of controller queues both.

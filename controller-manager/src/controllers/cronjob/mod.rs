@@ -2,10 +2,9 @@
 //!
 //! A job's name is made from the minute it is due, so that no minute gets two. What is active, and when a job was last
 //! scheduled, is read from the jobs themselves (each carries the time it was due), not from what this process did: a
-//! restart between a creation and the status loses nothing. `schedule` knows cron's syntax, `due` which time counts.
+//! restart between a creation and the status loses nothing. `due` finds the time to run.
 
 mod due;
-mod schedule;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +16,7 @@ use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use keelson_client::{Informer, Key};
 use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue};
+use keelson_rules::cron::{self as schedule, CronError};
 use serde_json::json;
 
 use self::due::Due;
@@ -160,16 +160,24 @@ fn run_when_due(
 ) {
     let schedule = match schedule::parse(&spec.schedule, spec.time_zone.as_deref()) {
         Ok(schedule) => schedule,
+        Err(CronError::TimeZone(zone)) => {
+            let message = format!("invalid timeZone: {zone:?}: unknown time zone {zone}");
+            return plan.note(Note::warning(cron, "UnknownTimeZone", message));
+        }
         Err(why) => {
             let message = format!("unparseable schedule: {:?} : {why}", spec.schedule);
             return plan.note(Note::warning(cron, "UnparseableSchedule", message));
         }
     };
     let found = due::find(cron, spec, status, &schedule, now);
-    if let Some(next) = schedule.next(now) {
-        let wait = Duration::try_from(next.duration_since(now)).unwrap_or_default();
-        plan.again_after(wait + AFTER_DUE);
-    }
+    let Some(next) = schedule.next(now) else {
+        let message = format!(
+            "invalid schedule: {} : time difference between two schedules is less than 1 second",
+            spec.schedule
+        );
+        return plan.note(Note::warning(cron, "InvalidSchedule", message));
+    };
+    plan.again_after(Duration::try_from(next.duration_since(now)).unwrap_or_default() + AFTER_DUE);
     if let Some(missed) = found.too_many {
         let message = format!(
             "too many missed start times: {missed}. Set or decrease .spec.startingDeadlineSeconds or check clock skew"

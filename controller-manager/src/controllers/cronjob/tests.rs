@@ -137,3 +137,12 @@ fn the_oldest_finished_jobs_go() {
     let uids: Vec<&str> = actions.iter().map(|action| action.uid.as_str()).collect();
     assert_eq!(uids, ["uid-2026-01-01T00:01:00Z"]);
 }
+
+#[test]
+fn schedule_that_never_matches_is_reported() {
+    let cron = serde_json::from_value(json!({"spec": {"schedule": "59 23 31 2 *"}})).unwrap();
+    assert_eq!(
+        reconcile(&cron, &[], Timestamp::UNIX_EPOCH).report.notes[0].reason,
+        "InvalidSchedule"
+    );
+}

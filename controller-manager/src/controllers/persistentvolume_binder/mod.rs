@@ -1,24 +1,26 @@
-//! Persistent volume binder: brings claims and volumes together, one to one, and releases volumes whose claim is gone.
+//! PersistentVolume binder: binds claims to volumes and releases volumes whose claim is gone.
 //!
-//! A binding is written in steps, each seen before the next: the volume names the claim, the claim names the volume, the
-//! claim's status says Bound. The first step is the one that two claims can contend for; the volume's version decides.
-//!
-//! Left out: making volumes (external provisioners do, told by an annotation), deleting and recycling what is in them, and
-//! choosing for claims that wait for a pod's node.
+//! A binding takes three writes: the volume's `claimRef`, the claim's `volumeName`, the claim's status. When claims compete,
+//! the volume's resourceVersion decides the first. External provisioners create and delete volumes, and the scheduler
+//! chooses for `WaitForFirstConsumer` claims. Recycling is not implemented.
 
-mod matching;
+mod available;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimStatus};
 use k8s_openapi::api::storage::v1::StorageClass;
 use keelson_client::{Informer, Key};
-use keelson_controller::{Action, Controller, Failure, Guard, Note, Plan, Queue, Target};
+use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue};
+use keelson_rules::volumes::{self as matching, BIND_COMPLETED, BOUND_BY_CONTROLLER, SELECTED_NODE};
+use parking_lot::Mutex;
 
+use self::available::Available;
 use crate::context::Context;
 use crate::triggers;
 
@@ -27,18 +29,18 @@ const SOURCE: &str = "persistentvolume-controller";
 /// Claims worked on at once.
 const WORKERS: usize = 4;
 
-const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
-const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 const PROVISIONERS: [&str; 2] = [
     "volume.beta.kubernetes.io/storage-provisioner",
     "volume.kubernetes.io/storage-provisioner",
 ];
 
-/// The scheduler's choice for a claim that waited for a pod; a provisioner that cannot serve it takes it away.
-const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+/// In place of a namespace: the key is a storage class whose unbound claims are to be retried.
+const CLASS: &str = "/class";
+/// Volumes that become available within this time cause one retry.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Claims that are not bound, under the empty value.
+/// Index of unbound claims by storage class.
 const UNBOUND: &str = "unbound";
 /// Volumes by the claim they name.
 pub const BY_CLAIM: &str = "claim";
@@ -83,12 +85,17 @@ pub fn start(context: &Context) {
     claims.add_index(UNBOUND, |claim| {
         match has(&claim.metadata.annotations, BIND_COMPLETED) {
             true => Vec::new(),
-            false => vec![String::new()],
+            false => vec![matching::claim_class(claim).to_owned()],
         }
     });
     let queue = Queue::default();
+    let available: Arc<Mutex<Available>> = Arc::default();
+    let index = available.clone();
+    volumes.on(move |event| index.lock().apply(event));
     wake(&queue, &volumes, &claims, &classes);
     let binder = Binder {
+        available,
+        queue: queue.clone(),
         volumes,
         claims,
         classes,
@@ -102,19 +109,14 @@ fn wake(
     claims: &Informer<PersistentVolumeClaim>,
     classes: &Informer<StorageClass>,
 ) {
-    let every_unbound = {
-        let (queue, claims) = (queue.clone(), claims.clone());
-        move || {
-            for claim in claims.by_index(UNBOUND, "") {
-                queue.add(Key::of(claim.as_ref()));
-            }
-        }
-    };
     triggers::on_self(volumes, queue);
-    let (own, unbound) = (queue.clone(), every_unbound.clone());
+    let own = queue.clone();
     volumes.on(move |event| match claim_of(event.object()) {
         Some(claim) => own.add(claim),
-        None => unbound(),
+        None => own.add_after(
+            Key::new(CLASS, matching::volume_class(event.object())),
+            RETRY_DELAY,
+        ),
     });
     triggers::on_self(claims, queue);
     let (own, all) = (queue.clone(), volumes.clone());
@@ -127,10 +129,19 @@ fn wake(
             own.add(Key::of(volume.as_ref()));
         }
     });
-    classes.on(move |_| every_unbound());
+    triggers::on_change(classes, queue, |event| {
+        event
+            .object()
+            .metadata
+            .name
+            .as_ref()
+            .map(|name| Key::new(CLASS, name))
+    });
 }
 
 struct Binder {
+    available: Arc<Mutex<Available>>,
+    queue: Queue<Key>,
     volumes: Informer<PersistentVolume>,
     claims: Informer<PersistentVolumeClaim>,
     classes: Informer<StorageClass>,
@@ -142,6 +153,11 @@ impl Controller for Binder {
     }
 
     fn plan(&self, key: &Key, _: Timestamp, _: Option<&Failure>) -> Plan {
+        if key.namespace == CLASS {
+            let unbound = triggers::keys(&self.claims.by_index(UNBOUND, &key.name));
+            unbound.into_iter().for_each(|claim| self.queue.add(claim));
+            return Plan::nothing();
+        }
         if key.namespace.is_empty() {
             return self.volumes.get_key(key).map_or_else(Plan::nothing, |volume| {
                 let claim = claim_of(&volume).and_then(|key| self.claims.get_key(&key));
@@ -153,14 +169,18 @@ impl Controller for Binder {
         };
         let volumes = match volume_of(&claim) {
             Some(name) => self.volumes.get("", name).into_iter().collect(),
-            None => self.volumes.list(),
+            None => {
+                let mut candidates = self.volumes.by_index(BY_CLAIM, &key.to_string());
+                candidates.extend(self.available.lock().best_for(&claim));
+                candidates
+            }
         };
         let class = self.classes.get("", matching::claim_class(&claim));
         reconcile_claim(&claim, &volumes, class.as_deref())
     }
 }
 
-/// Decides on a claim. `volumes` are all, or the one it names, if there is one.
+/// Decides on a claim. `volumes` are the candidates, or the one it names, if there is one.
 fn reconcile_claim(
     claim: &PersistentVolumeClaim,
     volumes: &[Arc<PersistentVolume>],
@@ -308,6 +328,8 @@ fn bind(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Plan {
         // Of a volume that grows later its file system comes last: who makes it larger says so.
         if before != Some("Bound") {
             status.capacity = spec.and_then(|spec| spec.capacity.clone());
+            status.current_volume_attributes_class_name =
+                spec.and_then(|spec| spec.volume_attributes_class_name.clone());
         }
     })
 }
@@ -404,15 +426,10 @@ fn phase(volume: &PersistentVolume, phase: &str, note: Option<Note>) -> Plan {
 /// What is released may be deleted with its data: the server itself must say that the claim is gone.
 fn release_unless_claimed(volume: &PersistentVolume, uid: &str) -> Plan {
     let mut plan = release(volume);
-    if let (Some(action), Some(key)) = (&mut plan.status, claim_of(volume)) {
-        let mut claim = PersistentVolumeClaim::default();
-        claim.metadata.namespace = Some(key.namespace);
-        claim.metadata.name = Some(key.name);
-        action.guard = Some(Guard {
-            target: Target::of(&claim),
-            uid: uid.to_owned(),
-            gone: true,
-        });
+    if let Some(key) = claim_of(volume) {
+        plan.status = plan
+            .status
+            .map(|action| action.if_gone::<PersistentVolumeClaim>(&key, uid));
     }
     plan
 }
@@ -423,8 +440,9 @@ fn release(volume: &PersistentVolume) -> Plan {
         return phase(volume, "Released", None);
     }
     let name = volume.metadata.name.as_deref().unwrap_or_default();
+    let is_csi = volume.spec.as_ref().is_some_and(|spec| spec.csi.is_some());
     let failed = match policy(volume) {
-        "Delete" if !has(&volume.metadata.annotations, PROVISIONED_BY) => Note::warning(
+        "Delete" if !is_csi && !has(&volume.metadata.annotations, PROVISIONED_BY) => Note::warning(
             volume,
             "VolumeFailedDelete",
             format!(

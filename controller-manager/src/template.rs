@@ -1,0 +1,63 @@
+//! Compares pod templates by meaning, so that a different spelling or a new API default starts no rollout.
+
+use k8s_openapi::api::core::v1::PodSpec;
+use keelson_rules::quantity::Quantity;
+use serde_json::{Value, json};
+
+/// Fields that hold quantities, directly or in a map.
+const QUANTITIES: [&str; 5] = ["requests", "limits", "overhead", "sizeLimit", "divisor"];
+
+/// Whether two pod specs mean the same.
+pub fn same_spec(a: Option<&PodSpec>, b: Option<&PodSpec>) -> bool {
+    fn images(spec: Option<&PodSpec>) -> impl Iterator<Item = &Option<String>> {
+        spec.into_iter()
+            .flat_map(|spec| &spec.containers)
+            .map(|container| &container.image)
+    }
+    // Most revisions differ in an image, which is cheap to see.
+    a == b || (images(a).eq(images(b)) && same(&json!(a), &json!(b)))
+}
+
+/// Whether two JSON templates mean the same.
+pub fn same(a: &Value, b: &Value) -> bool {
+    is_subset(a, b) && is_subset(b, a)
+}
+
+/// Whether `whole` differs from `part` only by additional fields.
+pub fn is_subset(part: &Value, whole: &Value) -> bool {
+    contained(part, whole, false)
+}
+
+fn contained(part: &Value, whole: &Value, is_quantity: bool) -> bool {
+    match (part, whole) {
+        (Value::Null, _) => true,
+        (Value::Object(fields), Value::Object(_)) => fields.iter().all(|(name, value)| {
+            contained(
+                value,
+                &whole[name],
+                is_quantity || QUANTITIES.contains(&name.as_str()),
+            )
+        }),
+        (Value::Array(a), Value::Array(b)) => {
+            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| contained(a, b, false))
+        }
+        (Value::String(a), Value::String(b)) if is_quantity && a != b => {
+            Quantity::parse(a).is_ok_and(|a| Quantity::parse(b) == Ok(a))
+        }
+        _ => part == whole,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_quantities_compare_by_value() {
+        let with = |field: &str, size: &str| json!({"containers": [{field: {"memory": size}}]});
+        assert!(same(&with("limits", "1Gi"), &with("limits", "1073741824")));
+        assert!(!same(&with("limits", "1Gi"), &with("limits", "1G")));
+        assert!(!same(&with("env", "1Gi"), &with("env", "1073741824")));
+        assert!(same(&json!({"creationTimestamp": null}), &json!({})));
+    }
+}
