@@ -1,19 +1,28 @@
-//! When a job has ended, and the conditions that say so. Pure.
+//! Decides whether a Job has succeeded or failed, and writes its conditions.
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobCondition, JobSpec, JobStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use keelson_controller::{Note, Plan};
+use keelson_controller::Note;
 
-use super::totals;
+use super::policy;
+use super::tally::Tally;
+use crate::pods;
 
-/// How a job ends.
-#[derive(Debug, PartialEq)]
-pub(super) enum Ended {
-    /// All it had to do is done.
-    Complete,
-    /// It failed, with reason and message.
-    Failed(&'static str, String),
+const POD_FAILURE_POLICY: &str = "PodFailurePolicy";
+const BACKOFF_LIMIT: &str = "BackoffLimitExceeded";
+const DEADLINE: &str = "DeadlineExceeded";
+const MAX_FAILED_INDEXES: &str = "MaxFailedIndexesExceeded";
+const FAILED_INDEXES: &str = "FailedIndexes";
+
+/// How a Job ends.
+#[derive(Debug)]
+pub(super) struct Outcome {
+    pub is_success: bool,
+    /// The stored status already has the `SuccessCriteriaMet` or `FailureTarget` condition.
+    pub is_stored: bool,
+    reason: String,
+    message: String,
 }
 
 /// The condition of a job that is over.
@@ -22,103 +31,157 @@ pub fn finished(job: &Job) -> Option<&JobCondition> {
 }
 
 fn find<'a>(job: &'a Job, type_: &str) -> Option<&'a JobCondition> {
-    standing(job.status.as_ref()?, type_)
+    true_condition(job.status.as_ref()?, type_)
 }
 
-fn standing<'a>(status: &'a JobStatus, type_: &str) -> Option<&'a JobCondition> {
+fn true_condition<'a>(status: &'a JobStatus, type_: &str) -> Option<&'a JobCondition> {
     let conditions = status.conditions.as_ref()?;
     conditions.iter().find(|c| c.type_ == type_ && c.status == "True")
 }
 
-/// Whether the job is to end, and how. What was decided before stands.
-pub(super) fn ended(job: &Job, spec: &JobSpec, status: &JobStatus, now: Timestamp) -> Option<Ended> {
-    if find(job, "SuccessCriteriaMet").is_some() {
-        return Some(Ended::Complete);
+/// The Job's outcome, once it has one. A stored outcome is final, and failure takes precedence over success.
+pub(super) fn outcome(spec: &JobSpec, status: &JobStatus, tally: &Tally, now: Timestamp) -> Option<Outcome> {
+    let criteria_met = true_condition(status, "SuccessCriteriaMet");
+    if let Some(stored) = criteria_met.or_else(|| true_condition(status, "FailureTarget")) {
+        return Some(Outcome {
+            is_success: criteria_met.is_some(),
+            is_stored: true,
+            reason: stored.reason.clone().unwrap_or_default(),
+            message: stored.message.clone().unwrap_or_default(),
+        });
     }
-    if let Some(target) = find(job, "FailureTarget") {
-        let reason = match target.reason.as_deref() {
-            Some("DeadlineExceeded") => "DeadlineExceeded",
-            _ => "BackoffLimitExceeded",
-        };
-        return Some(Ended::Failed(reason, target.message.clone().unwrap_or_default()));
-    }
-    let indexed = spec.completion_mode.as_deref() == Some("Indexed");
-    let (succeeded, failed) = totals(status, indexed);
-    if failed > spec.backoff_limit.unwrap_or(6) {
-        let message = "Job has reached the specified backoff limit".to_owned();
-        return Some(Ended::Failed("BackoffLimitExceeded", message));
-    }
-    if deadline_in_s(spec, status, now).is_some_and(|left| left <= 0) {
-        let message = "Job was active longer than specified deadline".to_owned();
-        return Some(Ended::Failed("DeadlineExceeded", message));
-    }
-    let complete = match spec.completions {
-        Some(completions) => succeeded >= completions,
-        None => succeeded > 0 && status.active.unwrap_or(0) == 0,
+    let failure = failure(spec, status, tally, now);
+    let is_success = failure.is_none();
+    let (reason, message) = failure.or_else(|| success(spec, tally))?;
+    Some(Outcome {
+        is_success,
+        is_stored: false,
+        reason: reason.to_owned(),
+        message,
+    })
+}
+
+fn failure(
+    spec: &JobSpec,
+    status: &JobStatus,
+    tally: &Tally,
+    now: Timestamp,
+) -> Option<(&'static str, String)> {
+    let failed_indexes = tally.failed_indexes.count();
+    let (reason, message) = if let Some(message) = &tally.fatal_failure {
+        (POD_FAILURE_POLICY, message.as_str())
+    } else if exceeds_backoff_limit(spec, tally) {
+        (BACKOFF_LIMIT, "Job has reached the specified backoff limit")
+    } else if deadline_in_s(spec, status, now).is_some_and(|left| left <= 0) {
+        (DEADLINE, "Job was active longer than specified deadline")
+    } else if spec.max_failed_indexes.is_some_and(|max| failed_indexes > max) {
+        (
+            MAX_FAILED_INDEXES,
+            "Job has exceeded the specified maximal number of failed indexes",
+        )
+    } else if failed_indexes > 0 && Some(failed_indexes + tally.succeeded) >= spec.completions {
+        (FAILED_INDEXES, "Job has failed indexes")
+    } else {
+        return None;
     };
-    complete.then_some(Ended::Complete)
+    Some((reason, message.to_owned()))
+}
+
+/// With `restartPolicy: OnFailure` pods do not fail, so container restarts count against the limit.
+fn exceeds_backoff_limit(spec: &JobSpec, tally: &Tally) -> bool {
+    let limit = spec.backoff_limit.unwrap_or(6);
+    let restart_policy = spec
+        .template
+        .spec
+        .as_ref()
+        .and_then(|pod| pod.restart_policy.as_deref());
+    let containers = tally.active.iter().flat_map(|pod| pods::container_statuses(pod));
+    let restarts = containers.map(|container| i64::from(container.restart_count));
+    tally.failed > limit
+        || (restart_policy == Some("OnFailure") && restarts.sum::<i64>() >= i64::from(limit.max(1)))
+}
+
+fn success(spec: &JobSpec, tally: &Tally) -> Option<(&'static str, String)> {
+    if let Some(position) = policy::matching_success_rule(spec, &tally.completed_indexes) {
+        return Some(("SuccessPolicy", format!("Matched rules at index {position}")));
+    }
+    let is_complete = tally.active.is_empty() && tally.succeeded >= spec.completions.unwrap_or(1);
+    is_complete.then(|| {
+        (
+            "CompletionsReached",
+            "Reached expected number of succeeded pods".to_owned(),
+        )
+    })
 }
 
 /// Seconds until the deadline; `None` without one, before the start, and while suspended: a job just resumed still shows
 /// the start before its suspension.
 pub(super) fn deadline_in_s(spec: &JobSpec, status: &JobStatus, now: Timestamp) -> Option<i64> {
-    let suspended = spec.suspend == Some(true) || standing(status, "Suspended").is_some();
+    let suspended = spec.suspend == Some(true) || true_condition(status, "Suspended").is_some();
     let deadline = spec.active_deadline_seconds.filter(|_| !suspended)?;
     let start = status.start_time.as_ref()?.0.as_second();
-    Some(start + deadline - now.as_second())
+    Some(start.saturating_add(deadline) - now.as_second())
 }
 
-/// Writes the conditions of the end: the intention at once, the end itself when nothing runs or waits any more.
-pub(super) fn conditions(
+/// Sets the interim condition at once and the final one when the pods have settled. Returns the event to record.
+pub(super) fn record_outcome(
     job: &Job,
     status: &mut JobStatus,
-    ended: Option<&Ended>,
-    nothing_left: bool,
-    suspended: bool,
-    plan: &mut Plan,
+    outcome: &Outcome,
+    is_settled: bool,
     now: Timestamp,
-) {
-    if ended.is_none() {
-        suspension(job, status, suspended, plan, now);
+) -> Option<Note> {
+    let Outcome { reason, message, .. } = outcome;
+    let (interim, terminal) = if outcome.is_success {
+        ("SuccessCriteriaMet", "Complete")
+    } else {
+        ("FailureTarget", "Failed")
+    };
+    // Validation requires a start time, also of a Job that finishes while suspended.
+    let started = status.start_time.get_or_insert(Time(now)).0;
+    set(status, interim, reason, message, now);
+    if !is_settled {
+        return None;
     }
-    let nothing_left = nothing_left && status.terminating.unwrap_or(0) == 0;
-    match ended {
-        None => {}
-        Some(Ended::Complete) => {
-            let (reason, message) = ("CompletionsReached", "Reached expected number of succeeded pods");
-            set(status, "SuccessCriteriaMet", reason, message, now);
-            if nothing_left {
-                set(status, "Complete", reason, message, now);
-                status.completion_time = Some(Time(now));
-                plan.note(Note::normal(job, "Completed", "Job completed"));
-            }
-        }
-        Some(Ended::Failed(reason, message)) => {
-            set(status, "FailureTarget", reason, message, now);
-            if nothing_left {
-                set(status, "Failed", reason, message, now);
-                plan.note(Note::warning(job, reason, message.clone()));
-            }
-        }
+    set(status, terminal, reason, message, now);
+    if outcome.is_success {
+        status.completion_time = Some(Time(now.max(started)));
+        return Some(Note::normal(job, "Completed", "Job completed"));
     }
+    let reasons = [
+        POD_FAILURE_POLICY,
+        BACKOFF_LIMIT,
+        DEADLINE,
+        MAX_FAILED_INDEXES,
+        FAILED_INDEXES,
+    ];
+    let reason = reasons.into_iter().find(|known| known == reason);
+    Some(Note::warning(job, reason.unwrap_or("Failed"), message))
 }
 
-fn suspension(job: &Job, status: &mut JobStatus, suspended: bool, plan: &mut Plan, now: Timestamp) {
+/// Updates the `Suspended` condition and the start time. Returns the event to record.
+pub(super) fn record_suspension(
+    job: &Job,
+    status: &mut JobStatus,
+    suspended: bool,
+    now: Timestamp,
+) -> Option<Note> {
+    if !suspended {
+        status.start_time.get_or_insert(Time(now));
+    }
     let before = find(job, "Suspended").is_some();
     let (reason, message, value) = match (suspended, before) {
         (true, false) => ("JobSuspended", "Job suspended", "True"),
         (false, true) => ("JobResumed", "Job resumed", "False"),
-        _ => return,
+        _ => return None,
     };
     let conditions = status.conditions.get_or_insert_default();
     conditions.retain(|c| c.type_ != "Suspended");
     conditions.push(condition("Suspended", value, reason, message, now));
-    if !suspended {
-        // The deadline counts from the resumption.
-        status.start_time = Some(Time(now));
-    }
+    // The deadline counts from the resumption.
+    status.start_time = (!suspended).then_some(Time(now));
     let reason = if suspended { "Suspended" } else { "Resumed" };
-    plan.note(Note::normal(job, reason, message));
+    Some(Note::normal(job, reason, message))
 }
 
 fn set(status: &mut JobStatus, type_: &str, reason: &str, message: &str, now: Timestamp) {

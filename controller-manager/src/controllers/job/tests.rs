@@ -1,8 +1,12 @@
-//! The life of jobs, step by step.
+//! Drives Jobs through their plans.
 
+use super::pod::{FAILURE_COUNT, INDEX};
 use super::*;
+use k8s_openapi::api::batch::v1::{JobSpec, JobStatus};
 use k8s_openapi::api::core::v1::{PodStatus, PodTemplateSpec};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use keelson_controller::Verb;
+use serde_json::Value;
 
 fn job(completions: i32, parallelism: i32, mode: &str) -> Job {
     Job {
@@ -145,21 +149,17 @@ fn a_suspended_job_has_no_pods() {
 }
 
 #[test]
-fn a_suspension_stops_the_deadline_and_keeps_the_start() {
+fn suspension_resets_the_start_time() {
     let mut job = job(2, 2, "NonIndexed");
     job.spec.as_mut().unwrap().active_deadline_seconds = Some(10);
     let start = Some(Time(Timestamp::from_second(1).unwrap()));
     job.status = Some(JobStatus {
-        start_time: start.clone(),
+        start_time: start,
         ..JobStatus::default()
     });
     job.spec.as_mut().unwrap().suspend = Some(true);
     settle(&mut job, &[]);
-    assert_eq!(
-        job.status.as_ref().unwrap().start_time,
-        start,
-        "an end needs a start"
-    );
+    assert_eq!(job.status.as_ref().unwrap().start_time, None);
     job.spec.as_mut().unwrap().suspend = Some(false);
     settle(&mut job, &[]);
     assert!(
@@ -196,4 +196,206 @@ fn a_job_that_shrank_forgets_what_lies_beyond_its_end() {
         (status.completed_indexes.as_deref(), status.succeeded),
         (Some("0"), Some(1))
     );
+}
+
+/// Applies plans to a Job and its pods. A pod ends one step after its creation with the code that `exit` returns for its
+/// index and attempt, or keeps running. Every third status write fails.
+struct Simulation {
+    job: Job,
+    pods: Vec<Pod>,
+    created: Vec<Pod>,
+}
+
+impl Simulation {
+    fn new(spec: Value) -> Self {
+        let job = json!({"metadata": {"name": "j", "namespace": "ns"}, "spec": spec});
+        Self {
+            job: serde_json::from_value(job).unwrap(),
+            pods: Vec::new(),
+            created: Vec::new(),
+        }
+    }
+
+    fn run(&mut self, exit: fn(i32, usize) -> Option<i32>) -> Value {
+        for step in 0..100 {
+            let pods: Vec<_> = self.pods.iter().cloned().map(Arc::new).collect();
+            let plan = reconcile(&self.job, &pods, Timestamp::from_second(1000 + step).unwrap());
+            self.end_pods(exit);
+            plan.actions.iter().for_each(|action| self.apply(action));
+            if let Some(status) = plan.status.filter(|_| step % 3 != 2) {
+                self.job = serde_json::from_value(status.body).unwrap();
+            }
+        }
+        json!(self.job.status)
+    }
+
+    fn end_pods(&mut self, exit: fn(i32, usize) -> Option<i32>) {
+        let index_of = |pod: &Pod| pod::index_of(self.job.spec.as_ref().unwrap(), pod).unwrap_or(0);
+        self.pods.retain(|pod| {
+            pod.status.is_none() || pod.metadata.deletion_timestamp.is_none() || pod::is_tracked(pod)
+        });
+        for pod in self.pods.iter_mut().filter(|pod| pod.status.is_none()) {
+            let attempt = self
+                .created
+                .iter()
+                .filter(|other| index_of(other) == index_of(pod))
+                .count();
+            let killed = pod.metadata.deletion_timestamp.as_ref().map(|_| 137);
+            if let Some(code) = killed.or(exit(index_of(pod), attempt)) {
+                let container = json!({"name": "c", "state": {"terminated": {"exitCode": code}}});
+                let phase = if code == 0 { "Succeeded" } else { "Failed" };
+                pod.status =
+                    serde_json::from_value(json!({"phase": phase, "containerStatuses": [container]}))
+                        .unwrap();
+            }
+        }
+    }
+
+    fn apply(&mut self, action: &Action) {
+        if action.verb == Verb::Create {
+            let mut pod: Pod = serde_json::from_value(action.body.clone()).unwrap();
+            pod.metadata.uid = Some(format!("p{}", self.created.len()));
+            pod.metadata.name = pod.metadata.uid.clone();
+            self.created.push(pod.clone());
+            return self.pods.push(pod);
+        }
+        let pod = self
+            .pods
+            .iter_mut()
+            .find(|pod| pod.metadata.uid.as_ref() == Some(&action.uid))
+            .unwrap();
+        match action.verb {
+            Verb::Delete => pod.metadata.deletion_timestamp = Some(Time(Timestamp::UNIX_EPOCH)),
+            _ => pod.metadata.finalizers = None,
+        }
+    }
+}
+
+fn indexed(completions: i32, parallelism: i32, mut spec: Value) -> Simulation {
+    spec["completionMode"] = "Indexed".into();
+    spec["completions"] = completions.into();
+    spec["parallelism"] = parallelism.into();
+    Simulation::new(spec)
+}
+
+fn on_exit_42(action: &str) -> Value {
+    json!({"rules": [{"action": action, "onExitCodes": {"operator": "In", "values": [42]}}]})
+}
+
+/// The final reason, completed indexes, failed indexes and failed pods.
+fn summary(status: &Value) -> Value {
+    json!([
+        status["conditions"][1]["reason"],
+        status["completedIndexes"],
+        status["failedIndexes"],
+        status["failed"]
+    ])
+}
+
+#[test]
+fn suspending_or_scaling_down_counts_no_failures() {
+    let mut simulation = Simulation::new(json!({"parallelism": 8, "backoffLimit": 0}));
+    assert_eq!(simulation.run(|_, _| None)["active"], 8);
+    simulation.job.spec.as_mut().unwrap().parallelism = Some(5);
+    assert_eq!(simulation.run(|_, _| None)["active"], 5);
+    simulation.job.spec.as_mut().unwrap().suspend = Some(true);
+    assert_eq!(simulation.run(|_, _| None)["failed"], Value::Null);
+    assert!(simulation.pods.is_empty());
+}
+
+#[test]
+fn fail_job_rule_stops_the_other_pods() {
+    let status = indexed(4, 2, json!({"podFailurePolicy": on_exit_42("FailJob")}))
+        .run(|index, _| (index == 0).then_some(42));
+    assert_eq!(summary(&status), json!(["PodFailurePolicy", null, null, 2]));
+    assert_eq!(
+        status["conditions"][1]["message"],
+        "Container c for pod ns/p0 failed with exit code 42 matching FailJob rule at index 0"
+    );
+}
+
+#[test]
+fn ignored_failures_count_against_no_limit() {
+    for (limit, failed_indexes) in [("backoffLimit", Value::Null), ("backoffLimitPerIndex", json!(""))] {
+        let spec = json!({limit: 0, "podFailurePolicy": on_exit_42("Ignore")});
+        let status = indexed(3, 3, spec).run(|_, attempt| Some(if attempt < 3 { 42 } else { 0 }));
+        assert_eq!(
+            summary(&status),
+            json!(["CompletionsReached", "0-2", failed_indexes, null])
+        );
+    }
+}
+
+#[test]
+fn each_index_is_retried_up_to_its_limit() {
+    let mut simulation = indexed(4, 2, json!({"backoffLimitPerIndex": 1}));
+    assert_eq!(
+        summary(&simulation.run(|index, _| Some(index % 2))),
+        json!(["FailedIndexes", "0,2", "1,3", 4])
+    );
+    let last = simulation.created.pop().unwrap();
+    assert_eq!(last.metadata.annotations.unwrap()[FAILURE_COUNT], "1");
+}
+
+#[test]
+fn fail_index_rule_skips_retries() {
+    let spec = json!({"backoffLimitPerIndex": 1, "podFailurePolicy": on_exit_42("FailIndex")});
+    assert_eq!(
+        summary(&indexed(2, 2, spec).run(|index, _| Some(index * 42))),
+        json!(["FailedIndexes", "0", "1", 1])
+    );
+}
+
+#[test]
+fn max_failed_indexes_ends_the_job_early() {
+    let status = indexed(4, 1, json!({"backoffLimitPerIndex": 0, "maxFailedIndexes": 0})).run(|_, _| Some(1));
+    assert_eq!(
+        summary(&status),
+        json!(["MaxFailedIndexesExceeded", null, "0", 1])
+    );
+}
+
+#[test]
+fn success_policy_stops_the_other_pods_without_failures() {
+    for rule in [
+        json!({"succeededIndexes": "0"}),
+        json!({"succeededCount": 1}),
+        json!({"succeededIndexes": "0-3", "succeededCount": 1}),
+    ] {
+        let status = indexed(5, 2, json!({"successPolicy": {"rules": [rule]}}))
+            .run(|index, _| (index == 0).then_some(0));
+        assert_eq!(summary(&status), json!(["SuccessPolicy", "0", null, null]));
+    }
+}
+
+#[test]
+fn container_restarts_count_against_the_backoff_limit() {
+    for (restarts, expected) in [(1, Value::Null), (2, json!("BackoffLimitExceeded"))] {
+        let mut simulation =
+            Simulation::new(json!({"backoffLimit": 2, "template": {"spec": {"restartPolicy": "OnFailure"}}}));
+        simulation.run(|_, _| None);
+        simulation.pods[0].status =
+            serde_json::from_value(json!({"containerStatuses": [{"restartCount": restarts}]})).unwrap();
+        assert_eq!(summary(&simulation.run(|_, _| None))[0], expected);
+    }
+}
+
+#[test]
+fn pods_without_their_job_lose_the_finalizer() {
+    let mut pod = pod("a", "Running", true, None).as_ref().clone();
+    assert_eq!(orphans::reconcile(&pod, None).actions.len(), 1, "released");
+    let mut job = job(1, 1, "NonIndexed");
+    job.metadata.uid = Some("first".into());
+    pod.metadata.owner_references = Some(vec![owner::reference(&job)]);
+    assert_eq!(orphans::reconcile(&pod, Some(&job)), Plan::nothing());
+    job.metadata.uid = Some("recreated".into());
+    for job in [None, Some(&job)] {
+        assert!(
+            orphans::reconcile(&pod, job).actions[0]
+                .guard
+                .as_ref()
+                .unwrap()
+                .gone
+        );
+    }
 }

@@ -1,0 +1,54 @@
+//! Removes the tracking finalizer from pods that no Job will count: released pods, and pods of deleted Jobs.
+
+use jiff::Timestamp;
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::Pod;
+use keelson_client::{Event, Informer, Key};
+use keelson_controller::{Plan, Queue};
+use serde_json::json;
+
+use super::pod::{is_tracked, untrack};
+use crate::context::Context;
+use crate::{owner, triggers};
+
+pub(super) fn start(context: &Context, jobs: &Informer<Job>, pods: &Informer<Pod>) {
+    let queue = Queue::default();
+    triggers::on_self_if(pods, &queue, is_tracked);
+    let all = pods.clone();
+    triggers::on_change(jobs, &queue, move |event| match event {
+        Event::Deleted(job) => {
+            triggers::keys(&all.by_index(owner::INDEX, job.metadata.uid.as_deref().unwrap_or_default()))
+        }
+        _ => Vec::new(),
+    });
+    let jobs = jobs.clone();
+    let plan = move |pod: &Pod, _: Timestamp| {
+        let job = triggers::owner_key(pod, "Job").and_then(|key| jobs.get_key(&key));
+        reconcile(pod, job.as_deref())
+    };
+    context.run_each(
+        "job_orphan_pod",
+        pods,
+        queue,
+        context.config.concurrent.job_syncs,
+        plan,
+    );
+}
+
+/// `job` is the cached Job with the name of the pod's controller.
+pub(super) fn reconcile(pod: &Pod, job: Option<&Job>) -> Plan {
+    if !is_tracked(pod) {
+        return Plan::nothing();
+    }
+    let mut action = untrack(pod);
+    // A Job may be adopting the pod right now.
+    action.body["metadata"]["resourceVersion"] = json!(pod.metadata.resource_version);
+    if let Some(owner) = owner::controller_of(&pod.metadata) {
+        let exists = job.is_some_and(|job| job.metadata.uid.as_ref() == Some(&owner.uid));
+        if exists || owner.kind != "Job" || owner.api_version != "batch/v1" {
+            return Plan::nothing();
+        }
+        action = action.if_gone::<Job>(&Key::new(&Key::of(pod).namespace, &owner.name), &owner.uid);
+    }
+    Plan::of(vec![action])
+}
