@@ -1,11 +1,11 @@
-//! Who owns whom, over all kinds: the garbage collector's memory. Pure.
+//! The ownership graph of all objects.
 //!
 //! A node exists for every object seen, and, marked virtual, for every owner named by an object but not seen yet.
 //! Changes return what has to be looked at: objects to try to delete, objects whose dependents to orphan.
 //!
 //! Example: a ReplicaSet r owns pods p and q. `remove(r)` returns p and q to be tried.
 
-use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
 use crate::limits::GC_ABSENT_OWNERS_MAX;
@@ -36,6 +36,31 @@ pub struct Place {
     pub kind: Arc<str>,
     pub namespace: String,
     pub name: String,
+}
+
+impl Place {
+    /// The API group; empty for the core group.
+    pub fn group(&self) -> &str {
+        self.api_version.split_once('/').map_or("", |(group, _)| group)
+    }
+
+    /// Whether `reference`, which has the namespace of its dependent, points to this place.
+    pub fn is_named_by(&self, reference: &Place) -> bool {
+        (self.group(), &self.kind, &self.name) == (reference.group(), &reference.kind, &reference.name)
+            && (self.namespace.is_empty() || self.namespace == reference.namespace)
+    }
+}
+
+impl Owner {
+    /// Where the reference points when `dependent` holds it.
+    fn place(&self, dependent: &Place) -> Place {
+        Place {
+            api_version: self.api_version.as_str().into(),
+            kind: self.kind.as_str().into(),
+            namespace: dependent.namespace.clone(),
+            name: self.name.clone(),
+        }
+    }
 }
 
 /// What the collector needs of an object's metadata.
@@ -74,7 +99,8 @@ pub struct Work {
 #[derive(Default)]
 pub struct Graph {
     nodes: HashMap<Uid, Node>,
-    absent: HashSet<Uid>,
+    /// Where each deleted or missing owner is known not to be.
+    absent: HashMap<Uid, Place>,
     absent_order: VecDeque<Uid>,
 }
 
@@ -100,14 +126,16 @@ impl Graph {
             .collect()
     }
 
-    /// Whether an owner is known to be gone for good (uids are never used twice).
-    pub fn is_absent(&self, uid: &str) -> bool {
-        self.absent.contains(uid)
+    /// Whether this reference is known to dangle. The uid alone does not tell: another reference may have misplaced it.
+    pub fn is_absent(&self, uid: &str, reference: &Place) -> bool {
+        self.absent
+            .get(uid)
+            .is_some_and(|place| place.is_named_by(reference))
     }
 
-    /// Remembers that an owner is gone; the oldest memory makes room.
-    pub fn note_absent(&mut self, uid: &Uid) {
-        if self.absent.insert(uid.clone()) {
+    /// Records that no object with this uid is at `place`, evicting the oldest record if necessary.
+    pub fn note_absent(&mut self, uid: &Uid, place: Place) {
+        if self.absent.insert(uid.clone(), place).is_none() {
             self.absent_order.push_back(uid.clone());
         }
         if self.absent_order.len() > GC_ABSENT_OWNERS_MAX
@@ -120,6 +148,7 @@ impl Graph {
     /// Takes in an object as it is now.
     pub fn apply(&mut self, seen: Seen) -> Work {
         let mut work = Work::default();
+        work.delete.extend(self.misdirected_dependents(&seen));
         let before = self.nodes.get(&seen.uid).map(|node| {
             let held = (node.deleting && node.foreground, node.orphaning);
             (node.owners.clone(), held)
@@ -171,7 +200,7 @@ impl Graph {
             return work;
         };
         if !node.dependents.is_empty() {
-            self.note_absent(&uid);
+            self.note_absent(&uid, node.place);
         }
         for owner in &node.owners {
             self.unlink(&owner.uid, &uid, &mut work);
@@ -200,30 +229,37 @@ impl Graph {
         })
     }
 
+    /// The dependents of a newly seen owner whose references point elsewhere.
+    fn misdirected_dependents(&self, owner: &Seen) -> Vec<Uid> {
+        let is_misdirected = |dependent: &Node| {
+            let mut references = dependent
+                .owners
+                .iter()
+                .filter(|reference| reference.uid == owner.uid);
+            references.any(|reference| !owner.place.is_named_by(&reference.place(&dependent.place)))
+        };
+        let node = self.nodes.get(&owner.uid).filter(|node| node.virtual_);
+        let dependents = node.into_iter().flat_map(|node| &node.dependents);
+        dependents
+            .filter(|uid| self.get(uid).is_some_and(is_misdirected))
+            .cloned()
+            .collect()
+    }
+
     fn link(&mut self, owner: &Owner, dependent: &Seen, work: &mut Work) {
-        let node = self.nodes.entry(owner.uid.clone()).or_insert_with(|| {
-            // An owner nobody has seen: ask for it.
-            work.delete.push(owner.uid.clone());
-            Node {
-                place: Place {
-                    api_version: owner.api_version.as_str().into(),
-                    kind: owner.kind.as_str().into(),
-                    namespace: dependent.place.namespace.clone(),
-                    name: owner.name.clone(),
-                },
-                owners: Vec::new(),
-                dependents: BTreeSet::new(),
-                deleting: false,
-                foreground: false,
-                virtual_: true,
-                orphaning: false,
-            }
+        let node = self.nodes.entry(owner.uid.clone()).or_insert_with(|| Node {
+            place: owner.place(&dependent.place),
+            owners: Vec::new(),
+            dependents: BTreeSet::new(),
+            deleting: false,
+            foreground: false,
+            virtual_: true,
+            orphaning: false,
         });
         node.dependents.insert(dependent.uid.clone());
-        let misplaced = !node.virtual_
-            && !node.place.namespace.is_empty()
-            && node.place.namespace != dependent.place.namespace;
-        if node.foreground || misplaced {
+        if node.virtual_ {
+            work.delete.push(owner.uid.clone());
+        } else if node.foreground || !node.place.is_named_by(&owner.place(&dependent.place)) {
             work.delete.push(dependent.uid.clone());
         }
     }
@@ -292,7 +328,7 @@ mod tests {
         graph.apply(seen("p", &["r"]));
         graph.apply(seen("q", &["r"]));
         assert_eq!(names(&graph.remove("r").delete), ["p", "q"]);
-        assert!(graph.is_absent("r"));
+        assert!(graph.is_absent("r", &seen("r", &[]).place));
     }
 
     #[test]
@@ -350,10 +386,40 @@ mod tests {
     #[test]
     fn memory_of_the_absent_is_bounded() {
         let mut graph = Graph::default();
+        let place = seen("r", &[]).place;
         for n in 0..GC_ABSENT_OWNERS_MAX + 5 {
-            graph.note_absent(&Uid::from(n.to_string().as_str()));
+            graph.note_absent(&Uid::from(n.to_string().as_str()), place.clone());
         }
         assert_eq!(graph.absent.len(), GC_ABSENT_OWNERS_MAX);
-        assert!(!graph.is_absent("0") && graph.is_absent("7"));
+        assert!(!graph.is_absent("0", &place) && graph.is_absent("7", &place));
+    }
+
+    #[test]
+    fn absence_applies_only_to_the_reference_that_was_checked() {
+        let mut graph = Graph::default();
+        let right = seen("r", &[]).place;
+        let in_namespace = |namespace: &str| Place {
+            namespace: namespace.into(),
+            ..right.clone()
+        };
+        for wrong in [seen("other", &[]).place, in_namespace("other")] {
+            graph.note_absent(&"r".into(), wrong);
+            assert!(!graph.is_absent("r", &right));
+        }
+        graph.note_absent(&"r".into(), right.clone());
+        assert!(
+            !graph.is_absent("r", &in_namespace("")),
+            "a cluster-scoped dependent"
+        );
+    }
+
+    #[test]
+    fn late_owner_rechecks_only_misdirected_dependents() {
+        let mut graph = Graph::default();
+        let mut stranger = seen("q", &["r"]);
+        stranger.place.namespace = "other".into();
+        graph.apply(stranger);
+        graph.apply(seen("p", &["r"]));
+        assert_eq!(names(&graph.apply(seen("r", &[])).delete), ["q"]);
     }
 }

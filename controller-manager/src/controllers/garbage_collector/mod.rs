@@ -12,6 +12,8 @@ mod watches;
 use std::sync::Arc;
 use std::time::Duration;
 
+use k8s_openapi::api::core::v1::ObjectReference;
+use keelson_client::{EventType, Recorder};
 use keelson_controller::Queue;
 use keelson_controller::runtime::WorkError;
 use kube::Client;
@@ -30,6 +32,7 @@ const NAME: &str = "garbage-collector-controller";
 pub fn start(context: &Context) {
     let collector = Arc::new(Collector {
         client: context.client.clone(),
+        recorder: context.recorder.for_source(NAME),
         graph: Mutex::default(),
         resources: RwLock::default(),
         deletions: Queue::default(),
@@ -71,6 +74,7 @@ pub fn start(context: &Context) {
 
 struct Collector {
     client: Client,
+    recorder: Recorder,
     /// Guards the graph; held for one change or question, never across an await.
     graph: Mutex<Graph>,
     /// What discovery knows, to find the path of a kind.
@@ -116,28 +120,12 @@ impl Collector {
     }
 
     fn gone(&self, uid: &Uid) {
-        let work = {
-            let mut graph = self.graph.lock();
-            graph.note_absent(uid);
-            graph.remove(uid)
-        };
+        let work = self.graph.lock().remove(uid);
         self.enqueue(work);
     }
 
-    /// Path of an object; `None` when its kind is not served. In the version that is served now, whichever a reference
-    /// names: of a version that was given up every object would be missing.
     fn path(&self, place: &Place) -> Option<String> {
-        let resources = self.resources.read();
-        let group = place.api_version.split_once('/').map_or("", |(group, _)| group);
-        let resource = resources
-            .iter()
-            .find(|r| r.group == group && *r.kind == *place.kind)?;
-        let namespace = Some(place.namespace.as_str()).filter(|_| resource.namespaced);
-        if resource.namespaced && place.namespace.is_empty() {
-            // A cluster-scoped object names an owner inside a namespace it does not say.
-            return None;
-        }
-        Some(format!("{}/{}", resource.path(namespace), place.name))
+        path(&self.resources.read(), place)
     }
 
     /// The object as the server has it; `None` when it is gone.
@@ -162,10 +150,10 @@ impl Collector {
         if node.deleting && !node.foreground {
             return Ok(None);
         }
+        if node.virtual_ {
+            return self.look_up_owner(uid, &node).await;
+        }
         let Some(path) = self.path(&node.place) else {
-            if node.virtual_ {
-                return Err(unmapped(&node.place));
-            }
             return Ok(None);
         };
         let live = self
@@ -176,10 +164,6 @@ impl Collector {
             self.gone(uid);
             return Ok(None);
         };
-        if node.virtual_ {
-            // It exists; its watch will bring it.
-            return Ok(Some(Duration::from_secs(5)));
-        }
         if node.foreground {
             return self
                 .foreground_step(uid, &path, &live.metadata)
@@ -188,7 +172,10 @@ impl Collector {
         }
         let mut standings = Vec::with_capacity(live.metadata.owner_references.len());
         for owner in &live.metadata.owner_references {
-            standings.push((owner.uid.clone(), self.standing(&node.place, owner).await?));
+            let Some(standing) = self.standing(uid, &node.place, owner).await? else {
+                return Ok(None);
+            };
+            standings.push((owner.uid.clone(), standing));
         }
         let (dependents, circular) = (
             !node.dependents.is_empty(),
@@ -208,50 +195,84 @@ impl Collector {
         Ok(None)
     }
 
-    /// Whether an owner is there, gone, or waits for this very dependent.
-    async fn standing(&self, dependent: &Place, owner: &LiveOwner) -> Result<Standing, WorkError> {
+    /// Looks for an owner known only from a reference. That reference may be wrong, so a miss makes each dependent check its own.
+    async fn look_up_owner(&self, uid: &Uid, node: &graph::Node) -> Result<Option<Duration>, WorkError> {
+        if let Some(path) = self.path(&node.place)
+            && self
+                .fetch(&path)
+                .await?
+                .is_some_and(|live| *live.metadata.uid == **uid)
         {
-            let graph = self.graph.lock();
-            if graph.is_absent(&owner.uid) {
-                return Ok(Standing::Gone);
-            }
-            if let Some(node) = graph.get(&owner.uid).filter(|node| !node.virtual_) {
-                // From outside of namespaces an owner inside one is no mistake to punish: it is left alone.
-                let reachable = dependent.namespace.is_empty()
-                    || node.place.namespace.is_empty()
-                    || node.place.namespace == dependent.namespace;
-                return Ok(match (reachable, node.foreground) {
-                    (false, _) => Standing::Gone,
-                    (true, true) => Standing::Waiting,
-                    (true, false) => Standing::Solid,
-                });
-            }
+            // Its watch should deliver it, unless it is deleted first.
+            return Ok(Some(Duration::from_secs(5)));
         }
+        node.dependents
+            .iter()
+            .for_each(|dependent| self.deletions.add(dependent.clone()));
+        Ok(None)
+    }
+
+    /// The state of an owner. `None` if a cluster-scoped dependent names a namespaced owner: it is never collected.
+    async fn standing(
+        &self,
+        uid: &Uid,
+        dependent: &Place,
+        owner: &LiveOwner,
+    ) -> Result<Option<Standing>, WorkError> {
         let place = Place {
             api_version: owner.api_version.as_str().into(),
             kind: owner.kind.as_str().into(),
             namespace: dependent.namespace.clone(),
             name: owner.name.clone(),
         };
-        let path = self.path(&place).ok_or_else(|| unmapped(&place))?;
-        let live = self
-            .fetch(&path)
-            .await?
-            .filter(|live| live.metadata.uid == owner.uid);
-        Ok(match live {
-            None => {
-                self.graph.lock().note_absent(&owner.uid.as_str().into());
-                Standing::Gone
-            }
-            Some(live) => {
-                let foreground = live.metadata.finalizers.iter().any(|f| f == FOREGROUND);
-                if live.metadata.deletion_timestamp.is_some() && foreground {
-                    Standing::Waiting
-                } else {
-                    Standing::Solid
+        if place.namespace.is_empty()
+            && resource_of(&self.resources.read(), &place).is_some_and(|r| r.namespaced)
+        {
+            self.report_invalid_namespace(uid, dependent, owner);
+            return Ok(None);
+        }
+        let present = |waits| Some(if waits { Standing::Waiting } else { Standing::Solid });
+        {
+            let graph = self.graph.lock();
+            if let Some(node) = graph.get(&owner.uid).filter(|node| !node.virtual_) {
+                if node.place.is_named_by(&place) {
+                    return Ok(present(node.foreground));
+                }
+                if !node.place.namespace.is_empty() && node.place.namespace != place.namespace {
+                    self.report_invalid_namespace(uid, dependent, owner);
                 }
             }
-        })
+            if graph.is_absent(&owner.uid, &place) {
+                return Ok(Some(Standing::Gone));
+            }
+        }
+        let path = self.path(&place).ok_or_else(|| unmapped(&place))?;
+        let live = self.fetch(&path).await?.map(|live| live.metadata);
+        let Some(live) = live.filter(|live| live.uid == owner.uid) else {
+            self.graph.lock().note_absent(&owner.uid.as_str().into(), place);
+            return Ok(Some(Standing::Gone));
+        };
+        Ok(present(
+            live.deletion_timestamp.is_some() && live.finalizers.iter().any(|f| f == FOREGROUND),
+        ))
+    }
+
+    fn report_invalid_namespace(&self, uid: &Uid, dependent: &Place, owner: &LiveOwner) {
+        let namespace = &dependent.namespace;
+        let object = ObjectReference {
+            api_version: Some(dependent.api_version.to_string()),
+            kind: Some(dependent.kind.to_string()),
+            namespace: (!namespace.is_empty()).then(|| namespace.clone()),
+            name: Some(dependent.name.clone()),
+            uid: Some(uid.to_string()),
+            ..ObjectReference::default()
+        };
+        let message = format!(
+            "ownerRef [{}/{}, namespace: {namespace}, name: {}, uid: {}] does not exist in namespace {namespace:?}",
+            owner.api_version, owner.kind, owner.name, owner.uid
+        );
+        self.recorder
+            .event_on(object, EventType::Warning, "OwnerRefInvalidNamespace", message);
     }
 
     /// Lets an owner go when nothing blocks it, else has the blockers tried.
@@ -365,5 +386,50 @@ fn unmapped(place: &Place) -> WorkError {
     WorkError {
         error: format!("no resource is served for {} {}", place.api_version, place.kind),
         expected: true,
+    }
+}
+
+fn resource_of<'a>(resources: &'a [Arc<Resource>], place: &Place) -> Option<&'a Arc<Resource>> {
+    resources
+        .iter()
+        .find(|r| r.group == place.group() && *r.kind == *place.kind)
+}
+
+/// The URL path of an object, if it can have one. It uses the version served now: in a removed version every object is missing.
+fn path(resources: &[Arc<Resource>], place: &Place) -> Option<String> {
+    let resource = resource_of(resources, place).filter(|r| !r.namespaced || !place.namespace.is_empty())?;
+    // RBAC names and owner references may contain any character.
+    let name: String = form_urlencoded::byte_serialize(place.name.as_bytes()).collect();
+    Some(format!(
+        "{}/{}",
+        resource.path(Some(&place.namespace)),
+        name.replace('+', "%20")
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn owner_is_looked_up_in_the_served_version() {
+        let served = Resource {
+            group: "example.com".into(),
+            version: "v2".into(),
+            plural: "things".into(),
+            kind: "Thing".into(),
+            namespaced: true,
+            verbs: Vec::new(),
+        };
+        let place = Place {
+            api_version: "example.com/v1".into(),
+            kind: "Thing".into(),
+            namespace: "ns".into(),
+            name: "a b?".into(),
+        };
+        assert_eq!(
+            path(&[Arc::new(served)], &place).unwrap(),
+            "/apis/example.com/v2/namespaces/ns/things/a%20b%3F"
+        );
     }
 }
