@@ -1,11 +1,7 @@
-//! Namespace controller: empties a namespace that is being deleted, then lets it go.
+//! Namespace controller: deletes the content of a terminating namespace, then removes the `kubernetes` finalizer.
 //!
-//! What there is to delete comes from discovery. Each resource's collection is deleted; what remains (objects with
-//! finalizers, pods that still run) is counted, told in the namespace's conditions, and waited for. When nothing
-//! remains and all of it is known, the `kubernetes` finalizer is taken off.
-//!
-//! This is work on the live server, not a plan over caches: only the server knows what remains. The decision on
-//! conditions is the pure `conditions`.
+//! Resources come from discovery, and objects are listed live because no cache covers them all. What remains is reported
+//! in the namespace's conditions and checked again at growing intervals, or as soon as a pod is gone.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Namespace, NamespaceCondition};
+use k8s_openapi::api::core::v1::{Namespace, NamespaceCondition, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use keelson_client::{Informer, Key};
+use keelson_client::{Event, Informer, Key};
 use keelson_controller::Queue;
 use keelson_controller::runtime::WorkError;
 use kube::api::PostParams;
@@ -30,6 +26,10 @@ use crate::limits::{DISCOVERY_PERIOD, NAMESPACE_DELETIONS_MAX};
 const NAME: &str = "namespace-controller";
 const FINALIZER: &str = "kubernetes";
 
+/// Bounds of the interval at which remaining content is checked.
+const RECHECK_MIN: Duration = Duration::from_millis(250);
+const RECHECK_MAX: Duration = Duration::from_secs(30);
+
 /// Starts the controller.
 pub fn start(context: &Context) {
     let namespaces = context.informer::<Namespace>();
@@ -41,15 +41,28 @@ pub fn start(context: &Context) {
             changed.add(Key::of(namespace.as_ref()));
         }
     });
+    let (emptier, all) = (queue.clone(), namespaces.clone());
+    context.informer::<Pod>().on(move |event| {
+        if let Event::Deleted(pod) = event
+            && let Some(namespace) = all.get("", pod.metadata.namespace.as_deref().unwrap_or_default())
+            && namespace.metadata.deletion_timestamp.is_some()
+        {
+            emptier.add_after(Key::of(namespace.as_ref()), RECHECK_MIN);
+        }
+    });
     let worker = Arc::new(Worker {
         client: context.client.clone(),
         namespaces,
         discovered: Mutex::new(None),
     });
     let workers = context.config.concurrent.namespace_syncs;
-    context.drive(NAME, queue, workers, move |key: Key| {
-        let worker = worker.clone();
-        async move { worker.process(&key).await }
+    context.drive(NAME, queue.clone(), workers, move |key: Key| {
+        let (worker, queue) = (worker.clone(), queue.clone());
+        async move {
+            let outcome = worker.process(&key).await;
+            // Caps the retry backoff.
+            outcome.inspect_err(|_| queue.add_after(key, RECHECK_MAX))
+        }
     });
 }
 
@@ -67,8 +80,6 @@ struct Remains {
     objects: BTreeMap<String, usize>,
     /// How many of them each finalizer holds.
     finalizers: BTreeMap<String, usize>,
-    /// Longest grace period still running, in seconds.
-    grace_s: i64,
     /// Deletions or lists that failed.
     failures: Vec<String>,
     /// Group versions that cannot be discovered.
@@ -77,8 +88,8 @@ struct Remains {
 
 #[derive(Deserialize)]
 struct Partials {
-    #[serde(default)]
-    items: Vec<Partial>,
+    /// Aggregated servers may send null for an empty list.
+    items: Option<Vec<Partial>>,
 }
 
 #[derive(Deserialize)]
@@ -91,7 +102,8 @@ struct Partial {
 #[serde(rename_all = "camelCase", default)]
 struct PartialMeta {
     finalizers: Vec<String>,
-    deletion_grace_period_seconds: Option<i64>,
+    name: String,
+    deletion_timestamp: Option<String>,
 }
 
 impl Worker {
@@ -123,16 +135,18 @@ impl Worker {
         }
         if !remains.failures.is_empty() || !remains.undiscovered.is_empty() {
             return Err(WorkError {
-                error: format!("content not deleted: {}", remains.failures.join("; ")),
+                error: format!(
+                    "cannot delete namespace content: {}",
+                    [remains.failures, remains.undiscovered].concat().join("; ")
+                ),
                 expected: false,
             });
         }
-        // Upstream waits half the grace period and a second; we look sooner, since pods usually end sooner.
-        Ok(Some(Duration::from_millis(if remains.grace_s > 0 {
-            500
-        } else {
-            250
-        })))
+        let since = live
+            .metadata
+            .deletion_timestamp
+            .map_or(Timestamp::MIN, |time| time.0);
+        Ok(Some(recheck_after(since, Timestamp::now())))
     }
 
     async fn discovered(&self) -> Result<Arc<Found>, kube::Error> {
@@ -217,18 +231,36 @@ impl Worker {
         let outcome = async {
             // Asking first spares most of the deletions: almost all of the kinds have no object here.
             let left = self.list(resource, namespace).await?;
-            if left.is_empty() || !resource.can(&["deletecollection"]) {
+            let undeleted: Vec<_> = left
+                .iter()
+                .filter(|object| object.metadata.deletion_timestamp.is_none())
+                .collect();
+            if undeleted.is_empty() {
                 return Ok(left);
             }
-            let options = br#"{"kind":"DeleteOptions","apiVersion":"v1","propagationPolicy":"Background"}"#;
-            let request = http::Request::delete(resource.path(Some(namespace)))
-                .header(http::header::CONTENT_TYPE, "application/json")
-                .body(options.to_vec())
-                .map_err(kube::Error::HttpError)?;
-            self.client.request_text(request).await?;
+            let collection = resource.path(Some(namespace));
+            if !resource.can(&["deletecollection"]) || !self.delete(&collection).await? {
+                for object in undeleted {
+                    self.delete(&format!("{collection}/{}", object.metadata.name))
+                        .await?;
+                }
+            }
             self.list(resource, namespace).await
         };
         (name, missing_is_empty(outcome.await))
+    }
+
+    /// Returns false if the path does not exist or does not support deletion.
+    async fn delete(&self, path: &str) -> Result<bool, kube::Error> {
+        let options = br#"{"kind":"DeleteOptions","apiVersion":"v1","propagationPolicy":"Background"}"#;
+        let request = http::Request::delete(path)
+            .header(http::header::CONTENT_TYPE, "application/json")
+            .body(options.to_vec())
+            .map_err(kube::Error::HttpError)?;
+        match self.client.request_text(request).await {
+            Err(kube::Error::Api(status)) if matches!(status.code, 404 | 405) => Ok(false),
+            outcome => outcome.map(|_| true),
+        }
     }
 
     async fn list(&self, resource: &Resource, namespace: &str) -> Result<Vec<Partial>, kube::Error> {
@@ -239,7 +271,12 @@ impl Worker {
             )
             .body(Vec::new())
             .map_err(kube::Error::HttpError)?;
-        Ok(self.client.request::<Partials>(request).await?.items)
+        Ok(self
+            .client
+            .request::<Partials>(request)
+            .await?
+            .items
+            .unwrap_or_default())
     }
 
     async fn record(
@@ -290,9 +327,14 @@ impl Remains {
             for finalizer in &meta.finalizers {
                 *self.finalizers.entry(finalizer.clone()).or_default() += 1;
             }
-            self.grace_s = self.grace_s.max(meta.deletion_grace_period_seconds.unwrap_or(0));
         }
     }
+}
+
+/// The longer a namespace has been terminating, the less often it is checked.
+fn recheck_after(since: Timestamp, now: Timestamp) -> Duration {
+    let age = Duration::try_from(now.duration_since(since)).unwrap_or_default();
+    (age / 4).clamp(RECHECK_MIN, RECHECK_MAX)
 }
 
 /// A resource that is no longer served, or cannot be deleted, holds nothing up.
@@ -434,11 +476,11 @@ mod tests {
             &[Partial {
                 metadata: PartialMeta {
                     finalizers: vec!["x/y".into()],
-                    deletion_grace_period_seconds: Some(30),
+                    ..PartialMeta::default()
                 },
             }],
         );
-        assert_eq!(remains.grace_s, 30);
+
         let at = |s| Timestamp::from_second(s).unwrap();
         let first = conditions(&[], &remains, at(1));
         let text = |type_: &str| {
@@ -463,5 +505,21 @@ mod tests {
             .filter(|c| c.last_transition_time == Some(Time(at(9))))
             .count();
         assert_eq!(changed, 2);
+    }
+
+    #[test]
+    fn list_without_items_is_empty() {
+        for text in ["{}", r#"{"items":null}"#] {
+            assert!(serde_json::from_str::<Partials>(text).unwrap().items.is_none());
+        }
+    }
+
+    #[test]
+    fn stuck_namespace_is_checked_less_and_less_often() {
+        let after = |age_s| recheck_after(Timestamp::UNIX_EPOCH, Timestamp::from_second(age_s).unwrap());
+        assert_eq!(
+            [after(-5), after(20), after(3600)],
+            [RECHECK_MIN, Duration::from_secs(5), RECHECK_MAX]
+        );
     }
 }
