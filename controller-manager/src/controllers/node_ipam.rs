@@ -1,10 +1,9 @@
-//! Node IPAM controller: gives each node its own part of the pod network.
+//! Node IPAM controller: allocates a pod CIDR to each node.
 //!
-//! The parts in use are read from the nodes themselves, so that a restart needs no other memory. One key at a time,
-//! each waiting for its own write to show: two nodes never get the same part.
+//! Allocations are read from the nodes, so there is no other state. One worker, which waits for the cache to reflect each
+//! write, keeps them unique.
 
 use std::collections::HashSet;
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
@@ -88,7 +87,7 @@ fn reconcile(node: &Node, ranges: &[(IpNet, u8)], reserved: &[IpNet], used: &Has
         .collect();
     let Some(parts) = free else {
         let name = node.metadata.name.as_deref().unwrap_or_default();
-        let mut plan = Plan::waiting("no part of the pod network is free");
+        let mut plan = Plan::waiting("no pod CIDR is available");
         plan.note(Note::normal(
             node,
             "CIDRNotAvailable",
@@ -100,19 +99,14 @@ fn reconcile(node: &Node, ranges: &[(IpNet, u8)], reserved: &[IpNet], used: &Has
     Plan::of(vec![Action::patch(Verb::StrategicPatch, node, patch)])
 }
 
-/// The lowest part of `range` that is neither used nor overlaps what is reserved.
+/// The lowest subnet of `range` that overlaps nothing used or reserved. Used CIDRs may have any mask size.
 fn first_free(range: &IpNet, size: u8, reserved: &[IpNet], used: &HashSet<IpNet>) -> Option<IpNet> {
-    let parts = range.subnets(size).ok()?;
-    let overlaps = |a: &IpNet, b: &IpNet| a.contains(&b.network()) || b.contains(&a.network());
-    parts.filter(|part| !used.contains(part)).find(|part| {
-        !reserved
-            .iter()
-            .any(|r| same_family(part.addr(), r.addr()) && overlaps(part, r))
+    let all: Vec<IpNet> = used.iter().chain(reserved).copied().collect();
+    let taken = IpNet::aggregate(&all);
+    range.subnets(size).ok()?.find(|subnet| {
+        let next = taken.get(taken.partition_point(|net| net.broadcast() < subnet.network()));
+        next.is_none_or(|net| net.network() > subnet.broadcast())
     })
-}
-
-fn same_family(a: IpAddr, b: IpAddr) -> bool {
-    a.is_ipv4() == b.is_ipv4()
 }
 
 #[cfg(test)]
@@ -123,7 +117,9 @@ mod tests {
     fn the_lowest_free_part_is_given() {
         let net = |text: &str| text.parse::<IpNet>().unwrap();
         let ranges = [(net("10.244.0.0/22"), 24)];
-        let table: [(&[&str], &[&str], Option<&str>); 4] = [
+        let table: [(&[&str], &[&str], Option<&str>); 6] = [
+            (&["10.244.0.0/23"], &["fd00::/8"], Some("10.244.2.0/24")),
+            (&["10.244.0.128/25"], &[], Some("10.244.1.0/24")),
             (&[], &[], Some("10.244.0.0/24")),
             (&["10.244.0.0/24", "10.244.2.0/24"], &[], Some("10.244.1.0/24")),
             (&[], &["10.244.0.0/23"], Some("10.244.2.0/24")),

@@ -1,7 +1,7 @@
-//! Pod garbage collector: pods nobody else would end.
+//! Pod garbage collector: force-deletes pods that no kubelet will remove.
 //!
-//! Pods bound to a node that is gone, pods being deleted that never got a node, and the oldest finished pods beyond
-//! the threshold. A node counts as gone when it has been missing for the quarantine, and the server says so too.
+//! These are pods of deleted nodes, terminating pods that are unscheduled or on an out-of-service node, and the oldest
+//! finished pods beyond the threshold. A node counts as deleted after a quarantine and a live check.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,19 +10,24 @@ use std::time::Duration;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use keelson_client::{Event, Informer, Key};
-use keelson_controller::runtime::WorkError;
+
 use keelson_controller::{Action, Plan, Queue, Verb};
 use kube::{Api, Client};
 use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::context::Context;
-use crate::controllers::node_lifecycle::{BY_NODE, by_node};
-use crate::pods;
+use crate::controllers::node_lifecycle::{BY_NODE, by_node, ready};
+use crate::{pods, taints};
 
 const NAME: &str = "pod-garbage-collector-controller";
 /// How long a node must be missing.
 const QUARANTINE_S: i64 = 40;
+
+/// Index of finished pods, under the empty value.
+const FINISHED: &str = "finished";
+/// Finished pods are counted at most this often.
+const SWEEP_DELAY: Duration = Duration::from_secs(5);
 
 /// Starts the controller.
 pub fn start(context: &Context) {
@@ -38,19 +43,20 @@ pub fn start(context: &Context) {
     });
     let (lost, all) = (queue.clone(), pods.clone());
     nodes.on(move |event| {
-        if let Event::Deleted(node) = event {
+        let node = event.object();
+        if matches!(event, Event::Deleted(_)) || is_out_of_service(node) {
             let name = node.metadata.name.as_deref().unwrap_or_default();
             all.by_index(BY_NODE, name)
                 .iter()
                 .for_each(|pod| lost.add(Key::of(pod.as_ref())));
         }
     });
+    start_sweep(context, &pods);
     let collector = Arc::new(Collector {
         nodes,
         pods,
         client: context.client.clone(),
         missing: Mutex::default(),
-        threshold: usize::try_from(context.config.terminated_pod_gc_threshold).unwrap_or(0),
     });
     let executor = context.executor(NAME);
     context.drive(NAME, queue, 4, move |key: Key| {
@@ -58,10 +64,7 @@ pub fn start(context: &Context) {
         async move {
             let plan = collector.decide(&key, Timestamp::now()).await?;
             let again = plan.retry_after;
-            executor.execute(plan).await.map_err(|failure| WorkError {
-                error: failure.message,
-                expected: failure.code == 409,
-            })?;
+            executor.execute(plan).await?;
             Ok(again)
         }
     });
@@ -73,7 +76,6 @@ struct Collector {
     client: Client,
     /// Since when each named node is missed; forgotten when its last pod is looked at.
     missing: Mutex<HashMap<String, Timestamp>>,
-    threshold: usize,
 }
 
 impl Collector {
@@ -95,32 +97,58 @@ impl Collector {
                 return Ok(Plan::nothing());
             }
         }
-        let oldest_surplus = pods::is_finished(&pod) && self.is_surplus(&pod);
-        Ok(reconcile(&pod, missing_s, oldest_surplus))
-    }
-
-    /// Whether it is among the oldest finished pods beyond the threshold.
-    fn is_surplus(&self, pod: &Pod) -> bool {
-        if self.threshold == 0 || self.pods.len() <= self.threshold {
-            return false;
-        }
-        let created = |pod: &Pod| pod.metadata.creation_timestamp.as_ref().map(|t| t.0);
-        let mut finished: Vec<_> = self
-            .pods
-            .list()
-            .into_iter()
-            .filter(|p| pods::is_finished(p))
-            .collect();
-        let surplus = finished.len().saturating_sub(self.threshold);
-        finished.sort_by_key(|p| (created(p), p.metadata.name.clone()));
-        finished
-            .iter()
-            .take(surplus)
-            .any(|p| p.metadata.uid == pod.metadata.uid)
+        let out_of_service = self
+            .nodes
+            .get("", node)
+            .is_some_and(|node| is_out_of_service(&node));
+        Ok(reconcile(&pod, missing_s, out_of_service))
     }
 }
 
-fn reconcile(pod: &Pod, node_missing_s: Option<i64>, surplus: bool) -> Plan {
+fn is_out_of_service(node: &Node) -> bool {
+    ready(node) != "True"
+        && taints::of_node(node)
+            .iter()
+            .any(|taint| taint.key == taints::OUT_OF_SERVICE)
+}
+
+/// Enforces --terminated-pod-gc-threshold, in one pass for all pods that finished during `SWEEP_DELAY`.
+fn start_sweep(context: &Context, all: &Informer<Pod>) {
+    let Ok(threshold @ 1..) = usize::try_from(context.config.terminated_pod_gc_threshold) else {
+        return;
+    };
+    all.add_index(FINISHED, |pod| {
+        pods::is_finished(pod).then(String::new).into_iter().collect()
+    });
+    let queue = Queue::default();
+    let due = queue.clone();
+    all.on(move |event| {
+        if pods::is_finished(event.object()) {
+            due.add_after((), SWEEP_DELAY);
+        }
+    });
+    let (all, executor) = (all.clone(), context.executor(NAME));
+    context.drive("terminated_pods", queue, 1, move |()| {
+        let (plan, executor) = (sweep(all.by_index(FINISHED, ""), threshold), executor.clone());
+        async move {
+            executor.execute(plan).await?;
+            Ok(None)
+        }
+    });
+}
+
+/// Deletes the finished pods beyond the threshold: evicted ones first, then the oldest.
+fn sweep(mut finished: Vec<Arc<Pod>>, threshold: usize) -> Plan {
+    finished.retain(|pod| pod.metadata.deletion_timestamp.is_none());
+    let surplus = finished.len().saturating_sub(threshold);
+    finished.sort_by_cached_key(|pod| {
+        let reason = pod.status.as_ref().and_then(|status| status.reason.as_deref());
+        (reason != Some("Evicted"), pod.metadata.creation_timestamp.clone())
+    });
+    Plan::of(finished[..surplus].iter().map(|pod| removed(pod)).collect())
+}
+
+fn reconcile(pod: &Pod, node_missing_s: Option<i64>, out_of_service: bool) -> Plan {
     let leaving = pod.metadata.deletion_timestamp.is_some();
     let unscheduled = pods::node_name(pod).is_empty();
     match node_missing_s {
@@ -132,11 +160,8 @@ fn reconcile(pod: &Pod, node_missing_s: Option<i64>, surplus: bool) -> Plan {
         Some(_) => return Plan::of(ended(pod, "PodGC: node no longer exists")),
         None => {}
     }
-    if leaving && unscheduled {
+    if leaving && (unscheduled || out_of_service) {
         return Plan::of(ended(pod, ""));
-    }
-    if surplus && !leaving {
-        return Plan::of(vec![removed(pod)]);
     }
     Plan::nothing()
 }
@@ -149,7 +174,7 @@ fn removed(pod: &Pod) -> Action {
 fn ended(pod: &Pod, disruption: &str) -> Vec<Action> {
     let mut actions = Vec::new();
     if !pods::is_finished(pod) {
-        let mut status = json!({ "phase": "Failed" });
+        let mut status = json!({ "phase": "Failed", "observedGeneration": pod.metadata.generation });
         if !disruption.is_empty() {
             status["conditions"] = json!([{
                 "type": "DisruptionTarget",
@@ -206,15 +231,38 @@ mod tests {
                 vec![Verb::StrategicPatch, Verb::Delete],
             ),
             (pod("", "Pending", false), None, false, vec![]),
-            (pod("n", "Succeeded", false), None, true, vec![Verb::Delete]),
+            (
+                pod("n", "Running", true),
+                None,
+                true,
+                vec![Verb::StrategicPatch, Verb::Delete],
+            ),
+            (pod("n", "Running", false), None, true, vec![]),
+            (pod("n", "Running", true), None, false, vec![]),
         ];
-        for (pod, missing_s, surplus, expected) in table {
-            let verbs: Vec<Verb> = reconcile(&pod, missing_s, surplus)
+        for (pod, missing_s, out_of_service, expected) in table {
+            let verbs: Vec<Verb> = reconcile(&pod, missing_s, out_of_service)
                 .actions
                 .iter()
                 .map(|a| a.verb)
                 .collect();
             assert_eq!(verbs, expected, "{pod:?}");
         }
+    }
+
+    #[test]
+    fn sweep_deletes_the_oldest_finished_pods() {
+        let finished = [3, 1, 4, 2].map(|second| {
+            let mut pod = pod("n", "Succeeded", false);
+            pod.metadata.name = Some(format!("p{second}"));
+            pod.metadata.creation_timestamp = Some(Time(Timestamp::from_second(second).unwrap()));
+            Arc::new(pod)
+        });
+        let deleted: Vec<_> = sweep(finished.to_vec(), 2)
+            .actions
+            .into_iter()
+            .map(|a| a.target.name)
+            .collect();
+        assert_eq!(deleted, ["p1", "p2"]);
     }
 }

@@ -11,7 +11,7 @@
 mod health;
 mod zones;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use jiff::Timestamp;
@@ -55,8 +55,16 @@ pub fn start(context: &Context) {
     let leases = context.filtered(leases, watcher::Config::default());
     let heard: Arc<Mutex<HashMap<String, Heard>>> = Arc::default();
     let queue = Queue::default();
-    triggers::on_self(&nodes, &queue);
+    let zones: Arc<Mutex<Zones>> = Arc::default();
+    let counted = zones.clone();
+    nodes.on(move |event| {
+        let (before, after) = triggers::before_and_after(event);
+        let mut zones = counted.lock();
+        before.into_iter().for_each(|node| zones.count(node, -1));
+        after.into_iter().for_each(|node| zones.count(node, 1));
+    });
     follow_nodes(&nodes, &heard, context.recorder.for_source(SOURCE));
+    triggers::on_self(&nodes, &queue);
     let on_lease = heard.clone();
     leases.on(move |event| {
         let name = event.object().metadata.name.clone().unwrap_or_default();
@@ -75,7 +83,8 @@ pub fn start(context: &Context) {
             grace_s: config.node_monitor_grace_period.as_secs() as i64,
             startup_grace_s: config.node_startup_grace_period.as_secs() as i64,
         },
-        zones: Mutex::new(Zones::default()),
+        zones,
+        not_ready: Mutex::default(),
         rates: Rates {
             normal: config.node_eviction_rate,
             secondary: config.secondary_node_eviction_rate,
@@ -135,7 +144,9 @@ struct Nodes {
     heard: Arc<Mutex<HashMap<String, Heard>>>,
     silence: Silence,
     /// Guards the eviction rate's memory.
-    zones: Mutex<Zones>,
+    zones: Arc<Mutex<Zones>>,
+    /// Nodes that reported Ready=False when they were last planned.
+    not_ready: Mutex<HashSet<String>>,
     rates: Rates,
 }
 
@@ -144,20 +155,25 @@ impl Controller for Nodes {
         NAME
     }
 
-    fn plan(&self, key: &Key, now: Timestamp, _: Option<&Failure>) -> Plan {
+    fn plan(&self, key: &Key, now: Timestamp, failure: Option<&Failure>) -> Plan {
+        let was_not_ready = self.not_ready.lock().remove(&key.name);
         let Some(node) = self.nodes.get_key(key) else {
             return Plan::nothing();
         };
         let Some(heard) = self.heard.lock().get(&key.name).copied() else {
             return Plan::nothing();
         };
-        let all = self.nodes.list();
+        let is_not_ready = health::ready(&node) == "False";
+        if is_not_ready {
+            self.not_ready.lock().insert(key.name.clone());
+        }
         let mut zones = self.zones.lock();
         let seen = Observed {
             node: &node,
             pods: &self.pods.by_index(BY_NODE, &key.name),
             heard,
-            pause_s: zones::pause_s(&node, &all, &self.rates, &zones, now),
+            turned_not_ready: is_not_ready && (!was_not_ready || failure.is_some()),
+            pause_s: zones::pause_s(&node, &self.rates, &zones, now),
         };
         let plan = reconcile(&seen, &self.silence, now);
         if plan.taints_no_execute {
@@ -173,6 +189,8 @@ struct Observed<'a> {
     /// Pods bound to it.
     pods: &'a [Arc<Pod>],
     heard: Heard,
+    /// The node reports Ready=False and its pods have not been marked yet.
+    turned_not_ready: bool,
     /// Seconds until a NoExecute taint may be added; `None` while no node may be tainted.
     pause_s: Option<i64>,
 }
@@ -211,8 +229,8 @@ fn reconcile(seen: &Observed, silence: &Silence, now: Timestamp) -> Decided {
     } else if let Some(updated) = health::labelled(node) {
         plan.actions.push(Action::update(&updated));
     }
-    // A kubelet that speaks says itself which of its pods are ready, and would take back what is written here.
-    if health::ready(node) == "Unknown" {
+    // A running kubelet may mark its pods ready again, so they are marked only once.
+    if health::ready(node) == "Unknown" || seen.turned_not_ready {
         plan.actions
             .extend(seen.pods.iter().filter_map(|pod| pod_not_ready(pod, now)));
     }
@@ -294,7 +312,7 @@ fn pod_not_ready(pod: &Pod, now: Timestamp) -> Option<Action> {
     Some(
         Action::update_status(&updated)
             .on_success(note)
-            .tolerating(&[404, 409]),
+            .tolerating(&[404]),
     )
 }
 
@@ -343,6 +361,7 @@ mod tests {
         let seen = Observed {
             node,
             pods: &[],
+            turned_not_ready: false,
             heard: Heard {
                 since: at(0),
                 at: at(heard_s),
@@ -442,9 +461,13 @@ mod tests {
     }
 
     #[test]
-    fn ready_pods_of_a_silent_node_are_unready_and_others_are_left_alone() {
+    fn pods_are_marked_unready_with_their_node() {
         let (unreachable, not_ready) = (taints::UNREACHABLE, taints::NOT_READY);
-        for (ready, taint, writes) in [("Unknown", unreachable, 1), ("False", not_ready, 0)] {
+        for (ready, taint, turned_not_ready, writes) in [
+            ("Unknown", unreachable, false, 1),
+            ("False", not_ready, true, 1),
+            ("False", not_ready, false, 0),
+        ] {
             let seen = Observed {
                 node: &node(ready, &[(taint, NO_SCHEDULE), (taint, NO_EXECUTE)]),
                 pods: &[pod("True"), pod("False")],
@@ -452,6 +475,7 @@ mod tests {
                     since: at(0),
                     at: at(100),
                 },
+                turned_not_ready,
                 pause_s: Some(0),
             };
             let actions = reconcile(&seen, &SILENCE, at(101)).plan.actions;
@@ -460,5 +484,16 @@ mod tests {
                 assert_eq!(action.body["status"]["conditions"][0]["status"], "False");
             }
         }
+    }
+
+    #[test]
+    fn dead_node_is_rechecked_while_evictions_are_paused() {
+        assert_eq!(
+            decide(&node("Unknown", &[]), 100, 101, None)
+                .retry_after
+                .unwrap()
+                .as_secs(),
+            5
+        );
     }
 }

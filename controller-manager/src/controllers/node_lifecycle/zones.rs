@@ -1,7 +1,6 @@
-//! How fast nodes may be tainted NoExecute, by the state of their zone. Pure but for its memory of the last time.
+//! Limits the rate at which nodes are tainted NoExecute, by the health of their zone.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
@@ -19,13 +18,38 @@ pub(super) struct Rates {
     pub large: i32,
 }
 
-/// When each zone last had a node tainted.
+/// Nodes with this label do not count towards the health of their zone.
+const EXCLUDE_DISRUPTION: &str = "node.kubernetes.io/exclude-disruption";
+
+/// The state of all zones.
 #[derive(Debug, Default)]
 pub(super) struct Zones {
+    /// When each zone last had a node tainted.
     last: HashMap<String, Timestamp>,
+    /// Ready and unready nodes of each zone that has any.
+    counts: HashMap<String, (i32, i32)>,
 }
 
 impl Zones {
+    /// Adds a node to the counts (`change` is 1) or removes it (-1).
+    pub(super) fn count(&mut self, node: &Node, change: i32) {
+        if node
+            .metadata
+            .labels
+            .as_ref()
+            .is_some_and(|labels| labels.contains_key(EXCLUDE_DISRUPTION))
+        {
+            return;
+        }
+        let (ready, unready) = self.counts.entry(zone(node)).or_default();
+        *(if health::ready(node) == "True" {
+            ready
+        } else {
+            unready
+        }) += change;
+        self.counts.retain(|_, counts| *counts != (0, 0));
+    }
+
     pub(super) fn tainted(&mut self, node: &Node, now: Timestamp) {
         self.last.insert(zone(node), now);
     }
@@ -47,24 +71,10 @@ fn zone(node: &Node) -> String {
 }
 
 /// Seconds until a node may be tainted; `None` while all zones are down or the rate is zero.
-pub(super) fn pause_s(
-    node: &Node,
-    all: &[Arc<Node>],
-    rates: &Rates,
-    zones: &Zones,
-    now: Timestamp,
-) -> Option<i64> {
+pub(super) fn pause_s(node: &Node, rates: &Rates, zones: &Zones, now: Timestamp) -> Option<i64> {
     let own = zone(node);
-    let mut ready_anywhere = false;
-    let (mut ready, mut unready) = (0, 0);
-    for other in all {
-        let is_ready = health::ready(other) == "True";
-        ready_anywhere |= is_ready;
-        if zone(other) == own {
-            *(if is_ready { &mut ready } else { &mut unready }) += 1;
-        }
-    }
-    if !ready_anywhere {
+    let (ready, unready) = zones.counts.get(&own).copied().unwrap_or_default();
+    if zones.counts.values().all(|(ready, _)| *ready == 0) {
         return None;
     }
     let share = unready as f32 / (ready + unready).max(1) as f32;
@@ -86,6 +96,7 @@ pub(super) fn pause_s(
 mod tests {
     use super::*;
     use k8s_openapi::api::core::v1::{NodeCondition, NodeStatus};
+    use std::sync::Arc;
 
     fn node(ready: bool) -> Arc<Node> {
         Arc::new(Node {
@@ -110,19 +121,17 @@ mod tests {
             large: 50,
         };
         let now = Timestamp::from_second(1000).unwrap();
-        let nodes = |ready, unready| -> Vec<Arc<Node>> {
-            (0..ready)
-                .map(|_| node(true))
-                .chain((0..unready).map(|_| node(false)))
-                .collect()
-        };
-        let mut zones = Zones::default();
-        let mut ask = |ready, unready, tainted_s: Option<i64>| {
-            zones.last.clear();
+        let mut excluded = node(true).as_ref().clone();
+        excluded.metadata.labels = Some([(EXCLUDE_DISRUPTION.to_owned(), String::new())].into());
+        let ask = |ready, unready, tainted_s: Option<i64>| {
+            let mut zones = Zones::default();
+            zones.count(&node(true), ready);
+            zones.count(&node(false), unready);
+            zones.count(&excluded, 100);
             if let Some(s) = tainted_s {
                 zones.tainted(&node(false), Timestamp::from_second(s).unwrap());
             }
-            pause_s(&node(false), &nodes(ready, unready), &rates, &zones, now)
+            pause_s(&node(false), &rates, &zones, now)
         };
         assert_eq!(ask(1, 1, None), Some(0));
         assert_eq!(ask(1, 1, Some(996)), Some(6));
