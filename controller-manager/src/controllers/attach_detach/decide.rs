@@ -14,12 +14,10 @@ use serde_json::json;
 
 use super::names;
 use crate::controllers::node_lifecycle::ready;
-use crate::taints;
+use crate::taints::{self, OUT_OF_SERVICE};
 
 /// How long a node that is not ready may go on using a volume nobody wants there.
 const UNMOUNT_WAIT: Duration = Duration::from_secs(6 * 60);
-/// Put on a node that will not come back as it was.
-const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 /// A node with pods that want the volume.
 pub struct Wanted {

@@ -130,7 +130,10 @@ impl Attacher {
             nodes.flatten().any(|node| *node == attachment.spec.node_name)
         };
         let mut idle = self.idle.lock();
-        let attachments = self.attachments.by_index(BY_VOLUME, name);
+        let mut attachments = self.attachments.by_index(BY_VOLUME, name);
+        attachments.retain(|attachment| {
+            names::is_generated(attachment.metadata.name.as_deref().unwrap_or_default())
+        });
         let attachments = attachments.into_iter().map(|object| {
             let key = object.metadata.name.clone().unwrap_or_default();
             if is_wanted(&object) {

@@ -20,6 +20,12 @@ pub fn attachment(source: &CSIPersistentVolumeSource, node: &str) -> String {
     format!("csi-{hex}")
 }
 
+/// Whether an attachment has a name that this controller gives. Others were created by hand and are left alone.
+pub fn is_generated(name: &str) -> bool {
+    name.strip_prefix("csi-")
+        .is_some_and(|hash| hash.len() == 64 && hash.bytes().all(|b| b.is_ascii_hexdigit()))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -36,5 +42,14 @@ mod tests {
             attachment(&source, "n1"),
             "csi-ffffc29a669717b61299488392f67014c84daf009b3c45d06bb6627113f72dbe"
         );
+    }
+
+    #[test]
+    fn attachments_created_by_hand_are_not_managed() {
+        assert!(is_generated(&attachment(
+            &CSIPersistentVolumeSource::default(),
+            "n"
+        )));
+        assert!(!is_generated("va-1") && !is_generated("csi-mine"));
     }
 }
