@@ -1,14 +1,14 @@
-//! Persistent volume claim protection: a claim that is deleted stays until no pod uses it, by a finalizer that admission
-//! sets.
+//! PVC protection: keeps a deleted claim, by a finalizer, until no pod uses it.
 //!
-//! Before the finalizer goes the server itself is asked for the pods: the cache may be behind, and what a pod writes to would
-//! be gone. A pod that came later starts nothing on a claim that is being deleted.
+//! The cache may lag, so pods are listed live before a finalizer is removed. One list serves all claims of the namespace
+//! that were already being deleted: kubelets start no later pod on such a claim.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use keelson_client::{Event, Informer, Key};
-use keelson_controller::runtime::WorkError;
+
 use keelson_controller::{Plan, Queue};
 use kube::api::ListParams;
 use kube::{Api, Client};
@@ -19,16 +19,28 @@ use crate::{claims, owner, protection, triggers};
 const NAME: &str = "persistentvolumeclaim-protection-controller";
 const FINALIZER: &str = "kubernetes.io/pvc-protection";
 
+/// Index of claims that are being deleted, by namespace.
+const DELETING: &str = "deleting";
+
 /// Starts the controller.
 pub fn start(context: &Context) {
     let claims = context.informer::<PersistentVolumeClaim>();
     let pods = context.informer::<Pod>();
     pods.add_index(claims::INDEX, claims::index);
+    claims.add_index(DELETING, |claim| {
+        let meta = &claim.metadata;
+        meta.namespace
+            .iter()
+            .filter(|_| meta.deletion_timestamp.is_some())
+            .cloned()
+            .collect()
+    });
     let queue = Queue::default();
     triggers::on_self(&claims, &queue);
     let own = queue.clone();
     pods.on(move |event| {
-        if let Event::Deleted(pod) = event {
+        let pod = event.object();
+        if matches!(event, Event::Deleted(_)) || crate::pods::is_finished(pod) {
             claims::of_pod(pod).into_iter().for_each(|claim| own.add(claim));
         }
     });
@@ -42,10 +54,7 @@ pub fn start(context: &Context) {
         let (protection, executor) = (protection.clone(), executor.clone());
         async move {
             let plan = protection.decide(&key).await?;
-            executor.execute(plan).await.map_err(|failure| WorkError {
-                error: failure.message,
-                expected: failure.code == 409,
-            })?;
+            executor.execute(plan).await?;
             Ok(None)
         }
     });
@@ -63,13 +72,37 @@ impl Protection {
             return Ok(Plan::nothing());
         };
         let known = self.pods.by_index(claims::INDEX, &key.to_string());
-        let mut used = known.iter().any(|pod| uses(pod, &claim));
-        if !used && claim.metadata.deletion_timestamp.is_some() {
-            let pods: Api<Pod> = Api::namespaced(self.client.clone(), &key.namespace);
-            let pods = pods.list(&ListParams::default()).await?;
-            used = pods.items.iter().any(|pod| uses(pod, &claim));
+        let plan = protection::reconcile(
+            claim.as_ref(),
+            FINALIZER,
+            known.iter().any(|pod| uses(pod, &claim)),
+        );
+        if plan.actions.is_empty() || claim.metadata.deletion_timestamp.is_none() {
+            return Ok(plan);
         }
-        Ok(protection::reconcile(claim.as_ref(), FINALIZER, used))
+        let mut unused: HashMap<Key, _> = self
+            .claims
+            .by_index(DELETING, &key.namespace)
+            .into_iter()
+            .map(|claim| (Key::of(claim.as_ref()), claim))
+            .collect();
+        let pods: Api<Pod> = Api::namespaced(self.client.clone(), &key.namespace);
+        for pod in pods.list(&ListParams::default()).await? {
+            for name in claims::of_pod(&pod) {
+                if unused.get(&name).is_some_and(|claim| uses(&pod, claim)) {
+                    unused.remove(&name);
+                }
+            }
+        }
+        // This key's claim goes first, so that another claim's failure cannot hold it back.
+        let releases = unused
+            .remove(key)
+            .into_iter()
+            .chain(unused.into_values())
+            .flat_map(|claim| protection::reconcile(claim.as_ref(), FINALIZER, false).actions);
+        Ok(Plan::of(
+            releases.map(|release| release.tolerating(&[404, 409])).collect(),
+        ))
     }
 }
 
