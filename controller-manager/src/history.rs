@@ -10,14 +10,19 @@ use k8s_openapi::api::apps::v1::ControllerRevision;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use k8s_openapi::apimachinery::pkg::runtime::RawExtension;
-use keelson_controller::Action;
+use keelson_controller::{Action, Verb};
 use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
 
 use crate::revision::hash_name;
 use crate::selector::Labels;
+use crate::template;
 
 /// Label of revisions and pods that names the revision's hash.
 pub const HASH_LABEL: &str = "controller-revision-hash";
+
+/// Annotation of a revision: the digest of a template that differs from it only by API defaults.
+const EQUIVALENT_TO: &str = "keelson/equivalent-template";
 
 /// The present revision, or what to write so that there is one.
 #[derive(Debug)]
@@ -38,20 +43,40 @@ pub struct Owner<'a> {
     pub reference: OwnerReference,
     /// Collisions so far.
     pub collisions: Option<i32>,
+    /// `status.observedGeneration`.
+    pub observed_generation: Option<i64>,
 }
 
-/// Whether a stored revision says the same. Kubernetes before 1.34 wrote a `creationTimestamp` of null into it, for which no pod
-/// is to be replaced.
-fn is_same(stored: &Value, data: &Value) -> bool {
-    if stored == data {
-        return true;
+/// Whether a revision holds the template `data`, or was found equivalent to the template with this `digest`.
+fn holds(revision: &ControllerRevision, data: &Value, digest: &str) -> bool {
+    let alias = revision
+        .metadata
+        .annotations
+        .as_ref()
+        .and_then(|all| all.get(EQUIVALENT_TO));
+    alias.is_some_and(|alias| alias == digest)
+        || revision
+            .data
+            .as_ref()
+            .is_some_and(|stored| template::same(&stored.0, data))
+}
+
+/// If the template gained fields although nobody edited it, an upgraded API server has defaulted them. This records that the
+/// latest revision still stands for it, so that neither the upgrade nor a later change of scale restarts pods.
+fn accept_new_defaults(
+    owner: &Owner,
+    revisions: &[Arc<ControllerRevision>],
+    data: &Value,
+    digest: String,
+) -> Option<Action> {
+    let latest = revisions.iter().max_by_key(|revision| revision.revision)?;
+    if owner.observed_generation? != owner.meta.generation?
+        || !template::is_subset(&latest.data.as_ref()?.0, data)
+    {
+        return None;
     }
-    let mut stored = stored.clone();
-    let metadata = stored.pointer_mut("/spec/template/metadata");
-    if let Some(metadata) = metadata.and_then(Value::as_object_mut) {
-        metadata.retain(|key, value| key != "creationTimestamp" || !value.is_null());
-    }
-    stored == *data
+    let patch = json!({"metadata": {"annotations": {EQUIVALENT_TO: digest}}});
+    Some(Action::patch(Verb::MergePatch, latest.as_ref(), patch))
 }
 
 /// Finds or makes the revision of `template` among the owner's `revisions`; `taken` tells whether a name is used.
@@ -62,10 +87,9 @@ pub fn current(
     taken: impl Fn(&str) -> bool,
 ) -> Current {
     let data = patch_of(template);
+    let digest = format!("{:x}", Sha256::digest(data.to_string()));
     let highest = revisions.iter().map(|r| r.revision).max().unwrap_or(0);
-    let equal = revisions
-        .iter()
-        .filter(|r| r.data.as_ref().is_some_and(|stored| is_same(&stored.0, &data)));
+    let equal = revisions.iter().filter(|r| holds(r, &data, &digest));
     if let Some(found) = equal.max_by_key(|r| r.revision) {
         if found.revision == highest {
             return Current::Is(found.clone());
@@ -73,6 +97,9 @@ pub fn current(
         let mut raised = found.as_ref().clone();
         raised.revision = highest + 1;
         return Current::Write(Box::new(Action::update(&raised)));
+    }
+    if let Some(action) = accept_new_defaults(owner, revisions, &data, digest) {
+        return Current::Write(Box::new(action));
     }
     let hash = hash_name(data.to_string().as_bytes(), owner.collisions);
     let name = format!("{}-{hash}", owner.meta.name.as_deref().unwrap_or_default());
@@ -140,7 +167,6 @@ pub fn cleanup(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use keelson_controller::Verb;
 
     fn template(label: &str) -> PodTemplateSpec {
         PodTemplateSpec {
@@ -174,6 +200,7 @@ mod tests {
             meta: &meta,
             reference: OwnerReference::default(),
             collisions: None,
+            observed_generation: None,
         };
         let all = [revision(1, "a"), revision(2, "b")];
         assert!(
@@ -208,5 +235,34 @@ mod tests {
             .map(|a| a.target.name.clone())
             .collect();
         assert_eq!(deleted, ["b"]);
+    }
+
+    #[test]
+    fn new_api_default_creates_no_revision() {
+        let defaulted = PodTemplateSpec {
+            spec: Some(Default::default()),
+            ..template("a")
+        };
+        let find = |generation, revision: &Arc<ControllerRevision>| {
+            let meta = ObjectMeta {
+                generation: Some(generation),
+                ..ObjectMeta::default()
+            };
+            let owner = Owner {
+                meta: &meta,
+                reference: OwnerReference::default(),
+                collisions: None,
+                observed_generation: Some(1),
+            };
+            current(&owner, &defaulted, std::slice::from_ref(revision), |_| false)
+        };
+        let mut stored = revision(1, "a");
+        assert!(matches!(find(2, &stored), Current::Write(edit) if edit.verb == Verb::Create));
+        let Current::Write(mut patch) = find(1, &stored) else {
+            panic!("the equivalence must be recorded");
+        };
+        Arc::make_mut(&mut stored).metadata.annotations =
+            crate::testing::object(patch.body["metadata"]["annotations"].take());
+        assert!(matches!(find(2, &stored), Current::Is(_)), "after scaling");
     }
 }

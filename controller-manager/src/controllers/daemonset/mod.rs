@@ -151,6 +151,7 @@ fn reconcile(seen: &Observed, now: Timestamp) -> Plan {
         meta: &set.metadata,
         reference: owner::reference(set),
         collisions: set.status.as_ref().and_then(|s| s.collision_count),
+        observed_generation: set.status.as_ref().and_then(|s| s.observed_generation),
     };
     let current = match history::current(&owner, &spec.template, seen.revisions, seen.name_taken) {
         Current::Is(revision) => revision,

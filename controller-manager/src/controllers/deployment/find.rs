@@ -50,7 +50,10 @@ fn age_order(set: &ReplicaSet) -> (Option<jiff::Timestamp>, Option<&str>) {
 
 /// Equal but for the label that tells ReplicaSets apart.
 fn same_template(theirs: Option<&PodTemplateSpec>, ours: &PodTemplateSpec) -> bool {
-    theirs.is_some_and(|theirs| theirs.spec == ours.spec && without_hash(theirs) == without_hash(ours))
+    theirs.is_some_and(|theirs| {
+        crate::template::same_spec(theirs.spec.as_ref(), ours.spec.as_ref())
+            && without_hash(theirs) == without_hash(ours)
+    })
 }
 
 fn without_hash(template: &PodTemplateSpec) -> k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta {

@@ -63,7 +63,7 @@ pub(super) fn pod(
     pod
 }
 
-fn claim_name(set: &StatefulSet, template: &PersistentVolumeClaim, ordinal: i32) -> String {
+pub(super) fn claim_name(set: &StatefulSet, template: &PersistentVolumeClaim, ordinal: i32) -> String {
     format!(
         "{}-{}-{ordinal}",
         template.metadata.name.as_deref().unwrap_or_default(),

@@ -1,11 +1,10 @@
-//! StatefulSet controller: pods with names, storage and order.
+//! StatefulSet controller: pods with stable names, storage and order.
 //!
-//! Each plan walks the ordinals in order and stops at the first that has to be waited for (unless pods are managed in
-//! parallel): missing pods are made, failed ones replaced, superfluous ones ended from the top, and then, from the top
-//! too, one pod at a time is moved to the update revision. `identity` is what makes a pod the one of its ordinal.
-//! Left out: persistentVolumeClaimRetentionPolicy other than Retain, and rolling updates with maxUnavailable.
+//! `walk` visits the ordinals: it creates missing pods, replaces failed ones, deletes surplus ones and rolls out updates from
+//! the highest ordinal down. `identity` builds an ordinal's pod and claims; `retention` decides who owns the claims.
 
 mod identity;
+mod retention;
 mod walk;
 
 use std::collections::HashSet;
@@ -50,6 +49,11 @@ pub fn start(context: &Context) {
         if let Some(set) = triggers::owner_key(pod, "StatefulSet") {
             waiting.add(set);
         }
+    });
+    // An ordinal may be waiting for the claim of its previous pod to disappear.
+    triggers::on_change(&claims, &queue, |event| {
+        let pod = triggers::owner_key(triggers::before_and_after(event).0?.as_ref(), "Pod")?;
+        Some(Key::new(&pod.namespace, pod.name.rsplit_once('-')?.0))
     });
     let workers = context.config.concurrent.statefulset_syncs;
     let controller = Sets {
@@ -103,7 +107,7 @@ impl Controller for Sets {
                 pods: &pods.owned,
                 revisions: &revisions.owned,
                 name_taken: &|name| self.revisions.get(&key.namespace, name).is_some(),
-                claim_exists: &|name| self.claims.get(&key.namespace, name).is_some(),
+                claim: &|name| self.claims.get(&key.namespace, name),
             },
             now,
         )
@@ -116,7 +120,7 @@ struct Observed<'a> {
     pods: &'a [Arc<Pod>],
     revisions: &'a [Arc<ControllerRevision>],
     name_taken: &'a dyn Fn(&str) -> bool,
-    claim_exists: &'a dyn Fn(&str) -> bool,
+    claim: &'a dyn Fn(&str) -> Option<Arc<PersistentVolumeClaim>>,
 }
 
 /// The two revisions between which a set may be.
@@ -139,6 +143,7 @@ fn reconcile(seen: &Observed, now: Timestamp) -> Plan {
         meta: &set.metadata,
         reference: owner::reference(set),
         collisions: set.status.as_ref().and_then(|s| s.collision_count),
+        observed_generation: set.status.as_ref().and_then(|s| s.observed_generation),
     };
     let update = match history::current(&owner, &spec.template, seen.revisions, seen.name_taken) {
         Current::Is(revision) => revision,
@@ -152,6 +157,7 @@ fn reconcile(seen: &Observed, now: Timestamp) -> Plan {
     };
     let revisions = revisions(seen, spec, &update);
     let mut plan = walk::step(seen, spec, &revisions, now);
+    plan.actions.splice(0..0, retention::updates(seen, spec));
     let mut live: HashSet<String> = seen
         .pods
         .iter()
@@ -209,6 +215,11 @@ fn is_terminating(pod: &Pod) -> bool {
 
 fn wanted(spec: &StatefulSetSpec) -> i32 {
     spec.replicas.unwrap_or(1)
+}
+
+fn ordinals(spec: &StatefulSetSpec) -> std::ops::Range<i32> {
+    let start = spec.ordinals.as_ref().and_then(|o| o.start).unwrap_or(0);
+    start..start.saturating_add(wanted(spec))
 }
 
 fn partition(spec: &StatefulSetSpec) -> i32 {

@@ -1,9 +1,11 @@
 //! Table tests of the StatefulSet's walk.
 
 use super::*;
+use crate::testing::object;
 use k8s_openapi::api::core::v1::{PodCondition, PodSpec, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use keelson_controller::Verb;
+use serde_json::json;
 
 fn set(replicas: i32, policy: &str) -> StatefulSet {
     let labels = Some([("app".to_owned(), "db".to_owned())].into());
@@ -70,7 +72,7 @@ fn decide(set: &StatefulSet, pods: &[Arc<Pod>], revisions: &[Arc<ControllerRevis
         pods,
         revisions,
         name_taken: &|_| false,
-        claim_exists: &|_| false,
+        claim: &|_| None,
     };
     reconcile(&seen, Timestamp::from_second(1000).unwrap())
 }
@@ -150,4 +152,60 @@ fn a_pod_has_its_identity() {
     assert_eq!(pod.metadata.labels.unwrap()["apps.kubernetes.io/pod-index"], "0");
     let message = plan.actions[1].on_success.as_ref().unwrap().message.clone();
     assert_eq!(message, "create Pod db-0 in StatefulSet db successful");
+}
+
+#[test]
+fn deleted_claim_of_a_pending_pod_is_recreated() {
+    let set = set(1, "OrderedReady");
+    assert_eq!(
+        told(&decide(
+            &set,
+            &[pod(0, "old", "Pending", false)],
+            &[revision(&set)]
+        )),
+        ["+data-db-0"]
+    );
+}
+
+#[test]
+fn max_unavailable_updates_several_pods_at_once() {
+    let mut set = set(3, "Parallel");
+    set.spec.as_mut().unwrap().update_strategy = object(json!({"rollingUpdate": {"maxUnavailable": 2}}));
+    for (first_is_ready, expected) in [(true, &["-db-2", "-db-1"][..]), (false, &["-db-2"])] {
+        let pods = [0, 1, 2].map(|n| pod(n, "old", "Running", n > 0 || first_is_ready));
+        assert_eq!(told(&decide(&set, &pods, &[revision(&set)])), expected);
+    }
+}
+
+#[test]
+fn retention_policy_sets_the_owners_of_claims() {
+    let owned_by = |uid: &str| json!([{"uid": uid, "controller": true}]);
+    for (when_deleted, when_scaled, before, expected) in [
+        ("Retain", "Retain", json!([]), json!([])),
+        ("Retain", "Retain", owned_by("u"), json!([null, null])),
+        ("Delete", "Retain", json!([]), json!(["db", "db"])),
+        ("Retain", "Delete", json!([]), json!(["db-1"])),
+        ("Delete", "Delete", json!([]), json!(["db", "db-1"])),
+        ("Delete", "Delete", owned_by("operator"), json!([])),
+    ] {
+        let mut set = set(1, "OrderedReady");
+        set.spec
+            .as_mut()
+            .unwrap()
+            .persistent_volume_claim_retention_policy =
+            object(json!({"whenDeleted": when_deleted, "whenScaled": when_scaled}));
+        let seen = Observed {
+            set: &set,
+            pods: &[0, 1].map(|n| pod(n, "r", "Running", true)),
+            revisions: &[],
+            name_taken: &|_| false,
+            claim: &|_| Some(Arc::new(object(json!({"metadata": {"ownerReferences": before}})))),
+        };
+        let updates = retention::updates(&seen, set.spec.as_ref().unwrap());
+        let owners: Vec<_> = updates
+            .iter()
+            .map(|a| &a.body["metadata"]["ownerReferences"][0]["name"])
+            .collect();
+        assert_eq!(json!(owners), expected, "{when_deleted} {when_scaled} {before}");
+    }
 }

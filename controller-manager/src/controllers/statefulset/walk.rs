@@ -9,10 +9,19 @@ use k8s_openapi::api::core::v1::Pod;
 use keelson_controller::{Action, Note, Plan};
 
 use super::{
-    Observed, Revisions, identity, is_on_delete, is_running_and_ready, is_terminating, partition,
-    revision_of, told, wanted,
+    Observed, Revisions, identity, is_on_delete, is_running_and_ready, is_terminating, ordinals, partition,
+    retention, revision_of, told, wanted,
 };
 use crate::pods;
+
+/// A plan for parallel pod management ends after this many writes.
+const BURST: usize = 500;
+
+fn max_unavailable(spec: &StatefulSetSpec) -> i32 {
+    let strategy = spec.update_strategy.as_ref();
+    let max = strategy.and_then(|s| s.rolling_update.as_ref()?.max_unavailable.as_ref());
+    crate::scaled::absolute(max, wanted(spec), false)
+}
 
 pub(super) fn step(seen: &Observed, spec: &StatefulSetSpec, revisions: &Revisions, now: Timestamp) -> Plan {
     let mut walk = Walk {
@@ -23,8 +32,8 @@ pub(super) fn step(seen: &Observed, spec: &StatefulSetSpec, revisions: &Revision
         in_order: spec.pod_management_policy.as_deref() != Some("Parallel"),
         plan: Plan::nothing(),
     };
-    let start = spec.ordinals.as_ref().and_then(|o| o.start).unwrap_or(0);
-    let range = start..start + wanted(spec);
+    let range = ordinals(spec);
+    let start = range.start;
     let mut pods: BTreeMap<i32, Arc<Pod>> = BTreeMap::new();
     for pod in seen.pods {
         if let Some(ordinal) = identity::ordinal(seen.set, pod) {
@@ -32,7 +41,9 @@ pub(super) fn step(seen: &Observed, spec: &StatefulSetSpec, revisions: &Revision
         }
     }
     for ordinal in range.clone() {
-        if walk.replica(ordinal, start, pods.get(&ordinal)) && walk.in_order {
+        if walk.replica(ordinal, start, pods.get(&ordinal))
+            && (walk.in_order || walk.plan.actions.len() >= BURST)
+        {
             return walk.plan;
         }
     }
@@ -47,9 +58,19 @@ pub(super) fn step(seen: &Observed, spec: &StatefulSetSpec, revisions: &Revision
     }
     if walk.plan.actions.is_empty() && !is_on_delete(spec) {
         let updated = pods
-            .range(start + partition(spec)..)
+            .range(start.saturating_add(partition(spec))..)
             .filter(|(ordinal, _)| range.contains(ordinal));
-        walk.update(updated.rev().map(|(_, pod)| pod));
+        let from_top = updated.rev().map(|(_, pod)| pod);
+        match max_unavailable(spec) {
+            ..=1 => walk.update(from_top),
+            max => {
+                let available = pods
+                    .range(range.clone())
+                    .filter(|(_, pod)| walk.is_available(pod))
+                    .count() as i32;
+                walk.update_several(from_top, max - (wanted(spec) - available));
+            }
+        }
     }
     walk.plan
 }
@@ -72,6 +93,9 @@ impl Walk<'_> {
     /// Handles one wanted ordinal; whether later ones have to wait for it.
     fn replica(&mut self, ordinal: i32, start: i32, pod: Option<&Arc<Pod>>) -> bool {
         let Some(pod) = pod else {
+            if retention::has_stale_claim(self.seen, self.spec, ordinal) {
+                return self.wait(format!("a claim of ordinal {ordinal} is being deleted"));
+            }
             self.create(ordinal, start);
             return true;
         };
@@ -109,7 +133,7 @@ impl Walk<'_> {
         let (set, spec) = (self.seen.set, self.spec);
         for claim in identity::claims(set, spec, ordinal) {
             let name = claim.metadata.name.clone().unwrap_or_default();
-            if !(self.seen.claim_exists)(&name) {
+            if (self.seen.claim)(&name).is_none() {
                 let what = format!("Claim {name} Pod {}", identity::pod_name(set, ordinal));
                 let create = Action::create(&claim).tolerating(&[409]);
                 self.plan.actions.push(told(set, create, "create", &what));
@@ -172,6 +196,19 @@ impl Walk<'_> {
             .push(told(self.seen.set, Action::delete(pod.as_ref()), "delete", &what));
     }
 
+    fn is_available(&self, pod: &Pod) -> bool {
+        !is_terminating(pod) && pods::is_available(pod, self.spec.min_ready_seconds.unwrap_or(0), self.now)
+    }
+
+    /// Deletes the highest outdated pods, at most `budget` of them.
+    fn update_several<'p>(&mut self, from_top: impl Iterator<Item = &'p Arc<Pod>>, budget: i32) {
+        let update = self.revisions.update.as_str();
+        let outdated = from_top.filter(|pod| revision_of(pod) != Some(update) && !is_terminating(pod));
+        outdated
+            .take(usize::try_from(budget).unwrap_or(0))
+            .for_each(|pod| self.delete(pod));
+    }
+
     /// Moves the highest pod that is not of the update revision, once those above are healthy.
     fn update<'p>(&mut self, from_top: impl Iterator<Item = &'p Arc<Pod>>) {
         for pod in from_top {
@@ -179,7 +216,7 @@ impl Walk<'_> {
                 self.delete(pod);
                 return;
             }
-            if !is_running_and_ready(pod) || is_terminating(pod) {
+            if !self.is_available(pod) {
                 self.wait(format!(
                     "pod {} is not updated yet",
                     pod.metadata.name.as_deref().unwrap_or_default()
