@@ -111,9 +111,14 @@ fn reconcile(service: &Service, selected: &[Arc<Pod>], current: Option<&Endpoint
     if current == Some(&wanted) {
         return Plan::nothing();
     }
+    // An update that finds the object changed or deleted is repeated when that event arrives.
     let (action, reason, verb) = match current {
         None => (Action::create(&wanted), "FailedToCreateEndpoint", "create"),
-        Some(_) => (Action::update(&wanted), "FailedToUpdateEndpoint", "update"),
+        Some(_) => (
+            Action::update(&wanted).tolerating(&[404, 409]),
+            "FailedToUpdateEndpoint",
+            "update",
+        ),
     };
     let name = format!(
         "{}/{}",

@@ -2,7 +2,9 @@
 //!
 //! Endpoints are grouped by the ports they resolve to. Existing slices keep their endpoints where they are; what is
 //! new fills slices that change anyway, then those with room, then new slices. An address family without endpoints
-//! keeps one empty slice. Left out: topology hints by CPU share (`trafficDistribution` is honoured), trigger times.
+//! keeps one empty slice. The `last-change-trigger-time` annotation is not written.
+
+mod topology;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,6 +33,8 @@ pub const SERVICE_NAME: &str = "kubernetes.io/service-name";
 pub const HEADLESS: &str = "service.kubernetes.io/headless";
 const ZONE: &str = "topology.kubernetes.io/zone";
 
+/// Index of the Services with topology-aware routing, under the empty value.
+const TOPOLOGY_AWARE: &str = "topology-aware";
 /// Index of slices by their service.
 const INDEX: &str = "service";
 
@@ -52,6 +56,19 @@ pub fn start(context: &Context) {
                 .filter_map(|v| v.split_once('/'))
                 .for_each(|(namespace, name)| changed.add(Key::new(namespace, name)));
         }
+    });
+    let all = services.clone();
+    all.add_index(TOPOLOGY_AWARE, |service| {
+        topology::is_enabled(service)
+            .then(String::new)
+            .into_iter()
+            .collect()
+    });
+    triggers::on_change(&nodes, &queue, move |event| match event {
+        Event::Modified { old, new } if topology::contribution(old) == topology::contribution(new) => {
+            Vec::new()
+        }
+        _ => triggers::keys(&all.by_index(TOPOLOGY_AWARE, "")),
     });
     let workers = context.config.concurrent.service_endpoint_syncs;
     let controller = Slices {
@@ -140,6 +157,7 @@ impl Controller for Slices {
             service: &service,
             pods: pods.into_iter().filter(|pod| selects(&service, pod)).collect(),
             slices: slices.into_iter().filter(|slice| is_ours(slice)).collect(),
+            capacity: topology::is_enabled(&service).then(|| topology::capacity(&self.nodes.list())),
             zone: &|node| {
                 let node = self.nodes.get("", node)?;
                 node.metadata.labels.as_ref()?.get(ZONE).cloned()
@@ -156,6 +174,8 @@ struct Observed<'a> {
     pods: Vec<Arc<Pod>>,
     /// The slices this controller made for it.
     slices: Vec<Arc<EndpointSlice>>,
+    /// Set if the Service uses topology-aware routing.
+    capacity: Option<topology::Capacity>,
     /// The zone of a node.
     zone: &'a dyn Fn(&str) -> Option<String>,
 }
@@ -214,6 +234,9 @@ type ByPorts = BTreeMap<String, (Vec<EndpointPort>, Vec<Endpoint>)>;
 
 fn family_actions(seen: &Observed, family: &str, existing: Vec<Arc<EndpointSlice>>) -> Vec<Action> {
     let mut wanted = wanted_endpoints(seen, family);
+    if let Some(capacity) = &seen.capacity {
+        topology::assign(wanted.values_mut().flat_map(|(_, endpoints)| endpoints), capacity);
+    }
     if wanted.is_empty() {
         wanted.insert(ports_key(&[]), (Vec::new(), Vec::new()));
     }
@@ -495,131 +518,4 @@ pub fn hostname(service: &Service, pod: &Pod) -> Option<String> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use k8s_openapi::api::core::v1::{PodCondition, PodIP, PodSpec, PodStatus, ServiceSpec};
-    use keelson_controller::Verb;
-
-    fn pod(number: usize, ready: bool) -> Arc<Pod> {
-        Arc::new(Pod {
-            metadata: ObjectMeta {
-                name: Some(format!("p{number}")),
-                uid: Some(format!("u{number}")),
-                labels: Some([("app".to_owned(), "web".to_owned())].into()),
-                ..ObjectMeta::default()
-            },
-            spec: Some(PodSpec {
-                node_name: Some("n1".into()),
-                ..PodSpec::default()
-            }),
-            status: Some(PodStatus {
-                phase: Some("Running".into()),
-                pod_ips: Some(vec![PodIP {
-                    ip: format!("10.0.{}.{}", number / 250, number % 250),
-                }]),
-                conditions: ready.then(|| {
-                    vec![PodCondition {
-                        type_: "Ready".into(),
-                        status: "True".into(),
-                        ..PodCondition::default()
-                    }]
-                }),
-                ..PodStatus::default()
-            }),
-        })
-    }
-
-    fn service() -> Service {
-        Service {
-            metadata: ObjectMeta {
-                name: Some("web".into()),
-                ..ObjectMeta::default()
-            },
-            spec: Some(ServiceSpec {
-                selector: Some([("app".to_owned(), "web".to_owned())].into()),
-                cluster_ip: Some("10.96.0.5".into()),
-                ports: Some(vec![ServicePort {
-                    port: 80,
-                    target_port: Some(IntOrString::Int(8080)),
-                    ..ServicePort::default()
-                }]),
-                ..ServiceSpec::default()
-            }),
-            status: None,
-        }
-    }
-
-    fn decide(service: &Service, pods: Vec<Arc<Pod>>, slices: Vec<Arc<EndpointSlice>>) -> Plan {
-        reconcile(&Observed {
-            service,
-            pods,
-            slices,
-            zone: &|_| Some("z1".into()),
-        })
-    }
-
-    fn made(plan: &Plan) -> Vec<Arc<EndpointSlice>> {
-        let bodies = plan.actions.iter().filter(|a| a.verb != Verb::Delete);
-        bodies
-            .map(|a| Arc::new(serde_json::from_value(a.body.clone()).unwrap()))
-            .collect()
-    }
-
-    #[test]
-    fn slices_hold_a_hundred() {
-        let plan = decide(&service(), (0..250).map(|n| pod(n, true)).collect(), vec![]);
-        let sizes: Vec<usize> = made(&plan)
-            .iter()
-            .map(|s| s.endpoints.as_ref().unwrap().len())
-            .collect();
-        assert_eq!(sizes, [100, 100, 50]);
-        let first = &made(&plan)[0];
-        assert_eq!(first.ports.as_ref().unwrap()[0].port, Some(8080));
-        assert_eq!(first.metadata.labels.as_ref().unwrap()[SERVICE_NAME], "web");
-    }
-
-    #[test]
-    fn settled_slices_are_left_alone_and_changes_stay_local() {
-        let pods: Vec<_> = (0..150).map(|n| pod(n, true)).collect();
-        let slices = made(&decide(&service(), pods.clone(), vec![]));
-        assert!(
-            decide(&service(), pods.clone(), slices.clone())
-                .actions
-                .is_empty()
-        );
-        let mut fewer = pods.clone();
-        fewer[0] = pod(0, false);
-        let plan = decide(&service(), fewer, slices.clone());
-        assert_eq!(plan.actions.len(), 1, "only the slice of the pod that changed");
-        let mut more = pods;
-        more.push(pod(900, true));
-        let plan = decide(&service(), more, slices);
-        assert_eq!(plan.actions.len(), 1);
-        assert_eq!(plan.actions[0].body["endpoints"].as_array().unwrap().len(), 51);
-    }
-
-    #[test]
-    fn readiness_shows() {
-        let mut leaving = pod(1, true).as_ref().clone();
-        leaving.metadata.deletion_timestamp = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(
-            Timestamp::UNIX_EPOCH,
-        ));
-        let plan = decide(&service(), vec![Arc::new(leaving)], vec![]);
-        let conditions = &plan.actions[0].body["endpoints"][0]["conditions"];
-        assert_eq!(
-            *conditions,
-            serde_json::json!({"ready": false, "serving": true, "terminating": true})
-        );
-    }
-
-    #[test]
-    fn a_service_without_pods_keeps_one_empty_slice() {
-        let plan = decide(&service(), vec![], vec![]);
-        let slices = made(&plan);
-        assert_eq!(slices.len(), 1);
-        assert!(decide(&service(), vec![], slices).actions.is_empty());
-        let mut none = service();
-        none.spec.as_mut().unwrap().selector = None;
-        assert!(decide(&none, vec![], vec![]).actions.is_empty());
-    }
-}
+mod tests;

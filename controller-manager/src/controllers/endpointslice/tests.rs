@@ -1,0 +1,129 @@
+//! Distribution of endpoints over slices.
+
+use super::*;
+use k8s_openapi::api::core::v1::{PodCondition, PodIP, PodSpec, PodStatus, ServiceSpec};
+use keelson_controller::Verb;
+
+fn pod(number: usize, ready: bool) -> Arc<Pod> {
+    Arc::new(Pod {
+        metadata: ObjectMeta {
+            name: Some(format!("p{number}")),
+            uid: Some(format!("u{number}")),
+            labels: Some([("app".to_owned(), "web".to_owned())].into()),
+            ..ObjectMeta::default()
+        },
+        spec: Some(PodSpec {
+            node_name: Some("n1".into()),
+            ..PodSpec::default()
+        }),
+        status: Some(PodStatus {
+            phase: Some("Running".into()),
+            pod_ips: Some(vec![PodIP {
+                ip: format!("10.0.{}.{}", number / 250, number % 250),
+            }]),
+            conditions: ready.then(|| {
+                vec![PodCondition {
+                    type_: "Ready".into(),
+                    status: "True".into(),
+                    ..PodCondition::default()
+                }]
+            }),
+            ..PodStatus::default()
+        }),
+    })
+}
+
+fn service() -> Service {
+    Service {
+        metadata: ObjectMeta {
+            name: Some("web".into()),
+            ..ObjectMeta::default()
+        },
+        spec: Some(ServiceSpec {
+            selector: Some([("app".to_owned(), "web".to_owned())].into()),
+            cluster_ip: Some("10.96.0.5".into()),
+            ports: Some(vec![ServicePort {
+                port: 80,
+                target_port: Some(IntOrString::Int(8080)),
+                ..ServicePort::default()
+            }]),
+            ..ServiceSpec::default()
+        }),
+        status: None,
+    }
+}
+
+fn decide(service: &Service, pods: Vec<Arc<Pod>>, slices: Vec<Arc<EndpointSlice>>) -> Plan {
+    reconcile(&Observed {
+        service,
+        pods,
+        slices,
+        capacity: None,
+        zone: &|_| Some("z1".into()),
+    })
+}
+
+fn made(plan: &Plan) -> Vec<Arc<EndpointSlice>> {
+    let bodies = plan.actions.iter().filter(|a| a.verb != Verb::Delete);
+    bodies
+        .map(|a| Arc::new(serde_json::from_value(a.body.clone()).unwrap()))
+        .collect()
+}
+
+#[test]
+fn slices_hold_a_hundred() {
+    let plan = decide(&service(), (0..250).map(|n| pod(n, true)).collect(), vec![]);
+    let sizes: Vec<usize> = made(&plan)
+        .iter()
+        .map(|s| s.endpoints.as_ref().unwrap().len())
+        .collect();
+    assert_eq!(sizes, [100, 100, 50]);
+    let first = &made(&plan)[0];
+    assert_eq!(first.ports.as_ref().unwrap()[0].port, Some(8080));
+    assert_eq!(first.metadata.labels.as_ref().unwrap()[SERVICE_NAME], "web");
+}
+
+#[test]
+fn settled_slices_are_left_alone_and_changes_stay_local() {
+    let pods: Vec<_> = (0..150).map(|n| pod(n, true)).collect();
+    let slices = made(&decide(&service(), pods.clone(), vec![]));
+    assert!(
+        decide(&service(), pods.clone(), slices.clone())
+            .actions
+            .is_empty()
+    );
+    let mut fewer = pods.clone();
+    fewer[0] = pod(0, false);
+    let plan = decide(&service(), fewer, slices.clone());
+    assert_eq!(plan.actions.len(), 1, "only the slice of the pod that changed");
+    let mut more = pods;
+    more.push(pod(900, true));
+    let plan = decide(&service(), more, slices);
+    assert_eq!(plan.actions.len(), 1);
+    assert_eq!(plan.actions[0].body["endpoints"].as_array().unwrap().len(), 51);
+}
+
+#[test]
+fn readiness_shows() {
+    let mut leaving = pod(1, true).as_ref().clone();
+    leaving.metadata.deletion_timestamp = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(
+        Timestamp::UNIX_EPOCH,
+    ));
+    let plan = decide(&service(), vec![Arc::new(leaving)], vec![]);
+    let conditions = &plan.actions[0].body["endpoints"][0]["conditions"];
+    assert_eq!(
+        *conditions,
+        serde_json::json!({"ready": false, "serving": true, "terminating": true})
+    );
+}
+
+#[test]
+fn a_service_without_pods_keeps_one_empty_slice() {
+    let plan = decide(&service(), vec![], vec![]);
+    let slices = made(&plan);
+    assert_eq!(slices.len(), 1);
+    assert!(decide(&service(), vec![], slices).actions.is_empty());
+    let mut none = service();
+    none.spec.as_mut().unwrap().selector = None;
+    assert!(decide(&none, vec![], vec![]).actions.is_empty());
+}
