@@ -29,10 +29,7 @@ pub fn start(context: &Context) {
         let (client, executor, requests) = (client.clone(), executor.clone(), requests.clone());
         async move {
             let plan = decide(&client, &requests, &key).await?;
-            executor.execute(plan).await.map_err(|failure| WorkError {
-                error: failure.message,
-                expected: failure.code == 409,
-            })?;
+            executor.execute(plan).await?;
             Ok(None)
         }
     });

@@ -4,6 +4,7 @@
 
 pub mod approving;
 pub mod cleaner;
+mod issue;
 pub mod signing;
 
 use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition};

@@ -1,7 +1,7 @@
 //! CSR signing controller: issues certificates for approved requests of the four built-in signers.
 //!
 //! The CA's files are read for each certificate: renewed files count at once, and the key is in memory no longer
-//! than needed. Left out: subjects that name the same attribute twice (several organizations) are refused.
+//! than needed.
 
 use std::time::Duration;
 
@@ -12,9 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use keelson_client::{Informer, Key};
 use keelson_controller::runtime::WorkError;
 use keelson_controller::{Action, Plan, Queue};
-use rcgen::{
-    CertificateSigningRequestParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
-};
+use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose};
 
 use super::{
     APISERVER_CLIENT, KUBELET_CLIENT, KUBELET_SERVING, LEGACY_UNKNOWN, Request, condition, is_issued,
@@ -26,6 +24,8 @@ use crate::triggers;
 const NAME: &str = "certificatesigningrequest-signing-controller";
 /// Certificates are valid from this much before now, for clocks that go slow.
 const BACKDATE: Duration = Duration::from_secs(300);
+/// Backdating is not deducted from lifetimes below this.
+const SHORT_LIVED: Duration = Duration::from_secs(8 * 60 * 60);
 /// No certificate is shorter.
 const SHORTEST: Duration = Duration::from_secs(600);
 
@@ -53,10 +53,7 @@ pub fn start(context: &Context) {
         let (config, executor, requests) = (config.clone(), executor.clone(), requests.clone());
         async move {
             let plan = decide(&config, &requests, &key)?;
-            executor.execute(plan).await.map_err(|failure| WorkError {
-                error: failure.message,
-                expected: failure.code == 409,
-            })?;
+            executor.execute(plan).await?;
             Ok(None)
         }
     });
@@ -143,9 +140,6 @@ fn reconcile(
 /// Why the signer must not sign this request.
 fn refusal(csr: &CertificateSigningRequest, request: &Request) -> Option<&'static str> {
     let usages = csr.spec.usages.as_deref().unwrap_or_default();
-    if request.organizations.len() > 1 {
-        return Some("subjects with several organizations are not supported");
-    }
     match csr.spec.signer_name.as_str() {
         KUBELET_SERVING => request.not_kubelet_serving(usages),
         KUBELET_CLIENT => request.not_kubelet_client(usages),
@@ -166,11 +160,6 @@ fn sign(
     longest: Duration,
     now: Timestamp,
 ) -> Result<String, String> {
-    let key = KeyPair::from_pem(&ca.key).map_err(|e| format!("cannot use the CA's key: {e}"))?;
-    let issuer = Issuer::from_ca_cert_pem(&ca.cert, key)
-        .map_err(|e| format!("cannot use the CA's certificate: {e}"))?;
-    let mut asked = CertificateSigningRequestParams::from_der(&request.der.as_slice().into())
-        .map_err(|e| format!("unable to parse csr: {e}"))?;
     let wanted = csr
         .spec
         .expiration_seconds
@@ -178,21 +167,26 @@ fn sign(
         .map(Duration::from_secs);
     let lifetime = wanted.unwrap_or(longest).min(longest).max(SHORTEST.min(longest));
     let start = now.as_second() - BACKDATE.as_secs() as i64;
-    let end = (start + lifetime.as_secs() as i64).min(ca_end(&ca.cert)?);
+    let counted_from = if lifetime < SHORT_LIVED {
+        now.as_second()
+    } else {
+        start
+    };
+    let end = (counted_from + lifetime.as_secs() as i64).min(ca_end(&ca.cert)?);
+    if end <= now.as_second() {
+        return Err("the signing CA has expired".to_owned());
+    }
     let time = |second: i64| {
         time::OffsetDateTime::from_unix_timestamp(second).map_err(|e| format!("time out of range: {e}"))
     };
-    let params = &mut asked.params;
+    let mut params = CertificateParams::default();
     (params.not_before, params.not_after) = (time(start)?, time(end)?);
     params.is_ca = IsCa::ExplicitNoCa;
     params.use_authority_key_identifier_extension = true;
     let usages = csr.spec.usages.as_deref().unwrap_or_default();
     params.key_usages = usages.iter().filter_map(|u| key_usage(u)).collect();
     params.extended_key_usages = usages.iter().filter_map(|u| extended_key_usage(u)).collect();
-    let certificate = asked
-        .signed_by(&issuer)
-        .map_err(|e| format!("cannot sign: {e}"))?;
-    Ok(certificate.pem())
+    super::issue::certificate(&request.der, params, &ca.cert, &ca.key).map_err(|error| error.to_string())
 }
 
 fn ca_end(cert: &str) -> Result<i64, String> {
@@ -234,7 +228,7 @@ fn extended_key_usage(usage: &str) -> Option<ExtendedKeyUsagePurpose> {
 mod tests {
     use super::*;
     use k8s_openapi::api::certificates::v1::CertificateSigningRequestSpec;
-    use rcgen::{BasicConstraints, CertificateParams, DistinguishedName, DnType};
+    use rcgen::{BasicConstraints, DistinguishedName, DnType, KeyPair};
 
     fn authority() -> Authority {
         let key = KeyPair::generate().unwrap();
@@ -299,7 +293,7 @@ mod tests {
             "system:node:n1"
         );
         assert_eq!(cert.validity().not_before.timestamp(), 1_800_000_000 - 300);
-        assert_eq!(cert.validity().not_after.timestamp(), 1_800_000_000 - 300 + 3600);
+        assert_eq!(cert.validity().not_after.timestamp(), 1_800_000_000 + 3600);
         assert!(cert.extended_key_usage().unwrap().unwrap().value.client_auth);
         assert!(!cert.is_ca());
     }
@@ -330,6 +324,27 @@ mod tests {
         assert_eq!(
             condition.message.as_deref(),
             Some("subject common name does not begin with system:node:")
+        );
+    }
+
+    #[test]
+    fn subject_keeps_all_its_groups() {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::OrganizationName, "dev");
+        params
+            .distinguished_name
+            .push(DnType::CustomDnType(vec![2, 5, 4, 10]), "ops");
+        let request = params.serialize_request(&KeyPair::generate().unwrap()).unwrap();
+        let mut asked = csr("alice", &[], &["client auth"], None);
+        asked.spec.signer_name = APISERVER_CLIENT.into();
+        asked.spec.request = ByteString(request.pem().unwrap().into());
+        let issued = pem::parse(result(&asked).status.unwrap().certificate.unwrap().0).unwrap();
+        let (_, cert) = x509_parser::parse_x509_certificate(issued.contents()).unwrap();
+        assert!(
+            cert.subject()
+                .iter_organization()
+                .map(|o| o.as_str().unwrap())
+                .eq(["dev", "ops"])
         );
     }
 }
