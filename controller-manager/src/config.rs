@@ -1,11 +1,11 @@
-//! Flags, with upstream's names, and the configuration made from them once.
+//! Command-line flags and the validated configuration.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use clap::{ArgAction, Args, Parser};
-use keelson_base::unused_flags::Unused;
+use keelson_base::settings::Unused;
 use keelson_client::election;
 
 use crate::duration;
@@ -22,19 +22,19 @@ use crate::unneeded::Unneeded;
     disable_help_subcommand = true
 )]
 pub struct Flags {
-    /// Path to kubeconfig file with authorization and API server location; without it the pod's service account is used.
+    /// Path to the kubeconfig file. Defaults to the in-cluster service account.
     #[arg(long)]
     pub kubeconfig: Option<PathBuf>,
     /// The address of the Kubernetes API server (overrides any value in kubeconfig).
     #[arg(long)]
     pub master: Option<String>,
-    /// The port on which to serve HTTPS with authentication and authorization; 0 to not serve at all.
+    /// HTTPS port for health checks and metrics; 0 disables it.
     #[arg(long, default_value_t = 10257)]
     pub secure_port: u16,
-    /// Who may read what there.
+    /// TLS, authentication and authorization of the HTTPS port.
     #[command(flatten)]
     pub serving: keelson_serving::Flags,
-    /// Name of the cluster.
+    /// No effect: only cloud controllers use the cluster name.
     #[arg(long, default_value = "kubernetes")]
     pub cluster_name: String,
     /// Controllers to enable: '*' is all that are on by default, 'foo' enables, '-foo' disables.
@@ -43,19 +43,27 @@ pub struct Flags {
     /// Use one service account per controller.
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = false)]
     pub use_service_account_credentials: bool,
-    /// Published in every namespace as ConfigMap kube-root-ca.crt, and in service account token secrets.
+    /// CA bundle for kube-root-ca.crt ConfigMaps and token Secrets. Defaults to the CA of the kubeconfig.
     #[arg(long)]
     pub root_ca_file: Option<PathBuf>,
-    /// Key that signs service account tokens.
+    /// PEM private key that signs the tokens in service account Secrets.
     #[arg(long)]
     pub service_account_private_key_file: Option<PathBuf>,
     /// Delete objects whose owners are gone.
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = true)]
     pub enable_garbage_collector: bool,
-    /// Leave volumes attached to nodes that are not ready, however long nobody wants them there.
+    /// Never force-detach volumes from an unhealthy node that fails to unmount them.
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = false)]
     pub disable_force_detach_on_timeout: bool,
-    /// What upstream takes and this has no use for.
+    /// Time after which an unused auto-generated token is invalidated, and after which an invalid one is deleted.
+    #[arg(long, value_parser = duration::parse, default_value = "8760h")]
+    legacy_service_account_token_clean_up_period: Duration,
+    /// Interval between full recounts of each ResourceQuota.
+    #[arg(long, value_parser = duration::parse_interval, default_value = "5m")]
+    resource_quota_sync_period: Duration,
+    #[command(flatten)]
+    autoscaling: Autoscaling,
+    /// Upstream flags that have no effect.
     #[command(flatten)]
     pub unused: Unused<Unneeded>,
     #[command(flatten)]
@@ -76,19 +84,19 @@ pub struct Flags {
 /// Leader election.
 #[derive(Debug, Args)]
 struct LeaderFlags {
-    /// Wait for the lease before acting.
+    /// Run controllers only while holding the leader lease.
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = true)]
     leader_elect: bool,
-    /// How long a lease holds without renewal.
+    /// Time after which another replica may take over a lease that was not renewed.
     #[arg(long, value_parser = duration::parse, default_value = "15s")]
     leader_elect_lease_duration: Duration,
-    /// How long the leader tries to renew.
+    /// Time after which a leader that cannot renew its lease exits.
     #[arg(long, value_parser = duration::parse, default_value = "10s")]
     leader_elect_renew_deadline: Duration,
-    /// Pause between tries.
+    /// Interval between attempts to acquire or renew the lease.
     #[arg(long, value_parser = duration::parse, default_value = "2s")]
     leader_elect_retry_period: Duration,
-    /// Only "leases" exists.
+    /// Lock type; must be "leases".
     #[arg(long, default_value = "leases")]
     leader_elect_resource_lock: String,
     /// Name of the lease.
@@ -102,13 +110,13 @@ struct LeaderFlags {
 /// Pod and service networks.
 #[derive(Debug, Args)]
 struct NetworkFlags {
-    /// Give each node a range of pod addresses.
+    /// Allocate a pod CIDR to each node.
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = false)]
     allocate_node_cidrs: bool,
-    /// Range(s) of pod addresses of the cluster.
+    /// Pod CIDRs of the cluster, at most one per IP family.
     #[arg(long, value_delimiter = ',')]
     cluster_cidr: Vec<ipnet::IpNet>,
-    /// Range(s) of service addresses.
+    /// Service CIDRs, which are never allocated to nodes.
     #[arg(long, value_delimiter = ',')]
     service_cluster_ip_range: Vec<ipnet::IpNet>,
     /// Mask size for node ranges (24 for IPv4, 64 for IPv6).
@@ -120,7 +128,7 @@ struct NetworkFlags {
     /// Mask size for IPv6 node ranges.
     #[arg(long)]
     node_cidr_mask_size_ipv6: Option<u8>,
-    /// Only "RangeAllocator" exists.
+    /// Must be "RangeAllocator".
     #[arg(long, default_value = "RangeAllocator")]
     cidr_allocator_type: String,
 }
@@ -128,37 +136,37 @@ struct NetworkFlags {
 /// Certificate signing.
 #[derive(Debug, Args)]
 struct SigningFlags {
-    /// CA certificate for all signers that have no own one.
+    /// CA certificate for signers without a CA of their own.
     #[arg(long)]
     cluster_signing_cert_file: Option<PathBuf>,
-    /// Its key.
+    /// Private key for --cluster-signing-cert-file.
     #[arg(long)]
     cluster_signing_key_file: Option<PathBuf>,
-    /// Longest lifetime of signed certificates.
+    /// Maximum lifetime of signed certificates.
     #[arg(long, value_parser = duration::parse, default_value = "8760h")]
     cluster_signing_duration: Duration,
     /// CA for kubernetes.io/kubelet-serving.
     #[arg(long)]
     cluster_signing_kubelet_serving_cert_file: Option<PathBuf>,
-    /// Its key.
+    /// Private key for --cluster-signing-kubelet-serving-cert-file.
     #[arg(long)]
     cluster_signing_kubelet_serving_key_file: Option<PathBuf>,
     /// CA for kubernetes.io/kube-apiserver-client-kubelet.
     #[arg(long)]
     cluster_signing_kubelet_client_cert_file: Option<PathBuf>,
-    /// Its key.
+    /// Private key for --cluster-signing-kubelet-client-cert-file.
     #[arg(long)]
     cluster_signing_kubelet_client_key_file: Option<PathBuf>,
     /// CA for kubernetes.io/kube-apiserver-client.
     #[arg(long)]
     cluster_signing_kube_apiserver_client_cert_file: Option<PathBuf>,
-    /// Its key.
+    /// Private key for --cluster-signing-kube-apiserver-client-cert-file.
     #[arg(long)]
     cluster_signing_kube_apiserver_client_key_file: Option<PathBuf>,
     /// CA for kubernetes.io/legacy-unknown.
     #[arg(long)]
     cluster_signing_legacy_unknown_cert_file: Option<PathBuf>,
-    /// Its key.
+    /// Private key for --cluster-signing-legacy-unknown-cert-file.
     #[arg(long)]
     cluster_signing_legacy_unknown_key_file: Option<PathBuf>,
 }
@@ -166,29 +174,29 @@ struct SigningFlags {
 /// Node lifecycle and pod garbage.
 #[derive(Debug, Args)]
 struct NodeFlags {
-    /// How often node health is looked at without news.
+    /// No effect: each node is checked when its grace period expires.
     #[arg(long, value_parser = duration::parse, default_value = "5s")]
     node_monitor_period: Duration,
-    /// Silence after which a node is unknown.
+    /// Time without a heartbeat after which a node's status becomes Unknown.
     #[arg(long, value_parser = duration::parse, default_value = "50s")]
     node_monitor_grace_period: Duration,
-    /// Silence after which a starting node is unknown.
+    /// The grace period of a node that has never reported its status.
     #[arg(long, value_parser = duration::parse, default_value = "1m")]
     node_startup_grace_period: Duration,
     /// Nodes per second whose pods are evicted, in a healthy zone.
     #[arg(long, default_value_t = 0.1)]
     node_eviction_rate: f32,
-    /// The same in an unhealthy zone.
+    /// Nodes per second whose pods are evicted, in a large unhealthy zone.
     #[arg(long, default_value_t = 0.01)]
     secondary_node_eviction_rate: f32,
-    /// Share of nodes not ready that makes a zone unhealthy.
+    /// Fraction of unready nodes at which a zone is unhealthy.
     #[arg(long, default_value_t = 0.55)]
     unhealthy_zone_threshold: f32,
-    /// Nodes from which a cluster counts as large.
+    /// Unhealthy zones with at most this many nodes stop evicting.
     #[arg(long, default_value_t = 50)]
     large_cluster_size_threshold: i32,
-    /// Terminated pods kept; 0 keeps all.
-    #[arg(long, default_value_t = 12500)]
+    /// Number of finished pods to keep; 0 or less keeps all.
+    #[arg(long, default_value_t = 12500, allow_negative_numbers = true)]
     terminated_pod_gc_threshold: i32,
 }
 
@@ -196,54 +204,81 @@ struct NodeFlags {
 #[derive(Clone, Debug, Args)]
 #[command(rename_all = "kebab-case")]
 pub struct Concurrent {
-    /// Deployments.
+    /// Number of workers for Deployments.
     #[arg(long = "concurrent-deployment-syncs", default_value_t = 5)]
     pub deployment_syncs: usize,
-    /// ReplicaSets.
+    /// Number of workers for ReplicaSets.
     #[arg(long = "concurrent-replicaset-syncs", default_value_t = 5)]
     pub replicaset_syncs: usize,
-    /// ReplicationControllers.
-    #[arg(long = "concurrent-rc-syncs", default_value_t = 5)]
+    /// Number of workers for ReplicationControllers.
+    #[arg(
+        long = "concurrent-rc-syncs",
+        alias = "concurrent_rc_syncs",
+        default_value_t = 5
+    )]
     pub rc_syncs: usize,
-    /// DaemonSets.
+    /// Number of workers for DaemonSets.
     #[arg(long = "concurrent-daemonset-syncs", default_value_t = 2)]
     pub daemonset_syncs: usize,
-    /// StatefulSets.
+    /// Number of workers for StatefulSets.
     #[arg(long = "concurrent-statefulset-syncs", default_value_t = 5)]
     pub statefulset_syncs: usize,
-    /// Jobs.
+    /// Number of workers for Jobs.
     #[arg(long = "concurrent-job-syncs", default_value_t = 5)]
     pub job_syncs: usize,
-    /// CronJobs.
+    /// Number of workers for CronJobs.
     #[arg(long = "concurrent-cron-job-syncs", default_value_t = 5)]
     pub cron_job_syncs: usize,
-    /// Services, for Endpoints.
+    /// Number of workers for Endpoints.
     #[arg(long = "concurrent-endpoint-syncs", default_value_t = 5)]
     pub endpoint_syncs: usize,
-    /// Services, for EndpointSlices.
+    /// Number of workers for EndpointSlices.
     #[arg(long = "concurrent-service-endpoint-syncs", default_value_t = 5)]
     pub service_endpoint_syncs: usize,
-    /// Endpoints, for mirrored EndpointSlices.
+    /// Number of workers for mirrored EndpointSlices.
     #[arg(long = "mirroring-concurrent-service-endpoint-syncs", default_value_t = 5)]
     pub mirroring_syncs: usize,
-    /// Namespaces.
+    /// Number of workers for Namespaces.
     #[arg(long = "concurrent-namespace-syncs", default_value_t = 10)]
     pub namespace_syncs: usize,
-    /// Objects in garbage collection.
+    /// Number of workers for garbage collection.
     #[arg(long = "concurrent-gc-syncs", default_value_t = 20)]
     pub gc_syncs: usize,
-    /// ResourceQuotas.
+    /// Number of workers for ResourceQuotas.
     #[arg(long = "concurrent-resource-quota-syncs", default_value_t = 5)]
     pub resource_quota_syncs: usize,
-    /// ServiceAccounts' tokens.
+    /// Number of workers for token Secrets.
     #[arg(long = "concurrent-serviceaccount-token-syncs", default_value_t = 5)]
     pub serviceaccount_token_syncs: usize,
-    /// Finished jobs.
+    /// Number of workers for finished Jobs with a TTL.
     #[arg(long = "concurrent-ttl-after-finished-syncs", default_value_t = 5)]
     pub ttl_after_finished_syncs: usize,
-    /// Pods with ephemeral volumes.
+    /// Number of workers for Pods with ephemeral volumes.
     #[arg(long = "concurrent-ephemeralvolume-syncs", default_value_t = 5)]
     pub ephemeralvolume_syncs: usize,
+    /// Number of workers for PodDisruptionBudgets.
+    #[arg(long = "concurrent-disruption-syncs", default_value_t = 2)]
+    pub disruption_syncs: usize,
+    /// Number of workers for HorizontalPodAutoscalers.
+    #[arg(long = "concurrent-horizontal-pod-autoscaler-syncs", default_value_t = 5)]
+    pub horizontal_pod_autoscaler_syncs: usize,
+    /// Number of workers for ResourceClaims.
+    #[arg(long = "concurrent-resourceclaim-syncs", default_value_t = 50)]
+    pub resourceclaim_syncs: usize,
+    /// Number of workers for device taint evictions.
+    #[arg(long = "concurrent-device-taint-eviction-syncs", default_value_t = 8)]
+    pub device_taint_eviction_syncs: usize,
+}
+
+/// Horizontal pod autoscaling.
+#[derive(Clone, Copy, Debug, Args)]
+pub struct Autoscaling {
+    /// Interval between evaluations of each HorizontalPodAutoscaler.
+    #[arg(long = "horizontal-pod-autoscaler-sync-period", value_parser = duration::parse_interval, default_value = "15s")]
+    pub sync_period: Duration,
+    /// Relative deviation from the target below which an autoscaler does not scale.
+    #[arg(long = "horizontal-pod-autoscaler-tolerance", default_value_t = 0.1)]
+    pub tolerance: f64,
 }
 
 /// A CA's files.
@@ -315,6 +350,12 @@ pub struct Config {
     pub disable_force_detach_on_timeout: bool,
     /// See flags.
     pub concurrent: Concurrent,
+    /// See flags.
+    pub legacy_token_clean_up_period: Duration,
+    /// See flags.
+    pub resource_quota_sync_period: Duration,
+    /// See flags.
+    pub autoscaling: Autoscaling,
 }
 
 impl TryFrom<Flags> for Config {
@@ -323,9 +364,17 @@ impl TryFrom<Flags> for Config {
     fn try_from(flags: Flags) -> anyhow::Result<Self> {
         table::check_names(&flags.controllers)?;
         flags.unused.warn();
+        if flags.node.node_monitor_period != Duration::from_secs(5) {
+            tracing::warn!(
+                "--node-monitor-period has no effect here: each node is checked when its grace period expires"
+            );
+        }
+        if flags.cluster_name != "kubernetes" {
+            tracing::warn!("--cluster-name has no effect here: only cloud controllers use it");
+        }
         let mut controllers = flags.controllers;
         if !flags.enable_garbage_collector {
-            controllers.push("-garbage-collector-controller".to_owned());
+            controllers.insert(0, "-garbage-collector-controller".to_owned());
         }
         let root_ca = flags.root_ca_file.as_ref().map(|path| {
             std::fs::read_to_string(path)
@@ -354,6 +403,9 @@ impl TryFrom<Flags> for Config {
             terminated_pod_gc_threshold: node.terminated_pod_gc_threshold,
             disable_force_detach_on_timeout: flags.disable_force_detach_on_timeout,
             concurrent: flags.concurrent,
+            legacy_token_clean_up_period: flags.legacy_service_account_token_clean_up_period,
+            resource_quota_sync_period: flags.resource_quota_sync_period,
+            autoscaling: flags.autoscaling,
         })
     }
 }
@@ -457,48 +509,4 @@ fn signing(flags: SigningFlags) -> anyhow::Result<Signing> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn parse(args: &[&str]) -> anyhow::Result<Config> {
-        let all = ["kube-controller-manager"]
-            .into_iter()
-            .chain(args.iter().copied());
-        Config::try_from(Flags::try_parse_from(all)?)
-    }
-
-    #[test]
-    fn kubeadms_flags_are_taken() {
-        let config = parse(&[
-            "--allocate-node-cidrs=true",
-            "--authentication-kubeconfig=/c",
-            "--authorization-kubeconfig=/c",
-            "--bind-address=127.0.0.1",
-            "--cluster-cidr=10.244.0.0/16",
-            "--cluster-name=kubernetes",
-            "--controllers=*,bootstrapsigner,tokencleaner",
-            "--kubeconfig=/c",
-            "--leader-elect=true",
-            "--service-cluster-ip-range=10.96.0.0/12",
-            "--use-service-account-credentials=true",
-        ])
-        .unwrap();
-        assert_eq!(config.node_ranges, [("10.244.0.0/16".parse().unwrap(), 24)]);
-        assert!(config.use_service_account_credentials && config.leader_election.is_some());
-    }
-
-    #[test]
-    fn bad_flags_are_refused() {
-        let table: [(&[&str], &str); 5] = [
-            (&["--allocate-node-cidrs"], "--cluster-cidr"),
-            (&["--leader-elect-lease-duration=5s"], "must be longer"),
-            (&["--controllers=nosuch"], "nosuch"),
-            (&["--tls-cert-file=/x"], "--tls-private-key-file"),
-            (&["--node-monitor-period=5"], "invalid duration"),
-        ];
-        for (args, expected) in table {
-            let error = format!("{:#}", parse(args).unwrap_err());
-            assert!(error.contains(expected), "{args:?}: {error}");
-        }
-    }
-}
+mod tests;

@@ -18,6 +18,8 @@ use kube::{Api, Client};
 use crate::config::Config;
 use crate::limits::TOKEN_LIFETIME_S;
 
+/// In place of a service account: the controller uses the credentials of the process.
+pub const OWN_IDENTITY: &str = "";
 const NAMESPACE: &str = "kube-system";
 
 /// Gives controllers their clients.
@@ -46,7 +48,7 @@ impl Credentials {
 
     /// The client of a controller, by the name of its service account.
     pub async fn client(&self, account: &'static str) -> anyhow::Result<Client> {
-        let Some(connection) = &self.anonymous else {
+        let Some(connection) = self.anonymous.as_ref().filter(|_| account != OWN_IDENTITY) else {
             return Ok(self.own.clone());
         };
         let (value, lifetime) = token(&self.own, account).await?;

@@ -246,6 +246,37 @@ pub static CONTROLLERS: &[Entry] = &[
         "validatingadmissionpolicy-status-controller",
         c::validatingadmissionpolicy_status::start,
     ),
+    entry(
+        "volumeattributesclass-protection-controller",
+        &[],
+        "volumeattributesclass-protection-controller",
+        c::vac_protection::start,
+    ),
+    entry(
+        "service-cidr-controller",
+        &[],
+        "service-cidrs-controller",
+        c::service_cidr::start,
+    ),
+    entry(
+        "persistentvolume-expander-controller",
+        &["persistentvolume-expander"],
+        "expand-controller",
+        c::persistentvolume_expander::start,
+    ),
+    entry("ttl-controller", &["ttl"], "ttl-controller", c::ttl::start),
+    entry(
+        "resourceclaim-controller",
+        &["resource-claim-controller"],
+        "resource-claim-controller",
+        c::resource_claim::start,
+    ),
+    entry(
+        "device-taint-eviction-controller",
+        &[],
+        "device-taint-eviction-controller",
+        c::device_taint_eviction::start,
+    ),
 ];
 
 impl Entry {
@@ -253,7 +284,7 @@ impl Entry {
         self.name == name || self.aliases.contains(&name)
     }
 
-    /// Whether --controllers asks for it; the last word of it counts, as with upstream the explicit one.
+    /// Whether --controllers asks for it; the first explicit mention decides.
     fn is_enabled(&self, asked: &[String]) -> bool {
         for word in asked {
             if self.is_called(word) {
@@ -271,29 +302,19 @@ impl Entry {
 const ABSENT: &[&str] = &[
     "cloud-node-lifecycle",
     "cloud-node-lifecycle-controller",
-    "device-taint-eviction-controller",
     "kube-apiserver-serving-clustertrustbundle-publisher-controller",
-    "legacy-serviceaccount-token-cleaner-controller",
-    "legacy-service-account-token-cleaner",
     "node-route-controller",
-    "persistentvolume-expander",
-    "persistentvolume-expander-controller",
     "podcertificaterequest-cleaner-controller",
-    "resource-claim-controller",
-    "resourceclaim-controller",
+    "podgroup-protection-controller",
+    "resourcepoolstatusrequest-controller",
     "route",
+    "serviceaccount-token",
     "selinux-warning-controller",
     "service",
-    "service-cidr-controller",
     "service-lb-controller",
-    "serviceaccount-token",
-    "serviceaccount-token-controller",
     "storage-version-migrator-controller",
     "storageversion-garbage-collector-controller",
     "storage-version-gc",
-    "ttl",
-    "ttl-controller",
-    "volumeattributesclass-protection-controller",
 ];
 
 /// Refuses names that are no controller's.
@@ -322,9 +343,9 @@ fn absent(asked: &[String]) -> Vec<&str> {
 pub async fn run_enabled(context: &Context, credentials: &Credentials) {
     let absent = absent(&context.config.controllers);
     if !absent.is_empty() {
-        tracing::info!(
+        tracing::warn!(
             controllers = absent.join(","),
-            "asked for by --controllers but not built in this release; they do not run"
+            "--controllers names controllers that are not implemented"
         );
     }
     let enabled = CONTROLLERS
@@ -373,7 +394,7 @@ mod tests {
     #[test]
     fn every_controller_has_a_row() {
         let modules = include_str!("controllers/mod.rs").matches("pub mod ").count();
-        // certificates has three rows, bootstrap two.
+        // certificates has three rows, bootstrap and serviceaccount_token two.
         assert_eq!(CONTROLLERS.len(), modules + 3);
     }
 

@@ -1,6 +1,6 @@
 //! Flags of upstream's controller manager that change nothing here.
 
-use keelson_base::unused_flags::{COMMON, Flag, Table, switch, valued};
+use keelson_base::settings::{COMMON, Flag, Table, switch, valued};
 
 /// To be flattened into the flags.
 #[derive(Clone, Debug)]
@@ -10,35 +10,33 @@ impl Table for Unneeded {
     const FLAGS: &'static [&'static [Flag]] = &[COMMON, keelson_serving::UNUSED, OWN];
 }
 
-const CLOUD: &str = "clouds have controller managers of their own";
-const VOLUMES: &str = "volumes are bound and attached here, and not expanded, recycled or provisioned";
-const AUTOSCALING: &str = "autoscalers work by upstream's defaults";
-const DEVICES: &str = "there is no controller for devices here";
-const EVENTS: &str = "changes are acted on as they come";
-const LISTS: &str = "caches follow by watches and need no second look";
-const MIGRATION: &str = "one lease covers all controllers";
+const CLOUD: &str = "run an external cloud-controller-manager instead";
+const VOLUMES: &str = "in-tree volume plugins are not implemented";
+const AUTOSCALING: &str = "the autoscaler always uses upstream's default";
+const EVENTS: &str = "updates are not batched";
+const LISTS: &str = "the controller is event-driven and does not resync";
+const MIGRATION: &str = "leader migration is not implemented";
 
 const OWN: &[Flag] = &[
+    switch("allow-untagged-cloud", CLOUD),
+    valued("node-sync-period", CLOUD),
     valued("attach-detach-reconcile-sync-period", LISTS),
     valued("cloud-config", CLOUD),
     valued("cloud-provider", CLOUD).harmless(&["", "external"]),
-    valued("concurrent-device-taint-eviction-syncs", DEVICES),
-    valued("concurrent-disruption-syncs", "budgets are worked on in turn").harmless(&["1"]),
-    valued("concurrent-horizontal-pod-autoscaler-syncs", AUTOSCALING).harmless(&["5"]),
-    valued("concurrent-resourceclaim-syncs", DEVICES),
     valued("concurrent-service-syncs", CLOUD),
     valued(
         "concurrent-validating-admission-policy-status-syncs",
-        "policies are worked on in turn",
+        "this controller has one worker",
     ),
     switch("configure-cloud-routes", CLOUD).harmless(&["false"]),
-    valued(
-        "controller-shutdown-timeout",
-        "writes under way are given a second",
-    ),
+    valued("controller-shutdown-timeout", "the timeout is always one second"),
     valued("controller-start-interval", "all controllers start at once").harmless(&["0", "0s"]),
     switch("disable-attach-detach-reconcile-sync", LISTS),
-    switch("enable-dynamic-provisioning", VOLUMES).harmless(&["false"]),
+    switch(
+        "enable-dynamic-provisioning",
+        "claims are always offered to external provisioners",
+    )
+    .harmless(&["true"]),
     switch("enable-hostpath-provisioner", VOLUMES).harmless(&["false"]),
     switch("enable-leader-migration", MIGRATION).harmless(&["false"]),
     valued("endpoint-updates-batch-period", EVENTS).harmless(&["0", "0s"]),
@@ -48,13 +46,7 @@ const OWN: &[Flag] = &[
     valued("horizontal-pod-autoscaler-cpu-initialization-period", AUTOSCALING).harmless(&["5m", "5m0s"]),
     valued("horizontal-pod-autoscaler-downscale-stabilization", AUTOSCALING).harmless(&["5m", "5m0s"]),
     valued("horizontal-pod-autoscaler-initial-readiness-delay", AUTOSCALING).harmless(&["30s"]),
-    valued("horizontal-pod-autoscaler-sync-period", AUTOSCALING).harmless(&["15s"]),
-    valued("horizontal-pod-autoscaler-tolerance", AUTOSCALING).harmless(&["0.1"]),
     valued("leader-migration-config", MIGRATION),
-    valued(
-        "legacy-service-account-token-clean-up-period",
-        "tokens in Secrets are made by hand only, and stay",
-    ),
     valued("max-endpoints-per-slice", "slices hold up to 100 endpoints").harmless(&["100"]),
     valued("min-resync-period", LISTS),
     valued("mirroring-endpointslice-updates-batch-period", EVENTS).harmless(&["0", "0s"]),
@@ -71,7 +63,6 @@ const OWN: &[Flag] = &[
     valued("pv-recycler-pod-template-filepath-nfs", VOLUMES),
     valued("pv-recycler-timeout-increment-hostpath", VOLUMES),
     valued("pvclaimbinder-sync-period", LISTS),
-    valued("resource-quota-sync-period", LISTS),
     valued("route-reconciliation-period", CLOUD),
 ];
 

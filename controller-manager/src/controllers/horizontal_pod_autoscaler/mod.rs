@@ -1,6 +1,6 @@
 //! Horizontal pod autoscaler: as many pods as their use of resources asks for.
 //!
-//! Every 15 s the target's scale and what is measured (`figures`) are read through the API server. What follows from them is
+//! Each sync period the target's scale and what is measured (`figures`) are read through the API server. What follows from them is
 //! decided by pure functions: `usage` says how many pods their own use asks for, `totals` how many a value that they share,
 //! `behavior` how many of them may come or go now. Without figures the number stays, and conditions and events say why.
 
@@ -39,12 +39,6 @@ use crate::discovery;
 const NAME: &str = "horizontal-pod-autoscaler-controller";
 /// Events come from here.
 const SOURCE: &str = "horizontal-pod-autoscaler";
-/// `--horizontal-pod-autoscaler-sync-period`.
-const PERIOD: Duration = Duration::from_secs(15);
-/// `--horizontal-pod-autoscaler-tolerance`.
-const TOLERANCE: f64 = 0.1;
-/// Autoscalers worked on at once.
-const WORKERS: usize = 5;
 
 /// Built-in kinds with a scale: group, kind, resource.
 const SCALED: [(&str, &str, &str); 4] = [
@@ -71,14 +65,21 @@ pub fn start(context: &Context) {
         client: context.client.clone(),
         executor: context.executor(SOURCE),
         histories: Mutex::default(),
+        settings: context.config.autoscaling,
     });
-    context.drive(NAME, queue, WORKERS, move |key: Key| {
-        let autoscaler = autoscaler.clone();
-        async move { autoscaler.sync(&key).await }
-    });
+    context.drive(
+        NAME,
+        queue,
+        context.config.concurrent.horizontal_pod_autoscaler_syncs,
+        move |key: Key| {
+            let autoscaler = autoscaler.clone();
+            async move { autoscaler.sync(&key).await }
+        },
+    );
 }
 
 struct Autoscaler {
+    settings: crate::config::Autoscaling,
     scalers: Informer<HorizontalPodAutoscaler>,
     pods: Informer<Pod>,
     client: Client,
@@ -107,11 +108,8 @@ impl Autoscaler {
         if updated.status != scaler.status {
             plan.status = Some(Action::update_status(&updated));
         }
-        self.executor.execute(plan).await.map_err(|failure| WorkError {
-            error: failure.message,
-            expected: failure.code == 409,
-        })?;
-        Ok(Some(PERIOD))
+        self.executor.execute(plan).await?;
+        Ok(Some(self.settings.sync_period))
     }
 
     /// The target's scale, and its path.
@@ -182,7 +180,7 @@ impl Autoscaler {
                     selector,
                     pods: self.selected(&key.namespace, selector),
                     replicas: (current, counted),
-                    tolerances: status::tolerances(spec.behavior.as_ref(), TOLERANCE),
+                    tolerances: status::tolerances(spec.behavior.as_ref(), self.settings.tolerance),
                     now,
                 };
                 outcome.readings = read::all(&self.client, spec, &look).await;

@@ -1,9 +1,8 @@
-//! ResourceQuota controller: puts right what a quota says is used.
+//! ResourceQuota controller: recomputes `status.used`.
 //!
-//! Admission charges what is made; this counts what is there: after a quota changed, after something it counts went
-//! (`watches`), and every five minutes. It reads the server's own lists, not caches, and writes the status against the version
-//! it started from: a charge that came in between is a conflict, and everything is counted again. What an object uses
-//! is decided by the library admission decides it with.
+//! Admission charges what is created. This controller recounts when a quota changes, when usage may have dropped, and
+//! periodically. Pods come from the cache and other resources from live lists. A concurrent charge makes the status update
+//! conflict, and the count is repeated.
 
 mod watches;
 
@@ -11,11 +10,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Pod, ResourceQuota, ResourceQuotaStatus, Service};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceQuota, ResourceQuotaStatus, Service};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
-use keelson_admission::quota;
 use keelson_client::{Event, Informer, Key};
-use keelson_controller::runtime::WorkError;
+use keelson_rules::quota;
+
 use keelson_controller::{Action, Plan, Queue};
 use keelson_machinery::GroupResource;
 use keelson_machinery::quantity::Quantity;
@@ -28,18 +28,14 @@ use crate::{discovery, pods};
 use watches::Recount;
 
 const NAME: &str = "resourcequota-controller";
-/// How often a quota is counted though nothing is known to have changed (--resource-quota-sync-period's default).
-const RESYNC: Duration = Duration::from_secs(300);
-/// Core resources that have names of their own in a quota.
-const CORE: [&str; 7] = [
-    "pods",
-    "services",
-    "persistentvolumeclaims",
-    "replicationcontrollers",
-    "resourcequotas",
-    "secrets",
-    "configmaps",
-];
+/// After a correction the count is repeated, because a charged object may not have been visible yet.
+const CONFIRM_AFTER: Duration = Duration::from_secs(2);
+/// Changes are batched for this long per cached pod, up to `BATCH_MAX`, which bounds the share of time spent counting.
+const BATCH_PER_POD: Duration = Duration::from_micros(500);
+const BATCH_MAX: Duration = Duration::from_secs(5);
+const PAGE_SIZE: usize = 500;
+const PODS: GroupResource = GroupResource::new("", "pods");
+const RESOURCE_CLAIMS: GroupResource = GroupResource::new("resource.k8s.io", "resourceclaims");
 
 /// Starts the controller.
 pub fn start(context: &Context) {
@@ -62,10 +58,13 @@ pub fn start(context: &Context) {
     on_less(context, &quotas, &queue, specs);
     let counter = Arc::new(Counter {
         quotas,
+        pods: context.informer(),
+        discovery: discovery::Cached::default(),
         client: context.client.clone(),
     });
     let executor = context.executor(NAME);
     let workers = context.config.concurrent.resource_quota_syncs;
+    let resync = context.config.resource_quota_sync_period;
     context.drive(NAME, queue, workers, move |key: Key| {
         let (counter, executor) = (counter.clone(), executor.clone());
         async move {
@@ -73,15 +72,14 @@ pub fn start(context: &Context) {
                 return Ok(None);
             };
             let objects = counter.objects(&quota).await?;
-            executor
-                .execute(reconcile(&quota, &objects))
-                .await
-                .map_err(|failure| WorkError {
-                    error: failure.message,
-                    // Changed or gone meanwhile: its own event tells what to do.
-                    expected: matches!(failure.code, 404 | 409),
-                })?;
-            Ok(Some(RESYNC))
+            let plan = reconcile(&quota, &objects, Timestamp::now());
+            let again = if plan.actions.is_empty() {
+                resync
+            } else {
+                CONFIRM_AFTER
+            };
+            executor.execute(plan).await?;
+            Ok(Some(again))
         }
     });
 }
@@ -89,20 +87,22 @@ pub fn start(context: &Context) {
 /// Has the quotas of a namespace counted when something in it went, ended, or came to use less.
 fn on_less(context: &Context, quotas: &Informer<ResourceQuota>, queue: &Queue<Key>, specs: Arc<Notify>) {
     let (counted, queue) = (quotas.clone(), queue.clone());
+    let all_pods = context.informer::<Pod>();
     let recount: Recount = Arc::new(move |namespace: Option<&str>| {
         let quotas = match namespace {
             Some(namespace) => counted.list_namespace(namespace),
             None => counted.list(),
         };
-        quotas.iter().for_each(|quota| queue.add(Key::of(quota.as_ref())));
+        let batch = (BATCH_PER_POD * all_pods.len() as u32).min(BATCH_MAX);
+        quotas
+            .iter()
+            .for_each(|quota| queue.add_after(Key::of(quota.as_ref()), batch));
     });
     let pods = recount.clone();
     context.informer::<Pod>().on(move |event| {
         let less = match event {
             Event::Added(_) => false,
-            Event::Modified { old, new } => {
-                pods::is_finished(new) && !pods::is_finished(old) || old.spec != new.spec
-            }
+            Event::Modified { old, new } => may_use_less(old, new),
             Event::Deleted(_) => true,
         };
         if less {
@@ -120,6 +120,12 @@ fn on_less(context: &Context, quotas: &Informer<ResourceQuota>, queue: &Queue<Ke
             services(event.object().metadata.namespace.as_deref());
         }
     });
+    let claims = recount.clone();
+    context.informer::<PersistentVolumeClaim>().on(move |event| {
+        if !matches!(event, Event::Added(_)) {
+            claims(event.object().metadata.namespace.as_deref());
+        }
+    });
     let (shutdown, client) = (context.shutdown.clone(), context.client.clone());
     let following = watches::follow(quotas.clone(), client, specs, recount);
     context.spawn_synced(async move {
@@ -130,9 +136,21 @@ fn on_less(context: &Context, quotas: &Informer<ResourceQuota>, queue: &Queue<Ke
     });
 }
 
+/// Whether the pod finished, moved to another scope or was resized.
+fn may_use_less(old: &Pod, new: &Pod) -> bool {
+    let deadline = |pod: &Pod| pod.spec.as_ref()?.active_deadline_seconds;
+    let mut containers = pods::container_statuses(old).zip(pods::container_statuses(new));
+    pods::is_finished(old) != pods::is_finished(new)
+        || deadline(old) != deadline(new)
+        || old.metadata.generation != new.metadata.generation
+        || containers.any(|(old, new)| old.resources.is_some() && old.resources != new.resources)
+}
+
 struct Counter {
     quotas: Informer<ResourceQuota>,
     client: Client,
+    pods: Informer<Pod>,
+    discovery: discovery::Cached,
 }
 
 type Objects = Vec<(GroupResource, Value)>;
@@ -143,32 +161,62 @@ impl Counter {
         let namespace = quota.metadata.namespace.as_deref().unwrap_or_default();
         let mut objects = Vec::new();
         for resource in counted(quota) {
-            let Some(path) = self.path(&resource, namespace).await? else {
-                // Nothing is served that could use it: it counts as none.
-                continue;
+            let items = if resource == PODS {
+                self.pods
+                    .list_namespace(namespace)
+                    .iter()
+                    .map(|pod| serde_json::json!(**pod))
+                    .collect()
+            } else {
+                self.list(&resource, namespace).await?
             };
-            let request = http::Request::get(path).body(Vec::new());
-            let mut list: Value = self
-                .client
-                .request(request.map_err(kube::Error::HttpError)?)
-                .await?;
-            if let Value::Array(items) = list["items"].take() {
-                objects.extend(items.into_iter().map(|item| (resource.clone(), item)));
-            }
+            objects.extend(items.into_iter().map(|item| (resource.clone(), item)));
         }
         Ok(objects)
     }
 
-    async fn path(&self, resource: &GroupResource, namespace: &str) -> Result<Option<String>, kube::Error> {
-        let plural = &resource.resource;
-        if resource.group.is_empty() {
-            return Ok(Some(format!("/api/v1/namespaces/{namespace}/{plural}")));
+    /// A resource that is not served in namespaces has no objects.
+    async fn list(&self, resource: &GroupResource, namespace: &str) -> Result<Vec<Value>, kube::Error> {
+        let served = self
+            .discovery
+            .find(&self.client, |r| {
+                r.group == *resource.group && r.plural == *resource.resource
+            })
+            .await?;
+        let Some(served) = served.filter(|served| served.namespaced && served.can(&["list"])) else {
+            return Ok(Vec::new());
+        };
+        let accept = match served.plural.as_str() {
+            "services" | "persistentvolumeclaims" | "resourceclaims" => "application/json",
+            _ => "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json",
+        };
+        let (mut items, mut token) = (Vec::new(), String::new());
+        loop {
+            let url = format!(
+                "{}?limit={PAGE_SIZE}&continue={token}",
+                served.path(Some(namespace))
+            );
+            let request = http::Request::get(url)
+                .header(http::header::ACCEPT, accept)
+                .body(Vec::new());
+            let mut page: Value = self
+                .client
+                .request(request.map_err(kube::Error::HttpError)?)
+                .await?;
+            if let Value::Array(more) = page["items"].take() {
+                items.extend(more);
+            }
+            token = form_urlencoded::byte_serialize(
+                page["metadata"]["continue"]
+                    .as_str()
+                    .unwrap_or_default()
+                    .as_bytes(),
+            )
+            .collect();
+            if token.is_empty() {
+                return Ok(items);
+            }
         }
-        let found = discovery::fetch(&self.client).await?.resources;
-        let served = found
-            .iter()
-            .find(|r| r.group == *resource.group && r.plural == **plural && r.can(&["list"]));
-        Ok(served.map(|served| served.path(Some(namespace))))
     }
 }
 
@@ -188,15 +236,17 @@ fn counted(quota: &ResourceQuota) -> Vec<GroupResource> {
             resource: resource.to_owned().into(),
         }
     });
-    let core = CORE.map(|resource| GroupResource::new("", resource));
+    let core = quota::PLAIN_COUNTS.map(|resource| GroupResource::new("", resource));
     let tracked = |resource: &GroupResource| hard.keys().any(|name| quota::tracks(resource, name));
-    let mut all: Vec<GroupResource> = named.chain(core.into_iter().filter(tracked)).collect();
+    let mut all: Vec<GroupResource> = named
+        .chain(core.into_iter().chain([RESOURCE_CLAIMS]).filter(tracked))
+        .collect();
     all.sort_by_key(ToString::to_string);
     all.dedup();
     all
 }
 
-fn reconcile(quota: &ResourceQuota, objects: &[(GroupResource, Value)]) -> Plan {
+fn reconcile(quota: &ResourceQuota, objects: &[(GroupResource, Value)], now: Timestamp) -> Plan {
     if quota.metadata.deletion_timestamp.is_some() {
         return Plan::nothing();
     }
@@ -212,7 +262,7 @@ fn reconcile(quota: &ResourceQuota, objects: &[(GroupResource, Value)]) -> Plan 
         .iter()
         .filter(|(resource, object)| quota::in_scopes(resource, &value, object));
     for (resource, object) in concerned {
-        for (name, more) in quota::usage(resource, object) {
+        for (name, more) in quota::usage_at(resource, object, now) {
             if let Some(sum) = used.get_mut(&name) {
                 *sum = sum.add(&more);
             }
@@ -223,10 +273,10 @@ fn reconcile(quota: &ResourceQuota, objects: &[(GroupResource, Value)]) -> Plan 
         .map(|(name, sum)| (name, ApiQuantity(sum.to_string())))
         .collect();
     let status = ResourceQuotaStatus {
-        hard: Some(hard),
-        used: Some(used),
+        hard: (!hard.is_empty()).then_some(hard),
+        used: (!used.is_empty()).then_some(used),
     };
-    if quota.status.as_ref() == Some(&status) {
+    if quota.status.clone().unwrap_or_default() == status {
         return Plan::nothing();
     }
     let mut updated = quota.clone();
@@ -269,20 +319,27 @@ mod tests {
         ];
         let hard = json!({"pods": "5", "requests.cpu": "2", "count/deployments.apps": "1", "secrets": "3"});
         let mut quota = quota(hard.clone(), json!([]));
-        let plan = reconcile(&quota, &objects);
+        let plan = reconcile(&quota, &objects, Timestamp::UNIX_EPOCH);
         let status = plan.actions[0].body["status"].clone();
         assert_eq!(status["hard"], hard);
         let used =
             json!({"pods": "2", "requests.cpu": "1250m", "count/deployments.apps": "1", "secrets": "0"});
         assert_eq!(status["used"], used);
         quota.status = serde_json::from_value(status).unwrap();
-        assert_eq!(reconcile(&quota, &objects), Plan::nothing());
+        assert_eq!(
+            reconcile(&quota, &objects, Timestamp::UNIX_EPOCH),
+            Plan::nothing()
+        );
     }
 
     #[test]
     fn scopes_narrow_what_counts() {
         let quota = quota(json!({"pods": "5"}), json!(["BestEffort"]));
-        let plan = reconcile(&quota, &[pod("Running", Some("1")), pod("Running", None)]);
+        let plan = reconcile(
+            &quota,
+            &[pod("Running", Some("1")), pod("Running", None)],
+            Timestamp::UNIX_EPOCH,
+        );
         assert_eq!(plan.actions[0].body["status"]["used"], json!({"pods": "1"}));
     }
 

@@ -1,6 +1,6 @@
 //! Sees what quotas count go: a metadata-only watch for every resource that some quota counts, and for no other.
 //!
-//! Pods and Services are left to the caches the process has anyway. Nothing is kept of the objects: where deletions may
+//! Pods, Services and claims are left to the caches the process has anyway. Nothing is kept of the objects: where deletions may
 //! have gone unseen, because a watch was down and lists again, all quotas are counted again.
 
 use std::collections::{BTreeSet, HashMap};
@@ -18,9 +18,10 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use super::counted;
 use crate::discovery::{self, Resource};
+use crate::limits::DISCOVERY_PERIOD;
 
 /// Caches tell of these.
-const CACHED: [&str; 2] = ["pods", "services"];
+const CACHED: [&str; 3] = ["pods", "services", "persistentvolumeclaims"];
 /// Pause after discovery failed.
 const RETRY: Duration = Duration::from_secs(5);
 
@@ -45,6 +46,7 @@ pub(super) async fn follow(
             }
             stays
         });
+        let wanted_count = wanted.len();
         let mut missing = wanted
             .into_iter()
             .filter(|one| !watches.contains_key(one))
@@ -53,7 +55,7 @@ pub(super) async fn follow(
             match discovery::fetch(&client).await {
                 Ok(found) => {
                     for resource in missing.collect::<Vec<_>>() {
-                        // What is not served counts as none; a quota that comes later looks again.
+                        // Its CRD may be installed later.
                         if let Some(served) = served(&found.resources, &resource) {
                             let feed = feed(client.clone(), served.clone(), recount.clone());
                             watches.insert(resource, tasks.spawn(feed));
@@ -69,7 +71,10 @@ pub(super) async fn follow(
             }
         }
         while tasks.try_join_next().is_some() {}
-        changed.notified().await;
+        tokio::select! {
+            () = changed.notified() => {}
+            () = tokio::time::sleep(DISCOVERY_PERIOD), if watches.len() < wanted_count => {}
+        }
     }
 }
 
@@ -123,10 +128,7 @@ mod tests {
             quota(json!({"count/deployments.apps": "1", "requests.storage": "1Gi", "count/configmaps": "2"})),
         ];
         let names: Vec<String> = wanted(quotas.iter()).iter().map(ToString::to_string).collect();
-        assert_eq!(
-            names,
-            ["configmaps", "persistentvolumeclaims", "deployments.apps"]
-        );
+        assert_eq!(names, ["configmaps", "deployments.apps"]);
         assert!(wanted([].iter()).is_empty());
     }
 }

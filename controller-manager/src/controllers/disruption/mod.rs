@@ -1,8 +1,10 @@
-//! Disruption controller: how many pods of a PodDisruptionBudget may be evicted now.
+//! Disruption controller: computes how many pods of a PodDisruptionBudget may be evicted.
 //!
-//! What is expected comes from the pods' controllers (their size), asked through known kinds; maxUnavailable and
-//! percentages need it. An eviction the API server allowed is remembered in `disruptedPods` until the pod is seen
-//! leaving, or for two minutes. Left out: controllers of kinds of custom resources (their /scale).
+//! `maxUnavailable` and percentages refer to the replicas of the pods' controllers, read from the caches or, for custom
+//! resources, from the scale subresource. An admitted eviction stays in `disruptedPods` until the pod terminates, for at
+//! most two minutes.
+
+mod stale_condition;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -10,19 +12,23 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, StatefulSet};
+use k8s_openapi::api::autoscaling::v1::Scale;
 use k8s_openapi::api::core::v1::{Pod, ReplicationController};
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec, PodDisruptionBudgetStatus};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta, Time};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta, OwnerReference, Time};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use keelson_client::{Event, Informer, Key};
-use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue};
+use keelson_controller::{Action, Note, Plan, Queue};
 
 use crate::context::Context;
 use crate::scaled::absolute;
-use crate::{owner, pods, selector, triggers};
+use crate::{discovery, owner, pods, selector, triggers};
 
 const NAME: &str = "disruption-controller";
 /// Source of its events.
 const SOURCE: &str = "controllermanager";
+/// Scale subresources cannot be watched, so they are read again at this interval.
+const SCALE_RESYNC: Duration = Duration::from_secs(30);
 /// How long an allowed eviction is waited for.
 const EVICTION_WAIT_S: i64 = 120;
 
@@ -45,6 +51,8 @@ pub fn start(context: &Context) {
         }
     });
     let controller = Budgets {
+        client: context.client.clone(),
+        discovery: discovery::Cached::default(),
         budgets,
         pods,
         sets: context.informer::<ReplicaSet>(),
@@ -53,7 +61,22 @@ pub fn start(context: &Context) {
         replication: context.informer::<ReplicationController>(),
     };
     follow_sizes(&controller, &queue);
-    context.run(Arc::new(controller), queue, SOURCE, 2);
+    stale_condition::start(context);
+    let (controller, executor) = (Arc::new(controller), context.executor(SOURCE));
+    context.drive(
+        NAME,
+        queue,
+        context.config.concurrent.disruption_syncs,
+        move |key: Key| {
+            let (controller, executor) = (controller.clone(), executor.clone());
+            async move {
+                let plan = controller.plan(&key).await;
+                let again = plan.retry_after;
+                executor.execute(plan).await?;
+                Ok(again)
+            }
+        },
+    );
 }
 
 /// A controller that was scaled changes what its pods' budgets expect.
@@ -87,6 +110,8 @@ fn selects(budget: &PodDisruptionBudget, pod: &Pod) -> bool {
 }
 
 struct Budgets {
+    client: kube::Client,
+    discovery: discovery::Cached,
     budgets: Informer<PodDisruptionBudget>,
     pods: Informer<Pod>,
     sets: Informer<ReplicaSet>,
@@ -98,7 +123,8 @@ struct Budgets {
 impl Budgets {
     /// uid and size of the controller that decides on a pod's number.
     fn size_of(&self, meta: &ObjectMeta) -> Option<(String, i32)> {
-        let owner = owner::controller_of(meta)?;
+        let owner = owner::controller_of(meta)
+            .filter(|owner| matches!(owner.api_version.as_str(), "v1" | "apps/v1"))?;
         let namespace = meta.namespace.as_deref().unwrap_or_default();
         let size = match owner.kind.as_str() {
             "ReplicaSet" => {
@@ -122,20 +148,59 @@ impl Budgets {
         };
         Some((owner.uid.clone(), size.unwrap_or(1)))
     }
-}
 
-impl Controller for Budgets {
-    fn name(&self) -> &'static str {
-        NAME
+    /// The replicas of any other controller, if it has a scale subresource.
+    async fn fetch_size(&self, namespace: &str, owner: &OwnerReference) -> Result<Option<i32>, kube::Error> {
+        let group = owner.api_version.split_once('/').map_or("", |(group, _)| group);
+        let Some(resource) = self
+            .discovery
+            .find(&self.client, |r| r.group == group && r.kind == owner.kind)
+            .await?
+        else {
+            return Ok(None);
+        };
+        let request = http::Request::get(format!("{}/{}/scale", resource.path(Some(namespace)), owner.name))
+            .body(Vec::new());
+        let scale: Scale = self
+            .client
+            .request(request.map_err(kube::Error::HttpError)?)
+            .await?;
+        Ok((scale.metadata.uid.as_ref() == Some(&owner.uid))
+            .then(|| scale.spec.and_then(|spec| spec.replicas).unwrap_or(0)))
     }
 
-    fn plan(&self, key: &Key, now: Timestamp, _: Option<&Failure>) -> Plan {
+    async fn plan(&self, key: &Key) -> Plan {
         let Some(budget) = self.budgets.get_key(key) else {
             return Plan::nothing();
         };
         let mut selected = self.pods.list_namespace(&key.namespace);
         selected.retain(|pod| selects(&budget, pod));
-        reconcile(&budget, &selected, &|pod| self.size_of(&pod.metadata), now)
+        let min_available = budget.spec.as_ref().and_then(|spec| spec.min_available.as_ref());
+        let needs_sizes = !matches!(min_available, Some(IntOrString::Int(_)));
+        let mut fetched = HashMap::new();
+        for pod in &selected {
+            if needs_sizes
+                && let Some(owner) = owner::controller_of(&pod.metadata)
+                && !fetched.contains_key(&owner.uid)
+                && self.size_of(&pod.metadata).is_none()
+            {
+                let size = self.fetch_size(&key.namespace, owner).await.unwrap_or_else(|error| {
+tracing::debug!(budget = %key, owner = owner.name, "cannot read the scale subresource: {error}");
+None
+});
+                fetched.insert(owner.uid.clone(), size);
+            }
+        }
+        let size_of = |pod: &Pod| {
+            let uid = &owner::controller_of(&pod.metadata)?.uid;
+            self.size_of(&pod.metadata)
+                .or_else(|| Some((uid.clone(), (*fetched.get(uid)?)?)))
+        };
+        let mut plan = reconcile(&budget, &selected, &size_of, Timestamp::now());
+        if !fetched.is_empty() {
+            plan.again_after(SCALE_RESYNC);
+        }
+        plan
     }
 }
 
@@ -183,7 +248,6 @@ fn expected(
     selected: &[Arc<Pod>],
     size_of: SizeOf,
 ) -> Result<(i32, i32), String> {
-    use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
     if let Some(IntOrString::Int(least)) = &spec.min_available {
         return Ok((selected.len() as i32, *least));
     }
@@ -303,8 +367,6 @@ fn condition(
 mod tests {
     use super::*;
     use k8s_openapi::api::core::v1::{PodCondition, PodStatus};
-    use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-    use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
     fn pod(name: &str, ready: bool) -> Arc<Pod> {
         let mut pod = Pod::default();

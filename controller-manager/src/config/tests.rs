@@ -1,0 +1,45 @@
+//! Flag parsing and validation.
+
+use super::*;
+
+fn parse(args: &[&str]) -> anyhow::Result<Config> {
+    let all = ["kube-controller-manager"]
+        .into_iter()
+        .chain(args.iter().copied());
+    Config::try_from(Flags::try_parse_from(all)?)
+}
+
+#[test]
+fn kubeadms_flags_are_taken() {
+    let config = parse(&[
+        "--allocate-node-cidrs=true",
+        "--authentication-kubeconfig=/c",
+        "--authorization-kubeconfig=/c",
+        "--bind-address=127.0.0.1",
+        "--cluster-cidr=10.244.0.0/16",
+        "--cluster-name=kubernetes",
+        "--controllers=*,bootstrapsigner,tokencleaner",
+        "--kubeconfig=/c",
+        "--leader-elect=true",
+        "--service-cluster-ip-range=10.96.0.0/12",
+        "--use-service-account-credentials=true",
+    ])
+    .unwrap();
+    assert_eq!(config.node_ranges, [("10.244.0.0/16".parse().unwrap(), 24)]);
+    assert!(config.use_service_account_credentials && config.leader_election.is_some());
+}
+
+#[test]
+fn bad_flags_are_refused() {
+    let table: [(&[&str], &str); 5] = [
+        (&["--allocate-node-cidrs"], "--cluster-cidr"),
+        (&["--leader-elect-lease-duration=5s"], "must be longer"),
+        (&["--controllers=nosuch"], "nosuch"),
+        (&["--tls-cert-file=/x"], "--tls-private-key-file"),
+        (&["--node-monitor-period=5"], "invalid duration"),
+    ];
+    for (args, expected) in table {
+        let error = format!("{:#}", parse(args).unwrap_err());
+        assert!(error.contains(expected), "{args:?}: {error}");
+    }
+}

@@ -1,0 +1,124 @@
+//! ServiceCIDR controller: marks ranges Ready, and keeps a deleted range while it holds addresses that no other covers.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ipnet::IpNet;
+use jiff::Timestamp;
+use k8s_openapi::api::networking::v1::{IPAddress, ServiceCIDR};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+use keelson_controller::{Action, Plan, Queue};
+use kube::Api;
+use kube::runtime::watcher;
+
+use crate::context::Context;
+use crate::{protection, triggers};
+
+const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
+const ALLOCATED_TO_SERVICES: &str = "ipaddress.kubernetes.io/managed-by=ipallocator.k8s.io";
+/// Time for all API servers to stop allocating from a deleted range.
+const DELETION_GRACE_S: i64 = 10;
+
+/// Starts the controller.
+pub fn start(context: &Context) {
+    let (ranges, queue) = (context.informer::<ServiceCIDR>(), Queue::default());
+    let selected = watcher::Config::default().labels(ALLOCATED_TO_SERVICES);
+    let addresses = context.filtered::<IPAddress>(Api::all(context.watch_client()), selected);
+    let all = ranges.clone();
+    triggers::on_change(&ranges, &queue, move |_| triggers::keys(&all.list()));
+    let all = ranges.clone();
+    triggers::on_change(&addresses, &queue, move |_| triggers::keys(&all.list()));
+    let all = ranges.clone();
+    context.run_each("service-cidr-controller", &ranges, queue, 1, move |range, now| {
+        reconcile(range, || is_needed(range, &all.list(), &addresses.list()), now)
+    });
+}
+
+fn networks(range: &ServiceCIDR) -> Vec<IpNet> {
+    let cidrs = range.spec.iter().flat_map(|spec| spec.cidrs.iter().flatten());
+    cidrs.filter_map(|cidr| cidr.parse().ok()).collect()
+}
+
+fn is_needed(range: &ServiceCIDR, all: &[Arc<ServiceCIDR>], addresses: &[Arc<IPAddress>]) -> bool {
+    let staying = all
+        .iter()
+        .filter(|other| other.metadata.deletion_timestamp.is_none());
+    let (own, staying): (_, Vec<_>) = (
+        networks(range),
+        staying.flat_map(|other| networks(other)).collect(),
+    );
+    let covers = |networks: &[IpNet], ip: IpAddr| networks.iter().any(|network| network.contains(&ip));
+    let mut ips = addresses
+        .iter()
+        .filter_map(|address| address.metadata.name.as_ref()?.parse().ok());
+    ips.any(|ip| covers(&own, ip) && !covers(&staying, ip))
+}
+
+fn reconcile(range: &ServiceCIDR, is_needed: impl Fn() -> bool, now: Timestamp) -> Plan {
+    let finalizer = protection::reconcile(range, FINALIZER, false);
+    match &range.metadata.deletion_timestamp {
+        None if finalizer.actions.is_empty() => {
+            set_ready(range, "True", "", "Kubernetes Service CIDR is ready", now)
+        }
+        None => finalizer,
+        Some(_) if is_needed() => {
+            let message = "There are still IPAddresses referencing the ServiceCIDR, please remove them or create a new ServiceCIDR";
+            set_ready(range, "False", "Terminating", message, now)
+        }
+        Some(deleted) => match u64::try_from(deleted.0.as_second() + DELETION_GRACE_S - now.as_second()) {
+            Ok(left_s @ 1..) => Plan::after(Duration::from_secs(left_s)),
+            _ => finalizer,
+        },
+    }
+}
+
+fn set_ready(range: &ServiceCIDR, status: &str, reason: &str, message: &str, now: Timestamp) -> Plan {
+    let mut updated = range.clone();
+    let conditions = updated
+        .status
+        .get_or_insert_default()
+        .conditions
+        .get_or_insert_default();
+    if conditions
+        .iter()
+        .any(|c| c.type_ == "Ready" && c.status == status)
+    {
+        return Plan::nothing();
+    }
+    conditions.retain(|c| c.type_ != "Ready");
+    conditions.push(Condition {
+        type_: "Ready".to_owned(),
+        status: status.to_owned(),
+        reason: reason.to_owned(),
+        message: message.to_owned(),
+        last_transition_time: Time(now),
+        observed_generation: None,
+    });
+    Plan::of(vec![Action::update_status(&updated)])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{at, object};
+    use serde_json::json;
+
+    #[test]
+    fn deleted_range_stays_until_its_addresses_are_covered() {
+        let metadata = json!({"deletionTimestamp": at(0), "finalizers": [FINALIZER]});
+        let range = object(json!({"metadata": metadata, "spec": {"cidrs": ["10.1.0.0/24"]}}));
+        let addresses = [Arc::new(object(json!({"metadata": {"name": "10.1.0.5"}})))];
+        let wider = [Arc::new(object(json!({"spec": {"cidrs": ["10.1.0.0/16"]}})))];
+        let plan = |others: &[_], now| reconcile(&range, || is_needed(&range, others, &addresses), at(now));
+        assert_eq!(
+            plan(&[], 60).actions[0].body["status"]["conditions"][0]["reason"],
+            "Terminating"
+        );
+        assert_eq!(plan(&wider, 4), Plan::after(Duration::from_secs(6)));
+        assert_eq!(
+            plan(&wider, 10).actions[0].body["metadata"]["finalizers"],
+            json!([])
+        );
+    }
+}
