@@ -18,7 +18,7 @@ pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// The same for one that is refused.
 pub const REFUSED_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long running requests may take to end at shutdown.
+/// How long response bodies may keep streaming at shutdown, after the last request was handled.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Streams one HTTP/2 connection may have open, as upstream.
 pub const HTTP2_STREAMS_MAX: u32 = 1_000;
@@ -28,10 +28,15 @@ pub const HEADER_BYTES_MAX: u32 = 64 * 1024;
 /// KiB.
 pub const LONG_RUNNING_MAX: usize = 250_000;
 
-/// Events one resource's window holds for watches that resume.
-pub const WINDOW_EVENTS_MAX: usize = 4_096;
+/// How long a change stays available to watches that resume, as upstream: longer than the bookmark interval.
+pub const WINDOW_DURATION: Duration = Duration::from_secs(75);
+/// Older changes are dropped once a resource's window exceeds this many events or bytes.
+pub const WINDOW_EVENTS_IDLE: usize = 4_096;
+pub const WINDOW_BYTES_IDLE: usize = 4 * 1024 * 1024;
+/// Events in one resource's window, however recent, as upstream.
+pub const WINDOW_EVENTS_MAX: usize = 100 * 1_024;
 /// Bytes of objects one resource's window may keep alive; at least `WINDOW_EVENTS_MIN` events stay.
-pub const WINDOW_BYTES_MAX: usize = 4 * 1024 * 1024;
+pub const WINDOW_BYTES_MAX: usize = 96 * 1024 * 1024;
 /// Events a window keeps whatever they weigh.
 pub const WINDOW_EVENTS_MIN: usize = 100;
 /// Changes held for a cache that is being filled; where there were more the store is read again.
@@ -61,6 +66,12 @@ pub const UPDATE_ATTEMPTS_MAX: usize = 100;
 pub const GENERATE_NAME_ATTEMPTS: usize = 8;
 /// How long `/metrics` waits for the store to tell its size.
 pub const STORE_SIZE_WAIT: Duration = Duration::from_secs(1);
+/// Between health probes of the store.
+pub const STORE_PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the member in use may take to answer a probe before the others are probed too.
+pub const STORE_PROBE_HEAD_START: Duration = Duration::from_millis(700);
+/// How long calls to a member may still finish after a failover; it may only have been slow.
+pub const STORE_FAILOVER_GRACE: Duration = Duration::from_millis(700);
 /// One store call may take this long.
 pub const STORE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A call waits this long for a store that cannot be reached: a member's restart fits in (etcd's own client tries as long).

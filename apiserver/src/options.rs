@@ -3,6 +3,9 @@
 //! A flag that is listed is honoured, or changes nothing here because what it tunes does not exist (said at the flag). An
 //! unknown flag ends the program.
 
+pub mod lifecycle;
+pub mod storage;
+
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -19,6 +22,10 @@ pub struct Options {
     pub logging: logging::Options,
     #[command(flatten)]
     pub store: StoreOptions,
+    #[command(flatten)]
+    pub storage: storage::StorageOptions,
+    #[command(flatten)]
+    pub lifecycle: lifecycle::LifecycleOptions,
     #[command(flatten)]
     pub serving: ServingOptions,
     #[command(flatten)]

@@ -1,6 +1,7 @@
 //! From the command line to a running server, and its end.
 
 mod backend;
+mod background;
 mod checks;
 
 use std::net::SocketAddr;
@@ -10,16 +11,14 @@ use anyhow::Context as _;
 use keelson_base::Shutdown;
 use keelson_base::tls::{ClientAuth, ServerTls};
 use tokio::net::TcpListener;
-use tokio::task::JoinHandle;
 
 use crate::auth;
-use crate::controllers;
 use crate::controllers::bootstrap;
 use crate::filters::auth_files::AuthFiles;
 use crate::filters::{Filters, InFlight};
 use crate::handlers::Api;
 use crate::handlers::admission::{Configured, Waiting};
-use crate::handlers::aggregator::{self, Aggregator};
+use crate::handlers::aggregator::Aggregator;
 use crate::handlers::discovery::Discovery;
 use crate::handlers::streams::Kubelets;
 use crate::handlers::subresources::token::TokenOptions;
@@ -28,8 +27,6 @@ use crate::registry::Backend;
 use crate::request::audit::Audit;
 use crate::server::connection;
 use crate::server::{RequestOptions, Server};
-use crate::storage::compact;
-use crate::tasks;
 use backend::backend;
 use checks::checks;
 
@@ -59,57 +56,23 @@ pub async fn serve(options: Options, listener: TcpListener, shutdown: Shutdown) 
     .context("--tls-cert-file and --tls-private-key-file")?;
     let done = bootstrap::Done::default();
     let server = build(&options, &done, &shutdown)?;
-    let made = start_tasks(&server.api, &options, done);
+    let background = background::start(&server.api, &options, done);
     tracing::info!(address = %listener.local_addr()?, "serving");
     keelson_base::notify::ready();
     let streams = options.serving.http2_max_streams_per_connection;
-    connection::serve(server.clone(), listener, server_tls, streams, shutdown).await;
-    // It takes this server out of the endpoints.
-    let _ = made.await;
+    connection::serve(
+        server.clone(),
+        listener,
+        server_tls,
+        streams,
+        server.api.shutdown.clone(),
+    )
+    .await;
+    background.stop().await;
     if let Some(audit) = &server.filters.audit {
         audit.flush().await;
     }
     Ok(())
-}
-
-/// Starts what runs beside the requests; the handle is of what says of this server that it is there.
-fn start_tasks(api: &Arc<Api>, options: &Options, done: bootstrap::Done) -> JoinHandle<()> {
-    let own = api.clone();
-    tokio::spawn(tasks::keep("caches", move || {
-        own.feed.clone().run(own.shutdown.clone())
-    }));
-    let own = api.clone();
-    tokio::spawn(tasks::keep("custom resources", move || {
-        controllers::crd::run(own.backend.clone())
-    }));
-    let own = api.clone();
-    tokio::spawn(tasks::keep("aggregated API servers", move || {
-        aggregator::follow::run(own.clone())
-    }));
-    let interval = options.store.etcd_compaction_interval;
-    if !interval.is_zero() {
-        let own = api.clone();
-        tokio::spawn(tasks::keep("compaction", move || {
-            compact::run(own.store.clone(), interval, own.shutdown.clone())
-        }));
-    }
-    let (own, identity) = (api.backend.clone(), identity(options));
-    tokio::spawn(tasks::keep("own objects", move || {
-        bootstrap::run(own.clone(), identity.clone(), done.clone())
-    }))
-}
-
-fn identity(options: &Options) -> bootstrap::Identity {
-    let hostname = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    bootstrap::Identity {
-        place: bootstrap::kubernetes_service::Place {
-            address: advertised(options),
-            port: options.serving.secure_port,
-            node_port: options.serving.kubernetes_service_node_port,
-        },
-        hostname: hostname.trim().to_owned(),
-        authentication: bootstrap::authentication_config::data(&options.authn),
-    }
 }
 
 fn api(options: &Options, backend: Arc<Backend>) -> anyhow::Result<Api> {
@@ -148,7 +111,7 @@ fn build(options: &Options, done: &bootstrap::Done, shutdown: &Shutdown) -> anyh
         ),
     };
     Ok(Arc::new(Server {
-        checks: checks(&api, done),
+        checks: checks(&api, done, &options.storage),
         filters,
         api,
         bootstrapped: done.clone(),

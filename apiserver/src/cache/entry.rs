@@ -31,6 +31,15 @@ pub struct Entry {
     parsed: Option<OnceLock<Arc<Value>>>,
     row: OnceLock<Box<Row>>,
     message: OnceLock<Box<Message>>,
+    unreadable: Option<Box<Unreadable>>,
+}
+
+/// Marks an entry that stands in for an object that exists but cannot be decrypted or decoded.
+#[derive(Debug)]
+pub struct Unreadable {
+    pub message: String,
+    /// The stored value, if decrypting it may succeed later.
+    pub encrypted: Option<Bytes>,
 }
 
 impl Entry {
@@ -60,7 +69,32 @@ impl Entry {
             parsed: keep_parsed.then(OnceLock::new),
             row: OnceLock::new(),
             message: OnceLock::new(),
+            unreadable: None,
         }
+    }
+
+    /// Stands in for an unreadable object, so that reads fail instead of reporting it absent.
+    pub fn placeholder(key: &str, revision: i64, why: Unreadable) -> Self {
+        let empty = codec::Served {
+            json: Bytes::new(),
+            metadata: 0..0,
+            labels: 0..0,
+        };
+        let no_fields: &[(&str, String)] = &[];
+        Self {
+            unreadable: Some(Box::new(why)),
+            ..Self::new(key, revision, empty, no_fields, false, &Interner::default())
+        }
+    }
+
+    pub fn unreadable(&self) -> Option<&Unreadable> {
+        self.unreadable.as_deref()
+    }
+
+    /// Fails with 500 for a placeholder.
+    pub fn check(&self) -> Result<(), Status> {
+        self.unreadable()
+            .map_or(Ok(()), |why| Err(Status::internal(&why.message)))
     }
 
     /// The same object at the revision of its deletion; of an object without metadata, which has no revision, a copy.
@@ -81,6 +115,7 @@ impl Entry {
             parsed: None,
             row: OnceLock::new(),
             message: OnceLock::new(),
+            unreadable: None,
         }
     }
 
@@ -215,6 +250,14 @@ impl Event {
             gone: OnceLock::new(),
             frames: Default::default(),
         }
+    }
+
+    /// Fails if either state is unreadable.
+    pub fn check(&self) -> Result<(), Status> {
+        self.old
+            .iter()
+            .chain(&self.new)
+            .try_for_each(|entry| entry.check())
     }
 
     /// The change as it happened, before any selection.

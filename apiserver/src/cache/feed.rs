@@ -6,6 +6,9 @@
 //! The thin driver below the caches: it moves bytes between the store's stream and `ResourceCache::apply`, in order, and
 //! says how far it has come. A broken stream is taken up where it ended; only a compacted one makes it read anew.
 
+mod decode;
+mod upkeep;
+
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -15,10 +18,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use keelson_base::Shutdown;
 use keelson_proto::etcd::etcdserverpb as pb;
-use keelson_proto::etcd::mvccpb::{KeyValue, event::EventType};
+use keelson_proto::etcd::mvccpb::event::EventType;
 use parking_lot::RwLock;
 use pb::watch_request::RequestUnion;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 
 use super::entry::Entry;
 use super::progress::Progress;
@@ -26,12 +29,7 @@ use super::resource::{Change, ResourceCache};
 use crate::limits::{HISTORY_REVISIONS, STORE_PAGE};
 use crate::storage::keys::range_end;
 use crate::storage::{Etcd, StoreError, compact};
-
-/// Makes entries of one resource out of stored bytes.
-pub trait Decode: Send + Sync {
-    /// `None`: unreadable, logged by the implementation, and left out.
-    fn entry(&self, key: &str, value: &[u8], revision: i64) -> Option<Entry>;
-}
+pub use decode::{Decode, read_entry};
 
 /// Where the changes of a resource go.
 #[derive(Clone)]
@@ -44,6 +42,9 @@ pub struct Route {
 /// cached apart has several.
 pub type Routes = HashMap<String, Vec<Route>>;
 
+/// Entries by storage prefix, one list for each of its routes.
+type Found<'r> = HashMap<&'r str, Vec<Vec<Entry>>>;
+
 /// Reads and watches everything below one prefix.
 pub struct Feed {
     store: Etcd,
@@ -53,6 +54,8 @@ pub struct Feed {
     progress: Progress,
     ready: watch::Sender<bool>,
     connected: AtomicBool,
+    /// Wakes the upkeep when a cache has an unreadable object.
+    unreadable: Notify,
 }
 
 impl Feed {
@@ -64,6 +67,7 @@ impl Feed {
             progress,
             ready: watch::Sender::new(false),
             connected: AtomicBool::new(false),
+            unreadable: Notify::new(),
         }
     }
 
@@ -94,7 +98,6 @@ impl Feed {
         let mut pause = Duration::from_millis(50);
         loop {
             let cycle = async {
-                self.store.probe().await;
                 let (from, now) = self.read_all().await?;
                 tokio::select! {
                     outcome = self.follow(from) => outcome,
@@ -120,7 +123,7 @@ impl Feed {
     async fn become_ready(&self, revision: i64) -> Infallible {
         self.progress.wait_caught_up(revision).await;
         self.ready.send_replace(true);
-        std::future::pending().await
+        self.upkeep().await
     }
 
     /// Sends changes of a resource to further caches, which hold them back until they are filled, and fills those.
@@ -130,15 +133,11 @@ impl Feed {
     pub async fn add(&self, prefix: &str, added: Vec<Route>) -> Result<(), StoreError> {
         self.change_routes(prefix, |routes| routes.extend(added.iter().cloned()));
         let start = format!("{}{prefix}/", self.root);
+        let routes = Routes::from([(prefix.to_owned(), added.clone())]);
         loop {
-            let mut found: Vec<Vec<Entry>> = added.iter().map(|_| Vec::new()).collect();
-            let revision = self.read(&start, 0, |key, kv| {
-                let local = key.strip_prefix(&start).unwrap_or_default();
-                for (route, entries) in added.iter().zip(&mut found) {
-                    entries.extend(route.decode.entry(local, &kv.value, kv.mod_revision));
-                }
-            });
-            let revision = revision.await?;
+            let (mut found, revision) = self.read(&start, 0, &routes).await?;
+            let mut found = found.remove(prefix).unwrap_or_default();
+            found.resize_with(added.len(), Vec::new);
             let mut filled = added.iter().zip(found);
             if filled.all(|(route, entries)| route.cache.fill(entries, revision)) {
                 return Ok(());
@@ -195,18 +194,7 @@ impl Feed {
 
     async fn read_at(&self, revision: i64) -> Result<(), StoreError> {
         let routes = self.routes();
-        let mut found: HashMap<&str, Vec<Vec<Entry>>> = HashMap::new();
-        let read = self.read(&self.root, revision, |key, kv| {
-            let Some((prefix, targets, local)) = self.route(&routes, key) else {
-                return;
-            };
-            let all = found.entry(prefix).or_default();
-            all.resize_with(targets.len(), Vec::new);
-            for (route, entries) in targets.iter().zip(all) {
-                entries.extend(route.decode.entry(local, &kv.value, kv.mod_revision));
-            }
-        });
-        read.await?;
+        let (mut found, _) = self.read(&self.root, revision, &routes).await?;
         for (prefix, targets) in routes.iter() {
             let mut entries = found.remove(prefix.as_str()).unwrap_or_default().into_iter();
             for route in targets {
@@ -218,12 +206,13 @@ impl Feed {
     }
 
     /// Reads every key with a prefix page by page, all as of one revision, which it returns; 0 is now.
-    async fn read(
+    async fn read<'r>(
         &self,
         prefix: &str,
         mut revision: i64,
-        mut take: impl FnMut(&str, &KeyValue),
-    ) -> Result<i64, StoreError> {
+        routes: &'r Routes,
+    ) -> Result<(Found<'r>, i64), StoreError> {
+        let mut found = Found::new();
         let end: Bytes = range_end(prefix.as_bytes()).into();
         let mut key = Bytes::copy_from_slice(prefix.as_bytes());
         loop {
@@ -239,11 +228,19 @@ impl Feed {
                 revision = page.header.as_ref().map_or(0, |header| header.revision);
             }
             for kv in &page.kvs {
-                take(&String::from_utf8_lossy(&kv.key), kv);
+                let key = String::from_utf8_lossy(&kv.key);
+                let Some((prefix, targets, local)) = self.route(routes, &key) else {
+                    continue;
+                };
+                let all = found.entry(prefix).or_default();
+                all.resize_with(targets.len(), Vec::new);
+                for (route, entries) in targets.iter().zip(all) {
+                    entries.push(read_entry(&self.store, &*route.decode, local, kv).await);
+                }
             }
             match page.kvs.last() {
                 Some(last) if page.more => key = [&last.key[..], &[0]].concat().into(),
-                _ => return Ok(revision),
+                _ => return Ok((found, revision)),
             }
         }
     }
@@ -285,10 +282,11 @@ impl Feed {
         // The queue is empty and its receiver at hand.
         let _ = requests.try_send(create);
         let (endpoint, mut stream) = self.store.watch(receiver).await?;
+        self.store.probe().await;
         self.progress.set_stream(Some(requests));
         self.connected.store(true, Ordering::Relaxed);
         loop {
-            let response = match stream.message().await {
+            let response = match self.store.unless_abandoned(endpoint, stream.message()).await {
                 Ok(Some(response)) => response,
                 Ok(None) => return Ok(()),
                 Err(status) => {
@@ -312,14 +310,14 @@ impl Feed {
                 // A progress notification: everything up to its revision has been sent.
                 *revision = at.max(*revision);
             } else {
-                *revision = self.apply(response.events).max(*revision);
+                *revision = self.apply(response.events).await.max(*revision);
             }
             self.progress.advance(*revision);
         }
     }
 
     /// Hands events to their caches, in order, and returns the last one's revision.
-    fn apply(&self, events: Vec<keelson_proto::etcd::mvccpb::Event>) -> i64 {
+    async fn apply(&self, events: Vec<keelson_proto::etcd::mvccpb::Event>) -> i64 {
         let routes = self.routes();
         let mut last = 0;
         // What follows each other in one resource is applied at once.
@@ -339,7 +337,18 @@ impl Feed {
             }
             pending.resize_with(target.len(), Vec::new);
             for (route, changes) in target.iter().zip(&mut pending) {
-                changes.extend(change(route, local, &kv, deleted));
+                let entry = match deleted {
+                    true => None,
+                    false => Some(read_entry(&self.store, &*route.decode, local, &kv).await),
+                };
+                if entry.as_ref().is_some_and(|entry| entry.unreadable().is_some()) {
+                    self.unreadable.notify_one();
+                }
+                changes.push(Change {
+                    key: local.to_owned(),
+                    revision: kv.mod_revision,
+                    entry,
+                });
             }
         }
         flush(target, &mut pending);
@@ -358,19 +367,6 @@ fn flush(target: &[Route], pending: &mut Vec<Vec<Change>>) {
     }
 }
 
-/// `None`: an object that cannot be read stays as it was, since nobody may take it for gone.
-fn change(route: &Route, local: &str, kv: &KeyValue, deleted: bool) -> Option<Change> {
-    let entry = match deleted {
-        true => None,
-        false => Some(route.decode.entry(local, &kv.value, kv.mod_revision)?),
-    };
-    Some(Change {
-        key: local.to_owned(),
-        revision: kv.mod_revision,
-        entry,
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -384,16 +380,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_cannot_be_read_is_not_gone() {
-        let progress = Progress::start(Etcd::nowhere(), "/progress");
-        let route = Route {
-            cache: Arc::new(ResourceCache::new(true, progress)),
-            decode: Arc::new(Unreadable),
-        };
-        let kv = KeyValue::default();
-        assert!(change(&route, "a/b", &kv, false).is_none());
-        let deleted = change(&route, "a/b", &kv, true).unwrap();
-        assert!(deleted.entry.is_none());
+    async fn unreadable_value_becomes_a_placeholder() {
+        let entry = read_entry(&Etcd::nowhere(), &Unreadable, "a/b", &Default::default()).await;
+        assert_eq!(entry.check().unwrap_err().code, 500);
     }
 
     #[test]

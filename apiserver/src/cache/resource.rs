@@ -4,23 +4,25 @@
 //! section that reads what it starts from, so it misses nothing and sees nothing twice; a watcher that does not keep
 //! up is dropped, never waited for.
 
+mod listing;
 mod watchers;
+mod window;
 
 use std::borrow::Borrow;
 use std::collections::{BTreeSet, HashMap, VecDeque};
-use std::ops::Bound;
 use std::sync::{Arc, Weak};
+use std::time::Instant;
 
+use keelson_machinery::Status;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::mpsc;
 
 use super::entry::{Entry, Event};
 use super::progress::Progress;
 use super::selection::Selection;
-use crate::limits::{
-    HELD_CHANGES_MAX, WATCHER_EVENTS_MAX, WINDOW_BYTES_MAX, WINDOW_EVENTS_MAX, WINDOW_EVENTS_MIN,
-};
+use crate::limits::{HELD_CHANGES_MAX, WATCHER_EVENTS_MAX};
 use watchers::{Trigger, Watchers};
+use window::Window;
 
 /// A resource's objects, changes and watchers.
 #[derive(Debug)]
@@ -30,6 +32,7 @@ pub struct ResourceCache {
     state: RwLock<State>,
     /// The list of all objects as its readers have it, and the generation it is of. Taken after `state`.
     whole: Mutex<(u64, Weak<Vec<Arc<Entry>>>)>,
+    page_counts: Mutex<listing::PageCounts>,
 }
 
 #[derive(Debug, Default)]
@@ -37,10 +40,9 @@ struct State {
     objects: BTreeSet<ByKey>,
     /// Those that name a node, by node.
     on_node: HashMap<Box<str>, BTreeSet<ByKey>>,
-    window: VecDeque<Arc<Event>>,
-    window_bytes: usize,
-    /// Changes up to here may be missing from the window.
-    floor: i64,
+    /// The placeholders among the objects.
+    unreadable: BTreeSet<ByKey>,
+    window: Window,
     /// The newest change of this resource.
     last: i64,
     generation: u64,
@@ -111,11 +113,15 @@ impl State {
             };
             pods.insert(ByKey(entry.clone()));
         }
+        if entry.unreadable().is_some() {
+            self.unreadable.insert(ByKey(entry.clone()));
+        }
         self.objects.insert(ByKey(entry.clone()));
     }
 
     fn remove(&mut self, key: &str) -> Option<Arc<Entry>> {
         let entry = self.objects.take(key)?.0;
+        self.unreadable.remove(key);
         if let Some(node) = entry.field(NODE)
             && let Some(pods) = self.on_node.get_mut(node)
         {
@@ -125,24 +131,6 @@ impl State {
             }
         }
         Some(entry)
-    }
-
-    /// The objects that may be selected, in key order: where a node is asked for, those on it.
-    #[expect(
-        clippy::mutable_key_type,
-        reason = "ordered by the key alone, which never changes"
-    )]
-    fn candidates<'a>(
-        &'a self,
-        selection: &Selection,
-        page: &Page,
-    ) -> impl Iterator<Item = &'a Arc<Entry>> + use<'a> {
-        static NONE: BTreeSet<ByKey> = BTreeSet::new();
-        let objects = match &selection.node {
-            Some(node) => self.on_node.get(node.as_str()).unwrap_or(&NONE),
-            None => &self.objects,
-        };
-        range(objects, selection, page)
     }
 }
 
@@ -231,6 +219,7 @@ impl ResourceCache {
             progress,
             state: RwLock::default(),
             whole: Mutex::default(),
+            page_counts: Mutex::default(),
         }
     }
 
@@ -262,12 +251,53 @@ impl ResourceCache {
             ..Selection::all(Some(namespace.to_owned()))
         };
         let state = self.state.read();
-        state.candidates(&selection, &Page::default()).cloned().collect()
+        self.candidates(&state, &selection, "")
+            .filter(|entry| entry.field(NODE) == Some(node))
+            .cloned()
+            .collect()
     }
 
     /// The object now.
     pub fn get(&self, key: &str) -> Option<Arc<Entry>> {
         self.state.read().objects.get(key).map(|found| found.0.clone())
+    }
+
+    /// The placeholders of unreadable objects.
+    pub fn unreadable(&self) -> Vec<Arc<Entry>> {
+        self.state
+            .read()
+            .unreadable
+            .iter()
+            .map(|found| found.0.clone())
+            .collect()
+    }
+
+    /// Fails if a cluster-scoped object, or one in the namespace (`None`: any), is unreadable.
+    pub fn check(&self, namespace: Option<&str>) -> Result<(), Status> {
+        let state = self.state.read();
+        let all = state.unreadable.iter().map(|found| &found.0);
+        all.filter(|entry| !self.namespaced || namespace.is_none_or(|name| name == entry.namespace()))
+            .try_for_each(|entry| entry.check())
+    }
+
+    /// Replaces the placeholder of an object that became readable. That has no revision to announce, so watches restart.
+    pub fn recover(&self, entry: Entry) {
+        let mut state = self.state.write();
+        if state
+            .unreadable
+            .get(&*entry.key)
+            .is_some_and(|found| found.0.revision == entry.revision)
+        {
+            state.remove(&entry.key);
+            state.insert(&Arc::new(entry));
+            state.generation += 1;
+            state.watchers.clear();
+        }
+    }
+
+    /// Frees the changes that have aged out of the window.
+    pub fn trim(&self, now: Instant) {
+        self.state.write().window.trim(now);
     }
 
     /// Grows with every change.
@@ -299,71 +329,6 @@ impl ResourceCache {
         }
     }
 
-    /// The objects now.
-    pub fn list(&self, selection: &Selection, page: &Page) -> Listing {
-        let state = self.state.read();
-        let revision = self.progress.revision().max(state.last);
-        if selection.is_everything() && *page == Page::default() {
-            return Listing {
-                entries: self.whole(&state),
-                revision,
-                remaining: 0,
-                more: false,
-            };
-        }
-        if let Some(key) = selection.key(self.namespaced) {
-            let found = state.objects.get(key.as_str()).map(|found| found.0.clone());
-            let entries = found
-                .into_iter()
-                .filter(|entry| selection.matches(entry) && *entry.key > *page.after);
-            return Listing {
-                entries: Arc::new(entries.collect()),
-                revision,
-                remaining: 0,
-                more: false,
-            };
-        }
-        let objects = state.candidates(selection, page);
-        take(objects, selection, page, revision)
-    }
-
-    /// The objects as they were at a revision that the window still reaches back to.
-    pub fn list_at(
-        &self,
-        revision: i64,
-        selection: &Selection,
-        page: &Page,
-    ) -> Result<Listing, BeyondWindow> {
-        let state = self.state.read();
-        if revision < state.floor {
-            return Err(BeyondWindow { floor: state.floor });
-        }
-        let mut undone: HashMap<&str, Option<&Arc<Entry>>> = HashMap::new();
-        let later = state
-            .window
-            .iter()
-            .rev()
-            .take_while(|event| event.revision > revision);
-        for event in later {
-            if let Some(entry) = event.new.as_ref().or(event.old.as_ref()) {
-                undone.insert(&entry.key, event.old.as_ref());
-            }
-        }
-        let prefix = namespace_prefix(selection);
-        let inside = |key: &str| key > page.after.as_str() && key.starts_with(&prefix);
-        let mut objects: Vec<&Arc<Entry>> = range(&state.objects, selection, page)
-            .filter(|entry| !undone.contains_key(&*entry.key))
-            .collect();
-        objects.extend(
-            undone
-                .iter()
-                .filter(|(key, _)| inside(key))
-                .filter_map(|(_, old)| *old),
-        );
-        objects.sort_unstable_by(|a, b| a.key.cmp(&b.key));
-        Ok(take(objects.into_iter(), selection, page, revision))
-    }
-
     /// Watches from a revision on; or from the present state, which comes first.
     pub fn watch(
         self: &Arc<Self>,
@@ -373,7 +338,8 @@ impl ResourceCache {
         let trigger = selection
             .key(self.namespaced)
             .map(Trigger::Key)
-            .or_else(|| selection.node.clone().map(Trigger::Node));
+            .or_else(|| selection.node.clone().map(Trigger::Node))
+            .or_else(|| selection.namespace.clone().map(Trigger::Namespace));
         let (sender, events) = mpsc::channel(WATCHER_EVENTS_MAX);
         let mut state = self.state.write();
         let (mut initial, mut backlog) = (Arc::default(), Vec::new());
@@ -382,17 +348,20 @@ impl ResourceCache {
                 initial = match selection.is_everything() {
                     true => self.whole(&state),
                     false => {
-                        let found = state.candidates(selection, &Page::default());
+                        let found = self.candidates(&state, selection, "");
                         let selected = found.filter(|entry| selection.matches(entry));
                         Arc::new(selected.cloned().collect())
                     }
                 };
                 self.progress.revision().max(state.last)
             }
-            Some(from) if from < state.floor => return Err(BeyondWindow { floor: state.floor }),
+            Some(from) if from < state.window.floor => {
+                return Err(BeyondWindow {
+                    floor: state.window.floor,
+                });
+            }
             Some(from) => {
-                let start = state.window.partition_point(|event| event.revision <= from);
-                backlog.extend(state.window.range(start..).cloned());
+                backlog.extend(state.window.after(from).cloned());
                 from
             }
         };
@@ -457,18 +426,18 @@ impl ResourceCache {
     /// Starts anew from a full read of the store; running watches end.
     pub fn replace(&self, entries: Vec<Entry>, revision: i64) {
         restart(&mut self.state.write(), entries, revision);
+        self.page_counts.lock().clear();
     }
 }
 
 fn restart(state: &mut State, entries: Vec<Entry>, revision: i64) {
     state.objects.clear();
     state.on_node.clear();
+    state.unreadable.clear();
     for entry in entries {
         state.insert(&Arc::new(entry));
     }
-    state.window.clear();
-    state.window_bytes = 0;
-    state.floor = revision;
+    state.window = Window::starting_at(revision);
     state.last = revision;
     state.generation += 1;
     state.watchers.clear();
@@ -478,8 +447,9 @@ fn restart(state: &mut State, entries: Vec<Entry>, revision: i64) {
 
 /// Takes changes in and tells the watchers. What is not newer than the state that was read is in it already.
 fn take_in(state: &mut State, changes: impl IntoIterator<Item = Change>) {
+    let now = Instant::now();
     for change in changes {
-        if change.revision <= state.floor {
+        if change.revision <= state.window.floor {
             continue;
         }
         let new = change.entry.map(Arc::new);
@@ -496,68 +466,9 @@ fn take_in(state: &mut State, changes: impl IntoIterator<Item = Change>) {
         state.generation += 1;
         let event = Arc::new(Event::new(change.revision, old, new));
         state.figures.terminated += state.watchers.send(&event);
-        state.window_bytes += event.weight();
-        state.window.push_back(event);
+        state.window.push(event, now);
     }
-    while state.window.len() > WINDOW_EVENTS_MAX
-        || (state.window.len() > WINDOW_EVENTS_MIN && state.window_bytes > WINDOW_BYTES_MAX)
-    {
-        let Some(event) = state.window.pop_front() else {
-            break;
-        };
-        state.window_bytes -= event.weight();
-        state.floor = event.revision;
-    }
-}
-
-fn namespace_prefix(selection: &Selection) -> String {
-    selection
-        .namespace
-        .as_ref()
-        .map_or_else(String::new, |namespace| format!("{namespace}/"))
-}
-
-#[expect(
-    clippy::mutable_key_type,
-    reason = "ordered by the key alone, which never changes"
-)]
-/// The objects of the selection's namespace after the page's start, in key order.
-fn range<'a>(
-    objects: &'a BTreeSet<ByKey>,
-    selection: &Selection,
-    page: &Page,
-) -> impl Iterator<Item = &'a Arc<Entry>> + use<'a> {
-    let prefix = namespace_prefix(selection);
-    let from = match page.after.as_str() >= prefix.as_str() && !page.after.is_empty() {
-        true => Bound::Excluded(page.after.as_str()),
-        false => Bound::Included(prefix.as_str()),
-    };
-    objects
-        .range::<str, _>((from, Bound::Unbounded))
-        .map(|found| &found.0)
-        .take_while(move |entry| entry.key.starts_with(&prefix))
-}
-
-fn take<'a>(
-    objects: impl Iterator<Item = &'a Arc<Entry>>,
-    selection: &Selection,
-    page: &Page,
-    revision: i64,
-) -> Listing {
-    let mut selected = objects.filter(|entry| selection.is_plain() || selection.matches(entry));
-    let limit = if page.limit == 0 { usize::MAX } else { page.limit };
-    let entries: Vec<Arc<Entry>> = selected.by_ref().take(limit).cloned().collect();
-    let remaining = if entries.len() < limit {
-        0
-    } else {
-        selected.count()
-    };
-    Listing {
-        entries: Arc::new(entries),
-        revision,
-        remaining,
-        more: remaining > 0,
-    }
+    state.window.trim(now);
 }
 
 #[cfg(test)]

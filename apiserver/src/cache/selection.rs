@@ -70,6 +70,10 @@ impl Selection {
         if self.name.as_deref().is_some_and(|name| name != entry.name()) {
             return false;
         }
+        if entry.unreadable().is_some() {
+            // Its labels and fields are unknown, so no selector can exclude it.
+            return true;
+        }
         if self
             .fields
             .as_ref()

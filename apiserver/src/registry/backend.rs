@@ -11,6 +11,7 @@ use super::{Hub, Registry, traits};
 use crate::cache::Progress;
 use crate::cache::feed::Feed;
 use crate::metrics::Metrics;
+use crate::options::lifecycle::LifecycleOptions;
 use crate::outbound::webhook;
 use crate::storage::Etcd;
 use crate::storage::keys::Keys;
@@ -29,6 +30,10 @@ pub struct Backend {
     pub allocators: Allocators,
     pub webhooks: webhook::Clients,
     pub metrics: Metrics,
+    pub lifecycle: LifecycleOptions,
+    /// Set at SIGTERM: the server reports itself unready but still serves.
+    pub terminating: Shutdown,
+    /// Set after `--shutdown-delay-duration`: the listener closes and requests drain.
     pub shutdown: Shutdown,
 }
 

@@ -285,13 +285,17 @@ fn served(info: &ResourceInfo, hub: &Arc<Hub>) -> Option<Served> {
 }
 
 impl Decode for Hub {
+    fn resource(&self) -> GroupResource {
+        self.kind.info().group_resource()
+    }
+
     fn entry(&self, key: &str, value: &[u8], revision: i64) -> Option<Entry> {
         let reader = self.reader(value);
         match reader.serve(value, revision) {
             Ok(served) => Some(reader.entry_of(key, revision, served)),
             Err(error) => {
                 let resource = &self.storage_prefix;
-                tracing::error!(%resource, key, %error, "a stored object cannot be read; it is left out");
+                tracing::error!(%resource, key, %error, "cannot decode a stored object");
                 None
             }
         }
@@ -315,7 +319,11 @@ impl Hub {
         let made;
         // The schema of a custom resource may be another than when the object was written.
         let own = match self.def.custom.is_none() && stored::is_own(stored, &self.head) {
-            true => stored,
+            true if stored::is_known_defaulted(stored) => stored,
+            true => {
+                made = stored::defaulted(stored, self)?;
+                &made[..]
+            }
             false => {
                 made = stored::normal(stored, self)?;
                 &made[..]

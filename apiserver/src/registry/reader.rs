@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use keelson_machinery::{GroupResource, ObjectReader, Value};
+use keelson_machinery::{GroupResource, ObjectReader, Status, Value};
 
 use crate::cache::entry::Entry;
 use crate::cache::resource::{Page, ResourceCache};
@@ -26,6 +26,12 @@ impl CacheReader {
         }
     }
 
+    /// [`ObjectReader`] omits unreadable objects. Call this first where acting on an object's absence would do harm.
+    pub fn check(&self, resource: &GroupResource, namespace: Option<&str>) -> Result<(), Status> {
+        self.cache(resource)
+            .map_or(Ok(()), |cache| cache.check(namespace))
+    }
+
     fn cache(&self, resource: &GroupResource) -> Option<Arc<ResourceCache>> {
         let built_in = self.built_in.get(resource).cloned();
         built_in.or_else(|| self.registry.custom_resources().cache(resource).cloned())
@@ -35,7 +41,10 @@ impl CacheReader {
 impl ObjectReader for CacheReader {
     fn get(&self, resource: &GroupResource, namespace: Option<&str>, name: &str) -> Option<Arc<Value>> {
         let key = keys::local(namespace.unwrap_or_default(), name);
-        self.cache(resource)?.get(&key).map(|entry| entry.value())
+        self.cache(resource)?
+            .get(&key)
+            .filter(|entry| entry.unreadable().is_none())
+            .map(|entry| entry.value())
     }
 
     fn list(&self, resource: &GroupResource, namespace: Option<&str>) -> Vec<Arc<Value>> {
@@ -44,7 +53,12 @@ impl ObjectReader for CacheReader {
         };
         let selection = Selection::all(namespace.map(str::to_owned));
         let listing = cache.list(&selection, &Page::default());
-        listing.entries.iter().map(|entry| entry.value()).collect()
+        listing
+            .entries
+            .iter()
+            .filter(|entry| entry.unreadable().is_none())
+            .map(|entry| entry.value())
+            .collect()
     }
 
     fn pods_on_node(&self, namespace: &str, node: &str, mention: &str) -> Vec<Arc<Value>> {

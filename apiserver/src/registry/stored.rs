@@ -1,7 +1,10 @@
-//! Stored values that this server did not write: protobuf, JSON of another version, JSON of another server.
+//! Brings stored values to the form that is served: JSON of the cached version, with this release's defaults.
 //!
-//! What this server writes starts with its kind's head and ends without a line end, and its defaults are in it. All
-//! else goes through here: decoded, converted to the cached version, defaulted, and written as this server writes.
+//! Keelson's own JSON starts with its kind's head and has no trailing newline; it needs only defaulting. Anything else
+//! (protobuf, another version, upstream's JSON) is converted and normalized too.
+
+use std::hash::{DefaultHasher, Hasher};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use keelson_machinery::Value;
@@ -11,7 +14,35 @@ use crate::registry::Hub;
 use crate::registry::convert;
 use crate::storage::codec::CodecError;
 
-/// Whether this server wrote the value.
+/// Hashes of values that this process defaulted recently. It saves parsing them when they return through the watch.
+static DEFAULTED: [AtomicU64; 4_096] = [const { AtomicU64::new(0) }; 4_096];
+
+fn slot(value: &[u8]) -> (&'static AtomicU64, u64) {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(value);
+    let hash = hasher.finish();
+    (&DEFAULTED[hash as usize % DEFAULTED.len()], hash)
+}
+
+pub(super) fn remember_defaulted(value: &[u8]) {
+    let (slot, hash) = slot(value);
+    slot.store(hash, Ordering::Relaxed);
+}
+
+pub(super) fn is_known_defaulted(value: &[u8]) -> bool {
+    let (slot, hash) = slot(value);
+    slot.load(Ordering::Relaxed) == hash
+}
+
+/// Adds the defaults that an earlier release may not have had. Types are not checked again: what was accepted stays readable.
+pub(super) fn defaulted(stored: &[u8], hub: &Hub) -> Result<Bytes, CodecError> {
+    let mut value = parse(stored, hub)?;
+    hub.kind.set_defaults(&mut value);
+    decode::complete(&mut value, &hub.def);
+    Ok(json::to_vec(&value, &hub.def).into())
+}
+
+/// Whether a Keelson server wrote the value.
 pub fn is_own(stored: &[u8], head: &str) -> bool {
     stored.starts_with(head.as_bytes()) && stored.last() != Some(&b'\n')
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::FutureExt;
+use keelson_encryption::Decrypted;
 use keelson_machinery::{Status, Value, meta};
 use keelson_proto::etcd::mvccpb::KeyValue;
 use keelson_schema::{decode, json};
@@ -18,6 +19,7 @@ use crate::registry::Backend;
 use crate::registry::Hub;
 use crate::registry::convert;
 use crate::registry::hooks::{self, Reservation};
+use crate::registry::stored;
 use crate::storage::{StoreError, Written, codec};
 
 /// The object as read.
@@ -66,7 +68,7 @@ pub struct Transaction<'a> {
     key: String,
     current: Option<Current>,
     /// `current` as it is stored, where it was read from the store.
-    stored: Option<Bytes>,
+    stored: Option<Decrypted>,
     /// Whether `current` was read from the store.
     fresh: bool,
     attempts: usize,
@@ -75,7 +77,11 @@ pub struct Transaction<'a> {
 impl<'a> Transaction<'a> {
     /// Starts with what the cache has.
     pub fn begin(backend: &'a Backend, hub: &'a Hub, key: String) -> Self {
-        let cached = hub.cache.get(&key).and_then(|entry| hub.at_hand(entry));
+        let cached = hub
+            .cache
+            .get(&key)
+            .filter(|entry| entry.unreadable().is_none())
+            .and_then(|entry| hub.at_hand(entry));
         Self {
             backend,
             hub,
@@ -123,11 +129,24 @@ impl<'a> Transaction<'a> {
 
     /// What the store holds is what is decided on from now on.
     async fn take(&mut self, found: Option<KeyValue>) -> Result<(), Status> {
-        self.current = match &found {
-            Some(kv) => Some(self.read(&kv.value, kv.mod_revision).await?),
-            None => None,
+        (self.current, self.stored) = match &found {
+            None => (None, None),
+            Some(kv) => {
+                let stored = self
+                    .backend
+                    .store
+                    .encryption()
+                    .decrypt(&self.hub.resource(), &kv.key, &kv.value)
+                    .await;
+                let stored = stored.map_err(|error| {
+                    Status::internal(format!("unable to read {}: {error}", self.full_key()))
+                })?;
+                (
+                    Some(self.read(&stored.plain, kv.mod_revision).await?),
+                    Some(stored),
+                )
+            }
         };
-        self.stored = found.map(|kv| kv.value);
         self.fresh = true;
         Ok(())
     }
@@ -206,6 +225,10 @@ impl<'a> Transaction<'a> {
 
     async fn put(&mut self, mut value: Value) -> Result<Option<Done>, Status> {
         meta::of_mut(&mut value).remove("resourceVersion");
+        if self.hub.def.custom.is_none() {
+            // Admission may have added fields that have defaults of their own.
+            self.hub.kind.set_defaults(&mut value);
+        }
         let bytes = encoded(&mut value, self.hub);
         let expected = self.current.as_ref().map_or(0, |current| current.revision);
         if let Some(current) = &self.current
@@ -223,6 +246,10 @@ impl<'a> Transaction<'a> {
                 }));
             }
         }
+        self.write(bytes, expected).await
+    }
+
+    async fn write(&mut self, bytes: Bytes, expected: i64) -> Result<Option<Done>, Status> {
         let lease = match self.hub.expires {
             true => self.backend.leases.get(&self.backend.store).await?,
             false => 0,
@@ -235,14 +262,21 @@ impl<'a> Transaction<'a> {
             None => stored_form(&bytes, self.hub),
         };
         let key = self.full_key();
-        let call = self.backend.store.put_if(&key, expected, stored.clone(), lease);
+        stored::remember_defaulted(&stored);
+        let encrypted =
+            self.backend
+                .store
+                .encryption()
+                .encrypt(&self.hub.resource(), key.as_bytes(), stored.clone());
+        let encrypted = encrypted.map_err(|error| Status::internal(error.to_string()))?;
+        let call = self.backend.store.put_if(&key, expected, encrypted, lease);
         let operation = if expected == 0 { "create" } else { "update" };
         let written = self.counted(operation, call).await?;
         match written {
             Written::Done(revision) => {
                 self.backend.wrote(self.hub, revision).await;
-                let json = match self.hub.converted.is_some() && stored != bytes {
-                    // What was stored, as upstream shows it: less than was sent, where a version knows less.
+                let json = match self.hub.def.custom.is_some() {
+                    // Read back, as upstream: conversion may drop fields, and defaults apply on read.
                     true => self.read(&stored, revision).await?.json,
                     false => served(&bytes, revision)?,
                 };
@@ -256,11 +290,14 @@ impl<'a> Transaction<'a> {
         }
     }
 
-    /// Whether a custom resource is stored in another version than it would be now: writing the same again migrates it.
+    /// Whether the object is stored under an earlier encryption key or CRD version, so that an unchanged write migrates it.
     fn is_outdated(&self) -> bool {
-        let differs = |stored: &Bytes| {
+        if self.stored.as_ref().is_some_and(|stored| stored.is_stale) {
+            return true;
+        }
+        let differs = |stored: &Decrypted| {
             let head = codec::head(&self.hub.gvk.kind, &self.hub.kind.info().storage_version);
-            !stored.starts_with(head.as_bytes())
+            !stored.plain.starts_with(head.as_bytes())
         };
         let migrates = self.hub.alike || self.hub.converted.is_some();
         self.hub.def.custom.is_some() && migrates && self.stored.as_ref().is_some_and(differs)

@@ -2,10 +2,13 @@
 
 use std::sync::Arc;
 
+use anyhow::Context as _;
 use keelson_base::Shutdown;
+use keelson_encryption::Encryption;
 
 use crate::cache::Progress;
 use crate::cache::feed::Feed;
+use crate::controllers::bootstrap::identity_lease;
 use crate::metrics::Metrics;
 use crate::options::Options;
 use crate::outbound::{dial, webhook};
@@ -24,11 +27,13 @@ pub fn backend(options: &Options, shutdown: &Shutdown) -> anyhow::Result<Backend
         .etcd_certfile
         .clone()
         .zip(options.store.etcd_keyfile.clone());
+    let metrics = Metrics::default();
     let store = Etcd::new(&EndpointOptions {
         servers: options.store.etcd_servers.clone(),
         ca: options.store.etcd_cafile.clone(),
         cert_key: own,
-    })?;
+    })?
+    .with_encryption(encryption(options, &metrics)?);
     let keys = Keys::new(&options.store.etcd_prefix);
     let progress = Progress::start(store.clone(), &keys.other("progress"));
     let registry = Arc::new(Registry::new(&progress));
@@ -54,7 +59,23 @@ pub fn backend(options: &Options, shutdown: &Shutdown) -> anyhow::Result<Backend
         followed: crd::Followed::default(),
         reader,
         webhooks: webhook::Clients::new(services),
-        metrics: Metrics::default(),
-        shutdown: shutdown.clone(),
+        metrics,
+        lifecycle: options.lifecycle.clone(),
+        terminating: shutdown.clone(),
+        shutdown: Shutdown::default(),
     })
+}
+
+fn encryption(options: &Options, metrics: &Metrics) -> anyhow::Result<Encryption> {
+    let reload = options.storage.encryption_provider_config_automatic_reload;
+    let Some(path) = &options.storage.encryption_provider_config else {
+        anyhow::ensure!(
+            !reload,
+            "--encryption-provider-config-automatic-reload requires --encryption-provider-config"
+        );
+        return Ok(Encryption::default());
+    };
+    let id = identity_lease::name(&identity_lease::hostname());
+    Encryption::load(path, reload, metrics.registry(), &id)
+        .with_context(|| format!("--encryption-provider-config {}", path.display()))
 }

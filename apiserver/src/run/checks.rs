@@ -1,48 +1,93 @@
-//! The checks behind `/livez`, `/readyz` and `/healthz`.
+//! The checks behind `/livez`, `/readyz` and `/healthz`, under upstream's names.
+//!
+//! Start-up has three stages here. Each of upstream's post-start hooks reports the stage that does its work.
 
-use std::sync::Arc;
+use std::time::Duration;
 
 use keelson_base::health::Checks;
 use keelson_base::log_lines;
 
-use crate::cache::feed::Feed;
 use crate::controllers::bootstrap;
+use crate::options::storage::StorageOptions;
 use crate::registry::Backend;
 
-/// By upstream's names. Readiness: the caches are full, custom resources are served, the server's own objects exist, and it
-/// is to go on.
-pub fn checks(backend: &Backend, done: &bootstrap::Done) -> Checks {
-    let Backend {
-        feed,
-        followed,
-        shutdown,
-        ..
-    } = backend;
-    let connected = |feed: &Arc<Feed>| {
-        let feed = feed.clone();
-        move || holds(feed.is_connected(), "the store does not answer")
+const CACHE_HOOKS: &[&str] = &[
+    "start-apiserver-admission-initializer",
+    "generic-apiserver-start-informers",
+    "priority-and-fairness-config-consumer",
+    "priority-and-fairness-filter",
+    "storage-object-count-tracker-hook",
+    "start-apiextensions-informers",
+];
+const CRD_HOOKS: &[&str] = &["start-apiextensions-controllers", "crd-informer-synced"];
+const BOOTSTRAP_HOOKS: &[&str] = &[
+    "start-system-namespaces-controller",
+    "start-cluster-authentication-info-controller",
+    "start-kube-apiserver-identity-lease-controller",
+    "start-kube-apiserver-identity-lease-garbage-collector",
+    "start-service-ip-repair-controllers",
+    "rbac/bootstrap-roles",
+    "scheduling/bootstrap-system-priority-classes",
+    "priority-and-fairness-config-producer",
+    "bootstrap-controller",
+    "start-kubernetes-service-cidr-controller",
+    "start-kube-aggregator-informers",
+    "apiservice-status-local-available-controller",
+    "apiservice-status-remote-available-controller",
+    "apiservice-registration-controller",
+    "apiservice-discovery-controller",
+    "kube-apiserver-autoregistration",
+    "apiservice-openapi-controller",
+    "apiservice-openapiv3-controller",
+];
+
+pub fn checks(backend: &Backend, done: &bootstrap::Done, options: &StorageOptions) -> Checks {
+    let store = |timeout: Duration| {
+        let (feed, store) = (backend.feed.clone(), backend.store.clone());
+        move || {
+            require(
+                feed.is_connected() && store.unresponsive_for() <= timeout,
+                "the store is not responding",
+            )
+        }
     };
-    let (informers, hooks) = (feed.clone(), done.clone());
-    let (followed, shutdown) = (followed.clone(), shutdown.clone());
-    Checks::default()
-        .live("log", || holds(!log_lines::are_blocked(), "logging blocked"))
-        .live("etcd", connected(feed))
-        .ready("etcd-readiness", connected(feed))
-        .ready("informer-sync", move || {
-            holds(informers.is_ready(), "the caches are being filled")
-        })
-        .started("poststarthook/crd-informer-synced", move || {
-            let why = "the definitions of custom resources are not served yet";
-            holds(followed.has_started(), why)
-        })
-        .started("poststarthook/rbac/bootstrap-roles", move || {
-            holds(hooks.is_done(), "the server's own objects are not there yet")
-        })
+    let (feed, followed, done) = (backend.feed.clone(), backend.followed.clone(), done.clone());
+    let cached = move || require(feed.is_ready(), "the watch cache is not synced");
+    let crds = move || require(followed.has_started(), "CRDs are not served yet");
+    let bootstrapped = move || require(done.is_done(), "the system objects are not created yet");
+    let mut checks = Checks::default()
+        .live("log", || require(!log_lines::are_blocked(), "logging blocked"))
+        .live("etcd", store(options.etcd_healthcheck_timeout))
+        .ready("etcd-readiness", store(options.etcd_readycheck_timeout));
+    if backend.store.encryption().may_use_kms() {
+        let store = backend.store.clone();
+        // Not part of `/livez`: a restart would lose the cached keys.
+        checks = checks.started("kms-providers", move || {
+            store.encryption().health().map_err(|error| error.to_string())
+        });
+    }
+    checks = checks.ready("informer-sync", cached.clone());
+    checks = with_hooks(checks, CACHE_HOOKS, cached);
+    checks = with_hooks(checks, CRD_HOOKS, crds);
+    checks = with_hooks(checks, BOOTSTRAP_HOOKS, bootstrapped.clone());
+    let terminating = backend.terminating.clone();
+    checks
+        .live("autoregister-completion", bootstrapped)
         .ready("shutdown", move || {
-            holds(!shutdown.is_set(), "process is shutting down")
+            require(!terminating.is_set(), "process is shutting down")
         })
 }
 
-fn holds(condition: bool, otherwise: &str) -> Result<(), String> {
+fn with_hooks(
+    checks: Checks,
+    names: &[&str],
+    check: impl Fn() -> Result<(), String> + Clone + Send + Sync + 'static,
+) -> Checks {
+    names.iter().fold(checks, |checks, name| {
+        checks.live(&format!("poststarthook/{name}"), check.clone())
+    })
+}
+
+fn require(condition: bool, otherwise: &str) -> Result<(), String> {
     condition.then_some(()).ok_or_else(|| otherwise.to_owned())
 }

@@ -18,7 +18,7 @@ use keelson_auth::authn::client_ca::not_after_s;
 use keelson_base::{Shutdown, socket};
 use rustls::ServerConfig;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc, watch};
 use tokio_rustls::TlsAcceptor;
 
 pub use activity::{Activity, Asked};
@@ -37,6 +37,8 @@ struct Listening {
     acceptor: TlsAcceptor,
     builder: auto::Builder<TokioExecutor>,
     limit: ConnectionLimit,
+    /// Has one receiver for each request that has no response yet.
+    handling: watch::Sender<()>,
     shutdown: Shutdown,
 }
 
@@ -53,6 +55,7 @@ pub async fn serve(
         acceptor: TlsAcceptor::from(tls),
         builder: builder(http2_streams_max),
         limit: ConnectionLimit::new(),
+        handling: watch::Sender::new(()),
         shutdown,
     });
     // Closed once every connection has let go of it.
@@ -65,8 +68,15 @@ pub async fn serve(
     for hub in listening.server.api.registry.hubs() {
         hub.cache.end_watches();
     }
-    if tokio::time::timeout(DRAIN_TIMEOUT, closed.recv()).await.is_err() {
-        tracing::info!("some connections were still open at the end of the drain");
+    // Requests get their full timeout. Streams that never end by themselves are cut shortly after.
+    let grace = async {
+        let timeout = listening.server.api.options.request_timeout;
+        let _ = tokio::time::timeout(timeout, listening.handling.closed()).await;
+        tokio::time::sleep(DRAIN_TIMEOUT).await;
+    };
+    tokio::select! {
+        _ = closed.recv() => {}
+        () = grace => tracing::info!("drain timed out; closing the remaining connections"),
     }
 }
 
@@ -138,9 +148,16 @@ async fn connection(listening: &Listening, stream: TcpStream, address: SocketAdd
     };
     let (activity, most) = (Activity::default(), listening.limit.most());
     let requests = activity.clone();
-    let service = service_fn(move |request| {
+    let goaway = &Notify::new();
+    let chance = listening.server.api.lifecycle.goaway_chance;
+    let service = service_fn(move |request: http::Request<_>| {
+        if request.version() == http::Version::HTTP_2 && rand::random_bool(chance) {
+            goaway.notify_one();
+        }
+        let handling = listening.handling.subscribe();
         let (server, peer, asked) = (listening.server.clone(), peer.clone(), requests.asked());
         async move {
+            let _handling = handling;
             match refused {
                 true => Ok(no_room(&request, most, asked)),
                 false => handle(server, peer, asked, request).await,
@@ -157,6 +174,7 @@ async fn connection(listening: &Listening, stream: TcpStream, address: SocketAdd
             biased;
             outcome = serving.as_mut() => return outcome,
             () = activity.idle_for(patience) => {}
+            () = goaway.notified() => {}
             () = listening.shutdown.wait() => {}
         }
         serving.as_mut().graceful_shutdown();

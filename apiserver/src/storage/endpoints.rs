@@ -5,7 +5,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+
 use std::time::Duration;
 
 use http::Uri;
@@ -13,6 +13,7 @@ use hyper_util::rt::TokioIo;
 use keelson_base::tls::{self, TlsError};
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
+use tokio::sync::watch;
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 
@@ -41,7 +42,7 @@ pub enum EndpointError {
 #[derive(Debug)]
 pub struct Endpoints {
     channels: Vec<Channel>,
-    current: AtomicUsize,
+    current: watch::Sender<usize>,
 }
 
 impl Endpoints {
@@ -69,23 +70,39 @@ impl Endpoints {
         }
         Ok(Self {
             channels,
-            current: AtomicUsize::new(0),
+            current: watch::Sender::new(0),
         })
     }
 
     /// The channel in use, and its number for `failed`.
     pub fn current(&self) -> (usize, Channel) {
-        let number = self.current.load(Ordering::Relaxed) % self.channels.len();
+        let number = *self.current.borrow();
         (number, self.channels[number].clone())
     }
 
     /// Moves on from an endpoint that did not answer.
     pub fn failed(&self, number: usize) {
-        let next = (number + 1) % self.channels.len();
-        // A failure means another caller moved on already.
+        self.switch(number, (number + 1) % self.channels.len());
+    }
+
+    /// Changes the endpoint in use, unless another caller already left `from`.
+    pub fn switch(&self, from: usize, to: usize) {
+        self.current.send_if_modified(|current| {
+            let moves = *current == from && from != to;
+            if moves {
+                *current = to;
+            }
+            moves
+        });
+    }
+
+    /// Returns once this endpoint is no longer the one in use.
+    pub async fn abandoned(&self, number: usize) {
         let _ = self
             .current
-            .compare_exchange(number, next, Ordering::Relaxed, Ordering::Relaxed);
+            .subscribe()
+            .wait_for(|current| *current != number)
+            .await;
     }
 
     pub fn len(&self) -> usize {

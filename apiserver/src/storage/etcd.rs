@@ -3,14 +3,18 @@
 //! Reads move to the next endpoint when one does not answer. A write moves on only when it surely never left this
 //! process: what may have been executed must not be executed twice.
 
+mod monitor;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use keelson_encryption::Encryption;
 use keelson_machinery::Status;
 use keelson_proto::etcd::etcdserverpb as pb;
 use keelson_proto::etcd::mvccpb::KeyValue;
+use parking_lot::Mutex;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::kv_client::KvClient;
 use pb::lease_client::LeaseClient;
@@ -23,7 +27,7 @@ use tonic::{Code, Streaming};
 
 use super::endpoints::{EndpointError, EndpointOptions, Endpoints};
 use super::keys::range_end;
-use crate::limits::{STORE_GONE_WAIT, STORE_TIMEOUT};
+use crate::limits::{STORE_FAILOVER_GRACE, STORE_GONE_WAIT, STORE_TIMEOUT};
 
 /// What the store refused or failed to do.
 #[derive(Debug, thiserror::Error)]
@@ -81,6 +85,9 @@ pub enum Written {
 pub struct Etcd {
     endpoints: Arc<Endpoints>,
     progress: Arc<AtomicBool>,
+    encryption: Arc<Encryption>,
+    /// When the oldest unanswered health probe was sent.
+    unanswered_since: Arc<Mutex<Option<Instant>>>,
 }
 
 impl Etcd {
@@ -88,7 +95,22 @@ impl Etcd {
         Ok(Self {
             endpoints: Arc::new(Endpoints::new(options)?),
             progress: Arc::new(AtomicBool::new(false)),
+            encryption: Arc::default(),
+            unanswered_since: Arc::default(),
         })
+    }
+
+    #[must_use]
+    pub fn with_encryption(self, encryption: Encryption) -> Self {
+        Self {
+            encryption: Arc::new(encryption),
+            ..self
+        }
+    }
+
+    /// Encrypts and decrypts objects. The client's own methods move values unchanged.
+    pub fn encryption(&self) -> &Encryption {
+        &self.encryption
     }
 
     /// A store that never answers.
@@ -102,20 +124,49 @@ impl Etcd {
         Self::new(&options).expect("the address is one")
     }
 
-    /// Whether every endpoint answers progress requests rightly; known after `probe`.
+    /// Whether the endpoint in use supports progress requests; known after `probe`.
     pub fn has_progress(&self) -> bool {
         self.progress.load(Ordering::Relaxed)
     }
 
-    /// Asks every endpoint for its version; an unreachable one counts as old.
+    /// Checks the version of the endpoint in use. Only it receives progress requests, so the others may be down.
     pub async fn probe(&self) {
-        let mut all = true;
-        for channel in self.endpoints.all() {
-            let mut client = MaintenanceClient::new(channel.clone());
-            let answer = tokio::time::timeout(STORE_TIMEOUT, client.status(pb::StatusRequest {})).await;
-            all &= matches!(answer, Ok(Ok(status)) if progress_works(&status.get_ref().version));
+        if let Ok(status) = self.status().await {
+            self.progress
+                .store(progress_works(&status.version), Ordering::Relaxed);
         }
-        self.progress.store(all, Ordering::Relaxed);
+    }
+
+    async fn status(&self) -> Result<pb::StatusResponse, StoreError> {
+        self.read(|channel| async move { MaintenanceClient::new(channel).status(pb::StatusRequest {}).await })
+            .await
+    }
+
+    /// Fails a call that is still pending shortly after its endpoint was abandoned. A frozen member never closes its connections.
+    pub async fn unless_abandoned<T>(
+        &self,
+        endpoint: usize,
+        call: impl Future<Output = tonic::Result<T>>,
+    ) -> tonic::Result<T> {
+        let abandoned = async {
+            self.endpoints.abandoned(endpoint).await;
+            tokio::time::sleep(STORE_FAILOVER_GRACE).await;
+        };
+        tokio::select! {
+            biased;
+            outcome = call => outcome,
+            () = abandoned => Err(tonic::Status::unavailable("the member stopped responding")),
+        }
+    }
+
+    /// Fails with `Compacted` if the store no longer has this revision.
+    pub async fn check_revision(&self, revision: i64) -> Result<(), StoreError> {
+        self.range(pb::RangeRequest {
+            revision,
+            ..cheapest_read()
+        })
+        .await
+        .map(drop)
     }
 
     fn kv(channel: Channel) -> KvClient<Channel> {
@@ -150,7 +201,8 @@ impl Etcd {
         loop {
             let (number, channel) = self.endpoints.current();
             attempt += 1;
-            let Ok(answer) = tokio::time::timeout(STORE_TIMEOUT, call(channel)).await else {
+            let pending = self.unless_abandoned(number, call(channel));
+            let Ok(answer) = tokio::time::timeout(STORE_TIMEOUT, pending).await else {
                 self.endpoints.failed(number);
                 return Err(StoreError::Timeout);
             };
@@ -161,7 +213,7 @@ impl Etcd {
             if unavailable(&status) {
                 self.endpoints.failed(number);
             }
-            if !again(&status) || began.elapsed() > STORE_GONE_WAIT {
+            if !again(&status) || (attempt >= self.endpoints.len() && began.elapsed() > STORE_GONE_WAIT) {
                 return Err(status.into());
             }
             if attempt >= self.endpoints.len() {
@@ -201,11 +253,7 @@ impl Etcd {
 
     /// The store's revision now: every write acknowledged before the call is in it.
     pub async fn revision(&self) -> Result<i64, StoreError> {
-        let request = pb::RangeRequest {
-            key: Bytes::from_static(b"compact_rev_key"),
-            count_only: true,
-            ..Default::default()
-        };
+        let request = cheapest_read();
         Ok(self
             .range(request)
             .await?
@@ -296,10 +344,7 @@ impl Etcd {
 
     /// Bytes the store's database takes on its disk.
     pub async fn size(&self) -> Result<i64, StoreError> {
-        let answer = self
-            .read(|channel| async move { MaintenanceClient::new(channel).status(pb::StatusRequest {}).await })
-            .await?;
-        Ok(answer.db_size)
+        Ok(self.status().await?.db_size)
     }
 
     /// Forgets what was overwritten before this revision.
@@ -334,7 +379,7 @@ impl Etcd {
         request
             .metadata_mut()
             .insert("hasleader", tonic::metadata::MetadataValue::from_static("true"));
-        match client.watch(request).await {
+        match self.unless_abandoned(number, client.watch(request)).await {
             Ok(stream) => Ok((number, stream.into_inner())),
             Err(status) => {
                 self.endpoints.failed(number);
@@ -346,6 +391,15 @@ impl Etcd {
     /// Tells that an endpoint's watch stream broke.
     pub fn failed(&self, number: usize) {
         self.endpoints.failed(number);
+    }
+}
+
+/// A linearizable read that returns no data.
+fn cheapest_read() -> pb::RangeRequest {
+    pb::RangeRequest {
+        key: Bytes::from_static(b"compact_rev_key"),
+        count_only: true,
+        ..Default::default()
     }
 }
 

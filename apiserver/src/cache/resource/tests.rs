@@ -2,6 +2,9 @@
 
 use super::*;
 use crate::cache::text::Interner;
+use crate::limits::{
+    WINDOW_BYTES_MAX, WINDOW_DURATION, WINDOW_EVENTS_IDLE, WINDOW_EVENTS_MAX, WINDOW_EVENTS_MIN,
+};
 use crate::storage::Etcd;
 use crate::storage::codec;
 
@@ -178,4 +181,54 @@ async fn pods_are_found_by_their_node() {
     cache.replace(vec![entry("c/5", "n3", 9, 0)], 9);
     assert_eq!(keys(&listed("n3")), ["c/5"]);
     assert!(listed("n2").is_empty());
+}
+
+#[tokio::test]
+async fn keeps_a_burst_of_changes_until_it_ages_out() {
+    let cache = cache();
+    for revision in 1..=i64::try_from(WINDOW_EVENTS_IDLE).unwrap() + 5 {
+        put(&cache, "ns/x", "", revision);
+    }
+    assert!(cache.watch(Some(0), &Selection::all(None)).is_ok());
+    cache.trim(Instant::now() + WINDOW_DURATION);
+    assert_eq!(cache.watch(Some(0), &Selection::all(None)).unwrap_err().floor, 5);
+}
+
+#[tokio::test]
+async fn wakes_only_watchers_of_the_changed_namespace() {
+    let cache = cache();
+    let mut watch = cache.watch(None, &Selection::all(Some("a".to_owned()))).unwrap();
+    put(&cache, "b/x", "", 1);
+    put(&cache, "a/x", "", 2);
+    put(&cache, "a/x", "n1", 3);
+    let received = std::iter::from_fn(|| watch.events.try_recv().ok());
+    assert_eq!(received.map(|event| event.revision).collect::<Vec<_>>(), [2, 3]);
+}
+
+#[tokio::test]
+async fn pages_show_one_revision_while_objects_change() {
+    let cache = cache();
+    for number in 1..=20 {
+        put(&cache, &format!("b/{number:02}"), "", number);
+    }
+    let selection = Selection::all(Some("b".to_owned()));
+    let (mut page, mut seen) = (
+        Page {
+            after: String::new(),
+            limit: 3,
+        },
+        Vec::new(),
+    );
+    for round in 1..=7 {
+        let revision = 20 + 4 * round;
+        remove(&cache, &format!("b/{:02}", 21 - round), revision);
+        put(&cache, &format!("b/{:02}", 2 * round), "", revision + 1);
+        put(&cache, &format!("b/{:02}x", 3 * round), "", revision + 2);
+        put(&cache, "c/other", "", revision + 3);
+        let listing = cache.list_at(20, &selection, &page).unwrap();
+        seen.extend(listing.entries.iter().map(|entry| entry.revision));
+        assert_eq!((listing.remaining, listing.more), (20 - seen.len(), round < 7));
+        page.after = listing.entries.last().unwrap().key.to_string();
+    }
+    assert_eq!(seen, (1..=20).collect::<Vec<_>>());
 }

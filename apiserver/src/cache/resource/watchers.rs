@@ -1,4 +1,4 @@
-//! Who is told of a resource's changes: everybody who watches all of it, and those whose key or node a change touches.
+//! The watchers of a resource, indexed by key, node or namespace so that a change wakes only those it may concern.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use crate::cache::entry::Event;
 pub enum Trigger {
     Key(String),
     Node(String),
+    Namespace(String),
 }
 
 type Senders = HashMap<u64, mpsc::Sender<Arc<Event>>>;
@@ -34,10 +35,20 @@ impl Watchers {
         if self.indexed.is_empty() {
             return terminated;
         }
+        if event.check().is_err() {
+            // The node of an unreadable object is unknown.
+            return terminated
+                + self
+                    .indexed
+                    .values_mut()
+                    .map(|senders| tell(senders, event))
+                    .sum::<u64>();
+        }
         let entries = [&event.old, &event.new].map(Option::as_ref);
-        let mut triggers: Vec<Trigger> = Vec::with_capacity(3);
+        let mut triggers: Vec<Trigger> = Vec::with_capacity(6);
         for entry in entries.into_iter().flatten() {
             triggers.push(Trigger::Key(entry.key.to_string()));
+            triggers.push(Trigger::Namespace(entry.namespace().to_owned()));
             triggers.extend(entry.field(NODE).map(|node| Trigger::Node(node.to_owned())));
         }
         triggers.dedup();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use keelson_machinery::{GroupResource, Status, time};
+use keelson_machinery::{GroupResource, ObjectReader, Status, Value, meta, time};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
@@ -23,6 +23,9 @@ pub async fn keep(backend: Arc<Backend>, hostname: String, id: String) {
         if let Err(error) = renew(&backend, &name, &hostname, &id).await {
             tracing::warn!(%error, lease = name, "this server's identity Lease could not be renewed");
         }
+        if let Err(error) = delete_expired(&backend).await {
+            tracing::warn!(%error, "cannot delete expired identity Leases");
+        }
         tokio::select! {
             () = backend.shutdown.wait() => return,
             () = tokio::time::sleep(INTERVAL) => {}
@@ -31,7 +34,7 @@ pub async fn keep(backend: Arc<Backend>, hostname: String, id: String) {
 }
 
 /// `apiserver-` and a hash of the host's name, so that a restart takes its own Lease over.
-fn name(hostname: &str) -> String {
+pub fn name(hostname: &str) -> String {
     let hash: String = Sha256::digest(hostname)
         .iter()
         .take(16)
@@ -60,4 +63,30 @@ async fn renew(backend: &Backend, name: &str, hostname: &str, id: &str) -> Resul
             Some(lease)
         })
         .await
+}
+
+pub fn hostname() -> String {
+    let text = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    text.trim().to_owned()
+}
+
+/// Deletes the Leases of servers that are gone.
+async fn delete_expired(backend: &Backend) -> Result<(), Status> {
+    let now_s = Timestamp::now().as_second();
+    let is_expired = |lease: &Value| {
+        let renewed = time::parse(lease["spec"]["renewTime"].as_str().unwrap_or_default());
+        let duration_s = lease["spec"]["leaseDurationSeconds"]
+            .as_i64()
+            .unwrap_or(DURATION_S);
+        meta::label(lease, "apiserver.kubernetes.io/identity") == Some("kube-apiserver")
+            && renewed.is_ok_and(|at| at.as_second() + duration_s < now_s)
+    };
+    for lease in backend.reader.list(&LEASES, Some("kube-system")) {
+        if is_expired(&lease) {
+            backend
+                .delete_own(&LEASES, "kube-system", meta::name(&lease), is_expired)
+                .await?;
+        }
+    }
+    Ok(())
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use keelson_machinery::{GroupResource, Status, Value};
+use keelson_machinery::{GroupResource, ObjectReader, Status, Value};
 use serde_json::json;
 
 use crate::registry::Backend;
@@ -32,6 +32,13 @@ pub struct Place {
 
 /// The Service itself.
 pub async fn service(backend: &Backend, place: Place) -> Result<(), Status> {
+    if backend
+        .reader
+        .get(&SERVICES, Some("default"), "kubernetes")
+        .is_some()
+    {
+        return Ok(());
+    }
     let Some(ip) = backend.allocators.ips.first() else {
         return Ok(());
     };
@@ -63,7 +70,7 @@ pub async fn keep(backend: Arc<Backend>, place: Place) {
             tracing::warn!(%error, "this server could not be kept among the kubernetes Service's endpoints");
         }
         tokio::select! {
-            () = backend.shutdown.wait() => break,
+            () = backend.terminating.wait() => break,
             () = tokio::time::sleep(INTERVAL) => {}
         }
     }
@@ -88,6 +95,8 @@ async fn beat(backend: &Backend, key: &str, place: Place) -> Result<(), Status> 
         .store
         .put(key, Bytes::from(object.to_string()), lease)
         .await?;
+    // Recreates the Service if it was deleted.
+    service(backend, place).await?;
     let addresses = addresses(backend).await?;
     publish(backend, place, addresses).await
 }

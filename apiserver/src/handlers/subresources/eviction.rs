@@ -51,6 +51,8 @@ async fn spend(api: &Api, context: &Context, target: &Target, dry_run: bool) -> 
             .cache
             .get(&target.key())
             .ok_or_else(|| target.not_found())?;
+        pod.check()?;
+        api.reader.check(&BUDGETS, Some(&target.namespace))?;
         let budgets = api.reader.list(&BUDGETS, Some(&target.namespace));
         let budgets: Vec<&Value> = budgets.iter().map(|budget| &**budget).collect();
         match eviction::decide(&pod.value(), &budgets, dry_run, context.now)? {

@@ -20,6 +20,11 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
     let options = DeleteOptions::read(context).await?;
     let selected = ListOptions::parse(&context.query, target, false)?;
     api.progress.wait_current().await?;
+    target
+        .served
+        .hub
+        .cache
+        .check(selected.selection.namespace.as_deref())?;
     let listing = select(api, target, &selected).await?;
     let meta = ListMeta {
         resource_version: listing.revision.to_string(),

@@ -26,7 +26,10 @@ pub async fn fetch(api: &Api, context: &Context, target: &Target) -> Result<Arc<
     }
     let hub = &target.served.hub;
     match hub.cache.get(&target.key()) {
-        Some(entry) => hub.shown(api, entry).await,
+        Some(entry) => {
+            entry.check()?;
+            hub.shown(api, entry).await
+        }
         None => Err(target.not_found()),
     }
 }

@@ -12,7 +12,7 @@ use super::Target;
 use super::continue_token::Continue;
 use super::list_options::{ListOptions, Match};
 use crate::cache::Entry;
-use crate::cache::feed::Decode;
+use crate::cache::feed::read_entry;
 use crate::cache::resource::{Listing, Page};
 use crate::handlers::Api;
 use crate::handlers::encoding::list;
@@ -33,12 +33,12 @@ show up in the list.";
 
 pub async fn serve(api: &Api, context: &Context, target: &Target) -> Result<Response, Status> {
     let options = ListOptions::parse(&context.query, target, false)?;
-    let (listing, consistent) = match shown(api, target, &options).await {
+    let listing = match shown(api, target, &options).await {
         Ok(listing) => listing,
         Err(Refusal::Status(status)) => return Err(status),
         Err(Refusal::Expired(after)) => return expired(&after, target),
     };
-    let (meta, listing) = meta(listing, consistent, &options, target);
+    let (meta, listing) = meta(listing, &options, target);
     list::respond(&target.served, listing.entries, &meta, target.form, target.view).await
 }
 
@@ -55,8 +55,8 @@ impl From<Status> for Refusal {
     }
 }
 
-/// The list in the version asked for, and whether its pages are of one revision.
-async fn shown(api: &Api, target: &Target, options: &ListOptions) -> Result<(Listing, bool), Refusal> {
+/// The list in the version asked for.
+async fn shown(api: &Api, target: &Target, options: &ListOptions) -> Result<Listing, Refusal> {
     if target.served.hub.converted.is_none() {
         return read(api, target, options).await;
     }
@@ -66,9 +66,8 @@ async fn shown(api: &Api, target: &Target, options: &ListOptions) -> Result<(Lis
         wide.revision_match = options.revision_match.or(is_exact.then_some(Match::Exact));
         (wide.selection, wide.limit) = (place, 0);
     }
-    let (listing, consistent) = read(api, target, &wide).await?;
-    let listing = converted(api, target, options, listing).await?;
-    Ok((listing, consistent))
+    let listing = read(api, target, &wide).await?;
+    Ok(converted(api, target, options, listing).await?)
 }
 
 /// Objects that are cached as they are stored, in the version asked for: only there it shows what a selector selects. The
@@ -110,8 +109,14 @@ pub async fn converted(
     })
 }
 
-/// The objects as they are cached, and whether pages of them are of one revision.
-async fn read(api: &Api, target: &Target, options: &ListOptions) -> Result<(Listing, bool), Refusal> {
+/// The objects as they are cached. Fails if one of them is unreadable.
+async fn read(api: &Api, target: &Target, options: &ListOptions) -> Result<Listing, Refusal> {
+    let listing = select(api, target, options).await?;
+    listing.entries.iter().try_for_each(|entry| entry.check())?;
+    Ok(listing)
+}
+
+async fn select(api: &Api, target: &Target, options: &ListOptions) -> Result<Listing, Refusal> {
     let page = Page {
         after: options
             .next
@@ -133,11 +138,15 @@ async fn read(api: &Api, target: &Target, options: &ListOptions) -> Result<(List
             (None, Some(0)) => {}
             (None, Some(revision)) => api.progress.wait_for(revision).await?,
         }
-        return Ok((cache.list(&options.selection, &page), options.next.is_none()));
+        return Ok(cache.list(&options.selection, &page));
     };
     api.progress.wait_for(at).await?;
+    // The cache may remember more than the store, but a revision must expire on every server at once.
+    if let Err(StoreError::Compacted) = api.store.check_revision(at).await {
+        return Err(Refusal::Expired(page.after));
+    }
     match cache.list_at(at, &options.selection, &page) {
-        Ok(listing) => Ok((listing, true)),
+        Ok(listing) => Ok(listing),
         Err(_) => from_store(api, target, options, &page, at).await,
     }
 }
@@ -149,7 +158,7 @@ async fn from_store(
     options: &ListOptions,
     page: &Page,
     at: i64,
-) -> Result<(Listing, bool), Refusal> {
+) -> Result<Listing, Refusal> {
     let hub = &target.served.hub;
     let prefix = api.keys.resource(hub.kind.info());
     let scope = match &options.selection.namespace {
@@ -184,7 +193,7 @@ async fn from_store(
                 break;
             }
             unread = unread.saturating_sub(1);
-            let entry = then(hub, &prefix, kv);
+            let entry = entry_at(api, hub, &prefix, kv).await;
             entries.extend(entry.filter(|entry| options.selection.matches(entry)));
         }
         match answer.kvs.last() {
@@ -198,7 +207,7 @@ async fn from_store(
                     remaining: unread,
                     more: unread > 0,
                 };
-                return Ok((listing, true));
+                return Ok(listing);
             }
         }
         // As upstream: what is selected may be rare.
@@ -207,14 +216,17 @@ async fn from_store(
 }
 
 /// An object as it was. One that has not changed since is the cache's own, and costs its readers nothing.
-fn then(hub: &Hub, prefix: &str, kv: &KeyValue) -> Option<Arc<Entry>> {
+async fn entry_at(api: &Api, hub: &Hub, prefix: &str, kv: &KeyValue) -> Option<Arc<Entry>> {
     let key = String::from_utf8_lossy(&kv.key);
     let key = key.strip_prefix(prefix)?;
     let now = hub
         .cache
         .get(key)
         .filter(|entry| entry.revision == kv.mod_revision);
-    now.or_else(|| hub.entry(key, &kv.value, kv.mod_revision).map(Arc::new))
+    match now {
+        Some(entry) => Some(entry),
+        None => Some(Arc::new(read_entry(&api.store, hub, key, kv).await)),
+    }
 }
 
 /// What a token leaves out of the keys: the namespace of a list of one. Upstream's tokens do, and either server goes on
@@ -232,9 +244,9 @@ fn token(after: &str, revision: Option<i64>, target: &Target) -> String {
     Continue { revision, after }.encode()
 }
 
-fn meta(listing: Listing, consistent: bool, options: &ListOptions, target: &Target) -> (ListMeta, Listing) {
+fn meta(listing: Listing, options: &ListOptions, target: &Target) -> (ListMeta, Listing) {
     let next = match (listing.more, listing.entries.last()) {
-        (true, Some(last)) => token(&last.key, consistent.then_some(listing.revision), target),
+        (true, Some(last)) => token(&last.key, Some(listing.revision), target),
         _ => String::new(),
     };
     let plain = options.selection.is_plain();

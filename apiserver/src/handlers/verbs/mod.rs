@@ -118,7 +118,11 @@ async fn find(api: &Api, info: &RequestInfo) -> Result<Option<Arc<Served>>, Stat
         // Groups of definitions are domains.
         None if info.group.contains('.') => {
             crd::settle(api).await?;
-            Ok(find())
+            let found = find();
+            if found.is_none() {
+                api.reader.check(&crd::DEFINITIONS, None)?;
+            }
+            Ok(found)
         }
         found => Ok(found),
     }

@@ -28,8 +28,8 @@ use crate::wire::negotiate::Shape;
 
 /// Between bookmarks, as upstream.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
-/// A watch without `timeoutSeconds` lives this long, up to twice, as upstream.
-const LIFE_S_MIN: u64 = 1_800;
+/// Stands for no timeout, and keeps a huge `timeoutSeconds` from overflowing the clock.
+const LIFE_S_MAX: u64 = 10 * 365 * 24 * 3_600;
 /// The last bookmark comes this long before the end.
 const LAST_BOOKMARK: Duration = Duration::from_secs(2);
 
@@ -38,6 +38,10 @@ pub async fn serve(api: &Api, context: &Context, target: &Target) -> Result<Resp
     if !context.info.name.is_empty() {
         // The path may name one object, and then only that was authorized.
         options.selection.name = Some(context.info.name.clone());
+    }
+    if options.timeout_s.unwrap_or(0) == 0 {
+        let least = u64::from(api.lifecycle.min_request_timeout);
+        options.timeout_s = Some(rand::rng().random_range(least..=2 * least));
     }
     let from = start(api, &options).await?;
     let hub = &target.served.hub;
@@ -53,6 +57,7 @@ pub async fn serve(api: &Api, context: &Context, target: &Target) -> Result<Resp
     let framer = Framer::new(target.form, target.view);
     let stream = match subscription {
         Ok(mut subscription) => {
+            subscription.initial.iter().try_for_each(|entry| entry.check())?;
             if let Some(converting) = &converting {
                 converting
                     .begin(hub, &mut subscription, &options.selection)
@@ -125,7 +130,7 @@ impl Converting {
         initial.retain(|entry| selection.matches(entry));
         subscription.initial = Arc::new(initial);
         let told = subscription.backlog.iter();
-        let told = told.filter(|event| self.place.event(event).is_some());
+        let told = told.filter(|event| self.place.event(event).is_some() && event.check().is_ok());
         let objects: Vec<Arc<Entry>> = told
             .flat_map(|event| event.new.iter().chain(&event.old))
             .cloned()
@@ -176,7 +181,7 @@ impl Watch {
         let life = options
             .timeout_s
             .filter(|seconds| *seconds > 0)
-            .unwrap_or_else(|| rand::rng().random_range(LIFE_S_MIN..2 * LIFE_S_MIN));
+            .map_or(LIFE_S_MAX, |seconds| seconds.min(LIFE_S_MAX));
         let end = Instant::now() + Duration::from_secs(life);
         // Popped from the back.
         subscription.backlog.reverse();
@@ -278,6 +283,13 @@ impl Watch {
     async fn frame(&mut self, mut event: Arc<Event>) -> Option<Bytes> {
         if event.revision <= self.subscription.revision {
             return None;
+        }
+        if let Err(error) = event.check()
+            && self.selection.event(&event).is_some()
+        {
+            // 410 makes every client list again. After any other error some would resume into the same event for ever.
+            self.has_failed = true;
+            return Some(self.framer.error(&Status::expired(error.message)));
         }
         if let Some(converting) = &self.converting {
             event = match converting.shown(&self.served.hub, event).await {

@@ -44,6 +44,11 @@ impl Repair {
     /// # Errors
     /// What keeps the store from being read or written.
     pub async fn pass(&mut self, backend: &Backend) -> Result<(), Status> {
+        if let Err(error) = backend.reader.check(&GroupResource::new("", "services"), None) {
+            // The addresses and ports of an unreadable Service would look leaked.
+            tracing::warn!(%error, "skipping the repair of cluster IPs and node ports");
+            return Ok(());
+        }
         let addresses = addresses::pass(backend, &mut self.addresses).await;
         let ports = ports::pass(backend, &mut self.ports).await;
         report(backend, Repaired::Addresses, addresses).await?;

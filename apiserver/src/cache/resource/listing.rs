@@ -1,0 +1,127 @@
+//! Lists and pages of a resource's objects. A page after the first costs its own size, not that of the rest of the list.
+
+use std::collections::{BTreeMap, HashMap};
+use std::ops::Bound;
+use std::sync::Arc;
+
+use super::{BeyondWindow, Listing, Page, ResourceCache, State};
+use crate::cache::{Entry, Selection};
+
+/// How many objects follow a page, by revision, namespace and the page's last key.
+pub type PageCounts = HashMap<(i64, Option<String>, String), usize>;
+/// Counts that are remembered; a forgotten one is counted again.
+const PAGE_COUNTS_MAX: usize = 1_024;
+
+impl ResourceCache {
+    /// The current objects.
+    pub fn list(&self, selection: &Selection, page: &Page) -> Listing {
+        let state = self.state.read();
+        let revision = self.progress.revision().max(state.last);
+        if selection.is_everything() && *page == Page::default() {
+            return Listing {
+                entries: self.whole(&state),
+                revision,
+                remaining: 0,
+                more: false,
+            };
+        }
+        self.take_page(
+            self.candidates(&state, selection, &page.after),
+            selection,
+            page,
+            revision,
+        )
+    }
+
+    /// The objects at a revision within the window.
+    pub fn list_at(
+        &self,
+        revision: i64,
+        selection: &Selection,
+        page: &Page,
+    ) -> Result<Listing, BeyondWindow> {
+        let state = self.state.read();
+        let floor = state.window.floor;
+        if revision < floor {
+            return Err(BeyondWindow { floor });
+        }
+        // The state at `revision` of every object that changed since.
+        let mut earlier: BTreeMap<&str, Option<&Arc<Entry>>> = BTreeMap::new();
+        for event in state.window.after(revision) {
+            if let Some(entry) = event.new.as_ref().or(event.old.as_ref())
+                && *entry.key > *page.after
+            {
+                earlier.entry(&entry.key).or_insert(event.old.as_ref());
+            }
+        }
+        let mut changed = earlier.values().flatten().copied().peekable();
+        let mut unchanged = self
+            .candidates(&state, selection, &page.after)
+            .filter(|entry| !earlier.contains_key(&*entry.key))
+            .peekable();
+        let merged = std::iter::from_fn(|| {
+            let next = changed.next_if(|entry| unchanged.peek().is_none_or(|other| entry.key < other.key));
+            next.or_else(|| unchanged.next())
+        });
+        Ok(self.take_page(merged, selection, page, revision))
+    }
+
+    /// The objects after a key that may be selected, in key order, from the narrowest index.
+    pub(super) fn candidates<'a>(
+        &self,
+        state: &'a State,
+        selection: &Selection,
+        after: &str,
+    ) -> impl Iterator<Item = &'a Arc<Entry>> + use<'a> {
+        let objects = match &selection.node {
+            // The node index lacks unreadable objects.
+            Some(node) if state.unreadable.is_empty() => state.on_node.get(node.as_str()),
+            _ => Some(&state.objects),
+        };
+        let (prefix, most) = match (selection.key(self.namespaced), &selection.namespace) {
+            (Some(key), _) => (key, 1),
+            (None, Some(namespace)) => (format!("{namespace}/"), usize::MAX),
+            (None, None) => (String::new(), usize::MAX),
+        };
+        let from = match after >= prefix.as_str() {
+            true => Bound::Excluded(after),
+            false => Bound::Included(prefix.as_str()),
+        };
+        let range = objects.map(|objects| objects.range::<str, _>((from, Bound::Unbounded)));
+        range
+            .unwrap_or_default()
+            .map(|found| &found.0)
+            .take_while(move |entry| entry.key.starts_with(&prefix))
+            .take(most)
+    }
+
+    fn take_page<'a>(
+        &self,
+        objects: impl Iterator<Item = &'a Arc<Entry>>,
+        selection: &Selection,
+        page: &Page,
+        revision: i64,
+    ) -> Listing {
+        let mut selected = objects.filter(|entry| selection.matches(entry)).peekable();
+        let limit = if page.limit == 0 { usize::MAX } else { page.limit };
+        let entries: Vec<Arc<Entry>> = selected.by_ref().take(limit).cloned().collect();
+        let more = selected.peek().is_some();
+        let mut remaining = 0;
+        if let Some(last) = entries.last().filter(|_| more && selection.is_plain()) {
+            let position = |key: &str| (revision, selection.namespace.clone(), key.to_owned());
+            let known = self.page_counts.lock().get(&position(&page.after)).copied();
+            remaining = known.map_or_else(|| selected.count(), |count| count.saturating_sub(entries.len()));
+            let mut counts = self.page_counts.lock();
+            if counts.len() >= PAGE_COUNTS_MAX {
+                counts.clear();
+            }
+            counts.insert(position(&last.key), remaining);
+        }
+        Listing {
+            entries: Arc::new(entries),
+            revision,
+            remaining,
+            more,
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! A resource's recent changes, from which watches resume and earlier states are listed.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Instant;
+
+use crate::cache::entry::Event;
+use crate::limits::{
+    WINDOW_BYTES_IDLE, WINDOW_BYTES_MAX, WINDOW_DURATION, WINDOW_EVENTS_IDLE, WINDOW_EVENTS_MAX,
+    WINDOW_EVENTS_MIN,
+};
+
+#[derive(Debug, Default)]
+pub struct Window {
+    /// The window holds every change after this revision.
+    pub floor: i64,
+    events: VecDeque<(Instant, Arc<Event>)>,
+    bytes: usize,
+}
+
+impl Window {
+    pub fn starting_at(floor: i64) -> Self {
+        Self {
+            floor,
+            ..Self::default()
+        }
+    }
+
+    pub fn push(&mut self, event: Arc<Event>, now: Instant) {
+        self.bytes += event.weight();
+        self.events.push_back((now, event));
+    }
+
+    /// The changes after a revision, oldest first.
+    pub fn after(&self, revision: i64) -> impl Iterator<Item = &Arc<Event>> {
+        let start = self
+            .events
+            .partition_point(|(_, event)| event.revision <= revision);
+        self.events.range(start..).map(|(_, event)| event)
+    }
+
+    pub fn trim(&mut self, now: Instant) {
+        while self.events.len() > WINDOW_EVENTS_MIN
+            && let Some((arrived, oldest)) = self.events.front()
+        {
+            let (events_max, bytes_max) = match now.duration_since(*arrived) < WINDOW_DURATION {
+                true => (WINDOW_EVENTS_MAX, WINDOW_BYTES_MAX),
+                false => (WINDOW_EVENTS_IDLE, WINDOW_BYTES_IDLE),
+            };
+            if self.events.len() <= events_max && self.bytes <= bytes_max {
+                return;
+            }
+            self.bytes -= oldest.weight();
+            self.floor = oldest.revision;
+            self.events.pop_front();
+        }
+    }
+}
