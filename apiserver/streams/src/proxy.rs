@@ -1,7 +1,7 @@
 //! The proxy subresource: any method, any body, upgrades too; links and redirects are made to point back through the API server.
 
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
-use http::{Request, Response, StatusCode};
+use http::{Method, Request, Response, StatusCode};
 use http_body_util::BodyExt as _;
 use keelson_machinery::Status;
 
@@ -23,7 +23,9 @@ where
 {
     // Without a trailing slash, relative links of the page would miss the proxy's path.
     let bare = target.path_and_query.is_empty() || target.path_and_query.starts_with('?');
-    if bare && !request.uri().path().ends_with('/') {
+    let is_page =
+        matches!(*request.method(), Method::GET | Method::HEAD) && !pipe::is_upgrade(request.headers());
+    if bare && is_page && !request.uri().path().ends_with('/') {
         return Ok(moved_to_directory(&request));
     }
     if bare {

@@ -1,6 +1,7 @@
 //! WebSocket clients: exec and attach translated to SPDY, port-forward unwrapped.
 
 mod exec;
+pub(crate) mod log;
 mod tunnel;
 
 use http::header::{self, HeaderMap, HeaderValue};
@@ -22,16 +23,19 @@ pub(crate) const TUNNELED_PORT_FORWARD: &str = "SPDY/3.1+portforward.k8s.io";
 /// The translated protocols, best first.
 const CHANNEL_PROTOCOLS: [&str; 2] = ["v5.channel.k8s.io", "v4.channel.k8s.io"];
 
+fn is_websocket(headers: &HeaderMap) -> bool {
+    headers
+        .get(header::UPGRADE)
+        .is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"websocket"))
+}
+
 /// What the client offers in `Sec-WebSocket-Protocol`.
 pub(crate) fn offers(headers: &HeaderMap, protocol: &str) -> bool {
-    let websocket = headers
-        .get(header::UPGRADE)
-        .is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"websocket"));
     let offered = headers
         .get_all(header::SEC_WEBSOCKET_PROTOCOL)
         .iter()
         .filter_map(|value| value.to_str().ok());
-    websocket
+    is_websocket(headers)
         && offered
             .flat_map(|value| value.split(','))
             .any(|one| one.trim() == protocol)
@@ -107,6 +111,8 @@ fn switching<B>(request: &Request<B>, protocol: &'static str) -> Result<Response
     headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
     headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
     headers.insert(header::SEC_WEBSOCKET_ACCEPT, accepted);
-    headers.insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(protocol));
+    if !protocol.is_empty() {
+        headers.insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(protocol));
+    }
     Ok(response)
 }

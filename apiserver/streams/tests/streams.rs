@@ -11,7 +11,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use keelson_machinery::Status;
-use keelson_streams::{Backend, Body, Streams, Target, exec, log, port_forward, proxy};
+use keelson_streams::{Backend, Body, Streams, Target, exec, port_forward, proxy, serve_log};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_tungstenite::tungstenite::Message;
@@ -83,7 +83,7 @@ async fn serve(
         }
         Call::PortForward => port_forward(request, target).await,
         Call::Proxy => proxy(request, target, "/proxy").await,
-        Call::Log => log(target).await,
+        Call::Log => serve_log(request, target).await,
     }
 }
 
@@ -328,4 +328,47 @@ async fn logs_stream_and_refusals_are_told() {
     .await;
     let (code, _, body) = fetch(front(Call::Log, kubelet).await, "/x").await;
     assert_eq!((code, body.as_str()), (400, "waiting"));
+}
+
+#[tokio::test]
+async fn streams_logs_over_websocket() {
+    for (protocol, expected) in [("binary.k8s.io", "alive\n"), ("base64.binary.k8s.io", "YWxpdmUK")] {
+        let response = b"HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\nalive\n";
+        let (kubelet, _) =
+            backend(move |_, mut stream| async move { stream.write_all(response).await }).await;
+        let address = front(Call::Log, kubelet).await;
+        let mut request = format!("ws://{address}/log").into_client_request().unwrap();
+        request
+            .headers_mut()
+            .insert("sec-websocket-protocol", protocol.parse().unwrap());
+        let stream = TcpStream::connect(address).await.unwrap();
+        let (socket, _) = tokio_tungstenite::client_async(request, stream).await.unwrap();
+        let messages: Vec<Message> = socket.take(3).map(Result::unwrap).collect().await;
+        assert!(messages[0].is_empty() && messages[2].is_close());
+        assert_eq!(messages[1].to_text().unwrap(), expected);
+    }
+}
+
+#[tokio::test]
+async fn redirects_only_get_and_head_to_the_trailing_slash() {
+    for method in ["GET", "HEAD", "DELETE", "OPTIONS", "PATCH", "POST", "PUT"] {
+        let (pod, _) = backend(move |head, mut stream| async move {
+            assert!(head.starts_with(&format!("{method} / ")), "{head}");
+            stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await
+        })
+        .await;
+        let mut stream = TcpStream::connect(front(Call::Proxy, pod).await).await.unwrap();
+        stream
+            .write_all(format!("{method} /proxy HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes())
+            .await
+            .unwrap();
+        let mut line = [0; 12];
+        stream.read_exact(&mut line).await.unwrap();
+        let expected = if matches!(method, "GET" | "HEAD") {
+            b"301"
+        } else {
+            b"204"
+        };
+        assert_eq!(&line[9..], expected, "{method}");
+    }
 }

@@ -60,7 +60,10 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
             .collect::<Vec<String>>()
     };
     let answer = match target.subresource.as_str() {
-        "log" => keelson_streams::log(onward(location::log(&pod, &container()?, query))?).await?,
+        "log" => {
+            let onward = onward(location::log(&pod, &container()?, query))?;
+            keelson_streams::serve_log(request(api, context), onward).await?
+        }
         "exec" => {
             let streams = location::streams(query)?;
             let path = location::exec(&pod, &container()?, streams, &all("command"));

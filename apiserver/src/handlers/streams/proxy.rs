@@ -75,8 +75,14 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
 
 /// The path up to and including `/proxy`, and what follows, as sent.
 pub(super) fn mount(path: &str) -> (&str, &str) {
-    match path.find("/proxy/") {
-        Some(at) => path.split_at(at + "/proxy".len()),
+    // Counted, not searched: a namespace or an object can be named `proxy`.
+    let segments = if path.starts_with("/api/v1/namespaces/") {
+        7
+    } else {
+        5
+    };
+    match path.match_indices('/').nth(segments) {
+        Some((at, _)) => path.split_at(at),
         None => (path, ""),
     }
 }
@@ -183,6 +189,35 @@ mod tests {
     use super::*;
     use serde_json::json;
     use std::sync::Arc;
+
+    #[test]
+    fn mounts_objects_named_proxy() {
+        for base in [
+            "/api/v1/namespaces/proxy/pods/proxy/proxy",
+            "/api/v1/nodes/proxy/proxy",
+        ] {
+            assert_eq!(mount(base), (base, ""));
+            assert_eq!(mount(&format!("{base}/proxy/x")), (base, "/proxy/x"));
+        }
+    }
+
+    #[test]
+    fn refuses_addresses_of_the_host_and_its_link() {
+        for ip in [
+            "127.0.0.1",
+            "::1",
+            "::ffff:127.0.0.1",
+            "0.0.0.0",
+            "169.254.0.1",
+            "fe80::1",
+            "224.0.0.1",
+            "localhost",
+            "",
+        ] {
+            assert!(!is_proxyable(ip), "{ip}");
+        }
+        assert!(is_proxyable("10.244.0.5"));
+    }
 
     #[test]
     fn names_carry_scheme_and_port() {

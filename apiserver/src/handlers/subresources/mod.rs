@@ -49,7 +49,8 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
         return Err(Status::no_such_path());
     };
     let verb = context.info.verb.clone();
-    if !info.verbs.iter().any(|one| *one == verb) {
+    // A proxy takes every method, also OPTIONS, which has no verb.
+    if target.subresource != "proxy" && !info.verbs.iter().any(|one| *one == verb) {
         return Err(method_not_allowed());
     }
     match (target.subresource.as_str(), verb.as_str()) {
