@@ -6,6 +6,7 @@ use keelson_base::Shutdown;
 
 use super::allocators::Allocators;
 use super::crd::Followed;
+use super::effects::Batches;
 use super::reader::CacheReader;
 use super::{Hub, Registry, traits};
 use crate::cache::Progress;
@@ -28,6 +29,7 @@ pub struct Backend {
     pub followed: Followed,
     pub reader: Arc<CacheReader>,
     pub allocators: Allocators,
+    pub batches: Batches,
     pub webhooks: webhook::Clients,
     pub metrics: Metrics,
     pub lifecycle: LifecycleOptions,

@@ -14,7 +14,7 @@ use crate::storage::keys;
 const MANAGER: &str = "kube-apiserver";
 
 impl Backend {
-    fn own(&self, resource: &GroupResource) -> Result<&Served, Status> {
+    pub(super) fn own(&self, resource: &GroupResource) -> Result<&Served, Status> {
         self.registry
             .cached(resource)
             .map(|served| &**served)

@@ -9,6 +9,7 @@ mod backend;
 pub mod changes;
 pub mod convert;
 pub mod crd;
+pub mod effects;
 pub mod hooks;
 pub mod internal;
 pub mod metadata;

@@ -56,6 +56,7 @@ pub fn backend(options: &Options, shutdown: &Shutdown) -> anyhow::Result<Backend
         progress,
         feed,
         registry,
+        batches: Default::default(),
         followed: crd::Followed::default(),
         reader,
         webhooks: webhook::Clients::new(services),

@@ -2,7 +2,7 @@
 
 use keelson_admission::Operation;
 use keelson_kinds::eviction::{self, Decision};
-use keelson_machinery::{GroupResource, GroupVersionKind, ObjectReader, Status, Value, meta};
+use keelson_machinery::{GroupResource, GroupVersionKind, ObjectReader, Status, Value};
 use keelson_schema::types;
 
 use super::binding::success;
@@ -10,9 +10,9 @@ use crate::handlers::Api;
 use crate::handlers::verbs::admit::Write;
 use crate::handlers::verbs::delete_options::DeleteOptions;
 use crate::handlers::verbs::{Target, decode, delete, rules};
-use crate::registry::transaction::{Outcome, Transaction};
+use crate::registry::effects;
 use crate::request::context::Context;
-use crate::storage::keys;
+
 use crate::wire::Response;
 
 const EVICTION: GroupVersionKind = GroupVersionKind::new("policy", "v1", "Eviction");
@@ -59,7 +59,7 @@ async fn spend(api: &Api, context: &Context, target: &Target, dry_run: bool) -> 
             Decision::Delete => return Ok(()),
             Decision::Spend(_) if dry_run => return Ok(()),
             Decision::Spend(budget) => {
-                if store(api, budget).await? {
+                if effects::update_status(api, &BUDGETS, &budget).await? {
                     return Ok(());
                 }
                 api.progress.wait_current().await?;
@@ -70,19 +70,4 @@ async fn spend(api: &Api, context: &Context, target: &Target, dry_run: bool) -> 
         "Cannot evict pod as its PodDisruptionBudget keeps changing.",
         10,
     ))
-}
-
-/// `false`: the budget changed meanwhile.
-async fn store(api: &Api, budget: Value) -> Result<bool, Status> {
-    let served = api
-        .registry
-        .cached(&BUDGETS)
-        .ok_or_else(|| Status::internal("poddisruptionbudgets are not served"))?;
-    let key = keys::local(meta::namespace(&budget), meta::name(&budget));
-    let mut transaction = Transaction::begin(api, &served.hub, key);
-    let version = meta::resource_version(&budget);
-    let same = transaction
-        .current()
-        .is_some_and(|current| current.revision.to_string() == version);
-    Ok(same && transaction.commit(Outcome::Put(budget)).await?.is_some())
 }

@@ -3,21 +3,30 @@
 
 use std::time::Instant;
 
-use keelson_admission::{AdmissionAttributes, Effect, Operation};
+use keelson_admission::{AdmissionAttributes, Operation};
 use keelson_auth::authz::rbac::escalation;
-use keelson_machinery::{GroupVersionKind, Status, Value, meta};
+use keelson_machinery::{GroupResource, GroupVersionKind, Status, Value};
 
 use super::{Target, rules};
 use crate::handlers::Api;
 use crate::handlers::admission;
 use crate::metrics::Step;
-use crate::registry::transaction::{Outcome, Transaction};
+use crate::registry::effects;
 use crate::request;
 use crate::request::context::Context;
-use crate::storage::keys;
 
-/// How often the plugins are asked again because something they decided on had changed.
-const EFFECT_ATTEMPTS: usize = 5;
+const REGISTRATION: &str = "admissionregistration.k8s.io";
+/// Resources whose objects restrict writes.
+const POLICIES: &[GroupResource] = &[
+    GroupResource::new("", "limitranges"),
+    GroupResource::new("", "resourcequotas"),
+    GroupResource::new(REGISTRATION, "mutatingadmissionpolicies"),
+    GroupResource::new(REGISTRATION, "mutatingadmissionpolicybindings"),
+    GroupResource::new(REGISTRATION, "mutatingwebhookconfigurations"),
+    GroupResource::new(REGISTRATION, "validatingadmissionpolicies"),
+    GroupResource::new(REGISTRATION, "validatingadmissionpolicybindings"),
+    GroupResource::new(REGISTRATION, "validatingwebhookconfigurations"),
+];
 
 /// A write, as the plugins see it.
 pub struct Write<'a> {
@@ -72,16 +81,19 @@ impl<'a> Write<'a> {
     }
 
     async fn change(&self, api: &Api, context: &mut Context, object: &mut Value) -> Result<(), Status> {
+        self.check_policies(api)?;
         let early = {
             let attributes = self.attributes(api, context);
             api.admission.early_effects(&attributes, object, &*api.reader)?
         };
         if !self.dry_run {
-            run_all(api, early).await?;
+            for effect in early {
+                effects::execute(api, effect).await?;
+            }
         }
         {
             let attributes = self.attributes(api, context);
-            api.admission.mutate(&attributes, object, &*api.reader)?;
+            retry_if_stale(api, || api.admission.mutate(&attributes, object, &*api.reader)).await?;
         }
         admission::mutate(api, context, self, object).await
     }
@@ -103,64 +115,47 @@ impl<'a> Write<'a> {
         }
         let warnings = {
             let attributes = self.attributes(api, context);
-            api.admission.validate(&attributes, object, &*api.reader)?
+            retry_if_stale(api, || api.admission.validate(&attributes, object, &*api.reader)).await?
         };
         for warning in warnings {
             context.warn(warning);
         }
         admission::validate(api, context, self, object).await?;
-        for _ in 0..EFFECT_ATTEMPTS {
-            let effects = {
-                let attributes = self.attributes(api, context);
-                api.admission.charge(&attributes, object, &*api.reader)?
-            };
-            if self.dry_run || run_all(api, effects).await? {
-                return Ok(());
-            }
-            api.progress.wait_current().await?;
+        let attributes = self.attributes(api, context);
+        let effects = api.admission.charge(&attributes, object, &*api.reader)?;
+        if self.dry_run || effects.is_empty() {
+            return Ok(());
         }
-        Err(Status::internal(
-            "admission: what was decided on keeps changing, please try again",
-        ))
+        api.batches
+            .commit(api, &self.target.namespace, |reader| {
+                api.admission.charge(&attributes, object, reader)
+            })
+            .await
+    }
+
+    /// Fails closed while an object that could deny this write is unreadable.
+    fn check_policies(&self, api: &Api) -> Result<(), Status> {
+        POLICIES
+            .iter()
+            .try_for_each(|resource| api.reader.check(resource, Some(&self.target.namespace)))
     }
 }
 
-/// `false`: something changed meanwhile.
-async fn run_all(api: &Api, effects: Vec<Effect>) -> Result<bool, Status> {
-    for effect in effects {
-        let done = match effect {
-            Effect::Create { resource, object } => {
-                api.create_own(&resource, object).await?;
-                true
-            }
-            Effect::UpdateStatus { resource, object } => update_status(api, &resource, object).await?,
-        };
-        if !done {
-            return Ok(false);
-        }
-    }
-    Ok(true)
-}
-
-async fn update_status(
+/// Runs the plugins again after a refusal if the cache was behind the store: the namespace, service account or class that the plugins missed may
+/// just have been created through another server.
+async fn retry_if_stale<T>(
     api: &Api,
-    resource: &keelson_machinery::GroupResource,
-    object: Value,
-) -> Result<bool, Status> {
-    let served = api
-        .registry
-        .cached(resource)
-        .ok_or_else(|| Status::internal(format!("admission writes {resource}, which is not served")))?;
-    let key = keys::local(meta::namespace(&object), meta::name(&object));
-    let mut transaction = Transaction::begin(api, &served.hub, key);
-    let version = meta::resource_version(&object);
-    let Some(current) = transaction.current() else {
-        return Ok(false);
+    mut run_plugins: impl FnMut() -> Result<T, Status>,
+) -> Result<T, Status> {
+    let revision = api.progress.revision();
+    let refusal = match run_plugins() {
+        Err(status) if matches!(status.code, 403 | 404) => status,
+        outcome => return outcome,
     };
-    if current.revision.to_string() != version {
-        return Ok(false);
+    api.progress.wait_current().await?;
+    if api.progress.revision() == revision {
+        Err(refusal)
+    } else {
+        run_plugins()
     }
-    let mut value = Value::clone(&current.value);
-    value["status"] = object["status"].clone();
-    Ok(transaction.commit(Outcome::Put(value)).await?.is_some())
 }
