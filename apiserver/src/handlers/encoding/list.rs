@@ -161,11 +161,11 @@ fn in_yaml(
     }))
 }
 
-/// Appends one item: typed lists' items carry no type of their own.
+/// Appends one item: only those of custom resources carry `kind` and `apiVersion`.
 fn write_item(served: &Served, entry: &Entry, out: &mut Rope) {
     let head = served.head.as_bytes();
     if served.conversion.is_none() {
-        let has_head = entry.text.front().starts_with(head);
+        let has_head = served.def.custom.is_none() && entry.text.front().starts_with(head);
         if has_head {
             out.put(b"{");
         }

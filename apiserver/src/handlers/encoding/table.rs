@@ -97,18 +97,18 @@ fn write_object(view: View, out: &mut Rope, partial: impl FnOnce(&mut Rope), who
 pub fn of_one(served: &Served, cached: &Bytes, view: View) -> Bytes {
     let value: Value = serde_json::from_slice(cached).unwrap_or(Value::Null);
     let cells = served.kind.cells(&value, view.now);
-    one(served.kind.columns(), &cells, cached, view, || {
+    one(Some(served.kind.columns()), &cells, cached, view, || {
         object::versioned(served, cached)
     })
 }
 
 /// A table of one object of no stored resource: a Scale.
 pub fn of_value(columns: &[Column], cells: &[Value], json: &Bytes, view: View) -> Bytes {
-    one(columns, cells, json, view, || json.clone())
+    one(Some(columns), cells, json, view, || json.clone())
 }
 
 fn one(
-    columns: &[Column],
+    columns: Option<&[Column]>,
     cells: &[Value],
     json: &Bytes,
     view: View,
@@ -118,7 +118,7 @@ fn one(
     let revision = member(own_metadata, 0, "resourceVersion").map_or("\"\"".into(), |range| {
         String::from_utf8_lossy(&own_metadata[range])
     });
-    let mut out = open(Some(columns), &revision);
+    let mut out = open(columns, &revision);
     out.put(b"{\"cells\":[");
     write_cells(cells, &mut out);
     write_object(
@@ -146,7 +146,21 @@ fn open(columns: Option<&[Column]>, revision: &str) -> Rope {
     Bytes::from(head_of(columns, &meta)).into()
 }
 
-/// A table without rows: a bookmark.
+/// A bookmark: one row for an empty object, whose metadata carry the revision and the end of the initial events.
+pub fn of_bookmark(served: &Served, empty: &Bytes, view: View, with_columns: bool) -> Bytes {
+    let cells = served
+        .kind
+        .cells(&serde_json::from_slice(empty).unwrap_or_default(), view.now);
+    one(
+        with_columns.then(|| served.kind.columns()),
+        &cells,
+        empty,
+        view,
+        || empty.clone(),
+    )
+}
+
+/// A table without rows.
 pub fn bookmark(served: &Served, metadata: &str) -> Bytes {
     format!("{}{FOOT}", head(served, metadata, false)).into()
 }

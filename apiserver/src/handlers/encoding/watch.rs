@@ -111,10 +111,11 @@ impl Framer {
             false => "",
         };
         let meta = format!(r#"{{"resourceVersion":"{revision}"{annotations}}}"#);
+        let empty: Bytes = format!("{}\"metadata\":{meta}}}", served.head).into();
         let json: Bytes = match self.form.shape {
-            Shape::Whole => format!("{}\"metadata\":{meta}}}", served.head).into(),
+            Shape::Whole => empty,
             Shape::Metadata => metadata::partial(format!(r#"{{"metadata":{meta}}}"#).as_bytes()),
-            Shape::Table => table::bookmark(served, &format!(r#"{{"resourceVersion":"{revision}"}}"#)),
+            Shape::Table => table::of_bookmark(served, &empty, self.view, !self.columns_sent),
         };
         self.wrap("BOOKMARK", &json)
     }
