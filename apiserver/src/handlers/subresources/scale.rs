@@ -3,15 +3,16 @@
 use http::StatusCode;
 use keelson_admission::Operation;
 use keelson_kinds::scale;
-use keelson_machinery::{GroupVersionKind, Status, Value};
+use keelson_machinery::{GroupVersionKind, Status, Value, meta, yaml};
 use keelson_schema::{decode as schema_decode, types};
+use serde_json::json;
 
 use crate::handlers::Api;
 use crate::handlers::encoding::object::{plain_json, respond_json};
 use crate::handlers::encoding::{metadata, table};
 use crate::handlers::verbs::admit::Write;
 use crate::handlers::verbs::update::{Change, Managed};
-use crate::handlers::verbs::{Target, decode, get, method_not_allowed, patch, rules};
+use crate::handlers::verbs::{Target, decode, get, method_not_allowed, owners, patch, rules};
 use crate::registry::hooks::Reservation;
 use crate::registry::transaction::{Current, Outcome, Transaction};
 use crate::request::context::Context;
@@ -78,7 +79,7 @@ async fn write(api: &Api, context: &mut Context, target: &Target) -> Result<Resp
                 };
                 match wanted {
                     Err(status) => Err(status),
-                    Ok(wanted) => decide(api, context, target, current, wanted, dry_run).await,
+                    Ok(wanted) => decide(api, context, target, current, wanted, &sent, dry_run).await,
                 }
             }
         };
@@ -105,13 +106,25 @@ async fn decide(
     target: &Target,
     current: &Current,
     mut wanted: Value,
+    sent: &Sent,
     dry_run: bool,
 ) -> Result<(Outcome, Reservation), Status> {
     let old = target.served.kind.scale_of(&current.value);
     let mut write = Write::new(target, Operation::Update, Some(&old), dry_run);
     write.kind = SCALE;
     write.mutate(api, context, &mut wanted).await?;
-    let new = checked(target, &current.value, &wanted)?;
+    let mut new = checked(target, &current.value, &wanted)?;
+    match sent {
+        Sent::Patch(body)
+            if context
+                .header("content-type")
+                .starts_with("application/apply-patch") =>
+        {
+            let fields = applied_fields(api, context, target, &current.value, body).await?;
+            meta::set(&mut new, "managedFields", fields);
+        }
+        _ => owners::updated(api, context, target, &current.value, &mut new).await?,
+    }
     write.validate(api, context, &wanted).await?;
     let own = Target {
         subresource: String::new(),
@@ -119,7 +132,7 @@ async fn decide(
     };
     let change = Change {
         target: &own,
-        managed: Managed::Update,
+        managed: Managed::Done,
         dry_run,
         admitted: true,
     };
@@ -147,4 +160,23 @@ fn checked(target: &Target, object: &Value, wanted: &Value) -> Result<Value, Sta
         return Err(Status::invalid(&SCALE.group_kind(), &target.name, &errors));
     }
     Ok(target.served.kind.apply_scale(object, wanted))
+}
+
+/// The parent's managedFields after an apply of a Scale, which claims the parent's replicas field.
+async fn applied_fields(
+    api: &Api,
+    context: &Context,
+    target: &Target,
+    live: &Value,
+    body: &[u8],
+) -> Result<Value, Status> {
+    let scale = yaml::document(body).map_err(|error| Status::bad_request(error.to_string()))?;
+    let mut config =
+        json!({"apiVersion": live["apiVersion"], "kind": live["kind"], "metadata": {"name": target.name}});
+    if !scale["spec"]["replicas"].is_null() {
+        config = target.served.kind.apply_scale(&config, &scale);
+    }
+    let force = context.query.flag("force").unwrap_or(false);
+    let applied = owners::applied(api, context, target, Some(live), &config, force).await?;
+    Ok(applied["metadata"]["managedFields"].clone())
 }

@@ -13,7 +13,7 @@ pub mod delete_options;
 pub mod get;
 pub mod list;
 pub mod list_options;
-mod owners;
+pub(super) mod owners;
 pub mod patch;
 mod privileged;
 pub mod rules;

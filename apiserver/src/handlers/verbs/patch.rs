@@ -317,9 +317,13 @@ pub fn plain(
     body: &[u8],
     def: &keelson_schema::types::TypeDef,
 ) -> Result<Value, Status> {
-    let body: Value = serde_json::from_slice(body)
-        .map_err(|error| Status::bad_request(format!("error decoding patch: {error}")))?;
-    match Form::of(context.header("content-type"), target.served.def.custom.is_some())? {
+    let form = Form::of(context.header("content-type"), target.served.def.custom.is_some())?;
+    let body = match form {
+        Form::Apply => yaml::to_value(body),
+        _ => serde_json::from_slice(body).map_err(|error| error.to_string()),
+    };
+    let body = body.map_err(|error| Status::bad_request(format!("error decoding patch: {error}")))?;
+    match form {
         Form::Json => patch::json_patch(original, &body),
         Form::Strategic => patch::strategic_merge(original, &body, def),
         Form::Merge | Form::Apply => patch::merge_patch(original, &body),
