@@ -38,15 +38,22 @@ pub async fn run(
 ) -> Result<Done, Status> {
     let served = &target.served;
     rules::place(&mut value, target)?;
-    if !meta::resource_version(&value).is_empty() {
-        return Err(Status::internal(
-            "resourceVersion should not be set on objects to be created",
-        ));
-    }
+
     if let Some(conversion) = &served.conversion {
         (conversion.to_hub)(&mut value);
     }
     served.kind.set_defaults(&mut value);
+    from_defaulted(api, context, target, value).await
+}
+
+/// Creates an object that is already converted and defaulted.
+pub(super) async fn from_defaulted(
+    api: &Api,
+    context: &mut Context,
+    target: &Target,
+    mut value: Value,
+) -> Result<Done, Status> {
+    let served = &target.served;
     let now = time::format_rfc3339(context.now);
     let manager = context.field_manager();
     managed::update(None, &mut value, &served.hub.def, &manager, "", &now);
@@ -102,20 +109,28 @@ async fn attempt_once(
     // A webhook may have moved it, where nobody has looked whether the user may write.
     rules::place(&mut object, target)?;
     rules::fill_metadata(&mut object, context.now, &uuid::Uuid::new_v4().to_string());
-    served.kind.prepare_create(&mut object);
+
     let hooks = hooks::of(&served.hub);
-    hooks.prepare(api, &mut object, None, &context.user)?;
+    hooks.prepare(api, &mut object, None, &context.user, &|new| {
+        served.kind.prepare_create(new)
+    })?;
     check(api, context, target, &mut object)?;
     let reservation = hooks.reserve(api, &mut object, None, dry_run).await?;
     if let Err(status) = write.validate(api, context, &object).await {
         reservation.release(api).await;
         return Err(status);
     }
-    match dry_run {
-        // Nothing was taken for it.
-        true => Ok(show(served, &mut object)),
-        false => store(api, target, object, reservation).await,
+    if dry_run {
+        return simulate(api, target, object).await;
     }
+    // Upstream checks this last, and only for POST.
+    let version = meta::resource_version(&object).parse::<u64>();
+    if context.info.verb == "create" && version.is_ok_and(|version| version != 0) {
+        reservation.release(api).await;
+        let message = "resourceVersion should not be set on objects to be created";
+        return Err(Status::new(500, "", message, Value::Null));
+    }
+    store(api, target, object, reservation).await
 }
 
 /// The kind's rules.
@@ -139,12 +154,34 @@ fn check(api: &Api, context: &mut Context, target: &Target, object: &mut Value) 
     Ok(())
 }
 
-fn show(served: &crate::registry::Served, object: &mut Value) -> Done {
-    Done {
-        json: encoded(object, &served.hub),
+/// A dry run fails for an existing name, as the write would.
+async fn simulate(api: &Api, target: &Target, mut object: Value) -> Result<Done, Status> {
+    let hub = &target.served.hub;
+    api.progress.wait_current().await?;
+    if let Some(existing) = hub
+        .cache
+        .get(&keys::local(meta::namespace(&object), meta::name(&object)))
+    {
+        return Err(already_exists(
+            target,
+            meta::name(&object),
+            Some(&existing.value()),
+        ));
+    }
+    hub.kind.set_defaults(&mut object);
+    Ok(Done {
+        json: encoded(&mut object, hub),
         created: true,
         removed: false,
+    })
+}
+
+fn already_exists(target: &Target, name: &str, existing: Option<&Value>) -> Status {
+    let mut status = Status::already_exists(&target.served.group_resource(), name);
+    if existing.and_then(meta::deletion_timestamp).is_some() {
+        status.message.insert_str(0, "object is being deleted: ");
     }
+    status
 }
 
 async fn store(api: &Api, target: &Target, object: Value, reservation: Reservation) -> Result<Done, Status> {
@@ -159,6 +196,10 @@ async fn store(api: &Api, target: &Target, object: Value, reservation: Reservati
     let decided = (Outcome::Put(object), reservation);
     match transaction.commit_reserved(decided).await? {
         Some(done) => Ok(done),
-        None => Err(Status::already_exists(&target.served.group_resource(), &name)),
+        None => Err(already_exists(
+            target,
+            &name,
+            transaction.current().map(|current| &*current.value),
+        )),
     }
 }

@@ -29,8 +29,14 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
         let decided = match transaction.current() {
             None if served.kind.create_on_update() && target.subresource.is_empty() => {
                 if !transaction.reconsider().await? {
-                    let done = create::run(api, context, target, value).await?;
-                    return respond(target, &done);
+                    refuse_uid(api, target, &value)?;
+                    match create::from_defaulted(api, context, target, value.clone()).await {
+                        // Another request created it first: update that object.
+                        Err(status) if status.reason == "AlreadyExists" => {
+                            transaction = Transaction::begin(api, &served.hub, target.key());
+                        }
+                        outcome => return respond(target, &outcome?),
+                    }
                 }
                 continue;
             }
@@ -58,6 +64,24 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
             }
         }
     }
+}
+
+/// A UID in the body is a precondition, which an absent object cannot meet.
+fn refuse_uid(api: &Api, target: &Target, value: &Value) -> Result<(), Status> {
+    let uid = meta::uid(value);
+    if uid.is_empty() {
+        return Ok(());
+    }
+    let key = api.keys.resource(&target.served.info) + &target.key();
+    let why = format!(
+        "StorageError: invalid object, Code: 4, Key: {key}, ResourceVersion: 0, AdditionalErrorMsg: \
+         Precondition failed: UID in precondition: {uid}, UID in object meta: "
+    );
+    Err(Status::conflict(
+        &target.served.group_resource(),
+        &target.name,
+        &why,
+    ))
 }
 
 pub fn respond(target: &Target, done: &Done) -> Result<Response, Status> {
@@ -111,8 +135,8 @@ impl Change<'_> {
         let hooks = hooks::of(&served.hub);
         match target.subresource.is_empty() {
             true => {
-                served.kind.prepare_update(&mut new, old);
-                hooks.prepare(api, &mut new, Some(old), &context.user)?;
+                let strategy = |new: &mut Value| served.kind.prepare_update(new, old);
+                hooks.prepare(api, &mut new, Some(old), &context.user, &strategy)?;
             }
             false => {
                 let part = self.subresource()?;

@@ -124,7 +124,7 @@ impl ClusterIps {
         if !ranges.iter().any(|range| range.contains(&address)) {
             let listed: Vec<String> = ranges.iter().map(ToString::to_string).collect();
             return fail(format!(
-                "the provided network does not match the current range {}",
+                "the provided IP ({ip}) is not in the valid range. The range of valid IPs is {}",
                 listed.join(",")
             ));
         }

@@ -197,9 +197,7 @@ fn needs_ips(spec: &Value) -> bool {
 }
 
 fn needs_ports(spec: &Value) -> bool {
-    spec["type"] == "NodePort"
-        || (spec["type"] == "LoadBalancer" && spec["allocateLoadBalancerNodePorts"] != false)
-        || needs_health_check(spec)
+    spec["type"] == "NodePort" || spec["type"] == "LoadBalancer"
 }
 
 fn needs_health_check(spec: &Value) -> bool {

@@ -211,13 +211,13 @@ impl NodePorts {
             taken.push(port);
             Ok(port)
         };
-        let none = Vec::new();
-        let count = spec["ports"].as_array().unwrap_or(&none).len();
+        let count = spec["ports"].as_array().map_or(0, Vec::len);
         // What was asked for goes first, so that no random choice is in its way.
         for asked in [true, false] {
-            for index in (0..count).filter(|_| takes_ports) {
+            for index in (0..count).filter(|_| takes_ports || asked) {
                 let wanted = node_port(&spec["ports"][index]);
                 if (wanted != 0) == asked {
+                    let wanted = if asked { wanted } else { shared_port(spec, index) };
                     spec["ports"][index]["nodePort"] = take(bitmap, wanted, index)?.into();
                 }
             }
@@ -260,6 +260,19 @@ fn node_port(port: &Value) -> u16 {
     port["nodePort"]
         .as_u64()
         .and_then(|port| u16::try_from(port).ok())
+        .unwrap_or(0)
+}
+
+/// The node port that another protocol of the same port already has, or 0.
+fn shared_port(spec: &Value, index: usize) -> u16 {
+    let ports = || spec["ports"].as_array().into_iter().flatten();
+    let own = &spec["ports"][index];
+    let is_free =
+        |number: &u16| !ports().any(|port| port["protocol"] == own["protocol"] && node_port(port) == *number);
+    ports()
+        .filter(|port| port["port"] == own["port"])
+        .map(node_port)
+        .find(is_free)
         .unwrap_or(0)
 }
 

@@ -15,7 +15,9 @@ impl Hooks for CertificateRequest {
         new: &mut Value,
         old: Option<&Value>,
         user: &UserInfo,
+        strategy: &dyn Fn(&mut Value),
     ) -> Result<(), Status> {
+        strategy(new);
         if old.is_none()
             && let Some(spec) = new.get_mut("spec").and_then(Value::as_object_mut)
         {

@@ -3,6 +3,7 @@
 //! Pure rules belong in `keelson-kinds`. To add hooks for a kind, add a file here and a row to `TABLE`.
 
 mod certificate_request;
+mod ip_families;
 mod service;
 
 use futures::future::BoxFuture;
@@ -28,14 +29,16 @@ pub fn of(hub: &Hub) -> &'static dyn Hooks {
 
 /// Every hook does nothing by default. `old` is `None` for a create.
 pub trait Hooks: Sync {
-    /// Completes the object before it is validated.
+    /// Completes the object before validation. Must call `strategy`, the kind's own preparation.
     fn prepare(
         &self,
         _backend: &Backend,
-        _new: &mut Value,
+        new: &mut Value,
         _old: Option<&Value>,
         _user: &UserInfo,
+        strategy: &dyn Fn(&mut Value),
     ) -> Result<(), Status> {
+        strategy(new);
         Ok(())
     }
 

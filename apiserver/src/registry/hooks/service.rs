@@ -1,15 +1,34 @@
 //! A Service holds cluster IPs and node ports from its creation to its deletion.
 
 use futures::future::BoxFuture;
-use keelson_machinery::{Status, Value};
+use keelson_auth::UserInfo;
+use keelson_machinery::{GroupKind, Status, Value, meta};
 
-use super::{Hooks, Pending, Reservation};
+use super::{Hooks, Pending, Reservation, ip_families};
 use crate::registry::Backend;
 use crate::registry::allocators::{self, Held};
 
 pub struct Service;
 
 impl Hooks for Service {
+    fn prepare(
+        &self,
+        backend: &Backend,
+        new: &mut Value,
+        old: Option<&Value>,
+        _: &UserInfo,
+        strategy: &dyn Fn(&mut Value),
+    ) -> Result<(), Status> {
+        // The strategy fills in families without knowing the cluster's ranges.
+        let requested = new["spec"]["ipFamilies"].clone();
+        strategy(new);
+        let ranges = backend.allocators.ips.ranges().iter();
+        let configured: Vec<_> = ranges.map(|range| ip_families::of(range.addr())).collect();
+        let old = old.map_or(&Value::Null, |old| &old["spec"]);
+        ip_families::assign(&mut new["spec"], &requested, old, &configured)
+            .map_err(|errors| Status::invalid(&GroupKind::new("", "Service"), meta::name(new), &errors))
+    }
+
     fn reserve<'a>(
         &self,
         backend: &'a Backend,

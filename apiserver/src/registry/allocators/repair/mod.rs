@@ -44,7 +44,7 @@ impl Repair {
     /// # Errors
     /// What keeps the store from being read or written.
     pub async fn pass(&mut self, backend: &Backend) -> Result<(), Status> {
-        if let Err(error) = backend.reader.check(&GroupResource::new("", "services"), None) {
+        if let Err(error) = backend.reader.check(&SERVICES, None) {
             // The addresses and ports of an unreadable Service would look leaked.
             tracing::warn!(%error, "skipping the repair of cluster IPs and node ports");
             return Ok(());

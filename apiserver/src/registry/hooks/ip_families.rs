@@ -1,0 +1,124 @@
+//! Chooses a Service's IP families from its policy and the families of `--service-cluster-ip-range`.
+
+use std::net::IpAddr;
+
+use keelson_machinery::{FieldErrors, Path, Value};
+
+const BOTH: [&str; 2] = ["IPv4", "IPv6"];
+
+pub fn of(address: IpAddr) -> &'static str {
+    BOTH[usize::from(address.is_ipv6())]
+}
+
+/// Sets `ipFamilies`. `requested` is that field as the client sent it; `old` is null for a create; `configured` starts with
+/// the primary family. Malformed values are left to validation.
+pub fn assign(
+    spec: &mut Value,
+    requested: &Value,
+    old: &Value,
+    configured: &[&str],
+) -> Result<(), FieldErrors> {
+    // An existing Service keeps its families when the cluster's change.
+    let is_unchanged = ["ipFamilyPolicy", "ipFamilies", "clusterIPs"]
+        .iter()
+        .all(|field| spec[field] == old[field]);
+    let is_malformed = items(requested)
+        .iter()
+        .any(|family| !BOTH.iter().any(|known| family == known));
+    if spec["type"] == "ExternalName" || is_unchanged || is_malformed {
+        return Ok(());
+    }
+    spec["ipFamilies"] = match items(requested) {
+        [] => items(&old["ipFamilies"]),
+        given => given,
+    }
+    .into();
+    let mut errors = apply_policy(spec, old);
+    let mut families = items(&spec["ipFamilies"]).to_vec();
+    for (index, ip) in items(&spec["clusterIPs"]).iter().enumerate().skip(families.len()) {
+        let Some(family) = ip.as_str().and_then(|ip| ip.parse().ok()).map(of) else {
+            break;
+        };
+        if !configured.contains(&family) {
+            errors.invalid(
+                &path("clusterIPs").index(index),
+                spec["clusterIPs"].clone(),
+                format!("{family} is not configured on this cluster"),
+            );
+        }
+        families.push(family.into());
+    }
+    if !errors.is_empty() {
+        return Err(errors);
+    }
+    // A headless Service without a selector needs no address, so it can have any family.
+    let has_selector = spec["selector"]
+        .as_object()
+        .is_some_and(|labels| !labels.is_empty());
+    let available = if spec["clusterIP"] == "None" && !has_selector {
+        &BOTH
+    } else {
+        configured
+    };
+    if spec["ipFamilyPolicy"] == "RequireDualStack" && available.len() < 2 {
+        errors.invalid(
+            &path("ipFamilyPolicy"),
+            "RequireDualStack",
+            "this cluster is not configured for dual-stack services",
+        );
+    }
+    for (index, family) in families.iter().enumerate() {
+        if !available.iter().any(|known| family == known) {
+            errors.invalid(
+                &path("ipFamilies").index(index),
+                family.clone(),
+                "not configured on this cluster",
+            );
+        }
+    }
+    let wanted = if spec["ipFamilyPolicy"] == "SingleStack" {
+        1
+    } else {
+        2
+    };
+    for family in configured.iter().chain(available).copied().map(Value::from) {
+        if families.len() < wanted && !families.contains(&family) {
+            families.push(family);
+        }
+    }
+    spec["ipFamilies"] = families.into();
+    if errors.is_empty() { Ok(()) } else { Err(errors) }
+}
+
+/// A change to `SingleStack` releases the secondary address and family; nothing else may.
+fn apply_policy(spec: &mut Value, old: &Value) -> FieldErrors {
+    let (mut errors, policy) = (FieldErrors::default(), spec["ipFamilyPolicy"].clone());
+    for (field, one, many) in [
+        ("clusterIPs", "cluster IP", "cluster IPs"),
+        ("ipFamilies", "IP family", "IP families"),
+    ] {
+        let problem = match (policy == "SingleStack", items(&spec[field]).len()) {
+            (true, 2) if spec[field] == old[field] => {
+                spec[field] = items(&old[field])[..1].into();
+                continue;
+            }
+            (true, 2) => {
+                format!("must be 'RequireDualStack' or 'PreferDualStack' when multiple {many} are specified")
+            }
+            (false, 1) if items(&old[field]).len() == 2 => {
+                format!("must be 'SingleStack' to release the secondary {one}")
+            }
+            _ => continue,
+        };
+        errors.invalid(&path("ipFamilyPolicy"), policy.clone(), problem);
+    }
+    errors
+}
+
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
+}
+
+fn path(field: &str) -> Path {
+    Path::new("spec").child(field)
+}
