@@ -226,6 +226,13 @@ impl Server {
 
     /// A server with flags of its own.
     pub async fn start_with(store: &Store, advertised: &str, flags: &[String]) -> Self {
+        let server = Self::spawn(store, advertised, flags).await;
+        server.client().await.wait_ready().await;
+        server
+    }
+
+    /// Does not wait for readiness.
+    pub async fn spawn(store: &Store, advertised: &str, flags: &[String]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -238,15 +245,13 @@ impl Server {
                 .await
                 .unwrap();
         });
-        let server = Self {
+        Self {
             address,
             shutdown,
             running: Some(running),
             dir,
             keys: None,
-        };
-        server.client().await.wait_ready().await;
-        server
+        }
     }
 
     /// A connection of its own.

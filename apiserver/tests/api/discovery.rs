@@ -205,9 +205,7 @@ fn check_nothing_more(documents: &[Value; 2], rows: &[Row]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_stable_resource_is_discovered_as_upstream_says_it() {
-    let Some(spec) = specification::directory() else {
-        return;
-    };
+    let spec = specification::tables();
     let store = Store::start().await;
     let server = Server::start(&store).await;
     let client = server.client().await;

@@ -73,10 +73,9 @@ fn without_version(mut object: Value) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs upstream's fixtures"]
 async fn a_store_filled_by_upstream_is_taken_over() {
-    let Some(spec) = specification::directory() else {
-        return;
-    };
+    let spec = specification::external();
     let store = Store::start().await;
     let mut all = Vec::new();
     for info in resources::all()
@@ -225,9 +224,7 @@ async fn old_stored_forms_are_read_with_todays_defaults() {
 /// Every kind's objects lie where upstream looks for them, in the version it stores.
 #[tokio::test(flavor = "multi_thread")]
 async fn objects_lie_where_upstream_looks_for_them() {
-    let Some(spec) = specification::directory() else {
-        return;
-    };
+    let spec = specification::tables();
     let store = Store::start().await;
     let server = Server::start(&store).await;
     let client = server.client().await;
