@@ -1,8 +1,7 @@
-//! What this build is: the answer at `/version` and the labels of `kubernetes_build_info`.
+//! Build information for `/version` and `kubernetes_build_info`.
 //!
-//! Commit, state of the tree and date are those of the environment at build time (`KEELSON_GIT_COMMIT`,
-//! `KEELSON_GIT_TREE_STATE`, `KEELSON_BUILD_DATE`); `deploy/up.sh` gives them where it builds a git tree. Without them
-//! stands what upstream has in their place. The date is the commit's, so that a build can be repeated.
+//! It comes from `KEELSON_GIT_COMMIT`, `KEELSON_GIT_TREE_STATE` and `KEELSON_BUILD_DATE` at build time, with upstream's
+//! placeholders as defaults. The date is the commit's, which keeps builds reproducible.
 
 use keelson_base::version::FULL;
 use keelson_machinery::Value;

@@ -1,4 +1,4 @@
-//! Every bound of the API server, with why it is what it is.
+//! The API server's limits and timeouts, with their reasons.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The server's own tasks, which run for as long as it does.
+//! Restarts background tasks after a panic.
 
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
@@ -11,7 +11,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// Runs a task until it returns. One that panics is started again: nobody would miss it before the server has fallen behind.
 pub async fn keep<F: Future<Output = ()>>(task: &'static str, start: impl Fn() -> F) {
     while AssertUnwindSafe(start()).catch_unwind().await.is_err() {
-        tracing::error!(task, "a task of this server panicked; it is started again");
+        tracing::error!(task, "background task panicked; restarting it");
         tokio::time::sleep(PAUSE).await;
     }
 }

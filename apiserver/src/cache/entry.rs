@@ -1,7 +1,4 @@
-//! One version of one object, and one change, with what was made of them for readers.
-//!
-//! An `Entry` never changes; what is computed from it on demand is kept beside it where that pays: the row of its table
-//! and its protobuf message, which every later reader of this version shares.
+//! Immutable object versions and change events. Table rows and protobuf encodings are cached on first use.
 
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};

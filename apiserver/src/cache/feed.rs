@@ -1,10 +1,7 @@
-//! Fills the caches: one read of everything, then one watch of everything.
+//! Fills the caches with one list and one watch of the store.
 //!
-//! What is read is the state of some changes ago, and the watch begins there. So a server that has just started knows
-//! those changes too, and a client that saw one of them from the server before goes on from it instead of listing anew.
-//!
-//! The thin driver below the caches: it moves bytes between the store's stream and `ResourceCache::apply`, in order, and
-//! says how far it has come. A broken stream is taken up where it ended; only a compacted one makes it read anew.
+//! The list is taken some revisions in the past and the watch replays the rest, so clients can resume their watches on a
+//! server that has just started. A broken watch resumes; only compaction forces a relist.
 
 mod decode;
 mod upkeep;
@@ -109,7 +106,7 @@ impl Feed {
                 outcome = cycle => outcome,
             };
             if let Err(error) = outcome {
-                tracing::warn!(%error, "the caches' feed from the store ended; reading everything anew");
+                tracing::warn!(%error, "watch cache sync failed; relisting from the store");
             }
             tokio::select! {
                 () = shutdown.wait() => return,
@@ -253,14 +250,14 @@ impl Feed {
             match self.stream(&mut revision).await {
                 Err(StoreError::Compacted) => return Err(StoreError::Compacted),
                 Ok(()) => tracing::debug!("the store ended the watch stream"),
-                Err(error) => tracing::debug!(%error, "the watch stream broke"),
+                Err(error) => tracing::debug!(%error, "the store watch failed"),
             }
             self.progress.set_stream(None);
             self.connected.store(false, Ordering::Relaxed);
             failures = if revision > before { 0 } else { failures + 1 };
             if failures > 0 {
                 if failures.is_multiple_of(50) {
-                    tracing::warn!(failures, "the store cannot be watched");
+                    tracing::warn!(failures, "cannot watch the store; retrying");
                 }
                 tokio::time::sleep(Duration::from_millis(20 << failures.min(6))).await;
             }

@@ -1,8 +1,7 @@
-//! The watch cache: every object as the bytes that are served, every change of late, and whom to tell.
+//! The watch cache: every object as encoded JSON, recent changes, and watchers.
 //!
-//! One feed reads and watches the whole key space of the server, so all resources stand at one revision: a read that
-//! waits for it sees every write acknowledged before, whatever the resource. Readers take shared bytes; memory does
-//! not grow with their number.
+//! One feed lists and watches the whole key space, so all resources share one revision. A read that waits for it sees every
+//! acknowledged write. Readers share the cached bytes, so memory does not grow with their number.
 
 pub mod entry;
 pub mod feed;

@@ -1,8 +1,7 @@
-//! How far the cache has come, and how a read makes sure it has come far enough.
+//! The cache's revision, and consistent reads from the cache.
 //!
-//! A consistent read asks the store for its revision (one question for all readers that wait at the time) and waits
-//! until the feed has delivered it. A store whose newest write lies outside our keys would keep it waiting: then the
-//! store is asked for a progress notification, or, where it is too old for those, made to write a key of ours.
+//! A consistent read fetches the store's revision (one request for all waiting readers) and waits until the feed reaches it.
+//! If the latest write is outside our prefix, it requests a progress notification, or writes a key on an etcd too old for that.
 
 use std::sync::Arc;
 use std::time::Duration;

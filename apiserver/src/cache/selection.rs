@@ -1,4 +1,4 @@
-//! What a list or watch selects: namespace, name, labels, fields.
+//! The namespace, name, label and field selectors of a list or watch.
 
 use keelson_machinery::{fields, labels};
 

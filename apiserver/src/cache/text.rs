@@ -1,9 +1,7 @@
-//! An object's JSON, with the stretches that many objects have alike kept once for all of them.
+//! An object's JSON with its `managedFields` field sets interned.
 //!
-//! The pods of one ReplicaSet, the Leases of all nodes, the Events of one controller differ in names and times, but what
-//! `managedFields` say of who owns which fields is the same text in each, and often half of the object.
-//!
-//! Example: `A{..}B{..}C` whose braces are owned fields is kept as `ABC`, and `(1, {..})`, `(2, {..})`.
+//! Objects from one controller have identical field sets, which are often half of their size.
+//! For example, `A{..}B{..}C` is stored as `ABC` plus `(1, {..})` and `(2, {..})`.
 
 use std::collections::HashSet;
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! The watch caches: what they were fed, and whom they had to let go.
+//! Watch cache metrics.
 
 use keelson_base::metrics::Registry;
 use prometheus_client::metrics::counter::Counter;

@@ -1,4 +1,4 @@
-//! What the repair of Services' addresses and node ports finds.
+//! Metrics of the cluster IP and node port repair loops.
 
 use keelson_base::metrics::Registry;
 use prometheus_client::encoding::EncodeLabelSet;

@@ -1,4 +1,4 @@
-//! What the server asks of the store: `etcd_*`, by operation and resource.
+//! Store request metrics (`etcd_*`), by operation and resource.
 
 use std::time::Instant;
 

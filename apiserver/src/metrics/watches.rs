@@ -1,4 +1,4 @@
-//! What watches send: how many events, and how long they are.
+//! Counts and sizes of watch events.
 
 use keelson_base::metrics::Registry;
 use keelson_machinery::gvk::Name;

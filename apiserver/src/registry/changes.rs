@@ -1,4 +1,4 @@
-//! What keeps the server's own followers going: changes of what they follow, and another try after a failure.
+//! Wakes an internal controller when its resources change, or to retry with backoff.
 
 use std::time::Duration;
 
@@ -64,7 +64,7 @@ impl<'a> Changes<'a> {
             self.pause = PAUSE;
             return self.wait().await;
         };
-        tracing::warn!(%error, "{what} cannot be brought up to date; trying again");
+        tracing::warn!(%error, "cannot sync {what}; retrying");
         let pause = self.pause;
         self.pause = tokio::select! {
             () = self.wait() => PAUSE,

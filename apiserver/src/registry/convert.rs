@@ -1,5 +1,4 @@
-//! Which served resources are other forms of a stored one, which stored forms are none that is served, and the
-//! functions between them.
+//! Conversions between the served, cached and stored versions of built-in resources.
 
 use keelson_kinds::extensions::beta;
 use keelson_kinds::{autoscaling, events};

@@ -1,4 +1,4 @@
-//! Objects the server writes for itself: without admission, as nobody's request.
+//! The server's own writes, which bypass authorization and admission.
 
 use jiff::Timestamp;
 use keelson_machinery::{GroupResource, Status, Value, meta, time};

@@ -1,8 +1,7 @@
-//! Every resource this server serves: names, rules, stored form, cache.
+//! The served resources: names, rules, stored form and cache.
 //!
-//! A resource served in several versions or groups (`horizontalpodautoscalers`, `events`) has one stored form and one
-//! cache; its other forms are converted at the edge. What CustomResourceDefinitions define comes and goes at run time
-//! ([`crate::registry::crd`]); each of its versions has a cache of its own, as upstream, but where a webhook converts them.
+//! A built-in resource with several versions has one stored form and one cache (its hub); other versions are converted per
+//! request. Custom resources ([`crd`]) have a cache per version, or one in all if a webhook converts them.
 
 pub mod allocators;
 mod backend;

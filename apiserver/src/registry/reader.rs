@@ -1,4 +1,4 @@
-//! The caches as authorizers, admission and verbs read them.
+//! Read access to the caches for authorizers, admission and handlers.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -63,7 +63,7 @@ pub fn normal(stored: &[u8], hub: &Hub) -> Result<Bytes, CodecError> {
     convert::from_stored(&mut value);
     decode::normalize(&mut value, &hub.def).map_err(CodecError::Shape)?;
     let Some(object) = value.as_object_mut() else {
-        return Err(CodecError::Shape("it is no object".to_owned()));
+        return Err(CodecError::Shape("not a JSON object".to_owned()));
     };
     object.insert("kind".to_owned(), hub.gvk.kind.as_ref().into());
     object.insert("apiVersion".to_owned(), hub.gvk.api_version().into());

@@ -1,7 +1,6 @@
-//! Read, decide, write if nothing changed: the loop every write runs.
+//! Optimistic read-modify-write of one object.
 //!
-//! The first reading comes from the cache and may be stale: a decision to refuse, or to change nothing, counts only
-//! when it was made on what the store holds. What only a webhook could make of the cached object is not looked at there.
+//! The first read comes from the cache and may be stale, so an error or a no-op is confirmed against the store.
 
 use std::sync::Arc;
 

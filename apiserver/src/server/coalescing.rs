@@ -1,12 +1,9 @@
-//! What a connection writes, gathered: full TLS records, many of them to a system call.
+//! Coalesces a connection's writes into full TLS records and few system calls.
 //!
-//! HTTP/2 writes frame by frame and flushes after each, and a TLS record holds no more than a frame without its head. So
-//! each frame of a long answer was two records and a call of its own, which may wake the reader each time. Here a record
-//! is cut across frames, and nothing is sent before the connection has nothing more to write for now, or
-//! `GATHERED_BYTES_MAX` wait.
+//! HTTP/2 flushes after every frame, which would cost two records and a system call each. Data is instead held until the
+//! connection yields or `GATHERED_BYTES_MAX` is buffered.
 //!
-//! Invariant: when `coalesce_writes` returns to the executor, all that was written is on its way to the socket, or the task is
-//! woken once the socket takes more.
+//! Invariant: when `coalesce_writes` yields, everything is flushed or the task waits for the socket.
 
 use std::io::{self, IoSlice, Write};
 use std::pin::Pin;

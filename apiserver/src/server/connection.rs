@@ -1,7 +1,4 @@
-//! TCP to requests: accept, TLS, HTTP/1.1 or HTTP/2, upgrades passed through.
-//!
-//! A connection ends when its client goes, when nothing was asked on it for `IDLE_TIMEOUT`, or at shutdown. So clients that
-//! were forgotten, or mean harm, do not keep others out for long.
+//! Accepts connections: TLS, HTTP/1.1 or HTTP/2, upgrades, the idle timeout and draining at shutdown.
 
 mod activity;
 mod limit;

@@ -12,7 +12,7 @@ use serde_json::Map;
 /// Why a stored value cannot be served.
 #[derive(Debug, thiserror::Error)]
 pub enum CodecError {
-    #[error("stored value is no object of its kind: {0}")]
+    #[error("invalid stored object: {0}")]
     Shape(String),
     #[error("stored value is encrypted, and no key for it is configured")]
     Encrypted,
@@ -38,7 +38,7 @@ pub struct Served {
 /// # Errors
 /// What has no metadata.
 pub fn serve(own: &[u8], revision: i64) -> Result<Served, CodecError> {
-    with_revision(own, revision).ok_or_else(|| CodecError::Shape("it has no metadata".to_owned()))
+    with_revision(own, revision).ok_or_else(|| CodecError::Shape("metadata is missing".to_owned()))
 }
 
 /// Puts `resourceVersion` where upstream's encoder writes it: after the name, namespace and uid; or where one stands.

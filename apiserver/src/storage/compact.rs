@@ -1,8 +1,7 @@
-//! Compaction by upstream's `compact_rev_key`: of all API servers on one store, one compacts each interval.
+//! Compaction, coordinated between API servers through upstream's `compact_rev_key`.
 //!
-//! The key's version is the logical clock. Who finds it unchanged since its own last look advances it and compacts to
-//! the revision stored then; who does not, takes over what it finds and waits. So history is kept for one to two
-//! intervals whatever the number of servers.
+//! The key's version is a logical clock. A server that finds it unchanged after an interval advances it and compacts to the
+//! revision it saw before. History therefore lasts one to two intervals with any number of servers.
 
 use std::time::Duration;
 
@@ -27,7 +26,7 @@ pub async fn run(store: Etcd, interval: Duration, shutdown: Shutdown) {
         }
         match step(&store, clock, revision).await {
             Ok(next) => (clock, revision) = next,
-            Err(error) => tracing::warn!(%error, "compaction of the store failed; trying again later"),
+            Err(error) => tracing::warn!(%error, "compaction failed; retrying at the next interval"),
         }
     }
 }

@@ -1,7 +1,6 @@
-//! The store's endpoints: one lazily connected HTTP/2 channel each, and which of them is used now.
+//! One lazy HTTP/2 channel for each of `--etcd-servers`, and the choice of the one in use.
 //!
-//! Invariant: a call that found an endpoint unreachable moves everybody to the next one, once, whoever else saw the
-//! same failure.
+//! Concurrent failures of one endpoint cause a single failover.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -28,13 +27,13 @@ pub struct EndpointOptions {
 /// Why the store cannot even be addressed.
 #[derive(Debug, thiserror::Error)]
 pub enum EndpointError {
-    #[error("--etcd-servers names no server")]
+    #[error("--etcd-servers is empty")]
     None,
-    #[error("--etcd-servers: {0:?} is no URL of the form https://host:port")]
+    #[error("--etcd-servers: {0:?} is not a URL of the form https://host:port")]
     Url(String),
     #[error("--etcd-servers: {0:?} needs --etcd-cafile")]
     NoCa(String),
-    #[error("TLS to the store")]
+    #[error("cannot load --etcd-cafile, --etcd-certfile or --etcd-keyfile")]
     Tls(#[from] TlsError),
 }
 

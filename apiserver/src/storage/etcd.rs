@@ -36,7 +36,7 @@ pub enum StoreError {
     Rpc(tonic::Status),
     #[error("etcdserver: mvcc: required revision has been compacted")]
     Compacted,
-    #[error("the store took longer than {}s", STORE_TIMEOUT.as_secs())]
+    #[error("the store request timed out after {}s", STORE_TIMEOUT.as_secs())]
     Timeout,
     #[error("the store answered a transaction with the wrong number of responses")]
     Malformed,

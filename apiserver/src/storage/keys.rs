@@ -1,4 +1,4 @@
-//! Where objects lie in the store: upstream's keys, so that either server can take over the other's store.
+//! Store keys. They are upstream's, so either API server can use the other's store.
 
 use keelson_schema::resources::ResourceInfo;
 

@@ -1,7 +1,6 @@
-//! Objects in an etcd v3 store: where they lie, how they are written, and the client that moves bytes.
+//! The etcd v3 client, the key layout and the stored encoding.
 //!
-//! Values are JSON of the storage version, or upstream's protobuf on the way in. Nothing above this module sees a key
-//! of the store; nothing in it knows a kind's rules.
+//! Values are written as JSON of the storage version; upstream's protobuf is also read. This layer knows no kind's rules.
 
 pub mod codec;
 pub mod compact;

@@ -1,4 +1,4 @@
-//! HTTP without Kubernetes' kinds: what was asked for, in which form the answer goes out, and the answer's bytes.
+//! HTTP building blocks that know no kind: request parsing, content negotiation and response bodies.
 
 pub mod body;
 pub mod negotiate;

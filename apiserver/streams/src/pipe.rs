@@ -99,7 +99,7 @@ pub(crate) async fn upgrade<B>(mut request: Request<B>, target: Target) -> Resul
         let _held = held;
         match (client.await, backend.await) {
             (Ok(client), Ok(backend)) => copy(client, backend).await,
-            (Err(why), _) | (_, Err(why)) => tracing::debug!(error = %why, "upgrade ended before it began"),
+            (Err(why), _) | (_, Err(why)) => tracing::debug!(error = %why, "connection upgrade failed"),
         }
     });
     let (mut head, _) = answer.into_parts();

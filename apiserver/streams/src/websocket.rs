@@ -67,7 +67,7 @@ pub(crate) async fn exec<B>(
         let _held = held;
         match client.await {
             Ok(client) => session.run(accept(client).await).await,
-            Err(why) => tracing::debug!(error = %why, "websocket ended before it began"),
+            Err(why) => tracing::debug!(error = %why, "WebSocket upgrade failed"),
         }
     });
     Ok(response)
@@ -86,7 +86,7 @@ pub(crate) async fn tunnel<B>(request: &mut Request<B>, target: Target) -> Resul
         let _held = held;
         match client.await {
             Ok(client) => tunnel::run(accept(client).await, backend).await,
-            Err(why) => tracing::debug!(error = %why, "websocket ended before it began"),
+            Err(why) => tracing::debug!(error = %why, "WebSocket upgrade failed"),
         }
     });
     Ok(response)

@@ -1,4 +1,4 @@
-//! This server's identity: a Lease in kube-system that says it is alive.
+//! Renews this server's identity Lease in kube-system and deletes expired ones.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ pub async fn keep(backend: Arc<Backend>, hostname: String, id: String) {
     let name = name(&hostname);
     loop {
         if let Err(error) = renew(&backend, &name, &hostname, &id).await {
-            tracing::warn!(%error, lease = name, "this server's identity Lease could not be renewed");
+            tracing::warn!(%error, lease = name, "cannot renew the identity Lease");
         }
         if let Err(error) = delete_expired(&backend).await {
             tracing::warn!(%error, "cannot delete expired identity Leases");

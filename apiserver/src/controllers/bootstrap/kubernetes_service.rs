@@ -67,7 +67,7 @@ pub async fn keep(backend: Arc<Backend>, place: Place) {
     let key = backend.keys.other(&format!("masterleases/{}", place.address));
     loop {
         if let Err(error) = beat(&backend, &key, place).await {
-            tracing::warn!(%error, "this server could not be kept among the kubernetes Service's endpoints");
+            tracing::warn!(%error, "cannot update the endpoints of the kubernetes Service");
         }
         tokio::select! {
             () = backend.terminating.wait() => break,
@@ -81,7 +81,7 @@ pub async fn keep(backend: Arc<Backend>, place: Place) {
         publish(&backend, place, addresses(&backend).await?).await
     };
     if let Ok(Err(error)) = tokio::time::timeout(Duration::from_secs(2), leave).await {
-        tracing::debug!(%error, "the endpoints of the kubernetes Service keep this server until its lease ends");
+        tracing::debug!(%error, "cannot leave the kubernetes Service; the endpoint stays until its lease expires");
     }
 }
 

@@ -1,5 +1,4 @@
-//! What the server makes itself, once the caches are full: namespaces, policy, the `kubernetes` Service,
-//! APIServices.
+//! Creates the system objects once the caches are synced: namespaces, RBAC policy, the `kubernetes` Service and APIServices.
 
 pub mod authentication_config;
 pub mod identity_lease;
@@ -72,7 +71,7 @@ pub async fn run(backend: Arc<Backend>, identity: Identity, done: Done) {
                     return;
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "the server's own objects could not be made; trying again")
+                    tracing::warn!(%error, "cannot create the system objects; retrying")
                 }
             }
         }

@@ -1,4 +1,4 @@
-//! Asks an aggregated API server what it has: its resources, which it must be able to tell, and its schemas.
+//! Fetches discovery and OpenAPI documents from an aggregated API server.
 
 use std::sync::Arc;
 

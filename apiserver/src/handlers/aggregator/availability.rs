@@ -1,5 +1,4 @@
-//! Whether an aggregated API server can be asked, as far as objects tell it, and how an APIService says so: upstream's reasons
-//! and texts.
+//! Computes an APIService's Available condition from its Service and endpoints, with upstream's reasons and messages.
 
 use std::sync::Arc;
 

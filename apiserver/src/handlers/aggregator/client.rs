@@ -1,7 +1,6 @@
-//! Connections to aggregated API servers: kept and used again, with our certificate as the front proxy.
+//! Connection pools to aggregated API servers, authenticated with the front proxy certificate.
 //!
-//! What is answered soon shares a connection of HTTP/2 where the server has that. What stays open has one of its own: servers
-//! bound the streams of a connection, and watches would take the places of all else.
+//! Short requests share an HTTP/2 connection. Long-running ones get their own, so that watches cannot exhaust its streams.
 
 use std::collections::HashMap;
 use std::sync::Arc;

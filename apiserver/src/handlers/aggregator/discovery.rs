@@ -1,4 +1,4 @@
-//! What aggregated API servers have, among what is served here: each group and version at the place its APIService gives it.
+//! Merges the discovery of aggregated API servers with the local one, in APIService priority order.
 
 use std::cmp::Reverse;
 use std::sync::Arc;

@@ -134,7 +134,7 @@ async fn check(api: Arc<Api>, remote: Arc<Remote>, free: Arc<Semaphore>) {
                 |stored: &Value| Remote::of(stored).is_some_and(|stored| stored.is_same_server(&remote));
             let written = write(&api, name, &verdict, is_same).await;
             if let Err(error) = &written {
-                tracing::warn!(%error, api_service = name, "the status cannot be written; trying again");
+                tracing::warn!(%error, api_service = name, "cannot update the APIService status; retrying");
             }
             if is_available {
                 ask::learn_document(&api, &remote).await;

@@ -1,4 +1,4 @@
-//! Who asks, as an aggregated API server is told: `X-Remote-User` and its like, which it believes to our certificate.
+//! Passes the user to an aggregated API server in the `X-Remote-*` headers.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use keelson_auth::UserInfo;
@@ -44,7 +44,7 @@ fn value(text: &str) -> Result<HeaderValue, Status> {
 }
 
 fn unfit(text: &str) -> Status {
-    Status::internal(format!("{text:?} of the user's cannot be told in a header"))
+    Status::internal(format!("user attribute {text:?} is not valid in an HTTP header"))
 }
 
 /// A key with everything percent-encoded that no header's name may hold.

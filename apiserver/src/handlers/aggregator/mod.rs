@@ -1,11 +1,8 @@
-//! Aggregated API servers: groups and versions that an APIService gives to a Service, and that other servers answer for.
+//! API aggregation: group versions that an APIService delegates to another server.
 //!
-//! A request is passed on ([`proxy`]) after all filters, as the user it comes from ([`identity`]), to where the Service leads
-//! ([`crate::outbound::service`]). Whether that is worth a try stands in the APIService's status, which [`follow`] keeps by [`availability`]; on the
-//! way it learns what the server has ([`ask`]), and [`discovery`] tells it with our own. What is served here has its APIServices by
-//! [`register`].
-//!
-//! Left out: an APIService that gives the core group away.
+//! [`proxy`] forwards authorized requests with the user's [`identity`]. [`follow`] maintains the [`availability`] condition,
+//! [`ask`] fetches discovery and OpenAPI, [`discovery`] merges them, and [`register`] creates the local APIServices.
+//! The core group cannot be delegated.
 
 pub mod ask;
 pub mod availability;

@@ -1,4 +1,4 @@
-//! Passes a request on to the aggregated API server that answers for its path, and the answer back as it comes.
+//! Proxies a request to an aggregated API server and streams the response.
 
 use std::time::Instant;
 
@@ -150,7 +150,7 @@ fn onward(context: &mut Context, authority: &str) -> Result<Request<Payload>, St
 async fn upgrade(api: &Api, context: &mut Context, way: &Way, authority: &str) -> Result<Response, Status> {
     let place: Authority = authority
         .parse()
-        .map_err(|_| Status::internal(format!("{authority:?} is no address")))?;
+        .map_err(|_| Status::internal(format!("invalid address {authority:?}")))?;
     let target = Target {
         backend: Backend {
             host: place.host().trim_matches(['[', ']']).to_owned(),
@@ -200,7 +200,9 @@ impl Rest {
                 },
             };
             let Ok(frame) = frame else {
-                return Some(Err("the answer did not end within the allotted timeout".into()));
+                return Some(Err(
+                    "the response did not complete within the allotted timeout".into()
+                ));
             };
             match frame? {
                 Ok(frame) => {

@@ -1,7 +1,7 @@
-//! Objects on their way out: the cached bytes as JSON, YAML, protobuf, Table or PartialObjectMetadata.
+//! Response encodings: JSON, YAML, protobuf, Table and PartialObjectMetadata.
 //!
-//! JSON of the cached version is passed on as it is; protobuf messages and table rows are made once per version of an
-//! object and kept beside it; every other form is made per answer, piece by piece, and for watches once per event.
+//! Cached JSON is sent unchanged. Protobuf messages and table rows are cached per object version; the rest is encoded per
+//! response, or once per watch event.
 
 pub mod list;
 pub mod metadata;

@@ -1,4 +1,4 @@
-//! One object in the form asked for.
+//! Encodes one object in the negotiated form.
 
 use bytes::Bytes;
 use http::StatusCode;

@@ -1,6 +1,4 @@
-//! The way to nodes, pods and services behind log, exec, attach, port-forward and proxy.
-//!
-//! Here it is decided where a request goes; `keelson-streams` moves the bytes.
+//! Routes log, exec, attach, port-forward and proxy requests. `keelson-streams` copies the bytes.
 
 mod kubelet;
 mod options;

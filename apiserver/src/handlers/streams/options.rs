@@ -1,4 +1,4 @@
-//! What a request to connect asks for, as the object that admission sees: `PodExecOptions`, `PodAttachOptions`, ...
+//! Builds the options object that admission sees for a connect request, such as `PodExecOptions`.
 
 use keelson_machinery::{GroupVersionKind, Value};
 use keelson_schema::resources::SubresourceInfo;

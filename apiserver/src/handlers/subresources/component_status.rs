@@ -1,7 +1,6 @@
-//! ComponentStatuses: made anew for each read.
+//! ComponentStatuses, computed on each read.
 //!
-//! As upstream, the scheduler and the controller manager are looked for on this machine, at their default ports, whoever
-//! they are: no certificate is checked and nothing but their word is taken.
+//! As upstream, the scheduler and controller manager are probed on localhost at their default ports, without verifying TLS.
 
 use std::io;
 use std::time::Duration;

@@ -1,5 +1,4 @@
-//! Runs the admission of a write, plugins, policies and webhooks: what they change, what they refuse, what they need
-//! written elsewhere.
+//! Runs admission for a write: plugins, policies, webhooks and quota.
 
 use std::time::Instant;
 

@@ -115,7 +115,7 @@ pub async fn object(context: &mut Context, gvk: &GroupVersionKind, def: &TypeDef
 /// An absent kind is the expected one; another is refused.
 pub fn check_kind(value: &mut Value, expected: &GroupVersionKind) -> Result<(), Status> {
     let Some(object) = value.as_object_mut() else {
-        return Err(Status::bad_request("the body is no object"));
+        return Err(Status::bad_request("the request body is not an object"));
     };
     let text = |name: &str| {
         object
@@ -198,7 +198,7 @@ mod tests {
                 json!({"apiVersion": "apps/v1", "kind": "Deployment"}),
                 "the API version in the data (apps/v1)",
             ),
-            (json!([]), "no object"),
+            (json!([]), "not an object"),
         ] {
             let error = check_kind(&mut value.clone(), &gvk).unwrap_err();
             assert!(error.message.contains(text), "{}", error.message);

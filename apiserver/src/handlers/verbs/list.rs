@@ -1,4 +1,4 @@
-//! LIST: slices of the cache, as recent as asked for, or as they were.
+//! LIST, from the cache or, for old revisions, from the store.
 
 use std::sync::Arc;
 

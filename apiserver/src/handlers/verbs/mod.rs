@@ -1,7 +1,4 @@
-//! The verbs, written once for all kinds.
-//!
-//! A verb reads the request, asks the kind's pure rules, and drives admission and the store. What a kind is special in
-//! stands in its `Kind`; what a subresource is special in, in `subresources`.
+//! The verbs, generic over all kinds. Per-kind behaviour is in `Kind`, `registry::hooks` and `subresources`.
 
 pub mod admit;
 pub mod continue_token;

@@ -1,4 +1,4 @@
-//! Who owns which fields after a write ([`managed`]), also where owners wrote in versions that a webhook converts.
+//! Updates managedFields, including those of managers that wrote in a version that a webhook converts.
 
 use futures::FutureExt;
 use keelson_machinery::{Status, Value, time};

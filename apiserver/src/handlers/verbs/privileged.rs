@@ -1,6 +1,4 @@
-//! `--allow-privileged`: containers that may do on their node what root may, wherever a kind has pods.
-//!
-//! The definitions say where that is, so that no kind needs to. Upstream asks the same of every container it validates.
+//! Enforces `--allow-privileged=false` on every container that the kind's schema can hold.
 
 use keelson_machinery::{Cursor, FieldErrors, Value};
 use keelson_schema::types::{Shape, TypeDef};

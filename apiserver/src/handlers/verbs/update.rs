@@ -1,4 +1,4 @@
-//! PUT, and what every change of an existing object goes through.
+//! PUT, and the steps shared by every update.
 
 use http::StatusCode;
 use keelson_admission::Operation;

@@ -33,7 +33,7 @@ impl ClusterIps {
                     .map_err(|error| anyhow::anyhow!("--service-cluster-ip-range: {text:?}: {error}"))
             })
             .collect::<Result<_, _>>()?;
-        anyhow::ensure!(!ranges.is_empty(), "--service-cluster-ip-range names no range");
+        anyhow::ensure!(!ranges.is_empty(), "--service-cluster-ip-range is empty");
         Ok(Self { ranges })
     }
 

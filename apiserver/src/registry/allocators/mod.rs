@@ -1,7 +1,7 @@
-//! What Services are given: cluster IPs (an IPAddress object each) and node ports (one bitmap in the store).
+//! Allocates cluster IPs (one IPAddress object each) and node ports (one bitmap in the store).
 //!
-//! Both are taken in the store before the Service is written, so two API servers cannot give out the same one; what a failed
-//! write took is given back, and what a crash in between left is found later (`repair`).
+//! Both are reserved in the store before the Service is written, so two servers cannot allocate the same one. A failed write
+//! releases them, and `repair` releases those leaked by a crash.
 
 pub mod cluster_ip;
 pub mod node_port;
@@ -86,13 +86,13 @@ impl Held {
     pub(super) async fn give_back(&self, backend: &Backend) {
         for ip in &self.ips {
             if let Err(error) = backend.allocators.ips.release(backend, ip).await {
-                tracing::warn!(ip, %error, "a cluster IP could not be given back; the next repair does it");
+                tracing::warn!(ip, %error, "cannot release a cluster IP; the repair loop will retry");
             }
         }
         if !self.ports.is_empty()
             && let Err(error) = backend.allocators.ports.release(backend, &self.ports).await
         {
-            tracing::warn!(ports = ?self.ports, %error, "node ports could not be given back; the next repair does it");
+            tracing::warn!(ports = ?self.ports, %error, "cannot release node ports; the repair loop will retry");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Whether a connection is in use: what is asked on it and still being answered, and since when nothing is.
+//! Tracks a connection's open requests and idle time.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Room for connections: so many are served, a few more are told that there is no room, the rest wait in the listen queue.
+//! The connection limit. A few connections over it receive 429; the rest wait in the listen queue.
 
 use std::sync::Arc;
 

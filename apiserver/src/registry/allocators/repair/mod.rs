@@ -1,8 +1,7 @@
-//! Brings what is allocated in step with the Services: at the start and every three minutes, after a crash between taking
-//! and writing, or what another server left.
+//! Reconciles allocations with Services at start and every three minutes.
 //!
-//! What a pass finds taken and unused may belong to a Service that is about to be written, here or by another server. It is
-//! given back when as many passes as upstream's found it so; what a Service holds and nobody took is taken at once.
+//! A missing allocation is added at once. An unused one may belong to a Service that is about to be written, so it is
+//! released only after several passes.
 
 mod addresses;
 mod ports;
@@ -63,7 +62,7 @@ impl Repair {
                 () = tokio::time::sleep(INTERVAL) => {}
             }
             if let Err(error) = self.pass(&backend).await {
-                tracing::warn!(%error, "Services' addresses and node ports could not be repaired; the next pass tries again");
+                tracing::warn!(%error, "cannot repair cluster IP and node port allocations; retrying");
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Node ports: the bitmap as the Services say, and what was taken lately.
+//! Rebuilds the node port bitmap from the Services, keeping recent allocations.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ pub(super) async fn pass(backend: &Backend, unused: &mut Unused<u16>) -> Result<
         }
     }
     Err(Status::internal(
-        "node ports are being given out all the time, so that they cannot be compared with the Services",
+        "too many conflicts while repairing the node port allocations",
     ))
 }
 
