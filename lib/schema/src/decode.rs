@@ -6,12 +6,13 @@
 //!
 //! Two steps: `text` reads JSON into a value and notes second keys, `walk` fits the value to the definition in place.
 
+mod bytes;
 mod prune;
 mod syntax;
-pub(crate) mod text;
+mod text;
 mod walk;
 
-pub(crate) use walk::{fill, is_empty, zero};
+pub(crate) use walk::{fill, go_kind, is_empty, zero};
 
 use keelson_machinery::Status;
 use serde_json::Value;
@@ -46,6 +47,9 @@ pub struct Decoded {
     pub warnings: Vec<String>,
 }
 
+/// The Go type into which upstream first reads a body.
+const TYPE_META: &str =
+    r#"struct { APIVersion string "json:\"apiVersion,omitempty\""; Kind string "json:\"kind,omitempty\"" }"#;
 /// Upstream reports no more strict errors than this.
 const STRICT_ERRORS_MAX: usize = 100;
 /// Greatest depth of nesting, as serde_json's own limit.
@@ -56,8 +60,30 @@ pub const DEPTH_MAX: usize = 128;
 /// # Errors
 /// 400 with upstream's text: broken JSON, a value of the wrong type, or (strict) unknown and duplicate fields.
 pub fn json(bytes: &[u8], def: &TypeDef, strictness: Strictness) -> Result<Decoded, Status> {
-    let (parsed, duplicates) = text::parse(bytes).map_err(|why| unreadable(bytes, def, &why))?;
-    fitted(parsed, duplicates, def, strictness)
+    let syntax = |why| {
+        unreadable(
+            bytes,
+            def,
+            &format!("couldn't get version/kind; json parse error: {why}"),
+        )
+    };
+    if def.custom.is_some() {
+        let (value, duplicates) = text::parse(bytes).map_err(syntax)?;
+        return fitted(value, duplicates, def, strictness);
+    }
+    let (mut value, mut strict) = text::parse_struct(bytes, &[]).map_err(syntax)?;
+    if !value.is_object() {
+        return Err(syntax(format!(
+            "json: cannot unmarshal {} into Go value of type {TYPE_META}",
+            walk::go_kind(&value)
+        )));
+    }
+    let unknown = fit_noting_unknown(&mut value, def).map_err(|why| unhandled(&value, def, &why))?;
+    if !unknown.is_empty() && strictness != Strictness::Ignore {
+        // The value has lost the order of its keys.
+        strict = text::parse_struct(bytes, &unknown).map_err(syntax)?.1;
+    }
+    report(value, strict, def, strictness)
 }
 
 /// Decodes YAML text into an object of `def`, as kubectl's parser reads YAML 1.1.
@@ -65,9 +91,30 @@ pub fn json(bytes: &[u8], def: &TypeDef, strictness: Strictness) -> Result<Decod
 /// # Errors
 /// As [`json`].
 pub fn yaml(bytes: &[u8], def: &TypeDef, strictness: Strictness) -> Result<Decoded, Status> {
-    let (parsed, duplicates) = crate::yaml::to_value_noting_duplicates(bytes)
-        .map_err(|why| unreadable(bytes, def, &format!("error converting YAML to JSON: {why}")))?;
+    let (parsed, mut duplicates) =
+        crate::yaml::to_value_noting_duplicates(bytes).map_err(|why| unreadable(bytes, def, &why))?;
+    if !duplicates.is_empty() {
+        duplicates = crate::yaml::repeated_keys(bytes);
+        if strictness == Strictness::Strict {
+            duplicates = vec![format!("yaml: unmarshal errors:\n  {}", duplicates.join("\n  "))];
+        }
+    }
     fitted(parsed, duplicates, def, strictness)
+}
+
+/// Turns `2.0` into `2` throughout, as Go does when it converts untyped data.
+pub(crate) fn whole_floats_to_integers(value: &mut Value) {
+    match value {
+        Value::Number(number) if number.is_f64() => {
+            *value = number
+                .as_f64()
+                .and_then(keelson_machinery::go::number)
+                .unwrap_or_default()
+        }
+        Value::Array(items) => items.iter_mut().for_each(whole_floats_to_integers),
+        Value::Object(map) => map.values_mut().for_each(whole_floats_to_integers),
+        _ => {}
+    }
 }
 
 /// Adds the top-level fields Go always writes and a rule took away: a dropped status is an empty one.
@@ -127,6 +174,16 @@ fn fitted(
 ) -> Result<Decoded, Status> {
     let mut strict = duplicates;
     walk::fit(&mut value, def, &mut strict).map_err(|why| unhandled(&value, def, &why))?;
+    report(value, strict, def, strictness)
+}
+
+/// Turns strict errors into a rejection or warnings.
+fn report(
+    value: Value,
+    mut strict: Vec<String>,
+    def: &TypeDef,
+    strictness: Strictness,
+) -> Result<Decoded, Status> {
     strict.truncate(STRICT_ERRORS_MAX);
     match strictness {
         Strictness::Strict if !strict.is_empty() => {
@@ -162,7 +219,7 @@ fn unhandled(value: &Value, def: &TypeDef, why: &str) -> Status {
 /// The body is no object at all.
 fn unreadable(bytes: &[u8], def: &TypeDef, why: &str) -> Status {
     Status::bad_request(format!(
-        "the object provided is unrecognized (must be of type {}): couldn't get version/kind; json parse error: {why} ({})",
+        "the object provided is unrecognized (must be of type {}): {why} ({})",
         def.go_name(),
         summary(bytes)
     ))

@@ -8,5 +8,4 @@ pub mod protobuf;
 pub mod resources;
 pub mod structural;
 pub mod types;
-
-pub use keelson_machinery::yaml;
+pub mod yaml;

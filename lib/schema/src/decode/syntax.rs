@@ -1,7 +1,4 @@
-//! Go's words for JSON that is none: clients and their users know "unexpected end of JSON input".
-//!
-//! The parser's own error says what it missed and where; the character there completes Go's text. Literals that break
-//! off (`trux`) get Go's text for a value, not the one that names the letter it expected.
+//! Go's texts for JSON syntax errors, derived from serde_json's message and position.
 
 /// The start of the parser's message, and what Go says of the character at its place.
 const TEXTS: [(&str, &str); 8] = [
@@ -33,6 +30,14 @@ pub(super) fn describe(text: &str, error: &serde_json::Error) -> String {
     let at = place(text, error);
     let found = text.get(at..).and_then(|rest| rest.chars().next());
     let Some(found) = found else { return message };
+    if message.starts_with("expected ident")
+        && let Some((literal, expected)) = broken_literal(&text[..at])
+    {
+        return format!(
+            "invalid character {} in literal {literal} (expecting '{expected}')",
+            quoted(found)
+        );
+    }
     let what = if message.starts_with("trailing comma") {
         if found == '}' {
             "looking for beginning of object key string"
@@ -63,6 +68,16 @@ fn quoted(found: char) -> String {
         '"' => "'\"'".to_owned(),
         other => format!("'{}'", other.escape_debug()),
     }
+}
+
+/// The literal that `before` ends in the middle of, and its next letter.
+fn broken_literal(before: &str) -> Option<(&'static str, char)> {
+    let start = before
+        .rsplit(|letter: char| !letter.is_ascii_lowercase())
+        .next()?;
+    ["true", "false", "null"]
+        .into_iter()
+        .find_map(|literal| Some((literal, literal.strip_prefix(start)?.chars().next()?)))
 }
 
 #[cfg(test)]

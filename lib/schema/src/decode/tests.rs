@@ -24,8 +24,8 @@ fn unknown_and_duplicate_fields_are_told() {
         "template":{"spec":{"containers":[{"name":"a"},{"name":"b","bar":{}}]}}}}"#;
     assert_eq!(
         refusal(deployment(), body),
-        "Deployment in version \"v1\" cannot be handled as a Deployment: strict decoding error: duplicate field \
-         \"spec.replicas\", unknown field \"spec.foo\", unknown field \"spec.template.spec.containers[1].bar\""
+        "Deployment in version \"v1\" cannot be handled as a Deployment: strict decoding error: unknown field \
+         \"spec.foo\", duplicate field \"spec.replicas\", unknown field \"spec.template.spec.containers[1].bar\""
     );
     let warned = json(body.as_bytes(), deployment(), Strictness::Warn).unwrap();
     assert_eq!(warned.warnings.len(), 3);

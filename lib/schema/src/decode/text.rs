@@ -1,39 +1,96 @@
-//! JSON text to a value, noting keys that come twice (the last wins, as in Go).
+//! Parses JSON as Go does, and reports duplicate and unknown fields in document order.
 
 use std::fmt;
 
 use serde::de::{DeserializeSeed, MapAccess, SeqAccess, Visitor};
+use serde_json::map::Entry;
 use serde_json::{Map, Number, Value};
 
 use super::syntax;
 
-/// The value, and `duplicate field "path"` for each second key.
+/// The value, and `duplicate field "path"` for each duplicate key. The last duplicate wins.
 pub(super) fn parse(bytes: &[u8]) -> Result<(Value, Vec<String>), String> {
-    // Go replaces what is not UTF-8 instead of refusing it.
+    read(bytes, None)
+}
+
+/// As [`parse`] for a Go struct, where duplicate objects merge. The `unknown field` errors in `unknown` are
+/// returned among the duplicates, in document order.
+pub(super) fn parse_struct(bytes: &[u8], unknown: &[String]) -> Result<(Value, Vec<String>), String> {
+    read(bytes, Some(unknown))
+}
+
+fn read(bytes: &[u8], unknown: Option<&[String]>) -> Result<(Value, Vec<String>), String> {
+    let attempt = |text: &str| {
+        let mut notes = Notes {
+            path: String::new(),
+            errors: Vec::new(),
+            merges: unknown.is_some(),
+            unknown: unknown.unwrap_or_default(),
+        };
+        let mut reader = serde_json::Deserializer::from_str(text);
+        let value = Seed(&mut notes)
+            .deserialize(&mut reader)
+            .and_then(|value| reader.end().map(|()| value));
+        Ok((value.map_err(|why| syntax::describe(text, &why))?, notes.errors))
+    };
+    // Go replaces invalid UTF-8 and unpaired surrogates instead of rejecting them.
     let text = String::from_utf8_lossy(bytes);
-    let mut reader = serde_json::Deserializer::from_str(&text);
-    let read = from_reader(&mut reader).map_err(|why| syntax::describe(&text, &why))?;
-    reader.end().map_err(|why| syntax::describe(&text, &why))?;
-    Ok(read)
+    attempt(&text).or_else(|_: String| attempt(&without_unpaired_surrogates(&text)))
 }
 
-/// As [`parse`], from any reader that describes itself.
-fn from_reader<'de, D: serde::Deserializer<'de>>(reader: D) -> Result<(Value, Vec<String>), D::Error> {
-    let mut notes = Notes::default();
-    let value = Seed(&mut notes).deserialize(reader)?;
-    Ok((value, notes.duplicates))
+fn without_unpaired_surrogates(mut rest: &str) -> String {
+    let code_unit = |text: &str| u16::from_str_radix(text.strip_prefix("\\u")?.get(..4)?, 16).ok();
+    let mut out = String::with_capacity(rest.len());
+    while let Some(at) = rest.find('\\') {
+        out.push_str(&rest[..at]);
+        rest = &rest[at..];
+        let escape = match (code_unit(rest), rest.get(6..).and_then(code_unit)) {
+            (Some(0xd800..=0xdbff), Some(0xdc00..=0xdfff)) => &rest[..12],
+            (Some(0xd800..=0xdfff), _) => "\\ufffd",
+            _ => rest.get(..2).unwrap_or("\\"),
+        };
+        out.push_str(escape);
+        rest = &rest[escape.len()..];
+    }
+    out + rest
 }
 
-#[derive(Default)]
-struct Notes {
+struct Notes<'a> {
     path: String,
-    duplicates: Vec<String>,
+    errors: Vec<String>,
+    merges: bool,
+    unknown: &'a [String],
+}
+
+impl Notes<'_> {
+    fn report(&mut self, error: String) {
+        if self.errors.len() < super::STRICT_ERRORS_MAX && !self.errors.contains(&error) {
+            self.errors.push(error);
+        }
+    }
+
+    /// The error for the current field, if it is unknown.
+    fn unknown_field(&self) -> Option<String> {
+        let error = (!self.unknown.is_empty()).then(|| format!("unknown field {:?}", self.path));
+        error.filter(|error| self.unknown.contains(error))
+    }
+}
+
+fn merge(earlier: &mut Value, later: Value) {
+    match (earlier, later) {
+        (Value::Object(earlier), Value::Object(later)) => {
+            for (key, value) in later {
+                merge(earlier.entry(key).or_insert(Value::Null), value);
+            }
+        }
+        (earlier, later) => *earlier = later,
+    }
 }
 
 /// Reads one value at the path noted so far.
-struct Seed<'a>(&'a mut Notes);
+struct Seed<'a, 'b>(&'a mut Notes<'b>);
 
-impl<'de> DeserializeSeed<'de> for Seed<'_> {
+impl<'de> DeserializeSeed<'de> for Seed<'_, '_> {
     type Value = Value;
 
     fn deserialize<D: serde::Deserializer<'de>>(self, reader: D) -> Result<Value, D::Error> {
@@ -41,7 +98,7 @@ impl<'de> DeserializeSeed<'de> for Seed<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Seed<'_> {
+impl<'de> Visitor<'de> for Seed<'_, '_> {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -101,11 +158,20 @@ impl<'de> Visitor<'de> for Seed<'_> {
                 notes.path.push('.');
             }
             notes.path.push_str(&key);
-            let value = entries.next_value_seed(Seed(notes))?;
-            if map.insert(key, value).is_some() && notes.duplicates.len() < super::STRICT_ERRORS_MAX {
-                let text = format!("duplicate field {:?}", notes.path);
-                if !notes.duplicates.contains(&text) {
-                    notes.duplicates.push(text);
+            match (notes.unknown_field(), map.entry(key)) {
+                (Some(error), _) => {
+                    notes.report(error);
+                    entries.next_value::<serde::de::IgnoredAny>()?;
+                }
+                (None, Entry::Vacant(slot)) => {
+                    slot.insert(entries.next_value_seed(Seed(notes))?);
+                }
+                (None, Entry::Occupied(mut earlier)) => {
+                    notes.report(format!("duplicate field {:?}", notes.path));
+                    if !notes.merges {
+                        earlier.get_mut().take();
+                    }
+                    merge(earlier.get_mut(), entries.next_value_seed(Seed(notes))?);
                 }
             }
             notes.path.truncate(length);

@@ -85,11 +85,11 @@ impl Wrong {
 }
 
 /// What Go calls the value in a type error.
-fn go_kind(value: &Value) -> String {
+pub(crate) fn go_kind(value: &Value) -> String {
     match value {
         Value::Null => "null".to_owned(),
         Value::Bool(_) => "bool".to_owned(),
-        Value::Number(number) if number.is_f64() => format!("number {number}"),
+
         Value::Number(_) => "number".to_owned(),
         Value::String(_) => "string".to_owned(),
         Value::Array(_) => "array".to_owned(),
@@ -216,7 +216,11 @@ impl Walk<'_> {
     /// A null item is Go's zero value.
     fn element(&mut self, item: &mut Value, shape: &Shape) -> Result<(), Wrong> {
         if item.is_null() {
-            *item = zero(shape);
+            *item = if matches!(shape, Shape::Bytes) {
+                "".into()
+            } else {
+                zero(shape)
+            };
             return Ok(());
         }
         self.shape(item, shape)
@@ -225,7 +229,7 @@ impl Walk<'_> {
 
 /// A value without fields: checked, and made canonical where its type has a canonical form.
 fn scalar(value: &mut Value, shape: &Shape) -> Result<(), Wrong> {
-    match (shape, &*value) {
+    match (shape, &mut *value) {
         (Shape::String, Value::String(_))
         | (Shape::Bool, Value::Bool(_))
         | (Shape::Double, Value::Number(_)) => Ok(()),
@@ -235,57 +239,47 @@ fn scalar(value: &mut Value, shape: &Shape) -> Result<(), Wrong> {
         {
             Ok(())
         }
-        (Shape::Int32 | Shape::Int64, Value::Number(number)) => {
+        (Shape::Int32 | Shape::Int64, Value::Number(_)) => {
             let mut wrong = Wrong::of(value, shape);
             if let Wrong::Type { found, .. } = &mut wrong {
-                *found = format!("number {number}");
+                *found = format!("number {value}");
             }
             Err(wrong)
         }
-        (Shape::Bytes, Value::String(text)) => bytes(text),
+        (Shape::Bytes, Value::String(text)) => {
+            super::bytes::canonicalize(text).map_err(|error| Wrong::Own(error.to_string()))
+        }
+        (Shape::Bytes, Value::Array(items)) => {
+            let bytes: Option<Vec<u8>> = items.iter().map(|item| item.as_u64()?.try_into().ok()).collect();
+            *value = STANDARD
+                .encode(bytes.ok_or_else(|| Wrong::of(value, shape))?)
+                .into();
+            Ok(())
+        }
         (Shape::Time | Shape::MicroTime | Shape::Duration, Value::String(text)) => {
             let canonical = temporal(text, shape).map_err(Wrong::Own)?;
             *value = canonical;
             Ok(())
         }
-        (Shape::Quantity, Value::String(_) | Value::Number(_)) => {
+        (Shape::Quantity, _) => {
             let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-            *value = Quantity::parse(text.trim())
-                .map_err(Wrong::Own)?
-                .to_string()
+            *value = Quantity::stored_text(text.trim())
+                .map_err(|error| Wrong::Own(error.to_string()))?
                 .into();
             Ok(())
         }
         (Shape::IntOrString, Value::String(_)) => Ok(()),
-        (Shape::IntOrString, Value::Number(_)) => scalar(value, &Shape::Int32).map_err(|_| Wrong::Type {
-            found: format!("number {value}"),
-            wanted: "int32".to_owned(),
-            owner: String::new(),
-            fields: Vec::new(),
-        }),
+        (Shape::IntOrString, _) => scalar(value, &Shape::Int32),
         _ => Err(Wrong::of(value, shape)),
-    }
-}
-
-fn bytes(text: &str) -> Result<(), Wrong> {
-    match STANDARD.decode(text) {
-        Ok(_) => Ok(()),
-        // Go's decoder skips line ends.
-        Err(_) if STANDARD.decode(text.replace(['\r', '\n'], "")).is_ok() => Ok(()),
-        Err(base64::DecodeError::InvalidByte(at, _)) => {
-            Err(Wrong::Own(format!("illegal base64 data at input byte {at}")))
-        }
-        Err(_) => Err(Wrong::Own(format!(
-            "illegal base64 data at input byte {}",
-            text.len() / 4 * 4
-        ))),
     }
 }
 
 fn temporal(text: &str, shape: &Shape) -> Result<Value, String> {
     Ok(match shape {
         Shape::Time => time::format_rfc3339(time::parse(text)?).into(),
-        Shape::MicroTime => time::format_micro(time::parse(text)?).into(),
+        Shape::MicroTime => {
+            time::format_micro(time::parse_micro(text).map_err(|error| error.to_string())?).into()
+        }
         _ => time::format_duration(time::parse_duration(text)?).into(),
     })
 }
