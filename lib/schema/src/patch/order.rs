@@ -1,52 +1,55 @@
-//! The order of a merged list: items of the patch in the patch's order, others where the server had them.
+//! The order of a merged list: the patch's items in the patch's order, the others where the server had them.
+
+use std::collections::HashMap;
 
 use serde_json::Value;
 
-/// Where an item stands: by merge key, or by value where `key` is "".
-pub(super) fn position(list: &[Value], item: &Value, key: &str) -> Option<usize> {
-    match key {
-        "" => list.iter().position(|one| one == item),
-        key => {
-            let value = item.get(key)?;
-            list.iter().position(|one| one.get(key) == Some(value))
+/// What identifies an item: its merge key, or the item itself if `key` is empty.
+pub(super) fn identity<'a>(item: &'a Value, key: &str) -> &'a Value {
+    if key.is_empty() { item } else { &item[key] }
+}
+
+/// The first position of each identity in a list.
+#[derive(Clone)]
+pub(super) struct Positions<'a> {
+    key: &'a str,
+    first: HashMap<Value, usize>,
+}
+
+impl<'a> Positions<'a> {
+    pub fn new(list: &[Value], key: &'a str) -> Self {
+        let first = list
+            .iter()
+            .enumerate()
+            .rev()
+            .map(|(at, item)| (identity(item, key).clone(), at))
+            .collect();
+        Self { key, first }
+    }
+
+    pub fn of(&self, item: &Value) -> Option<usize> {
+        self.first.get(identity(item, self.key)).copied()
+    }
+
+    pub fn insert(&mut self, item: &Value, at: usize) {
+        self.first.insert(identity(item, self.key).clone(), at);
+    }
+}
+
+pub(super) fn arrange(items: Vec<Value>, patch: &Positions, server: &Positions) -> Vec<Value> {
+    let mut merged = Vec::with_capacity(items.len());
+    let (mut patched, mut others): (Vec<_>, Vec<_>) =
+        items.into_iter().partition(|item| patch.of(item).is_some());
+    patched.sort_by_cached_key(|item| patch.of(item));
+    others.sort_by_cached_key(|item| server.of(item));
+    let mut others = others.into_iter().map(|item| (server.of(&item), item)).peekable();
+    for item in patched {
+        let position = server.of(&item);
+        while let Some((_, other)) = others.next_if(|(other, _)| other.is_some() && *other < position) {
+            merged.push(other);
         }
+        merged.push(item);
     }
-}
-
-/// Items that `order` names, and those it does not.
-pub(super) fn partition(items: Vec<Value>, order: &[Value], key: &str) -> (Vec<Value>, Vec<Value>) {
-    items
-        .into_iter()
-        .partition(|item| position(order, item, key).is_some())
-}
-
-/// Merges the patch's items (in `patch_order`) with the server's own (in `server_order`).
-pub(super) fn normalize_order(
-    mut patched: Vec<Value>,
-    mut others: Vec<Value>,
-    patch_order: &[Value],
-    server_order: &[Value],
-    key: &str,
-) -> Vec<Value> {
-    let rank = |order: &[Value], item: &Value| position(order, item, key).unwrap_or(usize::MAX);
-    patched.sort_by_cached_key(|item| rank(patch_order, item));
-    others.sort_by_cached_key(|item| rank(server_order, item));
-    let mut merged = Vec::with_capacity(patched.len() + others.len());
-    let mut patched = patched.into_iter().peekable();
-    let mut others = others.into_iter().peekable();
-    while let (Some(other), Some(item)) = (others.peek(), patched.peek()) {
-        let places = (
-            position(server_order, other, key),
-            position(server_order, item, key),
-        );
-        let other_first = matches!(places, (Some(other), Some(item)) if other < item);
-        merged.extend(if other_first {
-            others.next()
-        } else {
-            patched.next()
-        });
-    }
-    merged.extend(others);
-    merged.extend(patched);
+    merged.extend(others.map(|(_, item)| item));
     merged
 }

@@ -1,9 +1,11 @@
 //! Strategic merge (`k8s.io/apimachinery/pkg/util/strategicpatch`): what merges is said by the definition.
 
-use keelson_machinery::Status;
+use std::collections::HashSet;
+
+use keelson_machinery::{Status, go};
 use serde_json::{Map, Value};
 
-use super::order::{normalize_order, partition, position};
+use super::order::{Positions, arrange, identity};
 use super::unprocessable;
 use crate::types::{Shape, TypeDef};
 
@@ -74,7 +76,10 @@ pub(super) fn merge_map(
         return match directive.as_str() {
             Some("replace") => Ok(patch),
             Some("delete") => Ok(Map::new()),
-            _ => Err(bad_patch_type(&directive, &patch)),
+            _ => {
+                patch.insert(DIRECTIVE.to_owned(), directive);
+                Err(bad_patch_type(&patch.into()))
+            }
         };
     }
     retain_keys(&mut original, &mut patch)?;
@@ -88,27 +93,24 @@ pub(super) fn merge_map(
             original.remove(&key);
             continue;
         }
-        let Some(present) = original.get_mut(&key) else {
-            if !deletes {
-                original.insert(key, plain(patch));
-            }
-            continue;
-        };
         let meta = schema.meta(&key);
-        let merged = match (present.take(), patch) {
-            (Value::Object(present), Value::Object(patch)) if !meta.replace => {
-                Value::Object(merge_map(present, patch, meta.inner)?)
-            }
-            (Value::Array(present), Value::Array(patch)) if deletes => {
-                Value::Array(present.into_iter().filter(|one| !patch.contains(one)).collect())
-            }
-            (Value::Array(present), Value::Array(patch)) if meta.merge => {
-                Value::Array(merge_list(present, patch, &meta)?)
+        let merged = match (original.remove(&key), patch) {
+            (Some(Value::Array(mut present)), Value::Array(patch)) if deletes => {
+                let deleted: HashSet<&Value> = patch.iter().collect();
+                present.retain(|item| !deleted.contains(item));
+                Some(present.into())
             }
             (present, _) if deletes => present,
-            (_, patch) => plain(patch),
+            (Some(Value::Object(present)), Value::Object(patch)) if !meta.replace => {
+                Some(merge_map(present, patch, meta.inner)?.into())
+            }
+            (Some(Value::Object(_)), patch @ Value::Object(_)) => Some(patch),
+            (Some(Value::Array(present)), Value::Array(patch)) if meta.merge => {
+                Some(merge_list(present, patch, &meta)?.into())
+            }
+            (_, patch) => new_value(patch),
         };
-        original.insert(key, merged);
+        original.extend(merged.map(|value| (key, value)));
     }
     Ok(original)
 }
@@ -118,14 +120,20 @@ fn retain_keys(original: &mut Map<String, Value>, patch: &mut Map<String, Value>
     let Some(retained) = patch.remove(RETAIN_KEYS) else {
         return Ok(());
     };
-    let malformed = || Status::bad_request("invalid patch format of $retainKeys list");
-    let retained = retained.as_array().ok_or_else(malformed)?;
-    let names = |key: &str| retained.iter().any(|one| one == key);
-    let directives = |key: &str| key.starts_with('$');
-    if patch.keys().any(|key| !directives(key) && !names(key)) {
+    let malformed = || Status::bad_request("invalid patch format of retainKeys");
+    let retained: HashSet<&str> = retained
+        .as_array()
+        .ok_or_else(malformed)?
+        .iter()
+        .filter_map(Value::as_str)
+        .collect();
+    if patch
+        .iter()
+        .any(|(key, value)| !value.is_null() && !key.starts_with('$') && !retained.contains(key.as_str()))
+    {
         return Err(malformed());
     }
-    original.retain(|key, _| names(key));
+    original.retain(|key, _| retained.contains(key.as_str()));
     Ok(())
 }
 
@@ -141,14 +149,23 @@ fn merge_ordered_lists(
         .map(str::to_owned)
         .collect();
     for name in ordered {
-        let malformed = || Status::bad_request("invalid patch format of $setElementOrder list");
-        let Some(Value::Array(order)) = patch.remove(&format!("{SET_ELEMENT_ORDER}{name}")) else {
-            return Err(malformed());
+        let not_a_list = |value: Value| {
+            failed(format!(
+                "expected a []interface {{}}, but received a {}",
+                crate::decode::go_kind(&value)
+            ))
+        };
+        let order = match patch
+            .remove(&format!("{SET_ELEMENT_ORDER}{name}"))
+            .unwrap_or_default()
+        {
+            Value::Array(order) => order,
+            other => return Err(not_a_list(other)),
         };
         let list = |map: &mut Map<String, Value>| match map.remove(&name) {
             Some(Value::Array(items)) => Ok(Some(items)),
             Some(Value::Null) | None => Ok(None),
-            Some(_) => Err(malformed()),
+            Some(other) => Err(not_a_list(other)),
         };
         let nulled = patch.get(&name).is_some_and(Value::is_null);
         if nulled {
@@ -157,61 +174,71 @@ fn merge_ordered_lists(
         let (server, patched) = (list(original)?, list(patch)?);
         let meta = schema.meta(&name);
         if let Some(patched) = &patched {
-            validate_order(patched, &order, meta.key).ok_or_else(malformed)?;
+            validate_order(patched, &order, meta.key)?;
         }
-        let merged = match (server.clone(), patched) {
+        let server_order = Positions::new(server.as_deref().unwrap_or_default(), meta.key);
+        let merged = match (server, patched) {
             (None, None) => continue,
             (Some(server), None) => server,
-            (None, Some(patched)) => patched.into_iter().filter_map(plain_item).collect(),
             (Some(server), Some(patched)) if meta.merge => merge_list(server, patched, &meta)?,
-            (Some(_), Some(patched)) => patched.into_iter().filter_map(plain_item).collect(),
+            (_, Some(patched)) => patched.into_iter().filter_map(new_value).collect(),
         };
-        let (in_order, others) = partition(merged, &order, meta.key);
-        let merged = normalize_order(in_order, others, &order, &server.unwrap_or_default(), meta.key);
+        let merged = arrange(merged, &Positions::new(&order, meta.key), &server_order);
         original.insert(name, Value::Array(merged));
     }
     Ok(())
 }
 
-/// Every item of the patch (without a directive) stands in the order list, in that order.
-fn validate_order(patch: &[Value], order: &[Value], key: &str) -> Option<()> {
-    let mut from = 0;
-    for item in patch.iter().filter(|item| item.get(DIRECTIVE).is_none()) {
-        from += 1 + position(order.get(from..)?, item, key)?;
+/// The patch's items, directives aside, must occur in `order` in the same sequence.
+fn validate_order(patch: &[Value], order: &[Value], key: &str) -> Result<(), Status> {
+    let mut remaining = order.iter();
+    let mut items = patch.iter().filter(|item| item.get(DIRECTIVE).is_none());
+    if order.is_empty()
+        || items.all(|item| remaining.any(|entry| identity(entry, key) == identity(item, key)))
+    {
+        return Ok(());
     }
-    Some(())
+    let [patch, order] = [patch, order].map(|list| go::plain(&list.into()));
+    Err(failed(format!(
+        "The order in patch list:\n{patch}\n doesn't match $setElementOrder list:\n{order}\n"
+    )))
 }
 
 fn merge_list(mut original: Vec<Value>, patch: Vec<Value>, meta: &Meta<'_>) -> Result<Vec<Value>, Status> {
-    let server_order = original.clone();
-    let mut of_one_kind = original.iter().chain(&patch).map(Value::is_object);
-    let maps = of_one_kind.next().unwrap_or(false);
-    if of_one_kind.any(|is_map| is_map != maps) || original.iter().chain(&patch).any(Value::is_array) {
+    let mut items = original.iter().chain(&patch);
+    let Some(first) = items.next() else {
+        return Ok(original);
+    };
+    if first.is_array() {
         return Err(unprocessable());
     }
-    if !maps {
-        for item in &patch {
-            if !original.contains(item) {
-                original.push(item.clone());
-            }
-        }
-        let (patched, others) = partition(original, &patch, "");
-        return Ok(normalize_order(patched, others, &patch, &server_order, ""));
+    if items.any(|item| std::mem::discriminant(item) != std::mem::discriminant(first)) {
+        return Err(failed(format!(
+            "list element types are not identical: {}",
+            go::plain(&vec![original, patch].into())
+        )));
     }
+    if first.is_object() {
+        return merge_by_key(original, patch, meta);
+    }
+    let (server_order, patch_order) = (Positions::new(&original, ""), Positions::new(&patch, ""));
+    let mut seen = HashSet::new();
+    original.extend(patch);
+    original.retain(|item| seen.insert(item.clone()));
+    Ok(arrange(original, &patch_order, &server_order))
+}
+
+fn merge_by_key(mut original: Vec<Value>, patch: Vec<Value>, meta: &Meta<'_>) -> Result<Vec<Value>, Status> {
     if meta.key.is_empty() {
         return Err(failed("cannot merge lists without merge key".to_owned()));
     }
-    let mut plain_patch = Vec::with_capacity(patch.len());
-    let mut replaces = false;
-    for item in patch {
-        match item
-            .get(DIRECTIVE)
-            .map(|directive| directive.as_str().unwrap_or(""))
-        {
-            None => plain_patch.push(item),
+    let (directives, patch): (Vec<_>, Vec<_>) =
+        patch.into_iter().partition(|item| item.get(DIRECTIVE).is_some());
+    let (mut deleted, mut replaces) = (HashSet::new(), false);
+    for item in &directives {
+        match item[DIRECTIVE].as_str() {
             Some("delete") => {
-                let value = item.get(meta.key).ok_or_else(|| no_merge_key(&item, meta.key))?;
-                original.retain(|one| one.get(meta.key) != Some(value));
+                deleted.insert(merge_key(item, meta.key)?);
             }
             Some("replace") => replaces = true,
             Some("merge") => {
@@ -219,76 +246,63 @@ fn merge_list(mut original: Vec<Value>, patch: Vec<Value>, meta: &Meta<'_>) -> R
                     "merging lists cannot yet be specified in the patch".to_owned(),
                 ));
             }
-            Some(_) => {
-                let fields = item.as_object().cloned().unwrap_or_default();
-                return Err(bad_patch_type(&item[DIRECTIVE], &fields));
-            }
+            _ => return Err(bad_patch_type(item)),
         }
     }
     if replaces {
-        return Ok(plain_patch.into_iter().filter_map(plain_item).collect());
+        return Ok(patch);
     }
-    let patch_order = plain_patch.clone();
-    for item in plain_patch {
-        let value = item.get(meta.key).ok_or_else(|| no_merge_key(&item, meta.key))?;
-        match original.iter_mut().find(|one| one.get(meta.key) == Some(value)) {
-            Some(found) => {
-                let (Value::Object(found_map), Value::Object(item)) = (found.take(), item) else {
-                    return Err(unprocessable());
-                };
-                *found = Value::Object(merge_map(found_map, item, meta.inner)?);
+    original.retain(|item| !deleted.contains(&item[meta.key]));
+    let (server_order, patch_order) = (
+        Positions::new(&original, meta.key),
+        Positions::new(&patch, meta.key),
+    );
+    let mut positions = server_order.clone();
+    for item in patch {
+        merge_key(&item, meta.key)?;
+        match (positions.of(&item).map(|at| &mut original[at]), item) {
+            (Some(Value::Object(present)), Value::Object(item)) => {
+                *present = merge_map(std::mem::take(present), item, meta.inner)?
             }
-            None => original.extend(plain_item(item)),
+            (_, item) => {
+                positions.insert(&item, original.len());
+                original.extend(new_value(item));
+            }
         }
     }
-    let (patched, others) = partition(original, &patch_order, meta.key);
-    Ok(normalize_order(
-        patched,
-        others,
-        &patch_order,
-        &server_order,
-        meta.key,
-    ))
+    Ok(arrange(original, &patch_order, &server_order))
 }
 
-/// A value of the patch that the object did not have, without nulls and directives.
-fn plain(value: Value) -> Value {
+/// A value with nothing to merge into. Null fields are dropped, and so are maps that carry a `$patch` directive.
+fn new_value(value: Value) -> Option<Value> {
     match value {
-        Value::Object(map) => {
-            let kept = map.into_iter().filter(|(key, value)| {
-                let directive = key == DIRECTIVE
-                    || key == RETAIN_KEYS
-                    || key.starts_with(SET_ELEMENT_ORDER)
-                    || key.starts_with(DELETE_FROM_PRIMITIVE_LIST);
-                !directive && !value.is_null()
-            });
-            Value::Object(kept.map(|(key, value)| (key, plain(value))).collect())
-        }
-        Value::Array(items) => Value::Array(items.into_iter().filter_map(plain_item).collect()),
-        other => other,
+        Value::Object(map) if map.contains_key(DIRECTIVE) => None,
+        Value::Object(map) => Some(
+            map.into_iter()
+                .filter(|(_, value)| !value.is_null())
+                .filter_map(|(key, value)| Some((key, new_value(value)?)))
+                .collect(),
+        ),
+        Value::Array(items) => Some(items.into_iter().filter_map(new_value).collect()),
+        other => Some(other),
     }
 }
 
-/// An item of a list; none where it only carries a deletion.
-fn plain_item(item: Value) -> Option<Value> {
-    let directive = item.get(DIRECTIVE).and_then(Value::as_str);
-    match directive {
-        Some("delete") => None,
-        Some("replace") if item.as_object().is_some_and(|map| map.len() == 1) => None,
-        _ => Some(plain(item)),
-    }
-}
-
-fn bad_patch_type(directive: &Value, patch: &Map<String, Value>) -> Status {
-    let patch = Value::Object(patch.clone());
+fn bad_patch_type(patch: &Value) -> Status {
     failed(format!(
-        "unknown patch type: {} in map: {patch}",
-        directive.as_str().unwrap_or("")
+        "unknown patch type: {} in map: {}",
+        go::plain(&patch[DIRECTIVE]),
+        go::plain(patch)
     ))
 }
 
-fn no_merge_key(item: &Value, key: &str) -> Status {
-    failed(format!("map: {item} does not contain declared merge key: {key}"))
+fn merge_key<'a>(item: &'a Value, key: &str) -> Result<&'a Value, Status> {
+    item.get(key).ok_or_else(|| {
+        failed(format!(
+            "map: {} does not contain declared merge key: {key}",
+            go::plain(item)
+        ))
+    })
 }
 
 /// Upstream lets these errors through without a reason of their own.

@@ -94,7 +94,7 @@ fn strategic_refusals() {
     let status = refused(json!({"spec": {"containers": [{"image": "x"}]}}));
     assert_eq!(
         status.message,
-        "map: {\"image\":\"x\"} does not contain declared merge key: name"
+        "map: map[image:x] does not contain declared merge key: name"
     );
     assert_eq!(
         refused(json!({"spec": {"$retainKeys": ["a"], "hostname": "h"}})).code,
@@ -102,9 +102,9 @@ fn strategic_refusals() {
     );
     assert_eq!(
         refused(json!({"spec": {"$setElementOrder/containers": 1}})).code,
-        400
+        500
     );
-    assert_eq!(refused(json!({"spec": {"containers": ["a"]}})).code, 422);
+    assert_eq!(refused(json!({"spec": {"containers": ["a"]}})).code, 500);
     assert_eq!(refused(json!({"$patch": "x"})).code, 500);
 }
 
@@ -166,4 +166,11 @@ fn json_patches_forgive_absent_fields() {
     ] {
         assert_eq!(json_patch(&original, &patch).unwrap_err().code, 422, "{patch}");
     }
+}
+
+#[test]
+fn merges_long_lists_in_patch_order() {
+    let pod = |order: Vec<u32>| json!({"spec": {"containers": order.iter().map(|n| json!({"name": n.to_string()})).collect::<Value>()}});
+    let reversed = pod((0..20_000).rev().collect());
+    assert_eq!(smp(pod((0..15_000).collect()), reversed.clone()), reversed);
 }

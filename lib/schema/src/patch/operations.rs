@@ -1,0 +1,103 @@
+//! JSON patch operations in upstream's dialect of RFC 6902.
+//!
+//! Negative indexes count from the end, an absent field reads as null, `replace` adds an absent field, and a missing
+//! `value` is null. Scripts and webhooks rely on all of these.
+
+use serde_json::Value;
+
+use crate::decode::DEPTH_MAX;
+
+/// Maximum JSON text that the `copy` operations of one patch may add; each one can double the object.
+const COPIED_BYTES_MAX: usize = 3 * 1024 * 1024;
+
+/// `None` if an operation fails.
+pub(super) fn apply(mut object: Value, operations: &[Value]) -> Option<Value> {
+    let mut copied_bytes = 0;
+    for operation in operations {
+        let (op, path) = (operation["op"].as_str()?, operation["path"].as_str()?);
+        let value = match op {
+            "add" | "replace" => operation["value"].clone(),
+            "move" => remove(&mut object, operation["from"].as_str()?)?,
+            "copy" => {
+                let value = get(&mut object, operation["from"].as_str()?)?;
+                copied_bytes += value.to_string().len();
+                value.clone()
+            }
+            "remove" => {
+                remove(&mut object, path)?;
+                continue;
+            }
+            "test" if *get(&mut object, path)? == operation["value"] => continue,
+            _ => return None,
+        };
+        if copied_bytes > COPIED_BYTES_MAX
+            || is_deeper_than(&value, DEPTH_MAX.saturating_sub(path.matches('/').count()))
+        {
+            return None;
+        }
+        put(&mut object, path, value, op == "replace")?;
+    }
+    Some(object)
+}
+
+/// The container that a pointer's last token refers into, and that token.
+fn parent<'a>(mut object: &'a mut Value, pointer: &str) -> Option<(&'a mut Value, String)> {
+    let unescape = |token: &str| token.replace("~1", "/").replace("~0", "~");
+    let (parents, last) = pointer.rsplit_once('/')?;
+    for token in parents.split('/').skip(1) {
+        object = match object {
+            Value::Array(items) => index(token, items.len()).map(|at| &mut items[at])?,
+            other => other.get_mut(unescape(token))?,
+        };
+    }
+    Some((object, unescape(last)))
+}
+
+fn index(token: &str, length: usize) -> Option<usize> {
+    let index: isize = token.parse().ok()?;
+    let origin = if index < 0 { length } else { 0 };
+    origin.checked_add_signed(index).filter(|index| *index < length)
+}
+
+fn get<'a>(object: &'a mut Value, pointer: &str) -> Option<&'a Value> {
+    if pointer.is_empty() {
+        return Some(object);
+    }
+    match parent(object, pointer)? {
+        (Value::Array(items), token) => items.get(index(&token, items.len())?),
+        (Value::Object(map), key) => Some(map.get(&key).unwrap_or(&Value::Null)),
+        _ => None,
+    }
+}
+
+fn remove(object: &mut Value, pointer: &str) -> Option<Value> {
+    match parent(object, pointer)? {
+        (Value::Array(items), token) => index(&token, items.len()).map(|at| items.remove(at)),
+        (other, key) => other.as_object_mut()?.remove(&key),
+    }
+}
+
+fn put(object: &mut Value, pointer: &str, value: Value, replace: bool) -> Option<()> {
+    if pointer.is_empty() {
+        *object = value;
+        return Some(());
+    }
+    match parent(object, pointer)? {
+        (Value::Array(items), token) if replace => {
+            let at = index(&token, items.len())?;
+            items[at] = value;
+        }
+        (Value::Array(items), token) if token == "-" => items.push(value),
+        (Value::Array(items), token) => items.insert(index(&token, items.len() + 1)?, value),
+        (other, key) => drop(other.as_object_mut()?.insert(key, value)),
+    }
+    Some(())
+}
+
+fn is_deeper_than(value: &Value, limit: usize) -> bool {
+    match value {
+        Value::Array(items) => limit == 0 || items.iter().any(|item| is_deeper_than(item, limit - 1)),
+        Value::Object(map) => limit == 0 || map.values().any(|item| is_deeper_than(item, limit - 1)),
+        _ => false,
+    }
+}
