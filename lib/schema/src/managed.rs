@@ -2,7 +2,7 @@
 //!
 //! Every write other than apply takes the fields it changes from whoever had them; apply takes the fields of its
 //! configuration, refuses to change what another owns unless forced, and removes what it gave up and nobody else
-//! applies. Values are taken apart as their definition says: lists as atoms, sets or maps by key, maps and structs
+//! owns. Values are taken apart as their definition says: lists as atoms, sets or maps by key, maps and structs
 //! field by field unless atomic.
 //!
 //! Sets are kept as written. Where versions of a kind have other fields than each other, what an owner wrote in another
@@ -13,6 +13,7 @@ mod set;
 mod typed;
 mod versions;
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use keelson_machinery::{Status, meta};
@@ -58,8 +59,8 @@ pub fn update<'a>(
     subresource: &str,
     now: &str,
 ) {
-    let nothing = json!({});
-    let live = old.unwrap_or(&nothing);
+    let known = def.into();
+    let live = &*old.map_or_else(|| Cow::Owned(blank(known.def)), Cow::Borrowed);
     let reset = subresource.is_empty() && entries::is_reset(new);
     let mut owners = match reset || !subresource.is_empty() {
         true => Vec::new(),
@@ -74,7 +75,7 @@ pub fn update<'a>(
         return;
     }
     let writer = Entry::new(manager, false, meta::api_version(new), subresource);
-    let owners = took(live, new, def.into(), owners, writer, now);
+    let owners = took(live, new, known, owners, writer, now);
     entries::write(new, owners);
 }
 
@@ -108,6 +109,15 @@ fn took(
     owners.retain(|owner| !owner.fields.is_empty());
     entries::cap(&mut owners);
     owners
+}
+
+/// What a new object is compared with. Nobody owns the structs that a built-in kind always has.
+fn blank(def: &TypeDef) -> Value {
+    let mut object = json!({});
+    if def.custom.is_none() {
+        decode::complete(&mut object, def);
+    }
+    object
 }
 
 fn strip(fields: &mut Set) {
@@ -161,14 +171,13 @@ pub fn apply<'a>(
     let known = def.into();
     let config = configuration(applied)?;
     let fields = owned_fields(&config, applied, known.def, subresource)?;
-    let empty = json!({});
-    let live_object = live.unwrap_or(&empty);
+    let live_object = &*live.map_or_else(|| Cow::Owned(blank(known.def)), Cow::Borrowed);
     let mut owners = entries::read(live_object);
     if owners.is_empty() && live.is_some() {
         let writer = Entry::new(BEFORE_FIRST_APPLY, false, meta::api_version(applied), "");
         let mut bare = live_object.clone();
         meta::set(&mut bare, "managedFields", Value::Null);
-        owners = took(&empty, &bare, known, owners, writer, now);
+        owners = took(&blank(known.def), &bare, known, owners, writer, now);
     }
     merged(live_object, &config, known, owners, fields, &request)
 }
@@ -207,14 +216,27 @@ fn configuration(applied: &Value) -> Result<Value, Status> {
     Ok(config)
 }
 
+fn kind_of(object: &Value) -> String {
+    let version = meta::api_version(object);
+    let slash = if version.contains('/') { "" } else { "/" };
+    format!("{slash}{version}, Kind={}", meta::kind(object))
+}
+
+/// An object as upstream's apply errors name it.
+fn describe(object: &Value) -> String {
+    format!(
+        "{}/{}; {}",
+        meta::namespace(object),
+        meta::name(object),
+        kind_of(object)
+    )
+}
+
 fn owned_fields(config: &Value, applied: &Value, def: &TypeDef, subresource: &str) -> Result<Set, Status> {
     let mut fields = typed::fields_of(config, Type::Struct(def)).map_err(|why| {
         let message = format!(
-            "failed to create typed patch object ({}/{}; {}, Kind={}): {why}",
-            meta::namespace(applied),
-            meta::name(applied),
-            meta::api_version(applied),
-            meta::kind(applied)
+            "failed to create typed patch object ({}): {why}",
+            describe(applied)
         );
         Status::new(500, "", message, Value::Null)
     })?;
@@ -257,7 +279,7 @@ fn merged(
             // With the name, which nobody owns: it is what keeps the metadata when nothing else of it is applied.
             let own = typed::fields_of(config, of).unwrap_or_default();
             let mut claimed = BTreeMap::from([(meta::api_version(&whole), own)]);
-            for owner in owners.iter().filter(|owner| owner.applied) {
+            for owner in &owners {
                 let version = known.version_of(owner, &whole);
                 claimed.entry(version).or_default().add(&owner.fields);
             }
@@ -265,7 +287,7 @@ fn merged(
         }
         _ => whole,
     };
-    decode::normalize(&mut result, def).map_err(Status::bad_request)?;
+
     let changes = Changes::between(live, &result, known, &owners);
     let conflicts = conflicts(&owners, &changes);
     if !request.force && !conflicts.is_empty() && !excused(&conflicts, live, def, request.manager) {
@@ -275,10 +297,12 @@ fn merged(
         changes.take_from(owner);
         strip(&mut owner.fields);
     }
-    let unchanged = last
-        .as_ref()
-        .filter(|last| last.fields == writer.fields && same_but_for_owners(live, &result));
-    writer.time = unchanged.map_or(request.now, |last| &last.time).to_owned();
+    writer.time = match same_but_for_owners(live, &result) {
+        true => last.map(|last| last.time).unwrap_or_default(),
+        false => request.now.to_owned(),
+    };
+    // Ownership is decided on the values as they were sent, so `0.5` conflicts with `500m`.
+    decode::normalize(&mut result, def).map_err(|why| { let message = format!("failed to convert new object ({}) to proper version: unable to convert unstructured object to {}: {why}", describe(config), kind_of(config)); Status::new(500, "", message, Value::Null) })?;
     if writer.api_version.is_empty() {
         meta::api_version(&result).clone_into(&mut writer.api_version);
     }
@@ -299,15 +323,15 @@ pub fn same_but_for_owners(object: &Value, other: &Value) -> bool {
         && but(&object["metadata"], "managedFields").eq(but(&other["metadata"], "managedFields"))
 }
 
-/// Removes what was applied last time, is not applied now, and no other applier claims; `claimed` by version.
+/// Removes what was applied last time, is not applied now, and no other manager owns; `claimed` by version.
 fn pruned(whole: &Value, last: &Entry, claimed: &BTreeMap<&str, Set>, known: Known<'_>) -> Value {
     fn fields(value: &Value, of: Type<'_>) -> Set {
-        typed::with_named_fields(&typed::fields_of(value, of).unwrap_or_default(), of)
+        typed::with_named_fields(&typed::stored_fields(value, of), of)
     }
     let version = known.version_of(last, whole);
     let (then, of) = known.shown(whole, version);
     let last = typed::with_named_fields(&last.fields, of);
-    // Without all of the last configuration; then with what appliers still claim; then with what was never its own.
+    // Without all of the last configuration; then with what managers still own; then with what was never its own.
     let mut left = typed::without(&then, &last, of);
     for (version, claimed) in claimed {
         let ((all, of), (bare, _)) = (known.shown(whole, version), known.shown(&left, version));

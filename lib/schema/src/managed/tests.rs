@@ -210,18 +210,18 @@ fn configurations_that_do_not_fit_are_refused() {
     );
     assert_eq!(
         unknown.message,
-        "failed to create typed patch object (n/a; v1, Kind=ConfigMap): .foo: field not declared in schema"
+        "failed to create typed patch object (n/a; /v1, Kind=ConfigMap): .foo: field not declared in schema"
     );
     let keyless = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "a"},
         "spec": {"template": {"spec": {"containers": [{"image": "x"}]}}}});
-    assert!(
-        refused(keyless)
-            .message
-            .ends_with("element 0: associative list with keys has an element that omits key field \"name\"")
+    // The key defaults to "", which validation rejects later.
+    assert_eq!(
+        apply_to(None, &keyless, "m", false).unwrap()["spec"]["template"]["spec"]["containers"][0]["name"],
+        ""
     );
     let managed = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a", "managedFields": [{"manager": "x"}]}});
     assert_eq!(refused(managed).message, "metadata.managedFields must be nil");
-    assert_eq!(refused(config_map(json!({"a": 1}))).code, 400);
+    assert_eq!(refused(config_map(json!({"a": 1}))).code, 500);
 }
 
 #[test]

@@ -3,10 +3,14 @@
 
 use std::collections::{BTreeMap, HashSet};
 
+use keelson_machinery::go;
 use serde_json::{Map, Value};
 
 use super::set::{Set, field_element, key_element, value_element};
 use crate::types::{FieldDef, ListType, MapType, Shape, TypeDef};
+
+/// Maximum errors reported for one configuration.
+const ERRORS_MAX: usize = 100;
 
 /// How a value is taken apart.
 #[derive(Clone, Copy)]
@@ -64,6 +68,14 @@ impl<'a> Type<'a> {
         }
     }
 
+    fn child_shape(self, name: &str) -> Option<&'a Shape> {
+        match self {
+            Self::Struct(def) => def.field(name).map(|field| &field.shape),
+            Self::Map(item, _) => Some(item),
+            _ => None,
+        }
+    }
+
     /// The type of an item of a list.
     fn item(self) -> Type<'a> {
         match self {
@@ -98,10 +110,13 @@ fn item_element(item: &Value, list: Type<'_>) -> Result<String, String> {
     let mut keys = Map::new();
     for key in &field.map_keys {
         let default = || {
-            shape
-                .object()
-                .and_then(|def| def.field(key))
-                .and_then(|field| field.default.clone())
+            let def = shape.object()?;
+            let key = def.field(key)?;
+            // In built-in kinds, a key that is always written defaults to its zero value.
+            let always_written = !def.wire.is_empty() && !key.pointer && !key.omitempty;
+            key.default
+                .clone()
+                .or_else(|| always_written.then(|| crate::decode::zero(&key.shape)))
         };
         match item
             .get(&**key)
@@ -144,40 +159,89 @@ fn printed(element: &str) -> String {
 /// # Errors
 /// A field the definition does not have, an item without its key, or two with the same key; the path before each text.
 pub(super) fn fields_of(value: &Value, of: Type<'_>) -> Result<Set, String> {
-    let mut set = Set::default();
-    if of.is_map(value) {
-        let Some(map) = value.as_object() else {
-            return match value {
-                Value::Null => Ok(set),
-                _ => Err(format!(": expected map, got {value}")),
-            };
-        };
-        for (name, value) in map {
-            let element = field_element(name);
-            let Some((child_type, declared)) = of.child(name) else {
-                return Err(format!(".{name}: field not declared in schema"));
-            };
-            let mut child =
-                fields_of(value, child_type).map_err(|why| format!("{}{why}", printed(&element)))?;
-            let empty = value.is_null() || value.as_object().is_some_and(Map::is_empty);
-            child.member |= empty || !declared;
-            set.put(element, child);
-        }
-    } else if of.is_list() {
-        for (index, item) in items(value).iter().enumerate() {
-            let element = item_element(item, of).map_err(|why| format!(": element {index}: {why}"))?;
-            let mut child =
-                fields_of(item, of.item()).map_err(|why| format!("{}{why}", printed(&element)))?;
-            child.member = true;
-            if set.children.contains_key(&element) {
-                return Err(format!(": duplicate entries for key {}", printed(&element)));
-            }
-            set.put(element, child);
-        }
-    } else {
-        set.member = true;
+    let mut errors = Vec::new();
+    let set = collect_fields(value, of, &mut errors);
+    match errors.as_slice() {
+        [] => Ok(set),
+        [error] => Err(error.clone()),
+        _ => Err(format!("errors:\n  {}", errors.join("\n  "))),
     }
-    Ok(set)
+}
+
+/// The fields of a stored object, whose lists may have duplicate keys.
+pub(super) fn stored_fields(value: &Value, of: Type<'_>) -> Set {
+    collect_fields(value, of, &mut Vec::new())
+}
+
+fn collect_fields(value: &Value, of: Type<'_>, errors: &mut Vec<String>) -> Set {
+    let mut set = Set::default();
+    match value {
+        Value::Object(map) if of.is_map(value) => {
+            for (name, value) in map {
+                let Some((child_type, declared)) = of.child(name) else {
+                    errors.push(format!(".{name}: field not declared in schema"));
+                    continue;
+                };
+                errors.extend(
+                    of.child_shape(name)
+                        .and_then(|shape| type_error(value, shape))
+                        .map(|why| format!(".{name}: {why}")),
+                );
+                let element = field_element(name);
+                let mut child = collect_below(&element, value, child_type, errors);
+                child.member |= !declared || value.is_null() || value.as_object().is_some_and(Map::is_empty);
+                set.put(element, child);
+            }
+        }
+        _ if of.is_list() => {
+            for (index, item) in items(value).iter().enumerate() {
+                let element = match item_element(item, of) {
+                    Ok(element) => element,
+                    Err(why) => {
+                        errors.push(format!(": element {index}: {why}"));
+                        continue;
+                    }
+                };
+                if set.children.contains_key(&element) {
+                    errors.push(format!(": duplicate entries for key {}", printed(&element)));
+                }
+                let mut child = collect_below(&element, item, of.item(), errors);
+                child.member = true;
+                set.put(element, child);
+            }
+        }
+        _ => set.member = !of.is_map(value),
+    }
+    set
+}
+
+/// [`collect_fields`] of a child, with its element in front of each new error.
+fn collect_below(element: &str, value: &Value, of: Type<'_>, errors: &mut Vec<String>) -> Set {
+    let known = errors.len();
+    let set = collect_fields(value, of, errors);
+    errors.truncate(ERRORS_MAX);
+    for error in errors.iter_mut().skip(known) {
+        error.insert_str(0, &printed(element));
+    }
+    set
+}
+
+fn type_error(value: &Value, shape: &Shape) -> Option<String> {
+    let expected = |what: &str| format!("expected {what}, got &{{{}}}", go::plain(value));
+    match shape {
+        _ if value.is_null() => None,
+        Shape::Object(_) | Shape::Map(_) if !value.is_object() => Some(expected("map")),
+        Shape::List(_) if !value.is_array() => Some(expected("list")),
+        Shape::Bool if !value.is_boolean() => Some(expected("boolean")),
+        Shape::String if !value.is_string() => Some(format!(
+            "expected string, got &value.valueUnstructured{{Value:{value}}}"
+        )),
+        Shape::Int32 | Shape::Int64 | Shape::Double if !value.is_number() => Some(format!(
+            "expected numeric (int or float), got {}",
+            crate::decode::go_kind(value)
+        )),
+        _ => None,
+    }
 }
 
 /// How a new value differs from an old one.
@@ -270,11 +334,14 @@ fn compare_maps(
 }
 
 /// A list's items by their elements; items without their key are passed over.
-fn keyed<'a>(value: Option<&'a Value>, of: Type<'_>) -> BTreeMap<String, &'a Value> {
-    let items = value.and_then(Value::as_array).into_iter().flatten();
-    items
-        .filter_map(|item| Some((item_element(item, of).ok()?, item)))
-        .collect()
+fn keyed<'a>(value: Option<&'a Value>, of: Type<'_>) -> BTreeMap<String, Vec<&'a Value>> {
+    let mut by_element: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for item in value.map(items).unwrap_or_default() {
+        if let Ok(element) = item_element(item, of) {
+            by_element.entry(element).or_default().push(item);
+        }
+    }
+    by_element
 }
 
 fn compare_lists(found: &mut Comparison, old: Option<&Value>, new: Option<&Value>, of: Type<'_>) {
@@ -286,10 +353,20 @@ fn compare_lists(found: &mut Comparison, old: Option<&Value>, new: Option<&Value
         .keys()
         .chain(new.keys().filter(|element| !old.contains_key(*element)));
     for element in elements {
-        let (before, after) = (old.get(element).copied(), new.get(element).copied());
-        if before != after {
-            found.put(element.clone(), compare(before, after, of.item()));
+        let sides = [&old, &new].map(|side| side.get(element).map_or(&[][..], Vec::as_slice));
+        if sides[0] == sides[1] {
+            continue;
         }
+        let [before, after] = sides.map(|items| (items.len() == 1).then(|| items[0]));
+        let mut difference = compare(before, after, of.item());
+        // Items that share a key are owned together, as one atomic value.
+        match sides.map(|items| items.len() > 1) {
+            [true, true] => difference.modified.member = true,
+            [true, false] => difference.removed.member = true,
+            [false, true] => difference.added.member = true,
+            [false, false] => {}
+        }
+        found.put(element.clone(), difference);
     }
 }
 
@@ -347,11 +424,14 @@ fn merge_lists(live: &[Value], config: &[Value], of: Type<'_>) -> Vec<Value> {
     let live: Vec<(String, &Value)> = live.iter().map(|item| (element(item), item)).collect();
     let config: Vec<(String, &Value)> = config.iter().map(|item| (element(item), item)).collect();
     let in_config: HashSet<&str> = config.iter().map(|(element, _)| element.as_str()).collect();
-    let by_element: BTreeMap<&str, &Value> = live
-        .iter()
-        .rev()
-        .map(|(element, item)| (element.as_str(), *item))
-        .collect();
+    let mut by_element: BTreeMap<&str, &Value> = BTreeMap::new();
+    for (element, item) in &live {
+        // The configuration's item replaces duplicates instead of merging with one of them.
+        by_element
+            .entry(element)
+            .and_modify(|first| *first = &Value::Null)
+            .or_insert(item);
+    }
     let mut shared = config
         .iter()
         .map(|(element, _)| element.as_str())
