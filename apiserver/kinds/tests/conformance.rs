@@ -230,14 +230,9 @@ fn defaulted(value: &mut Value, def: &TypeDef, path: &str, missing: &mut Option<
 
 /// Every default the table of fields names is filled in where its field is left out.
 #[test]
+#[ignore = "needs upstream's fixtures"]
 fn defaults_of_the_table_are_filled_in() {
-    let Ok(files) = std::fs::read_dir(concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../../../shared/spec/fixtures"
-    )) else {
-        eprintln!("skipped: no specification on this machine");
-        return;
-    };
+    let files = std::fs::read_dir(keelson_testkit::specification::external().join("fixtures")).unwrap();
     let (mut seen, mut wrong) = (0, Vec::new());
     for file in files
         .flatten()
@@ -263,14 +258,9 @@ fn defaults_of_the_table_are_filled_in() {
 
 /// Filled objects, as an upstream server writes them: nothing may fail on a field it did not expect.
 #[test]
+#[ignore = "needs upstream's fixtures"]
 fn filled_objects_pass_through() {
-    let Ok(files) = std::fs::read_dir(concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../../../shared/spec/fixtures"
-    )) else {
-        eprintln!("skipped: no specification on this machine");
-        return;
-    };
+    let files = std::fs::read_dir(keelson_testkit::specification::external().join("fixtures")).unwrap();
     let now: Timestamp = "2026-01-02T00:00:00Z".parse().unwrap();
     let mut seen = 0;
     for file in files

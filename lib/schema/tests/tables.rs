@@ -1,5 +1,4 @@
-//! The committed tables hold exactly what the specification's tables say. Where the specification lies beside the
-//! workspace (`../shared/spec`, or `KEELSON_SPEC`) the tables are made anew and compared; `UPDATE=1` writes them.
+//! The committed tables must equal those generated from `tests/spec`. `UPDATE=1` rewrites them.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
@@ -11,9 +10,7 @@ use keelson_testkit::specification::{self, Row, rows};
 
 #[test]
 fn tables_say_what_the_specification_says() {
-    let Some(spec) = specification::directory() else {
-        return;
-    };
+    let spec = specification::tables();
     check("types.tsv", &types(&spec));
     check("resources.tsv", &resources(&spec));
 }

@@ -79,15 +79,10 @@ fn broken_bytes_are_refused_without_panic() {
     assert!(decode_as(&schema, def).is_err());
 }
 
-/// Upstream's own bytes, where the specification lies beside the workspace.
 #[test]
+#[ignore = "needs upstream's fixtures"]
 fn fixtures_go_both_ways_byte_for_byte() {
-    let beside = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/spec");
-    let spec = std::env::var_os("KEELSON_SPEC").map_or(beside, Into::into);
-    let Ok(fixtures) = std::fs::read_dir(spec.join("fixtures")) else {
-        println!("skipped: no fixtures in ../shared/spec");
-        return;
-    };
+    let fixtures = std::fs::read_dir(keelson_testkit::specification::external().join("fixtures")).unwrap();
     let mut failures = Vec::new();
     let mut seen = 0;
     for path in fixtures
