@@ -103,7 +103,25 @@ pub fn supported(e: &mut FieldErrors, c: &Cursor, supported: &[&str]) {
 
 /// The same as it was.
 pub fn immutable(e: &mut FieldErrors, new: &Cursor, old: &Cursor) {
-    if !equal::unchanged(new.value(), old.value()) {
+    if !equal::same_map(new.value(), old.value()) {
+        // An omitted field is reported with its zero value.
+        match old.value() {
+            Value::String(_) => invalid_str(e, new, IMMUTABLE),
+            _ => invalid(e, new, IMMUTABLE),
+        }
+    }
+}
+
+/// [`immutable`] for an optional field, where zero differs from absent.
+pub fn immutable_option(e: &mut FieldErrors, new: &Cursor, old: &Cursor) {
+    if new.value() != old.value() {
+        invalid(e, new, IMMUTABLE);
+    }
+}
+
+/// [`immutable`] for a struct; see [`equal::same_as`].
+pub fn immutable_as(e: &mut FieldErrors, definition: &str, new: &Cursor, old: &Cursor) {
+    if !equal::same_as(definition, new.value(), old.value()) {
         invalid(e, new, IMMUTABLE);
     }
 }
@@ -254,11 +272,7 @@ pub fn quantity(e: &mut FieldErrors, c: &Cursor) -> Option<Quantity> {
 
 /// A quantity as clients write it: a string, or a bare number.
 pub fn parse_quantity(value: &Value) -> Option<Quantity> {
-    match value {
-        Value::String(text) => Quantity::parse(text).ok(),
-        Value::Number(number) => Quantity::parse(&number.to_string()).ok(),
-        _ => None,
-    }
+    Quantity::from_json(value)
 }
 
 /// A quantity in its canonical form.

@@ -33,6 +33,7 @@ mod networking;
 mod node;
 mod pod;
 mod policy;
+mod quantities;
 mod rbac;
 mod resource;
 mod rolling;
@@ -43,6 +44,7 @@ mod strategy;
 mod table;
 #[cfg(test)]
 mod testing;
+mod warnings;
 
 pub use kind::{Column, Kind, Subresource};
 pub use table::{find, kinds};

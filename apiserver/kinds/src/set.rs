@@ -84,6 +84,13 @@ fn fields(obj: &mut Value) -> Option<&mut Map<String, Value>> {
     obj.as_object_mut()
 }
 
+/// Removes a field that is zero or empty.
+pub fn remove_if_zero(obj: &mut Value, key: &str) {
+    if is_zero(&obj[key]) {
+        remove(obj, key);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -34,12 +34,15 @@ pub fn keep_status_and_count(new: &mut Value, old: &Value) {
 
 /// The next generation where any of the fields changed, else the old one: clients cannot set it.
 pub fn count_generation(new: &mut Value, old: &Value, fields: &[&str]) {
-    let changed = fields.iter().any(|field| {
-        !equal::same(
-            new.get(field).unwrap_or(&Value::Null),
-            old.get(field).unwrap_or(&Value::Null),
-        )
-    });
+    set_generation(
+        new,
+        old,
+        fields.iter().any(|field| !equal::same_field(new, old, field)),
+    );
+}
+
+/// Keeps the stored generation, or increments it if the object has `changed`.
+pub fn set_generation(new: &mut Value, old: &Value, changed: bool) {
     let before = old["metadata"]["generation"].as_i64();
     let metadata = set::object(new, "metadata");
     match (changed, before) {
@@ -84,6 +87,23 @@ impl Subresource for Status {
         let mut errors = metadata::validate_update(new, old);
         (self.validate)(new, old, &mut errors);
         errors
+    }
+
+    /// Services and Ingresses have load balancer addresses in their status.
+    fn warnings(&self, new: &Value, _old: &Value) -> Vec<String> {
+        let mut out = Vec::new();
+        for ingress in Cursor::root(new)
+            .child("status")
+            .child("loadBalancer")
+            .child("ingress")
+            .items()
+        {
+            crate::warnings::ip(
+                &mut out,
+                &Cursor::at(&ingress.value()["ip"], ingress.path().clone()),
+            );
+        }
+        out
     }
 }
 

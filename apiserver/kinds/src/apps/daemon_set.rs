@@ -7,7 +7,7 @@ use keelson_machinery::{Cursor, FieldErrors, Value, meta, names};
 use super::{replicas, template};
 use crate::kind::{Column, Kind, Subresource, resource};
 use crate::strategy::{self, Status};
-use crate::{cells, check, equal, pod, rolling, set};
+use crate::{cells, check, equal, pod, quantities, rolling, set};
 
 /// What is left of a field of the beta versions: counts changes of the template.
 const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
@@ -62,10 +62,11 @@ impl Kind for DaemonSet {
             set::absent(rolling, "maxSurge", 0);
         }
         set::absent(spec, "revisionHistoryLimit", 10);
-        pod::set_template_defaults(set::object(spec, "template"));
+        pod::set_template_defaults_unrounded(set::object(spec, "template"));
     }
 
     fn prepare_create(&self, obj: &mut Value) {
+        quantities::round_changed_template(obj, &Value::Null);
         strategy::start(obj);
         let status = set::object(obj, "status");
         for key in [
@@ -80,11 +81,16 @@ impl Kind for DaemonSet {
     }
 
     fn prepare_update(&self, new: &mut Value, old: &Value) {
+        quantities::round_changed_template(new, old);
         strategy::keep_status_and_count(new, old);
         let before: i64 = meta::annotation(old, TEMPLATE_GENERATION)
             .and_then(|text| text.parse().ok())
             .unwrap_or(0);
-        let changed = !equal::same(&new["spec"]["template"], &old["spec"]["template"]);
+        let changed = !equal::same_as(
+            "core.v1.PodTemplateSpec",
+            &new["spec"]["template"],
+            &old["spec"]["template"],
+        );
         let generation = before + i64::from(changed);
         meta::set_annotation(new, TEMPLATE_GENERATION, &generation.to_string());
     }
@@ -99,8 +105,8 @@ impl Kind for DaemonSet {
         e
     }
 
-    fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
-        pod::warnings::template(&Cursor::root(new).child("spec").child("template"))
+    fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
+        pod::warnings::workload(new, old)
     }
 
     fn subresource(&self, name: &str) -> Option<&dyn Subresource> {

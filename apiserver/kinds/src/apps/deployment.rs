@@ -6,7 +6,7 @@ use keelson_machinery::{Cursor, FieldErrors, Value, names};
 use super::template;
 use crate::kind::{Column, Kind, Subresource, resource};
 use crate::strategy::{self, Status};
-use crate::{cells, check, pod, rolling, set};
+use crate::{cells, check, equal, pod, rolling, set};
 
 const COLUMNS: &[Column] = &[
     cells::NAME,
@@ -56,14 +56,9 @@ impl Kind for Deployment {
     /// Annotations count as a change of the spec: they carry what a rollback needs.
     fn prepare_update(&self, new: &mut Value, old: &Value) {
         set::copy(new, old, "status");
-        let changed = !crate::equal::same(&new["spec"], &old["spec"])
-            || !crate::equal::same(&new["metadata"]["annotations"], &old["metadata"]["annotations"]);
-        let before = old["metadata"]["generation"].as_i64().unwrap_or(0);
-        set::put(
-            set::object(new, "metadata"),
-            "generation",
-            before.saturating_add(i64::from(changed)),
-        );
+        let same = equal::same_field(new, old, "spec")
+            && equal::same_map(&new["metadata"]["annotations"], &old["metadata"]["annotations"]);
+        strategy::set_generation(new, old, !same);
     }
 
     fn validate(&self, new: &Value, old: Option<&Value>) -> FieldErrors {
@@ -79,9 +74,12 @@ impl Kind for Deployment {
         e
     }
 
-    fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
-        let spec = Cursor::root(new).child("spec");
-        pod::warnings::template(&spec.child("template"))
+    fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
+        [
+            pod::warnings::name(new, old, "Pod names and hostnames"),
+            pod::warnings::workload(new, old),
+        ]
+        .concat()
     }
 
     fn subresource(&self, name: &str) -> Option<&dyn Subresource> {

@@ -6,10 +6,10 @@ use keelson_machinery::{Cursor, FieldErrors, Value, names};
 use serde_json::json;
 
 use super::replicas;
-use crate::core::claim;
+use crate::core::{PersistentVolumeClaim, claim};
 use crate::kind::{Column, Kind, Subresource, resource};
 use crate::strategy::{self, Status};
-use crate::{cells, check, equal, pod, rolling, set};
+use crate::{cells, check, equal, pod, quantities, rolling, set};
 
 /// What an update may change.
 const MUTABLE: &[&str] = &[
@@ -39,9 +39,13 @@ impl Kind for StatefulSet {
         let spec = set::object(obj, "spec");
         set::zero(spec, "podManagementPolicy", "OrderedReady");
         let strategy = set::object(spec, "updateStrategy");
-        set::zero(strategy, "type", "RollingUpdate");
-        if strategy["type"] == "RollingUpdate" {
-            let rolling = set::object(strategy, "rollingUpdate");
+        if set::is_zero(&strategy["type"]) {
+            set::put(strategy, "type", "RollingUpdate");
+            set::object(strategy, "rollingUpdate");
+        }
+        if strategy["type"] == "RollingUpdate"
+            && let Some(rolling) = set::some(strategy, "rollingUpdate")
+        {
             set::absent(rolling, "partition", 0);
         }
         let retention = set::object(spec, "persistentVolumeClaimRetentionPolicy");
@@ -50,17 +54,15 @@ impl Kind for StatefulSet {
         set::absent(spec, "replicas", 1);
         set::absent(spec, "revisionHistoryLimit", 10);
         for claim in set::items(spec, "volumeClaimTemplates") {
-            set::zero(claim, "apiVersion", "v1");
-            set::zero(claim, "kind", "PersistentVolumeClaim");
-            set::zero(set::object(claim, "status"), "phase", "Pending");
-            let spec = set::object(claim, "spec");
-            set::absent(spec, "volumeMode", "Filesystem");
-            set::object(spec, "resources");
+            set::put(claim, "apiVersion", "v1");
+            set::put(claim, "kind", "PersistentVolumeClaim");
+            PersistentVolumeClaim.set_defaults(claim);
         }
-        pod::set_template_defaults(set::object(spec, "template"));
+        pod::set_template_defaults_unrounded(set::object(spec, "template"));
     }
 
     fn prepare_create(&self, obj: &mut Value) {
+        quantities::round_changed_template(obj, &Value::Null);
         strategy::start(obj);
         let status = set::object(obj, "status");
         set::put(status, "replicas", 0);
@@ -68,6 +70,7 @@ impl Kind for StatefulSet {
     }
 
     fn prepare_update(&self, new: &mut Value, old: &Value) {
+        quantities::round_changed_template(new, old);
         strategy::keep_status_and_count(new, old);
     }
 
@@ -93,8 +96,21 @@ impl Kind for StatefulSet {
         e
     }
 
-    fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
-        let mut warnings = pod::warnings::template(&Cursor::root(new).child("spec").child("template"));
+    fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
+        let mut warnings = pod::warnings::workload(new, old);
+        for claim in Cursor::root(new)
+            .child("spec")
+            .child("volumeClaimTemplates")
+            .items()
+        {
+            // Upstream's path omits `spec` on create.
+            let path = if old.is_none() {
+                claim.path().clone()
+            } else {
+                claim.path().child("Spec")
+            };
+            crate::warnings::claim_spec(&mut warnings, &Cursor::at(&claim.value()["spec"], path));
+        }
         if new["spec"]["revisionHistoryLimit"]
             .as_i64()
             .is_some_and(|limit| limit < 0)
@@ -241,7 +257,7 @@ fn only_mutable(e: &mut FieldErrors, spec: &Cursor, old: &Value) {
     for key in MUTABLE {
         set::copy(&mut munged, old, key);
     }
-    if !equal::unchanged(&munged, old) {
+    if !equal::same_as("apps.v1.StatefulSetSpec", &munged, old) {
         e.forbidden(
             spec.path(),
             "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', \

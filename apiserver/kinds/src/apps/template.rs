@@ -54,7 +54,7 @@ fn matches(e: &mut FieldErrors, spec: &Cursor, template: &Cursor) {
 /// `apps/v1` never lets a selector change.
 pub fn immutable_selector(e: &mut FieldErrors, new: &Cursor, old: &Cursor) {
     let (selector, before) = (new.child("selector"), old.child("selector"));
-    if !equal::unchanged(selector.value(), before.value()) {
+    if !equal::same_map(selector.value(), before.value()) {
         check::invalid(e, &selector, check::IMMUTABLE);
     }
 }

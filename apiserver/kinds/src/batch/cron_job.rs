@@ -2,8 +2,9 @@
 
 use jiff::Timestamp;
 use keelson_machinery::{Cursor, FieldErrors, Value, names};
+use keelson_rules::cron;
 
-use super::{job_spec, schedule};
+use super::job_spec;
 use crate::kind::{Column, Kind, Subresource, resource};
 use crate::{cells, check, pod, set, strategy};
 
@@ -50,7 +51,7 @@ impl Kind for CronJob {
         set::absent(spec, "failedJobsHistoryLimit", 1);
         let template = set::object(spec, "jobTemplate");
         set::object(template, "metadata");
-        pod::set_template_defaults(set::object(set::object(template, "spec"), "template"));
+        job_spec::set_defaults(set::object(template, "spec"));
     }
 
     fn prepare_create(&self, obj: &mut Value) {
@@ -87,15 +88,15 @@ impl Kind for CronJob {
     }
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
-        let mut warnings = Vec::new();
-        if old.is_none() {
-            let used = "this is used in Pod names and hostnames";
-            warnings.extend(pod::warnings::name(new, used));
-        }
+        let mut out = pod::warnings::name(new, old, "Pod names and hostnames");
         let spec = Cursor::root(new).child("spec");
-        let template = spec.child("jobTemplate").child("spec").child("template");
-        warnings.extend(pod::warnings::template(&template));
-        warnings
+        if pod::warnings::spec_is_new(new, old) {
+            out.extend(job_spec::warnings(&spec.child("jobTemplate").child("spec")));
+        }
+        if spec.child("schedule").str().contains("TZ") {
+            out.push("cannot use TZ or CRON_TZ in spec.schedule, use timeZone instead, see https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/ for more details".to_owned());
+        }
+        out
     }
 
     fn subresource(&self, name: &str) -> Option<&dyn Subresource> {
@@ -138,6 +139,9 @@ fn timing(e: &mut FieldErrors, spec: &Cursor, old: Option<&Value>) {
     let schedule = spec.child("schedule");
     let zone = spec.child("timeZone");
     if check::required(e, &schedule) {
+        if let Err(error) = cron::parse(schedule.str(), Some("UTC")) {
+            check::invalid_str(e, &schedule, error.to_string());
+        }
         let in_schedule = schedule.str().contains("TZ");
         // Schedules of before 1.25 may go on naming a zone.
         let before = old.and_then(|old| old["spec"]["schedule"].as_str());
@@ -148,25 +152,28 @@ fn timing(e: &mut FieldErrors, spec: &Cursor, old: Option<&Value>) {
         } else if in_schedule && !zone.is_absent() {
             let detail = "cannot use both timeZone field and TZ or CRON_TZ in schedule";
             check::invalid_str(e, &schedule, detail);
-        } else if !in_schedule && let Err(error) = schedule::check(schedule.str()) {
-            check::invalid_str(e, &schedule, error);
         }
     }
     if !zone.is_absent() {
-        match zone.str() {
-            "" => check::invalid_str(e, &zone, "timeZone must be nil or non-empty string"),
-            name if name.eq_ignore_ascii_case("local") => {
-                check::invalid_str(
-                    e,
-                    &zone,
-                    "timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones",
-                );
-            }
-            name if jiff::tz::TimeZone::get(name).is_err() => {
-                check::invalid_str(e, &zone, format!("unknown time zone {name}"));
-            }
-            _ => {}
-        }
+        time_zone(e, &zone);
+    }
+}
+
+fn time_zone(e: &mut FieldErrors, zone: &Cursor) {
+    let name = zone.str();
+    if name.is_empty() {
+        return check::invalid_str(e, zone, "timeZone must be nil or non-empty string");
+    }
+    if name.eq_ignore_ascii_case("local") {
+        check::invalid_str(
+            e,
+            zone,
+            "timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones",
+        );
+    }
+    // jiff ignores case; Go does not.
+    if name != "Local" && !jiff::tz::TimeZone::get(name).is_ok_and(|found| found.iana_name() == Some(name)) {
+        check::invalid_str(e, zone, format!("unknown time zone {name}"));
     }
 }
 

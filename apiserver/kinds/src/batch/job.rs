@@ -56,22 +56,19 @@ impl Kind for Job {
             false => "Failed",
         };
         set::absent(spec, "podReplacementPolicy", replacement);
-        if let Some(policy) = set::some(spec, "podFailurePolicy") {
-            for rule in set::items(policy, "rules") {
-                for condition in set::items(rule, "onPodConditions") {
-                    set::zero(condition, "status", "True");
-                }
-            }
-        }
-        pod::set_template_defaults(set::object(spec, "template"));
-        let labels = spec["template"]["metadata"]["labels"].clone();
-        if !set::is_zero(&labels) {
-            set::zero(set::object(obj, "metadata"), "labels", labels);
-        }
+        set::absent(spec, "manualSelector", false);
+        job_spec::set_defaults(spec);
+        inherit_labels(obj);
     }
 
     fn prepare_create(&self, obj: &mut Value) {
+        // Inherited labels include the generated ones.
+        let inherited = equal::same_map(meta::labels(obj), meta::labels(&obj["spec"]["template"]));
         generate_selector(obj);
+        if inherited {
+            meta::set(obj, "labels", Value::Null);
+            inherit_labels(obj);
+        }
         strategy::start(obj);
     }
 
@@ -97,16 +94,11 @@ impl Kind for Job {
     }
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
-        let mut warnings = Vec::new();
-        if old.is_none() {
-            warnings.extend(pod::warnings::name(
-                new,
-                "this is used in Pod names and hostnames",
-            ));
+        let mut out = pod::warnings::name(new, old, "Pod names and hostnames");
+        if pod::warnings::spec_is_new(new, old) {
+            out.extend(job_spec::warnings(&Cursor::root(new).child("spec")));
         }
-        let spec = Cursor::root(new).child("spec");
-        warnings.extend(pod::warnings::template(&spec.child("template")));
-        warnings
+        out
     }
 
     fn subresource(&self, name: &str) -> Option<&dyn Subresource> {
@@ -229,7 +221,12 @@ fn generated_selector(e: &mut FieldErrors, obj: &Value) {
         .child("template")
         .child("metadata")
         .child("labels");
-    let expected = [(CONTROLLER_UID, meta::uid(obj)), (JOB_NAME, meta::name(obj))];
+    let expected = [
+        (OLD_LABELS[0], meta::uid(obj)),
+        (OLD_LABELS[1], meta::name(obj)),
+        (CONTROLLER_UID, meta::uid(obj)),
+        (JOB_NAME, meta::name(obj)),
+    ];
     for (key, wanted) in expected {
         let at = labels.path().key(key);
         match labels.value()[key].as_str() {
@@ -280,7 +277,7 @@ fn immutable(e: &mut FieldErrors, spec: &Cursor, old: &Value) {
     let completions = spec.child("completions");
     let indexed = spec.child("completionMode").str() == "Indexed";
     if !indexed {
-        check::immutable(e, &completions, &before.child("completions"));
+        check::immutable_option(e, &completions, &before.child("completions"));
     } else if completions.i64() != before.child("completions").i64()
         && completions.i64() != spec.child("parallelism").i64()
     {
@@ -298,7 +295,7 @@ fn immutable(e: &mut FieldErrors, spec: &Cursor, old: &Value) {
         "managedBy",
         "successPolicy",
     ] {
-        check::immutable(e, &spec.child(key), &before.child(key));
+        check::immutable_option(e, &spec.child(key), &before.child(key));
     }
     template_unchanged(e, spec, old);
 }
@@ -308,7 +305,7 @@ fn template_unchanged(e: &mut FieldErrors, spec: &Cursor, old: &Value) {
     let (template, before) = (spec.child("template"), &old["spec"]["template"]);
     let never_started = old["status"]["startTime"].is_null() || job_status::is(old, "Suspended");
     if old["spec"]["suspend"] != true || !never_started || cells::int(&old["status"]["active"]) != 0 {
-        if !equal::unchanged(template.value(), before) {
+        if !equal::same_as("core.v1.PodTemplateSpec", template.value(), before) {
             check::invalid(e, &template, check::IMMUTABLE);
         }
         return;
@@ -328,9 +325,20 @@ fn template_unchanged(e: &mut FieldErrors, spec: &Cursor, old: &Value) {
             }
         }
     }
-    if !equal::unchanged(&rest, before) {
+    if before["affinity"].is_null() {
+        set::remove_if_zero(&mut rest, "affinity");
+    }
+    if !equal::same_as("core.v1.PodSpec", &rest, before) {
         let at = spec.path().child("template.spec");
         e.invalid(&at, template.value()["spec"].clone(), check::IMMUTABLE);
+    }
+}
+
+/// A Job without labels gets those of its template.
+fn inherit_labels(job: &mut Value) {
+    let labels = meta::labels(&job["spec"]["template"]).clone();
+    if !set::is_zero(&labels) {
+        set::zero(set::object(job, "metadata"), "labels", labels);
     }
 }
 

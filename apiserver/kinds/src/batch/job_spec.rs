@@ -1,9 +1,9 @@
 //! The spec of a Job, which CronJobs hold too: how many pods, what fails the whole, what is enough.
 
-use keelson_machinery::{Cursor, FieldErrors, names};
+use keelson_machinery::{Cursor, FieldErrors, Value, names};
 
 use super::indexes;
-use crate::{check, pod};
+use crate::{check, pod, set};
 
 const INDEXED_PARALLELISM_MAX: i64 = 100_000;
 const FAILED_INDEXES_MAX: i64 = 100_000;
@@ -244,4 +244,27 @@ fn template(e: &mut FieldErrors, spec: &Cursor) {
         "OnFailure" | "Never" => {}
         other => e.not_supported(policy.path(), other, &["OnFailure", "Never"]),
     }
+}
+
+/// The defaults that also apply in a CronJob's template.
+pub fn set_defaults(spec: &mut Value) {
+    if let Some(policy) = set::some(spec, "podFailurePolicy") {
+        for condition in set::items(policy, "rules").flat_map(|rule| set::items(rule, "onPodConditions")) {
+            set::zero(condition, "status", "True");
+        }
+    }
+    pod::set_template_defaults(set::object(spec, "template"));
+}
+
+pub fn warnings(spec: &Cursor) -> Vec<String> {
+    let mut out = pod::warnings::template(&spec.child("template"));
+    if spec.child("completionMode").str() == "Indexed"
+        && spec.child("completions").i64() > Some(MANY_COMPLETIONS)
+        && spec.child("parallelism").i64() > Some(WITH_MANY_MAX)
+    {
+        let text = "In Indexed Jobs with a number of completions higher than 10^5 and a parallelism higher than 10^4, \
+            Kubernetes might not be able to track completedIndexes when a big number of indexes fail";
+        crate::warnings::add(&mut out, spec, text);
+    }
+    out
 }

@@ -85,7 +85,7 @@ pub fn unchanged_if_immutable(e: &mut FieldErrors, new: &Value, old: &Value, fie
         );
     }
     for field in fields {
-        if !equal::same(&new[*field], &old[*field]) {
+        if !equal::same_map(&new[*field], &old[*field]) {
             e.forbidden(
                 map.child(field).path(),
                 "field is immutable when `immutable` is set",

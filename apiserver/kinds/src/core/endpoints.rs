@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use keelson_machinery::{Cursor, FieldErrors, Value, names};
 
 use crate::kind::{Column, Kind, resource};
-use crate::{cells, check, equal, set, strategy};
+use crate::{cells, check, equal, set, strategy, warnings};
 
 const SHOWN_MAX: usize = 3;
 
@@ -62,6 +62,20 @@ impl Kind for Endpoints {
 
     fn create_on_update(&self) -> bool {
         true
+    }
+
+    fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
+        let mut out = Vec::new();
+        for subset in Cursor::root(new).child("subsets").items() {
+            for address in subset
+                .child("addresses")
+                .items()
+                .chain(subset.child("notReadyAddresses").items())
+            {
+                warnings::ip(&mut out, &address.child("ip"));
+            }
+        }
+        out
     }
 
     fn columns(&self) -> &[Column] {

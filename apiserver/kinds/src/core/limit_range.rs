@@ -6,7 +6,7 @@ use keelson_machinery::{Cursor, FieldErrors, Path, Value, names};
 
 use crate::kind::{Column, Kind, resource};
 use crate::pod::resources;
-use crate::{cells, check, set, strategy};
+use crate::{cells, check, quantities, set, strategy};
 
 const COLUMNS: &[Column] = &[
     cells::NAME,
@@ -26,6 +26,10 @@ impl Kind for LimitRange {
     /// Limits of containers: a default not given is the maximum, a default request the default or the minimum.
     fn set_defaults(&self, obj: &mut Value) {
         for item in set::items(set::object(obj, "spec"), "limits") {
+            quantities::round(
+                item,
+                &["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"],
+            );
             if item["type"] != "Container" {
                 continue;
             }

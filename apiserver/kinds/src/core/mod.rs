@@ -17,6 +17,8 @@ mod secret;
 pub mod service;
 mod service_account;
 mod service_ips;
+mod service_warnings;
+mod tls_pair;
 pub mod volume;
 
 pub use component_status::ComponentStatus;

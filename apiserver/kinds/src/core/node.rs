@@ -6,7 +6,7 @@ use keelson_machinery::{Cursor, FieldErrors, Path, Value, names};
 use crate::kind::{Column, Kind, Name, Subresource, resource};
 use crate::pod::{resources, tolerations};
 use crate::strategy::{self, Status};
-use crate::{cells, check, equal, set};
+use crate::{cells, check, equal, quantities, set, warnings};
 
 const ROLE_PREFIX: &str = "node-role.kubernetes.io/";
 const ROLE: &str = "kubernetes.io/role";
@@ -37,6 +37,7 @@ impl Kind for Node {
     fn set_defaults(&self, obj: &mut Value) {
         sync_pod_cidrs(set::object(obj, "spec"));
         let status = set::object(obj, "status");
+        quantities::round(status, &["capacity", "allocatable"]);
         if let Some(capacity) = status.get("capacity").cloned() {
             set::absent(status, "allocatable", capacity);
         }
@@ -73,6 +74,26 @@ impl Kind for Node {
         fields
     }
 
+    fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
+        let spec = Cursor::root(new).child("spec");
+        let mut out = Vec::new();
+        for (field, text) in [
+            (spec.child("configSource"), "the feature is removed"),
+            (
+                spec.child("externalID"),
+                "this field is deprecated, and is unused by Kubernetes",
+            ),
+        ] {
+            if !field.is_absent() {
+                warnings::add(&mut out, &field, text);
+            }
+        }
+        for range in spec.child("podCIDRs").items() {
+            warnings::cidr(&mut out, &range);
+        }
+        out
+    }
+
     fn columns(&self) -> &[Column] {
         COLUMNS
     }
@@ -100,8 +121,8 @@ impl Kind for Node {
 
 /// `podCIDR` is the first of `podCIDRs`.
 fn sync_pod_cidrs(spec: &mut Value) {
-    if let Some(one) = spec.get("podCIDR").filter(|one| !set::is_zero(one)).cloned() {
-        set::zero(spec, "podCIDRs", vec![one]);
+    if !set::is_zero(&spec["podCIDR"]) && spec["podCIDR"] != spec["podCIDRs"][0] {
+        set::put(spec, "podCIDRs", vec![spec["podCIDR"].clone()]);
     }
     if let Some(first) = spec["podCIDRs"].get(0).cloned() {
         set::put(spec, "podCIDR", first);

@@ -7,10 +7,20 @@ use serde_json::json;
 use super::volume;
 use crate::kind::{Column, Kind, Name, Subresource, resource};
 use crate::pod::defaults;
-use crate::{cells, check, set, strategy};
+use crate::{cells, check, quantities, set, strategy, warnings};
 
 /// When the phase began.
 const SINCE: &str = "lastPhaseTransitionTime";
+
+/// Deprecated annotations and their warnings.
+pub const CLASS_ANNOTATION: (&str, &str) = (
+    "volume.beta.kubernetes.io/storage-class",
+    "deprecated since v1.8; use \"storageClassName\" attribute instead",
+);
+const MOUNT_ANNOTATION: (&str, &str) = (
+    "volume.beta.kubernetes.io/mount-options",
+    "deprecated since v1.31; use \"mountOptions\" attribute instead",
+);
 
 const COLUMNS: &[Column] = &[
     cells::NAME,
@@ -58,6 +68,7 @@ impl Kind for PersistentVolume {
         set::zero(spec, "persistentVolumeReclaimPolicy", "Retain");
         set::absent(spec, "volumeMode", "Filesystem");
         defaults::source_constants(spec);
+        quantities::round(spec, &["capacity"]);
     }
 
     fn prepare_create(&self, obj: &mut Value) {
@@ -95,6 +106,34 @@ impl Kind for PersistentVolume {
         let mut fields = strategy::metadata_fields(obj, false);
         fields.push(("name".into(), fields[0].1.clone()));
         fields
+    }
+
+    fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
+        let spec = Cursor::root(new).child("spec");
+        let mut out = Vec::new();
+        warnings::annotations(
+            &mut out,
+            &Cursor::root(new),
+            &[CLASS_ANNOTATION, MOUNT_ANNOTATION],
+        );
+        let policy = spec.child("persistentVolumeReclaimPolicy");
+        if policy.str() == "Recycle" {
+            warnings::add(
+                &mut out,
+                &policy,
+                "The Recycle reclaim policy is deprecated. Instead, the recommended approach is to use dynamic provisioning.",
+            );
+        }
+        for term in spec
+            .child("nodeAffinity")
+            .child("required")
+            .child("nodeSelectorTerms")
+            .items()
+        {
+            warnings::node_selector_term(&mut out, &term);
+        }
+        warnings::volume_source(&mut out, &spec);
+        out
     }
 
     fn columns(&self) -> &[Column] {

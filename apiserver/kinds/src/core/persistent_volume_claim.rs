@@ -8,7 +8,7 @@ use super::{claim, persistent_volume as volume};
 use crate::kind::{Column, Kind, Name, Subresource, resource};
 use crate::pod::resources;
 use crate::strategy::{self, Status};
-use crate::{cells, check, equal, metadata, set};
+use crate::{cells, check, equal, metadata, quantities, set, warnings};
 
 /// Named the storage class before there was a field for it.
 const OLD_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
@@ -59,6 +59,8 @@ impl Kind for PersistentVolumeClaim {
         let spec = set::object(obj, "spec");
         set::absent(spec, "volumeMode", "Filesystem");
         set::object(spec, "resources");
+        quantities::round_requirements(spec);
+        quantities::round(set::object(obj, "status"), &["capacity", "allocatedResources"]);
     }
 
     /// The two forms of the data source follow each other.
@@ -100,6 +102,14 @@ impl Kind for PersistentVolumeClaim {
         let mut fields = strategy::metadata_fields(obj, true);
         fields.push(("name".into(), fields[0].1.clone()));
         fields
+    }
+
+    fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
+        let claim = Cursor::root(new);
+        let mut out = Vec::new();
+        warnings::annotations(&mut out, &claim, &[volume::CLASS_ANNOTATION]);
+        warnings::claim_spec(&mut out, &claim.child("spec"));
+        out
     }
 
     fn columns(&self) -> &[Column] {
@@ -152,7 +162,7 @@ fn unchanged(e: &mut FieldErrors, spec: &Cursor, new: &Value, old: &Value) {
         );
         set::copy(&mut now, &old["spec"], "volumeAttributesClassName");
     }
-    if !equal::unchanged(&now, &before) {
+    if !equal::same_as("core.v1.PersistentVolumeClaimSpec", &now, &before) {
         e.forbidden(
             spec.path(),
             "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound \

@@ -36,7 +36,10 @@ impl Kind for PodTemplate {
         e
     }
 
-    fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
+    fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
+        if !pod::warnings::spec_is_new(new, old) {
+            return Vec::new();
+        }
         pod::warnings::template(&Cursor::root(new).child("template"))
     }
 

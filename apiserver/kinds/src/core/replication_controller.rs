@@ -47,8 +47,12 @@ impl Kind for ReplicationController {
         e
     }
 
-    fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
-        pod::warnings::template(&Cursor::root(new).child("spec").child("template"))
+    fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
+        [
+            pod::warnings::name(new, old, "Pod names and hostnames"),
+            pod::warnings::workload(new, old),
+        ]
+        .concat()
     }
 
     fn subresource(&self, name: &str) -> Option<&dyn Subresource> {

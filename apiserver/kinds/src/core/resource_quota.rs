@@ -8,7 +8,7 @@ use keelson_machinery::{Cursor, FieldErrors, Value, names};
 use crate::kind::{Column, Kind, Subresource, resource};
 use crate::pod::resources;
 use crate::strategy::{self, Status};
-use crate::{cells, check, set};
+use crate::{cells, check, quantities, set};
 
 const SCOPES: &[&str] = &[
     "Terminating",
@@ -41,6 +41,11 @@ pub struct ResourceQuota;
 impl Kind for ResourceQuota {
     resource!("", "v1", "resourcequotas");
 
+    fn set_defaults(&self, obj: &mut Value) {
+        quantities::round(set::object(obj, "spec"), &["hard"]);
+        quantities::round(set::object(obj, "status"), &["hard", "used"]);
+    }
+
     fn prepare_create(&self, obj: &mut Value) {
         set::put(obj, "status", serde_json::Map::new());
     }
@@ -70,6 +75,24 @@ impl Kind for ResourceQuota {
 
     fn subresource(&self, name: &str) -> Option<&dyn Subresource> {
         (name == "status").then_some(&STATUS)
+    }
+
+    fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
+        let hard = |name: &str| check::parse_quantity(&new["spec"]["hard"][name]);
+        let above_limit = |resource: &str| {
+            let mut name = format!("requests.{resource}");
+            if hard(&name).is_none() && ["cpu", "memory"].contains(&resource) {
+                resource.clone_into(&mut name);
+            }
+            let (request, limit) = (hard(&name)?, hard(&format!("limits.{resource}"))?);
+            (old.is_none() && request > limit).then(|| {
+                format!("ResourceQuota {name} ({request}) should be less than limits.{resource} ({limit})")
+            })
+        };
+        ["cpu", "memory", "storage", "ephemeral-storage"]
+            .into_iter()
+            .filter_map(above_limit)
+            .collect()
     }
 
     fn columns(&self) -> &[Column] {

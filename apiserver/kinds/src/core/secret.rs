@@ -76,10 +76,19 @@ impl Kind for Secret {
     }
 
     fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
-        if new["type"] == "kubernetes.io/tls" && !tls_pair_is_present(new) {
-            return vec!["tls: failed to find any PEM data in certificate input".to_owned()];
+        if new["type"] != "kubernetes.io/tls" {
+            return Vec::new();
         }
-        Vec::new()
+        let [certificate, key] = ["tls.crt", "tls.key"].map(|key| {
+            STANDARD
+                .decode(new["data"][key].as_str().unwrap_or(""))
+                .unwrap_or_default()
+        });
+        super::tls_pair::check(&certificate, &key)
+            .err()
+            .iter()
+            .map(ToString::to_string)
+            .collect()
     }
 
     fn selectable_field_names(&self) -> &[Name] {
@@ -106,16 +115,6 @@ impl Kind for Secret {
     }
 }
 
-fn tls_pair_is_present(secret: &Value) -> bool {
-    let pem = |key: &str| {
-        let bytes = STANDARD
-            .decode(secret["data"][key].as_str().unwrap_or(""))
-            .unwrap_or_default();
-        String::from_utf8_lossy(&bytes).contains("-----BEGIN ")
-    };
-    pem("tls.crt") && pem("tls.key")
-}
-
 fn type_rules(e: &mut FieldErrors, secret: &Cursor) {
     let kind = secret.child("type").str();
     let data = secret.child("data");
@@ -125,6 +124,7 @@ fn type_rules(e: &mut FieldErrors, secret: &Cursor) {
             match data.value().get(key) {
                 None => e.required(&entry, ""),
                 Some(value) if key.starts_with(".docker") => docker_config(e, &Cursor::at(value, entry)),
+                Some(value) if *key == "ssh-privatekey" && value == "" => e.required(&entry, ""),
                 Some(_) => {}
             }
         }
@@ -148,17 +148,14 @@ fn type_rules(e: &mut FieldErrors, secret: &Cursor) {
 /// The value never appears in the text.
 fn docker_config(e: &mut FieldErrors, entry: &Cursor) {
     let bytes = STANDARD.decode(entry.str()).unwrap_or_default();
-    if let Err(error) = json_object(&bytes) {
+    if let Err(error) = keelson_schema::decode::untyped(&bytes).and_then(|value| {
+        if value.is_object() || value.is_null() {
+            Ok(())
+        } else {
+            Err("json: cannot unmarshal into Go value of type map[string]interface {}".to_owned())
+        }
+    }) {
         e.invalid(entry.path(), "<secret contents redacted>", error);
-    }
-}
-
-fn json_object(bytes: &[u8]) -> Result<(), String> {
-    match serde_json::from_slice::<Map<String, Value>>(bytes) {
-        Ok(_) => Ok(()),
-        Err(_) if bytes.is_empty() => Err("unexpected end of JSON input".to_owned()),
-        Err(error) if error.is_eof() => Err("unexpected end of JSON input".to_owned()),
-        Err(error) => Err(error.to_string()),
     }
 }
 

@@ -13,8 +13,8 @@ use crate::{cells, check, metadata, set};
 const AFFINITY_S_DEFAULT: i64 = 10800;
 const AFFINITY_S_MAX: i64 = 86400;
 const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
-const TOPOLOGY_HINTS: &str = "service.kubernetes.io/topology-aware-hints";
-const TOPOLOGY_MODE: &str = "service.kubernetes.io/topology-mode";
+pub const TOPOLOGY_HINTS: &str = "service.kubernetes.io/topology-aware-hints";
+pub const TOPOLOGY_MODE: &str = "service.kubernetes.io/topology-mode";
 const LB_ONLY: &str = "may only be used when `type` is 'LoadBalancer'";
 
 const COLUMNS: &[Column] = &[
@@ -89,6 +89,9 @@ impl Kind for Service {
         ips::keep_allocated(spec, &old["spec"]);
         ips::drop_by_type(spec, &old["spec"]);
         ips::set_families(spec);
+        if spec["type"] != "LoadBalancer" {
+            set::put(set::object(new, "status"), "loadBalancer", json!({}));
+        }
     }
 
     fn validate(&self, new: &Value, old: Option<&Value>) -> FieldErrors {
@@ -106,25 +109,17 @@ impl Kind for Service {
     }
 
     fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
-        let mut warnings = Vec::new();
-        if meta::annotation(new, TOPOLOGY_HINTS).is_some() {
-            warnings.push(
-                "annotation service.kubernetes.io/topology-aware-hints is deprecated, please use \
-                 service.kubernetes.io/topology-mode instead"
-                    .to_owned(),
-            );
+        super::service_warnings::of(new)
+    }
+
+    fn canonicalize(&self, obj: &mut Value) {
+        if obj["spec"]["type"] == "ExternalName" {
+            set::remove(set::object(obj, "spec"), "internalTrafficPolicy");
         }
-        if new["spec"]["clusterIPs"][0] == "None" {
-            for key in ["loadBalancerIP", "externalIPs"] {
-                if !set::is_zero(&new["spec"][key]) {
-                    warnings.push(format!("spec.{key} is ignored when spec.clusterIP is \"None\""));
-                }
-            }
-        }
-        if new["spec"]["type"] == "ExternalName" && !set::is_zero(&new["spec"]["externalIPs"]) {
-            warnings.push("spec.externalIPs is ignored when spec.type is \"ExternalName\"".to_owned());
-        }
-        warnings
+    }
+
+    fn create_on_update(&self) -> bool {
+        true
     }
 
     fn subresource(&self, name: &str) -> Option<&dyn Subresource> {

@@ -1,21 +1,10 @@
 //! ServiceAccount.
 
-use jiff::Timestamp;
 use keelson_machinery::{FieldErrors, Value, names};
 use serde_json::json;
 
-use crate::kind::{Column, Kind, resource};
-use crate::{cells, set, strategy};
-
-const COLUMNS: &[Column] = &[
-    cells::NAME,
-    cells::text(
-        "Secrets",
-        "Secrets is a list of the secrets in the same namespace that pods running using this ServiceAccount are \
-         allowed to use.",
-    ),
-    cells::AGE,
-];
+use crate::kind::{Kind, resource};
+use crate::{set, strategy};
 
 pub struct ServiceAccount;
 
@@ -26,6 +15,7 @@ impl Kind for ServiceAccount {
     fn prepare_create(&self, obj: &mut Value) {
         for secret in set::items(obj, "secrets") {
             *secret = json!({"name": secret["name"]});
+            set::remove_if_zero(secret, "name");
         }
     }
 
@@ -37,26 +27,17 @@ impl Kind for ServiceAccount {
         strategy::metadata_errors(self, new, old, names::is_dns1123_subdomain)
     }
 
-    fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
+    fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
         let enforced = "kubernetes.io/enforce-mountable-secrets";
-        match new["metadata"]["annotations"].get(enforced) {
+        match new["metadata"]["annotations"]
+            .get(enforced)
+            .filter(|_| old.is_none_or(|old| old["metadata"]["annotations"].get(enforced).is_none()))
+        {
             Some(_) => vec![format!(
                 "metadata.annotations[{enforced}]: deprecated in v1.32+; prefer separate namespaces to isolate \
                  access to mounted secrets"
             )],
             None => Vec::new(),
         }
-    }
-
-    fn columns(&self) -> &[Column] {
-        COLUMNS
-    }
-
-    fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
-        vec![
-            cells::name(obj),
-            cells::list(&obj["secrets"]).len().into(),
-            cells::age(obj, now),
-        ]
     }
 }

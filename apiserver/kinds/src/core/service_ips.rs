@@ -78,7 +78,7 @@ pub fn keep_allocated(spec: &mut Value, old: &Value) {
 }
 
 fn keep_node_ports(spec: &mut Value, old: &Value) {
-    let mut used: Vec<Value> = cells::list(&spec["ports"])
+    let used: Vec<Value> = cells::list(&spec["ports"])
         .iter()
         .map(|p| p["nodePort"].clone())
         .collect();
@@ -88,12 +88,11 @@ fn keep_node_ports(spec: &mut Value, old: &Value) {
         }
         let before = cells::list(&old["ports"])
             .iter()
-            .find(|p| p["protocol"] == port["protocol"] && p["port"] == port["port"]);
+            .find(|p| p["name"] == port["name"]);
         if let Some(before) = before
             && !set::is_zero(&before["nodePort"])
             && !used.contains(&before["nodePort"])
         {
-            used.push(before["nodePort"].clone());
             set::put(port, "nodePort", before["nodePort"].clone());
         }
     }
@@ -102,14 +101,29 @@ fn keep_node_ports(spec: &mut Value, old: &Value) {
 /// A change of type clears what the new type cannot have, where the client left it as it was.
 pub fn drop_by_type(spec: &mut Value, old: &Value) {
     if needs_cluster_ip(old) && !needs_cluster_ip(spec) {
-        for key in ["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
+        for key in [
+            "clusterIP",
+            "clusterIPs",
+            "ipFamilies",
+            "ipFamilyPolicy",
+            "internalTrafficPolicy",
+        ] {
             drop_same(spec, old, key);
         }
     }
-    if needs_node_port(old) && !needs_node_port(spec) {
-        let before = cells::list(&old["ports"]).to_vec();
-        for (port, before) in set::items(spec, "ports").zip(before) {
-            drop_same(port, &before, "nodePort");
+    let is_stored = |port: &Value| {
+        port["nodePort"].is_null()
+            || cells::list(&old["ports"])
+                .iter()
+                .any(|before| before["nodePort"] == port["nodePort"])
+    };
+    let may_have_node_ports = |spec: &Value| spec["type"] == "NodePort" || spec["type"] == "LoadBalancer";
+    if may_have_node_ports(old)
+        && !may_have_node_ports(spec)
+        && cells::list(&spec["ports"]).iter().all(is_stored)
+    {
+        for port in set::items(spec, "ports") {
+            set::remove(port, "nodePort");
         }
     }
     if service::needs_health_check(old) && !service::needs_health_check(spec) {

@@ -165,7 +165,7 @@ pub fn unchanged(e: &mut FieldErrors, spec: &Cursor, old: &Value) {
     {
         set::remove(csi, "controllerExpandSecretRef");
     }
-    if !equal::unchanged(&new, &before) {
+    if !equal::same_as("core.v1.PersistentVolumeSpec", &new, &before) {
         e.forbidden(
             &spec.path().child("persistentvolumesource"),
             "spec.persistentvolumesource is immutable after creation\n",

@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use keelson_machinery::{Cursor, FieldErrors, Value, names};
 
 use crate::kind::{Column, Kind, resource};
-use crate::{cells, check, equal, set, strategy};
+use crate::{cells, check, equal, set, strategy, warnings};
 
 const ENDPOINTS_MAX: usize = 1000;
 const ADDRESSES_MAX: usize = 100;
@@ -65,6 +65,21 @@ impl Kind for EndpointSlice {
             endpoints(&mut e, &slice.child("endpoints"), kind.str());
         }
         e
+    }
+
+    fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
+        let mut out = Vec::new();
+        if old.is_none() && new["addressType"] == "FQDN" {
+            out.push("spec.addressType: FQDN endpoints are deprecated".to_owned());
+        }
+        for address in Cursor::root(new)
+            .child("endpoints")
+            .items()
+            .flat_map(|endpoint| endpoint.child("addresses").items())
+        {
+            warnings::ip(&mut out, &address);
+        }
+        out
     }
 
     fn columns(&self) -> &[Column] {

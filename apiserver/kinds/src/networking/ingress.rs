@@ -68,7 +68,10 @@ impl Kind for Ingress {
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
         let mut warnings = Vec::new();
-        if old.is_none() && meta::annotation(new, CLASS_ANNOTATION).is_some() {
+        if old.is_none()
+            && new["spec"]["ingressClassName"].is_null()
+            && meta::annotation(new, CLASS_ANNOTATION).is_some()
+        {
             warnings.push(format!(
                 "annotation {CLASS_ANNOTATION:?} is deprecated, please use 'spec.ingressClassName' instead"
             ));

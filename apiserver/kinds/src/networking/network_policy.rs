@@ -6,7 +6,7 @@ use keelson_machinery::{Cursor, FieldErrors, Value, names};
 use serde_json::json;
 
 use crate::kind::{Column, Kind, resource};
-use crate::{cells, check, set, strategy};
+use crate::{cells, check, set, strategy, warnings};
 
 const COLUMNS: &[Column] = &[
     cells::NAME,
@@ -72,6 +72,25 @@ impl Kind for NetworkPolicy {
             }
         }
         e
+    }
+
+    fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
+        let mut out = Vec::new();
+        for (direction, peers) in [("ingress", "from"), ("egress", "to")] {
+            let rules = Cursor::root(new).child("spec").child(direction).items();
+            for block in rules
+                .flat_map(|rule| rule.child(peers).items())
+                .map(|peer| peer.child("ipBlock"))
+            {
+                for range in [block.child("cidr")]
+                    .into_iter()
+                    .chain(block.child("except").items())
+                {
+                    warnings::cidr(&mut out, &range);
+                }
+            }
+        }
+        out
     }
 
     fn columns(&self) -> &[Column] {

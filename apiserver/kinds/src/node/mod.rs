@@ -5,7 +5,7 @@ use keelson_machinery::{Cursor, FieldErrors, Value, names};
 
 use crate::kind::{Column, Kind, resource};
 use crate::pod::{resources, tolerations};
-use crate::{cells, check, strategy};
+use crate::{cells, check, strategy, warnings};
 
 const COLUMNS: &[Column] = &[
     cells::NAME,
@@ -39,6 +39,15 @@ impl Kind for RuntimeClass {
         check::labels(&mut e, &scheduling.child("nodeSelector"));
         tolerations::list(&mut e, &scheduling.child("tolerations"));
         e
+    }
+
+    fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
+        let labels = Cursor::root(new).child("scheduling").child("nodeSelector");
+        labels
+            .entries()
+            .filter_map(|(key, _)| warnings::node_label_advice(key))
+            .map(|text| format!("{}: {text}", labels.path()))
+            .collect()
     }
 
     fn columns(&self) -> &[Column] {

@@ -4,8 +4,8 @@ use keelson_machinery::{Cursor, FieldErrors, names};
 
 use crate::check;
 
-const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
-const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
+pub const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+pub const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
 /// `affinity` of a pod.
 pub fn affinity(e: &mut FieldErrors, c: &Cursor) {

@@ -7,9 +7,9 @@ use super::{all_containers, tolerations, volumes};
 
 const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 const TOLERATIONS: &str = "scheduler.alpha.kubernetes.io/tolerations";
-const APP_ARMOR: &str = "container.apparmor.security.beta.kubernetes.io/";
-const SECCOMP_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
-const SECCOMP: &str = "container.seccomp.security.alpha.kubernetes.io/";
+pub const APP_ARMOR: &str = "container.apparmor.security.beta.kubernetes.io/";
+pub const SECCOMP_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
+pub const SECCOMP: &str = "container.seccomp.security.alpha.kubernetes.io/";
 
 const LOCAL: &str = "localhost/";
 
@@ -185,7 +185,7 @@ pub fn fill_app_armor(pod: &mut Value) {
     }
 }
 
-fn app_armor_field(said: &str) -> Option<Value> {
+pub fn app_armor_field(said: &str) -> Option<Value> {
     let field = |kind: &str| serde_json::json!({"type": kind});
     match said {
         "unconfined" => Some(field("Unconfined")),

@@ -3,7 +3,7 @@
 use serde_json::{Map, Value, json};
 
 use super::{image, whole};
-use crate::set;
+use crate::{quantities, set};
 
 /// What the API fills into any pod spec.
 pub fn spec(spec: &mut Value) {
@@ -191,6 +191,26 @@ pub fn source_constants(volume: &mut Value) {
     ] {
         if let Some(fields) = set::some(volume, source) {
             set::absent(fields, key, value);
+        }
+    }
+}
+
+/// Keeps `podIP` and `podIPs` in step. If they disagree, `podIP` wins, since older clients set only that.
+pub fn status(status: &mut Value) {
+    let (single, first) = (status["podIP"].clone(), status["podIPs"][0]["ip"].clone());
+    if !set::is_zero(&single) && single != first {
+        set::put(status, "podIPs", json!([{"ip": single}]));
+    } else if !set::is_zero(&first) {
+        set::put(status, "podIP", first);
+    }
+    for list in [
+        "initContainerStatuses",
+        "containerStatuses",
+        "ephemeralContainerStatuses",
+    ] {
+        for container in set::items(status, list) {
+            quantities::round(container, &["allocatedResources"]);
+            quantities::round_requirements(container);
         }
     }
 }

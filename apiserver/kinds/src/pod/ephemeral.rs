@@ -49,10 +49,11 @@ impl Subresource for EphemeralContainers {
                     list.path(),
                     format!("existing ephemeral containers {name:?} may not be removed\n"),
                 ),
-                Some(now) if !equal::unchanged(now.value(), before.value()) => e.forbidden(
-                    list.path(),
-                    format!("existing ephemeral containers {name:?} may not be changed\n"),
-                ),
+                Some(now) if !equal::same_as("core.v1.EphemeralContainer", now.value(), before.value()) => e
+                    .forbidden(
+                        list.path(),
+                        format!("existing ephemeral containers {name:?} may not be changed\n"),
+                    ),
                 Some(_) => {}
             }
         }

@@ -7,9 +7,9 @@ use serde_json::json;
 use super::ephemeral::EphemeralContainers;
 use super::resize::Resize;
 use super::status::PodStatus;
-use super::{annotations, columns, defaults, match_keys, qos, update, warnings};
+use super::{annotations, columns, defaults, match_keys, qos_class, update, warnings};
 use crate::kind::{Column, Kind, Name, Subresource, resource};
-use crate::{metadata, set, strategy};
+use crate::{metadata, quantities, set, strategy};
 
 pub struct Pod;
 
@@ -32,11 +32,15 @@ impl Kind for Pod {
         let spec = set::object(pod, "spec");
         defaults::spec(spec);
         defaults::pod_only(spec);
+        quantities::round_pod_spec(spec);
+        if let Some(status) = set::some(pod, "status") {
+            defaults::status(status);
+        }
     }
 
     fn prepare_create(&self, pod: &mut Value) {
         strategy::first_generation(pod);
-        let mut status = json!({"phase": "Pending", "qosClass": qos::class(&pod["spec"])});
+        let mut status = json!({"phase": "Pending", "qosClass": qos_class(&pod["spec"])});
         if pod["spec"]["schedulingGates"]
             .as_array()
             .is_some_and(|gates| !gates.is_empty())
@@ -86,13 +90,12 @@ impl Kind for Pod {
         e
     }
 
-    fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
-        let mut warnings = warnings::name(new, "this is used in the Pod's hostname");
-        warnings.extend(warnings::spec(
-            &Cursor::root(new).child("spec"),
-            Some(&new["metadata"]),
-        ));
-        warnings
+    fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
+        let mut out = warnings::name(new, old, "the Pod's hostname");
+        if old.is_none() {
+            out.extend(warnings::pod(&Cursor::root(new)));
+        }
+        out
     }
 
     fn canonicalize(&self, pod: &mut Value) {

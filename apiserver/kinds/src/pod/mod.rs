@@ -18,7 +18,6 @@ mod mounts;
 mod os;
 mod probes;
 mod projected;
-pub mod qos;
 mod resize;
 pub mod resources;
 mod security;
@@ -34,7 +33,7 @@ use keelson_machinery::{Cursor, FieldErrors, Path, Value, meta, names};
 
 pub use kind::Pod;
 
-use crate::{check, metadata, set};
+use crate::{check, metadata, quantities, set};
 
 /// What the parts of a spec must know of each other.
 pub struct Context<'a> {
@@ -62,6 +61,12 @@ fn all_containers<'a>(spec: &Cursor<'a>) -> impl Iterator<Item = Cursor<'a>> + u
 
 /// Defaults of a template within another kind.
 pub fn set_template_defaults(template: &mut Value) {
+    set_template_defaults_unrounded(template);
+    quantities::round_pod_spec(set::object(template, "spec"));
+}
+
+/// For kinds that call [`quantities::round_changed_template`].
+pub fn set_template_defaults_unrounded(template: &mut Value) {
     set::object(template, "metadata");
     defaults::spec(set::object(template, "spec"));
 }
@@ -247,4 +252,10 @@ fn pod_rules(e: &mut FieldErrors, pod: &Cursor) {
             containers::image_is_trimmed(e, &container);
         }
     }
+}
+
+fn qos_class(spec: &Value) -> &'static str {
+    keelson_rules::resources::PodResources::from_json_spec(spec)
+        .qos()
+        .as_str()
 }

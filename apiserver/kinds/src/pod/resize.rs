@@ -2,7 +2,7 @@
 
 use keelson_machinery::{Cursor, FieldErrors, Path, Value, meta};
 
-use super::{ephemeral::MIRROR, qos};
+use super::{ephemeral::MIRROR, qos_class};
 use crate::kind::Subresource;
 use crate::{equal, metadata, set};
 
@@ -46,7 +46,7 @@ impl Subresource for Resize {
         super::validate_pod(&mut e, &pod);
         let spec = pod.child("spec");
         let before = old["status"]["qosClass"].as_str();
-        if before.unwrap_or_else(|| qos::class(&old["spec"])) != qos::class(&new["spec"]) {
+        if before.unwrap_or_else(|| qos_class(&old["spec"])) != qos_class(&new["spec"]) {
             e.invalid(
                 spec.path(),
                 new["status"]["qosClass"].clone(),
@@ -98,7 +98,11 @@ fn whole(e: &mut FieldErrors, spec: &Cursor, old: &Value) {
         return;
     }
     removed(e, &resources, before, "pod-level resource");
-    if !equal::unchanged(&others(resources.value()), &others(before)) {
+    if !equal::same_as(
+        "core.v1.ResourceRequirements",
+        &others(resources.value()),
+        &others(before),
+    ) {
         let detail = "only cpu and memory resources are mutable at pod-level";
         e.forbidden(spec.path(), detail);
     }
@@ -151,7 +155,7 @@ fn init(e: &mut FieldErrors, c: &Cursor, old: &Value) {
         e.forbidden(c.path(), detail);
     }
     let sidecar = c.child("restartPolicy").str() == "Always";
-    if sidecar || equal::unchanged(c.value(), old) {
+    if sidecar || equal::same_as("core.v1.Container", c.value(), old) {
         return;
     }
     for policy in c.child("resizePolicy").items() {
@@ -184,7 +188,7 @@ fn only_amounts(container: &Value, old: &Value) -> bool {
         set::put(&mut rest, "resources", others(&container["resources"]));
         rest
     };
-    equal::unchanged(&rest(container), &rest(old))
+    equal::same_as("core.v1.Container", &rest(container), &rest(old))
 }
 
 /// Resources without CPU and memory.

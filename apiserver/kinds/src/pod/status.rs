@@ -55,6 +55,18 @@ impl Subresource for PodStatus {
         ips(&mut e, &hosts);
         e
     }
+
+    fn warnings(&self, new: &Value, _old: &Value) -> Vec<String> {
+        let (status, mut out) = (Cursor::root(new).child("status"), Vec::new());
+        for address in status
+            .child("podIPs")
+            .items()
+            .chain(status.child("hostIPs").items())
+        {
+            crate::warnings::ip(&mut out, &address.child("ip"));
+        }
+        out
+    }
 }
 
 /// Types of conditions upstream does not know must be qualified names.

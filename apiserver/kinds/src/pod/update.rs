@@ -26,7 +26,7 @@ pub fn validate(e: &mut FieldErrors, new: &Cursor, old: &Cursor) {
     }
     only_added_tolerations(e, &new.child("tolerations"), &old.child("tolerations"));
     only_deleted_gates(e, &new.child("schedulingGates"), &old.child("schedulingGates"));
-    if equal::unchanged(new.value(), old.value()) {
+    if new.value() == old.value() {
         return;
     }
     let mut munged = new.value().clone();
@@ -34,7 +34,7 @@ pub fn validate(e: &mut FieldErrors, new: &Cursor, old: &Cursor) {
     if !old.child("schedulingGates").is_empty() {
         gated(e, new, old, &mut munged);
     }
-    if !equal::unchanged(&munged, old.value()) {
+    if !equal::same_as("core.v1.PodSpec", &munged, old.value()) {
         let changes = changed(&munged, old.value(), "");
         e.forbidden(new.path(), format!("{UPDATABLE}\n{}", changes.join("\n")));
     }
@@ -111,7 +111,7 @@ fn put_back(munged: &mut Value, old: &Value) {
 /// A pod that still waits for its gates may narrow where it can run.
 fn gated(e: &mut FieldErrors, new: &Cursor, old: &Cursor, munged: &mut Value) {
     let (selector, before) = (new.child("nodeSelector"), old.child("nodeSelector"));
-    if !equal::unchanged(selector.value(), before.value()) {
+    if !equal::same_map(selector.value(), before.value()) {
         let kept = before
             .entries()
             .all(|(key, value)| selector.value().get(key) == Some(value.value()));
@@ -126,11 +126,14 @@ fn gated(e: &mut FieldErrors, new: &Cursor, old: &Cursor, munged: &mut Value) {
     }
     let node = |c: &Cursor| c.child("affinity").child("nodeAffinity").value().clone();
     let (affinity, before) = (node(new), node(old));
-    if !equal::unchanged(&affinity, &before) {
+    if affinity != before {
         node_affinity(e, &new.child("affinity").child("nodeAffinity"), &before);
         match before {
             Value::Null => drop(set::remove(set::object(munged, "affinity"), "nodeAffinity")),
             before => set::put(set::object(munged, "affinity"), "nodeAffinity", before),
+        }
+        if old.child("affinity").is_absent() {
+            set::remove_if_zero(munged, "affinity");
         }
     }
 }
@@ -162,7 +165,7 @@ fn node_affinity(e: &mut FieldErrors, new: &Cursor, old: &Value) {
 
 /// The paths that differ, old and new, one line each.
 fn changed(new: &Value, old: &Value, path: &str) -> Vec<String> {
-    if equal::unchanged(new, old) {
+    if new == old {
         return Vec::new();
     }
     let step = |key: &str| {

@@ -1,13 +1,10 @@
 //! Resources of a pod as a whole (KEP-2837): they hold what its containers ask for.
 
-use std::collections::BTreeMap;
-
 use keelson_machinery::{Cursor, FieldErrors, Quantity, Value};
+use keelson_rules::resources::{PodResources, ResourceList};
 
 use super::resources;
 use crate::{check, set};
-
-type Amounts<'a> = BTreeMap<&'a str, Quantity>;
 
 /// Where a pod names some resources as a whole, the others follow from its containers and its limits.
 pub fn set_defaults(spec: &mut Value) {
@@ -33,7 +30,7 @@ pub fn set_defaults(spec: &mut Value) {
 fn sums(spec: &Value, list: &str, wanted: impl Fn(&str) -> bool) -> Vec<(String, Value)> {
     let sums = aggregate(&Cursor::root(spec), list).into_iter();
     let sums = sums.filter(|(name, _)| wanted(name));
-    sums.map(|(name, amount)| (name.to_owned(), amount.to_string().into()))
+    sums.map(|(name, amount)| (name, amount.to_string().into()))
         .collect()
 }
 
@@ -59,12 +56,12 @@ pub fn resources(e: &mut FieldErrors, spec: &Cursor, claims: &[&str]) {
     }
     resources::pod(e, &c, claims);
     let (requests, limits) = (c.child("requests"), c.child("limits"));
-    for (name, asked) in aggregate(spec, "requests") {
-        holds(e, &requests, name, &asked, "requests");
+    for (name, asked) in &aggregate(spec, "requests") {
+        holds(e, &requests, name, asked, "requests");
     }
-    for (name, most) in aggregate(spec, "limits") {
+    for (name, most) in &aggregate(spec, "limits") {
         if resources::is_huge_page(name) {
-            holds(e, &limits, name, &most, "limits");
+            holds(e, &limits, name, most, "limits");
         }
     }
     container_limits(e, spec, &limits);
@@ -101,46 +98,12 @@ fn container_limits(e: &mut FieldErrors, spec: &Cursor, limits: &Cursor) {
 }
 
 /// What the containers need at most at one time: sidecars run beside the others, init containers one after the other.
-fn aggregate<'a>(spec: &Cursor<'a>, list: &str) -> Amounts<'a> {
-    let mut running = Amounts::new();
-    for container in spec.child("containers").items() {
-        add(&mut running, &amounts(&container, list));
-    }
-    let (mut sidecars, mut starting) = (Amounts::new(), Amounts::new());
-    for container in spec.child("initContainers").items() {
-        let own = amounts(&container, list);
-        let mut now = sidecars.clone();
-        add(&mut now, &own);
-        if container.child("restartPolicy").str() == "Always" {
-            add(&mut running, &own);
-            sidecars = now.clone();
-        }
-        keep_greater(&mut starting, &now);
-    }
-    keep_greater(&mut running, &starting);
-    running
-}
-
-fn amounts<'a>(container: &Cursor<'a>, list: &str) -> Amounts<'a> {
-    let entries = container.child("resources").child(list).entries();
-    entries
-        .filter_map(|(name, amount)| Some((name, check::parse_quantity(amount.value())?)))
-        .collect()
-}
-
-fn add<'a>(sum: &mut Amounts<'a>, more: &Amounts<'a>) {
-    for (name, amount) in more {
-        let before = sum.get(name).copied().unwrap_or(Quantity::ZERO);
-        sum.insert(name, before.add(amount));
-    }
-}
-
-fn keep_greater<'a>(most: &mut Amounts<'a>, others: &Amounts<'a>) {
-    for (name, amount) in others {
-        let before = most.get(name).copied();
-        if before.is_none_or(|before| before < *amount) {
-            most.insert(name, *amount);
-        }
+fn aggregate(spec: &Cursor, list: &str) -> ResourceList {
+    let pod = PodResources::from_json_spec(spec.value());
+    if list == "limits" {
+        pod.container_limits()
+    } else {
+        pod.container_requests()
     }
 }
 

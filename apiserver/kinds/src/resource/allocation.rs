@@ -38,7 +38,7 @@ pub const STATUS: Status = Status {
                 let known = Requests::of(&Cursor::root(new).child("spec").child("devices"));
                 self::allocation(e, &allocation, &known);
             }
-            false => check::immutable(e, &allocation, &before),
+            false => check::immutable_as(e, "resource.v1.AllocationResult", &allocation, &before),
         }
     },
 };

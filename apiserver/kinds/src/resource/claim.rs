@@ -45,7 +45,12 @@ impl Kind for ResourceClaim {
         let spec = Cursor::root(new).child("spec");
         match old {
             Some(old) => {
-                check::immutable(&mut e, &spec, &Cursor::root(old).child("spec"));
+                check::immutable_as(
+                    &mut e,
+                    "resource.v1.ResourceClaimSpec",
+                    &spec,
+                    &Cursor::root(old).child("spec"),
+                );
             }
             None => request::claim(&mut e, &spec),
         }
@@ -90,7 +95,12 @@ impl Kind for ResourceClaimTemplate {
         let mut e = strategy::metadata_errors(self, new, old, names::is_dns1123_subdomain);
         let spec = Cursor::root(new).child("spec");
         match old {
-            Some(old) => check::immutable(&mut e, &spec, &Cursor::root(old).child("spec")),
+            Some(old) => check::immutable_as(
+                &mut e,
+                "resource.v1.ResourceClaimTemplateSpec",
+                &spec,
+                &Cursor::root(old).child("spec"),
+            ),
             None => {
                 check::labels(&mut e, &spec.child("metadata").child("labels"));
                 check::annotations(&mut e, &spec.child("metadata").child("annotations"));

@@ -5,7 +5,7 @@ use keelson_machinery::{Cursor, FieldErrors, Path, Value, names};
 
 use crate::kind::{Column, Kind, resource};
 use crate::pod::drivers;
-use crate::{cells, check, equal, set, strategy};
+use crate::{cells, check, equal, set, strategy, warnings};
 
 const NODE_ID_BYTES_MAX: usize = 192;
 /// Drivers asked more often would load every node.
@@ -281,6 +281,18 @@ impl Kind for CSIStorageCapacity {
             }
         }
         e
+    }
+
+    fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
+        let (topology, mut out) = (Cursor::root(new).child("nodeTopology"), Vec::new());
+        warnings::node_selector_term(&mut out, &topology);
+        let labels = topology.child("matchLabels");
+        for (key, _) in labels.entries() {
+            if let Some(text) = warnings::node_label_advice(key) {
+                warnings::add(&mut out, &labels.child(key), text);
+            }
+        }
+        out
     }
 
     fn columns(&self) -> &[Column] {

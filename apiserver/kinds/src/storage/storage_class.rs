@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use keelson_machinery::{Cursor, FieldErrors, Value, meta, names};
 
 use crate::kind::{Column, Kind, resource};
-use crate::{cells, check, set, strategy};
+use crate::{cells, check, set, strategy, warnings};
 
 /// Of the class claims get that name none; the beta form is still honoured.
 const DEFAULT: &[&str] = &[
@@ -70,6 +70,21 @@ impl Kind for StorageClass {
             }
         }
         e
+    }
+
+    fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
+        let mut out = Vec::new();
+        for expression in Cursor::root(new)
+            .child("allowedTopologies")
+            .items()
+            .flat_map(|term| term.child("matchLabelExpressions").items())
+        {
+            let key = expression.child("key");
+            if let Some(text) = warnings::node_label_advice(key.str()) {
+                warnings::add(&mut out, &key, text);
+            }
+        }
+        out
     }
 
     fn columns(&self) -> &[Column] {

@@ -24,7 +24,7 @@ impl Kind for VolumeAttributesClass {
         let mut e = strategy::metadata_errors(self, new, old, names::is_dns1123_subdomain);
         let class = Cursor::root(new);
         for key in ["driverName", "parameters"] {
-            if old.is_some_and(|old| !equal::unchanged(class.child(key).value(), &old[key])) {
+            if old.is_some_and(|old| !equal::same_map(class.child(key).value(), &old[key])) {
                 e.forbidden(
                     class.child(key).path(),
                     format!("updates to {key} are forbidden."),
