@@ -6,6 +6,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
     Container, ContainerStatus, EphemeralContainer, ObjectReference, Pod, PodSpec, Volume,
 };
+use keelson_machinery::time::format_duration;
 use std::borrow::Cow;
 
 /// Annotation that says where a pod came from: `api`, `file`.
@@ -182,6 +183,12 @@ pub fn is_static(pod: &Pod) -> bool {
     annotation(pod, CONFIG_SOURCE).is_some_and(|source| source != "api")
 }
 
+/// Whether the pod is exempt from eviction and may preempt others: it is static or has a system priority.
+pub fn is_critical(pod: &Pod) -> bool {
+    const SYSTEM_CRITICAL: i32 = 2_000_000_000;
+    is_static(pod) || is_mirror(pod) || spec(pod).priority >= Some(SYSTEM_CRITICAL)
+}
+
 /// The API object that mirrors a static pod.
 pub fn is_mirror(pod: &Pod) -> bool {
     annotation(pod, CONFIG_MIRROR).is_some()
@@ -229,32 +236,14 @@ fn from_ephemeral(e: &EphemeralContainer) -> Container {
     }
 }
 
-/// Go's `time.Duration` text for whole seconds, as upstream's back-off messages print it: `10s`, `2m40s`, `1h0m5s`.
+/// Seconds in Go's duration format, such as `2m40s`.
 pub fn go_duration_s(seconds: i64) -> String {
-    let (h, m, s) = (seconds / 3600, seconds % 3600 / 60, seconds % 60);
-    match (h, m) {
-        (0, 0) => format!("{s}s"),
-        (0, _) => format!("{m}m{s}s"),
-        _ => format!("{h}h{m}m{s}s"),
-    }
+    format_duration(seconds.saturating_mul(1_000_000_000))
 }
 
-/// Go's `time.Duration` text for a measured time, to the millisecond: `350ms`, `1.25s`, `1m2.5s`.
+/// Milliseconds in Go's duration format, such as `1.25s`.
 pub fn go_duration_ms(ms: u128) -> String {
-    if ms == 0 {
-        return "0s".into();
-    }
-    if ms < 1000 {
-        return format!("{ms}ms");
-    }
-    let (minutes, rest) = (ms / 60_000, ms % 60_000);
-    let mut seconds = format!("{}.{:03}", rest / 1000, rest % 1000);
-    seconds.truncate(seconds.trim_end_matches('0').trim_end_matches('.').len());
-    match minutes {
-        0 => format!("{seconds}s"),
-        m if m < 60 => format!("{m}m{seconds}s"),
-        m => format!("{}h{}m{seconds}s", m / 60, m % 60),
-    }
+    format_duration(i64::try_from(ms * 1_000_000).unwrap_or(i64::MAX))
 }
 
 #[cfg(test)]

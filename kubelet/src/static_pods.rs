@@ -7,7 +7,7 @@ use crate::host::Host;
 use crate::pod;
 use crate::pods::Pods;
 use crate::{directories, limits};
-use k8s_openapi::api::core::v1::{Pod, Toleration};
+use k8s_openapi::api::core::v1::{Container, Pod, Toleration};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use keelson_base::error::chain;
 use kube::api::{Api, DeleteParams, PostParams, Preconditions};
@@ -163,14 +163,14 @@ fn read(path: &Path, node: &str) -> BTreeMap<String, Arc<Pod>> {
 
 /// A pod from a manifest, with the name, uid and annotations of a static one.
 fn parse(text: &str, node: &str) -> Result<Pod, String> {
-    let value: serde_json::Value = serde_yaml::from_str(text).map_err(|e| e.to_string())?;
+    let value: serde_json::Value = keelson_machinery::yaml::from_str(text).map_err(|e| e.to_string())?;
     if value["apiVersion"] != "v1" || value["kind"] != "Pod" {
         return Err(format!(
             "is {} {}, not a v1 Pod",
             value["apiVersion"], value["kind"]
         ));
     }
-    let mut pod: Pod = serde_json::from_value(value).map_err(|e| e.to_string())?;
+    let mut pod: Pod = keelson_machinery::yaml::from_str(text).map_err(|e| e.to_string())?;
     let digest = Sha256::digest(format!("{node}\n{text}"));
     let hash: String = digest.iter().take(16).map(|b| format!("{b:02x}")).collect();
     let name = pod
@@ -194,20 +194,43 @@ fn parse(text: &str, node: &str) -> Result<Pod, String> {
         effect: Some("NoExecute".into()),
         ..Toleration::default()
     });
-    for container in &mut spec.containers {
-        container
-            .image_pull_policy
-            .get_or_insert_with(|| "IfNotPresent".into());
-        container
-            .termination_message_path
-            .get_or_insert_with(|| "/dev/termination-log".into());
-    }
+    spec.init_containers
+        .iter_mut()
+        .flatten()
+        .chain(&mut spec.containers)
+        .for_each(default_container);
     Ok(pod)
+}
+
+/// Applies the defaults that the API server gives to the containers of other pods.
+pub(crate) fn default_container(container: &mut Container) {
+    container
+        .image_pull_policy
+        .get_or_insert_with(|| "IfNotPresent".into());
+    container
+        .termination_message_path
+        .get_or_insert_with(|| "/dev/termination-log".into());
+    if let Some(resources) = &mut container.resources {
+        for (name, limit) in resources.limits.iter().flatten() {
+            resources
+                .requests
+                .get_or_insert_default()
+                .entry(name.clone())
+                .or_insert_with(|| limit.clone());
+        }
+    }
 }
 
 fn watch(path: &Path) -> Option<Receiver> {
     let dir = if path.is_dir() { path } else { path.parent()? };
-    let flags = AddWatchFlags::IN_CLOSE_WRITE
+    // In the parent, the creation of a missing manifest directory counts too.
+    let created = if path.exists() {
+        AddWatchFlags::empty()
+    } else {
+        AddWatchFlags::IN_CREATE
+    };
+    let flags = created
+        | AddWatchFlags::IN_CLOSE_WRITE
         | AddWatchFlags::IN_DELETE
         | AddWatchFlags::IN_MOVED_TO
         | AddWatchFlags::IN_MOVED_FROM;
@@ -233,5 +256,14 @@ mod tests {
         let mirror = mirror(&pod, Some("node-uid".into()));
         assert!(pod::is_mirror(&mirror) && mirror.metadata.uid.is_none());
         assert!(parse("kind: Job\napiVersion: batch/v1\n", "n1").is_err());
+    }
+
+    #[test]
+    fn manifests_are_read_like_kubectl_reads_them() {
+        let text = "apiVersion: v1\nkind: Pod\nmetadata: {name: p}\nspec:\n  volumes: [{downwardAPI: {defaultMode: 0644}}]\n  \
+                    containers: [{env: [{name: A, value: yes}], resources: {limits: {cpu: 1}}}]";
+        let spec = serde_json::json!(parse(text, "node").unwrap().spec);
+        assert_eq!(spec["volumes"][0]["downwardAPI"]["defaultMode"], 0o644);
+        assert_eq!(spec["containers"][0]["resources"]["requests"]["cpu"], "1");
     }
 }

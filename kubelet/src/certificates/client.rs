@@ -9,7 +9,7 @@ use crate::server::certificate::write_private;
 use anyhow::{Context, bail};
 use jiff::Timestamp;
 use keelson_base::error::chain;
-use kube::config::{AuthInfo, Kubeconfig, NamedAuthInfo};
+use keelson_base::kubeconfig::Kubeconfig;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -80,37 +80,28 @@ pub async fn renew(client: kube::Client, cert_dir: PathBuf, node: String) {
 
 /// The bootstrap kubeconfig with the certificate instead of the token.
 fn write_kubeconfig(bootstrap: &Path, target: &Path, current: &Path) -> anyhow::Result<()> {
-    let mut config = Kubeconfig::read_from(bootstrap).context("cannot read the bootstrap kubeconfig")?;
-    let path = current.display().to_string();
-    let user = AuthInfo {
-        client_certificate: Some(path.clone()),
-        client_key: Some(path),
-        ..AuthInfo::default()
-    };
-    config.auth_infos = vec![NamedAuthInfo {
-        name: "default-auth".into(),
-        auth_info: Some(user),
-        ..NamedAuthInfo::default()
-    }];
-    for context in &mut config.contexts {
-        if let Some(context) = &mut context.context {
-            context.user = Some("default-auth".into());
-        }
-    }
+    let cluster = Kubeconfig::load(bootstrap)
+        .context("cannot read the bootstrap kubeconfig")?
+        .cluster;
+    let config = serde_json::json!({
+        "apiVersion": "v1", "kind": "Config", "current-context": "default-context",
+        "clusters": [{"name": "default-cluster", "cluster": cluster}],
+        "users": [{"name": "default-auth", "user": {"client-certificate": current, "client-key": current}}],
+        "contexts": [{"name": "default-context", "context": {"cluster": "default-cluster", "user": "default-auth"}}],
+    });
     if let Some(dir) = target.parent() {
         std::fs::create_dir_all(dir).with_context(|| format!("cannot make {}", dir.display()))?;
     }
-    write_private(target, &serde_yaml::to_string(&config)?)
+    write_private(target, &keelson_machinery::yaml::to_string(&config))
 }
 
 /// Whether the certificate a kubeconfig names, if it names a file, is still good.
 fn valid_now(kubeconfig: &Path) -> bool {
-    let Ok(config) = Kubeconfig::read_from(kubeconfig) else {
+    let Ok(config) = Kubeconfig::load(kubeconfig) else {
         return false;
     };
-    let user = config.auth_infos.first().and_then(|a| a.auth_info.as_ref());
-    match user.and_then(|u| u.client_certificate.as_ref()) {
-        Some(path) => Life::read(Path::new(path)).is_some_and(|life| Timestamp::now() < life.until),
+    match &config.user.client_certificate {
+        Some(path) => Life::read(path).is_some_and(|life| Timestamp::now() < life.until),
         None => true,
     }
 }

@@ -11,9 +11,6 @@ use keelson_machinery::quantity::Quantity;
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-/// Pods from this priority on are part of the system and stay.
-const SYSTEM_CRITICAL: i32 = 2_000_000_000;
-
 /// Bytes and files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Disk {
@@ -82,13 +79,7 @@ impl Candidate {
 
 /// Whether the kubelet may end a pod for the node's sake. Static pods would not come back.
 pub fn may_go(pod: &Pod) -> bool {
-    !(pod::is_static(pod) || pod::is_mirror(pod) || is_critical(pod))
-}
-
-fn is_critical(pod: &Pod) -> bool {
-    pod::spec(pod)
-        .priority
-        .is_some_and(|priority| priority >= SYSTEM_CRITICAL)
+    !pod::is_critical(pod)
 }
 
 /// The pod that goes first: one without figures, then one that uses more than it asked for, of the lowest priority, by
@@ -314,9 +305,9 @@ mod tests {
 
     #[test]
     fn what_holds_the_node_together_stays() {
-        let mut pod = candidate("p", SYSTEM_CRITICAL, json!({}), 0);
+        let mut pod = candidate("p", 2_000_000_000, json!({}), 0);
         assert!(!may_go(&pod.pod));
-        pod = candidate("p", SYSTEM_CRITICAL - 1, json!({}), 0);
+        pod = candidate("p", 2_000_000_000 - 1, json!({}), 0);
         assert!(may_go(&pod.pod));
         let annotations = [(pod::CONFIG_SOURCE.to_owned(), "file".to_owned())];
         Arc::make_mut(&mut pod.pod).metadata.annotations = Some(annotations.into());

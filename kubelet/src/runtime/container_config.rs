@@ -19,7 +19,7 @@ pub struct ContainerInputs<'a> {
     pub image_user: security::ImageUser,
     /// Container whose process namespace is joined (ephemeral containers).
     pub target_id: Option<&'a str>,
-    pub node: resources::NodeLimits,
+    pub node: &'a resources::NodeLimits,
     pub security: &'a security::Defaults,
 }
 

@@ -139,7 +139,7 @@ fn files(config: &Path) -> Result<Vec<PathBuf>, String> {
 }
 
 fn read(text: &str, programs: &Path) -> Result<Vec<Provider>, String> {
-    let file: File = serde_yaml::from_str(text).map_err(|e| e.to_string())?;
+    let file: File = keelson_machinery::yaml::from_str(text).map_err(|e| e.to_string())?;
     let version = file.api_version.strip_prefix(GROUP).unwrap_or_default();
     if file.kind != "CredentialProviderConfig" || !VERSIONS.contains(&version) {
         return Err(format!(
@@ -198,7 +198,8 @@ fn provider(row: Row, programs: &Path) -> Result<Provider, String> {
             return wrong("tokenAttributes.requiredServiceAccountAnnotationKeys", why.into());
         }
     }
-    let kept_for = configuration::duration("defaultCacheDuration", Some(&row.default_cache_duration))?;
+    let kept_for = configuration::duration("defaultCacheDuration", Some(&row.default_cache_duration))
+        .map_err(|e| e.to_string())?;
     let env = row.env.unwrap_or_default();
     Ok(Provider {
         program: programs.join(&row.name),

@@ -141,7 +141,11 @@ fn read(output: &[u8], protocol: &str) -> Result<Answer, String> {
     }
     let kept_for = match &response.cache_duration {
         None => None,
-        Some(text) => Some(configuration::duration("cacheDuration", Some(text))?.unwrap_or_default()),
+        Some(text) => Some(
+            configuration::duration("cacheDuration", Some(text))
+                .map_err(|e| e.to_string())?
+                .unwrap_or_default(),
+        ),
     };
     let credential = |(place, login): (String, Login)| Credential {
         place,

@@ -50,6 +50,17 @@ impl Providers {
         }
     }
 
+    /// Whether the credentials for a repository depend on the pod's service account.
+    pub fn uses_service_account(&self, repository: &str) -> bool {
+        let with_token = self
+            .providers
+            .iter()
+            .filter(|(provider, _)| provider.token.is_some());
+        with_token
+            .flat_map(|(provider, _)| &provider.places)
+            .any(|place| keyring::matches(place, repository))
+    }
+
     /// What the programs give for a repository.
     pub async fn credentials(&self, pod: &Pod, repository: &str) -> Vec<Credential> {
         let mut found = Vec::new();
