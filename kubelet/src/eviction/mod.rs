@@ -66,7 +66,7 @@ impl Guard {
     /// One look; true when a pod had to go.
     async fn round(&mut self) -> Result<bool, tonic::Status> {
         let starved = self.look();
-        if self.limits_seen.elapsed() >= limits::STORAGE_LIMITS_EVERY {
+        if self.host.config.isolates_storage && self.limits_seen.elapsed() >= limits::STORAGE_LIMITS_EVERY {
             self.limits_seen = Instant::now();
             if self.enforce_limits().await? {
                 return Ok(true);
@@ -81,7 +81,7 @@ impl Guard {
         self.host
             .event(node, EventType::Warning, "EvictionThresholdMet", message);
         if starved.signal.is_disk() {
-            images::collect::free(&self.host, u64::MAX).await?;
+            images::collect::free(&self.host, &self.pods, u64::MAX).await?;
             if self.look().is_none() {
                 return Ok(false);
             }

@@ -1,17 +1,18 @@
-//! Removes images nobody uses when the image file system is nearly full: above the high mark, down to the low one.
+//! Image garbage collection: removes unused images, least recently used first, when the disk fills or they grow too old.
 //!
-//! The sandbox image stays: it has no container of its own, and runtimes before containerd 1.7 do not pin it.
+//! Pinned images and the sandbox image are never removed.
 
 use crate::cri::Cri;
 use crate::host::Host;
 use crate::node::machine;
 use crate::node::register;
+use crate::{pod, pods::Pods};
 use keelson_client::EventType;
 use keelson_proto::cri::v1::{ContainerFilter, Image};
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// How often upstream looks.
 const LOOK_EVERY: Duration = Duration::from_secs(300);
@@ -24,10 +25,10 @@ pub struct Marks {
 }
 
 /// Looks for ever.
-pub async fn run(host: Arc<Host>) {
+pub async fn run(host: Arc<Host>, pods: Arc<Pods>) {
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
-        if let Err(status) = once(&host).await {
+        if let Err(status) = once(&host, &pods).await {
             tracing::warn!(error = %crate::cri::describe(&status), "images not collected");
         }
     }
@@ -40,13 +41,10 @@ pub async fn root(cri: &Cri) -> Result<PathBuf, tonic::Status> {
     Ok(told.map_or("/".into(), |id| id.mountpoint.into()))
 }
 
-async fn once(host: &Host) -> Result<(), tonic::Status> {
+async fn once(host: &Host, pods: &Pods) -> Result<(), tonic::Status> {
     let fs = machine::filesystem(&root(&host.cri).await?);
     let wanted = to_free(fs.bytes, fs.bytes_available, host.settings.image_marks);
-    if wanted == 0 {
-        return Ok(());
-    }
-    let freed = free(host, wanted).await?;
+    let freed = free(host, pods, wanted).await?;
     if freed < wanted {
         let message = format!(
             "Failed to garbage collect required amount of images. Attempted to free {wanted} bytes, but only found {freed} bytes eligible to free."
@@ -61,36 +59,98 @@ async fn once(host: &Host) -> Result<(), tonic::Status> {
     Ok(())
 }
 
-/// Removes images nobody uses until so many bytes are free; tells how many are.
-pub async fn free(host: &Host, wanted: u64) -> Result<u64, tonic::Status> {
-    let mut used: HashSet<String> = host
-        .cri
-        .list_containers(ContainerFilter::default())
-        .await?
-        .into_iter()
-        .flat_map(|c| {
-            [
-                c.image_ref,
-                c.image_id,
-                c.image.map(|i| i.image).unwrap_or_default(),
-            ]
-        })
-        .collect();
-    // Without its name nothing can be told apart from it.
-    let Some(sandbox) = host.cri.sandbox_image().await? else {
-        return Ok(0);
-    };
-    used.insert(sandbox);
+/// `imageMinimumGCAge` and `imageMaximumGCAge`: how long an image stays after its last use.
+#[derive(Clone, Copy, Debug)]
+pub struct Ages {
+    pub min: Duration,
+    pub max: Option<Duration>,
+}
+
+/// Removes expired images, and further unused ones until `wanted` bytes are freed. Returns the bytes freed.
+pub async fn free(host: &Host, pods: &Pods, wanted: u64) -> Result<u64, tonic::Status> {
+    let images = host.cri.list_images().await?;
+    let candidates = unused(images.clone(), &in_use(host, pods).await?);
+    // Images that this process never used can go at once, so that disk pressure removes them before it evicts pods.
+    let unknown_since = Instant::now()
+        .checked_sub(host.config.images.ages.min)
+        .unwrap_or_else(Instant::now);
+    let idle = idle_times(
+        &mut host.images.last_used.lock(),
+        &images,
+        candidates,
+        unknown_since,
+    );
     let mut freed = 0;
-    for image in unused(host.cri.list_images().await?, &used) {
-        if freed >= wanted {
-            break;
+    for image in plan_removals(idle, wanted, host.config.images.ages) {
+        match host.cri.remove_image(&image.id).await {
+            Ok(()) => {
+                tracing::info!(image = image.id, bytes = image.size, "removed an unused image");
+                host.images.access.forget(&image.id);
+                freed += image.size;
+            }
+            Err(status) => tracing::warn!(
+                image = image.id,
+                error = status.message(),
+                "failed to remove an image"
+            ),
         }
-        host.cri.remove_image(&image.id).await?;
-        tracing::info!(image = %image.id, bytes = image.size, "image removed to free space");
-        freed += image.size;
     }
     Ok(freed)
+}
+
+/// Ids and names of the images of containers, image volumes and sandboxes.
+async fn in_use(host: &Host, pods: &Pods) -> Result<HashSet<String>, tonic::Status> {
+    let containers = host.cri.list_containers(ContainerFilter::default()).await?;
+    let mut used: HashSet<String> = containers
+        .into_iter()
+        .flat_map(|c| [c.image_ref, c.image_id, c.image.unwrap_or_default().image])
+        .collect();
+    let mut names = Vec::from_iter(host.cri.sandbox_image().await?);
+    for pod in pods.list() {
+        names.extend(
+            pod::spec(&pod)
+                .volumes
+                .iter()
+                .flatten()
+                .filter_map(|volume| volume.image.as_ref()?.reference.clone()),
+        );
+    }
+    names.retain(|name| super::name::with_default_tag(name).is_ok());
+    for name in names {
+        used.extend(host.cri.image_status(&name).await?.map(|image| image.id));
+    }
+    Ok(used)
+}
+
+/// Updates `last_used` and returns for how long each candidate has been unused.
+/// An image without a record has been unused since `unknown_since`.
+fn idle_times(
+    last_used: &mut HashMap<String, Instant>,
+    all: &[Image],
+    candidates: Vec<Image>,
+    unknown_since: Instant,
+) -> Vec<(Duration, Image)> {
+    let (before, now) = (std::mem::take(last_used), Instant::now());
+    last_used.extend(all.iter().map(|image| (image.id.clone(), now)));
+    last_used.extend(
+        candidates
+            .iter()
+            .map(|image| (image.id.clone(), *before.get(&image.id).unwrap_or(&unknown_since))),
+    );
+    candidates
+        .into_iter()
+        .map(|image| (now.duration_since(last_used[&image.id]), image))
+        .collect()
+}
+
+fn plan_removals(mut idle: Vec<(Duration, Image)>, mut wanted: u64, ages: Ages) -> Vec<Image> {
+    idle.sort_by_key(|(time, _)| std::cmp::Reverse(*time));
+    let due = idle.into_iter().take_while(|(time, image)| {
+        let is_due = (wanted > 0 && *time >= ages.min) || ages.max.is_some_and(|max| *time >= max);
+        wanted = wanted.saturating_sub(image.size);
+        is_due
+    });
+    due.map(|(_, image)| image).collect()
 }
 
 /// Bytes to free; zero below the high mark.
@@ -150,5 +210,33 @@ mod tests {
             &HashSet::from(["a".to_owned()]),
         );
         assert_eq!(left.iter().map(|i| i.id.as_str()).collect::<Vec<_>>(), ["b"]);
+    }
+
+    #[test]
+    fn removes_least_recently_used_images_within_the_age_limits() {
+        let removed = |wanted, max: Option<u64>| -> Vec<String> {
+            let idle = [("new", 1, 900), ("oldest", 50, 1), ("old", 20, 5)].map(|(id, idle, size)| {
+                (
+                    Duration::from_secs(idle),
+                    Image {
+                        id: id.into(),
+                        size,
+                        ..Image::default()
+                    },
+                )
+            });
+            let ages = Ages {
+                min: Duration::from_secs(10),
+                max: max.map(Duration::from_secs),
+            };
+            plan_removals(idle.into(), wanted, ages)
+                .into_iter()
+                .map(|image| image.id)
+                .collect()
+        };
+        assert!(removed(0, None).is_empty());
+        assert_eq!(removed(1, None), ["oldest"]);
+        assert_eq!(removed(u64::MAX, None), ["oldest", "old"]);
+        assert_eq!(removed(0, Some(30)), ["oldest"]);
     }
 }

@@ -17,20 +17,33 @@ struct Entry {
     auth: String,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, Default)]
 struct DockerConfigJson {
     #[serde(default)]
     auths: BTreeMap<String, Entry>,
 }
 
-/// All that the secrets hold.
+/// The logins in image pull secrets.
 pub fn of_secrets(secrets: &[Secret]) -> Vec<Credential> {
-    let entries = secrets.iter().flat_map(entries);
-    let credential = |(place, entry): (String, Entry)| Credential {
+    secrets.iter().flat_map(entries).map(credential).collect()
+}
+
+/// The node's own logins, from `config.json` in the kubelet's root directory.
+pub fn of_node(root: &std::path::Path) -> Vec<Credential> {
+    let path = root.join("config.json");
+    let config: DockerConfigJson = crate::checkpoint::read(&path).unwrap_or_else(|error| {
+        // A parse error may quote a password.
+        tracing::warn!(?path, error = %error.kind(), "cannot read the node's registry credentials");
+        DockerConfigJson::default()
+    });
+    config.auths.into_iter().map(credential).collect()
+}
+
+fn credential((place, entry): (String, Entry)) -> Credential {
+    Credential {
         place,
         auth: auth(&entry),
-    };
-    entries.map(credential).collect()
+    }
 }
 
 fn entries(secret: &Secret) -> BTreeMap<String, Entry> {

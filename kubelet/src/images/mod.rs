@@ -1,5 +1,6 @@
 //! Images: names, pull policy, back-off, pulls.
 
+pub mod access;
 pub mod collect;
 pub mod credentials;
 pub mod keyring;

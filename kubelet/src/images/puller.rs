@@ -2,17 +2,20 @@
 //!
 //! Pulls of one image by several pods share one transfer in the runtime; here only their number is bounded.
 
+use super::access::{self, ANY_POD, Access};
 use super::providers::Providers;
 use super::{credentials, keyring, name};
+use crate::config::Config;
 use crate::cri::{self, Cri};
-use crate::limits;
+use std::path::PathBuf;
+
 use crate::plan::backoff::{self, Backoff};
 use crate::pod;
 use crate::runtime::security::ImageUser;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, Secret};
 use keelson_client::EventType;
-use keelson_proto::cri::v1::{Image, PodSandboxConfig};
+use keelson_proto::cri::v1::{AuthConfig, Image, PodSandboxConfig};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::time::Instant;
@@ -43,6 +46,10 @@ pub struct Images {
     cri: Cri,
     providers: Providers,
     pulls: Semaphore,
+    root_dir: PathBuf,
+    pub(super) access: Access,
+    /// When each image was last needed, by id.
+    pub(super) last_used: Mutex<HashMap<String, Instant>>,
     /// By pod uid and image; guards bookkeeping only.
     backoffs: Mutex<HashMap<(String, String), Failure>>,
 }
@@ -54,11 +61,17 @@ struct Failure {
 }
 
 impl Images {
-    pub fn new(cri: Cri, providers: Providers) -> Self {
+    pub fn new(config: &Config, cri: Cri, providers: Providers) -> Self {
         Images {
             cri,
             providers,
-            pulls: Semaphore::new(limits::IMAGE_PULLS_MAX),
+            pulls: Semaphore::new(config.images.parallel_pulls),
+            root_dir: config.root_dir.clone(),
+            access: Access::load(
+                config.root_dir.join("image_pulls.json"),
+                config.images.verification.clone(),
+            ),
+            last_used: Mutex::default(),
             backoffs: Mutex::default(),
         }
     }
@@ -92,12 +105,19 @@ impl Images {
             }
         })?;
         let policy = container.image_pull_policy.as_deref().unwrap_or("IfNotPresent");
-        match (policy, present) {
+        let logins = secret_logins(secrets, &name::repository(&image));
+        let proofs: Vec<String> = logins
+            .into_iter()
+            .flat_map(|login| login.proofs)
+            .chain([account_proof(pod)])
+            .collect();
+        match (policy, present.filter(|image| self.access.allows(image, &proofs))) {
             ("IfNotPresent" | "Never", Some(image)) => {
                 let message = format!(
                     "Container image \"{wanted}\" already present on machine and can be accessed by the pod"
                 );
                 tell(EventType::Normal, "Pulled", message);
+                self.last_used.lock().insert(image.id.clone(), Instant::now());
                 Ok(ensured(&image))
             }
             ("Never", None) => {
@@ -209,29 +229,107 @@ impl Images {
         sandbox: &PodSandboxConfig,
     ) -> Result<Image, String> {
         let repository = name::repository(image);
-        let own = keyring::lookup(&credentials::of_secrets(secrets), &repository);
+        let mut logins = secret_logins(secrets, &repository);
         let provided = self.providers.credentials(pod, &repository).await;
-        let provided = keyring::lookup(&provided, &repository);
-        let mut auths: Vec<_> = own.into_iter().chain(provided).map(Some).collect();
-        if auths.is_empty() {
-            auths.push(None);
+        let provider_proof = if self.providers.uses_service_account(&repository) {
+            account_proof(pod)
+        } else {
+            ANY_POD.into()
+        };
+        for (found, proof) in [
+            (provided, provider_proof),
+            (credentials::of_node(&self.root_dir), ANY_POD.into()),
+        ] {
+            logins.extend(
+                keyring::lookup(&found, &repository)
+                    .into_iter()
+                    .map(|auth| Login {
+                        auth: Some(auth),
+                        proofs: vec![proof.clone()],
+                    }),
+            );
+        }
+        if logins.is_empty() {
+            logins.push(Login {
+                auth: None,
+                proofs: vec![ANY_POD.into()],
+            });
         }
         let mut last = String::new();
-        for auth in auths {
-            match self.cri.pull_image(image, auth, Some(sandbox.clone())).await {
-                Ok(reference) => {
-                    let status = self
-                        .cri
-                        .image_status(&reference)
-                        .await
-                        .map_err(|s| cri::describe(&s))?;
-                    return status.ok_or_else(|| format!("image \"{image}\" vanished after it was pulled"));
-                }
+        for login in logins {
+            match self.pull_with(image, login, sandbox).await {
+                Ok(found) => return Ok(found),
+                Err(status) if status.code() == tonic::Code::Unknown => last = status.message().to_owned(),
                 Err(status) => last = cri::describe(&status),
             }
         }
         Err(last)
     }
+
+    async fn pull_with(
+        &self,
+        image: &str,
+        login: Login,
+        sandbox: &PodSandboxConfig,
+    ) -> Result<Image, tonic::Status> {
+        let (repository, is_private) = (name::repository(image), login.proofs != [ANY_POD]);
+        if is_private {
+            self.access.begin_pull(&repository)?;
+        }
+        let pulled = match self
+            .cri
+            .pull_image(image, login.auth, Some(sandbox.clone()))
+            .await
+        {
+            Ok(reference) => {
+                let found = self.cri.image_status(&reference).await?;
+                let found = found
+                    .ok_or_else(|| tonic::Status::not_found("the image was removed right after the pull"))?;
+                self.access.record(&found.id, &login.proofs)?;
+                self.last_used.lock().insert(found.id.clone(), Instant::now());
+                Ok(found)
+            }
+            Err(status) => Err(status),
+        };
+        if is_private {
+            self.access.end_pull(&repository)?;
+        }
+        pulled
+    }
+}
+
+/// One way to authenticate a pull, and who may reuse the image afterwards.
+struct Login {
+    auth: Option<AuthConfig>,
+    proofs: Vec<String>,
+}
+
+/// A pod proves access with the same login, or with the same Secret after its password was rotated.
+fn secret_logins(secrets: &[Secret], repository: &str) -> Vec<Login> {
+    secrets
+        .iter()
+        .flat_map(|secret| {
+            let auths = keyring::lookup(&credentials::of_secrets(std::slice::from_ref(secret)), repository);
+            auths.into_iter().map(|auth| Login {
+                proofs: secret
+                    .metadata
+                    .uid
+                    .iter()
+                    .cloned()
+                    .chain([access::proof(&auth)])
+                    .collect(),
+                auth: Some(auth),
+            })
+        })
+        .collect()
+}
+
+fn account_proof(pod: &Pod) -> String {
+    format!(
+        "{}/{}",
+        pod::namespace(pod),
+        pod::spec(pod).service_account_name.as_deref().unwrap_or_default()
+    )
 }
 
 fn ensured(image: &Image) -> Ensured {
