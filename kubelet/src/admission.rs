@@ -1,14 +1,12 @@
-//! Whether the node takes a pod the scheduler (or a user) bound to it: pressure, kernel settings, host ports, resources,
-//! labels, number of pods.
-//!
-//! Pure; reasons and messages are upstream's.
+//! Decides whether the node accepts a pod that was bound to it. Pure; reasons and messages are upstream's.
 
 use crate::eviction::{pressure::Conditions, rank};
 use crate::pod;
 use crate::runtime::resources::{self, Qos};
 use crate::sysctls;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, Taint};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use keelson_rules::{node_affinity, taints};
 use std::collections::BTreeMap;
 
 /// Why a pod is refused: `status.reason` and `status.message`.
@@ -20,6 +18,10 @@ pub struct Refusal {
 
 /// What the node has.
 pub struct NodeView<'a> {
+    pub name: &'a str,
+    pub taints: &'a [Taint],
+    /// Whether the runtime implements `supplementalGroupsPolicy`.
+    pub supplemental_groups_policy: bool,
     pub labels: &'a BTreeMap<String, String>,
     pub allocatable: &'a BTreeMap<String, Quantity>,
     pub max_pods: usize,
@@ -39,34 +41,22 @@ pub fn check(pod: &Pod, others: &[&Pod], node: &NodeView<'_>) -> Result<(), Refu
             message,
         });
     }
-    if others.len() >= node.max_pods {
-        return Err(out_of("pods", 1, others.len() as i64, node.max_pods as i64));
-    }
-    for resource in ["cpu", "memory", "ephemeral-storage"] {
-        // In thousandths.
-        let wanted = resources::pod_request_milli(pod, resource);
-        let Some(capacity) = node
-            .allocatable
-            .get(resource)
-            .map(crate::quantity::milli)
-            .filter(|_| wanted > 0)
-        else {
-            continue;
-        };
-        let used: i64 = others
-            .iter()
-            .map(|p| resources::pod_request_milli(p, resource))
-            .sum();
-        if wanted > capacity - used {
-            let unit = if resource == "cpu" { 1 } else { 1000 };
-            return Err(out_of(resource, wanted / unit, used / unit, capacity / unit));
-        }
-    }
-    let selector = pod::spec(pod).node_selector.iter().flatten();
-    if selector.into_iter().any(|(k, v)| node.labels.get(k) != Some(v)) {
+    check_platform(pod, node)?;
+    check_resources(pod, others, node)?;
+    if !node_affinity::matches_labels(pod::spec(pod), node.name, Some(node.labels)) {
         return Err(predicate(
             "NodeAffinity",
             "node(s) didn't match Pod's node affinity/selector",
+        ));
+    }
+    let mut evicting = node
+        .taints
+        .iter()
+        .filter(|taint| taint.effect == taints::NO_EXECUTE);
+    if !pod::is_static(pod) && evicting.any(|taint| !tolerates(pod, taint)) {
+        return Err(predicate(
+            "TaintToleration",
+            "node(s) had taints that the pod didn't tolerate",
         ));
     }
     let taken: Vec<_> = others.iter().flat_map(|p| host_ports(p)).collect();
@@ -82,6 +72,71 @@ pub fn check(pod: &Pod, others: &[&Pod], node: &NodeView<'_>) -> Result<(), Refu
     Ok(())
 }
 
+fn check_platform(pod: &Pod, node: &NodeView<'_>) -> Result<(), Refusal> {
+    let refuse = |reason: &str, message: &str| {
+        Err(Refusal {
+            reason: reason.into(),
+            message: message.into(),
+        })
+    };
+    let spec = pod::spec(pod);
+    let os_label = pod
+        .metadata
+        .labels
+        .as_ref()
+        .and_then(|labels| labels.get("kubernetes.io/os"));
+    if os_label.is_some_and(|os| os != "linux") {
+        return refuse(
+            "PodOSSelectorNodeLabelDoesNotMatch",
+            "Failed to admit pod as the `kubernetes.io/os` label doesn't match node label",
+        );
+    }
+    if spec.os.as_ref().is_some_and(|os| os.name != "linux") {
+        return refuse(
+            "PodOSNotSupported",
+            "Failed to admit pod as the OS field doesn't match node OS",
+        );
+    }
+    let policy = spec
+        .security_context
+        .as_ref()
+        .and_then(|context| context.supplemental_groups_policy.as_deref());
+    if policy == Some("Strict") && !node.supplemental_groups_policy {
+        return refuse(
+            "SupplementalGroupsPolicyNotSupported",
+            "SupplementalGroupsPolicy=Strict is not supported in this node",
+        );
+    }
+    Ok(())
+}
+
+/// Checks that the pod's requests fit. Extended resources that the node does not have are cluster-level ones and pass.
+pub fn check_resources(pod: &Pod, others: &[&Pod], node: &NodeView<'_>) -> Result<(), Refusal> {
+    if others.len() >= node.max_pods {
+        return Err(out_of("pods", 1, others.len() as i64, node.max_pods as i64));
+    }
+    for (resource, wanted) in resources::totals(pod).requests() {
+        let capacity = node.allocatable.get(&resource).map(crate::quantity::milli);
+        let Some(capacity) = capacity.or(resource.starts_with("hugepages-").then_some(0)) else {
+            continue;
+        };
+        let used = others
+            .iter()
+            .map(|p| resources::pod_request_milli(p, &resource))
+            .fold(0, i64::saturating_add);
+        if !wanted.is_zero() && wanted.milli_value() > capacity - used {
+            let unit = if resource == "cpu" { 1 } else { 1000 };
+            return Err(out_of(
+                &resource,
+                wanted.milli_value() / unit,
+                used / unit,
+                capacity / unit,
+            ));
+        }
+    }
+    Ok(())
+}
+
 /// A node under pressure takes only what it cannot do without; one short of memory alone also takes who asked for some.
 fn pressed(pod: &Pod, pressure: Conditions) -> Option<Refusal> {
     let conditions = [
@@ -92,7 +147,11 @@ fn pressed(pod: &Pod, pressure: Conditions) -> Option<Refusal> {
     let conditions = conditions.iter().filter(|(on, _)| *on).map(|(_, name)| *name);
     let names: Vec<&str> = conditions.collect();
     let memory_alone = names == ["MemoryPressure"];
-    let fits = resources::qos(pod) != Qos::BestEffort || tolerates_memory_pressure(pod);
+    let fits = resources::qos(pod) != Qos::BestEffort
+        || tolerates(
+            pod,
+            &taints::taint(taints::MEMORY_PRESSURE, taints::NO_SCHEDULE, None),
+        );
     if names.is_empty() || !rank::may_go(pod) || (memory_alone && fits) {
         return None;
     }
@@ -102,16 +161,8 @@ fn pressed(pod: &Pod, pressure: Conditions) -> Option<Refusal> {
     })
 }
 
-fn tolerates_memory_pressure(pod: &Pod) -> bool {
-    pod::spec(pod).tolerations.iter().flatten().any(|toleration| {
-        let all = |field: &Option<String>| field.as_deref().unwrap_or_default().is_empty();
-        let is = |field: &Option<String>, text| field.as_deref() == Some(text);
-        let exists = is(&toleration.operator, "Exists");
-        let key =
-            is(&toleration.key, "node.kubernetes.io/memory-pressure") || (exists && all(&toleration.key));
-        key && (exists || all(&toleration.value))
-            && (all(&toleration.effect) || is(&toleration.effect, "NoSchedule"))
-    })
+fn tolerates(pod: &Pod, taint: &Taint) -> bool {
+    taints::tolerated(pod::spec(pod).tolerations.as_deref().unwrap_or_default(), taint)
 }
 
 fn out_of(resource: &str, requested: i64, used: i64, capacity: i64) -> Refusal {
@@ -158,7 +209,7 @@ fn conflict(a: &HostPort, b: &HostPort) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use serde_json::json;
 
@@ -173,13 +224,9 @@ mod tests {
     #[test]
     fn refusals() {
         let allocatable = BTreeMap::from([("cpu".to_owned(), Quantity("2".into()))]);
-        let labels = BTreeMap::new();
         let node = NodeView {
-            labels: &labels,
-            allocatable: &allocatable,
             max_pods: 2,
-            pressure: Conditions::default(),
-            unsafe_sysctls: &[],
+            ..node(&allocatable)
         };
         let first = pod(80, "", "1");
         assert_eq!(check(&first, &[], &node), Ok(()));
@@ -234,5 +281,54 @@ mod tests {
         assert_eq!(taken(disk), [false, false, false, true]);
         let message = pressed(&plain, disk).unwrap().message;
         assert_eq!(message, "The node had condition: [MemoryPressure DiskPressure]. ");
+    }
+
+    pub(crate) fn node(allocatable: &BTreeMap<String, Quantity>) -> NodeView<'_> {
+        static LABELS: BTreeMap<String, String> = BTreeMap::new();
+        NodeView {
+            name: "node",
+            taints: &[],
+            supplemental_groups_policy: false,
+            labels: &LABELS,
+            allocatable,
+            max_pods: 10,
+            pressure: Conditions::default(),
+            unsafe_sysctls: &[],
+        }
+    }
+
+    #[test]
+    fn rejects_pods_that_do_not_belong_on_the_node() {
+        let allocatable = BTreeMap::from([("example.com/gpu".to_owned(), Quantity("1".into()))]);
+        let node = NodeView {
+            taints: &[taints::taint("k", taints::NO_EXECUTE, None)],
+            ..node(&allocatable)
+        };
+        let terms =
+            json!({"nodeSelectorTerms": [{"matchExpressions": [{"key": "a", "operator": "Exists"}]}]});
+        let affinity = json!({"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}});
+        for (spec, reason) in [
+            (json!({"os": {"name": "windows"}}), Some("PodOSNotSupported")),
+            (
+                json!({"securityContext": {"supplementalGroupsPolicy": "Strict"}}),
+                Some("SupplementalGroupsPolicyNotSupported"),
+            ),
+            (
+                json!({"containers": [{"resources": {"requests": {"example.com/gpu": "2"}}}]}),
+                Some("OutOfexample.com/gpu"),
+            ),
+            (json!({"affinity": affinity}), Some("NodeAffinity")),
+            (json!({}), Some("TaintToleration")),
+            (json!({"tolerations": [{"operator": "Exists"}]}), None),
+        ] {
+            let pod = serde_json::from_value(json!({"spec": spec})).unwrap();
+            assert_eq!(
+                check(&pod, &[], &node)
+                    .err()
+                    .map(|refusal| refusal.reason)
+                    .as_deref(),
+                reason
+            );
+        }
     }
 }

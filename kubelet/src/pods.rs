@@ -1,9 +1,6 @@
-//! The workers of all pods of the node: made, fed, and cleaned up after.
-//!
-//! Feeds come from the pod watch, from the runtime's news and from watched config maps and secrets. On start every
-//! worker reads what an earlier kubelet left, so nothing is created twice.
+//! The table of pod workers: admits pods, starts their workers and routes updates to them.
 
-use crate::admission::{self, NodeView};
+use crate::admission::{self, NodeView, Refusal};
 use crate::allocation::{self, Pending};
 use crate::eviction::Eviction;
 use crate::host::Host;
@@ -12,16 +9,21 @@ use crate::runtime::resources::{self, Qos};
 use crate::runtime_events::{Listener, News, Owner};
 use crate::static_pods;
 use crate::worker::{Mailbox, Worker};
+use crate::{limits, node::object, preemption};
 use k8s_openapi::api::core::v1::Pod;
 use keelson_client::EventType;
-use kube::Api;
 use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use tokio::sync::{oneshot, watch};
 
 struct Handle {
     mailbox: Arc<Mailbox>,
     rejected: bool,
+    /// The newest spec, which may ask for more than the worker was allocated.
+    requested: Arc<Pod>,
+    /// A static pod of the same name that starts once this one is gone.
+    successor: Option<Arc<Pod>>,
 }
 
 /// All pods of this node by uid.
@@ -31,11 +33,16 @@ pub struct Pods {
     workers: Mutex<HashMap<String, Handle>>,
     /// Pods the runtime had something of when the kubelet started.
     adopted: HashSet<String>,
+    /// The CPU requests of all burstable pods, in millicores.
+    burstable_cpu: watch::Sender<i64>,
 }
 
 impl Pods {
     pub fn new(host: Arc<Host>, found: &HashMap<String, Vec<(String, i32)>>) -> Arc<Self> {
+        let (burstable_cpu, changes) = watch::channel(0);
+        tokio::spawn(apply_burstable_weight(host.clone(), changes));
         Arc::new(Pods {
+            burstable_cpu,
             host,
             workers: Mutex::default(),
             adopted: found.keys().cloned().collect(),
@@ -47,40 +54,82 @@ impl Pods {
         if pod::is_mirror(pod) {
             return self.put_mirror(pod);
         }
-        let uid = pod::uid(pod).to_owned();
         let mut workers = self.workers.lock();
-        if let Some(handle) = workers.get(&uid) {
-            let given = handle.mailbox.pod();
-            let (given, pending) = self.give(&given, pod, &workers);
-            handle.mailbox.put_pending(pending);
-            handle.mailbox.put_pod(given);
-            drop(workers);
-            return self.host.sender.observed(pod);
+        if pod::is_static(pod)
+            && let Some(leaving) = workers.values_mut().find(|handle| handle.precedes(pod))
+        {
+            leaving.successor = Some(pod.clone());
+            return;
         }
-        let rejected = self.admit(pod, &workers);
-        let (given, pending) = self.give(&allocation::remembered(pod), pod, &workers);
-        let mailbox = Arc::new(Mailbox::new(given));
-        mailbox.put_pending(pending);
-        workers.insert(
-            uid.clone(),
-            Handle {
-                mailbox: mailbox.clone(),
-                rejected: rejected.is_some(),
-            },
-        );
+        let Some(handle) = workers.get_mut(pod::uid(pod)) else {
+            return self.start(pod, &mut workers);
+        };
+        let before = std::mem::replace(&mut handle.requested, pod.clone());
+        self.allocate(&workers[pod::uid(pod)], &workers);
+        if allocation::is_resize(&before, pod) || pod::is_terminal_phase(pod::phase(pod)) {
+            self.rebalance(&workers);
+        }
         drop(workers);
-        self.weigh_burstable();
-        let fresh =
-            !self.adopted.contains(&uid) && pod.status.as_ref().is_none_or(|s| s.start_time.is_none());
+        self.host.sender.observed(pod);
+    }
+
+    fn start(self: &Arc<Self>, pod: &Arc<Pod>, workers: &mut HashMap<String, Handle>) {
+        let (preempted, rejected) = match self.admit(pod, workers) {
+            Ok(preempted) => (preempted, None),
+            Err(Refusal { reason, message }) => {
+                self.host
+                    .pod_event(pod, EventType::Warning, &reason, message.clone());
+                (Vec::new(), Some((reason, format!("Pod was rejected: {message}"))))
+            }
+        };
+        let mailbox = Arc::new(Mailbox::new(Arc::new(allocation::remembered(pod))));
+        let handle = Handle {
+            mailbox: mailbox.clone(),
+            rejected: rejected.is_some(),
+            requested: pod.clone(),
+            successor: None,
+        };
+        self.allocate(&handle, workers);
+        workers.insert(pod::uid(pod).to_owned(), handle);
+        self.rebalance(workers);
+        let fresh = !self.adopted.contains(pod::uid(pod))
+            && !pod::is_static(pod)
+            && pod.status.as_ref().is_none_or(|s| s.start_time.is_none());
         let worker = Worker::new(self.host.clone(), mailbox, rejected, fresh);
-        let pods = self.clone();
+        let (pods, pod) = (self.clone(), pod.clone());
         tokio::spawn(async move {
+            // A victim that is slow to stop must not hold a critical pod back for long.
+            let _ = tokio::time::timeout(limits::EVICTION_WAIT, futures::future::join_all(preempted)).await;
             worker.run().await;
-            pods.workers.lock().remove(&uid);
-            pods.weigh_burstable();
-            pods.retry_resizes().await;
-            crate::garbage::remove_pod(&pods.host, &uid).await;
+            pods.finish(&pod).await;
         });
+    }
+
+    /// Cleans up after a worker has ended.
+    async fn finish(self: &Arc<Self>, pod: &Pod) {
+        let uid = pod::uid(pod);
+        if !pod::is_static(pod) {
+            self.remove(uid);
+            return crate::garbage::remove_pod(&self.host, uid).await;
+        }
+        // The successor may have the same uid, so it starts only when nothing of this pod is left.
+        crate::garbage::remove_pod(&self.host, uid).await;
+        if let Some(successor) = self.remove(uid)
+            && let Some(mirror) = static_pods::ensure_mirror(&self.host, &successor).await
+        {
+            self.put_mirror(&mirror);
+        }
+    }
+
+    /// Removes a worker from the table; starts and returns its successor.
+    fn remove(self: &Arc<Self>, uid: &str) -> Option<Arc<Pod>> {
+        let mut workers = self.workers.lock();
+        let successor = workers
+            .remove(uid)?
+            .successor
+            .inspect(|pod| self.start(pod, &mut workers));
+        self.rebalance(&workers);
+        successor
     }
 
     /// The mirror of a static pod came or changed. One that is being deleted is let go: a new one follows.
@@ -95,14 +144,14 @@ impl Pods {
         self.host.sender.set_mirror(&pod, Some(mirror));
     }
 
-    fn runs_on(&self, uid: &str) -> bool {
-        self.workers.lock().get(uid).is_some_and(|h| !h.mailbox.is_gone())
-    }
-
     /// The static pod a mirror stands for: the mirror's annotation holds its uid.
     fn mirrored(&self, mirror: &Pod) -> Option<Arc<Pod>> {
         let uid = pod::annotation(mirror, pod::CONFIG_MIRROR)?;
-        self.workers.lock().get(uid).map(|h| h.mailbox.pod())
+        self.workers
+            .lock()
+            .get(uid)
+            .filter(|h| !h.mailbox.is_gone())
+            .map(|h| h.mailbox.pod())
     }
 
     /// A pod's object is gone.
@@ -110,14 +159,21 @@ impl Pods {
         if pod::is_mirror(pod) {
             if let Some(pod) = self.mirrored(pod) {
                 self.host.sender.set_mirror(&pod, None);
-                let (host, stays) = (self.host.clone(), self.runs_on(pod::uid(&pod)));
-                if stays {
-                    tokio::spawn(async move { static_pods::ensure_mirror(&host, &pod).await });
-                }
+                let host = self.host.clone();
+                tokio::spawn(async move { static_pods::ensure_mirror(&host, &pod).await });
             }
             return;
         }
-        if let Some(handle) = self.workers.lock().get(pod::uid(pod)) {
+        let mut workers = self.workers.lock();
+        for handle in workers.values_mut() {
+            handle
+                .successor
+                .take_if(|waiting| pod::uid(waiting) == pod::uid(pod));
+        }
+        if let Some(handle) = workers.get(pod::uid(pod)) {
+            if pod::is_static(pod) {
+                self.host.sender.set_mirror(pod, None);
+            }
             handle.mailbox.put_gone(pod);
         }
     }
@@ -151,15 +207,24 @@ impl Pods {
         self.workers.lock().values().map(|h| h.mailbox.pod()).collect()
     }
 
-    fn weigh_burstable(&self) {
-        let pods = self.list();
-        let burstable = pods
-            .iter()
-            .filter(|pod| resources::qos(pod) == Qos::Burstable && !pod::is_terminal_phase(pod::phase(pod)));
-        let asked = burstable
-            .map(|pod| resources::pod_request_milli(pod, "cpu"))
+    /// Retries deferred resizes, highest priority first, and updates the CPU weight of burstable pods.
+    fn rebalance(&self, workers: &HashMap<String, Handle>) {
+        let mut deferred: Vec<&Handle> = workers
+            .values()
+            .filter(|handle| handle.mailbox.is_pending())
+            .collect();
+        deferred.sort_by_key(|handle| std::cmp::Reverse(pod::spec(&handle.requested).priority));
+        for handle in deferred {
+            self.allocate(handle, workers);
+        }
+        let burstable = active(workers, "")
+            .into_iter()
+            .filter(|pod| resources::qos(pod) == Qos::Burstable);
+        let total = burstable
+            .map(|pod| resources::pod_request_milli(&pod, "cpu"))
             .sum();
-        self.host.cgroups.weigh_burstable(asked);
+        self.burstable_cpu
+            .send_if_modified(|old| std::mem::replace(old, total) != total);
     }
 
     fn tell(&self, uid: &str, what: impl FnOnce(&Mailbox)) {
@@ -186,47 +251,92 @@ impl Pods {
         }
     }
 
-    /// A pod went: who waits to be resized may have room now.
-    async fn retry_resizes(self: &Arc<Self>) {
-        let waiting: Vec<Arc<Pod>> = (self.workers.lock().values())
-            .filter(|handle| handle.mailbox.is_pending())
-            .map(|handle| handle.mailbox.pod())
-            .collect();
-        for pod in waiting {
-            // Its worker only has what was given: the API server knows what was asked for.
-            let api: Api<Pod> = Api::namespaced(self.host.client.clone(), pod::namespace(&pod));
-            if let Ok(Some(asked)) = api.get_opt(pod::name(&pod)).await
-                && pod::uid(&asked) == pod::uid(&pod)
-            {
-                self.put(&Arc::new(asked));
-            }
+    /// Hands the newest spec to the worker, with the resources that the node has room for.
+    fn allocate(&self, handle: &Handle, workers: &HashMap<String, Handle>) {
+        let (given, pending) = self.give(&handle.mailbox.pod(), &handle.requested, workers);
+        // In this order no status shows a resize as neither pending nor in progress before it is done.
+        if pending.is_some() {
+            handle.mailbox.put_pending(pending.clone());
         }
+        handle.mailbox.put_pod(given);
+        handle.mailbox.put_pending(pending);
     }
 
-    /// Checks a pod that was not running here before.
-    fn admit(&self, pod: &Pod, workers: &HashMap<String, Handle>) -> Option<(String, String)> {
+    /// Checks a pod that was not running here before. Returns a signal for the end of each pod that it preempts.
+    fn admit(
+        &self,
+        pod: &Pod,
+        workers: &HashMap<String, Handle>,
+    ) -> Result<Vec<oneshot::Receiver<()>>, Refusal> {
         let settled = pod::is_terminal_phase(pod::phase(pod)) || pod::deletion_time(pod).is_some();
         if settled || self.adopted.contains(pod::uid(pod)) {
-            return None;
+            return Ok(Vec::new());
         }
-        let others = active(workers, pod::uid(pod));
-        let node = self.host.node.get("", &self.host.settings.node_name);
-        let empty = std::collections::BTreeMap::new();
+        let settings = &self.host.settings;
+        let node = self.host.node.get("", &settings.node_name).unwrap_or_default();
+        let mut allocatable = settings.allocatable.clone();
+        allocatable.extend(
+            node.status
+                .iter()
+                .flat_map(|status| object::extended(&status.capacity)),
+        );
         let view = NodeView {
-            labels: node
-                .as_ref()
-                .and_then(|n| n.metadata.labels.as_ref())
-                .unwrap_or(&empty),
-            allocatable: &self.host.settings.allocatable,
-            max_pods: self.host.settings.max_pods,
+            name: &settings.node_name,
+            taints: keelson_rules::taints::of_node(&node),
+            supplemental_groups_policy: self.host.cri.features().supplemental_groups_policy,
+            labels: node.metadata.labels.as_ref().unwrap_or(&settings.labels),
+            allocatable: &allocatable,
+            max_pods: settings.max_pods,
             pressure: *self.host.pressure.borrow(),
-            unsafe_sysctls: &self.host.settings.unsafe_sysctls,
+            unsafe_sysctls: &settings.unsafe_sysctls,
         };
-        let refs: Vec<&Pod> = others.iter().map(Arc::as_ref).collect();
-        let refusal = admission::check(pod, &refs, &view).err()?;
+        let others = active(workers, pod::uid(pod));
+        let others: Vec<&Pod> = others.iter().map(Arc::as_ref).collect();
+        let Err(refusal) = admission::check(pod, &others, &view) else {
+            return Ok(Vec::new());
+        };
+        let victims = preemption::victims(pod, &others, &view).ok_or(refusal)?;
+        Ok(victims
+            .into_iter()
+            .map(|victim| self.preempt(&workers[pod::uid(victim)]))
+            .collect())
+    }
+
+    fn preempt(&self, victim: &Handle) -> oneshot::Receiver<()> {
+        let (reason, message) = ("Preempting", "Preempted in order to admit critical pod");
         self.host
-            .pod_event(pod, EventType::Warning, &refusal.reason, refusal.message.clone());
-        Some((refusal.reason, format!("Pod was rejected: {}", refusal.message)))
+            .pod_event(&victim.requested, EventType::Warning, reason, message);
+        let (held, gone) = oneshot::channel();
+        victim.mailbox.put_eviction(Eviction {
+            reason,
+            message: message.into(),
+            grace_s: pod::grace_period_s(&victim.requested),
+            disrupted: true,
+            held,
+        });
+        gone
+    }
+}
+
+impl Handle {
+    /// Whether this is a removed pod with the name of `new`.
+    fn precedes(&self, new: &Pod) -> bool {
+        let old = &self.requested;
+        self.mailbox.is_gone()
+            && pod::is_static(old)
+            && pod::name(old) == pod::name(new)
+            && pod::namespace(old) == pod::namespace(new)
+    }
+}
+
+async fn apply_burstable_weight(host: Arc<Host>, mut changes: watch::Receiver<i64>) {
+    while changes.changed().await.is_ok() {
+        let (host, milli_cpu) = (host.clone(), *changes.borrow_and_update());
+        if let Ok(Err(error)) =
+            tokio::task::spawn_blocking(move || host.cgroups.weigh(Qos::Burstable, milli_cpu)).await
+        {
+            tracing::warn!(%error, "failed to set the CPU weight of burstable pods");
+        }
     }
 }
 
@@ -234,7 +344,8 @@ impl Pods {
 fn active(workers: &HashMap<String, Handle>, but: &str) -> Vec<Arc<Pod>> {
     let taken = workers
         .iter()
-        .filter(|(uid, handle)| !handle.rejected && *uid != but);
+        // The scheduler has already given the resources of a force-deleted pod to others.
+        .filter(|(uid, handle)| !handle.rejected && !handle.mailbox.is_gone() && *uid != but);
     let pods = taken.map(|(_, handle)| handle.mailbox.pod());
     pods.filter(|pod| !pod::is_terminal_phase(pod::phase(pod)))
         .collect()
