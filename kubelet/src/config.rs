@@ -1,23 +1,25 @@
 //! The kubelet's settings: flags over configuration files over upstream's defaults, checked once.
 
-use crate::configuration::{self, KubeletConfiguration};
+mod sections;
+
+pub use sections::{ImageConfig, RuntimeConfig, ServerConfig};
+
+use crate::configuration::{self, Error, KubeletConfiguration, invalid};
 use crate::flags::Flags;
 use crate::images::{collect::Marks, providers};
 use crate::limits;
-use crate::node::{machine, thresholds::Thresholds};
-use crate::runtime::dns::{self, ClusterDns};
-use crate::server::offer;
+use crate::node::{kernel::KernelConfig, machine, resolver, thresholds::Thresholds};
+use crate::plan::backoff::Bounds;
+use crate::runtime::dns::ClusterDns;
 use crate::sysctls;
 use k8s_openapi::api::core::v1::Taint;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use keelson_base::tls::Offer;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-const DEFAULT_ENDPOINT: &str = "unix:///run/containerd/containerd.sock";
 const DEFAULT_LOG_BYTES: i64 = 10 << 20;
 /// What `systemReserved` and `kubeReserved` may name, beside huge pages.
 const RESERVABLE: [&str; 4] = ["cpu", "memory", "ephemeral-storage", "pid"];
@@ -30,7 +32,18 @@ pub struct Config {
     pub node_ips: Vec<String>,
     pub kubeconfig: Option<PathBuf>,
     pub bootstrap_kubeconfig: Option<PathBuf>,
-    pub runtime_endpoint: String,
+    pub runtime: RuntimeConfig,
+    pub images: ImageConfig,
+    pub kernel: KernelConfig,
+    pub restart_bounds: Bounds,
+    pub resolv_conf: Option<String>,
+    /// `localStorageCapacityIsolation`.
+    pub isolates_storage: bool,
+    /// `--cloud-provider=external`.
+    pub external_cloud: bool,
+    pub annotations: BTreeMap<String, String>,
+    /// The merged files and flags, for `/configz`.
+    pub document: Value,
     pub root_dir: PathBuf,
     pub cert_dir: PathBuf,
     pub pod_logs_dir: String,
@@ -66,35 +79,14 @@ pub struct Config {
     pub thresholds: Thresholds,
 }
 
-/// The server's part.
-#[derive(Clone, Debug)]
-pub struct ServerConfig {
-    pub address: String,
-    pub port: u16,
-    pub read_only_port: u16,
-    pub healthz_address: String,
-    pub healthz_port: u16,
-    pub cert: Option<(PathBuf, PathBuf)>,
-    /// The control plane signs the certificate.
-    pub tls_bootstrap: bool,
-    pub offer: Offer,
-    pub client_ca: Option<PathBuf>,
-    pub anonymous: bool,
-    pub token_webhook: bool,
-    pub webhook_authorization: bool,
-}
-
 impl TryFrom<&Flags> for Config {
-    type Error = String;
+    type Error = Error;
 
-    fn try_from(flags: &Flags) -> Result<Self, String> {
-        let file = configuration(flags)?;
-        refuse_unsupported(&file)?;
-        let given = |text: &Option<String>| text.clone().filter(|t| !t.is_empty());
-        let period = |field, text: &Option<String>, default| {
-            configuration::duration(field, text.as_deref())
-                .map(|found| found.unwrap_or(Duration::from_secs(default)))
-        };
+    fn try_from(flags: &Flags) -> Result<Self, Error> {
+        let document = configuration(flags)?;
+        let (file, warnings) = configuration::typed(document.clone())?;
+        warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        sysctls::check_patterns(&file.allowed_unsafe_sysctls)?;
         let node_name = node_name(flags)?;
         Ok(Config {
             hostname: node_name.clone(),
@@ -102,8 +94,15 @@ impl TryFrom<&Flags> for Config {
             node_ips: node_ips(flags.node_ip.as_deref())?,
             kubeconfig: flags.kubeconfig.clone(),
             bootstrap_kubeconfig: flags.bootstrap_kubeconfig.clone(),
-            runtime_endpoint: given(&file.container_runtime_endpoint)
-                .unwrap_or_else(|| DEFAULT_ENDPOINT.into()),
+            runtime: sections::runtime(&file)?,
+            images: sections::images(&file)?,
+            kernel: sections::kernel(&file)?,
+            restart_bounds: sections::restart_bounds(&file)?,
+            resolv_conf: file.resolv_conf.clone(),
+            isolates_storage: file.local_storage_capacity_isolation.unwrap_or(true),
+            external_cloud: has_external_cloud(flags),
+            annotations: annotations(flags),
+            document,
             root_dir: flags.root_dir.clone(),
             cert_dir: flags.cert_dir.clone(),
             pod_logs_dir: given(&file.pod_logs_dir).unwrap_or_else(|| "/var/log/pods".into()),
@@ -112,7 +111,7 @@ impl TryFrom<&Flags> for Config {
             taints: taints(flags, &file),
             labels: labels(flags.node_labels.as_deref().unwrap_or_default())?,
             provider_id: given(&file.provider_id),
-            server: server(&file)?,
+            server: sections::server(&file)?,
             dns: cluster_dns(&file)?,
             cgroup_root: given(&file.cgroup_root).unwrap_or_else(|| "/".into()),
             cgroups_per_qos: file.cgroups_per_qos.unwrap_or(true),
@@ -153,127 +152,90 @@ impl TryFrom<&Flags> for Config {
     }
 }
 
-fn credential_providers(flags: &Flags) -> Result<Vec<providers::config::Provider>, String> {
+fn credential_providers(flags: &Flags) -> Result<Vec<providers::config::Provider>, Error> {
     let config = flags.image_credential_provider_config.as_deref();
     let Some((config, programs)) = config.zip(flags.image_credential_provider_bin_dir.as_deref()) else {
         return Ok(Vec::new());
     };
     providers::config::load(config, programs)
-        .map_err(|why| format!("--image-credential-provider-config: {why}"))
+        .map_err(|why| invalid("--image-credential-provider-config", why))
 }
 
-/// The file, what lies in --config-dir over it, and flags over both.
-fn configuration(flags: &Flags) -> Result<KubeletConfiguration, String> {
-    let mut whole = Value::Object(Map::new());
-    if let Some(path) = &flags.config {
-        whole = read(path).map_err(|why| format!("--config {}: {why}", path.display()))?;
-    }
+/// Merges `--config`, the files in `--config-dir` and the flags; later ones win.
+fn configuration(flags: &Flags) -> Result<Value, Error> {
+    let mut whole = flags
+        .config
+        .as_deref()
+        .map_or(Ok(Value::Object(Map::new())), read)?;
     if let Some(dir) = &flags.config_dir {
-        let wrong = |why: String| format!("--config-dir {}: {why}", dir.display());
-        let entries = std::fs::read_dir(dir).map_err(|e| wrong(e.to_string()))?;
+        let entries = std::fs::read_dir(dir).map_err(|error| invalid(dir.display(), error))?;
         let mut files: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
         files.retain(|path| path.extension().is_some_and(|end| end == "conf"));
         files.sort();
         for path in files {
-            let part = read(&path).map_err(|why| wrong(format!("{}: {why}", path.display())))?;
-            configuration::merge(&mut whole, part);
+            configuration::merge(&mut whole, read(&path)?);
         }
     }
-    let mut idle = flags.fields.write_over(&mut whole)?;
-    let (typed, fields) =
-        configuration::typed(whole).map_err(|why| format!("KubeletConfiguration: {why}"))?;
-    idle.extend(fields);
-    if !idle.is_empty() {
-        tracing::warn!(
-            settings = idle.join(", "),
-            "settings without effect in this kubelet"
-        );
-    }
-    Ok(typed)
+    flags.fields.write_over(&mut whole)?;
+    Ok(whole)
 }
 
-/// A file whose every field is known and readable.
-fn read(path: &Path) -> Result<Value, String> {
-    let text = std::fs::read_to_string(path).map_err(|e| e.to_string())?;
-    let value = configuration::read(&text)?;
-    configuration::typed(value.clone()).map(|_| value)
+/// Reads one file and checks it alone, so that an error names it.
+fn read(path: &Path) -> Result<Value, Error> {
+    let text = std::fs::read(path).map_err(|error| invalid(path.display(), error))?;
+    let checked =
+        configuration::read(&text).and_then(|value| configuration::decode(value.clone()).map(|_| value));
+    checked.map_err(|error| invalid(path.display(), error))
 }
 
-fn node_name(flags: &Flags) -> Result<String, String> {
+fn node_name(flags: &Flags) -> Result<String, Error> {
     let name = flags.hostname_override.clone().unwrap_or_else(machine::hostname);
     match name.trim() {
-        "" => Err("the host has no name: set --hostname-override".into()),
+        "" => Err(invalid(
+            "--hostname-override",
+            "required, because the host has no name",
+        )),
         name => Ok(name.to_lowercase()),
     }
 }
 
-/// Settings that would be silently wrong are errors.
-fn refuse_unsupported(file: &KubeletConfiguration) -> Result<(), String> {
-    let driver = file.cgroup_driver.as_deref().unwrap_or("cgroupfs");
-    if driver != "cgroupfs" {
-        return Err(format!(
-            "cgroupDriver {driver:?} is not supported yet: use cgroupfs in the kubelet and in the runtime"
-        ));
-    }
-    for (field, value) in [
-        ("cpuManagerPolicy", &file.cpu_manager_policy),
-        ("memoryManagerPolicy", &file.memory_manager_policy),
-        ("topologyManagerPolicy", &file.topology_manager_policy),
-    ] {
-        if let Some(policy) = value
-            .as_deref()
-            .filter(|p| !p.is_empty() && !p.eq_ignore_ascii_case("none"))
-        {
-            return Err(format!("{field} {policy:?} is not supported yet: use none"));
-        }
-    }
-    if file.static_pod_url.as_deref().is_some_and(|u| !u.is_empty()) {
-        return Err("staticPodURL is not supported yet: use staticPodPath".into());
-    }
-    sysctls::check_patterns(&file.allowed_unsafe_sysctls)?;
-    if file.run_once == Some(true) {
-        return Err("runOnce is not supported: this kubelet runs until it is stopped".into());
-    }
-    Ok(())
+fn given(text: &Option<String>) -> Option<String> {
+    text.clone().filter(|text| !text.is_empty())
 }
 
-fn server(file: &KubeletConfiguration) -> Result<ServerConfig, String> {
-    let path = |text: &Option<String>| text.clone().filter(|f| !f.is_empty()).map(PathBuf::from);
-    let mode = file.authorization.mode.as_deref().unwrap_or("Webhook");
-    Ok(ServerConfig {
-        address: file.address.clone().unwrap_or_else(|| "0.0.0.0".into()),
-        port: file.port.filter(|p| *p > 0).unwrap_or(10250),
-        read_only_port: file.read_only_port.unwrap_or(0),
-        healthz_address: file
-            .healthz_bind_address
-            .clone()
-            .unwrap_or_else(|| "127.0.0.1".into()),
-        healthz_port: file.healthz_port.unwrap_or(10248),
-        cert: path(&file.tls_cert_file).zip(path(&file.tls_private_key_file)),
-        tls_bootstrap: file.server_tls_bootstrap.unwrap_or(false),
-        offer: offer::read(&file.tls_cipher_suites, &file.tls_min_version)?,
-        client_ca: path(&file.authentication.x509.client_ca_file),
-        anonymous: file.authentication.anonymous.enabled.unwrap_or(false),
-        token_webhook: file.authentication.webhook.enabled.unwrap_or(true),
-        webhook_authorization: mode != "AlwaysAllow",
-    })
+fn period(field: &str, text: &Option<String>, default_s: u64) -> Result<Duration, Error> {
+    Ok(configuration::duration(field, text.as_deref())?.unwrap_or(Duration::from_secs(default_s)))
 }
 
-fn cluster_dns(file: &KubeletConfiguration) -> Result<ClusterDns, String> {
+fn has_external_cloud(flags: &Flags) -> bool {
+    flags.cloud_provider.as_deref() == Some("external")
+}
+
+fn annotations(flags: &Flags) -> BTreeMap<String, String> {
+    let mut out = BTreeMap::from([(
+        "volumes.kubernetes.io/controller-managed-attach-detach".into(),
+        "true".into(),
+    )]);
+    if has_external_cloud(flags)
+        && let Some(ips) = given(&flags.node_ip).filter(|ips| ips != "::" && ips != "0.0.0.0")
+    {
+        out.insert("alpha.kubernetes.io/provided-node-ip".into(), ips);
+    }
+    out
+}
+
+fn cluster_dns(file: &KubeletConfiguration) -> Result<ClusterDns, Error> {
     let servers = file.cluster_dns.clone().unwrap_or_default();
     for server in &servers {
         server
             .parse::<IpAddr>()
-            .map_err(|_| format!("clusterDNS: {server:?} is not an IP address"))?;
+            .map_err(|_| invalid("clusterDNS", format!("{server:?} is not an IP address")))?;
     }
-    let host = match file.resolv_conf.as_deref().unwrap_or("/etc/resolv.conf") {
-        "" => String::new(),
-        path => std::fs::read_to_string(path).map_err(|e| format!("resolvConf {path}: {e}"))?,
-    };
+
     Ok(ClusterDns {
         servers,
         domain: file.cluster_domain.clone().unwrap_or_default(),
-        host: dns::parse_resolv_conf(&host),
+        host: resolver::read(file.resolv_conf.as_deref()).map_err(|error| invalid("resolvConf", error))?,
     })
 }
 
@@ -287,7 +249,7 @@ fn max_pods(file: &KubeletConfiguration, cpus: usize) -> usize {
 }
 
 /// What pods may not count on, for the system and for Kubernetes together.
-fn reserved(file: &KubeletConfiguration) -> Result<BTreeMap<String, Quantity>, String> {
+fn reserved(file: &KubeletConfiguration) -> Result<BTreeMap<String, Quantity>, Error> {
     let mut milli: BTreeMap<String, i64> = BTreeMap::new();
     for (field, list) in [
         ("systemReserved", &file.system_reserved),
@@ -295,12 +257,12 @@ fn reserved(file: &KubeletConfiguration) -> Result<BTreeMap<String, Quantity>, S
     ] {
         for (name, amount) in list {
             if !RESERVABLE.contains(&name.as_str()) && !name.starts_with("hugepages-") {
-                return Err(format!("{field}: cannot reserve {name:?} resource"));
+                return Err(invalid(field, format!("cannot reserve {name:?} resource")));
             }
             let parsed = keelson_machinery::quantity::Quantity::parse(amount)
-                .map_err(|why| format!("{field}: {name}: {why}"))?;
+                .map_err(|why| invalid(field, format!("{name}: {why}")))?;
             if parsed.sign() < 0 {
-                return Err(format!("{field}: {name}: {amount} is less than nothing"));
+                return Err(invalid(field, format!("{name}: {amount} is negative")));
             }
             *milli.entry(name.clone()).or_default() += parsed.milli_value();
         }
@@ -334,8 +296,13 @@ fn enforces_allocatable(file: &KubeletConfiguration) -> bool {
 }
 
 /// How many CPUs a list like `0-3,8` names.
-fn cpus_listed(list: &str) -> Result<i64, String> {
-    let invalid = || format!("reservedSystemCPUs: {list:?} is no list of CPUs such as 0-3,8");
+fn cpus_listed(list: &str) -> Result<i64, Error> {
+    let invalid = || {
+        invalid(
+            "reservedSystemCPUs",
+            format!("{list:?} is not a list of CPUs such as 0-3,8"),
+        )
+    };
     let mut count = 0;
     for part in list.split(',') {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
@@ -349,35 +316,46 @@ fn cpus_listed(list: &str) -> Result<i64, String> {
     Ok(count)
 }
 
-fn node_ips(flag: Option<&str>) -> Result<Vec<String>, String> {
-    let Some(text) = flag.filter(|t| !t.is_empty()) else {
-        return Ok(machine::default_address()
-            .map(|ip| ip.to_string())
-            .into_iter()
-            .collect());
+/// `0.0.0.0` and `::` choose the family of the default route's address.
+fn node_ips(flag: Option<&str>) -> Result<Vec<String>, Error> {
+    let parse = |ip: &str| {
+        ip.trim()
+            .parse::<IpAddr>()
+            .map_err(|_| invalid("--node-ip", format!("{ip:?} is not an IP address")))
     };
-    text.split(',')
-        .map(|ip| {
-            ip.parse::<IpAddr>()
-                .map(|ip| ip.to_string())
-                .map_err(|_| format!("--node-ip {ip:?} is not an IP address"))
-        })
-        .collect()
+    let ips: Vec<IpAddr> = flag
+        .filter(|text| !text.is_empty())
+        .unwrap_or("0.0.0.0")
+        .split(',')
+        .map(parse)
+        .collect::<Result<_, _>>()?;
+    let resolve = |ip: IpAddr| {
+        if ip.is_unspecified() {
+            machine::default_address(ip.is_ipv6())
+        } else {
+            Some(ip)
+        }
+    };
+    Ok(ips
+        .into_iter()
+        .filter_map(resolve)
+        .map(|ip| ip.to_string())
+        .collect())
 }
 
-fn labels(text: &str) -> Result<BTreeMap<String, String>, String> {
+fn labels(text: &str) -> Result<BTreeMap<String, String>, Error> {
     text.split(',')
         .filter(|p| !p.is_empty())
         .map(|pair| {
             let (key, value) = pair
                 .split_once('=')
-                .ok_or_else(|| format!("--node-labels: {pair:?} is not key=value"))?;
+                .ok_or_else(|| invalid("--node-labels", format!("{pair:?} is not key=value")))?;
             Ok((key.to_owned(), value.to_owned()))
         })
         .collect()
 }
 
-fn image_marks(file: &KubeletConfiguration) -> Result<Marks, String> {
+fn image_marks(file: &KubeletConfiguration) -> Result<Marks, Error> {
     let percent =
         |value: Option<i32>, default| u64::try_from(value.unwrap_or(default)).ok().filter(|p| *p <= 100);
     let high = percent(file.image_gc_high_threshold_percent, 85);
@@ -387,17 +365,17 @@ fn image_marks(file: &KubeletConfiguration) -> Result<Marks, String> {
             high_percent,
             low_percent,
         }),
-        _ => Err(
-            "imageGCLowThresholdPercent must be less than imageGCHighThresholdPercent, both from 0 to 100"
-                .into(),
-        ),
+        _ => Err(invalid(
+            "imageGCLowThresholdPercent",
+            "must be less than imageGCHighThresholdPercent, both from 0 to 100",
+        )),
     }
 }
 
 /// The taints the node registers with.
 fn taints(flags: &Flags, file: &KubeletConfiguration) -> Vec<Taint> {
     let mut taints = file.register_with_taints.clone().unwrap_or_default();
-    if flags.cloud_provider.as_deref() == Some("external") {
+    if has_external_cloud(flags) {
         // Until the cloud's controller has looked at the node.
         taints.push(Taint {
             key: "node.cloudprovider.kubernetes.io/uninitialized".into(),
@@ -422,6 +400,7 @@ mod tests {
             "--resolv-conf=",
         ];
         Config::try_from(&Flags::try_parse_from([&always, flags].concat()).unwrap())
+            .map_err(|error| error.to_string())
     }
 
     #[test]
@@ -460,7 +439,7 @@ mod tests {
         for (flag, why) in [
             ("--kube-reserved=gpu=1", "cannot reserve \"gpu\" resource"),
             ("--kube-reserved=cpu=much", "kubeReserved: cpu:"),
-            ("--reserved-cpus=3-1", "no list of CPUs"),
+            ("--reserved-cpus=3-1", "not a list of CPUs"),
         ] {
             let error = reserved(&[flag]).unwrap_err();
             assert!(error.contains(why), "{error}");
@@ -471,8 +450,8 @@ mod tests {
     fn settings_that_would_be_silently_wrong_are_refused() {
         for (flag, why) in [
             ("--cluster-dns=nope", "not an IP address"),
-            ("--cgroup-driver=systemd", "is not supported yet"),
-            ("--cpu-manager-policy=static", "is not supported yet"),
+            ("--cgroup-driver=other", "must be cgroupfs or systemd"),
+            ("--cpu-manager-policy=static", "is not supported"),
             ("--runonce", "runs until it is stopped"),
             ("--tls-min-version=TLS1", "tlsMinVersion"),
         ] {
@@ -513,5 +492,18 @@ mod tests {
         write("30.conf", "nonsense: 1");
         let error = config(&files).unwrap_err();
         assert!(error.contains("30.conf: nonsense: unknown field"), "{error}");
+    }
+
+    #[test]
+    fn switches_that_restrict_access_take_effect() {
+        let server = config(&[
+            "--enable-server=false",
+            "--enable-debugging-handlers=false",
+            "--authorization-webhook-cache-authorized-ttl=1s",
+        ])
+        .unwrap()
+        .server;
+        assert!(!server.enabled && !server.debugging_handlers);
+        assert_eq!(server.cache_lifetimes.allowed, Duration::from_secs(1));
     }
 }

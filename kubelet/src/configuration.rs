@@ -1,26 +1,58 @@
-//! KubeletConfiguration (kubelet.config.k8s.io/v1beta1): the fields this kubelet honours, and the names of those it takes
-//! because upstream's defaults, tools and operators write them. An unknown field is an error.
+//! The KubeletConfiguration file format (kubelet.config.k8s.io/v1beta1). An unknown field is an error.
 
+pub mod implemented;
+pub mod unimplemented;
+
+use keelson_base::settings::{Refused, check_fields};
+use keelson_machinery::{time, yaml};
 use serde::Deserialize;
-use serde_json::{Map, Value};
+use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// What is honoured.
+/// The configuration cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// A field, flag or file, and what is wrong with it.
+    #[error("{setting}: {reason}")]
+    Invalid { setting: String, reason: String },
+    #[error(
+        "no kind {kind:?} is registered for version {version:?}: want KubeletConfiguration of kubelet.config.k8s.io/v1beta1"
+    )]
+    WrongKind { version: String, kind: String },
+    #[error(transparent)]
+    Syntax(#[from] yaml::Error),
+    #[error(transparent)]
+    Refused(#[from] Refused),
+}
+
+/// Shorthand for [`Error::Invalid`].
+pub fn invalid(setting: impl ToString, reason: impl ToString) -> Error {
+    Error::Invalid {
+        setting: setting.to_string(),
+        reason: reason.to_string(),
+    }
+}
+
+/// The implemented fields; `implemented::FIELDS` describes them.
 #[derive(Clone, Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(serde::Serialize))]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct KubeletConfiguration {
     pub api_version: String,
     pub kind: String,
     pub address: Option<String>,
     pub port: Option<u16>,
-    pub read_only_port: Option<u16>,
+    pub enable_server: Option<bool>,
+    pub enable_debugging_handlers: Option<bool>,
+    pub enable_system_log_handler: Option<bool>,
     pub healthz_bind_address: Option<String>,
     pub healthz_port: Option<u16>,
     pub tls_cert_file: Option<String>,
     pub tls_private_key_file: Option<String>,
     pub tls_cipher_suites: Vec<String>,
     pub tls_min_version: String,
+    pub tls_curve_preferences: Vec<u16>,
     pub rotate_certificates: Option<bool>,
     #[serde(rename = "serverTLSBootstrap")]
     pub server_tls_bootstrap: Option<bool>,
@@ -45,9 +77,7 @@ pub struct KubeletConfiguration {
     pub pod_pids_limit: Option<i64>,
     pub pod_logs_dir: Option<String>,
     pub static_pod_path: Option<String>,
-    #[serde(rename = "staticPodURL")]
-    pub static_pod_url: Option<String>,
-    pub run_once: Option<bool>,
+    pub crash_loop_back_off: CrashLoopBackOff,
     pub container_log_max_size: Option<String>,
     pub container_log_max_files: Option<usize>,
     pub node_status_update_frequency: Option<String>,
@@ -76,85 +106,41 @@ pub struct KubeletConfiguration {
     pub eviction_minimum_reclaim: BTreeMap<String, String>,
     pub eviction_pressure_transition_period: Option<String>,
     pub eviction_max_pod_grace_period: i64,
-    pub cpu_manager_policy: Option<String>,
-    pub memory_manager_policy: Option<String>,
-    pub topology_manager_policy: Option<String>,
+    pub local_storage_capacity_isolation: Option<bool>,
+    pub fail_swap_on: bool,
+    pub memory_swap: MemorySwap,
+    pub protect_kernel_defaults: bool,
+    pub oom_score_adj: Option<i32>,
+    #[serde(rename = "singleProcessOOMKill")]
+    pub single_process_oom_kill: bool,
+    pub image_service_endpoint: Option<String>,
+    pub runtime_request_timeout: Option<String>,
+    #[serde(rename = "imageMinimumGCAge")]
+    pub image_minimum_gc_age: Option<String>,
+    #[serde(rename = "imageMaximumGCAge")]
+    pub image_maximum_gc_age: Option<String>,
+    pub image_pull_credentials_verification_policy: String,
+    pub preloaded_images_verification_allowlist: Vec<String>,
+    pub serialize_image_pulls: bool,
+    pub max_parallel_image_pulls: Option<u16>,
 }
 
-/// Fields that change nothing here: what they choose is fixed, done otherwise or not done yet.
-const WITHOUT_EFFECT: [&str; 69] = [
-    "configMapAndSecretChangeDetectionStrategy",
-    "containerLogMaxWorkers",
-    "containerLogMonitorInterval",
-    "contentType",
-    "cpuCFSQuotaPeriod",
-    "cpuManagerPolicyOptions",
-    "cpuManagerReconcilePeriod",
-    "crashLoopBackOff",
-    "draManagerReconcilePeriod",
-    "enableContentionProfiling",
-    "enableControllerAttachDetach",
-    "enableDebugFlagsHandler",
-    "enableDebuggingHandlers",
-    "enableProfilingHandler",
-    "enableServer",
-    "enableSystemLogHandler",
-    "enableSystemLogQuery",
-    "eventBurst",
-    "eventRecordQPS",
-    "failSwapOn",
-    "featureGates",
-    "fileCheckFrequency",
-    "hairpinMode",
-    "httpCheckFrequency",
-    "imageMaximumGCAge",
-    "imageMinimumGCAge",
-    "imagePullCredentialsVerificationPolicy",
-    "imageServiceEndpoint",
-    "iptablesDropBit",
-    "iptablesMasqueradeBit",
-    "kernelMemcgNotification",
-    "kubeAPIBurst",
-    "kubeAPIQPS",
-    "kubeReservedCgroup",
-    "kubeletCgroups",
-    "localStorageCapacityIsolation",
-    "logging",
-    "makeIPTablesUtilChains",
-    "maxOpenFiles",
-    "maxParallelImagePulls",
-    "memoryReservationPolicy",
-    "memorySwap",
-    "memoryThrottlingFactor",
-    "oomScoreAdj",
-    "preloadedImagesVerificationAllowlist",
-    "protectKernelDefaults",
-    "qosReserved",
-    "registryBurst",
-    "registryPullQPS",
-    "reservedMemory",
-    "runtimeRequestTimeout",
-    "serializeImagePulls",
-    "showHiddenMetricsForVersion",
-    "shutdownGracePeriod",
-    "shutdownGracePeriodByPodPriority",
-    "shutdownGracePeriodCriticalPods",
-    "singleProcessOOMKill",
-    "staticPodURLHeader",
-    "streamingConnectionIdleTimeout",
-    "syncFrequency",
-    "systemCgroups",
-    "systemReservedCgroup",
-    "tlsCurvePreferences",
-    "topologyManagerPolicyOptions",
-    "topologyManagerScope",
-    "tracing",
-    "userNamespaces",
-    "volumePluginDir",
-    "volumeStatsAggPeriod",
-];
+#[derive(Clone, Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(serde::Serialize))]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub struct MemorySwap {
+    pub swap_behavior: Option<String>,
+}
 
 #[derive(Clone, Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(serde::Serialize))]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub struct CrashLoopBackOff {
+    pub max_container_restart_period: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(serde::Serialize))]
 #[serde(deny_unknown_fields, default)]
 pub struct Authentication {
     pub x509: X509,
@@ -163,6 +149,7 @@ pub struct Authentication {
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(serde::Serialize))]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct X509 {
     #[serde(rename = "clientCAFile")]
@@ -170,6 +157,7 @@ pub struct X509 {
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(serde::Serialize))]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct WebhookAuthentication {
     pub enabled: Option<bool>,
@@ -178,12 +166,14 @@ pub struct WebhookAuthentication {
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(serde::Serialize))]
 #[serde(deny_unknown_fields, default)]
 pub struct Anonymous {
     pub enabled: Option<bool>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(serde::Serialize))]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Authorization {
     pub mode: Option<String>,
@@ -191,6 +181,7 @@ pub struct Authorization {
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(serde::Serialize))]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct WebhookAuthorization {
     #[serde(rename = "cacheAuthorizedTTL")]
@@ -199,17 +190,19 @@ pub struct WebhookAuthorization {
     pub cache_unauthorized_ttl: Option<String>,
 }
 
-/// Reads a file's text; what its fields say is looked at by `typed`.
-pub fn read(text: &str) -> Result<Value, String> {
-    // By way of YAML's own values, which refuse a key given twice.
-    let yaml: serde_yaml::Value = serde_yaml::from_str(text).map_err(|e| e.to_string())?;
-    let value = serde_json::to_value(yaml).map_err(|e| e.to_string())?;
-    let field = |name: &str| value[name].as_str().unwrap_or_default();
-    let (version, kind) = (field("apiVersion"), field("kind"));
-    if version != "kubelet.config.k8s.io/v1beta1" || kind != "KubeletConfiguration" {
-        return Err(format!(
-            "no kind \"{kind}\" is registered for version \"{version}\": want KubeletConfiguration of kubelet.config.k8s.io/v1beta1"
+/// Parses a file and checks its kind. `typed` checks the fields.
+pub fn read(text: &[u8]) -> Result<Value, Error> {
+    if let Some(duplicate) = yaml::document_with_duplicates(text)?.1.first() {
+        return Err(invalid(
+            format!("line {}", duplicate.line),
+            format!("duplicate entry with key {:?}", duplicate.key),
         ));
+    }
+    let value: Value = yaml::from_slice(text)?;
+    let [version, kind] =
+        ["apiVersion", "kind"].map(|name| value[name].as_str().unwrap_or_default().to_owned());
+    if version != "kubelet.config.k8s.io/v1beta1" || kind != "KubeletConfiguration" {
+        return Err(Error::WrongKind { version, kind });
     }
     Ok(value)
 }
@@ -226,71 +219,41 @@ pub fn merge(base: &mut Value, over: Value) {
     }
 }
 
-/// The configuration, and the fields that ask for something without effect here.
-pub fn typed(mut value: Value) -> Result<(KubeletConfiguration, Vec<String>), String> {
-    let mut idle = Vec::new();
+/// The configuration, and a warning for each field that has no effect.
+pub fn typed(value: Value) -> Result<(KubeletConfiguration, Vec<String>), Error> {
+    let warnings = check_fields(&value, unimplemented::FIELDS)?;
+    Ok((decode(value)?, warnings))
+}
+
+/// Decodes the implemented fields. As in Go, null means unset.
+pub fn decode(mut value: Value) -> Result<KubeletConfiguration, Error> {
+    let is_unimplemented = |name: &str| {
+        unimplemented::FIELDS
+            .iter()
+            .any(|field| field.name().split('.').next() == Some(name))
+    };
     if let Some(fields) = value.as_object_mut() {
-        fields.retain(|name, value| {
-            let known = WITHOUT_EFFECT.contains(&name.as_str());
-            if known && says_something(value) {
-                idle.push(name.clone());
-            }
-            // As in Go, null is the same as nothing.
-            !known && !value.is_null()
-        });
+        fields.retain(|name, value| !is_unimplemented(name) && !value.is_null());
     }
-    match KubeletConfiguration::deserialize(&value) {
-        Ok(configuration) => Ok((configuration, idle)),
-        Err(error) => Err(wrong_field(&value).unwrap_or_else(|| error.to_string())),
-    }
-}
-
-/// Tools write out every field; one that holds nothing or zero asks for nothing.
-fn says_something(value: &Value) -> bool {
-    match value {
-        Value::Null => false,
-        Value::Bool(on) => *on,
-        Value::Number(number) => number.as_f64() != Some(0.0),
-        Value::String(text) => !matches!(text.as_str(), "" | "0" | "0s"),
-        Value::Array(items) => items.iter().any(says_something),
-        Value::Object(fields) => fields.values().any(says_something),
-    }
-}
-
-/// The first field that cannot be read, and why: the error of the whole does not name it.
-fn wrong_field(value: &Value) -> Option<String> {
-    value.as_object()?.iter().find_map(|(name, value)| {
-        let alone = Value::Object(Map::from_iter([(name.clone(), value.clone())]));
-        let error = KubeletConfiguration::deserialize(&alone).err()?.to_string();
-        let why = error.split(", expected one of").next()?;
-        Some(format!("{name}: {why}"))
+    yaml::from_value(value).map_err(|error| match error {
+        // serde would go on to list every top-level field.
+        yaml::Error::Field { path, problem } if path.is_empty() => match problem.split('`').nth(1) {
+            Some(name) => invalid(name, format!("unknown field `{name}`")),
+            None => invalid("KubeletConfiguration", &problem),
+        },
+        other => other.into(),
     })
 }
 
-/// A Go duration (`10s`, `5m`, `1h30m`); zero counts as unset, as upstream's defaulting does.
-pub fn duration(field: &str, text: Option<&str>) -> Result<Option<Duration>, String> {
-    let Some(text) = text else { return Ok(None) };
-    let invalid = || format!("{field}: invalid duration {text:?}");
-    let mut rest = text;
-    let mut total = 0f64;
-    while !rest.is_empty() && rest != "0" {
-        let digits = rest
-            .find(|c: char| !c.is_ascii_digit() && c != '.')
-            .ok_or_else(invalid)?;
-        let number: f64 = rest[..digits].parse().map_err(|_| invalid())?;
-        let tail = &rest[digits..];
-        let unit = tail.find(|c: char| c.is_ascii_digit()).unwrap_or(tail.len());
-        total += number
-            * match &tail[..unit] {
-                "ms" => 0.001,
-                "s" => 1.0,
-                "m" => 60.0,
-                "h" => 3600.0,
-                _ => return Err(invalid()),
-            };
-        rest = &tail[unit..];
-    }
-    Ok((total > 0.0).then(|| Duration::from_secs_f64(total)))
+/// Parses a duration field. Zero counts as unset, as in upstream's defaulting.
+pub fn duration(field: &str, text: Option<&str>) -> Result<Option<Duration>, Error> {
+    let parsed = text
+        .filter(|text| !text.is_empty())
+        .map(time::parse_std_duration)
+        .transpose();
+    Ok(parsed
+        .map_err(|error| invalid(field, error))?
+        .filter(|duration| !duration.is_zero()))
 }
 
 #[cfg(test)]
@@ -299,7 +262,9 @@ mod tests {
 
     fn parse(fields: &str) -> Result<(KubeletConfiguration, Vec<String>), String> {
         let head = "apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\n";
-        typed(read(&format!("{head}{fields}\n"))?)
+        read(format!("{head}{fields}\n").as_bytes())
+            .and_then(typed)
+            .map_err(|error| error.to_string())
     }
 
     #[test]
@@ -317,7 +282,7 @@ mod tests {
             let error = parse(wrong).unwrap_err();
             assert!(error.contains(why), "{error}");
         }
-        assert!(read("kind: Other\n").is_err());
+        assert!(read(b"kind: Other\n").is_err());
     }
 
     #[test]
@@ -326,9 +291,21 @@ mod tests {
                                 evictionPressureTransitionPeriod: 0s\nimageMaximumGCAge: 0s";
         assert!(parse(written_by_tools).unwrap().1.is_empty());
         let asked = parse("featureGates: {NodeSwap: true}\nkubeAPIQPS: 100\nmaxPods: 7").unwrap();
+        let named: Vec<_> = asked
+            .1
+            .iter()
+            .filter_map(|warning| warning.split(' ').next())
+            .collect();
         assert_eq!(
-            (asked.1, asked.0.max_pods),
-            (vec!["featureGates".into(), "kubeAPIQPS".into()], Some(7))
+            (named, asked.0.max_pods),
+            (vec!["featureGates", "kubeAPIQPS"], Some(7))
+        );
+        assert_eq!(
+            parse("featureGates: {NodeSwap: false}\nreadOnlyPort: 10255")
+                .unwrap()
+                .1
+                .len(),
+            2
         );
     }
 

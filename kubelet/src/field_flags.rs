@@ -1,8 +1,6 @@
-//! Flags that are fields of KubeletConfiguration by another name, as a table: what they say is written over the file.
-//!
-//! Upstream calls them deprecated, and every installation uses some. Those whose field changes nothing here, or that have
-//! none, are taken as well.
+//! The flags that override fields of KubeletConfiguration.
 
+use crate::configuration::{Error, implemented, invalid, unimplemented};
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use serde_json::{Map, Value, json};
 
@@ -28,7 +26,7 @@ use Form::{Gates, Least, List, Number, Pairs, Switch, Taints, Text};
 
 type Row = (&'static str, Form, &'static str);
 
-/// Flag, form, field; flags without a field change nothing here.
+/// Flag, form and field.
 #[rustfmt::skip]
 const TABLE: &[Row] = &[
     ("address", Text, "address"),
@@ -66,9 +64,6 @@ const TABLE: &[Row] = &[
     ("eviction-pressure-transition-period", Text, "evictionPressureTransitionPeriod"),
     ("eviction-soft", Least, "evictionSoft"),
     ("eviction-soft-grace-period", Pairs, "evictionSoftGracePeriod"),
-    ("exit-on-lock-contention", Switch, ""),
-    ("experimental-allocatable-ignore-eviction", Switch, ""),
-    ("experimental-mounter-path", Text, ""),
     ("fail-cgroupv1", Switch, "failCgroupV1"),
     ("fail-swap-on", Switch, "failSwapOn"),
     ("feature-gates", Gates, "featureGates"),
@@ -88,25 +83,16 @@ const TABLE: &[Row] = &[
     ("kube-reserved-cgroup", Text, "kubeReservedCgroup"),
     ("kubelet-cgroups", Text, "kubeletCgroups"),
     ("local-storage-capacity-isolation", Switch, "localStorageCapacityIsolation"),
-    ("lock-file", Text, ""),
-    ("log-flush-frequency", Text, ""),
-    ("log-text-info-buffer-size", Text, ""),
-    ("log-text-split-stream", Switch, ""),
     ("make-iptables-util-chains", Switch, "makeIPTablesUtilChains"),
     ("manifest-url", Text, "staticPodURL"),
-    ("manifest-url-header", Text, ""),
     ("max-open-files", Number, "maxOpenFiles"),
     ("max-pods", Number, "maxPods"),
-    ("maximum-dead-containers", Number, ""),
-    ("maximum-dead-containers-per-container", Number, ""),
     ("memory-manager-policy", Text, "memoryManagerPolicy"),
-    ("minimum-container-ttl-duration", Text, ""),
     ("minimum-image-ttl-duration", Text, "imageMinimumGCAge"),
     ("node-status-max-images", Number, "nodeStatusMaxImages"),
     ("node-status-update-frequency", Text, "nodeStatusUpdateFrequency"),
     ("oom-score-adj", Number, "oomScoreAdj"),
     ("pod-cidr", Text, "podCIDR"),
-    ("pod-infra-container-image", Text, ""),
     ("pod-logs-dir", Text, "podLogsDir"),
     ("pod-manifest-path", Text, "staticPodPath"),
     ("pod-max-pids", Number, "podPidsLimit"),
@@ -121,12 +107,10 @@ const TABLE: &[Row] = &[
     ("registry-burst", Number, "registryBurst"),
     ("registry-qps", Number, "registryPullQPS"),
     ("reserved-cpus", Text, "reservedSystemCPUs"),
-    ("reserved-memory", Text, ""),
     ("resolv-conf", Text, "resolvConf"),
     ("rotate-certificates", Switch, "rotateCertificates"),
     ("rotate-server-certificates", Switch, "serverTLSBootstrap"),
     ("runonce", Switch, "runOnce"),
-    ("runtime-cgroups", Text, ""),
     ("runtime-request-timeout", Text, "runtimeRequestTimeout"),
     ("seccomp-default", Switch, "seccompDefault"),
     ("serialize-image-pulls", Switch, "serializeImagePulls"),
@@ -142,7 +126,6 @@ const TABLE: &[Row] = &[
     ("topology-manager-policy", Text, "topologyManagerPolicy"),
     ("topology-manager-policy-options", Pairs, "topologyManagerPolicyOptions"),
     ("topology-manager-scope", Text, "topologyManagerScope"),
-    ("vmodule", Text, ""),
     ("volume-plugin-dir", Text, "volumePluginDir"),
     ("volume-stats-agg-period", Text, "volumeStatsAggPeriod"),
 ];
@@ -174,13 +157,23 @@ impl clap::Args for FieldFlags {
 }
 
 fn argument(&(flag, form, field): &Row) -> Arg {
-    let help = match field {
-        "" => "Taken for compatibility, without effect".to_owned(),
-        field => format!("{field} of the configuration"),
-    };
+    let described = implemented::FIELDS
+        .iter()
+        .find(|(name, _)| *name == field)
+        .map(|(_, text)| (*text).to_owned());
+    let described = described.or_else(|| {
+        Some(
+            unimplemented::FIELDS
+                .iter()
+                .find(|setting| setting.name() == field)?
+                .help(),
+        )
+    });
+    let help = format!("{} [field: {field}]", described.unwrap_or_default());
     let argument = Arg::new(flag)
         .long(flag)
         .help(help)
+        .value_name("VALUE")
         .action(ArgAction::Append)
         .allow_negative_numbers(true);
     if form == Switch {
@@ -194,15 +187,10 @@ fn argument(&(flag, form, field): &Row) -> Arg {
 }
 
 impl FieldFlags {
-    /// Writes what was given over a configuration; names the flags that have no field.
-    pub fn write_over(&self, configuration: &mut Value) -> Result<Vec<String>, String> {
-        let mut idle = Vec::new();
+    /// Overrides the configuration's fields with the flags that were given.
+    pub fn write_over(&self, configuration: &mut Value) -> Result<(), Error> {
         for ((flag, form, field), texts) in &self.0 {
-            let value = parse(*form, texts).map_err(|why| format!("--{flag}: {why}"))?;
-            if field.is_empty() {
-                idle.push(format!("--{flag}"));
-                continue;
-            }
+            let value = parse(*form, texts).map_err(|why| invalid(format!("--{flag}"), why))?;
             let mut at = &mut *configuration;
             for name in field.split('.') {
                 if !at.is_object() {
@@ -212,7 +200,7 @@ impl FieldFlags {
             }
             *at = value;
         }
-        Ok(idle)
+        Ok(())
     }
 }
 
@@ -288,16 +276,19 @@ mod tests {
         flags: FieldFlags,
     }
 
-    fn written(flags: &[&str]) -> Result<(Value, Vec<String>), String> {
+    fn written(flags: &[&str]) -> Result<Value, String> {
         let program = Program::try_parse_from([&["kubelet"], flags].concat()).map_err(|e| e.to_string())?;
         let mut configuration = json!({"maxPods": 7, "systemReserved": {"pid": "9"}});
-        let idle = program.flags.write_over(&mut configuration)?;
-        Ok((configuration, idle))
+        program
+            .flags
+            .write_over(&mut configuration)
+            .map_err(|e| e.to_string())?;
+        Ok(configuration)
     }
 
     #[test]
     fn flags_are_written_over_the_file() {
-        let (configuration, idle) = written(&[
+        let configuration = written(&[
             "--feature-gates=NodeSwap=true,A=false",
             "--feature-gates=B=1",
             "--system-reserved=cpu=200m,memory=1Gi",
@@ -311,7 +302,6 @@ mod tests {
             "--port=2",
             "--anonymous-auth=false",
             "--cpu-cfs-quota",
-            "--lock-file=/lock",
         ])
         .unwrap();
         let expected = json!({
@@ -328,7 +318,7 @@ mod tests {
             "authentication": {"anonymous": {"enabled": false}},
             "cpuCFSQuota": true,
         });
-        assert_eq!((configuration, idle), (expected, vec!["--lock-file".into()]));
+        assert_eq!(configuration, expected);
     }
 
     #[test]
@@ -361,8 +351,8 @@ mod tests {
                 Least => "a<b",
                 Taints => "a:NoExecute",
             };
-            let (configuration, _) = written(&[&format!("--{flag}={text}")]).unwrap();
-            let read = crate::configuration::typed(configuration);
+            let configuration = written(&[&format!("--{flag}={text}")]).unwrap();
+            let read = crate::configuration::decode(configuration);
             assert!(read.is_ok(), "--{flag}: {:?}", read.err());
         }
     }

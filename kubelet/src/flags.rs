@@ -1,12 +1,15 @@
 //! Command-line flags, upstream's names. A flag that is given wins over the configuration file.
 
+use crate::configuration::unimplemented::{self, UnimplementedFlags};
 use crate::field_flags::FieldFlags;
 use clap::Parser;
+use keelson_base::settings::{Unused, describe_fields};
 use std::path::PathBuf;
 
 /// Runs the pods bound to this node.
 #[derive(Parser, Clone, Debug)]
 #[command(name = "kubelet", version = keelson_base::version::FULL, args_override_self = true)]
+#[command(after_long_help = describe_fields("KubeletConfiguration", unimplemented::FIELDS))]
 pub struct Flags {
     /// File with the configuration (KubeletConfiguration, kubelet.config.k8s.io/v1beta1).
     #[arg(long)]
@@ -48,4 +51,6 @@ pub struct Flags {
     pub fields: FieldFlags,
     #[command(flatten)]
     pub logging: keelson_base::logging::Options,
+    #[command(flatten)]
+    pub unimplemented: Unused<UnimplementedFlags>,
 }

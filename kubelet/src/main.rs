@@ -7,10 +7,11 @@ use std::process::ExitCode;
 fn main() -> ExitCode {
     let flags = Flags::parse();
     keelson_base::logging::init(&flags.logging);
+    flags.unimplemented.warn();
     let config = match Config::try_from(&flags) {
         Ok(config) => config,
         Err(error) => {
-            tracing::error!(error, "invalid configuration");
+            tracing::error!(%error, "invalid configuration");
             return ExitCode::FAILURE;
         }
     };

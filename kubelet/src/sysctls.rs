@@ -1,6 +1,7 @@
 //! Which kernel settings a pod may bring along: those of its own namespaces that harm nobody else, and what
 //! `allowedUnsafeSysctls` adds. Pure; texts are upstream's.
 
+use crate::configuration::{Error, invalid};
 use crate::pod;
 use k8s_openapi::api::core::v1::Pod;
 
@@ -30,13 +31,15 @@ const NAMESPACED: [(&str, &str); 5] = [
 ];
 
 /// Checks the configuration's patterns: names, or beginnings that end in `*`.
-pub fn check_patterns(patterns: &[String]) -> Result<(), String> {
+pub fn check_patterns(patterns: &[String]) -> Result<(), Error> {
     let wrong = |pattern: &&String| namespace(pattern).is_none();
     match patterns.iter().find(wrong) {
         None => Ok(()),
-        Some(pattern) => Err(format!(
-            "allowedUnsafeSysctls: {pattern:?} is not known to belong to a namespace: name kernel.shm*, kernel.msg*, \
-             kernel.sem, fs.mqueue.* or net.*"
+        Some(pattern) => Err(invalid(
+            "allowedUnsafeSysctls",
+            format!(
+                "{pattern:?} is not namespaced: use kernel.shm*, kernel.msg*, kernel.sem, fs.mqueue.* or net.*"
+            ),
         )),
     }
 }

@@ -2,7 +2,7 @@
 //! kept away and running ones are ended for it (`evictionHard`, and after a while `evictionSoft`). Pure.
 
 use super::machine::FsFigures;
-use crate::configuration::{self, KubeletConfiguration};
+use crate::configuration::{self, Error, KubeletConfiguration, invalid};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -38,11 +38,14 @@ const DEFAULTS: [(&str, &str); 5] = [
 const DEFAULT_TRANSITION: Duration = Duration::from_secs(300);
 
 impl Signal {
-    fn named(field: &str, name: &str) -> Result<Self, String> {
+    fn named(field: &str, name: &str) -> Result<Self, Error> {
         let found = SIGNALS.iter().find(|(known, _)| *known == name);
         found.map(|(_, signal)| *signal).ok_or_else(|| {
             let known = SIGNALS.map(|(name, _)| name).join(", ");
-            format!("{field}: unknown eviction signal {name:?}; known are {known}")
+            invalid(
+                field,
+                format!("unknown eviction signal {name:?}; use one of {known}"),
+            )
         })
     }
 
@@ -93,7 +96,7 @@ enum Amount {
 }
 
 impl Amount {
-    fn parse(field: &str, signal: &str, text: &str) -> Result<Self, String> {
+    fn parse(field: &str, signal: &str, text: &str) -> Result<Self, Error> {
         let parsed = match text.strip_suffix('%') {
             Some(percent) => (percent.parse().ok())
                 .filter(|percent| (0.0..=100.0).contains(percent))
@@ -103,7 +106,12 @@ impl Amount {
                 .and_then(|amount| u64::try_from(amount).ok())
                 .map(Self::Number),
         };
-        parsed.ok_or_else(|| format!("{field}: {signal}: {text:?} is neither a quantity nor a percentage"))
+        parsed.ok_or_else(|| {
+            invalid(
+                field,
+                format!("{signal}: {text:?} is neither a quantity nor a percentage"),
+            )
+        })
     }
 
     fn of(self, total: u64) -> u64 {
@@ -151,7 +159,7 @@ pub struct Thresholds {
 
 impl Thresholds {
     /// As upstream: signals `evictionHard` does not name have no threshold, unless defaults are to be merged in.
-    pub fn new(file: &KubeletConfiguration) -> Result<Self, String> {
+    pub fn new(file: &KubeletConfiguration) -> Result<Self, Error> {
         let defaults = || {
             DEFAULTS
                 .map(|(signal, text)| (signal.to_owned(), text.to_owned()))
@@ -203,7 +211,7 @@ fn read(
     field: &str,
     given: &BTreeMap<String, String>,
     file: &KubeletConfiguration,
-) -> Result<Vec<Threshold>, String> {
+) -> Result<Vec<Threshold>, Error> {
     let mut out = Vec::new();
     for (name, text) in given {
         let signal = Signal::named(field, name)?;
@@ -224,14 +232,19 @@ fn read(
     Ok(out)
 }
 
-fn soft_grace(signal: Signal, file: &KubeletConfiguration) -> Result<Duration, String> {
+fn soft_grace(signal: Signal, file: &KubeletConfiguration) -> Result<Duration, Error> {
     const FIELD: &str = "evictionSoftGracePeriod";
     let name = SIGNALS
         .iter()
         .find(|(_, known)| *known == signal)
         .map_or("", |(name, _)| name);
     let text = file.eviction_soft_grace_period.get(name);
-    let text = text.ok_or_else(|| format!("{FIELD}: evictionSoft names {name}: say how long it may last"))?;
+    let text = text.ok_or_else(|| {
+        invalid(
+            FIELD,
+            format!("a grace period is required for the soft threshold {name}"),
+        )
+    })?;
     Ok(configuration::duration(FIELD, Some(text))?.unwrap_or_default())
 }
 
@@ -241,7 +254,7 @@ mod tests {
     use serde_json::{Value, json};
 
     fn thresholds(file: Value) -> Result<Thresholds, String> {
-        Thresholds::new(&configuration::typed(file).unwrap().0)
+        Thresholds::new(&configuration::typed(file).unwrap().0).map_err(|error| error.to_string())
     }
 
     fn left(memory: u64, disk_percent: u64) -> Left {

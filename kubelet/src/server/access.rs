@@ -2,18 +2,10 @@
 
 use crate::config::ServerConfig;
 use http::{Method, Request, StatusCode};
-use keelson_serving::{Attributes, Lifetimes, Reviews, UserInfo};
+use keelson_serving::{Attributes, Reviews, UserInfo};
 use rustls_pki_types::CertificateDer;
 use std::sync::Arc;
-use std::time::Duration;
 use x509_parser::prelude::{FromDer, X509Certificate};
-
-/// Upstream's defaults (`authentication.webhook`, `authorization.webhook`).
-const LIFETIMES: Lifetimes = Lifetimes {
-    token: Duration::from_secs(120),
-    allowed: Duration::from_secs(300),
-    denied: Duration::from_secs(30),
-};
 
 /// The gate before every route.
 pub(super) struct Access {
@@ -27,7 +19,7 @@ pub(super) struct Access {
 impl Access {
     pub(super) fn new(client: kube::Client, settings: &ServerConfig, node: String) -> Self {
         Access {
-            reviews: Reviews::new(client, LIFETIMES),
+            reviews: Reviews::new(client, settings.cache_lifetimes),
             node,
             anonymous: settings.anonymous,
             token_webhook: settings.token_webhook,

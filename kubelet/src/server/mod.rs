@@ -9,7 +9,6 @@ mod figures;
 pub mod handshake;
 mod logs;
 mod metrics;
-pub mod offer;
 mod resources;
 mod routes;
 mod streams;
@@ -47,7 +46,6 @@ pub(crate) type Answer = Response<Body>;
 pub(crate) struct Server {
     pub host: Arc<Host>,
     pub pods: Arc<Pods>,
-    pub config: Config,
     access: Access,
 }
 
@@ -59,16 +57,15 @@ pub async fn start(
     shutdown: Shutdown,
 ) -> anyhow::Result<()> {
     let settings = &config.server;
+    serve_healthz(settings, &host, shutdown.clone()).await?;
+    if !settings.enabled {
+        return Ok(());
+    }
     let handshake = handshake(config, &host).context("cannot serve TLS")?;
     let listener = bind(&settings.address, settings.port).await?;
     let access = Access::new(host.client.clone(), settings, config.node_name.clone());
-    let server = Arc::new(Server {
-        host,
-        pods,
-        config: config.clone(),
-        access,
-    });
-    serve_healthz(settings, &server, shutdown.clone()).await?;
+    let server = Arc::new(Server { host, pods, access });
+
     tracing::info!(address = %settings.address, port = settings.port, "serving");
     tokio::spawn(serve(listener, handshake, server, shutdown));
     Ok(())
@@ -79,7 +76,14 @@ fn handshake(config: &Config, host: &Arc<Host>) -> anyhow::Result<Handshake> {
     let (settings, dir, node) = (&config.server, &config.cert_dir, &config.node_name);
     let client_ca = settings.client_ca.as_deref().map(|ca| (ca, ClientAuth::Optional));
     let verifier = tls::client_verifier(client_ca)?;
-    let offered = |certificate| tls::server_config(certificate, verifier, &["http/1.1"], &settings.offer);
+    let port = tls::SecurePort {
+        cipher_suites: &settings.cipher_suites,
+        min_version: &settings.min_version,
+        curves: &settings.curves,
+        sni: &[],
+        disable_http2: true,
+    };
+    let offered = |certificate| port.config_verifying(certificate, verifier);
     if settings.tls_bootstrap {
         let registry = host.metrics.registry();
         let signed = Arc::new(Serving::new(dir, node, settings.cert.as_ref(), &registry));
@@ -106,11 +110,7 @@ async fn bind(address: &str, port: u16) -> anyhow::Result<TcpListener> {
 }
 
 /// `/healthz` and the metrics without TLS, for the node's own supervisor.
-async fn serve_healthz(
-    settings: &ServerConfig,
-    server: &Arc<Server>,
-    shutdown: Shutdown,
-) -> anyhow::Result<()> {
+async fn serve_healthz(settings: &ServerConfig, host: &Host, shutdown: Shutdown) -> anyhow::Result<()> {
     if settings.healthz_port == 0 {
         return Ok(());
     }
@@ -119,7 +119,7 @@ async fn serve_healthz(
     tokio::spawn(keelson_base::health::serve(
         listener,
         checks,
-        server.host.metrics.registry(),
+        host.metrics.registry(),
         shutdown,
     ));
     Ok(())

@@ -8,6 +8,17 @@ use k8s_openapi::api::core::v1::Pod;
 use serde_json::json as object;
 use std::sync::Arc;
 
+/// The paths that `enableDebuggingHandlers: false` turns off.
+const DEBUGGING: [&str; 8] = [
+    "attach",
+    "configz",
+    "containerLogs",
+    "exec",
+    "logs",
+    "portForward",
+    "run",
+    "runningpods",
+];
 const NOT_FOUND: &str = "404 page not found\n";
 
 pub(super) async fn route(server: Arc<Server>, request: Request<Incoming>) -> Answer {
@@ -15,6 +26,9 @@ pub(super) async fn route(server: Arc<Server>, request: Request<Incoming>) -> An
     let parts: Vec<&str> = path.split('/').filter(|p| !p.is_empty()).collect();
     let reads = matches!(*request.method(), Method::GET | Method::HEAD);
     match parts.as_slice() {
+        [first, ..] if DEBUGGING.contains(first) && !server.host.config.server.debugging_handlers => {
+            text(StatusCode::METHOD_NOT_ALLOWED, "Debug endpoints are disabled.\n")
+        }
         ["healthz", ..] if reads => text(StatusCode::OK, "ok"),
         ["pods"] if reads => pods(&server),
         ["runningpods"] if reads => pods(&server),
@@ -46,7 +60,10 @@ pub(super) async fn route(server: Arc<Server>, request: Request<Incoming>) -> An
 impl Server {
     /// The pod of that name on this node; with a uid, that very one.
     pub(super) fn find(&self, namespace: &str, name: &str, uid: Option<&str>) -> Option<Arc<Pod>> {
-        self.pods.list().into_iter().find(|p| {
+        let mut pods = self.pods.staying();
+        // A force-deleted pod may still be stopping beside its replacement of the same name.
+        pods.extend(self.pods.list());
+        pods.into_iter().find(|p| {
             pod::namespace(p) == namespace && pod::name(p) == name && uid.is_none_or(|uid| pod::uid(p) == uid)
         })
     }
@@ -59,15 +76,21 @@ fn pods(server: &Server) -> Answer {
 }
 
 fn configz(server: &Server) -> Answer {
-    let config = &server.config;
-    json(&object!({"kubeletconfig": {
-        "address": config.server.address, "port": config.server.port, "readOnlyPort": config.server.read_only_port,
+    let config = &server.host.config;
+    let effective = object!({
+        "apiVersion": "kubelet.config.k8s.io/v1beta1", "kind": "KubeletConfiguration",
+        "address": config.server.address, "port": config.server.port, "readOnlyPort": 0,
         "healthzPort": config.server.healthz_port, "clusterDNS": config.dns.servers, "clusterDomain": config.dns.domain,
-        "cgroupDriver": "cgroupfs", "cgroupRoot": config.cgroup_root, "cgroupsPerQOS": config.cgroups_per_qos,
+        "cgroupDriver": server.host.cgroups.driver().as_str(), "cgroupRoot": config.cgroup_root, "cgroupsPerQOS": config.cgroups_per_qos,
         "maxPods": config.max_pods, "podLogsDir": config.pod_logs_dir, "seccompDefault": config.seccomp_default,
-        "containerRuntimeEndpoint": config.runtime_endpoint, "rotateCertificates": config.rotate_certificates,
+        "containerRuntimeEndpoint": format!("unix://{}", config.runtime.socket.display()), "rotateCertificates": config.rotate_certificates,
         "serverTLSBootstrap": config.server.tls_bootstrap,
         "nodeLeaseDurationSeconds": config.lease_duration_s, "containerLogMaxFiles": config.log_files_max,
         "authentication": {"anonymous": {"enabled": config.server.anonymous}, "webhook": {"enabled": config.server.token_webhook}},
-    }}))
+    });
+    let mut shown = config.document.clone();
+    // The headers may hold credentials.
+    shown["staticPodURLHeader"].take();
+    crate::configuration::merge(&mut shown, effective);
+    json(&object!({"kubeletconfig": shown}))
 }

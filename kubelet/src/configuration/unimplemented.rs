@@ -1,0 +1,147 @@
+//! The KubeletConfiguration fields and flags that are not implemented, each with its reason.
+
+use keelson_base::settings::{Flag, Setting, Table, switch, valued};
+
+/// A field whose zero value, which tools write out, means "unset".
+const fn field(name: &'static str, reason: &'static str) -> Setting {
+    valued(name, reason).harmless(&["0", "0s"])
+}
+
+/// A boolean field of a feature that is always off.
+const fn off(name: &'static str, reason: &'static str) -> Setting {
+    valued(name, reason).harmless(&["false"])
+}
+
+const CADVISOR: &str = "cAdvisor is not embedded";
+const CPU_MANAGER: &str = "the CPU, memory and topology managers are not implemented";
+const DAEMON_CGROUPS: &str = "the cgroups of system daemons are left to systemd";
+const DEAD_CONTAINERS: &str = "the two newest instances of each container are kept";
+const IPTABLES: &str = "the kubelet creates no iptables rules";
+const LOCK: &str = "lock files are not implemented";
+const LOGGING: &str = "logs go unbuffered to standard error; use --v and --logging-format";
+const MEMORY_QOS: &str = "memory QoS is not implemented";
+const PROFILING: &str = "debug and profiling endpoints are not served";
+const RATE: &str = "requests are limited by concurrency, not by rate";
+const ROTATION: &str = "one task rotates logs at a fixed interval";
+const SHUTDOWN: &str = "graceful node shutdown is not implemented; drain the node first";
+const URL: &str = "static pods are read only from staticPodPath";
+const WATCHED: &str = "changes are watched, not polled";
+
+/// Fields that log a warning or stop the start.
+#[rustfmt::skip]
+pub const FIELDS: &[Setting] = &[
+    valued("configMapAndSecretChangeDetectionStrategy", WATCHED).harmless(&["Watch"]),
+    field("containerLogMaxWorkers", ROTATION),
+    field("containerLogMonitorInterval", ROTATION),
+    valued("contentType", "API requests always use JSON").harmless(&["application/json"]),
+    valued("cpuCFSQuotaPeriod", "the period is always 100ms").harmless(&["0s", "100ms"]),
+    valued("cpuManagerPolicy", CPU_MANAGER).harmless(&["none", "None"]).refused(),
+    field("cpuManagerPolicyOptions", CPU_MANAGER),
+    field("cpuManagerReconcilePeriod", CPU_MANAGER),
+    field("draManagerReconcilePeriod", WATCHED),
+    off("enableContentionProfiling", PROFILING),
+    valued("enableControllerAttachDetach", "the controller manager attaches all volumes").harmless(&["true"]),
+    off("enableDebugFlagsHandler", PROFILING),
+    off("enableProfilingHandler", PROFILING),
+    off("enableSystemLogQuery", "/logs serves files and does not query the journal"),
+    field("eventBurst", RATE),
+    field("eventRecordQPS", RATE),
+    field("featureGates", "this kubelet has no switchable features"),
+    field("fileCheckFrequency", WATCHED),
+    field("hairpinMode", "the CNI plugin configures hairpin traffic"),
+    field("httpCheckFrequency", URL),
+    field("iptablesDropBit", IPTABLES),
+    field("iptablesMasqueradeBit", IPTABLES),
+    off("kernelMemcgNotification", "memory pressure is checked every 10 seconds"),
+    field("kubeAPIBurst", RATE),
+    field("kubeAPIQPS", RATE),
+    field("kubeReservedCgroup", DAEMON_CGROUPS),
+    field("kubeletCgroups", DAEMON_CGROUPS),
+    field("logging.flushFrequency", LOGGING),
+    valued("logging.format", LOGGING).harmless(&["text"]),
+    field("logging.options.json.infoBufferSize", LOGGING),
+    off("logging.options.json.splitStream", LOGGING),
+    field("logging.options.text.infoBufferSize", LOGGING),
+    off("logging.options.text.splitStream", LOGGING),
+    field("logging.verbosity", LOGGING),
+    field("logging.vmodule", LOGGING),
+    off("makeIPTablesUtilChains", IPTABLES),
+    field("maxOpenFiles", "set LimitNOFILE in the systemd unit"),
+    valued("memoryManagerPolicy", CPU_MANAGER).harmless(&["none", "None"]).refused(),
+    valued("memoryReservationPolicy", MEMORY_QOS).harmless(&["None"]),
+    field("memoryThrottlingFactor", MEMORY_QOS),
+    field("qosReserved", MEMORY_QOS),
+    field("readOnlyPort", "the unauthenticated port is never opened"),
+    field("registryBurst", RATE),
+    field("registryPullQPS", RATE),
+    field("reservedMemory", CPU_MANAGER),
+    off("runOnce", "this kubelet runs until it is stopped").refused(),
+    field("showHiddenMetricsForVersion", "all metrics are always exposed"),
+    field("shutdownGracePeriod", SHUTDOWN),
+    field("shutdownGracePeriodByPodPriority", SHUTDOWN),
+    field("shutdownGracePeriodCriticalPods", SHUTDOWN),
+    field("staticPodURL", URL).refused(),
+    field("staticPodURLHeader", URL),
+    field("streamingConnectionIdleTimeout", "the container runtime closes idle streams"),
+    field("syncFrequency", WATCHED),
+    field("systemCgroups", DAEMON_CGROUPS),
+    field("systemReservedCgroup", DAEMON_CGROUPS),
+    valued("topologyManagerPolicy", CPU_MANAGER).harmless(&["none", "None"]).refused(),
+    field("topologyManagerPolicyOptions", CPU_MANAGER),
+    field("topologyManagerScope", CPU_MANAGER),
+    field("tracing", "tracing is not implemented"),
+    valued("userNamespaces.idsPerPod", "each pod gets 65536 ids").harmless(&["65536"]),
+    field("volumePluginDir", "FlexVolume is not implemented"),
+    field("volumeStatsAggPeriod", "volume statistics are cached for one minute"),
+];
+
+/// Flags that have no configuration field.
+#[derive(Clone, Debug)]
+pub struct UnimplementedFlags;
+
+impl Table for UnimplementedFlags {
+    const FLAGS: &'static [&'static [Flag]] = &[&[
+        valued("application-metrics-count-limit", CADVISOR),
+        valued("boot-id-file", CADVISOR),
+        valued("container-hints", CADVISOR),
+        valued("containerd", CADVISOR),
+        valued("containerd-namespace", CADVISOR),
+        switch("enable-load-reader", CADVISOR),
+        valued("event-storage-age-limit", CADVISOR),
+        valued("event-storage-event-limit", CADVISOR),
+        switch("exit-on-lock-contention", LOCK),
+        switch(
+            "experimental-allocatable-ignore-eviction",
+            "hard eviction thresholds always reduce allocatable",
+        ),
+        valued("experimental-mounter-path", "mount helpers are looked up in PATH"),
+        valued("global-housekeeping-interval", CADVISOR),
+        valued("housekeeping-interval", CADVISOR),
+        valued("lock-file", LOCK),
+        switch("log-cadvisor-usage", CADVISOR),
+        valued("log-flush-frequency", LOGGING),
+        valued("log-json-info-buffer-size", LOGGING),
+        switch("log-json-split-stream", LOGGING),
+        valued("log-text-info-buffer-size", LOGGING),
+        switch("log-text-split-stream", LOGGING),
+        valued("machine-id-file", CADVISOR),
+        valued("manifest-url-header", URL),
+        valued("maximum-dead-containers", DEAD_CONTAINERS),
+        valued("maximum-dead-containers-per-container", DEAD_CONTAINERS),
+        valued("minimum-container-ttl-duration", DEAD_CONTAINERS),
+        valued(
+            "pod-infra-container-image",
+            "the container runtime chooses the sandbox image",
+        ),
+        valued("reserved-memory", CPU_MANAGER),
+        valued("runtime-cgroups", DAEMON_CGROUPS),
+        valued("storage-driver-buffer-duration", CADVISOR),
+        valued("storage-driver-db", CADVISOR),
+        valued("storage-driver-host", CADVISOR),
+        valued("storage-driver-password", CADVISOR),
+        switch("storage-driver-secure", CADVISOR),
+        valued("storage-driver-table", CADVISOR),
+        valued("storage-driver-user", CADVISOR),
+        valued("vmodule", LOGGING),
+    ]];
+}
