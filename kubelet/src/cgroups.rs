@@ -1,7 +1,13 @@
-//! The cgroups above the containers: `/kubepods`, the QoS classes, one per pod. cgroupfs driver, v1 and v2.
+//! The cgroups above the containers: `kubepods`, the QoS classes and one per pod, on cgroup v1 and v2.
 //!
-//! The runtime makes the containers' own cgroups below the pod's. On v1 each mounted controller has its own tree.
+//! The runtime creates the containers' cgroups below the pod's. Functions that change cgroups block.
 
+mod driver;
+pub mod systemd;
+
+pub use driver::Driver;
+
+use crate::config::Config;
 use crate::pod;
 use crate::runtime::resources::{self, PodLimits, Qos};
 use k8s_openapi::api::core::v1::Pod;
@@ -25,8 +31,11 @@ const V1: [&str; 10] = [
 ];
 
 /// The node's cgroup layout.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Cgroups {
+    driver: Driver,
+    /// `cpuCFSQuota`.
+    enforces_cpu_limits: bool,
     v2: bool,
     /// Roots to make directories under: one on v2, one per controller on v1.
     trees: Vec<PathBuf>,
@@ -42,7 +51,7 @@ pub struct Cgroups {
 
 impl Cgroups {
     /// Looks at what is mounted.
-    pub fn detect(root: &str, per_qos: bool, pids_max: Option<i64>) -> Self {
+    pub fn detect(config: &Config, driver: Driver) -> Self {
         let v2 = Path::new(ROOT).join("cgroup.controllers").exists();
         let trees = if v2 {
             vec![PathBuf::from(ROOT)]
@@ -61,9 +70,15 @@ impl Cgroups {
             v2,
             trees,
             others,
-            root: root.trim_end_matches('/').to_owned(),
-            enabled: per_qos,
-            pids_max,
+            driver,
+            enforces_cpu_limits: config.cpu_cfs_quota,
+            root: config
+                .cgroup_root
+                .split('/')
+                .filter(|name| !name.is_empty())
+                .fold(String::new(), |parent, name| driver.child(&parent, name)),
+            enabled: config.cgroups_per_qos,
+            pids_max: config.pod_pids_max,
         }
     }
 
@@ -71,27 +86,41 @@ impl Cgroups {
         self.v2
     }
 
-    /// Makes `/kubepods` with what all pods together may use, and the QoS cgroups.
-    pub fn prepare(&self, all: PodLimits) -> io::Result<()> {
-        if !self.enabled {
-            return Ok(());
-        }
-        for name in ["kubepods", "kubepods/burstable", "kubepods/besteffort"] {
-            self.create(&format!("{}/{name}", self.root))?;
-        }
-        self.write_limits(&format!("{}/kubepods", self.root), all);
-        self.write_shares(&format!("{}/kubepods/besteffort", self.root), 2);
-        Ok(())
+    pub fn driver(&self) -> Driver {
+        self.driver
     }
 
-    /// Gives the burstable pods together as much weight as they asked for together: guaranteed ones stand beside them all.
-    pub fn weigh_burstable(&self, milli_cpu: i64) {
-        if self.enabled {
-            self.write_shares(
-                &format!("{}/kubepods/burstable", self.root),
-                resources::shares(milli_cpu),
-            );
+    /// Whether the kernel can limit the swap use of containers. Valid after `prepare`.
+    pub fn limits_swap(&self) -> bool {
+        self.read("memory", &self.class(Qos::Guaranteed), "memory.swap.max")
+            .is_some()
+    }
+
+    /// Creates `kubepods` with the limits of all pods together, and the QoS cgroups.
+    pub fn prepare(&self, all: PodLimits, pids_max: Option<i64>) -> io::Result<()> {
+        self.apply(&self.class(Qos::Guaranteed), all, pids_max)?;
+        self.weigh(Qos::Burstable, 0)?;
+        self.weigh(Qos::BestEffort, 0)
+    }
+
+    /// The parent of the pods of a QoS class. Guaranteed pods are directly in `kubepods`.
+    pub fn class(&self, qos: Qos) -> String {
+        let all = self.driver.child(&self.root, "kubepods");
+        match qos {
+            Qos::Guaranteed => all,
+            Qos::Burstable => self.driver.child(&all, "burstable"),
+            Qos::BestEffort => self.driver.child(&all, "besteffort"),
         }
+    }
+
+    /// Sets the CPU weight of a QoS class from the sum of its pods' requests.
+    pub fn weigh(&self, qos: Qos, milli_cpu: i64) -> io::Result<()> {
+        let limits = PodLimits {
+            cpu_shares: resources::shares(milli_cpu),
+            cpu_quota_us: None,
+            memory_bytes: None,
+        };
+        self.apply(&self.class(qos), limits, None)
     }
 
     /// The pod's cgroup as CRI wants it; empty when the kubelet manages none.
@@ -99,24 +128,39 @@ impl Cgroups {
         if !self.enabled {
             return String::new();
         }
-        let class = match resources::qos(pod) {
-            Qos::Guaranteed => "",
-            Qos::Burstable => "/burstable",
-            Qos::BestEffort => "/besteffort",
-        };
-        format!("{}/kubepods{class}/pod{}", self.root, pod::uid(pod))
+        self.driver
+            .child(&self.class(resources::qos(pod)), &format!("pod{}", pod::uid(pod)))
     }
 
-    /// Makes the pod's cgroup with its limits.
+    /// Creates the pod's cgroup, or updates its limits.
     pub fn create_pod(&self, pod: &Pod) -> io::Result<()> {
-        let parent = self.pod_parent(pod);
-        if parent.is_empty() {
+        let (path, mut limits) = (self.pod_parent(pod), resources::of_pod(pod));
+        limits.cpu_quota_us = limits.cpu_quota_us.filter(|_| self.enforces_cpu_limits);
+        self.apply(&path, limits, self.pids_max)?;
+        for (name, limit) in resources::totals(pod).limits().iter().filter(|_| self.enabled) {
+            if let Some(size) = resources::huge_page_bytes(name).map(resources::huge_page_cgroup_name) {
+                let file = format!(
+                    "hugetlb.{size}.{}",
+                    if self.v2 { "max" } else { "limit_in_bytes" }
+                );
+                self.write("hugetlb", &path, &file, &limit.value().to_string());
+            }
+        }
+        Ok(())
+    }
+
+    fn apply(&self, path: &str, limits: PodLimits, pids_max: Option<i64>) -> io::Result<()> {
+        if !self.enabled {
             return Ok(());
         }
-        self.create(&parent)?;
-        self.write_limits(&parent, resources::of_pod(pod));
-        if let Some(most) = self.pids_max {
-            self.write("pids", &parent, "pids.max", &most.to_string());
+        if self.driver == Driver::Systemd {
+            systemd::apply(driver::leaf(path), limits, pids_max, self.v2)?;
+        }
+        // Also under systemd, which does not manage every controller.
+        self.create(path)?;
+        self.write_limits(path, limits);
+        if let Some(most) = pids_max {
+            self.write("pids", path, "pids.max", &most.to_string());
         }
         Ok(())
     }
@@ -141,19 +185,36 @@ impl Cgroups {
         }
     }
 
-    /// Processes and threads of a pod; none where they are not counted.
+    /// The number of the pod's processes and threads; zero if they are not counted.
     pub fn processes(&self, pod: &Pod) -> u64 {
-        let tree = self.tree("pids");
-        let path = self.pod_parent(pod);
-        let file = tree.map(|tree| tree.join(path.trim_start_matches('/')).join("pids.current"));
-        let text = file
-            .filter(|_| self.enabled)
-            .and_then(|file| std::fs::read_to_string(file).ok());
-        text.and_then(|text| text.trim().parse().ok()).unwrap_or(0)
+        self.number("pids", &self.pod_parent(pod), "pids.current")
+            .unwrap_or(0)
+    }
+
+    fn read(&self, controller: &str, path: &str, file: &str) -> Option<String> {
+        std::fs::read_to_string(self.tree(controller)?.join(path.strip_prefix('/')?).join(file)).ok()
+    }
+
+    fn number(&self, controller: &str, path: &str, file: &str) -> Option<u64> {
+        self.read(controller, path, file)?.trim().parse().ok()
+    }
+
+    /// Kills the processes in the cgroup of a stopped pod.
+    pub fn kill_leftovers(&self, parent: &str) {
+        if let Some(relative) = parent.strip_prefix('/') {
+            self.all_trees()
+                .for_each(|tree| kill_processes(&tree.join(relative)));
+        }
     }
 
     /// Removes a pod's cgroup and what is left below it; true when nothing is left.
     pub fn remove_pod(&self, parent: &str) -> bool {
+        if self.driver == Driver::Systemd
+            && self.enabled
+            && let Err(error) = systemd::remove(driver::leaf(parent))
+        {
+            tracing::warn!(%error, "failed to remove a pod's slice");
+        }
         let remove = |tree: &PathBuf| remove_tree(&tree.join(parent.trim_start_matches('/')));
         // Every tree is tried, also after one that is still busy.
         parent.is_empty() || self.all_trees().map(remove).fold(true, |all, gone| all & gone)
@@ -166,15 +227,17 @@ impl Cgroups {
     /// Uids of all pods that have a cgroup, with its path.
     pub fn pods(&self) -> Vec<(String, String)> {
         let mut found = BTreeSet::new();
-        for class in ["kubepods", "kubepods/burstable", "kubepods/besteffort"] {
-            let path = format!("{}/{class}", self.root);
+        for path in [Qos::Guaranteed, Qos::Burstable, Qos::BestEffort].map(|qos| self.class(qos)) {
             let entries = self
                 .all_trees()
                 .filter_map(|tree| std::fs::read_dir(tree.join(path.trim_start_matches('/'))).ok());
             for entry in entries.flatten().flatten() {
-                if let Some(uid) = entry.file_name().to_str().and_then(|n| n.strip_prefix("pod")) {
-                    found.insert((uid.to_owned(), format!("{path}/pod{uid}")));
-                }
+                let name = entry.file_name().to_string_lossy().into_owned();
+                found.extend(
+                    self.driver
+                        .pod_uid(&name)
+                        .map(|uid| (uid, format!("{path}/{name}"))),
+                );
             }
         }
         found.into_iter().collect()
@@ -260,7 +323,7 @@ fn enable_controllers(dir: &Path) {
     }
 }
 
-/// The hierarchies below `root` that are none of `trees`; links name one twice.
+/// The subdirectories of `root` except `trees`. Symbolic links are aliases and are left out.
 fn others(root: &Path, trees: &[PathBuf]) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(root).into_iter().flatten().flatten();
     entries
@@ -271,15 +334,9 @@ fn others(root: &Path, trees: &[PathBuf]) -> Vec<PathBuf> {
 }
 
 fn remove_tree(dir: &Path) -> bool {
-    if let Ok(entries) = std::fs::read_dir(dir) {
-        for entry in entries
-            .flatten()
-            .filter(|e| e.file_type().is_ok_and(|t| t.is_dir()))
-        {
-            remove_tree(&entry.path());
-        }
+    for child in others(dir, &[]) {
+        remove_tree(&child);
     }
-    kill_processes(dir);
     match std::fs::remove_dir(dir) {
         Ok(()) => true,
         Err(error) => error.kind() == io::ErrorKind::NotFound,
@@ -288,6 +345,7 @@ fn remove_tree(dir: &Path) -> bool {
 
 /// Kills what the runtime lost track of, such as the init process of an interrupted container start.
 fn kill_processes(dir: &Path) {
+    others(dir, &[]).iter().for_each(|child| kill_processes(child));
     let listed = std::fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
     // Processes of another PID namespace are listed as 0.
     for pid in listed
@@ -316,9 +374,8 @@ mod tests {
             v2: false,
             trees: vec![own.clone()],
             others: others(root.path(), std::slice::from_ref(&own)),
-            root: String::new(),
             enabled: true,
-            pids_max: None,
+            ..Cgroups::default()
         };
         let expected = ("u1".to_owned(), format!("/{pod}"));
         assert_eq!(cgroups.pods(), [expected]);

@@ -10,7 +10,7 @@ use keelson_proto::cri::v1::{
     self as pb, image_service_client::ImageServiceClient, runtime_service_client::RuntimeServiceClient,
 };
 use parking_lot::Mutex;
-use std::path::PathBuf;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tonic::transport::Channel;
@@ -25,6 +25,8 @@ pub struct Cri {
     runtime: RuntimeServiceClient<Channel>,
     images: ImageServiceClient<Channel>,
     channel: Channel,
+    /// `runtimeRequestTimeout`.
+    timeout: Duration,
     features: Arc<Mutex<Features>>,
     metrics: Metrics,
 }
@@ -46,21 +48,22 @@ macro_rules! call {
 }
 
 impl Cri {
-    /// A lazy connection to `unix:///path`; the first call connects, a broken connection is made anew.
-    pub fn new(endpoint: &str, metrics: Metrics) -> Result<Self, String> {
-        let path = endpoint
-            .strip_prefix("unix://")
-            .or_else(|| endpoint.starts_with('/').then_some(endpoint))
-            .ok_or_else(|| format!("container runtime endpoint {endpoint:?} is not unix:///PATH"))?;
-        let channel = crate::socket::channel(PathBuf::from(path));
+    /// Connects lazily, and reconnects after a failure.
+    pub fn new(config: &crate::config::RuntimeConfig, metrics: Metrics) -> Self {
+        let channel = crate::socket::channel(config.socket.clone());
+        let images = config
+            .image_socket
+            .clone()
+            .map_or_else(|| channel.clone(), crate::socket::channel);
         let bound = limits::CRI_MESSAGE_BYTES_MAX;
-        Ok(Cri {
+        Cri {
+            timeout: config.timeout,
             features: Arc::default(),
             runtime: RuntimeServiceClient::new(channel.clone()).max_decoding_message_size(bound),
-            images: ImageServiceClient::new(channel.clone()).max_decoding_message_size(bound),
+            images: ImageServiceClient::new(images).max_decoding_message_size(bound),
             channel,
             metrics,
-        })
+        }
     }
 
     /// The transport, for the runtime's own event service.
@@ -77,7 +80,7 @@ impl Cri {
         let request = pb::VersionRequest {
             version: "0.1.0".into(),
         };
-        let version = call!(self, runtime.version, request, limits::CRI_TIMEOUT)?;
+        let version = call!(self, runtime.version, request, self.timeout)?;
         self.features.lock().image_volumes = features::has_image_volumes(&version);
         Ok(version)
     }
@@ -87,7 +90,7 @@ impl Cri {
             self,
             runtime.status,
             pb::StatusRequest { verbose: false },
-            limits::CRI_TIMEOUT
+            self.timeout
         )?;
         let mut features = self.features.lock();
         features.handlers.clone_from(&status.runtime_handlers);
@@ -95,19 +98,39 @@ impl Cri {
         Ok(status)
     }
 
-    /// The image the runtime makes sandboxes from, where its verbose status tells (containerd, CRI-O).
-    pub async fn sandbox_image(&self) -> Result<Option<String>, Status> {
+    /// The runtime's own configuration from its verbose status; null if it has none.
+    pub async fn verbose_config(&self) -> Result<serde_json::Value, Status> {
         let answer = call!(
             self,
             runtime.status,
             pb::StatusRequest { verbose: true },
-            limits::CRI_TIMEOUT
+            self.timeout
         )?;
-        let config = answer
+        Ok(answer
             .info
             .get("config")
-            .and_then(|c| serde_json::from_str::<serde_json::Value>(c).ok());
-        Ok(config.and_then(|c| c["sandboxImage"].as_str().map(str::to_owned)))
+            .and_then(|text| serde_json::from_str(text).ok())
+            .unwrap_or_default())
+    }
+
+    /// The sandbox image, if the runtime names it (containerd 1.x, CRI-O).
+    pub async fn sandbox_image(&self) -> Result<Option<String>, Status> {
+        Ok(self.verbose_config().await?["sandboxImage"]
+            .as_str()
+            .map(str::to_owned))
+    }
+
+    /// The runtime's cgroup driver, if it implements `RuntimeConfig`.
+    pub async fn cgroup_driver(&self) -> Result<Option<pb::CgroupDriver>, Status> {
+        match call!(
+            self,
+            runtime.runtime_config,
+            pb::RuntimeConfigRequest {},
+            self.timeout
+        ) {
+            Err(status) if status.code() == Code::Unimplemented => Ok(None),
+            answer => Ok(answer?.linux.map(|linux| linux.cgroup_driver())),
+        }
     }
 
     /// Tells the runtime the node's pod CIDR.
@@ -118,7 +141,7 @@ impl Cri {
         let request = pb::UpdateRuntimeConfigRequest {
             runtime_config: Some(pb::RuntimeConfig { network_config }),
         };
-        call!(self, runtime.update_runtime_config, request, limits::CRI_TIMEOUT).map(drop)
+        call!(self, runtime.update_runtime_config, request, self.timeout).map(drop)
     }
 
     /// The runtime's event stream; `Unimplemented` before containerd 1.7.
@@ -140,21 +163,21 @@ impl Cri {
             runtime_handler: handler.into(),
         };
         // Upstream gives sandboxes twice the time: network plugins are slow.
-        call!(self, runtime.run_pod_sandbox, request, limits::CRI_TIMEOUT * 2).map(|r| r.pod_sandbox_id)
+        call!(self, runtime.run_pod_sandbox, request, self.timeout * 2).map(|r| r.pod_sandbox_id)
     }
 
     pub async fn stop_pod_sandbox(&self, id: &str) -> Result<(), Status> {
         let request = pb::StopPodSandboxRequest {
             pod_sandbox_id: id.into(),
         };
-        gone_is_fine(call!(self, runtime.stop_pod_sandbox, request, limits::CRI_TIMEOUT).map(drop))
+        gone_is_fine(call!(self, runtime.stop_pod_sandbox, request, self.timeout).map(drop))
     }
 
     pub async fn remove_pod_sandbox(&self, id: &str) -> Result<(), Status> {
         let request = pb::RemovePodSandboxRequest {
             pod_sandbox_id: id.into(),
         };
-        gone_is_fine(call!(self, runtime.remove_pod_sandbox, request, limits::CRI_TIMEOUT).map(drop))
+        gone_is_fine(call!(self, runtime.remove_pod_sandbox, request, self.timeout).map(drop))
     }
 
     pub async fn pod_sandbox_status(&self, id: &str) -> Result<pb::PodSandboxStatus, Status> {
@@ -162,7 +185,7 @@ impl Cri {
             pod_sandbox_id: id.into(),
             verbose: false,
         };
-        call!(self, runtime.pod_sandbox_status, request, limits::CRI_TIMEOUT)?
+        call!(self, runtime.pod_sandbox_status, request, self.timeout)?
             .status
             .ok_or_else(|| Status::internal("the container runtime answered without a sandbox status"))
     }
@@ -172,7 +195,7 @@ impl Cri {
         filter: pb::PodSandboxFilter,
     ) -> Result<Vec<pb::PodSandbox>, Status> {
         let request = pb::ListPodSandboxRequest { filter: Some(filter) };
-        call!(self, runtime.list_pod_sandbox, request, limits::CRI_TIMEOUT).map(|r| r.items)
+        call!(self, runtime.list_pod_sandbox, request, self.timeout).map(|r| r.items)
     }
 
     pub async fn create_container(
@@ -186,7 +209,7 @@ impl Cri {
             config: Some(config),
             sandbox_config: Some(sandbox_config),
         };
-        call!(self, runtime.create_container, request, limits::CRI_TIMEOUT).map(|r| r.container_id)
+        call!(self, runtime.create_container, request, self.timeout).map(|r| r.container_id)
     }
 
     pub async fn update_container_resources(
@@ -199,20 +222,14 @@ impl Cri {
             linux: Some(resources),
             ..pb::UpdateContainerResourcesRequest::default()
         };
-        call!(
-            self,
-            runtime.update_container_resources,
-            request,
-            limits::CRI_TIMEOUT
-        )
-        .map(drop)
+        call!(self, runtime.update_container_resources, request, self.timeout).map(drop)
     }
 
     pub async fn start_container(&self, id: &str) -> Result<(), Status> {
         let request = pb::StartContainerRequest {
             container_id: id.into(),
         };
-        call!(self, runtime.start_container, request, limits::CRI_TIMEOUT).map(drop)
+        call!(self, runtime.start_container, request, self.timeout).map(drop)
     }
 
     /// TERM, and KILL after `timeout_s`.
@@ -221,7 +238,7 @@ impl Cri {
             container_id: id.into(),
             timeout: timeout_s,
         };
-        let limit = limits::CRI_TIMEOUT + Duration::from_secs(timeout_s.max(0).unsigned_abs());
+        let limit = self.timeout + Duration::from_secs(timeout_s.max(0).unsigned_abs());
         gone_is_fine(call!(self, runtime.stop_container, request, limit).map(drop))
     }
 
@@ -229,12 +246,12 @@ impl Cri {
         let request = pb::RemoveContainerRequest {
             container_id: id.into(),
         };
-        gone_is_fine(call!(self, runtime.remove_container, request, limits::CRI_TIMEOUT).map(drop))
+        gone_is_fine(call!(self, runtime.remove_container, request, self.timeout).map(drop))
     }
 
     pub async fn list_containers(&self, filter: pb::ContainerFilter) -> Result<Vec<pb::Container>, Status> {
         let request = pb::ListContainersRequest { filter: Some(filter) };
-        call!(self, runtime.list_containers, request, limits::CRI_TIMEOUT).map(|r| r.containers)
+        call!(self, runtime.list_containers, request, self.timeout).map(|r| r.containers)
     }
 
     pub async fn container_status(&self, id: &str) -> Result<pb::ContainerStatus, Status> {
@@ -242,7 +259,7 @@ impl Cri {
             container_id: id.into(),
             verbose: false,
         };
-        call!(self, runtime.container_status, request, limits::CRI_TIMEOUT)?
+        call!(self, runtime.container_status, request, self.timeout)?
             .status
             .ok_or_else(|| Status::internal("the container runtime answered without a container status"))
     }
@@ -251,7 +268,7 @@ impl Cri {
         let request = pb::ReopenContainerLogRequest {
             container_id: id.into(),
         };
-        call!(self, runtime.reopen_container_log, request, limits::CRI_TIMEOUT).map(drop)
+        call!(self, runtime.reopen_container_log, request, self.timeout).map(drop)
     }
 
     pub async fn exec_sync(
@@ -274,30 +291,29 @@ impl Cri {
 
     /// URL of a stream that runs a command.
     pub async fn exec(&self, request: pb::ExecRequest) -> Result<String, Status> {
-        call!(self, runtime.exec, request, limits::CRI_TIMEOUT).map(|r| r.url)
+        call!(self, runtime.exec, request, self.timeout).map(|r| r.url)
     }
 
     /// URL of a stream attached to the first process.
     pub async fn attach(&self, request: pb::AttachRequest) -> Result<String, Status> {
-        call!(self, runtime.attach, request, limits::CRI_TIMEOUT).map(|r| r.url)
+        call!(self, runtime.attach, request, self.timeout).map(|r| r.url)
     }
 
     /// URL of a stream to ports of the sandbox.
     pub async fn port_forward(&self, request: pb::PortForwardRequest) -> Result<String, Status> {
-        call!(self, runtime.port_forward, request, limits::CRI_TIMEOUT).map(|r| r.url)
+        call!(self, runtime.port_forward, request, self.timeout).map(|r| r.url)
     }
 
     pub async fn container_stats(&self, id: &str) -> Result<pb::ContainerStats, Status> {
         let request = pb::ContainerStatsRequest {
             container_id: id.into(),
         };
-        call!(self, runtime.container_stats, request, limits::CRI_TIMEOUT)
-            .map(|r| r.stats.unwrap_or_default())
+        call!(self, runtime.container_stats, request, self.timeout).map(|r| r.stats.unwrap_or_default())
     }
 
     pub async fn list_container_stats(&self) -> Result<Vec<pb::ContainerStats>, Status> {
         let request = pb::ListContainerStatsRequest { filter: None };
-        call!(self, runtime.list_container_stats, request, limits::CRI_TIMEOUT).map(|r| r.stats)
+        call!(self, runtime.list_container_stats, request, self.timeout).map(|r| r.stats)
     }
 
     pub async fn list_images(&self) -> Result<Vec<pb::Image>, Status> {
@@ -305,7 +321,7 @@ impl Cri {
             self,
             images.list_images,
             pb::ListImagesRequest { filter: None },
-            limits::CRI_TIMEOUT
+            self.timeout
         )
         .map(|r| r.images)
     }
@@ -320,7 +336,7 @@ impl Cri {
             image: Some(spec),
             verbose: false,
         };
-        call!(self, images.image_status, request, limits::CRI_TIMEOUT).map(|r| r.image)
+        call!(self, images.image_status, request, self.timeout).map(|r| r.image)
     }
 
     /// Pulls without a deadline of its own: the runtime gives up when nothing arrives any more.
@@ -350,7 +366,7 @@ impl Cri {
             ..pb::ImageSpec::default()
         };
         let request = pb::RemoveImageRequest { image: Some(spec) };
-        call!(self, images.remove_image, request, limits::CRI_TIMEOUT).map(drop)
+        call!(self, images.remove_image, request, self.timeout).map(drop)
     }
 
     pub async fn image_fs_info(&self) -> Result<pb::ImageFsInfoResponse, Status> {
@@ -358,7 +374,7 @@ impl Cri {
             self,
             images.image_fs_info,
             pb::ImageFsInfoRequest {},
-            limits::CRI_TIMEOUT
+            self.timeout
         )
     }
 }

@@ -32,6 +32,8 @@ pub struct Settings {
     pub limits: NodeLimits,
     pub security: security::Defaults,
     pub host_ips: Vec<String>,
+    /// The labels that the node registers with.
+    pub labels: BTreeMap<String, String>,
     pub allocatable: BTreeMap<String, Quantity>,
     pub max_pods: usize,
     /// Longest container log before it is rotated, and how many files are kept.
@@ -47,6 +49,7 @@ pub struct Settings {
 
 /// Shared by reference; none of it belongs to one pod.
 pub struct Host {
+    pub config: crate::config::Config,
     pub settings: Settings,
     pub cri: Cri,
     pub client: kube::Client,

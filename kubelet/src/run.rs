@@ -7,7 +7,7 @@ use crate::eviction::{self, pressure::Pressure, usage};
 use crate::host::{Host, Settings};
 use crate::images::{Images, providers::Providers};
 use crate::metrics::Metrics;
-use crate::node::{lease, machine, object, register};
+use crate::node::{kernel, lease, machine, object, register};
 use crate::objects::Objects;
 use crate::pods::Pods;
 use crate::runtime::resources::NodeLimits;
@@ -16,7 +16,10 @@ use crate::runtime_events;
 use crate::status::sender::StatusSender;
 use crate::turns::Turns;
 use crate::volumes::Volumes;
-use crate::{cgroups::Cgroups, garbage, images, limits, log_rotation, plugins, static_pods};
+use crate::{
+    cgroups::{Cgroups, Driver},
+    garbage, images, limits, log_rotation, plugins, static_pods,
+};
 use anyhow::Context;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
@@ -40,7 +43,8 @@ const PLUGINS_REGISTRY: &str = "plugins_registry";
 pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     let metrics = Metrics::new(Registry::default());
     keelson_client::metrics::register(&metrics.registry());
-    let cri = Cri::new(&config.runtime_endpoint, metrics.clone()).map_err(anyhow::Error::msg)?;
+    kernel::prepare(&config.kernel)?;
+    let cri = Cri::new(&config.runtime, metrics.clone());
     let Some(runtime) = connect_runtime(&cri, &shutdown).await else {
         return Ok(());
     };
@@ -52,20 +56,10 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     let client = keelson_client::connect(kubeconfig, USER_AGENT)
         .await
         .context("cannot connect to the API server")?;
-    let image_root = images::collect::root(&cri).await;
+    let described = Runtime::describe(&cri, &config, &runtime.runtime_name).await?;
     make_directories(&config)?;
     let facts = facts(&config, &runtime);
-    let (host, pods_slot) = assemble(
-        &config,
-        &facts,
-        cri,
-        client.clone(),
-        metrics,
-        Runtime {
-            name: runtime.runtime_name.clone(),
-            image_root: image_root.unwrap_or_else(|_| "/".into()),
-        },
-    )?;
+    let (host, pods_slot) = assemble(&config, &facts, cri, client.clone(), metrics, described)?;
     let found = runtime_events::list(&host.cri)
         .await
         .context("cannot list what the container runtime has")?;
@@ -151,7 +145,7 @@ fn start_chores(config: &Config, host: &Arc<Host>, pods: &Arc<Pods>) {
     tokio::spawn(garbage::collect(host.clone(), pods.clone()));
     tokio::spawn(eviction::run(host.clone(), pods.clone()));
     tokio::spawn(log_rotation::run(host.clone()));
-    tokio::spawn(images::collect::run(host.clone()));
+    tokio::spawn(images::collect::run(host.clone(), pods.clone()));
     let registry = config.root_dir.join(PLUGINS_REGISTRY);
     tokio::spawn(plugins::follow(registry, host.volumes.csi.drivers.clone()));
     if config.rotate_certificates {
@@ -197,6 +191,8 @@ fn facts(config: &Config, runtime: &keelson_proto::cri::v1::VersionResponse) -> 
         reserved: config.reserved.clone(),
         thresholds: config.thresholds.clone(),
         images_max: config.status_images_max,
+        annotations: config.annotations.clone(),
+        isolates_storage: config.isolates_storage,
     }
 }
 
@@ -206,6 +202,22 @@ type PodsSlot = Arc<OnceLock<Arc<Pods>>>;
 struct Runtime {
     name: String,
     image_root: PathBuf,
+    cgroup_driver: Driver,
+}
+
+impl Runtime {
+    async fn describe(cri: &Cri, config: &Config, name: &str) -> anyhow::Result<Self> {
+        let cgroup_driver = Driver::detect(cri, config.runtime.cgroup_driver)
+            .await
+            .context("cannot read the container runtime's cgroup driver")?;
+        tracing::info!(driver = cgroup_driver.as_str(), "selected the cgroup driver");
+        let image_root = images::collect::root(cri).await.unwrap_or_else(|_| "/".into());
+        Ok(Runtime {
+            name: name.into(),
+            image_root,
+            cgroup_driver,
+        })
+    }
 }
 
 fn assemble(
@@ -216,13 +228,17 @@ fn assemble(
     metrics: Metrics,
     runtime: Runtime,
 ) -> anyhow::Result<(Arc<Host>, PodsSlot)> {
-    let cgroups = Cgroups::detect(&config.cgroup_root, config.cgroups_per_qos, config.pod_pids_max);
+    let cgroups = Cgroups::detect(config, runtime.cgroup_driver);
     anyhow::ensure!(
         cgroups.is_v2() || !config.fail_cgroup_v1,
         "this host uses cgroup v1 and failCgroupV1 is set: boot it with cgroup v2, or set failCgroupV1 to false"
     );
     let all = object::limits_of_all(facts, config.enforce_allocatable);
-    cgroups.prepare(all).context("cannot make the cgroups of pods")?;
+    let reserved_pids = config.reserved.get("pid").filter(|_| config.enforce_allocatable);
+    let pids_max = reserved_pids.map(|reserved| machine::threads().1 - crate::quantity::value(reserved));
+    cgroups
+        .prepare(all, pids_max)
+        .context("cannot create the kubepods cgroup")?;
     let slot: PodsSlot = Arc::default();
     let told = slot.clone();
     let objects = Arc::new(Objects::new(
@@ -235,12 +251,14 @@ fn assemble(
     ));
     let own = watcher::Config::default().fields(&format!("metadata.name={}", config.node_name));
     let node = informer::<Node>(Api::all(client.clone()), own);
-    let settings = settings(config, facts, runtime);
+    let settings = settings(config, facts, runtime, &cgroups);
     let (pressure, _) =
         Pressure::default().look(&settings.thresholds, &usage::left(&settings), Timestamp::now());
     let host = Host {
+        config: config.clone(),
         settings,
         images: Images::new(
+            config,
             cri.clone(),
             Providers::new(config.credential_providers.clone(), client.clone()),
         ),
@@ -266,7 +284,17 @@ fn assemble(
     Ok((Arc::new(host), slot))
 }
 
-fn settings(config: &Config, facts: &object::Facts, runtime: Runtime) -> Settings {
+fn settings(config: &Config, facts: &object::Facts, runtime: Runtime, cgroups: &Cgroups) -> Settings {
+    let swap_bytes = if config.kernel.limited_swap {
+        facts.machine.swap_bytes
+    } else {
+        0
+    };
+    if facts.machine.swap_bytes > 0 && !cgroups.limits_swap() {
+        tracing::warn!(
+            "swap is enabled and containers may use it: limiting swap requires cgroup v2 with swap accounting"
+        );
+    }
     Settings {
         node_name: config.node_name.clone(),
         hostname: config.hostname.clone(),
@@ -274,6 +302,15 @@ fn settings(config: &Config, facts: &object::Facts, runtime: Runtime) -> Setting
         pod_logs_dir: config.pod_logs_dir.clone(),
         dns: config.dns.clone(),
         limits: NodeLimits {
+            oom_group: cgroups.is_v2() && !config.kernel.single_process_oom_kill,
+            swap_bytes: cgroups.limits_swap().then_some(swap_bytes),
+            huge_page_sizes: facts
+                .machine
+                .huge_pages
+                .iter()
+                .filter(|(_, pool)| **pool > 0)
+                .map(|(size, _)| *size)
+                .collect(),
             memory_bytes: facts.machine.memory_bytes,
             oom_score_adj_min: facts.machine.oom_score_adj,
             cpu_cfs_quota: config.cpu_cfs_quota,
@@ -283,6 +320,7 @@ fn settings(config: &Config, facts: &object::Facts, runtime: Runtime) -> Setting
             seccomp_root: config.root_dir.join("seccomp").display().to_string(),
         },
         host_ips: config.node_ips.clone(),
+        labels: object::default_labels(facts),
         allocatable: object::allocatable(facts),
         max_pods: config.max_pods,
         log_bytes_max: config.log_bytes_max,

@@ -1,5 +1,6 @@
 //! Facts of the machine from /proc, /sys and /etc.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::net::{IpAddr, UdpSocket};
 
@@ -15,6 +16,8 @@ pub struct Machine {
     pub os_image: String,
     pub architecture: &'static str,
     pub swap_bytes: i64,
+    /// The size of each huge page pool by page size, both in bytes.
+    pub huge_pages: BTreeMap<i64, i64>,
     /// The kubelet's own oom_score_adj.
     pub oom_score_adj: i64,
 }
@@ -28,6 +31,7 @@ pub fn read() -> Machine {
     };
     Machine {
         cpus: cpus(),
+        huge_pages: huge_pages(),
         memory_bytes: meminfo("MemTotal"),
         swap_bytes: meminfo("SwapTotal"),
         machine_id: text("/etc/machine-id"),
@@ -74,19 +78,44 @@ pub fn hostname() -> String {
     name.trim().to_lowercase()
 }
 
-/// The address of the interface the default route goes through.
-pub fn default_address() -> Option<IpAddr> {
-    // Connecting a datagram socket sends nothing: it only makes the kernel choose a source address.
-    let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
-    socket
-        .connect("192.0.2.1:9")
-        .or_else(|_| socket.connect("10.255.255.255:9"))
-        .ok()?;
-    socket
-        .local_addr()
-        .ok()
-        .map(|a| a.ip())
-        .filter(|ip| !ip.is_unspecified())
+/// The source address of the default route, in the preferred family if the host has one.
+pub fn default_address(prefer_ipv6: bool) -> Option<IpAddr> {
+    let mut routes = [
+        ("0.0.0.0:0", "192.0.2.1:9"),
+        ("0.0.0.0:0", "10.255.255.255:9"),
+        ("[::]:0", "[2001:db8::1]:9"),
+    ];
+    routes.rotate_right(usize::from(prefer_ipv6));
+    routes.into_iter().find_map(|(local, remote)| {
+        // Connecting a datagram socket sends nothing: it only makes the kernel choose a source address.
+        let socket = UdpSocket::bind(local).ok()?;
+        socket.connect(remote).ok()?;
+        Some(socket.local_addr().ok()?.ip()).filter(|ip| !ip.is_unspecified())
+    })
+}
+
+fn huge_pages() -> BTreeMap<i64, i64> {
+    let pool = |entry: fs::DirEntry| {
+        let kib: i64 = entry
+            .file_name()
+            .to_str()?
+            .strip_prefix("hugepages-")?
+            .strip_suffix("kB")?
+            .parse()
+            .ok()?;
+        let pages: i64 = fs::read_to_string(entry.path().join("nr_hugepages"))
+            .ok()?
+            .trim()
+            .parse()
+            .ok()?;
+        Some((kib * 1024, kib * 1024 * pages))
+    };
+    fs::read_dir("/sys/kernel/mm/hugepages")
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(pool)
+        .collect()
 }
 
 /// Bytes and inodes of the file system that holds `path`: total and available.

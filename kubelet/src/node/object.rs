@@ -3,16 +3,25 @@
 use super::conditions::{self, Health};
 use super::machine::{FsFigures, Machine};
 use super::thresholds::Thresholds;
+use crate::runtime::features::Features;
 use crate::runtime::resources::{self, PodLimits};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
-    ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeDaemonEndpoints, NodeRuntimeHandler,
+    ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeDaemonEndpoints, NodeFeatures, NodeRuntimeHandler,
     NodeRuntimeHandlerFeatures, NodeSpec, NodeStatus, NodeSwapStatus, NodeSystemInfo, Taint,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use keelson_machinery::quantity::Quantity as Parsed;
 use keelson_proto::cri::v1::{Image, RuntimeHandler};
 use std::collections::BTreeMap;
+
+/// The features that the scheduler and the API server check before they rely on this node. Sorted.
+const DECLARED_FEATURES: [&str; 3] = [
+    "InPlacePodLevelResourcesVerticalScaling",
+    "InPlacePodVerticalScalingInitContainers",
+    "RestartAllContainersOnContainerExits",
+];
 
 /// Everything that goes into the object.
 #[derive(Clone, Debug, Default)]
@@ -36,6 +45,9 @@ pub struct Facts {
     pub thresholds: Thresholds,
     /// Images the status names at most.
     pub images_max: usize,
+    pub annotations: BTreeMap<String, String>,
+    /// `localStorageCapacityIsolation`.
+    pub isolates_storage: bool,
 }
 
 /// Labels every node has.
@@ -66,10 +78,7 @@ pub fn initial(facts: &Facts) -> Node {
         metadata: ObjectMeta {
             name: Some(facts.name.clone()),
             labels: Some(default_labels(facts)),
-            annotations: Some(BTreeMap::from([(
-                "volumes.kubernetes.io/controller-managed-attach-detach".to_owned(),
-                "true".to_owned(),
-            )])),
+            annotations: Some(facts.annotations.clone()),
             ..ObjectMeta::default()
         },
         spec: Some(NodeSpec {
@@ -83,20 +92,35 @@ pub fn initial(facts: &Facts) -> Node {
 }
 
 pub fn capacity(facts: &Facts) -> BTreeMap<String, Quantity> {
-    BTreeMap::from([
-        ("cpu".to_owned(), Quantity(facts.machine.cpus.to_string())),
+    let mut out = BTreeMap::from([
+        ("cpu".to_owned(), facts.machine.cpus.to_string()),
         (
             "memory".to_owned(),
-            Quantity(format!("{}Ki", facts.machine.memory_bytes / 1024)),
+            format!("{}Ki", facts.machine.memory_bytes / 1024),
         ),
-        (
-            "ephemeral-storage".to_owned(),
-            Quantity(format!("{}Ki", facts.fs.bytes / 1024)),
-        ),
-        ("hugepages-1Gi".to_owned(), Quantity("0".into())),
-        ("hugepages-2Mi".to_owned(), Quantity("0".into())),
-        ("pods".to_owned(), Quantity(facts.max_pods.to_string())),
-    ])
+        ("pods".to_owned(), facts.max_pods.to_string()),
+    ]);
+    if facts.isolates_storage {
+        out.insert("ephemeral-storage".into(), format!("{}Ki", facts.fs.bytes / 1024));
+    }
+    for (size, pool) in &facts.machine.huge_pages {
+        out.insert(
+            resources::huge_page_resource(*size),
+            Parsed::from_bytes(*pool).to_string(),
+        );
+    }
+    out.into_iter()
+        .map(|(name, amount)| (name, Quantity(amount)))
+        .collect()
+}
+
+/// The extended resources in a resource list, such as `example.com/gpu`.
+pub fn extended(list: &Option<BTreeMap<String, Quantity>>) -> BTreeMap<String, Quantity> {
+    list.iter()
+        .flatten()
+        .filter(|(name, _)| name.contains('/'))
+        .map(|(name, amount)| (name.clone(), amount.clone()))
+        .collect()
 }
 
 /// What all pods together may use: everything that is not reserved. What eviction would keep free is theirs to pass.
@@ -124,12 +148,20 @@ pub fn allocatable(facts: &Facts) -> BTreeMap<String, Quantity> {
     }
     let memory = facts.machine.memory_bytes
         - kept(Thresholds::memory_kept, facts.machine.memory_bytes)
-        - reserved("memory");
+        - reserved("memory")
+        - facts.machine.huge_pages.values().sum::<i64>();
+    for (size, pool) in &facts.machine.huge_pages {
+        let name = resources::huge_page_resource(*size);
+        let left = Parsed::from_bytes((pool - reserved(&name)).max(0));
+        out.insert(name, Quantity(left.to_string()));
+    }
     out.insert("memory".into(), Quantity(format!("{}Ki", memory.max(0) / 1024)));
     let disk = facts.fs.bytes as i64
         - kept(Thresholds::disk_kept, facts.fs.bytes as i64)
         - reserved("ephemeral-storage");
-    out.insert("ephemeral-storage".into(), Quantity(disk.max(0).to_string()));
+    if facts.isolates_storage {
+        out.insert("ephemeral-storage".into(), Quantity(disk.max(0).to_string()));
+    }
     out
 }
 
@@ -139,7 +171,7 @@ pub fn status(
     facts: &Facts,
     health: &Health,
     images: &[Image],
-    handlers: &[RuntimeHandler],
+    runtime: &Features,
     now: Timestamp,
 ) -> (NodeStatus, Vec<&'static str>) {
     let (conditions, events) = conditions::render(old.conditions.as_deref().unwrap_or_default(), health, now);
@@ -182,7 +214,11 @@ pub fn status(
             ..NodeSystemInfo::default()
         }),
         images: Some(render_images(images, facts.images_max)),
-        runtime_handlers: render_handlers(handlers),
+        runtime_handlers: render_handlers(&runtime.handlers),
+        features: Some(NodeFeatures {
+            supplemental_groups_policy: Some(runtime.supplemental_groups_policy),
+        }),
+        declared_features: Some(DECLARED_FEATURES.map(str::to_owned).into()),
         ..old.clone()
     };
     (status, events)
@@ -242,4 +278,23 @@ pub fn differs(a: &NodeStatus, b: &NodeStatus) -> bool {
         status
     };
     timeless(a) != timeless(b)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn huge_page_pools_are_allocatable_and_reduce_memory() {
+        let machine = Machine {
+            memory_bytes: 8 << 20,
+            huge_pages: [(2 << 20, 6 << 20)].into(),
+            ..Machine::default()
+        };
+        let found = allocatable(&Facts {
+            machine,
+            ..Facts::default()
+        });
+        assert_eq!([&found["hugepages-2Mi"].0, &found["memory"].0], ["6Mi", "2048Ki"]);
+    }
 }

@@ -66,7 +66,14 @@ mod tests {
 
     fn render(old: &NodeStatus) -> (NodeStatus, Vec<&'static str>) {
         let now = Timestamp::from_second(9).unwrap();
-        object::status(old, &Facts::default(), &Health::default(), &[], &[], now)
+        object::status(
+            old,
+            &Facts::default(),
+            &Health::default(),
+            &[],
+            &Default::default(),
+            now,
+        )
     }
 
     #[test]

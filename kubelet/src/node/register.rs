@@ -11,10 +11,10 @@ use crate::host::Host;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeStatus, ObjectReference};
 use keelson_base::error::chain;
-use keelson_client::EventType;
-use keelson_proto::cri::v1::{RuntimeHandler, StatusResponse};
+use keelson_client::{Event, EventType};
+use keelson_proto::cri::v1::StatusResponse;
 use kube::api::{Api, Patch, PatchParams, PostParams};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
@@ -55,7 +55,8 @@ pub async fn register(client: &kube::Client, facts: &object::Facts) {
         match api.create(&PostParams::default(), &node).await {
             Ok(_) => return tracing::info!(node = %facts.name, "node registered"),
             Err(kube::Error::Api(status)) if status.code == 409 => {
-                let labels = json!({"metadata": {"labels": object::default_labels(facts)}});
+                let labels =
+                    json!({"metadata": {"labels": node.metadata.labels, "annotations": facts.annotations}});
                 match api
                     .patch(&facts.name, &PatchParams::default(), &Patch::Strategic(labels))
                     .await
@@ -79,7 +80,13 @@ pub async fn keep(host: Arc<Host>, facts: object::Facts, schedule: Schedule) {
     let given_up = Arc::new(Notify::new());
     let told = given_up.clone();
     host.node.on(move |event| {
-        if posted::is_given_up(event.object()) {
+        let extended = |node: &Node| {
+            node.status
+                .as_ref()
+                .map(|status| object::extended(&status.capacity))
+        };
+        let resized = matches!(event, Event::Modified { old, new } if extended(old) != extended(new));
+        if resized || posted::is_given_up(event.object()) {
             told.notify_one();
         }
     });
@@ -172,23 +179,32 @@ async fn update(
     {
         *cidr = assigned;
     }
-    let (health, handlers) = observe(host).await;
+    let health = observe(host).await;
     let images = host.cri.list_images().await.unwrap_or_default();
-    let (mut status, events) = object::status(&old, facts, &health, &images, &handlers, Timestamp::now());
+    let (mut status, events) = object::status(
+        &old,
+        facts,
+        &health,
+        &images,
+        &host.cri.features(),
+        Timestamp::now(),
+    );
+    let stored = host
+        .node
+        .get("", &facts.name)
+        .and_then(|n| n.status.clone())
+        .unwrap_or_else(|| old.clone());
+    status
+        .allocatable
+        .get_or_insert_default()
+        .extend(object::extended(&stored.capacity));
     let in_use = host.volumes.csi.held.in_use().borrow().clone();
     status.volumes_in_use = (!in_use.is_empty()).then_some(in_use);
     let due = last
         .as_ref()
         .is_none_or(|posted| posted.age() >= schedule.report_every);
     if due || object::differs(&old, &status) {
-        let foreign = host.node.get("", &facts.name).and_then(|n| n.status.clone());
-        adopt_foreign(&mut status, foreign);
-        let body = json!({"status": {
-            "addresses": status.addresses, "capacity": status.capacity, "allocatable": status.allocatable,
-            "conditions": own_conditions(&status), "daemonEndpoints": status.daemon_endpoints,
-            "nodeInfo": status.node_info, "images": status.images, "runtimeHandlers": status.runtime_handlers,
-            "volumesInUse": status.volumes_in_use,
-        }});
+        let body = render_patch(&status, &stored, host.config.external_cloud);
         let answer = api
             .patch_status(&facts.name, &PatchParams::default(), &Patch::Strategic(body))
             .await?;
@@ -201,11 +217,27 @@ async fn update(
     Ok(health.not_ready)
 }
 
-/// Attached volumes and conditions are written by others; the newest of them is kept.
-fn adopt_foreign(status: &mut NodeStatus, newest: Option<NodeStatus>) {
-    if let Some(newest) = newest {
-        status.volumes_attached = newest.volumes_attached;
+/// The patch of the status fields that the kubelet owns.
+fn render_patch(status: &NodeStatus, stored: &NodeStatus, external_cloud: bool) -> Value {
+    let mut fields = json!({
+        "capacity": status.capacity, "allocatable": status.allocatable,
+        "conditions": own_conditions(status), "daemonEndpoints": status.daemon_endpoints,
+        "nodeInfo": status.node_info, "images": status.images, "runtimeHandlers": status.runtime_handlers,
+        "features": status.features, "declaredFeatures": status.declared_features,
+        "volumesInUse": status.volumes_in_use,
+    });
+    for (name, _) in stored.allocatable.iter().flatten() {
+        if fields["allocatable"].get(name).is_none() {
+            fields["allocatable"][name] = Value::Null;
+        }
     }
+    // A cloud controller manager owns the addresses once there are any.
+    if !external_cloud || stored.addresses.as_ref().is_none_or(Vec::is_empty) {
+        // The merge key `type` is not unique: a dual-stack node has two InternalIPs.
+        let addresses = status.addresses.iter().flatten().map(|address| json!(address));
+        fields["addresses"] = addresses.chain([json!({"$patch": "replace"})]).collect();
+    }
+    json!({"status": fields})
 }
 
 fn own_conditions(status: &NodeStatus) -> Vec<&k8s_openapi::api::core::v1::NodeCondition> {
@@ -218,16 +250,15 @@ fn own_conditions(status: &NodeStatus) -> Vec<&k8s_openapi::api::core::v1::NodeC
         .collect()
 }
 
-async fn observe(host: &Host) -> (Health, Vec<RuntimeHandler>) {
+async fn observe(host: &Host) -> Health {
     let pressure = *host.pressure.borrow();
     let answer = host.cri.status().await;
-    let health = Health {
+    Health {
         memory_pressure: pressure.memory,
         disk_pressure: pressure.disk,
         pid_pressure: pressure.pids,
         not_ready: runtime_problems(&answer),
-    };
-    (health, answer.map(|a| a.runtime_handlers).unwrap_or_default())
+    }
 }
 
 /// Why a runtime that answers so keeps the node from being ready. Pure.
@@ -298,5 +329,22 @@ mod tests {
                 "{seconds}"
             );
         }
+    }
+
+    #[test]
+    fn patch_replaces_addresses_unless_a_cloud_owns_them() {
+        let addresses = ["192.0.2.1", "2001:db8::1"].map(|ip| json!({"type": "InternalIP", "address": ip}));
+        let status: NodeStatus = serde_json::from_value(json!({"addresses": addresses})).unwrap();
+        let sent = |stored: &NodeStatus, cloud| {
+            render_patch(&status, stored, cloud)["status"]
+                .get("addresses")
+                .cloned()
+        };
+        assert_eq!(
+            sent(&status, false),
+            Some(json!([addresses[0], addresses[1], {"$patch": "replace"}]))
+        );
+        assert_eq!(sent(&status, true), None);
+        assert!(sent(&NodeStatus::default(), true).is_some());
     }
 }

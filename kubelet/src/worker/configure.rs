@@ -63,7 +63,7 @@ impl Worker {
                 mounts: container_mounts::prepare(&pod, &container, &inputs).map_err(|e| e.to_string())?,
                 image_user: image.user,
                 target_id: target_id.as_deref(),
-                node: settings.limits,
+                node: &settings.limits,
                 security: &settings.security,
             };
             let mut config = container_config::render(&pod, &container, inputs);

@@ -171,7 +171,12 @@ impl Worker {
 
     fn render_sandbox(&self, attempt: u32) -> PodSandboxConfig {
         let settings = &self.host.settings;
-        let (dns, warning) = dns::of_pod(&self.pod, &settings.dns);
+        let mut cluster = settings.dns.clone();
+        match crate::node::resolver::read(self.host.config.resolv_conf.as_deref()) {
+            Ok(current) => cluster.host = current,
+            Err(error) => tracing::warn!(%error, "cannot read resolv.conf; using its content from startup"),
+        }
+        let (dns, warning) = dns::of_pod(&self.pod, &cluster);
         if let Some(warning) = warning {
             self.host
                 .pod_event(&self.pod, EventType::Warning, "DNSConfigForming", warning);

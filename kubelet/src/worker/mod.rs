@@ -94,6 +94,7 @@ impl Worker {
             ..Known::default()
         };
         let seen = Seen {
+            restart_bounds: Some(host.config.restart_bounds),
             applied_to_pod: pod::spec(&crate::allocation::remembered(&pod)).resources.clone(),
             superseded: crate::probes::remembered::superseded(&pod).collect(),
             ..Seen::default()

@@ -60,7 +60,7 @@ impl Worker {
     }
 
     async fn apply(&self, containers: &[(&str, &Container)]) -> Result<(), ResizeError> {
-        let wanted = |container| resources::of_container(&self.pod, container, self.host.settings.limits);
+        let wanted = |container| resources::of_container(&self.pod, container, &self.host.settings.limits);
         for (id, container) in containers {
             let limit = wanted(container).memory_limit_in_bytes.unsigned_abs();
             let memory = self

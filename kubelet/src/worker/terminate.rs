@@ -45,7 +45,11 @@ impl Worker {
     pub(super) async fn release(&mut self) -> Next {
         let (host, uid) = (self.host.clone(), pod::uid(&self.pod));
         let parent = host.cgroups.pod_parent(&self.pod);
-        let removed = tokio::task::spawn_blocking(move || host.cgroups.remove_pod(&parent)).await;
+        let removed = tokio::task::spawn_blocking(move || {
+            host.cgroups.kill_leftovers(&parent);
+            host.cgroups.remove_pod(&parent)
+        })
+        .await;
         if !removed.unwrap_or(false) && self.cgroup_removal_attempts < CGROUP_REMOVAL_ATTEMPTS {
             self.cgroup_removal_attempts += 1;
             tokio::time::sleep(RETRY).await;
