@@ -1,0 +1,20 @@
+//! Access to the host's network stack, shared by kube-proxy and the pod network: nftables, addresses and change
+//! notifications. Nothing here knows Kubernetes.
+
+pub mod command;
+pub mod interfaces;
+pub mod monitor;
+pub mod nft;
+
+/// A failed operation on the host's network.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("cannot run {program}")]
+    Spawn { program: String, source: std::io::Error },
+    #[error("`{command}` failed: {stderr}")]
+    Failed { command: String, stderr: String },
+    #[error("netlink socket error")]
+    Socket(#[from] std::io::Error),
+    #[error(transparent)]
+    Netlink(#[from] rtnetlink::Error),
+}
