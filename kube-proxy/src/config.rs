@@ -1,16 +1,52 @@
-//! KubeProxyConfiguration (kubeproxy.config.k8s.io/v1alpha1): the file given with `--config`. As upstream, a file
-//! replaces the flags, except the node's name. Unknown fields are refused.
+//! KubeProxyConfiguration (kubeproxy.config.k8s.io/v1alpha1), given with `--config`.
+//!
+//! The file overrides the flags, except for the node name. Unknown and unimplemented fields cause a warning.
 
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
+use clap::Parser;
+use keelson_base::settings::{Setting, check_fields, describe_fields, valued};
+use keelson_machinery::yaml;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::flags::Flags;
+use crate::flags::{BIND, Flags, LOCAL, LOOPBACK, MODE_NAMES, MODES, OBSOLETE, OOM, RESYNC};
+
+const CLIENT: &str = "API requests always use JSON and are not rate limited";
+const LOGGING: &str = "logging is configured by -v and --logging-format";
+const WINDOWS: &str = "Windows is not supported";
+
+/// Fields without effect. The zero values that generated files contain cause no warning.
+const UNIMPLEMENTED: &[Setting] = &[
+    valued("bindAddressHardFail", BIND).harmless(&["true"]),
+    valued("clientConnection.acceptContentTypes", CLIENT),
+    valued("clientConnection.burst", CLIENT),
+    valued("clientConnection.contentType", CLIENT).harmless(&["application/json"]),
+    valued("clientConnection.qps", CLIENT),
+    valued("configSyncPeriod", RESYNC),
+    valued("detectLocal", LOCAL),
+    valued("enableProfiling", "profiling endpoints are not served"),
+    valued("featureGates", "this program has no switchable features"),
+    valued("iptables.localhostNodePorts", LOOPBACK),
+    valued("iptables.syncPeriod", RESYNC),
+    valued("ipvs", MODES),
+    valued("logging", LOGGING),
+    valued("nftables.syncPeriod", RESYNC),
+    valued("oomScoreAdj", OOM),
+    valued("portRange", OBSOLETE),
+    valued("showHiddenMetricsForVersion", "all metrics are always exposed"),
+    valued("windowsRunAsService", WINDOWS),
+    valued("winkernel", WINDOWS),
+];
+
+/// The section of `--help` about the file.
+pub(crate) fn help() -> String {
+    describe_fields("KubeProxyConfiguration", UNIMPLEMENTED)
+}
 
 #[derive(Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[serde(rename_all = "camelCase")]
 struct File {
     api_version: String,
     kind: String,
@@ -28,12 +64,12 @@ struct File {
     metrics_bind_address: Option<String>,
     node_port_addresses: Option<Vec<String>>,
     #[serde(default)]
-    nftables: Nftables,
+    nftables: Backend,
     #[serde(default)]
     conntrack: Conntrack,
-    /// Parts of other modes and of logging, which do nothing here.
-    #[serde(flatten)]
-    _foreign: Foreign,
+    #[serde(default)]
+    iptables: Backend,
+    detect_local_mode: Option<String>,
 }
 
 #[derive(Default, Deserialize)]
@@ -44,7 +80,7 @@ struct ClientConnection {
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Nftables {
+struct Backend {
     masquerade_bit: Option<u32>,
     masquerade_all: bool,
     min_sync_period: Option<String>,
@@ -62,45 +98,82 @@ struct Conntrack {
     udp_stream_timeout: Option<String>,
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Foreign {
-    #[serde(default, rename = "iptables")]
-    _iptables: serde_json::Value,
-    #[serde(default, rename = "ipvs")]
-    _ipvs: serde_json::Value,
-    #[serde(default, rename = "winkernel")]
-    _winkernel: serde_json::Value,
-    #[serde(default, rename = "logging")]
-    _logging: serde_json::Value,
-    #[serde(default, rename = "featureGates")]
-    _feature_gates: serde_json::Value,
-    #[serde(default, rename = "detectLocal")]
-    _detect_local: serde_json::Value,
-    #[serde(default, rename = "detectLocalMode")]
-    _detect_local_mode: serde_json::Value,
-    #[serde(default, rename = "configSyncPeriod")]
-    _config_sync_period: serde_json::Value,
-    #[serde(default, rename = "enableProfiling")]
-    _enable_profiling: serde_json::Value,
-    #[serde(default, rename = "oomScoreAdj")]
-    _oom_score_adj: serde_json::Value,
-    #[serde(default, rename = "portRange")]
-    _port_range: serde_json::Value,
-    #[serde(default, rename = "showHiddenMetricsForVersion")]
-    _show_hidden_metrics: serde_json::Value,
-    #[serde(default, rename = "bindAddressHardFail")]
-    _bind_address_hard_fail: serde_json::Value,
-}
-
-/// The flags with a file's values in their place.
+/// Overrides the flags with the values of `--config`.
 pub fn with_file(flags: Flags) -> Result<Flags> {
     let Some(path) = flags.config.clone() else {
         return Ok(flags);
     };
-    let read = |path: &Path| -> Result<File> { Ok(serde_yaml::from_str(&std::fs::read_to_string(path)?)?) };
-    let file = read(&path).with_context(|| format!("cannot use the configuration {}", path.display()))?;
-    apply(flags, file).with_context(|| format!("configuration {}", path.display()))
+    let load = || {
+        let (file, warnings) = parse(&std::fs::read(&path)?)?;
+        for warning in warnings {
+            tracing::warn!("{warning}");
+        }
+        apply(flags, file)
+    };
+    load().with_context(|| format!("cannot load the configuration {}", path.display()))
+}
+
+/// Returns the file and its warnings.
+fn parse(text: &[u8]) -> Result<(File, Vec<String>)> {
+    let mut given = yaml::document(text)?;
+    let mut warnings = unknown_fields(&given, &document(&Flags::parse_from(["kube-proxy"])), "");
+    remove_values(&mut given, &[Value::Null, json!("")]);
+    let file = yaml::from_value(given.clone())?;
+    remove_values(
+        &mut given,
+        &[json!(false), json!(0), json!("0"), json!("0s"), json!({})],
+    );
+    warnings.extend(check_fields(&given, UNIMPLEMENTED)?);
+    Ok((file, warnings))
+}
+
+fn unknown_fields(given: &Value, implemented: &Value, prefix: &str) -> Vec<String> {
+    let check = |(key, value): (&String, &Value)| {
+        let path = format!("{prefix}{key}");
+        match implemented.get(key) {
+            Some(section) => unknown_fields(value, section, &format!("{path}.")),
+            None if UNIMPLEMENTED.iter().any(|field| field.name() == path) => Vec::new(),
+            None => vec![format!(
+                "{path} is not a KubeProxyConfiguration field and is ignored"
+            )],
+        }
+    };
+    given.as_object().into_iter().flatten().flat_map(check).collect()
+}
+
+/// Removes fields with one of the `unset` values. A feature gate that is false is still set.
+fn remove_values(value: &mut Value, unset: &[Value]) {
+    let Some(fields) = value.as_object_mut() else {
+        return;
+    };
+    fields.retain(|key, value| {
+        if key != "featureGates" {
+            remove_values(value, unset);
+        }
+        !unset.contains(value)
+    });
+}
+
+/// Applies the section of the requested mode. Upstream's default mode is iptables and ours is nftables, so without a
+/// mode both sections count.
+fn apply_mode(flags: &mut Flags, file: &File) -> Result<()> {
+    let sections = match file.mode.as_str() {
+        "" => vec![&file.iptables, &file.nftables],
+        "nftables" => vec![&file.nftables],
+        "iptables" | "ipvs" => vec![&file.iptables],
+        mode => bail!("mode: Unsupported value: {mode:?}: supported values: {MODE_NAMES:?}"),
+    };
+    flags.proxy_mode.clone_from(&file.mode);
+    for section in sections {
+        set(&mut flags.masquerade_bit, section.masquerade_bit);
+        flags.masquerade_all |= section.masquerade_all;
+        let period = section.min_sync_period.clone();
+        set(&mut flags.min_sync_period, period.filter(|period| period != "0s"));
+    }
+    if flags.masquerade_bit > 31 {
+        bail!("masqueradeBit must be between 0 and 31");
+    }
+    Ok(())
 }
 
 fn apply(mut flags: Flags, file: File) -> Result<Flags> {
@@ -111,12 +184,7 @@ fn apply(mut flags: Flags, file: File) -> Result<Flags> {
             file.api_version
         );
     }
-    if !matches!(file.mode.as_str(), "" | "nftables") {
-        bail!(
-            "mode: Unsupported value: {:?}: supported values: \"nftables\"",
-            file.mode
-        );
-    }
+    apply_mode(&mut flags, &file)?;
     if !file.client_connection.kubeconfig.is_empty() {
         flags.kubeconfig = Some(file.client_connection.kubeconfig.into());
     }
@@ -127,7 +195,7 @@ fn apply(mut flags: Flags, file: File) -> Result<Flags> {
         let cidrs = file
             .cluster_cidr
             .split(',')
-            .map(str::parse)
+            .map(|cidr| cidr.trim().parse())
             .collect::<Result<_, _>>();
         flags.cluster_cidr = cidrs.context("clusterCIDR")?;
     }
@@ -137,12 +205,7 @@ fn apply(mut flags: Flags, file: File) -> Result<Flags> {
     set(&mut flags.healthz_bind_address, file.healthz_bind_address);
     set(&mut flags.metrics_bind_address, file.metrics_bind_address);
     set(&mut flags.nodeport_addresses, file.node_port_addresses);
-    set(&mut flags.masquerade_bit, file.nftables.masquerade_bit);
-    flags.masquerade_all |= file.nftables.masquerade_all;
-    set(
-        &mut flags.min_sync_period,
-        file.nftables.min_sync_period.filter(|p| p != "0s"),
-    );
+    set(&mut flags.detect_local_mode, file.detect_local_mode);
     set(&mut flags.conntrack_max_per_core, file.conntrack.max_per_core);
     set(&mut flags.conntrack_min, file.conntrack.min);
     set(
@@ -164,28 +227,31 @@ fn apply(mut flags: Flags, file: File) -> Result<Flags> {
 
 /// Writes the configuration the flags stand for (`--write-config-to`).
 pub fn write(flags: &Flags, path: &Path) -> Result<()> {
-    let text = serde_yaml::to_string(&document(flags))?;
+    let text = yaml::to_string(&document(flags));
     std::fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))
 }
 
 fn document(flags: &Flags) -> Value {
     let cidrs: Vec<String> = flags.cluster_cidr.iter().map(ToString::to_string).collect();
+    let backend = json!({
+        "masqueradeBit": flags.masquerade_bit,
+        "masqueradeAll": flags.masquerade_all,
+        "minSyncPeriod": flags.min_sync_period,
+    });
     json!({
         "apiVersion": "kubeproxy.config.k8s.io/v1alpha1",
         "kind": "KubeProxyConfiguration",
         "clientConnection": {"kubeconfig": flags.kubeconfig.clone().unwrap_or_default()},
         "hostnameOverride": flags.hostname_override.clone().unwrap_or_default(),
         "mode": flags.proxy_mode,
+        "detectLocalMode": flags.detect_local_mode,
         "clusterCIDR": cidrs.join(","),
         "bindAddress": flags.bind_address.map(|ip| ip.to_string()).unwrap_or_default(),
         "healthzBindAddress": flags.healthz_bind_address,
         "metricsBindAddress": flags.metrics_bind_address,
         "nodePortAddresses": flags.nodeport_addresses,
-        "nftables": {
-            "masqueradeBit": flags.masquerade_bit,
-            "masqueradeAll": flags.masquerade_all,
-            "minSyncPeriod": flags.min_sync_period,
-        },
+        "iptables": backend,
+        "nftables": backend,
         "conntrack": {
             "maxPerCore": flags.conntrack_max_per_core,
             "min": flags.conntrack_min,
@@ -206,14 +272,12 @@ fn set<T>(target: &mut T, value: Option<T>) {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
-
     use super::*;
 
     fn load(rest: &str) -> Result<Flags> {
         let text =
             format!("apiVersion: kubeproxy.config.k8s.io/v1alpha1\nkind: KubeProxyConfiguration\n{rest}");
-        apply(Flags::parse_from(["kube-proxy"]), serde_yaml::from_str(&text)?)
+        apply(Flags::parse_from(["kube-proxy"]), parse(text.as_bytes())?.0)
     }
 
     #[test]
@@ -235,6 +299,46 @@ mod tests {
     }
 
     #[test]
+    fn other_modes_use_the_iptables_section() {
+        for (mode, expected) in [
+            ("iptables", true),
+            ("ipvs", true),
+            ("''", true),
+            ("nftables", false),
+        ] {
+            let flags = load(&format!("mode: {mode}\niptables: {{masqueradeAll: true}}")).unwrap();
+            assert_eq!(flags.masquerade_all, expected, "{mode}");
+        }
+    }
+
+    #[test]
+    fn empty_values_mean_the_default() {
+        let flags = load("metricsBindAddress: ''\nconntrack:\nclusterCIDR: null").unwrap();
+        assert_eq!(flags.metrics_bind_address, "127.0.0.1:10249");
+    }
+
+    #[test]
+    fn unknown_and_unimplemented_fields_warn() {
+        let text = "{apiVersion: v, kind: k, conntrack: {mim: 0}, ipvs: {strictARP: true}, winkernel: {enableDSR: false},
+            featureGates: {A: false}, nftables: {syncPeriod: 5s}, iptables: {syncPeriod: 0s}, typo: 1}";
+        let (_, warnings) = parse(text.as_bytes()).unwrap();
+        let fields: Vec<_> = warnings
+            .iter()
+            .filter_map(|line| line.split(' ').next())
+            .collect();
+        assert_eq!(
+            fields,
+            [
+                "conntrack.mim",
+                "typo",
+                "featureGates",
+                "ipvs",
+                "nftables.syncPeriod"
+            ]
+        );
+    }
+
+    #[test]
     fn written_flags_are_a_configuration() {
         let flags = Flags::parse_from([
             "kube-proxy",
@@ -242,17 +346,18 @@ mod tests {
             "--conntrack-min=7",
             "--masquerade-all",
         ]);
-        let written = serde_yaml::to_string(&document(&flags)).unwrap();
+        let written = yaml::to_string(&document(&flags));
         let read = apply(
             Flags::parse_from(["kube-proxy"]),
-            serde_yaml::from_str(&written).unwrap(),
+            parse(written.as_bytes()).unwrap().0,
         );
         assert_eq!(document(&read.unwrap()), document(&flags));
     }
 
     #[test]
     fn other_modes_and_kinds_are_refused() {
-        assert!(load("mode: ipvs\n").is_err());
+        assert!(load("mode: kernelspace\n").is_err());
+        assert!(load("nftables: {masqueradeBit: 32}\n").is_err());
         assert!(load("clusterCIDR: nonsense\n").is_err());
     }
 }

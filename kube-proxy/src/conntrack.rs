@@ -1,93 +1,96 @@
-//! UDP has no connections, so the kernel keeps sending a flow where its first packet went: after endpoints change,
-//! entries that lead nowhere are deleted.
+//! Finds stale UDP flows. The kernel keeps sending a flow wherever its first packet went, so its conntrack entry must be
+//! deleted when that is no longer an endpoint, or never was one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-use crate::model::{Endpoint, Entry, Family, Port, Protocol, ServiceInfo};
+use crate::model::{Entry, Family, Protocol};
 
-/// Entries to delete.
+/// UDP addresses of Services, each with the endpoints that may serve it.
+pub type Frontends = BTreeMap<SocketAddr, BTreeSet<SocketAddr>>;
+
+/// The conntrack entries that lead from one Service address to one destination.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Flow {
-    pub to: Destination,
-    /// Only those that were sent to this endpoint; all where absent.
-    pub endpoint: Option<IpAddr>,
+    pub to: SocketAddr,
+    /// Equal to `to` if the flow was not translated.
+    pub endpoint: SocketAddr,
 }
 
-/// Where a flow's packets were addressed to.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Destination {
-    Address(SocketAddr),
-    NodePort(u16),
-}
-
-/// The flows that are stale after a service changed. Pure.
-pub fn stale(old: &Entry, new: Option<&Entry>) -> Vec<Flow> {
-    let Some(info) = &old.info else { return Vec::new() };
-    let mut flows = BTreeSet::new();
-    for port in info.ports.iter().filter(|p| p.protocol == Protocol::Udp) {
-        for family in [Family::V4, Family::V6] {
-            let usable = |entry: &Entry| -> BTreeSet<IpAddr> {
-                let all = entry.endpoints(port, family);
-                all.into_iter()
-                    .filter(|e: &Endpoint| e.serving)
-                    .map(|e| e.ip)
-                    .collect()
-            };
-            let before = usable(old);
-            let after = new.filter(|n| n.info.is_some()).map(usable).unwrap_or_default();
-            for to in destinations(info, port, family) {
-                // Packets that came while nothing answered were let through untranslated.
-                if before.is_empty() && !after.is_empty() {
-                    flows.insert(Flow {
-                        to: to.clone(),
-                        endpoint: None,
-                    });
-                }
-                let gone = before.difference(&after);
-                flows.extend(gone.map(|ip| Flow {
-                    to: to.clone(),
-                    endpoint: Some(*ip),
-                }));
-            }
+/// The UDP frontends of a Service.
+pub fn frontends(entry: &Entry, node_port_ips: &[IpAddr]) -> Frontends {
+    let mut frontends = Frontends::new();
+    let Some(info) = &entry.info else { return frontends };
+    for port in info.ports.iter().filter(|port| port.protocol == Protocol::Udp) {
+        let ips = info
+            .cluster_ips
+            .iter()
+            .chain(&info.external_ips)
+            .chain(&info.load_balancer_ips);
+        let node_ports = node_port_ips.iter().map(|ip| (*ip, port.node_port));
+        let addresses = ips.map(|ip| (*ip, port.port)).chain(node_ports);
+        for (ip, number) in addresses.filter(|(_, number)| *number > 0) {
+            let endpoints = entry.endpoints(port, Family::of(ip));
+            let serving = endpoints.iter().filter(|e| e.ready || e.serving);
+            frontends.insert(
+                (ip, number).into(),
+                serving.map(|e| (e.ip, e.port).into()).collect(),
+            );
         }
     }
-    flows.into_iter().collect()
+    frontends
 }
 
-fn destinations(info: &ServiceInfo, port: &Port, family: Family) -> Vec<Destination> {
-    let ips = info
-        .cluster_ips
-        .iter()
-        .chain(&info.external_ips)
-        .chain(&info.load_balancer_ips);
-    let ips = ips.filter(|ip| Family::of(**ip) == family);
-    let mut all: Vec<Destination> = ips
-        .map(|ip| Destination::Address(SocketAddr::new(*ip, port.port)))
-        .collect();
-    if port.node_port > 0 {
-        all.push(Destination::NodePort(port.node_port));
-    }
-    all
+/// The frontends that differ, with their new endpoints. A removed one has none.
+pub fn changed(old: &Frontends, new: &Frontends) -> Frontends {
+    let addresses = old.keys().chain(new.keys());
+    let differing = addresses.filter(|to| old.get(to) != new.get(to));
+    differing
+        .map(|to| (*to, new.get(to).cloned().unwrap_or_default()))
+        .collect()
 }
 
-/// The `conntrack` program's arguments.
-pub fn arguments(flow: &Flow) -> Vec<String> {
-    let mut args: Vec<String> = ["-D", "-p", "udp"].map(str::to_owned).to_vec();
-    match &flow.to {
-        Destination::Address(to) => {
-            if to.is_ipv6() {
-                args.extend(["-f", "ipv6"].map(str::to_owned));
-            }
-            args.extend(["--orig-dst".to_owned(), to.ip().to_string()]);
-            args.extend(["--dport".to_owned(), to.port().to_string()]);
-        }
-        Destination::NodePort(port) => args.extend(["--dport".to_owned(), port.to_string()]),
-    }
-    if let Some(ip) = flow.endpoint {
-        args.extend(["--dst-nat".to_owned(), ip.to_string()]);
-    }
-    args
+/// The stale flows in the output of `conntrack -L`.
+pub fn stale(listing: &str, frontends: &Frontends) -> BTreeSet<Flow> {
+    let is_stale = |flow: &Flow| {
+        frontends
+            .get(&flow.to)
+            .is_some_and(|valid| !valid.contains(&flow.endpoint))
+    };
+    listing.lines().filter_map(parse).filter(is_stale).collect()
+}
+
+/// A line has the original direction first, then the reply direction.
+fn parse(line: &str) -> Option<Flow> {
+    let address = |ip: &str, port: &str, direction: usize| {
+        let field = |key: &str| {
+            line.split(' ')
+                .filter_map(|word| word.strip_prefix(key))
+                .nth(direction)
+        };
+        Some(SocketAddr::new(
+            field(ip)?.parse().ok()?,
+            field(port)?.parse().ok()?,
+        ))
+    };
+    Some(Flow {
+        to: address("dst=", "dport=", 0)?,
+        endpoint: address("src=", "sport=", 1)?,
+    })
+}
+
+/// The arguments with which `conntrack` deletes a flow.
+pub fn arguments(Flow { to, endpoint }: &Flow) -> Vec<String> {
+    let original = format!("--orig-dst {} --orig-port-dst {}", to.ip(), to.port());
+    let reply = format!(
+        "--reply-src {} --reply-port-src {}",
+        endpoint.ip(),
+        endpoint.port()
+    );
+    format!("-D -p udp {original} {reply}")
+        .split(' ')
+        .map(str::to_owned)
+        .collect()
 }
 
 #[cfg(test)]
@@ -95,45 +98,45 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::model::Slice;
+    use crate::model::{ServiceInfo, Slice};
 
-    fn entry(endpoints: &[&str]) -> Entry {
+    const LISTING: &str = "\
+udp 17 9 src=10.1.0.9 dst=10.96.0.10 sport=7 dport=53 src=10.0.0.1 dst=10.1.0.9 sport=53 dport=7 mark=0
+udp 17 9 src=10.1.0.9 dst=192.0.2.1 sport=8 dport=30053 src=10.0.0.2 dst=10.1.0.9 sport=53 dport=8 mark=0
+udp 17 9 src=10.1.0.9 dst=10.96.0.10 sport=9 dport=53 [UNREPLIED] src=10.96.0.10 dst=10.1.0.9 sport=53 dport=9
+udp 17 9 src=10.1.0.9 dst=192.0.2.7 sport=6 dport=30053 src=192.0.2.7 dst=10.1.0.9 sport=30053 dport=6";
+
+    fn service(endpoints: &[&str], port: u16) -> Frontends {
         let service = json!({"metadata": {"namespace": "ns", "name": "dns"}, "spec": {"clusterIP": "10.96.0.10",
-            "ports": [{"name": "dns", "port": 53, "protocol": "UDP", "nodePort": 30053}]}});
+            "ports": [{"port": 53, "protocol": "UDP", "nodePort": 30053}]}});
         let endpoints: Vec<_> = endpoints.iter().map(|ip| json!({"addresses": [ip]})).collect();
-        let slice = json!({"addressType": "IPv4", "metadata": {}, "endpoints": endpoints,
-            "ports": [{"name": "dns", "port": 53, "protocol": "UDP"}]});
-        let slice = Slice::new(&serde_json::from_value(slice).unwrap(), "n");
-        let info = ServiceInfo::new(&serde_json::from_value(service).unwrap());
-        Entry {
-            info,
-            slices: [("s".to_owned(), slice)].into(),
+        let slice = json!({"addressType": "IPv4", "endpoints": endpoints, "ports": [{"port": port, "protocol": "UDP"}]});
+        let entry = Entry {
+            info: ServiceInfo::new(&serde_json::from_value(service).unwrap()),
+            slices: [(
+                "s".to_owned(),
+                Slice::new(&serde_json::from_value(slice).unwrap(), "n"),
+            )]
+            .into(),
+        };
+        frontends(&entry, &["192.0.2.1".parse().unwrap()])
+    }
+
+    #[test]
+    fn only_flows_that_miss_the_endpoints_of_a_changed_service_are_stale() {
+        let (none, both) = (Frontends::new(), service(&["10.0.0.1", "10.0.0.2"], 53));
+        let all = "10.0.0.1 10.96.0.10 10.0.0.2";
+        for (old, new, expected) in [
+            (&both, &both, ""),
+            (&none, &both, "10.96.0.10"),
+            (&service(&[], 53), &both, "10.96.0.10"),
+            (&both, &service(&["10.0.0.2"], 53), "10.0.0.1 10.96.0.10"),
+            (&both, &service(&["10.0.0.1", "10.0.0.2"], 54), all),
+            (&both, &none, all),
+        ] {
+            let flows = stale(LISTING, &changed(old, new));
+            let endpoints: Vec<_> = flows.iter().map(|flow| flow.endpoint.ip().to_string()).collect();
+            assert_eq!(endpoints.join(" "), expected);
         }
-    }
-
-    fn commands(old: &[&str], new: Option<&[&str]>) -> Vec<String> {
-        let flows = stale(&entry(old), new.map(entry).as_ref());
-        flows.iter().map(|f| arguments(f)[3..].join(" ")).collect()
-    }
-
-    #[test]
-    fn flows_to_endpoints_that_left_are_deleted() {
-        assert_eq!(
-            commands(&["10.0.0.1", "10.0.0.2"], Some(&["10.0.0.2", "10.0.0.3"])),
-            [
-                "--orig-dst 10.96.0.10 --dport 53 --dst-nat 10.0.0.1",
-                "--dport 30053 --dst-nat 10.0.0.1"
-            ]
-        );
-        assert_eq!(commands(&["10.0.0.1"], None).len(), 2);
-        assert_eq!(commands(&["10.0.0.1"], Some(&["10.0.0.1"])).len(), 0);
-    }
-
-    #[test]
-    fn the_first_endpoint_frees_flows_that_led_nowhere() {
-        assert_eq!(
-            commands(&[], Some(&["10.0.0.1"])),
-            ["--orig-dst 10.96.0.10 --dport 53", "--dport 30053"]
-        );
     }
 }

@@ -1,5 +1,5 @@
-//! Which endpoints of a port get traffic: ready ones, near ones where hints say so, and those that still serve while
-//! they end when there is nothing else (KEP-1669, KEP-2433, KEP-3015).
+//! Selects the endpoints that receive traffic: ready ones, filtered by topology hints, or else terminating ones
+//! that still serve (KEP-1669, KEP-2433, KEP-3015).
 
 use crate::model::{Endpoint, NodeInfo};
 

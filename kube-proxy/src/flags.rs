@@ -5,11 +5,12 @@ use std::path::PathBuf;
 
 use clap::{ArgAction, Parser};
 use ipnet::IpNet;
-use keelson_base::unused_flags::{COMMON, Flag, Table, Unused, switch, valued};
+use keelson_base::settings::{COMMON, Flag, Table, Unused, switch, valued};
 
-/// Makes services' addresses work on this node.
+/// Forwards traffic for Service addresses to their endpoints.
 #[derive(Parser, Clone, Debug)]
-#[command(name = "kube-proxy", version = keelson_base::version::FULL, args_override_self = true)]
+#[command(name = "kube-proxy", version = keelson_base::version::FULL, args_override_self = true,
+          after_long_help = crate::config::help())]
 pub struct Flags {
     /// The path to the configuration file.
     #[arg(long)]
@@ -17,22 +18,25 @@ pub struct Flags {
     /// Write the default configuration values to this file and exit.
     #[arg(long)]
     pub write_config_to: Option<PathBuf>,
-    /// Path to kubeconfig file with authorization information. In-cluster where absent.
+    /// Path to a kubeconfig file. Defaults to the in-cluster configuration.
     #[arg(long)]
     pub kubeconfig: Option<PathBuf>,
     /// The address of the Kubernetes API server (overrides any value in kubeconfig).
     #[arg(long)]
     pub master: Option<String>,
-    /// The node's name; the host's name where absent.
+    /// Name of this node. Defaults to the hostname.
     #[arg(long)]
     pub hostname_override: Option<String>,
-    /// Which proxy mode to use; only nftables is implemented.
-    #[arg(long, default_value = "nftables", value_parser = ["nftables"])]
+    /// Proxy mode. iptables and ipvs run on nftables, with a warning.
+    #[arg(long, default_value = "nftables", value_parser = MODE_NAMES)]
     pub proxy_mode: String,
+    /// How traffic from pods is recognized: ClusterCIDR or NodeCIDR. Other modes fall back to ClusterCIDR.
+    #[arg(long, default_value = "ClusterCIDR")]
+    pub detect_local_mode: String,
     /// The CIDR range of the pods in the cluster; two, comma-separated, for dual stack.
     #[arg(long, value_delimiter = ',')]
     pub cluster_cidr: Vec<IpNet>,
-    /// Overrides the node's address where node ports are served on the primary one.
+    /// Overrides the node's primary address.
     #[arg(long)]
     pub bind_address: Option<std::net::IpAddr>,
     /// The address and port for the health check server; empty disables it.
@@ -41,18 +45,22 @@ pub struct Flags {
     /// The address and port for the metrics server; empty disables it.
     #[arg(long, default_value = "127.0.0.1:10249")]
     pub metrics_bind_address: String,
-    /// Ranges of the addresses that serve node ports; `primary` (the default) is the node's own address.
+    /// CIDRs of the interface addresses that serve NodePorts, or `primary`. Defaults to `primary` in nftables mode, else all.
     #[arg(long, value_delimiter = ',')]
     pub nodeport_addresses: Vec<String>,
     /// Masquerade all traffic sent to service cluster IPs.
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = false)]
     pub masquerade_all: bool,
-    /// The bit of the packet mark that asks for masquerading.
-    #[arg(long = "nftables-masquerade-bit", alias = "iptables-masquerade-bit", default_value_t = 14,
+    /// Bit of the packet mark that selects packets for masquerading.
+    #[arg(long = "nftables-masquerade-bit", visible_alias = "iptables-masquerade-bit", default_value_t = 14,
           value_parser = clap::value_parser!(u32).range(0..32))]
     pub masquerade_bit: u32,
-    /// The shortest time between two changes of the rules, e.g. 1s.
-    #[arg(long = "nftables-min-sync-period", default_value = "50ms")]
+    /// Minimum interval between rule updates.
+    #[arg(
+        long = "nftables-min-sync-period",
+        visible_alias = "iptables-min-sync-period",
+        default_value = "50ms"
+    )]
     pub min_sync_period: String,
     /// Maximum number of NAT connections to track per CPU core (0 to leave the limit as it is).
     #[arg(long, default_value_t = 32768)]
@@ -66,7 +74,7 @@ pub struct Flags {
     /// NAT timeout for TCP connections in the CLOSE_WAIT state (0s to leave it as it is).
     #[arg(long, default_value = "1h")]
     pub conntrack_tcp_timeout_close_wait: String,
-    /// Let TCP packets outside of their window pass.
+    /// Do not mark out-of-window TCP packets as invalid.
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = false)]
     pub conntrack_tcp_be_liberal: bool,
     /// Idle timeout for UNREPLIED UDP connections (0s to leave it as it is).
@@ -75,10 +83,10 @@ pub struct Flags {
     /// Idle timeout for ASSURED UDP connections (0s to leave it as it is).
     #[arg(long, default_value = "0s")]
     pub conntrack_udp_timeout_stream: String,
-    /// Remove the rules and end.
+    /// Remove the nftables rules and exit.
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = false)]
     pub cleanup: bool,
-    /// Do only what needs full root privileges (kernel settings), and end.
+    /// Set the sysctls, which needs full root privileges, and exit.
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = false)]
     pub init_only: bool,
     #[command(flatten)]
@@ -87,32 +95,54 @@ pub struct Flags {
     pub logging: keelson_base::logging::Options,
 }
 
-/// What upstream's proxy takes and this one has no use for.
+/// The accepted values of `--proxy-mode`.
+pub(crate) const MODE_NAMES: [&str; 4] = ["nftables", "iptables", "ipvs", ""];
+
+impl Flags {
+    pub(crate) fn asks_for_other_mode(&self) -> bool {
+        matches!(self.proxy_mode.as_str(), "iptables" | "ipvs")
+    }
+
+    pub(crate) fn warn_about_modes(&self) {
+        if self.asks_for_other_mode() {
+            let mode = &self.proxy_mode;
+            tracing::warn!("proxy mode {mode} is not implemented; using nftables. {LOOPBACK}");
+        }
+        let mode = self.detect_local_mode.as_str();
+        if !matches!(mode, "" | "ClusterCIDR" | "NodeCIDR") {
+            tracing::warn!("detect-local mode {mode} is not implemented; using ClusterCIDR");
+        }
+    }
+}
+
+/// Upstream flags that are not implemented.
 #[derive(Clone, Debug)]
 pub struct Unneeded;
 
-const MODES: &str = "it concerns another proxy mode";
-const LOCAL: &str = "local traffic is known by --cluster-cidr";
+pub(crate) const MODES: &str = "only the nftables mode is implemented";
+pub(crate) const LOOPBACK: &str = "NodePorts are not served on loopback addresses";
+pub(crate) const RESYNC: &str = "rules are synced when the API or the kernel reports a change";
+pub(crate) const BIND: &str = "failing to bind the health or metrics port is always fatal";
+pub(crate) const OOM: &str = "set OOMScoreAdjust= in the systemd unit";
+pub(crate) const OBSOLETE: &str = "upstream does not use it either";
+pub(crate) const LOCAL: &str = "traffic from pods is recognized by CIDR only";
 
 impl Table for Unneeded {
     const FLAGS: &'static [&'static [Flag]] = &[
         COMMON,
         &[
-            switch(
-                "bind-address-hard-fail",
-                "a health or metrics port that is taken always ends the start",
-            ),
-            valued("config-sync-period", "changes are watched"),
-            valued("detect-local-mode", LOCAL).harmless(&["ClusterCIDR"]),
+            switch("bind-address-hard-fail", BIND),
+            valued("config-sync-period", RESYNC),
+            valued("boot-id-file", OBSOLETE),
+            valued("machine-id-file", OBSOLETE),
             valued("pod-bridge-interface", LOCAL),
             valued("pod-interface-name-prefix", LOCAL),
             valued("healthz-port", "use --healthz-bind-address"),
             valued("metrics-port", "use --metrics-bind-address"),
-            valued("proxy-port-range", "it had none upstream either"),
-            valued("oom-score-adj", "the service manager sets it (OOMScoreAdjust=)"),
-            switch("iptables-localhost-nodeports", MODES),
-            valued("iptables-sync-period", MODES),
-            valued("iptables-min-sync-period", MODES),
+            valued("proxy-port-range", OBSOLETE),
+            valued("oom-score-adj", OOM),
+            switch("iptables-localhost-nodeports", LOOPBACK).harmless(&["false"]),
+            valued("iptables-sync-period", RESYNC),
             valued("ipvs-sync-period", MODES),
             valued("ipvs-min-sync-period", MODES),
             valued("ipvs-scheduler", MODES),
@@ -156,7 +186,7 @@ mod tests {
         --masquerade-all --master=https://host:6443 --metrics-bind-address=127.0.0.1:10249 --metrics-port=10249 \
         --nodeport-addresses=primary --oom-score-adj=-999 --pod-bridge-interface=x --pod-interface-name-prefix=x \
         --profiling --proxy-mode=nftables --proxy-port-range=1-2 --show-hidden-metrics-for-version=1.35 -v=2 --vmodule=a=1 \
-        --write-config-to=/x";
+        --write-config-to=/x --boot-id-file=/x --machine-id-file=/x --proxy-mode=iptables --proxy-mode=ipvs";
 
     #[test]
     fn upstreams_flags_are_taken_and_others_refused() {

@@ -1,7 +1,7 @@
-//! What load balancers and people ask: is this proxy working (10256), and has this node endpoints of a service
-//! (`healthCheckNodePort`).
+//! Health endpoints for load balancers: of the proxy (port 10256) and per Service (`healthCheckNodePort`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 use tokio::task::JoinHandle;
 
-use crate::model::ServiceName;
+use crate::model::{Entry, Family, ServiceName};
 use crate::server::{self, Answer, Handler};
 
 /// Longer than this with changes that are not in the kernel is unhealthy (upstream: twice the sync period).
@@ -125,6 +125,23 @@ pub struct Checked {
     pub local_endpoints: usize,
 }
 
+impl Checked {
+    /// `None` without a `healthCheckNodePort`. Terminating endpoints do not count, so load balancers drain the node.
+    pub fn new(entry: &Entry) -> Option<Self> {
+        let info = entry
+            .info
+            .as_ref()
+            .filter(|info| info.health_check_node_port > 0)?;
+        let family = Family::of(*info.cluster_ips.first()?);
+        let endpoints = info.ports.iter().flat_map(|port| entry.endpoints(port, family));
+        let ready: BTreeSet<_> = endpoints.filter(|e| e.local && e.ready).map(|e| e.ip).collect();
+        Some(Self {
+            port: info.health_check_node_port,
+            local_endpoints: ready.len(),
+        })
+    }
+}
+
 /// The servers of `healthCheckNodePort`s.
 pub struct ServiceServers {
     health: Health,
@@ -157,12 +174,19 @@ impl ServiceServers {
             }
             let (health, service) = (self.health.clone(), name.clone());
             let handler: Handler = Arc::new(move |_| health.answer_service(&service));
-            let address = ([0, 0, 0, 0], checked.port).into();
-            match server::serve(address, handler, self.shutdown.clone()).await {
+            let serve = |address| server::serve(address, handler.clone(), self.shutdown.clone());
+            // The IPv6 wildcard serves both families, unless the kernel has no IPv6.
+            let mut served = serve((Ipv6Addr::UNSPECIFIED, checked.port).into()).await;
+            if served.is_err() {
+                served = serve((Ipv4Addr::UNSPECIFIED, checked.port).into()).await;
+            }
+            match served {
                 Ok(task) => {
                     self.running.insert(name.clone(), (checked.port, task));
                 }
-                Err(error) => tracing::warn!(service = %name, "cannot serve its health: {error:#}"),
+                Err(error) => {
+                    tracing::warn!(service = %name, "cannot open the health check node port: {error:#}")
+                }
             }
         }
         self.health.state.lock().local_endpoints = wanted

@@ -1,53 +1,101 @@
 //! Runs `nft` and `conntrack`, and sets the kernel's limits.
 
 use std::path::Path;
-use std::process::Stdio;
 
-use anyhow::{Context, Result, bail};
-use tokio::io::AsyncWriteExt;
-use tokio::process::Command;
+use anyhow::{Context, Result};
+use keelson_hostnet::{Error, command};
+use keelson_machinery::time::parse_std_duration;
 
-use crate::conntrack::{self, Flow};
+use crate::conntrack::{self, Flow, Frontends};
+use crate::flags::Flags;
+use crate::limits::FLOWS_MAX;
 
 /// Applies one transaction.
 pub async fn nft(text: &str) -> Result<()> {
-    let mut child = Command::new("nft")
-        .args(["-f", "-"])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .stderr(Stdio::piped())
-        .kill_on_drop(true)
-        .spawn()
-        .context("cannot start nft")?;
-    if let Some(mut stdin) = child.stdin.take() {
-        // A program that ends early says why itself.
-        _ = stdin.write_all(text.as_bytes()).await;
+    Ok(keelson_hostnet::nft::apply(text).await?)
+}
+
+/// Deletes up to `FLOWS_MAX` stale flows, and leaves in `unchecked` the addresses that have more.
+pub async fn clear_stale_flows(unchecked: &mut Frontends) -> Result<()> {
+    let mut frontends = std::mem::take(unchecked);
+    let mut stale = Vec::new();
+    for (family, is_ipv6) in [("ipv4", false), ("ipv6", true)] {
+        if frontends.keys().any(|to| to.is_ipv6() == is_ipv6) {
+            let listing = command::run("conntrack", &["-L", "-p", "udp", "-f", family], "").await?;
+            stale.extend(conntrack::stale(&listing, &frontends));
+        }
     }
-    let output = child.wait_with_output().await.context("cannot wait for nft")?;
-    if !output.status.success() {
-        bail!(
-            "nft refused the transaction: {}",
-            String::from_utf8_lossy(&output.stderr).trim()
-        );
+    let (now, later) = stale.split_at(stale.len().min(FLOWS_MAX));
+    unchecked.extend(later.iter().filter_map(|flow| frontends.remove_entry(&flow.to)));
+    delete_flows(now).await
+}
+
+/// Deletes conntrack entries, ignoring those that have already expired.
+pub async fn delete_flows(flows: &[Flow]) -> Result<()> {
+    for flow in flows {
+        let args = conntrack::arguments(flow);
+        let args: Vec<&str> = args.iter().map(String::as_str).collect();
+        match command::run("conntrack", &args, "").await {
+            Err(Error::Failed { stderr, .. }) if stderr.contains("0 flow entries") => {}
+            outcome => drop(outcome?),
+        }
     }
     Ok(())
 }
 
-/// Deletes conntrack entries. That there are none is no error.
-pub async fn delete_flows(flows: &[Flow]) -> Result<()> {
-    for flow in flows {
-        let args = conntrack::arguments(flow);
-        let output = Command::new("conntrack")
-            .args(&args)
-            .output()
-            .await
-            .context("cannot start conntrack")?;
-        let said = String::from_utf8_lossy(&output.stderr);
-        if !output.status.success() && !said.contains("0 flow entries") {
-            bail!("conntrack {}: {}", args.join(" "), said.trim());
-        }
+/// Loads the conntrack module, without which its sysctls do not exist.
+pub async fn load_conntrack() {
+    if !Path::new("/proc/sys/net/netfilter/nf_conntrack_max").exists()
+        && let Err(error) = command::run("modprobe", &["nf_conntrack"], "").await
+    {
+        tracing::info!(%error, "cannot load nf_conntrack; the first rules will load it");
     }
-    Ok(())
+}
+
+/// The conntrack settings that the flags ask for.
+pub fn sysctls(flags: &Flags) -> Result<Vec<Sysctl>> {
+    let cores = std::thread::available_parallelism().map_or(1, |n| n.get() as u64);
+    let per_core = u64::from(flags.conntrack_max_per_core);
+    let max = if per_core == 0 {
+        0
+    } else {
+        (per_core * cores).max(flags.conntrack_min.into())
+    };
+    let mut all = vec![Sysctl {
+        path: "nf_conntrack_max",
+        value: max,
+        at_least: true,
+    }];
+    let timeouts = [
+        (
+            "nf_conntrack_tcp_timeout_established",
+            &flags.conntrack_tcp_timeout_established,
+        ),
+        (
+            "nf_conntrack_tcp_timeout_close_wait",
+            &flags.conntrack_tcp_timeout_close_wait,
+        ),
+        ("nf_conntrack_udp_timeout", &flags.conntrack_udp_timeout),
+        (
+            "nf_conntrack_udp_timeout_stream",
+            &flags.conntrack_udp_timeout_stream,
+        ),
+    ];
+    for (path, text) in timeouts {
+        all.push(Sysctl {
+            path,
+            value: parse_std_duration(text)
+                .with_context(|| path.to_owned())?
+                .as_secs(),
+            at_least: false,
+        });
+    }
+    all.push(Sysctl {
+        path: "nf_conntrack_tcp_be_liberal",
+        value: flags.conntrack_tcp_be_liberal.into(),
+        at_least: false,
+    });
+    Ok(all)
 }
 
 /// A kernel setting and the value it shall have.
@@ -71,7 +119,7 @@ pub fn set(all: &[Sysctl]) {
             continue;
         }
         if let Err(error) = std::fs::write(&path, sysctl.value.to_string()) {
-            tracing::info!(path = %path.display(), %error, "cannot set");
+            tracing::info!(path = %path.display(), %error, "cannot set sysctl");
         }
     }
 }

@@ -8,5 +8,5 @@ pub const EVENTS_MAX: usize = 512;
 pub const RETRY: Duration = Duration::from_secs(1);
 /// Connections an HTTP server has at once.
 pub const CONNECTIONS_MAX: usize = 32;
-/// Conntrack deletions per transaction; more are replaced by one for the whole service address.
+/// Conntrack deletions per sync; the rest follow in the next one.
 pub const FLOWS_MAX: usize = 256;

@@ -252,6 +252,7 @@ fn endpoint(
 pub struct NodeInfo {
     pub name: String,
     pub addresses: Vec<IpAddr>,
+    pub pod_cidrs: Vec<IpNet>,
     pub zone: Option<String>,
     /// May receive load balancers' traffic.
     pub eligible: bool,
@@ -276,10 +277,12 @@ impl NodeInfo {
         let leaving = taints
             .into_iter()
             .any(|t| t.key == "ToBeDeletedByClusterAutoscaler");
+        let pod_cidrs = node.spec.iter().flat_map(|spec| spec.pod_cidrs.iter().flatten());
         let labels = node.metadata.labels.as_ref();
         Self {
             name: node.metadata.name.clone().unwrap_or_default(),
             addresses: internal.filter_map(|a| a.address.parse().ok()).collect(),
+            pod_cidrs: pod_cidrs.filter_map(|cidr| cidr.parse().ok()).collect(),
             zone: labels.and_then(|l| l.get("topology.kubernetes.io/zone")).cloned(),
             eligible: !leaving && node.metadata.deletion_timestamp.is_none(),
         }

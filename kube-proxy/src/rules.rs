@@ -1,5 +1,5 @@
-//! nftables as values: chains of rules, elements of maps and sets. What the proxy wants is a `Piece` per service and
-//! one for the frame around them; pieces can be compared, rendered and traced.
+//! nftables rules as values. Each Service, and the fixed frame, is a `Piece` that can be compared, rendered and
+//! traced.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,7 +1,6 @@
-//! What is in the kernel's table, and the next transaction.
+//! Tracks the kernel's table and computes the next transaction.
 //!
-//! Each service's rules are computed when it or its endpoints changed, not otherwise. Two services that claim one
-//! external address and port cannot both have it: the one that came first keeps it while it lives.
+//! Only changed Services are recomputed. If two Services claim the same address and port, the first keeps it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -84,6 +83,11 @@ impl Table {
         }
         self.known = true;
         transaction.text()
+    }
+
+    /// Whether the next transaction is incremental.
+    pub fn is_known(&self) -> bool {
+        self.known
     }
 
     /// The last transaction was not applied: start over with the next one.

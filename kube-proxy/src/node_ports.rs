@@ -1,0 +1,63 @@
+//! Chooses the addresses that serve node ports (`--nodeport-addresses`).
+
+use std::net::IpAddr;
+
+use anyhow::{Context, Result};
+use ipnet::IpNet;
+use keelson_hostnet::interfaces;
+
+use crate::flags::Flags;
+use crate::model::{Family, NodeInfo};
+
+/// Which addresses serve node ports.
+pub enum NodePorts {
+    /// The Node's first address of each family, unless `--bind-address` overrides it.
+    Primary(Option<IpAddr>),
+    /// Interface addresses within these ranges.
+    Within(Vec<IpNet>),
+}
+
+impl NodePorts {
+    /// The default depends on the requested mode, as upstream's does.
+    pub fn new(flags: &Flags) -> Result<Self> {
+        let listed = flags.nodeport_addresses.iter().map(|text| text.trim());
+        let mut listed: Vec<&str> = listed.filter(|text| !text.is_empty()).collect();
+        if listed.is_empty() && flags.asks_for_other_mode() {
+            listed = vec!["0.0.0.0/0", "::/0"];
+        }
+        if listed.is_empty() || listed.contains(&"primary") {
+            return Ok(Self::Primary(
+                flags.bind_address.filter(|ip| !ip.is_unspecified()),
+            ));
+        }
+        let parse = |text: &&str| {
+            text.parse()
+                .with_context(|| format!("nodePortAddresses: {text:?} is not a CIDR"))
+        };
+        listed.iter().map(parse).collect::<Result<_>>().map(Self::Within)
+    }
+
+    /// Whether the result depends on the host's interfaces.
+    pub fn follows_interfaces(&self) -> bool {
+        matches!(self, Self::Within(_))
+    }
+
+    /// The current addresses. Loopback and IPv6 link-local addresses cannot be forwarded to pods.
+    pub async fn fetch(&self, node: &NodeInfo) -> Result<Vec<IpAddr>> {
+        match self {
+            Self::Primary(bind_address) => {
+                let own = || bind_address.iter().chain(&node.addresses).copied();
+                let first = |family| own().find(|ip| Family::of(*ip) == family);
+                Ok([Family::V4, Family::V6].into_iter().filter_map(first).collect())
+            }
+            Self::Within(ranges) => {
+                let all = interfaces::addresses(&interfaces::connect()?).await?;
+                let usable = |ip: &IpAddr| {
+                    let link_local = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
+                    !ip.is_loopback() && !link_local && ranges.iter().any(|range| range.contains(ip))
+                };
+                Ok(all.iter().map(|(net, _)| net.addr()).filter(usable).collect())
+            }
+        }
+    }
+}

@@ -1,0 +1,252 @@
+//! The sync loop: applies API changes to the kernel, and restores rules that another program removed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use anyhow::Result;
+use keelson_base::Shutdown;
+use keelson_base::metrics::Registry;
+use keelson_hostnet::monitor::Monitor;
+use keelson_hostnet::nft::{self, Sentinel};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until};
+
+use crate::conntrack::{self, Frontends, frontends};
+use crate::flags::Flags;
+use crate::health::{Checked, Health, ServiceServers};
+use crate::kernel::{self, Sysctl};
+use crate::limits::RETRY;
+use crate::model::{Entry, Family, NodeInfo, ServiceName};
+use crate::node_ports::NodePorts;
+use crate::render::{Dialect, TABLE};
+use crate::service_rules::Context;
+use crate::table::Table;
+use crate::watches::{KINDS, Message};
+
+struct Metrics {
+    syncs: Histogram,
+    failures: Counter,
+}
+
+impl Metrics {
+    fn new(registry: &Registry) -> Self {
+        let metrics = Self {
+            syncs: Histogram::new(exponential_buckets(0.001, 2.0, 15)),
+            failures: Counter::default(),
+        };
+        let syncs = "SyncProxyRules latency in seconds";
+        registry.register(
+            "kubeproxy_sync_proxy_rules_duration_seconds",
+            syncs,
+            metrics.syncs.clone(),
+        );
+        let failures = "Cumulative proxy nftables sync failures";
+        registry.register(
+            "kubeproxy_sync_proxy_rules_nftables_sync_failures",
+            failures,
+            metrics.failures.clone(),
+        );
+        metrics
+    }
+}
+
+/// The state of the loop.
+pub struct Proxy {
+    node_ports: NodePorts,
+    node_port_ips: Vec<IpAddr>,
+    context: Context,
+    /// `detectLocalMode: NodeCIDR`.
+    uses_node_cidrs: bool,
+    tables: Vec<(Table, Sentinel)>,
+    /// The IPv6 table, until a Service needs it.
+    v6: Option<(Table, Sentinel)>,
+    model: BTreeMap<ServiceName, Entry>,
+    /// Services that changed since the last successful sync, with their state at that time.
+    changed: BTreeMap<ServiceName, Entry>,
+    /// UDP addresses whose conntrack entries still have to be checked.
+    unchecked: Frontends,
+    /// Set again after the first rules have made the kernel load conntrack.
+    sysctls: Vec<Sysctl>,
+    unsynced: usize,
+    servers: ServiceServers,
+    health: Health,
+    metrics: Metrics,
+}
+
+impl Proxy {
+    /// A proxy without Services.
+    pub fn new(
+        flags: &Flags,
+        name: String,
+        health: Health,
+        registry: &Registry,
+        shutdown: Shutdown,
+    ) -> Result<Self> {
+        let table = |family, nft_family| {
+            let dialect = Dialect {
+                family,
+                masquerade_bit: flags.masquerade_bit,
+            };
+            (Table::new(dialect), Sentinel::new(nft_family, TABLE, "services"))
+        };
+        Ok(Self {
+            node_ports: NodePorts::new(flags)?,
+            node_port_ips: Vec::new(),
+            context: Context {
+                node: NodeInfo {
+                    name,
+                    eligible: true,
+                    ..NodeInfo::default()
+                },
+                cluster_cidrs: flags.cluster_cidr.clone(),
+                masquerade_all: flags.masquerade_all,
+            },
+            uses_node_cidrs: flags.detect_local_mode == "NodeCIDR",
+            tables: vec![table(Family::V4, nft::Family::Ip)],
+            v6: Some(table(Family::V6, nft::Family::Ip6)),
+            model: BTreeMap::new(),
+            changed: BTreeMap::new(),
+            unchecked: Frontends::new(),
+            sysctls: kernel::sysctls(flags)?,
+            unsynced: KINDS,
+            servers: ServiceServers::new(health.clone(), shutdown),
+            health,
+            metrics: Metrics::new(registry),
+        })
+    }
+
+    /// Syncs after every change, at most once per `pause`. Lost rules are restored without that delay.
+    pub async fn run(mut self, mut receiver: mpsc::Receiver<Message>, pause: Duration) -> Result<()> {
+        let (rules, addresses) = (Monitor::nftables()?, Monitor::addresses()?);
+        while self.unsynced > 0 {
+            let Some(message) = receiver.recv().await else {
+                return Ok(());
+            };
+            self.take_in(message);
+        }
+        let (mut is_due, mut earliest) = (true, Instant::now());
+        loop {
+            tokio::select! {
+                Some(message) = receiver.recv() => {
+                    self.take_in(message);
+                    is_due = true;
+                }
+                () = addresses.changed(), if self.node_ports.follows_interfaces() => is_due = true,
+                () = rules.changed() => if self.tables.iter().any(|(_, sentinel)| !sentinel.is_intact()) {
+                    tracing::warn!("the nftables rules are missing or were replaced; restoring them");
+                    self.health.behind();
+                    (is_due, earliest) = (true, earliest.min(Instant::now() + RETRY));
+                },
+                () = sleep_until(earliest), if is_due => {
+                    while let Ok(message) = receiver.try_recv() {
+                        self.take_in(message);
+                    }
+                    earliest = Instant::now() + pause;
+                    match self.sync().await {
+                        Ok(()) => is_due = !self.unchecked.is_empty(),
+                        Err(error) => {
+                            self.metrics.failures.inc();
+                            tracing::error!("cannot sync the rules; retrying: {error:#}");
+                            self.tables.iter_mut().for_each(|(table, _)| table.failed());
+                            earliest = Instant::now() + RETRY;
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    fn take_in(&mut self, message: Message) {
+        self.health.behind();
+        match message {
+            Message::Synced => self.unsynced = self.unsynced.saturating_sub(1),
+            Message::Node(node) => {
+                self.health.set_eligible(node.eligible);
+                if self.uses_node_cidrs {
+                    self.context.cluster_cidrs.clone_from(&node.pod_cidrs);
+                }
+                // Eligibility is for the health check only, and changes no rule.
+                self.context.node = NodeInfo {
+                    eligible: true,
+                    ..node
+                };
+            }
+            Message::Service(name, info) => self.change(name, |entry| entry.info = info),
+            Message::Slice(name, slice_name, slice) => self.change(name, |entry| {
+                match slice {
+                    Some(slice) => entry.slices.insert(slice_name, slice),
+                    None => entry.slices.remove(&slice_name),
+                };
+            }),
+        }
+    }
+
+    fn change(&mut self, name: ServiceName, how: impl FnOnce(&mut Entry)) {
+        let entry = self.model.entry(name.clone()).or_default();
+        self.changed.entry(name.clone()).or_insert_with(|| entry.clone());
+        how(entry);
+        if entry.info.is_none() && entry.slices.is_empty() {
+            self.model.remove(&name);
+        }
+    }
+
+    async fn sync(&mut self) -> Result<()> {
+        let began = Instant::now();
+        let addresses = self.node_ports.fetch(&self.context.node).await?;
+        let rebuilt = self.write_rules(&addresses).await?;
+        kernel::set(&std::mem::take(&mut self.sysctls));
+        for (name, old) in std::mem::take(&mut self.changed) {
+            let new = self.model.get(&name).map(|entry| frontends(entry, &addresses));
+            let old = frontends(&old, &self.node_port_ips);
+            self.unchecked
+                .extend(conntrack::changed(&old, &new.unwrap_or_default()));
+        }
+        if rebuilt || addresses != self.node_port_ips {
+            let all = self.model.values().flat_map(|entry| frontends(entry, &addresses));
+            self.unchecked.extend(all);
+        }
+        self.node_port_ips = addresses;
+        // This follows the rules, or the next packet would recreate a stale entry.
+        if let Err(error) = kernel::clear_stale_flows(&mut self.unchecked).await {
+            tracing::warn!("cannot delete stale UDP conntrack entries: {error:#}");
+        }
+        let checked = self
+            .model
+            .iter()
+            .filter_map(|(name, entry)| Checked::new(entry).map(|checked| (name.clone(), checked)));
+        let checked = checked.collect();
+        self.servers.update(checked).await;
+        self.health.updated();
+        self.metrics.syncs.observe(began.elapsed().as_secs_f64());
+        Ok(())
+    }
+
+    /// Returns whether a table was rebuilt from scratch.
+    async fn write_rules(&mut self, addresses: &[IpAddr]) -> Result<bool> {
+        let names: BTreeSet<ServiceName> = self.changed.keys().cloned().collect();
+        let mut services = names
+            .iter()
+            .filter_map(|name| self.model.get(name)?.info.as_ref());
+        if services.any(|info| info.cluster_ips.iter().any(IpAddr::is_ipv6)) {
+            self.tables.extend(self.v6.take());
+        }
+        let (mut text, mut rebuilt) = (String::new(), Vec::new());
+        for (table, sentinel) in &mut self.tables {
+            if !table.is_known() || !sentinel.is_intact() {
+                table.failed();
+                rebuilt.push(sentinel);
+            }
+            text += &table.update(&self.model, &names, &self.context, addresses);
+        }
+        if !text.is_empty() {
+            kernel::nft(&text).await?;
+        }
+        for sentinel in &mut rebuilt {
+            sentinel.record()?;
+        }
+        Ok(!rebuilt.is_empty())
+    }
+}

@@ -1,0 +1,99 @@
+//! Watches Services, EndpointSlices and this Node, and converts their events for the sync loop.
+
+use k8s_openapi::api::core::v1::{Node, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use keelson_client::changes::{Change, changes, namespaced_key};
+use kube::runtime::watcher;
+use kube::{Api, Client};
+use tokio::sync::mpsc;
+
+use crate::model::{NodeInfo, ServiceInfo, ServiceName, Slice};
+
+/// An event for the sync loop.
+pub enum Message {
+    Service(ServiceName, Option<ServiceInfo>),
+    Slice(ServiceName, String, Option<Slice>),
+    Node(NodeInfo),
+    Synced,
+}
+
+/// Kinds whose first list the loop waits for.
+pub const KINDS: usize = 3;
+/// Excludes Services that another proxy handles.
+const OURS: &str = "!service.kubernetes.io/service-proxy-name";
+const OURS_WITH_ADDRESS: &str = "!service.kubernetes.io/service-proxy-name,!service.kubernetes.io/headless";
+
+/// Starts the watches.
+pub fn watch(client: &Client, node: &str, sender: &mpsc::Sender<Message>) {
+    let config = watcher::Config::default;
+    let parse = |key: &str| {
+        let (namespace, name) = key.split_once('/').unwrap_or(("", key));
+        ServiceName {
+            namespace: namespace.to_owned(),
+            name: name.to_owned(),
+        }
+    };
+    let services = changes::<Service>(Api::all(client.clone()), config().labels(OURS), namespaced_key);
+    forward(services, sender, move |change| match change {
+        Change::Applied(service) => Some(Message::Service(
+            parse(&namespaced_key(&service)),
+            ServiceInfo::new(&service),
+        )),
+        Change::Gone(key) => Some(Message::Service(parse(&key), None)),
+        Change::Synced => Some(Message::Synced),
+    });
+    // A slice's key carries its service, which is not known any more when it is gone.
+    let key = |slice: &EndpointSlice| {
+        let owner = Slice::owner(slice).map(|o| o.to_string()).unwrap_or_default();
+        format!("{owner}|{}", slice.metadata.name.as_deref().unwrap_or_default())
+    };
+    let own = node.to_owned();
+    let slices = changes::<EndpointSlice>(Api::all(client.clone()), config().labels(OURS_WITH_ADDRESS), key);
+    forward(slices, sender, move |change| match change {
+        Change::Applied(slice) => {
+            let name = slice.metadata.name.clone()?;
+            Some(Message::Slice(
+                Slice::owner(&slice)?,
+                name,
+                Some(Slice::new(&slice, &own)),
+            ))
+        }
+        Change::Gone(key) => {
+            let (owner, name) = key.split_once('|')?;
+            Some(Message::Slice(parse(owner), name.to_owned(), None))
+        }
+        Change::Synced => Some(Message::Synced),
+    });
+    let only = config().fields(&format!("metadata.name={node}"));
+    let own = node.to_owned();
+    forward(
+        changes::<Node>(Api::all(client.clone()), only, namespaced_key),
+        sender,
+        move |change| match change {
+            Change::Applied(node) => Some(Message::Node(NodeInfo::new(&node))),
+            Change::Gone(_) => Some(Message::Node(NodeInfo {
+                name: own.clone(),
+                eligible: false,
+                ..NodeInfo::default()
+            })),
+            Change::Synced => Some(Message::Synced),
+        },
+    );
+}
+
+fn forward<K: keelson_client::Object>(
+    mut changes: keelson_client::changes::Changes<K>,
+    sender: &mpsc::Sender<Message>,
+    message: impl Fn(Change<K>) -> Option<Message> + Send + 'static,
+) {
+    let sender = sender.clone();
+    tokio::spawn(async move {
+        while let Some(change) = changes.next().await {
+            if let Some(message) = message(change)
+                && sender.send(message).await.is_err()
+            {
+                return;
+            }
+        }
+    });
+}
