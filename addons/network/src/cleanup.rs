@@ -1,62 +1,44 @@
-//! Takes away everything this program and the CNI plugins it configured leave behind.
+//! Removes the state created by this program and by the CNI plugins it configures.
 
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use keelson_hostnet::{command, nft};
 
-use crate::{execute, host_ports, render};
+use crate::cni::file_names;
+use crate::netlink::Netlink;
+use crate::{forwarding, host_ports, policy, render};
 
-/// Where CNI plugins keep what they did: host-local its addresses, the library its results.
-const STATE: &str = "/var/lib/cni";
+/// Removes everything, including the bridge and the allocated addresses. Continues after errors and returns the first.
+pub async fn cleanup(cni_conf_dir: &Path, cni_state_dir: &Path) -> Result<()> {
+    withdraw(cni_conf_dir)
+        .await
+        .and(Netlink::connect()?.delete_link(render::BRIDGE).await)
+        .and(remove_host_ports("ip").await)
+        .and(remove_host_ports("ip6").await)
+        .and(remove_state(cni_state_dir))
+}
 
-/// Removes configuration, table, routes, devices and remembered addresses; goes on after an error, and reports the
-/// first.
-pub async fn cleanup(cni_conf_dir: &Path) -> Result<()> {
-    let mut first = Ok(());
-    let mut note = |result: Result<()>| {
-        if let Err(error) = result {
-            tracing::warn!("{error:#}");
-            if first.is_ok() {
-                first = Err(error);
-            }
-        }
-    };
-    note(remove(&cni_conf_dir.join(render::CONF_FILE)));
-    note(
-        execute::run("nft", &["-f", "-"], &render::nft_delete())
-            .await
-            .map(|_| ()),
-    );
-    match execute::present_routes().await {
-        Ok(routes) => {
-            let lines: Vec<String> = routes.iter().map(render::route_delete).collect();
-            note(execute::batch("ip", &lines).await);
-        }
-        Err(error) => note(Err(error)),
-    }
-    for device in [render::VXLAN, render::BRIDGE] {
-        if execute::link_exists(device) {
-            note(execute::batch("ip", &[format!("link del {device}")]).await);
-        }
-    }
-    for family in ["ip", "ip6"] {
-        note(remove_host_ports(family).await);
-    }
-    note(remove_state(Path::new(STATE)));
-    first
+/// Removes what would conflict with another pod network. The bridge stays, because Flannel uses the same one.
+pub(crate) async fn withdraw(cni_conf_dir: &Path) -> Result<()> {
+    let netlink = Netlink::connect()?;
+    forwarding::remove().await;
+    remove(&cni_conf_dir.join(render::CONF_FILE))
+        .and(netlink.retain_routes(|_, _| false).await)
+        .and(netlink.delete_link(render::VXLAN).await)
+        .and(nft::apply(&render::nft_delete()).await.map_err(Into::into))
+        .and(policy::remove(cni_conf_dir).await)
 }
 
 async fn remove_host_ports(family: &str) -> Result<()> {
     // An error: there is no such table.
-    let Ok(shown) = execute::run("nft", &["-j", "list", "table", family, "nat"], "").await else {
+    let Ok(shown) = command::run("nft", &["-j", "list", "table", family, "nat"], "").await else {
         return Ok(());
     };
     let listed = serde_json::from_str(&shown).context("cannot read `nft -j list table`")?;
     match host_ports::plan_removal(family, &listed) {
         lines if lines.is_empty() => Ok(()),
-        lines => execute::run("nft", &["-f", "-"], &(lines.join("\n") + "\n"))
-            .await
-            .map(|_| ()),
+        lines => Ok(nft::apply(&(lines.join("\n") + "\n")).await?),
     }
 }
 
@@ -64,7 +46,7 @@ async fn remove_host_ports(family: &str) -> Result<()> {
 fn remove_state(state: &Path) -> Result<()> {
     remove(&state.join("networks").join(render::NETWORK))?;
     let results = state.join("results");
-    for name in names(&results) {
+    for name in file_names(&results) {
         let ours = name
             .strip_prefix(render::NETWORK)
             .and_then(|rest| rest.strip_prefix('-'));
@@ -78,14 +60,6 @@ fn remove_state(state: &Path) -> Result<()> {
         _ = std::fs::remove_dir(dir);
     }
     Ok(())
-}
-
-/// What a directory holds; nothing where it is absent.
-fn names(dir: &Path) -> Vec<String> {
-    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    entries
-        .filter_map(|entry| entry.file_name().into_string().ok())
-        .collect()
 }
 
 fn remove(path: &Path) -> Result<()> {
@@ -130,7 +104,7 @@ mod tests {
         others.iter().for_each(|name| write(name));
         remove_state(&state).unwrap();
         assert!(!state.join("networks/keelson").exists());
-        assert_eq!(names(&state.join("results")).len(), 2);
+        assert_eq!(file_names(&state.join("results")).len(), 2);
         assert!(others.iter().all(|name| state.join(name).exists()));
         for name in others {
             std::fs::remove_file(state.join(name)).unwrap();

@@ -2,26 +2,37 @@
 
 use std::path::PathBuf;
 
-use clap::Parser;
-use ipnet::Ipv4Net;
+use clap::{ArgAction, Parser};
+use ipnet::IpNet;
 
-/// Connects pods across nodes.
+use crate::plan::Backend;
+
+/// Connects pods across nodes and enforces NetworkPolicy.
 #[derive(Parser, Clone, Debug)]
-#[command(name = "keelson-network", version = keelson_base::version::FULL)]
+#[command(name = "keelson-network", version = keelson_base::version::FULL, args_override_self = true)]
 pub struct Flags {
-    /// Path to a kubeconfig. In-cluster where absent.
+    /// Path to a kubeconfig file. Defaults to the in-cluster configuration.
     #[arg(long)]
     pub kubeconfig: Option<PathBuf>,
-    /// The name of this node; the host's name where absent.
+    /// Name of this node. Defaults to the hostname.
     #[arg(long, env = "NODE_NAME")]
     pub node_name: Option<String>,
-    /// Where the container runtime reads its CNI configuration.
+    /// Directory from which the container runtime reads its CNI configuration.
     #[arg(long, default_value = "/etc/cni/net.d")]
     pub cni_conf_dir: PathBuf,
-    /// All pods' addresses; traffic inside it is not masqueraded.
-    #[arg(long, default_value = "10.244.0.0/16")]
-    pub cluster_cidr: Ipv4Net,
-    /// Remove everything this program made, and end.
+    /// Directory in which the container runtime caches CNI results and host-local records its addresses.
+    #[arg(long, default_value = "/var/lib/cni")]
+    pub cni_state_dir: PathBuf,
+    /// CIDR of all pods; one per family, comma-separated, for dual stack. Traffic that leaves it is masqueraded.
+    #[arg(long, default_value = "10.244.0.0/16", value_delimiter = ',')]
+    pub cluster_cidr: Vec<IpNet>,
+    /// How pods on other nodes are reached. Use the same value on every node.
+    #[arg(long, value_enum, default_value = "auto")]
+    pub backend: Backend,
+    /// Enforce NetworkPolicy.
+    #[arg(long, action = ArgAction::Set, num_args = 0..=1, default_missing_value = "true", default_value_t = true)]
+    pub network_policy: bool,
+    /// Remove the CNI configuration, devices, routes and rules, and exit.
     #[arg(long)]
     pub cleanup: bool,
     #[command(flatten)]

@@ -1,8 +1,7 @@
-//! What the `portmap` plugin leaves in iptables' `nat` tables after the last pod with a host port is gone. Pure.
+//! Plans the removal of what the `portmap` plugin leaves in iptables' `nat` tables. Pure.
 //!
-//! The plugin takes away a pod's own chain (`CNI-DN-...`) and keeps those all pods share. They go only while no pod's
-//! chain is left, since that would be somebody else's; the table goes with them if nothing else is in it. A table of
-//! empty base chains, as the plugin makes it for IPv6, does nothing and goes too.
+//! The plugin deletes per-pod chains (`CNI-DN-...`) but not the shared ones. Those are removed only if no per-pod
+//! chain remains, which would belong to another network. The table is removed if it contains nothing else.
 
 use serde_json::Value;
 

@@ -1,13 +1,20 @@
-//! The pod network: CNI configuration for this node, routes to the other nodes' pods, masquerading towards the rest of
-//! the world.
+//! The pod network: CNI configuration, routes to other nodes' pods, masquerading and NetworkPolicy, for IPv4 and IPv6.
 //!
-//! `plan` decides from Node objects and this host's addresses; `render` turns the decision into files and commands;
-//! `run` watches and executes with `ip`, `bridge` and `nft`. IPv4 only: nodes' IPv6 pod CIDRs are left alone.
+//! `plan` and `render` compute the desired state from Nodes and the host's addresses. `routing` applies it through
+//! `netlink` and `table`. `policy` and `forwarding` run beside it. Each restores what another program removes.
 
 pub mod cleanup;
-pub mod execute;
+mod cni;
+mod directory_watch;
 pub mod flags;
+mod forwarding;
 pub mod host_ports;
+mod netlink;
 pub mod plan;
+mod policy;
 pub mod render;
+mod routing;
 pub mod run;
+mod sysctl;
+mod table;
+mod wake;

@@ -1,209 +1,247 @@
-//! What this node's network shall be. Pure.
+//! Computes this node's routes and tunnel. Pure.
 //!
-//! A node on the same link is reached directly; any other through a VXLAN device. Nothing about VXLAN is exchanged: a
-//! node's tunnel address is the first of its pod CIDR and its MAC is made from its address, so Node objects suffice.
+//! Nodes exchange no VXLAN state: tunnel addresses and MACs are derived from Node objects. The derivation is therefore
+//! a protocol between nodes of different versions and must not change.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv6Addr};
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 
-/// Bytes VXLAN takes from a packet.
-const VXLAN_OVERHEAD: u32 = 50;
+/// Bytes that VXLAN adds to a packet, by the family of the outer header.
+const VXLAN_OVERHEAD_IPV4: u32 = 50;
+const VXLAN_OVERHEAD_IPV6: u32 = 70;
 
-/// A node, as far as the network is concerned.
+/// How pods on other nodes are reached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Backend {
+    /// Direct routes to nodes in the same subnet, VXLAN to the others.
+    Auto,
+    /// VXLAN to every node, for networks that drop packets with pod source addresses.
+    Vxlan,
+}
+
+/// The network facts of a Node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     pub name: String,
-    pub pod_cidr: Ipv4Net,
-    /// Its InternalIP.
-    pub address: Ipv4Addr,
+    pub pod_cidrs: Vec<IpNet>,
+    /// The first InternalIP of each family, IPv4 first.
+    pub addresses: Vec<IpAddr>,
 }
 
 impl Member {
-    /// `None` while the node has no pod CIDR or no address yet.
-    pub fn new(node: &Node) -> Option<Self> {
+    /// Keeps the pod CIDRs in the families of `cluster_cidrs`. `None` while the node has none, or no address.
+    pub fn new(node: &Node, cluster_cidrs: &[IpNet]) -> Option<Self> {
         let spec = node.spec.as_ref()?;
-        let cidrs = spec.pod_cidrs.iter().flatten().chain(&spec.pod_cidr);
-        let addresses = node.status.as_ref()?.addresses.iter().flatten();
-        let mut internal = addresses.filter(|a| a.type_ == "InternalIP");
-        Some(Self {
+        let cidrs = spec.pod_cidrs.as_deref().unwrap_or(spec.pod_cidr.as_slice());
+        let cidrs = cidrs.iter().filter_map(|cidr| cidr.parse::<IpNet>().ok());
+        let enabled = |cidr: &IpNet| {
+            cluster_cidrs
+                .iter()
+                .any(|all| same_family(all.addr(), cidr.addr()))
+        };
+        let first = |is_ipv6| internal_ips(node).find(|ip| ip.is_ipv6() == is_ipv6);
+        let member = Self {
             name: node.metadata.name.clone()?,
-            pod_cidr: cidrs.filter_map(|c| c.parse().ok()).next()?,
-            address: internal.find_map(|a| a.address.parse().ok())?,
-        })
+            pod_cidrs: cidrs.filter(enabled).map(|cidr| cidr.trunc()).collect(),
+            addresses: [false, true].into_iter().filter_map(first).collect(),
+        };
+        (!member.pod_cidrs.is_empty() && !member.addresses.is_empty()).then_some(member)
+    }
+
+    fn address_like(&self, other: IpAddr) -> Option<IpAddr> {
+        self.addresses.iter().copied().find(|ip| same_family(*ip, other))
     }
 }
 
-/// The link that has this node's address.
+/// The InternalIP addresses of a Node.
+pub fn internal_ips(node: &Node) -> impl Iterator<Item = IpAddr> {
+    let addresses = node
+        .status
+        .iter()
+        .flat_map(|status| status.addresses.iter().flatten());
+    addresses
+        .filter(|a| a.type_ == "InternalIP")
+        .filter_map(|a| a.address.parse().ok())
+}
+
+fn same_family(a: IpAddr, b: IpAddr) -> bool {
+    a.is_ipv6() == b.is_ipv6()
+}
+
+/// An interface that has one of this node's addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Link {
-    pub name: String,
-    /// The address with the link's prefix.
-    pub net: Ipv4Net,
+    pub index: u32,
+    /// The address with its prefix length.
+    pub net: IpNet,
     pub mtu: u32,
 }
 
-/// How another node's pods are reached.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// The next hop to another node's pods.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Via {
-    /// The node is on our link.
-    Direct { gateway: Ipv4Addr },
-    /// Through the VXLAN device: tunnel address, its MAC, and the node's address.
+    /// The node is in our subnet.
+    Direct { gateway: IpAddr },
+    /// `gateway` resolves to `mac`, whose frames are encapsulated and sent to `remote`.
     Tunnel {
-        gateway: Ipv4Addr,
+        gateway: IpAddr,
         mac: [u8; 6],
-        remote: Ipv4Addr,
+        remote: IpAddr,
     },
 }
 
-/// Our end of the tunnels.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Tunnel {
-    pub local: Ipv4Addr,
-    pub address: Ipv4Addr,
-    pub mac: [u8; 6],
-    pub link: String,
-    pub mtu: u32,
+impl Via {
+    /// The route's gateway.
+    pub fn gateway(&self) -> IpAddr {
+        let (Self::Direct { gateway } | Self::Tunnel { gateway, .. }) = self;
+        *gateway
+    }
 }
 
-/// All of it.
+/// The local VXLAN device.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Tunnel {
+    pub local: IpAddr,
+    pub mac: [u8; 6],
+    pub link: u32,
+}
+
+/// The desired network of this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Desired {
-    pub pod_cidr: Ipv4Net,
-    pub cluster_cidr: Ipv4Net,
+    pub pod_cidrs: Vec<IpNet>,
     pub mtu: u32,
-    pub routes: BTreeMap<Ipv4Net, Via>,
+    pub routes: BTreeMap<IpNet, Via>,
     pub tunnel: Option<Tunnel>,
 }
 
-/// The desired network; `None` while this node has no pod CIDR.
-pub fn plan(own_name: &str, members: &[Member], link: &Link, cluster_cidr: Ipv4Net) -> Option<Desired> {
-    let own = members.iter().find(|m| m.name == own_name)?;
-    let others = members
-        .iter()
-        .filter(|m| m.name != own_name && m.pod_cidr != own.pod_cidr);
-    let routes: BTreeMap<Ipv4Net, Via> = others.map(|m| (m.pod_cidr, via(m, link))).collect();
-    let tunnelled = routes.values().any(|via| matches!(via, Via::Tunnel { .. }));
-    let mtu = if tunnelled {
-        link.mtu.saturating_sub(VXLAN_OVERHEAD)
-    } else {
-        link.mtu
+/// Plans the network. The first of `links` carries the tunnel for both families; `None` if there is no link.
+pub fn plan(own: &Member, members: &[Member], links: &[Link], backend: Backend) -> Option<Desired> {
+    let underlay = links.first()?;
+    let local = underlay.net.addr();
+    let is_direct = |ip: &IpAddr| backend == Backend::Auto && links.iter().any(|link| link.net.contains(ip));
+    let mut routes = BTreeMap::new();
+    for member in members {
+        for cidr in member
+            .pod_cidrs
+            .iter()
+            .filter(|cidr| !own.pod_cidrs.contains(cidr))
+        {
+            let via = match member.address_like(cidr.addr()).filter(is_direct) {
+                Some(gateway) => Some(Via::Direct { gateway }),
+                None => member.address_like(local).map(|remote| tunnel_to(*cidr, remote)),
+            };
+            routes.extend(via.map(|via| (*cidr, via)));
+        }
+    }
+    let tunnelled = backend == Backend::Vxlan || routes.values().any(|via| matches!(via, Via::Tunnel { .. }));
+    let overhead = match local {
+        _ if !tunnelled => 0,
+        IpAddr::V4(_) => VXLAN_OVERHEAD_IPV4,
+        IpAddr::V6(_) => VXLAN_OVERHEAD_IPV6,
     };
-    let tunnel = tunnelled.then(|| Tunnel {
-        local: link.net.addr(),
-        address: own.pod_cidr.network(),
-        mac: mac(own.address),
-        link: link.name.clone(),
-        mtu,
-    });
     Some(Desired {
-        pod_cidr: own.pod_cidr,
-        cluster_cidr,
-        mtu,
+        pod_cidrs: own.pod_cidrs.clone(),
+        mtu: links.iter().map(|link| link.mtu).min()?.saturating_sub(overhead),
         routes,
-        tunnel,
+        tunnel: tunnelled.then(|| Tunnel {
+            local,
+            mac: mac(local),
+            link: underlay.index,
+        }),
     })
 }
 
-fn via(member: &Member, link: &Link) -> Via {
-    if link.net.contains(&member.address) {
-        return Via::Direct {
-            gateway: member.address,
-        };
-    }
-    Via::Tunnel {
-        gateway: member.pod_cidr.network(),
-        mac: mac(member.address),
-        remote: member.address,
-    }
+fn tunnel_to(cidr: IpNet, remote: IpAddr) -> Via {
+    let mac = mac(remote);
+    let word = |at: usize| u16::from_be_bytes([mac[at], mac[at + 1]]);
+    let gateway = match cidr {
+        IpNet::V4(_) => cidr.network(),
+        IpNet::V6(_) => Ipv6Addr::new(0xfe80, 0, 0, 0, 0, word(0), word(2), word(4)).into(),
+    };
+    Via::Tunnel { gateway, mac, remote }
 }
 
-/// A locally administered MAC that says which node it is.
-fn mac(address: Ipv4Addr) -> [u8; 6] {
-    let [a, b, c, d] = address.octets();
-    [0x02, 0x4b, a, b, c, d]
-}
-
-/// Routes that are there and no longer wanted.
-pub fn obsolete(present: &BTreeSet<Ipv4Net>, desired: &Desired) -> Vec<Ipv4Net> {
-    present
-        .iter()
-        .filter(|net| !desired.routes.contains_key(net))
-        .copied()
-        .collect()
+/// A locally administered MAC: the IPv4 address itself, or 40 bits of the FNV-1a hash of the IPv6 address.
+fn mac(address: IpAddr) -> [u8; 6] {
+    match address {
+        IpAddr::V4(address) => {
+            let [a, b, c, d] = address.octets();
+            [0x02, 0x4b, a, b, c, d]
+        }
+        IpAddr::V6(address) => {
+            let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
+            let hash = address.octets().into_iter().fold(0xcbf2_9ce4_8422_2325, step);
+            let [.., a, b, c, d, e] = (hash ^ (hash >> 40)).to_be_bytes();
+            [0x06, a, b, c, d, e]
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
-    fn member(name: &str, cidr: &str, address: &str) -> Member {
-        Member {
-            name: name.into(),
-            pod_cidr: cidr.parse().unwrap(),
-            address: address.parse().unwrap(),
-        }
+    fn member(cidrs: &[&str], address: &str) -> Option<Member> {
+        let node = json!({"metadata": {"name": address}, "spec": {"podCIDRs": cidrs},
+            "status": {"addresses": [{"type": "InternalIP", "address": address}]}});
+        Member::new(
+            &serde_json::from_value(node).unwrap(),
+            &["10.244.0.0/16".parse().unwrap()],
+        )
     }
 
-    fn link() -> Link {
-        Link {
-            name: "eth0".into(),
+    fn plan_with(peer: &str, backend: Backend) -> (Via, Desired) {
+        let members = [
+            member(&["10.244.0.0/24"], "10.0.0.1"),
+            member(&["10.244.2.0/24"], peer),
+        ]
+        .map(Option::unwrap);
+        let link = Link {
+            index: 2,
             net: "10.0.0.1/24".parse().unwrap(),
             mtu: 1500,
-        }
+        };
+        let desired = plan(&members[0], &members, &[link], backend).unwrap();
+        assert_eq!(desired.routes.len(), 1);
+        (desired.routes[&members[1].pod_cidrs[0]].clone(), desired)
     }
 
     #[test]
     fn neighbours_are_direct_and_others_tunnelled() {
-        let cluster = "10.244.0.0/16".parse().unwrap();
-        let mut members = vec![
-            member("a", "10.244.0.0/24", "10.0.0.1"),
-            member("b", "10.244.1.0/24", "10.0.0.2"),
-        ];
-        let desired = plan("a", &members, &link(), cluster).unwrap();
-        let direct = Via::Direct {
-            gateway: "10.0.0.2".parse().unwrap(),
-        };
+        let (via, desired) = plan_with("10.0.0.2", Backend::Auto);
         assert_eq!(
-            desired.routes,
-            [("10.244.1.0/24".parse().unwrap(), direct)].into()
+            via,
+            Via::Direct {
+                gateway: [10, 0, 0, 2].into()
+            }
         );
-        assert_eq!((desired.tunnel.as_ref(), desired.mtu), (None, 1500));
-
-        members.push(member("c", "10.244.2.0/24", "192.168.7.3"));
-        let desired = plan("a", &members, &link(), cluster).unwrap();
+        assert_eq!((desired.tunnel, desired.mtu), (None, 1500));
+        let (via, desired) = plan_with("192.168.7.3", Backend::Auto);
         let far = Via::Tunnel {
-            gateway: "10.244.2.0".parse().unwrap(),
+            gateway: [10, 244, 2, 0].into(),
             mac: [2, 0x4b, 192, 168, 7, 3],
-            remote: "192.168.7.3".parse().unwrap(),
+            remote: [192, 168, 7, 3].into(),
         };
-        assert_eq!(desired.routes[&"10.244.2.0/24".parse().unwrap()], far);
+        assert_eq!(via, far);
         assert_eq!(
             (desired.tunnel.unwrap().mac, desired.mtu),
             ([2, 0x4b, 10, 0, 0, 1], 1450)
         );
+        assert!(matches!(
+            plan_with("10.0.0.2", Backend::Vxlan).0,
+            Via::Tunnel { .. }
+        ));
     }
 
     #[test]
-    fn nothing_before_the_node_has_a_cidr() {
-        let node: Node = serde_json::from_str(
-            r#"{"metadata":{"name":"a"},"status":{"addresses":[{"type":"InternalIP","address":"10.0.0.1"}]}}"#,
-        )
-        .unwrap();
-        assert_eq!(Member::new(&node), None);
-        assert_eq!(plan("a", &[], &link(), "10.244.0.0/16".parse().unwrap()), None);
-    }
-
-    #[test]
-    fn routes_of_nodes_that_left_are_obsolete() {
-        let members = [
-            member("a", "10.244.0.0/24", "10.0.0.1"),
-            member("b", "10.244.1.0/24", "10.0.0.2"),
-        ];
-        let desired = plan("a", &members, &link(), "10.244.0.0/16".parse().unwrap()).unwrap();
-        let present = ["10.244.1.0/24".parse().unwrap(), "10.244.9.0/24".parse().unwrap()].into();
-        assert_eq!(obsolete(&present, &desired), ["10.244.9.0/24".parse().unwrap()]);
+    fn a_node_needs_a_pod_cidr_of_an_enabled_family() {
+        assert_eq!(member(&[], "10.0.0.1"), None);
+        assert_eq!(member(&["fd00::/64"], "10.0.0.1"), None);
     }
 }

@@ -1,9 +1,11 @@
-//! Text for the runtime and for `ip`, `bridge` and `nft`. Pure.
+//! Names, the CNI configuration and the masquerading rules. Pure.
 
-use ipnet::Ipv4Net;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
 use serde_json::json;
 
-use crate::plan::{Desired, Tunnel, Via};
+use crate::plan::Desired;
 
 /// The CNI network list's file.
 pub const CONF_FILE: &str = "10-keelson.conflist";
@@ -15,14 +17,18 @@ pub const BRIDGE: &str = "cni0";
 pub const VXLAN: &str = "keelson.vxlan";
 /// The nftables table.
 pub const TABLE: &str = "keelson-network";
-/// What marks our routes (`/etc/iproute2/rt_protos` leaves this free).
+/// The protocol number that marks our routes (`/etc/iproute2/rt_protos` leaves this free).
 pub const PROTOCOL: u8 = 75;
-/// IANA has 4789; this is Linux's and flannel's habit, out of the way of others' tunnels.
-const VXLAN_PORT: u16 = 8472;
-const VXLAN_ID: u32 = 75;
 
 /// The CNI network list: bridge with hairpin, host-local addresses from the node's CIDR, host ports.
 pub fn cni_conf(desired: &Desired) -> String {
+    let cidrs = || desired.pod_cidrs.iter();
+    let ranges: Vec<_> = cidrs()
+        .map(|cidr| json!([{"subnet": cidr.to_string()}]))
+        .collect();
+    let default_route =
+        |cidr: &IpNet| json!({"dst": if cidr.addr().is_ipv6() { "::/0" } else { "0.0.0.0/0" }});
+    let routes: Vec<_> = cidrs().map(default_route).collect();
     let list = json!({
         "cniVersion": "0.4.0",
         "name": NETWORK,
@@ -35,8 +41,8 @@ pub fn cni_conf(desired: &Desired) -> String {
                 "mtu": desired.mtu,
                 "ipam": {
                     "type": "host-local",
-                    "ranges": [[{"subnet": desired.pod_cidr.to_string()}]],
-                    "routes": [{"dst": "0.0.0.0/0"}],
+                    "ranges": ranges,
+                    "routes": routes,
                 },
             },
             {"type": "portmap", "capabilities": {"portMappings": true}},
@@ -45,134 +51,54 @@ pub fn cni_conf(desired: &Desired) -> String {
     format!("{list:#}\n")
 }
 
-/// One transaction: the table as it shall be, whatever it was.
-pub fn nft(desired: &Desired) -> String {
-    let (own, cluster) = (desired.pod_cidr, desired.cluster_cidr);
+/// nftables' name for the family of an address.
+pub fn keyword(ip: IpAddr) -> &'static str {
+    if ip.is_ipv6() { "ip6" } else { "ip" }
+}
+
+/// A transaction that masquerades traffic from `pod_cidr` to destinations outside the cluster.
+pub fn masquerade(pod_cidr: IpNet, cluster_cidrs: &[IpNet]) -> String {
+    let ip = keyword(pod_cidr.addr());
+    let multicast = if pod_cidr.addr().is_ipv6() {
+        "ff00::/8"
+    } else {
+        "224.0.0.0/4"
+    };
+    let cluster = cluster_cidrs.iter().filter(|cidr| keyword(cidr.addr()) == ip);
+    let outside: Vec<_> = cluster
+        .map(|cidr| format!("{ip} daddr != {}", cidr.trunc()))
+        .collect();
+    let outside = outside.join(" ");
     format!(
-        "table ip {TABLE}\ndelete table ip {TABLE}\ntable ip {TABLE} {{\n\
-         \tcomment \"masquerades pods' traffic that leaves the cluster\"\n\
+        "table {ip} {TABLE}\ndelete table {ip} {TABLE}\ntable {ip} {TABLE} {{\n\
+         \tcomment \"masquerades pod traffic that leaves the cluster\"\n\
          \tchain postrouting {{\n\
          \t\ttype nat hook postrouting priority srcnat; policy accept;\n\
-         \t\tip saddr {own} ip daddr != {{ {cluster}, 224.0.0.0/4 }} masquerade\n\
+         \t\t{ip} saddr {pod_cidr} {outside} {ip} daddr != {multicast} masquerade\n\
          \t}}\n}}\n"
     )
 }
 
-/// Removes the table, also where there is none.
+/// A transaction that deletes the masquerading tables if they exist.
 pub fn nft_delete() -> String {
-    format!("table ip {TABLE}\ndelete table ip {TABLE}\n")
-}
-
-/// `ip -batch` lines that create our end of the tunnels.
-pub fn tunnel(tunnel: &Tunnel) -> Vec<String> {
-    let Tunnel {
-        local,
-        address,
-        mac,
-        link,
-        mtu,
-    } = tunnel;
-    vec![
-        format!(
-            "link add {VXLAN} address {} type vxlan id {VXLAN_ID} dstport {VXLAN_PORT} local {local} dev {link} nolearning",
-            hex(mac)
-        ),
-        format!("link set {VXLAN} mtu {mtu} up"),
-        format!("address replace {address}/32 dev {VXLAN}"),
-    ]
-}
-
-/// `ip -batch` lines that route to other nodes' pods.
-pub fn routes(desired: &Desired) -> Vec<String> {
-    let mut lines = Vec::new();
-    for (net, via) in &desired.routes {
-        match via {
-            Via::Direct { gateway } => {
-                lines.push(format!("route replace {net} via {gateway} proto {PROTOCOL}"));
-            }
-            Via::Tunnel { gateway, mac, .. } => {
-                let mac = hex(mac);
-                lines.push(format!(
-                    "neigh replace {gateway} lladdr {mac} dev {VXLAN} nud permanent"
-                ));
-                lines.push(format!(
-                    "route replace {net} via {gateway} dev {VXLAN} onlink proto {PROTOCOL}"
-                ));
-            }
-        }
-    }
-    lines
-}
-
-/// `bridge -batch` lines that say which node has which tunnel MAC.
-pub fn forwarding(desired: &Desired) -> Vec<String> {
-    let tunnelled = desired.routes.values().filter_map(|via| match via {
-        Via::Tunnel { mac, remote, .. } => Some((mac, remote)),
-        Via::Direct { .. } => None,
-    });
-    tunnelled
-        .map(|(mac, remote)| format!("fdb replace {} dev {VXLAN} dst {remote}", hex(mac)))
-        .collect()
-}
-
-/// The `ip -batch` line that takes a route away.
-pub fn route_delete(net: &Ipv4Net) -> String {
-    format!("route del {net} proto {PROTOCOL}")
-}
-
-fn hex(mac: &[u8; 6]) -> String {
-    mac.map(|byte| format!("{byte:02x}")).join(":")
+    ["ip", "ip6"]
+        .map(|ip| format!("table {ip} {TABLE}\ndelete table {ip} {TABLE}\n"))
+        .concat()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn desired() -> Desired {
-        Desired {
-            pod_cidr: "10.244.0.0/24".parse().unwrap(),
-            cluster_cidr: "10.244.0.0/16".parse().unwrap(),
-            mtu: 1450,
-            routes: [
-                (
-                    "10.244.1.0/24".parse().unwrap(),
-                    Via::Direct {
-                        gateway: "10.0.0.2".parse().unwrap(),
-                    },
-                ),
-                (
-                    "10.244.2.0/24".parse().unwrap(),
-                    Via::Tunnel {
-                        gateway: "10.244.2.0".parse().unwrap(),
-                        mac: [2, 0x4b, 192, 168, 7, 3],
-                        remote: "192.168.7.3".parse().unwrap(),
-                    },
-                ),
-            ]
-            .into(),
-            tunnel: None,
-        }
-    }
-
-    #[test]
-    fn commands_say_what_the_plan_says() {
-        assert_eq!(
-            routes(&desired()),
-            [
-                "route replace 10.244.1.0/24 via 10.0.0.2 proto 75",
-                "neigh replace 10.244.2.0 lladdr 02:4b:c0:a8:07:03 dev keelson.vxlan nud permanent",
-                "route replace 10.244.2.0/24 via 10.244.2.0 dev keelson.vxlan onlink proto 75",
-            ]
-        );
-        assert_eq!(
-            forwarding(&desired()),
-            ["fdb replace 02:4b:c0:a8:07:03 dev keelson.vxlan dst 192.168.7.3"]
-        );
-    }
-
     #[test]
     fn the_conf_is_json_with_the_nodes_cidr() {
-        let conf: serde_json::Value = serde_json::from_str(&cni_conf(&desired())).unwrap();
+        let desired = Desired {
+            pod_cidrs: vec!["10.244.0.0/24".parse().unwrap()],
+            mtu: 1450,
+            routes: [].into(),
+            tunnel: None,
+        };
+        let conf: serde_json::Value = serde_json::from_str(&cni_conf(&desired)).unwrap();
         assert_eq!(
             conf["plugins"][0]["ipam"]["ranges"][0][0]["subnet"],
             "10.244.0.0/24"

@@ -1,0 +1,407 @@
+//! Evaluates NetworkPolicies into allow lists of addresses and ports for one node's pods. Pure.
+//!
+//! The output contains only parsed values, so no text from the API reaches nftables. Whatever cannot be parsed or is not
+//! known yet allows nothing.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use ipnet::IpNet;
+use k8s_openapi::api::core::v1::{Namespace, Pod};
+use k8s_openapi::api::networking::v1::{
+    IPBlock, NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort, NetworkPolicySpec,
+};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use keelson_rules::selector;
+use kube::ResourceExt;
+
+use super::sandboxes::Sandbox;
+
+/// On a mirror pod, the UID that the runtime knows the static pod by.
+pub const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
+const DNS_PORT: u16 = 53;
+
+type Labels = BTreeMap<String, String>;
+pub type Addresses = BTreeSet<IpAddr>;
+
+/// The API objects that policies depend on.
+#[derive(Default)]
+pub struct Cluster {
+    pub policies: Vec<Arc<NetworkPolicy>>,
+    pub pods: Vec<Arc<Pod>>,
+    pub namespaces: HashMap<String, Arc<Namespace>>,
+    pub node_ips: Addresses,
+}
+
+/// The other end of a connection.
+#[derive(Clone)]
+pub enum Peer {
+    Any,
+    Addresses(Addresses),
+    Block { cidr: IpNet, except: Vec<IpNet> },
+}
+
+/// An inclusive range of destination ports.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Ports {
+    pub protocol: &'static str,
+    pub first: u16,
+    pub last: u16,
+}
+
+/// Allows connections between local pods and a peer; without `ports`, of every protocol.
+pub struct Allow {
+    pub local: Addresses,
+    pub peer: Peer,
+    pub ports: Option<Ports>,
+}
+
+/// Everything that one node allows.
+pub struct Rules {
+    pub local: Addresses,
+    pub ingress: Vec<Allow>,
+    pub egress: Vec<Allow>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Direction {
+    Ingress,
+    Egress,
+}
+
+/// The owner of a pod address.
+struct Endpoint<'a> {
+    namespace: &'a str,
+    /// `None` for a sandbox whose Pod is not in the cache.
+    pod: Option<&'a Pod>,
+    is_local: bool,
+}
+
+/// An ingress or egress rule. An empty list matches everything.
+type Rule<'a> = (&'a [NetworkPolicyPeer], &'a [NetworkPolicyPort]);
+
+struct Compiler<'a> {
+    cluster: &'a Cluster,
+    endpoints: BTreeMap<IpAddr, Endpoint<'a>>,
+}
+
+/// Computes the rules of `node`.
+pub fn compile(cluster: &Cluster, sandboxes: &[Sandbox], node: &str) -> Rules {
+    let endpoints = endpoints(cluster, sandboxes, node);
+    let local = endpoints
+        .iter()
+        .filter(|(_, endpoint)| endpoint.is_local)
+        .map(|(ip, _)| *ip)
+        .collect();
+    let compiler = Compiler { cluster, endpoints };
+    Rules {
+        ingress: compiler.direction(Direction::Ingress, &local),
+        egress: compiler.direction(Direction::Egress, &local),
+        local,
+    }
+}
+
+/// If several claim an address, a sandbox wins over a Pod's status, and a live Pod over a terminating one.
+fn endpoints<'a>(
+    cluster: &'a Cluster,
+    sandboxes: &'a [Sandbox],
+    node: &str,
+) -> BTreeMap<IpAddr, Endpoint<'a>> {
+    let mut pods: Vec<&Pod> = cluster.pods.iter().map(Arc::as_ref).collect();
+    pods.sort_by_key(|pod| pod.metadata.deletion_timestamp.is_none());
+    let (mut endpoints, mut local_pods) = (BTreeMap::new(), HashMap::new());
+    for pod in pods {
+        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        let is_local = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()) == Some(node);
+        if is_local {
+            local_pods.insert((namespace, pod.metadata.name.as_ref()), pod);
+        }
+        let ips = pod
+            .status
+            .iter()
+            .flat_map(|status| status.pod_ips.iter().flatten());
+        for ip in ips.filter_map(|ip| ip.ip.parse().ok()) {
+            endpoints.insert(
+                ip,
+                Endpoint {
+                    namespace,
+                    pod: Some(pod),
+                    is_local,
+                },
+            );
+        }
+    }
+    for Sandbox {
+        namespace,
+        name,
+        uid,
+        ips,
+    } in sandboxes
+    {
+        let pod = local_pods
+            .get(&(namespace.as_str(), Some(name)))
+            .copied()
+            .filter(|pod| {
+                [
+                    None,
+                    pod.metadata.uid.as_ref(),
+                    pod.annotations().get(MIRROR_ANNOTATION),
+                ]
+                .contains(&uid.as_ref())
+            });
+        for ip in ips {
+            endpoints.insert(
+                *ip,
+                Endpoint {
+                    namespace,
+                    pod,
+                    is_local: true,
+                },
+            );
+        }
+    }
+    endpoints
+}
+
+impl Compiler<'_> {
+    fn direction(&self, direction: Direction, local: &Addresses) -> Vec<Allow> {
+        let (mut unrestricted, mut allows) = (local.clone(), Vec::new());
+        for policy in &self.cluster.policies {
+            let namespace = policy.metadata.namespace.as_deref().unwrap_or_default();
+            let Some(spec) = &policy.spec else { continue };
+            let Some(rules) = rules_of(spec, direction) else {
+                continue;
+            };
+            let mut selected = Addresses::new();
+            for ip in local
+                .iter()
+                .filter(|ip| self.endpoints[ip].namespace == namespace)
+            {
+                match self.endpoints[ip].pod {
+                    Some(pod) if !matches(spec.pod_selector.as_ref(), pod.labels()) => continue,
+                    Some(_) => _ = selected.insert(*ip),
+                    // Its labels are unknown, so the policy might select it.
+                    None => {}
+                }
+                unrestricted.remove(ip);
+            }
+            for rule in rules.into_iter().filter(|_| !selected.is_empty()) {
+                for peer in self.peers(namespace, rule.0) {
+                    allows.extend(self.allow(direction, &selected, &peer, rule.1));
+                }
+                if direction == Direction::Egress {
+                    allows.extend(self.allow_dns(namespace, &selected, rule));
+                }
+            }
+        }
+        allows.insert(
+            0,
+            Allow {
+                local: unrestricted,
+                peer: Peer::Any,
+                ports: None,
+            },
+        );
+        allows
+    }
+
+    fn peers(&self, namespace: &str, peers: &[NetworkPolicyPeer]) -> Vec<Peer> {
+        if peers.is_empty() {
+            return vec![Peer::Any];
+        }
+        let pods = self.endpoints.iter().filter(|(_, endpoint)| {
+            endpoint
+                .pod
+                .is_some_and(|pod| self.selects(namespace, peers, endpoint.namespace, pod.labels()))
+        });
+        let blocks = peers.iter().filter_map(|peer| block(peer.ip_block.as_ref()?));
+        blocks
+            .chain([Peer::Addresses(pods.map(|(ip, _)| *ip).collect())])
+            .collect()
+    }
+
+    /// Whether `peers` select a pod with this namespace and these labels.
+    fn selects(
+        &self,
+        policy_namespace: &str,
+        peers: &[NetworkPolicyPeer],
+        namespace: &str,
+        labels: &Labels,
+    ) -> bool {
+        peers.iter().any(|peer| {
+            let in_namespace = match &peer.namespace_selector {
+                Some(selector) => self
+                    .cluster
+                    .namespaces
+                    .get(namespace)
+                    .is_some_and(|found| matches(Some(selector), found.labels())),
+                None => peer.pod_selector.is_some() && namespace == policy_namespace,
+            };
+            in_namespace && matches(peer.pod_selector.as_ref(), labels)
+        })
+    }
+
+    fn allow(
+        &self,
+        direction: Direction,
+        local: &Addresses,
+        peer: &Peer,
+        ports: &[NetworkPolicyPort],
+    ) -> Vec<Allow> {
+        let allow = |local: &Addresses, peer: &Peer, ports| Allow {
+            local: local.clone(),
+            peer: peer.clone(),
+            ports,
+        };
+        if ports.is_empty() {
+            return vec![allow(local, peer, None)];
+        }
+        let numbered = ports.iter().filter_map(numbered_ports);
+        let mut allows: Vec<_> = numbered.map(|ports| allow(local, peer, Some(ports))).collect();
+        // A port name is resolved on each destination pod.
+        let mut named: BTreeMap<Ports, Addresses> = BTreeMap::new();
+        for port in ports.iter().filter(|port| port_name(port).is_some()) {
+            let destinations = self.endpoints.iter().filter(|(ip, _)| match direction {
+                Direction::Ingress => local.contains(ip),
+                Direction::Egress => peer.contains(ip),
+            });
+            for (ip, endpoint) in destinations {
+                if let Some(ports) = endpoint.pod.and_then(|pod| named_port(port, pod)) {
+                    named.entry(ports).or_default().insert(*ip);
+                }
+            }
+        }
+        allows.extend(named.into_iter().map(|(ports, destinations)| match direction {
+            Direction::Ingress => allow(&destinations, peer, Some(ports)),
+            Direction::Egress => allow(local, &Peer::Addresses(destinations), Some(ports)),
+        }));
+        allows
+    }
+
+    /// Cluster DNS runs on the nodes. A rule that would admit CoreDNS pods admits the nodes' DNS port, and no other.
+    fn allow_dns(&self, namespace: &str, local: &Addresses, (peers, ports): Rule<'_>) -> Vec<Allow> {
+        let labels = Labels::from([("k8s-app".to_owned(), "kube-dns".to_owned())]);
+        if !peers.is_empty() && !self.selects(namespace, peers, "kube-system", &labels) {
+            return Vec::new();
+        }
+        let allow = |(protocol, name)| {
+            let covers = |port: &NetworkPolicyPort| {
+                let by_number =
+                    numbered_ports(port).is_some_and(|ports| (ports.first..=ports.last).contains(&DNS_PORT));
+                parse_protocol(port.protocol.as_deref()) == Some(protocol)
+                    && (by_number || port_name(port) == Some(name))
+            };
+            (ports.is_empty() || ports.iter().any(covers)).then(|| Allow {
+                local: local.clone(),
+                peer: Peer::Addresses(self.cluster.node_ips.clone()),
+                ports: Some(Ports {
+                    protocol,
+                    first: DNS_PORT,
+                    last: DNS_PORT,
+                }),
+            })
+        };
+        [("udp", "dns"), ("tcp", "dns-tcp")]
+            .into_iter()
+            .filter_map(allow)
+            .collect()
+    }
+}
+
+impl Peer {
+    fn contains(&self, ip: &IpAddr) -> bool {
+        match self {
+            Self::Any => true,
+            Self::Addresses(addresses) => addresses.contains(ip),
+            Self::Block { cidr, except } => cidr.contains(ip) && !except.iter().any(|net| net.contains(ip)),
+        }
+    }
+}
+
+/// `None` if the policy does not restrict this direction. The API server defaults `policyTypes`.
+fn rules_of(spec: &NetworkPolicySpec, direction: Direction) -> Option<Vec<Rule<'_>>> {
+    fn list<T>(items: &Option<Vec<T>>) -> &[T] {
+        items.as_deref().unwrap_or_default()
+    }
+    let (name, rules) = match direction {
+        Direction::Ingress => (
+            "Ingress",
+            list(&spec.ingress)
+                .iter()
+                .map(|rule| (list(&rule.from), list(&rule.ports)))
+                .collect(),
+        ),
+        Direction::Egress => (
+            "Egress",
+            list(&spec.egress)
+                .iter()
+                .map(|rule| (list(&rule.to), list(&rule.ports)))
+                .collect(),
+        ),
+    };
+    list(&spec.policy_types)
+        .iter()
+        .any(|kind| kind == name)
+        .then_some(rules)
+}
+
+fn matches(selector: Option<&LabelSelector>, labels: &Labels) -> bool {
+    selector.is_none_or(|selector| selector::matches(selector, Some(labels)))
+}
+
+fn block(block: &IPBlock) -> Option<Peer> {
+    let cidr = block.cidr.parse::<IpNet>().ok()?.trunc();
+    let parse = |text: &String| text.parse().ok().filter(|net: &IpNet| cidr.contains(net));
+    let except = block.except.iter().flatten().map(parse).collect::<Option<_>>()?;
+    // nftables rejects overlapping intervals.
+    Some(Peer::Block {
+        cidr,
+        except: IpNet::aggregate(&except),
+    })
+}
+
+fn parse_protocol(name: Option<&str>) -> Option<&'static str> {
+    ["tcp", "udp", "sctp"]
+        .into_iter()
+        .find(|known| known.eq_ignore_ascii_case(name.unwrap_or("TCP")))
+}
+
+fn port_name(port: &NetworkPolicyPort) -> Option<&str> {
+    match &port.port {
+        Some(IntOrString::String(name)) => Some(name),
+        _ => None,
+    }
+}
+
+fn numbered_ports(port: &NetworkPolicyPort) -> Option<Ports> {
+    match port.port {
+        None => range(port, 0, u16::MAX.into()),
+        Some(IntOrString::Int(first)) => range(port, first, port.end_port.unwrap_or(first)),
+        Some(IntOrString::String(_)) => None,
+    }
+}
+
+fn named_port(port: &NetworkPolicyPort, pod: &Pod) -> Option<Ports> {
+    let mut declared = pod
+        .spec
+        .as_ref()?
+        .containers
+        .iter()
+        .flat_map(|container| container.ports.iter().flatten());
+    let found = declared.find(|declared| {
+        declared.name.as_deref() == port_name(port)
+            && parse_protocol(declared.protocol.as_deref()) == parse_protocol(port.protocol.as_deref())
+    })?;
+    range(port, found.container_port, found.container_port)
+}
+
+fn range(port: &NetworkPolicyPort, first: i32, last: i32) -> Option<Ports> {
+    let ports = Ports {
+        protocol: parse_protocol(port.protocol.as_deref())?,
+        first: first.try_into().ok()?,
+        last: last.try_into().ok()?,
+    };
+    (first <= last).then_some(ports)
+}

@@ -1,0 +1,139 @@
+//! NetworkPolicy enforcement in nftables.
+//!
+//! Without any policy there is no table. Otherwise the table is an allow list, so a new pod is closed until its address is
+//! known. `sandboxes` learns the address from the runtime, `compile` evaluates the policies, and `render` writes the rules.
+//! The rules outlive this process; a marker file closes the network after a reboot until the policies are loaded.
+
+mod compile;
+mod render;
+mod sandboxes;
+mod watches;
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use k8s_openapi::api::core::v1::Node;
+use keelson_client::Informer;
+use keelson_hostnet::monitor::Monitor;
+use keelson_hostnet::nft::{self, Family};
+use kube::Client;
+use tokio::sync::Notify;
+
+use crate::directory_watch::DirectoryWatch;
+use crate::flags::Flags;
+use crate::table::Table;
+use compile::{Cluster, compile};
+use watches::{State, Watches};
+
+/// Exists in the CNI configuration directory while the cluster has policies.
+const MARKER: &str = ".keelson-policy";
+const RETRY: Duration = Duration::from_secs(1);
+
+/// Maintains the policy table of one node.
+pub struct Enforcer<'a> {
+    flags: &'a Flags,
+    node: &'a str,
+    table: Table,
+    results: DirectoryWatch,
+    /// Whether the table should exist.
+    is_active: bool,
+}
+
+impl<'a> Enforcer<'a> {
+    /// Keeps the rules of a previous run, or closes the pod network if they were lost. Needs no API server.
+    pub async fn new(flags: &'a Flags, node: &'a str) -> Result<Self> {
+        if !flags.network_policy {
+            remove(&flags.cni_conf_dir).await?;
+        }
+        let mut table = Table::new(Family::Inet, render::TABLE, "forward");
+        let is_active = table.adopt()? || flags.cni_conf_dir.join(MARKER).exists();
+        let mut enforcer = Self {
+            flags,
+            node,
+            table,
+            results: DirectoryWatch::new()?,
+            is_active,
+        };
+        enforcer.reconcile(&State::Unknown).await?;
+        Ok(enforcer)
+    }
+
+    /// Follows the cluster's policies, and notifies `safe` once pods may start.
+    pub async fn run(mut self, client: Client, nodes: &Informer<Node>, safe: &Notify) -> Result<()> {
+        if !self.flags.network_policy {
+            safe.notify_one();
+            return Ok(());
+        }
+        let (rules, watches) = (Monitor::nftables()?, Watches::start(client, nodes));
+        loop {
+            let state = watches.state();
+            if let Err(error) = self.reconcile(&state).await {
+                tracing::error!("cannot apply network policies; retrying: {error:#}");
+                tokio::time::sleep(RETRY).await;
+                continue;
+            }
+            if self.is_active || !matches!(state, State::Unknown) {
+                safe.notify_one();
+            }
+            drop(state);
+            loop {
+                tokio::select! {
+                    () = watches.changed.notified() => break,
+                    changed = self.results.changed() => break changed?,
+                    () = rules.changed(), if self.is_active => if !self.table.is_intact() { break },
+                }
+            }
+        }
+    }
+
+    async fn reconcile(&mut self, state: &State) -> Result<()> {
+        match state {
+            State::Ready(cluster) => self.enforce(cluster).await?,
+            // The first policy has appeared. Running pods stay open while Pods are listed, but new ones must wait.
+            State::Loading if !self.is_active => self.enforce(&Cluster::default()).await?,
+            State::NoPolicies if self.is_active => {
+                remove(&self.flags.cni_conf_dir).await?;
+                self.is_active = self.table.adopt()?;
+            }
+            _ if self.is_active && !self.table.is_intact() => {
+                tracing::warn!("blocking new pod connections until the network policies are loaded");
+                self.table
+                    .ensure(&render::table(&compile(&Cluster::default(), &[], self.node)))
+                    .await?;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    async fn enforce(&mut self, cluster: &Cluster) -> Result<()> {
+        let state_dir = &self.flags.cni_state_dir;
+        let followed = self.results.follow(&state_dir.join("results"));
+        let rules = compile(cluster, &sandboxes::read(state_dir), self.node);
+        self.table.ensure(&render::table(&rules)).await?;
+        self.is_active = true;
+        if let Err(error) = followed {
+            tracing::warn!("new pods stay closed until their status has an address: {error:#}");
+        }
+        let dir = &self.flags.cni_conf_dir;
+        let marker = dir.join(MARKER);
+        if !marker.exists() {
+            let written = std::fs::write(&marker, "").and_then(|()| std::fs::File::open(dir)?.sync_all());
+            written.with_context(|| format!("cannot write {}", marker.display()))?;
+        }
+        Ok(())
+    }
+}
+
+/// Stops enforcing policies.
+pub async fn remove(cni_conf_dir: &Path) -> Result<()> {
+    if nft::has_table(Family::Inet, render::TABLE)? {
+        nft::apply(&format!("delete table inet {}\n", render::TABLE)).await?;
+    }
+    let marker = cni_conf_dir.join(MARKER);
+    if marker.exists() {
+        std::fs::remove_file(&marker).with_context(|| format!("cannot remove {}", marker.display()))?;
+    }
+    Ok(())
+}

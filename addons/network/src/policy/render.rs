@@ -1,0 +1,102 @@
+//! Renders compiled policies as one nftables transaction. Pure.
+//!
+//! The hooks run after DNAT, so rules see the endpoint behind a Service address. Traffic from the node itself, such as
+//! probes, passes neither hook. The chains are flushed and never deleted, so an update leaves no gap.
+
+use std::fmt::Display;
+
+use super::compile::{Addresses, Allow, Peer, Ports, Rules};
+use crate::render::{BRIDGE, keyword};
+
+pub const TABLE: &str = "keelson-policy";
+const FAMILIES: [&str; 2] = ["ip", "ip6"];
+/// Replies, and what IPv6 needs to resolve addresses on the bridge.
+const ALWAYS: &str = "ct state established,related accept
+    icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } ip6 hoplimit 255 accept
+    icmpv6 type { mld-listener-query, mld-listener-report, mld2-listener-report } ip6 hoplimit 1 accept";
+
+pub fn table(rules: &Rules) -> String {
+    let hairpin = FAMILIES
+        .map(|family| hairpin(&rules.local, family).unwrap_or_default())
+        .concat();
+    let ingress = chain(&rules.ingress, "daddr", "saddr");
+    let egress = chain(&rules.egress, "saddr", "daddr");
+    format!(
+        r#"add table inet {TABLE}
+flush table inet {TABLE}
+table inet {TABLE} {{
+  chain to-pod {{
+    {ingress}
+    counter drop
+  }}
+  chain from-pod {{
+    {egress}
+    counter drop
+  }}
+  chain forward {{
+    type filter hook forward priority filter; policy accept;
+    {ALWAYS}
+    {hairpin}
+    iifname "{BRIDGE}" jump from-pod
+    oifname "{BRIDGE}" jump to-pod
+  }}
+  chain input {{
+    type filter hook input priority filter; policy accept;
+    {ALWAYS}
+    iifname "{BRIDGE}" jump from-pod
+  }}
+}}
+"#
+    )
+}
+
+/// A pod can always reach itself, also through a Service.
+fn hairpin(local: &Addresses, family: &str) -> Option<String> {
+    let ips = local.iter().filter(|ip| keyword(**ip) == family);
+    let pairs = set(ips.map(|ip| format!("{ip} . {ip}")))?;
+    Some(format!(
+        "ct status dnat {family} saddr . {family} daddr {pairs} accept\n"
+    ))
+}
+
+fn chain(allows: &[Allow], local: &str, remote: &str) -> String {
+    let rules = allows
+        .iter()
+        .flat_map(|allow| FAMILIES.map(|family| rule(allow, family, local, remote)));
+    rules.flatten().collect()
+}
+
+/// `None` if the rule cannot match in this family.
+fn rule(allow: &Allow, family: &str, local: &str, remote: &str) -> Option<String> {
+    let of_family = |ips: &Addresses| set(ips.iter().filter(|ip| keyword(**ip) == family));
+    let pods = of_family(&allow.local)?;
+    let peer = match &allow.peer {
+        Peer::Any => String::new(),
+        Peer::Addresses(ips) => format!("{family} {remote} {}", of_family(ips)?),
+        Peer::Block { cidr, .. } if keyword(cidr.addr()) != family => return None,
+        Peer::Block { cidr, except } => match set(except.iter()) {
+            Some(except) => format!("{family} {remote} {cidr} {family} {remote} != {except}"),
+            None => format!("{family} {remote} {cidr}"),
+        },
+    };
+    let ports = match allow.ports {
+        None => String::new(),
+        Some(Ports {
+            protocol,
+            first,
+            last,
+        }) if first == last => format!("{protocol} dport {first}"),
+        Some(Ports {
+            protocol,
+            first,
+            last,
+        }) => format!("{protocol} dport {first}-{last}"),
+    };
+    Some(format!("{family} {local} {pods} {peer} {ports} return\n"))
+}
+
+/// `None` for an empty set, which nftables cannot express.
+fn set(elements: impl Iterator<Item = impl Display>) -> Option<String> {
+    let elements: Vec<String> = elements.map(|element| element.to_string()).collect();
+    (!elements.is_empty()).then(|| format!("{{ {} }}", elements.join(", ")))
+}

@@ -1,0 +1,165 @@
+//! The API objects that policies depend on. Pods and Namespaces are watched only once a policy exists.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::{Container, Namespace, Node, Pod, PodSpec, PodStatus};
+use k8s_openapi::api::networking::v1::NetworkPolicy;
+use keelson_client::informer::informer_trimmed;
+use keelson_client::{Informer, Object};
+use kube::api::ListParams;
+use kube::runtime::watcher;
+use kube::{Api, Client, ResourceExt};
+use tokio::sync::Notify;
+
+use super::compile::{Cluster, MIRROR_ANNOTATION};
+use crate::{plan, wake};
+
+const UNREACHABLE_RETRY: Duration = Duration::from_millis(500);
+const FORBIDDEN_RETRY: Duration = Duration::from_secs(5);
+
+/// How much is known about the cluster's policies.
+pub enum State {
+    Unknown,
+    /// RBAC does not allow reading them.
+    Forbidden,
+    NoPolicies,
+    /// Policies exist, but Pods and Namespaces are still being listed.
+    Loading,
+    Ready(Cluster),
+}
+
+pub struct Watches {
+    pub changed: Arc<Notify>,
+    nodes: Informer<Node>,
+    is_forbidden: AtomicBool,
+    /// Both are set once their first lists are complete.
+    policies: OnceLock<Informer<NetworkPolicy>>,
+    workloads: OnceLock<(Informer<Pod>, Informer<Namespace>)>,
+}
+
+impl Watches {
+    pub fn start(client: Client, nodes: &Informer<Node>) -> Arc<Self> {
+        let watches = Arc::new(Self {
+            changed: Arc::default(),
+            nodes: nodes.clone(),
+            is_forbidden: AtomicBool::new(false),
+            policies: OnceLock::new(),
+            workloads: OnceLock::new(),
+        });
+        wake::on_change(nodes, &watches.changed);
+        tokio::spawn(watches.clone().load(client));
+        watches
+    }
+
+    async fn load(self: Arc<Self>, client: Client) {
+        self.wait_for_permission(&client).await;
+        let policies = self
+            .watch::<NetworkPolicy>(&client, |policy| policy.metadata.annotations = None)
+            .await;
+        let mut first_policy = self.policies.get_or_init(|| policies).subscribe();
+        self.changed.notify_one();
+        first_policy.recv().await;
+        let (pods, namespaces, ()) = tokio::join!(
+            self.watch(&client, trim_pod),
+            self.watch(&client, |_| {}),
+            self.nodes.synced()
+        );
+        self.workloads.get_or_init(|| (pods, namespaces));
+        tracing::info!("enforcing network policies");
+        self.changed.notify_one();
+    }
+
+    /// The role that 0.1.0 created lacks the permissions, and the pod network must work until it is upgraded.
+    async fn wait_for_permission(&self, client: &Client) {
+        while let Err(error) = tokio::try_join!(
+            list::<NetworkPolicy>(client),
+            list::<Pod>(client),
+            list::<Namespace>(client)
+        ) {
+            let is_forbidden = matches!(&error, kube::Error::Api(status) if status.code == 403);
+            if is_forbidden && !self.is_forbidden.swap(true, Ordering::Relaxed) {
+                tracing::warn!(%error, "cannot enforce NetworkPolicy without permission to list and watch networkpolicies, pods and namespaces");
+                self.changed.notify_one();
+            }
+            tokio::time::sleep(if is_forbidden {
+                FORBIDDEN_RETRY
+            } else {
+                UNREACHABLE_RETRY
+            })
+            .await;
+        }
+    }
+
+    async fn watch<K: Object + PartialEq>(&self, client: &Client, trim: fn(&mut K)) -> Informer<K> {
+        let informer = informer_trimmed(Api::all(client.clone()), watcher::Config::default(), trim);
+        informer.synced().await;
+        wake::on_change(&informer, &self.changed);
+        informer
+    }
+
+    pub fn state(&self) -> State {
+        match (self.policies.get().map(Informer::list), self.workloads.get()) {
+            (None, _) if self.is_forbidden.load(Ordering::Relaxed) => State::Forbidden,
+            (None, _) => State::Unknown,
+            (Some(policies), _) if policies.is_empty() => State::NoPolicies,
+            (Some(_), None) => State::Loading,
+            (Some(policies), Some((pods, namespaces))) => State::Ready(Cluster {
+                policies,
+                pods: pods.list(),
+                namespaces: namespaces
+                    .list()
+                    .into_iter()
+                    .map(|ns| (ns.name_any(), ns))
+                    .collect(),
+                node_ips: self
+                    .nodes
+                    .list()
+                    .iter()
+                    .flat_map(|node| plan::internal_ips(node))
+                    .collect(),
+            }),
+        }
+    }
+}
+
+async fn list<K: Object>(client: &Client) -> kube::Result<()> {
+    let api = Api::<K>::all(client.clone());
+    api.list(&ListParams::default().limit(1)).await.map(drop)
+}
+
+/// Keeps what `compile` reads. The named ports of all containers and sidecars are moved into one container.
+fn trim_pod(pod: &mut Pod) {
+    pod.metadata.owner_references = None;
+    pod.annotations_mut().retain(|key, _| key == MIRROR_ANNOTATION);
+    let (spec, status) = (
+        pod.spec.take().unwrap_or_default(),
+        pod.status.take().unwrap_or_default(),
+    );
+    let init = spec.init_containers.into_iter().flatten();
+    let sidecars = init.filter(|container| container.restart_policy.as_deref() == Some("Always"));
+    let ports = spec
+        .containers
+        .into_iter()
+        .chain(sidecars)
+        .flat_map(|container| container.ports.unwrap_or_default());
+    let ports: Vec<_> = ports.filter(|port| port.name.is_some()).collect();
+    let container = (!ports.is_empty()).then(|| Container {
+        ports: Some(ports),
+        ..Container::default()
+    });
+    pod.spec = Some(PodSpec {
+        node_name: spec.node_name,
+        containers: container.into_iter().collect(),
+        ..PodSpec::default()
+    });
+    // A finished pod's address may already belong to another pod, and a host network pod has the node's.
+    let is_finished = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
+    if !is_finished && spec.host_network != Some(true) {
+        pod.status = Some(PodStatus {
+            pod_ips: status.pod_ips,
+            ..PodStatus::default()
+        });
+    }
+}

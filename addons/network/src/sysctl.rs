@@ -1,0 +1,58 @@
+//! Enables forwarding, and netfilter for traffic between pods on the bridge, which Services and policies depend on.
+
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use ipnet::IpNet;
+use keelson_hostnet::command;
+
+use crate::render::{BRIDGE, VXLAN};
+
+const ROOT: &str = "/proc/sys/net";
+
+pub async fn prepare(cluster_cidrs: &[IpNet]) -> Result<()> {
+    if !Path::new(ROOT).join("bridge").exists() {
+        // If this fails, the write below reports it.
+        _ = command::run("modprobe", &["br_netfilter"], "").await;
+    }
+    set("bridge/bridge-nf-call-iptables", "1").context("the br_netfilter kernel module is required")?;
+    // Pods have IPv6 link-local addresses even in an IPv4 cluster, and those must not bypass policies.
+    let filters_ipv6 = set("bridge/bridge-nf-call-ip6tables", "1");
+    set("ipv4/ip_forward", "1")?;
+    if cluster_cidrs.iter().any(|cidr| cidr.addr().is_ipv6()) {
+        filters_ipv6?;
+        keep_router_advertisements()?;
+        set("ipv6/conf/all/forwarding", "1")?;
+    } else if let Err(error) = filters_ipv6 {
+        tracing::warn!("NetworkPolicy will not cover IPv6 link-local traffic: {error:#}");
+    }
+    Ok(())
+}
+
+/// With forwarding on, `accept_ra=1` ignores router advertisements and the host would lose its default route.
+fn keep_router_advertisements() -> Result<()> {
+    for entry in
+        std::fs::read_dir(Path::new(ROOT).join("ipv6/conf")).context("IPv6 is disabled on this host")?
+    {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        let is_uplink =
+            !["all", "default", BRIDGE, VXLAN].contains(&name.as_str()) && !name.starts_with("veth");
+        let key = |setting| format!("ipv6/conf/{name}/{setting}");
+        if is_uplink && is(&key("accept_ra"), "1") && is(&key("forwarding"), "0") {
+            set(&key("accept_ra"), "2")?;
+        }
+    }
+    Ok(())
+}
+
+fn is(key: &str, value: &str) -> bool {
+    std::fs::read_to_string(Path::new(ROOT).join(key)).is_ok_and(|present| present.trim() == value)
+}
+
+fn set(key: &str, value: &str) -> Result<()> {
+    // In a container, a sysctl may be read-only and already correct.
+    if is(key, value) {
+        return Ok(());
+    }
+    std::fs::write(Path::new(ROOT).join(key), value).with_context(|| format!("cannot set {ROOT}/{key}"))
+}

@@ -1,0 +1,43 @@
+//! An nftables table that is rewritten when its desired content changes or another program has removed it.
+
+use keelson_hostnet::Error;
+use keelson_hostnet::nft::{self, Family, Sentinel};
+
+pub struct Table {
+    sentinel: Sentinel,
+    written: String,
+}
+
+impl Table {
+    /// `chain` must always contain a rule.
+    pub fn new(family: Family, name: &'static str, chain: &'static str) -> Self {
+        Self {
+            sentinel: Sentinel::new(family, name, chain),
+            written: String::new(),
+        }
+    }
+
+    /// Applies `transaction` unless it is already in effect.
+    pub async fn ensure(&mut self, transaction: &str) -> Result<(), Error> {
+        if self.written == transaction {
+            if self.sentinel.is_intact() {
+                return Ok(());
+            }
+            tracing::warn!("the nftables rules are missing or were replaced; restoring them");
+        }
+        nft::apply(transaction).await?;
+        transaction.clone_into(&mut self.written);
+        self.sentinel.record().map(drop)
+    }
+
+    /// Accepts whatever is in the kernel, and returns whether there are rules.
+    pub fn adopt(&mut self) -> Result<bool, Error> {
+        self.written.clear();
+        self.sentinel.record()
+    }
+
+    /// Whether the rules last written or adopted are still in the kernel.
+    pub fn is_intact(&self) -> bool {
+        self.sentinel.is_intact()
+    }
+}
