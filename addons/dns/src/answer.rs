@@ -1,4 +1,4 @@
-//! The answer to one question. Pure: a zone and a question in, records or "ask someone else" out.
+//! Resolves one question against the zone, giving records or the decision to forward. Pure.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

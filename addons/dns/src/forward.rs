@@ -1,27 +1,56 @@
-//! Asks the node's own resolvers about names outside the cluster. Queries go on as they came, under a fresh id.
+//! Resolves names outside the cluster: from the cache, the configured hosts, or an upstream resolver.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::io::{Error, ErrorKind, Result};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
-use std::time::SystemTime;
+use std::sync::Arc;
+use std::time::{Instant, SystemTime};
 
+use hickory_proto::op::{Message, Query, ResponseCode};
+use hickory_proto::rr::{RData, Record};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use crate::limits::{FORWARDED_MAX, RESOLVER_TIMEOUT, RESOLVERS_MAX};
+use crate::cache::Cache;
+use crate::config::Config;
+use crate::limits::{FORWARDED_MAX, RESOLVER_PENALTY, RESOLVER_TIMEOUT, RESOLVERS_MAX, TTL};
 
-/// The node's resolvers, read anew when their file changes.
+/// A configuration with what was learned under it. Queries in flight keep the old one, so they cannot fill the new cache.
+#[derive(Default)]
+struct Generation {
+    config: Config,
+    cache: Mutex<Cache>,
+    /// When each unresponsive resolver last failed or was probed.
+    failed: Mutex<HashMap<SocketAddr, Instant>>,
+}
+
+impl Generation {
+    /// Moves failed resolvers to the end. Once per `RESOLVER_PENALTY`, one query probes each in its usual position.
+    fn order(&self, resolvers: &mut [SocketAddr], now: Instant) {
+        let mut failed = self.failed.lock();
+        resolvers.sort_by_cached_key(|resolver| match failed.get_mut(resolver) {
+            Some(since) if now.duration_since(*since) >= RESOLVER_PENALTY => {
+                *since = now;
+                false
+            }
+            found => found.is_some(),
+        });
+    }
+}
+
+/// Resolves external names.
 pub struct Forwarder {
     path: PathBuf,
-    /// Our own addresses, which would ask themselves.
+    /// Our own addresses; forwarding to them would loop.
     own: HashSet<IpAddr>,
-    /// Guards what was read; held for a look at the file's age or a read of it.
+    /// The modification time and nameservers of `path`.
     read: Mutex<(Option<SystemTime>, Vec<SocketAddr>)>,
-    places: Semaphore,
+    permits: Semaphore,
+    generation: Mutex<Arc<Generation>>,
 }
 
 impl Forwarder {
@@ -31,7 +60,8 @@ impl Forwarder {
             path,
             own,
             read: Mutex::default(),
-            places: Semaphore::new(FORWARDED_MAX),
+            generation: Mutex::default(),
+            permits: Semaphore::new(FORWARDED_MAX),
         }
     }
 
@@ -45,30 +75,73 @@ impl Forwarder {
         read.1.clone()
     }
 
-    /// The answer of the first resolver that gives one. `query` is a whole message; so is the answer, with its id.
+    /// Replaces the configuration and empties the cache.
+    pub fn configure(&self, config: Config) {
+        *self.generation.lock() = Arc::new(Generation {
+            config,
+            ..Generation::default()
+        });
+    }
+
+    /// Resolves an encoded query and returns the encoded response.
     pub async fn ask(&self, query: &[u8], by_tcp: bool) -> Result<Vec<u8>> {
-        let Ok(_place) = self.places.try_acquire() else {
+        let generation = self.generation.lock().clone();
+        if let Some(response) = generation.cache.lock().get(query, Instant::now()) {
+            return Ok(response);
+        }
+        let request = Message::from_vec(query).map_err(Error::other)?;
+        let question = request.queries.first().ok_or(ErrorKind::InvalidInput)?;
+        if let Some(records) = generation.config.host(question.name()) {
+            return respond(&request, question, records);
+        }
+        let Ok(_permit) = self.permits.try_acquire() else {
             return Err(Error::new(
                 ErrorKind::QuotaExceeded,
                 "too many queries are being forwarded",
             ));
         };
-        let mut last = Error::new(ErrorKind::NotFound, "the node has no resolvers");
-        for resolver in self.resolvers() {
-            let asked = async {
-                if by_tcp {
-                    ask_tcp(resolver, query).await
-                } else {
-                    ask_udp(resolver, query).await
+        let configured = generation.config.resolvers(question.name());
+        let mut resolvers = configured.map_or_else(|| self.resolvers(), <[_]>::to_vec);
+        resolvers.retain(|resolver| resolver.port() != 53 || !self.own.contains(&resolver.ip()));
+        generation.order(&mut resolvers, Instant::now());
+        let mut last = Error::new(ErrorKind::NotFound, "no upstream resolver is configured");
+        for resolver in resolvers {
+            match exchange(resolver, query, by_tcp).await {
+                Ok(response) => {
+                    generation.failed.lock().remove(&resolver);
+                    generation.cache.lock().insert(query, &response, Instant::now());
+                    return Ok(response);
                 }
-            };
-            match timeout(RESOLVER_TIMEOUT, asked).await {
-                Ok(Ok(answer)) => return Ok(answer),
-                Ok(Err(error)) => last = error,
-                Err(_) => last = Error::new(ErrorKind::TimedOut, format!("{resolver} did not answer")),
+                Err(error) => last = error,
+            }
+            if generation
+                .failed
+                .lock()
+                .insert(resolver, Instant::now())
+                .is_none()
+            {
+                tracing::warn!(%resolver, error = %last, "upstream resolver failed");
             }
         }
         Err(last)
+    }
+}
+
+/// Responds with those of `records` that have the requested type.
+fn respond(request: &Message, question: &Query, records: &[RData]) -> Result<Vec<u8>> {
+    let mut response = crate::reply::to(request, ResponseCode::NoError);
+    let matching = records
+        .iter()
+        .filter(|data| data.record_type() == question.query_type());
+    response.add_answers(matching.map(|data| Record::from_rdata(question.name().clone(), TTL, data.clone())));
+    response.to_vec().map_err(Error::other)
+}
+
+async fn exchange(resolver: SocketAddr, query: &[u8], by_tcp: bool) -> Result<Vec<u8>> {
+    if by_tcp {
+        timeout(RESOLVER_TIMEOUT, ask_tcp(resolver, query)).await?
+    } else {
+        timeout(RESOLVER_TIMEOUT, ask_udp(resolver, query)).await?
     }
 }
 
@@ -116,7 +189,7 @@ async fn ask_tcp(resolver: SocketAddr, query: &[u8]) -> Result<Vec<u8>> {
     if answer.len() < 12 || answer[..2] != query[..2] {
         return Err(Error::new(
             ErrorKind::InvalidData,
-            "the answer is to another query",
+            "the response ID does not match the query",
         ));
     }
     Ok(answer)
@@ -135,6 +208,93 @@ fn fresh_id() -> [u8; 2] {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// A resolver on loopback that counts its queries, and responds with `answer` if there is one.
+    async fn resolver(answer: Option<[u8; 4]>) -> (SocketAddr, Arc<Mutex<usize>>) {
+        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let queries = Arc::new(Mutex::new(0));
+        let handle = (socket.local_addr().unwrap(), queries.clone());
+        tokio::spawn(async move {
+            let mut buffer = [0; 512];
+            while let Ok((length, client)) = socket.recv_from(&mut buffer).await {
+                *queries.lock() += 1;
+                let Some(ip) = answer else { continue };
+                let request = Message::from_vec(&buffer[..length]).unwrap();
+                let response = respond(&request, &request.queries[0], &[IpAddr::from(ip).into()]);
+                socket.send_to(&response.unwrap(), client).await.unwrap();
+            }
+        });
+        handle
+    }
+
+    fn configured(data: &[(&str, &str)]) -> Forwarder {
+        let forwarder = Forwarder::new("/nonexistent".into(), HashSet::new());
+        let data = data.iter().map(|(key, text)| (key.to_string(), text.to_string()));
+        forwarder.configure(Config::parse(&data.collect()).unwrap());
+        forwarder
+    }
+
+    async fn look_up(forwarder: &Forwarder, name: &str, kind: &str) -> String {
+        let mut query = Message::query();
+        query.add_query(Query::query(
+            hickory_proto::rr::Name::from_ascii(name).unwrap(),
+            kind.parse().unwrap(),
+        ));
+        let response = forwarder.ask(&query.to_vec().unwrap(), false).await.unwrap();
+        Message::from_vec(&response)
+            .unwrap()
+            .answers
+            .iter()
+            .map(|record| record.data.to_string())
+            .collect()
+    }
+
+    #[tokio::test]
+    async fn hosts_come_first_and_then_the_longest_stub_domain() {
+        let ((one, _), (two, _)) = (
+            resolver(Some([192, 0, 2, 1])).await,
+            resolver(Some([192, 0, 2, 2])).await,
+        );
+        let forwarder = configured(&[
+            ("upstreamNameservers", &format!("['{one}']")),
+            (
+                "stubDomains",
+                &format!(r#"{{"corp.test": ["{two}"], "lab.corp.test.": ["{one}"]}}"#),
+            ),
+            (
+                "hosts",
+                "\u{feff}# hosts\r\n192.0.2.9\tdb.corp.test # primary\r\n",
+            ),
+        ]);
+        for (name, kind, expected) in [
+            ("notcorp.test.", "A", "192.0.2.1"),
+            ("a.CORP.test.", "A", "192.0.2.2"),
+            ("a.lab.corp.test.", "A", "192.0.2.1"),
+            ("DB.corp.test.", "A", "192.0.2.9"),
+            ("db.corp.test.", "AAAA", ""),
+            ("9.2.0.192.in-addr.arpa.", "PTR", "db.corp.test."),
+        ] {
+            assert_eq!(look_up(&forwarder, name, kind).await, expected, "{name}");
+        }
+    }
+
+    #[tokio::test]
+    async fn caches_responses_and_avoids_a_dead_resolver_until_its_next_probe() {
+        let ((dead, lost), (live, answered)) = (resolver(None).await, resolver(Some([192, 0, 2, 1])).await);
+        let forwarder = configured(&[("upstreamNameservers", &format!("['{dead}', '{live}']"))]);
+        for name in ["a.test.", "b.test.", "a.test."] {
+            assert_eq!(look_up(&forwarder, name, "A").await, "192.0.2.1");
+        }
+        assert_eq!((*lost.lock(), *answered.lock()), (1, 2));
+        for expected in [[dead, live], [live, dead]] {
+            let mut resolvers = [dead, live];
+            forwarder
+                .generation
+                .lock()
+                .order(&mut resolvers, Instant::now() + RESOLVER_PENALTY);
+            assert_eq!(resolvers, expected);
+        }
+    }
 
     #[test]
     fn resolv_conf_is_read_without_ourselves() {

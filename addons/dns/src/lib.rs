@@ -4,10 +4,14 @@
 //! cluster where to ask. Schema: Kubernetes DNS-Based Service Discovery 1.1.0.
 
 pub mod answer;
+mod cache;
+pub mod config;
+mod config_watch;
 pub mod flags;
 pub mod forward;
 pub mod limits;
 pub mod publish;
+mod reply;
 pub mod run;
 pub mod server;
 pub mod zone;

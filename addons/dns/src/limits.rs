@@ -20,3 +20,9 @@ pub const TTL: u32 = 30;
 pub const ALIASES_MAX: usize = 8;
 /// How often a failed write of our Service or EndpointSlice is tried again.
 pub const PUBLISH_RETRY: Duration = Duration::from_secs(5);
+/// How long a resolver that failed is tried last.
+pub const RESOLVER_PENALTY: Duration = Duration::from_secs(30);
+/// Forwarded responses in the cache, each of at most `UDP_MAX` bytes.
+pub const CACHE_ENTRIES_MAX: usize = 4096;
+/// Longer queries are not cached.
+pub const CACHED_QUERY_BYTES_MAX: usize = 512;

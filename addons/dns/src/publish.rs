@@ -1,8 +1,7 @@
-//! Tells the cluster where DNS is: the `kube-dns` Service, and this node's EndpointSlice of it.
+//! Publishes the `kube-dns` Service and this node's EndpointSlice.
 //!
-//! The Service has no selector, since DNS runs as a process of the node and not as a pod. Every node keeps one slice
-//! with its own address, hinted to itself: pods ask their own node's process while it is there and any other when it
-//! is not. The slice is owned by the Node, so it goes with it.
+//! The Service has no selector, because DNS is a node process. Each slice has a hint for its own node, so pods use
+//! the local server while it is published and any other otherwise. The Node owns the slice.
 
 use std::net::IpAddr;
 
@@ -98,7 +97,7 @@ impl Publication {
     pub async fn publish(&self, client: &Client) -> anyhow::Result<()> {
         let services: Api<Service> = Api::namespaced(client.clone(), NAMESPACE);
         if services.get_opt(SERVICE).await?.is_none() {
-            ignore_present(services.create(&PostParams::default(), &self.service()?).await)?;
+            check_service_creation(services.create(&PostParams::default(), &self.service()?).await)?;
         }
         let nodes: Api<Node> = Api::all(client.clone());
         let uid = nodes.get_opt(&self.node).await?.and_then(|n| n.metadata.uid);
@@ -134,9 +133,13 @@ impl Publication {
     }
 }
 
-/// Another node was faster.
-fn ignore_present<T>(created: Result<T, kube::Error>) -> Result<(), kube::Error> {
+/// Another node may create the Service first. Without permission to create it, the slice is still published.
+fn check_service_creation<T>(created: Result<T, kube::Error>) -> Result<(), kube::Error> {
     match created {
+        Err(kube::Error::Api(status)) if status.code == 403 => {
+            tracing::warn!("Service {NAMESPACE}/{SERVICE} is missing and this identity may not create it");
+            Ok(())
+        }
         Err(kube::Error::Api(status))
             if status.code == 409 || status.message.contains("already allocated") =>
         {

@@ -1,4 +1,4 @@
-//! Puts the process together: watches into the zone, sockets, publication.
+//! Starts the watches and listeners, and publishes this node's endpoint.
 
 use std::collections::HashSet;
 use std::net::SocketAddr;
@@ -34,8 +34,8 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
     let node = match flags.node_name.clone() {
         Some(name) => name,
         None => {
-            let host = std::fs::read_to_string("/proc/sys/kernel/hostname")
-                .context("cannot read the host's name")?;
+            let host =
+                std::fs::read_to_string("/proc/sys/kernel/hostname").context("cannot read the hostname")?;
             host.trim().to_lowercase()
         }
     };
@@ -57,6 +57,7 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
         .collect();
     let forwarder = Forwarder::new(flags.resolv_conf.clone(), own);
     let mut clients = flags.allow_from.clone();
+    clients.extend(&flags.cluster_cidr);
     clients.push(flags.node_ip.into());
     let server = Server::new(watched.zone.clone(), domain, forwarder, clients, &registry);
     let server = Arc::new(server);
@@ -68,9 +69,13 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
     }
     serve_health(&flags, &watched, registry, &shutdown).await?;
 
-    // An answer from an empty zone would be wrong, and kept by clients.
+    // Clients would cache the wrong answers of an empty zone.
+    let loaded = async {
+        watched.wait().await;
+        crate::config_watch::start(&client, server.clone()).await;
+    };
     tokio::select! {
-        () = watched.wait() => {}
+        () = loaded => {}
         () = shutdown.wait() => return Ok(()),
     }
     let now = seconds_since_epoch();
@@ -120,7 +125,7 @@ async fn serve_health(
             if ready.load(Ordering::Relaxed) {
                 Ok(())
             } else {
-                Err("the first lists are not complete".to_owned())
+                Err("the initial sync is not complete".to_owned())
             }
         });
     tokio::spawn(health::serve(listener, checks, registry, shutdown.clone()));
@@ -138,7 +143,7 @@ async fn keep_published(
         let failed = match publication.publish(client).await {
             Ok(()) => false,
             Err(error) => {
-                tracing::warn!("cannot publish this node's DNS; trying again: {error:#}");
+                tracing::warn!("cannot publish this node's DNS endpoint; retrying: {error:#}");
                 true
             }
         };
@@ -151,7 +156,7 @@ async fn keep_published(
     if let Err(error) = publication.withdraw(client).await {
         tracing::warn!(
             error = keelson_base::error::chain(&error),
-            "this node's EndpointSlice stays behind"
+            "cannot delete this node's EndpointSlice"
         );
     }
 }

@@ -1,11 +1,13 @@
-//! UDP and TCP: questions in, answers out.
+//! The UDP and TCP listeners, and query handling.
+//!
+//! Messages are hickory-proto's. hickory-server is not used because its listener cannot limit TCP connections.
 
 use std::io::Result;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
+use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{DNSClass, Name, Record, RecordType};
 use ipnet::IpNet;
 use keelson_base::Shutdown;
@@ -22,6 +24,7 @@ use tokio::time::timeout;
 use crate::answer::{Answer, Resolver};
 use crate::forward::Forwarder;
 use crate::limits::{CONNECTIONS_MAX, IDLE, UDP_MAX};
+use crate::reply;
 use crate::zone::Zone;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -80,7 +83,7 @@ impl Server {
             request.max_payload().min(UDP_MAX).into()
         };
         let response = match self.question(&request, client) {
-            Err(code) => self.reply(&request, code),
+            Err(code) => reply::to(&request, code),
             Ok(question) => match self.answer(question) {
                 Answer::Records {
                     code,
@@ -88,7 +91,7 @@ impl Server {
                     authorities,
                     additionals,
                 } => {
-                    let mut response = self.reply(&request, code);
+                    let mut response = reply::to(&request, code);
                     response.metadata.authoritative = true;
                     response.insert_answers(rotated(answers, id));
                     response.insert_authorities(authorities);
@@ -106,7 +109,7 @@ impl Server {
                 Answer::ForwardAlias { answers, target } => {
                     match self.follow(answers, target, question.query_type(), by_tcp).await {
                         Ok(answers) => {
-                            let mut response = self.reply(&request, ResponseCode::NoError);
+                            let mut response = reply::to(&request, ResponseCode::NoError);
                             response.insert_answers(answers);
                             response
                         }
@@ -171,21 +174,7 @@ impl Server {
 
     fn failed(&self, request: &Message, error: &std::io::Error) -> Message {
         tracing::debug!(%error, "cannot forward a query");
-        self.reply(request, ResponseCode::ServFail)
-    }
-
-    fn reply(&self, request: &Message, code: ResponseCode) -> Message {
-        let mut reply = Message::response(request.metadata.id, request.metadata.op_code);
-        reply.metadata.response_code = code;
-        reply.metadata.recursion_desired = request.metadata.recursion_desired;
-        reply.metadata.recursion_available = true;
-        reply.add_queries(request.queries.iter().cloned());
-        if request.edns.is_some() {
-            let mut edns = Edns::new();
-            edns.set_max_payload(UDP_MAX);
-            reply.set_edns(edns);
-        }
-        reply
+        reply::to(request, ResponseCode::ServFail)
     }
 
     fn encode(&self, message: Message, limit: usize, by_tcp: bool) -> Option<Vec<u8>> {
@@ -256,7 +245,7 @@ pub async fn tcp(server: Arc<Server>, listener: TcpListener, shutdown: Shutdown)
         tokio::spawn(async move {
             let _place = place;
             if let Err(error) = connection(&server, stream, client.ip()).await {
-                tracing::trace!(%error, "a TCP client left");
+                tracing::trace!(%error, "TCP connection closed");
             }
         });
     }
@@ -271,14 +260,14 @@ async fn connection(server: &Server, mut stream: TcpStream, client: IpAddr) -> R
             return Ok(());
         };
         let length = u16::try_from(answer.len()).map_err(std::io::Error::other)?;
-        stream
-            .write_all(&[&length.to_be_bytes()[..], &answer].concat())
-            .await?;
+        let framed = [&length.to_be_bytes()[..], &answer].concat();
+        timeout(IDLE, stream.write_all(&framed)).await??;
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use hickory_proto::op::Edns;
     use serde_json::json;
 
     use super::*;

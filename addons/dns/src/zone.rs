@@ -1,4 +1,4 @@
-//! What is known of the cluster: services, their endpoints, namespaces. Compact values made from API objects.
+//! A compact index of Services, endpoints and Namespaces.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::IpAddr;
