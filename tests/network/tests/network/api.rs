@@ -1,0 +1,90 @@
+//! A minimal API server: list and watch over HTTP/1.1, with the name as the only selector.
+
+use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader, Write};
+use std::net::{TcpListener, TcpStream};
+use std::sync::Arc;
+
+use parking_lot::{Condvar, Mutex};
+use serde_json::{Value, json};
+
+#[derive(Default)]
+pub struct Api {
+    /// Resource and watch event. The resource version is the position plus one.
+    events: Mutex<Vec<(&'static str, Value)>>,
+    appended: Condvar,
+    /// A resource and the status code with which requests for it fail.
+    pub failing: Mutex<Option<(&'static str, u16)>>,
+}
+
+impl Api {
+    pub fn apply(&self, resource: &'static str, object: Value) {
+        self.append(resource, "MODIFIED", object);
+    }
+
+    pub fn delete(&self, resource: &'static str, object: Value) {
+        self.append(resource, "DELETED", object);
+    }
+
+    fn append(&self, resource: &'static str, kind: &str, mut object: Value) {
+        let mut events = self.events.lock();
+        object["metadata"]["resourceVersion"] = (events.len() + 1).to_string().into();
+        events.push((resource, json!({"type": kind, "object": object})));
+        self.appended.notify_all();
+    }
+
+    pub fn serve(self: Arc<Self>, listener: TcpListener) {
+        std::thread::spawn(move || {
+            for stream in listener.incoming().flatten() {
+                let api = self.clone();
+                std::thread::spawn(move || api.respond(&stream));
+            }
+        });
+    }
+
+    fn respond(&self, mut stream: &TcpStream) -> Option<()> {
+        let lines = BufReader::new(stream).lines().map_while(Result::ok);
+        let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+        let (path, query) = head.first()?.split(' ').nth(1)?.split_once('?')?;
+        let resource = path.rsplit('/').next()?;
+        let parameter = |prefix| query.split('&').find_map(|pair| pair.strip_prefix(prefix));
+        let name = parameter("fieldSelector=metadata.name%3D");
+        let wanted = |(of, event): &&(&str, Value)| {
+            *of == resource && name.is_none_or(|name| event["object"]["metadata"]["name"] == name)
+        };
+        let code = self
+            .failing
+            .lock()
+            .filter(|(of, _)| *of == resource)
+            .map_or(200, |(_, code)| code);
+        write!(stream, "HTTP/1.1 {code} \r\nconnection: close\r\n\r\n").ok()?;
+        let mut send = |body: &Value| stream.write_all(format!("{body}\n").as_bytes()).ok();
+        if code != 200 {
+            return send(&json!({"status": "Failure", "code": code}));
+        }
+        let mut events = self.events.lock();
+        if parameter("watch=").is_none() {
+            let key = |meta: &Value| format!("{}/{}", meta["namespace"], meta["name"]);
+            let latest: BTreeMap<_, _> = events
+                .iter()
+                .filter(wanted)
+                .map(|(_, event)| (key(&event["object"]["metadata"]), event))
+                .collect();
+            let items: Vec<_> = latest
+                .values()
+                .filter(|event| event["type"] != "DELETED")
+                .map(|event| &event["object"])
+                .collect();
+            return send(&json!({"metadata": {"resourceVersion": events.len().to_string()}, "items": items}));
+        }
+        let mut sent: usize = parameter("resourceVersion=")?.parse().ok()?;
+        loop {
+            events[sent..]
+                .iter()
+                .filter(wanted)
+                .try_for_each(|(_, event)| send(event))?;
+            sent = events.len();
+            self.appended.wait(&mut events);
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Anonymous network namespaces, which disappear with the test process, and TCP and UDP probes from them.
+
+use std::fs::File;
+use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
+use std::os::fd::AsRawFd;
+use std::process::Command;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use nix::sched::{CloneFlags, setns, unshare};
+use socket2::{Domain, Socket, Type};
+
+/// How long a probe waits. The kernel completes a TCP handshake over veth without scheduling any process.
+const PROBE_WAIT: Duration = Duration::from_millis(40);
+/// Numbers the UDP source ports, so that a probe does not inherit an earlier conntrack entry.
+static PROBES: AtomicU32 = AtomicU32::new(0);
+
+pub struct Netns(File);
+
+impl Netns {
+    pub fn new() -> Self {
+        let create = || {
+            unshare(CloneFlags::CLONE_NEWNET).expect("this test needs root");
+            std::fs::write("/proc/sys/net/ipv6/conf/default/accept_dad", "0").unwrap();
+            File::open("/proc/thread-self/ns/net").unwrap()
+        };
+        let netns = Self(std::thread::spawn(create).join().unwrap());
+        netns.sh("ip link set lo up");
+        netns
+    }
+
+    pub fn path(&self) -> String {
+        format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd())
+    }
+
+    /// Sockets, threads and processes created by `work` belong to this namespace.
+    pub fn enter<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
+        let inside = || {
+            setns(&self.0, CloneFlags::CLONE_NEWNET).unwrap();
+            work()
+        };
+        std::thread::scope(|scope| scope.spawn(inside).join().unwrap())
+    }
+
+    pub fn sh(&self, script: &str) -> String {
+        let output = self.enter(|| Command::new("sh").args(["-ec", script]).output().unwrap());
+        assert!(output.status.success(), "{script}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// Accepts TCP connections, and answers UDP with the port's number.
+    pub fn listen(&self, ip: IpAddr, port: u16) {
+        let (tcp, udp) = self.enter(|| {
+            (
+                TcpListener::bind((ip, port)).unwrap(),
+                UdpSocket::bind((ip, port)).unwrap(),
+            )
+        });
+        std::thread::spawn(move || tcp.incoming().for_each(drop));
+        std::thread::spawn(move || {
+            while let Ok((_, client)) = udp.recv_from(&mut [0]) {
+                _ = udp.send_to(&port.to_be_bytes(), client);
+            }
+        });
+    }
+
+    /// A non-blocking UDP socket with a fresh source port.
+    pub fn udp(&self, to: SocketAddr) -> UdpSocket {
+        self.enter(|| connect(to, "UDP")).into()
+    }
+
+    /// Probes all targets at once and returns which responded.
+    pub fn probe(&self, targets: &[(SocketAddr, &str)]) -> Vec<bool> {
+        let sockets: Vec<_> = self.enter(|| {
+            targets
+                .iter()
+                .map(|(to, protocol)| connect(*to, protocol))
+                .collect()
+        });
+        std::thread::sleep(PROBE_WAIT);
+        let responded = |socket: Socket| match socket.r#type().unwrap() {
+            Type::STREAM => socket.peer_addr().is_ok(),
+            _ => UdpSocket::from(socket).recv(&mut [0; 2]).is_ok(),
+        };
+        sockets.into_iter().map(responded).collect()
+    }
+
+    /// Whether a TCP connection succeeds, for each address.
+    pub fn reaches(&self, ips: &[IpAddr], port: u16) -> Vec<bool> {
+        self.probe(
+            &ips.iter()
+                .map(|ip| ((*ip, port).into(), "TCP"))
+                .collect::<Vec<_>>(),
+        )
+    }
+}
+
+fn connect(to: SocketAddr, protocol: &str) -> Socket {
+    let kind = if protocol == "TCP" {
+        Type::STREAM
+    } else {
+        Type::DGRAM
+    };
+    let socket = Socket::new(Domain::for_address(to), kind.nonblocking(), None).unwrap();
+    if kind == Type::STREAM {
+        _ = socket.connect(&to.into());
+        return socket;
+    }
+    let mut local = socket.local_addr().unwrap().as_socket().unwrap();
+    local.set_port(11_000 + (PROBES.fetch_add(1, Ordering::Relaxed) % 50_021) as u16);
+    socket.bind(&local.into()).unwrap();
+    _ = socket.connect(&to.into()).and_then(|()| socket.send(b"?"));
+    socket
+}
