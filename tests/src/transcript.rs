@@ -21,7 +21,7 @@ use anyhow::{Context, bail};
 
 /// How long a `$~` step may take to match.
 pub const EVENTUALLY: Duration = Duration::from_secs(90);
-/// Pause between two tries of a `$~` step.
+/// Initial pause between attempts of a `$~` step. It grows, so that waiting scenarios leave CPU to the cluster.
 const TRY_AGAIN: Duration = Duration::from_millis(200);
 
 /// How a command's outcome is judged.
@@ -99,6 +99,23 @@ pub fn parse(text: &str) -> anyhow::Result<Vec<Step>> {
     Ok(steps)
 }
 
+/// Resolves lines that start with `@ours:COMPONENT ` or `@upstream:COMPONENT `, for differences between Kubernetes versions.
+/// `upstream` lists the components that are upstream's. Lines that do not apply become comments.
+pub fn for_cluster(text: &str, upstream: &str) -> String {
+    fn resolve<'a>(line: &'a str, upstream: &str) -> Option<&'a str> {
+        let (condition, rest) = line.split_once(' ')?;
+        let applies = match condition.split_once(':')? {
+            ("@ours", component) => !upstream.contains(component),
+            ("@upstream", component) => upstream.contains(component),
+            _ => return None,
+        };
+        Some(if applies { rest } else { "#" })
+    }
+    text.lines()
+        .flat_map(|line| [resolve(line, upstream).unwrap_or(line), "\n"])
+        .collect()
+}
+
 /// The end mark of a here-document: `cat <<END`.
 fn here_mark(command: &str) -> Option<&str> {
     let (_, rest) = command.split_once("<<")?;
@@ -167,7 +184,7 @@ fn run_step(step: &Step, dir: &Path, env: &[(String, String)]) -> anyhow::Result
                 step.expected.join("\n")
             );
         }
-        std::thread::sleep(TRY_AGAIN);
+        std::thread::sleep(TRY_AGAIN + began.elapsed() / 10);
     }
 }
 
@@ -218,6 +235,13 @@ mod tests {
         assert_eq!(steps[0].expected, ["x"]);
         assert_eq!((steps[1].mode, steps[2].mode), (Mode::Fails, Mode::Eventually));
         assert_eq!(steps[2].command, "a \\\n  b");
+    }
+
+    #[test]
+    fn selects_lines_by_component() {
+        let text = "a: b\n@ours:kubelet new\n@upstream:kubelet old\n";
+        assert_eq!(for_cluster(text, "etcd"), "a: b\nnew\n#\n");
+        assert_eq!(for_cluster(text, "etcd kubelet"), "a: b\n#\nold\n");
     }
 
     #[test]

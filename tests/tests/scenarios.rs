@@ -2,6 +2,9 @@
 //!
 //! Needs a cluster: `KEELSON_DIR` is the directory of one that `deploy/up.sh` started (`tests/run.sh` does). Without
 //! it every test fails: none is skipped in silence.
+//!
+//! `KEELSON_UPSTREAM` lists the cluster's components that are upstream's. A transcript that tests something only Keelson has
+//! says so in a line `# Not with upstream's COMPONENT, COMPONENT: reason`, and is then reported as skipped.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,6 +16,7 @@ use libtest_mimic::{Arguments, Failed, Trial};
 fn main() {
     let arguments = Arguments::from_args();
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let upstream = std::env::var("KEELSON_UPSTREAM").unwrap_or_default();
     let mut trials = Vec::new();
     for suite in ["scenarios", "faults"] {
         let mut files: Vec<PathBuf> = std::fs::read_dir(root.join(suite))
@@ -28,22 +32,29 @@ fn main() {
                 .to_string_lossy()
                 .into_owned();
             let title = format!("{suite}::{name}");
-            trials.push(Trial::test(title, move || {
-                scenario(&name, &file).map_err(|error| Failed::from(format!("{error:#}")))
-            }));
+            let text = std::fs::read_to_string(&file).expect("a readable transcript");
+            let text = transcript::for_cluster(&text, &upstream);
+            let skipped = excluded_components(&text).any(|component| upstream.contains(component));
+            let run = move || scenario(&name, &text).map_err(|error| Failed::from(format!("{error:#}")));
+            trials.push(Trial::test(title, run).with_ignored_flag(skipped));
         }
     }
     libtest_mimic::run(&arguments, trials).exit();
 }
 
-fn scenario(name: &str, file: &Path) -> anyhow::Result<()> {
+fn excluded_components(text: &str) -> impl Iterator<Item = &str> {
+    text.lines()
+        .filter_map(|line| line.strip_prefix("# Not with upstream's ")?.split_once(':'))
+        .flat_map(|(components, _reason)| components.split(", "))
+}
+
+fn scenario(name: &str, text: &str) -> anyhow::Result<()> {
     let Ok(dir) = std::env::var("KEELSON_DIR") else {
         bail!("KEELSON_DIR names no cluster: run tests/run.sh, or deploy/up.sh and set it to that directory");
     };
-    let text = std::fs::read_to_string(file).with_context(|| format!("read {}", file.display()))?;
-    let steps = transcript::parse(&text).with_context(|| format!("parse {}", file.display()))?;
-    let work = std::env::temp_dir().join(format!("keelson-scenario-{name}-{}", std::process::id()));
-    std::fs::create_dir_all(&work).context("make a directory for the scenario")?;
+    let steps = transcript::parse(text)?;
+    let scratch = tempfile::tempdir().context("create a directory for the scenario")?;
+    let work = scratch.path();
     let namespace = format!("scn-{name}");
     let kubeconfig = work.join("kubeconfig");
     std::fs::copy(Path::new(&dir).join("admin.conf"), &kubeconfig)
@@ -56,6 +67,7 @@ fn scenario(name: &str, file: &Path) -> anyhow::Result<()> {
         ("CLIENTS", built("clients")),
         ("CLIENT_KUBE_RS", env!("CARGO_BIN_EXE_client-kube-rs").to_owned()),
         ("CSI_DRIVER", env!("CARGO_BIN_EXE_csi-driver").to_owned()),
+        ("CHURN", env!("CARGO_BIN_EXE_churn").to_owned()),
         ("HOME", work.display().to_string()),
         ("LC_ALL", "C".to_owned()),
     ]
@@ -66,9 +78,14 @@ fn scenario(name: &str, file: &Path) -> anyhow::Result<()> {
         &env,
         &["config", "set-context", "--current", "--namespace", &namespace],
     )?;
-    let outcome = transcript::run(&steps, &work, &env);
+    // Pods are refused until a controller has created the service account.
+    kubectl(
+        &env,
+        &["wait", "--for=create", "serviceaccount/default", "--timeout=90s"],
+    )?;
+    let outcome = transcript::run(&steps, work, &env);
     kubectl(&env, &["delete", "namespace", &namespace, "--wait=false"])?;
-    std::fs::remove_dir_all(&work).context("remove the scenario's directory")?;
+    scratch.close().context("remove the scenario's directory")?;
     outcome
 }
 
