@@ -32,6 +32,8 @@ const PURE: &[&str] = &[
     "keelson-auth",
     "keelson-admission",
     "keelson-cel",
+    "keelson-rules",
+    "keelson-identity",
     "keelson-store-raft",
     "keelson-store-mvcc",
 ];
@@ -54,8 +56,14 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-/// Every Rust source file, as path below the root and text.
 fn sources() -> Vec<(String, String)> {
+    let found = files(".rs");
+    assert!(found.len() > 50, "the walk found only {} files", found.len());
+    found
+}
+
+/// The path and text of every file whose name ends in `suffix`.
+fn files(suffix: &str) -> Vec<(String, String)> {
     let mut found = Vec::new();
     let mut stack = vec![root()];
     while let Some(dir) = stack.pop() {
@@ -66,14 +74,13 @@ fn sources() -> Vec<(String, String)> {
                 if !name.starts_with('.') && name != "target" && name != "node_modules" {
                     stack.push(path);
                 }
-            } else if name.ends_with(".rs") {
+            } else if name.ends_with(suffix) {
                 let short = path.strip_prefix(root()).unwrap().display().to_string();
                 found.push((short, std::fs::read_to_string(&path).unwrap()));
             }
         }
     }
     found.sort();
-    assert!(found.len() > 50, "the walk found only {} files", found.len());
     found
 }
 
@@ -225,6 +232,58 @@ fn programs_do_not_depend_on_each_other() {
             .collect();
         assert!(others.is_empty(), "{program} depends on {others:?}");
     }
+}
+
+#[test]
+fn only_the_api_server_depends_on_its_crates() {
+    let crates_in = |directory: &str| -> Vec<String> {
+        let manifests = std::fs::read_dir(root().join(directory))
+            .unwrap()
+            .filter_map(|entry| std::fs::read_to_string(entry.unwrap().path().join("Cargo.toml")).ok());
+        manifests
+            .map(|text| {
+                text.split("name = \"")
+                    .nth(1)
+                    .unwrap()
+                    .split('"')
+                    .next()
+                    .unwrap()
+                    .to_owned()
+            })
+            .collect()
+    };
+    let (edges, private, libraries) = (dependencies(), crates_in("apiserver"), crates_in("lib"));
+    assert!(
+        private.iter().any(|name| name == "keelson-admission"),
+        "{private:?}"
+    );
+    let others = libraries
+        .iter()
+        .map(String::as_str)
+        .chain(PROGRAMS.iter().copied());
+    for user in others.filter(|name| *name != "kube-apiserver") {
+        for used in &private {
+            assert!(
+                !reaches(&edges, user, used),
+                "{user} depends on {used}: move the shared code to lib/"
+            );
+        }
+    }
+}
+
+#[test]
+fn links_in_documents_resolve() {
+    let mut wrong = Vec::new();
+    for (path, text) in files(".md") {
+        let links = text
+            .split("](")
+            .skip(1)
+            .filter_map(|rest| rest.split([')', '#']).next());
+        let broken =
+            links.filter(|link| !link.contains("://") && !root().join(&path).with_file_name(link).exists());
+        wrong.extend(broken.map(|link| format!("{path}: {link}")));
+    }
+    report("broken links", &wrong);
 }
 
 #[test]
