@@ -1,4 +1,4 @@
-//! `docs/conformance.md` against what it speaks of: the tests and transcripts it names, and the behaviours there are.
+//! `tests/conformance.md` against what it speaks of: the tests and transcripts it names, and the behaviours there are.
 
 #![expect(clippy::unwrap_used, reason = "a page that cannot be read fails the test")]
 
@@ -16,7 +16,7 @@ fn root() -> PathBuf {
 
 /// Behaviours with what shows them.
 fn rows() -> Vec<(String, String)> {
-    let page = std::fs::read_to_string(root().join("docs/conformance.md")).unwrap();
+    let page = std::fs::read_to_string(root().join("tests/conformance.md")).unwrap();
     let rows = page.lines().filter_map(|line| {
         let (behaviour, shown) = line.strip_prefix("| ")?.strip_suffix(" |")?.split_once(" | ")?;
         (behaviour != "behaviour").then(|| (behaviour.to_owned(), shown.to_owned()))
@@ -54,13 +54,10 @@ fn every_behaviour_is_shown_by_what_is_there_or_said_to_be_missing() {
 }
 
 #[test]
+#[ignore = "needs upstream's fixtures"]
 fn no_behaviour_is_left_out() {
-    let beside = root().join("../shared/spec");
-    let spec = std::env::var_os("KEELSON_SPEC").map_or(beside, Into::into);
-    let Ok(text) = std::fs::read_to_string(spec.join("conformance.yaml")) else {
-        println!("skipped: no specification in ../shared/spec");
-        return;
-    };
+    let spec = keelson_testkit::specification::external();
+    let text = std::fs::read_to_string(spec.join("conformance.yaml")).unwrap();
     // A name goes on in the lines below it until the next key.
     let known = text.split("\n- ").filter_map(|entry| {
         let (name, _) = entry
