@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
-# Runs every test: style, lints, unit and simulation tests, then scenarios and faults against a cluster that
-# deploy/up.sh starts for them. Needs root; installs what is missing with apt.
-#   tests/run.sh [--no-cluster]     the second form leaves out what needs a cluster
+# Runs formatting, lints and all tests that CI runs. Needs root; installs what is missing with apt.
+#   tests/run.sh [--no-cluster]     --no-cluster leaves out the tests that start clusters
 set -euo pipefail
 cd "$(dirname "$0")/.."
 cluster=yes
@@ -27,6 +26,8 @@ command -v crun > /dev/null || missing+=(crun)
 command -v busybox > /dev/null || missing+=(busybox-static)
 command -v debootstrap > /dev/null || missing+=(debootstrap)
 command -v systemd-nspawn > /dev/null || missing+=(systemd-container)
+command -v jq > /dev/null || missing+=(jq)
+command -v shellcheck > /dev/null || missing+=(shellcheck)
 command -v npm > /dev/null || missing+=(nodejs npm)
 python3 -c 'import ensurepip' 2> /dev/null || missing+=(python3-venv)
 if [ ${#missing[@]} -gt 0 ]; then
@@ -37,76 +38,61 @@ if [ ${#missing[@]} -gt 0 ]; then
 fi
 command -v cargo-nextest > /dev/null || { say "installing cargo-nextest"; cargo install --locked cargo-nextest; }
 
-# Programs of others and foreign clients, unpacked and installed beside the tree while we compile.
+# Upstream's programs, client libraries and the machine image are fetched while we compile.
 prepare() {
     local reference
-    for reference in etcd etcd-old kubectl-old docker-registry; do tests/reference/fetch.sh $reference; done
+    for reference in kubernetes etcd; do tests/reference/fetch.sh $reference; done
+    [ $cluster = yes ] || return 0
+    for reference in etcd-old kubectl-old docker-registry; do tests/reference/fetch.sh $reference; done
     tests/clients/install.sh
-    tests/machines/base.sh "$machines/base"
+    tests/machines/base.sh "${KEELSON_MACHINES:-/var/lib/keelson/machines}/base"
 }
-machines=${KEELSON_MACHINES:-/var/lib/keelson/machines}
-preparing=
-if [ $cluster = yes ]; then
-    mkdir -p "${CARGO_TARGET_DIR:-target}"
-    prepare > "${CARGO_TARGET_DIR:-target}/prepare.log" 2>&1 &
-    preparing=$!
+target=${CARGO_TARGET_DIR:-$PWD/target}
+export KEELSON_BIN=$target/debug
+mkdir -p "$target"
+prepare > "$target/prepare.log" 2>&1 &
+preparing=$!
+
+fixtures=${KEELSON_SPEC:-../shared/spec}/fixtures
+ignored=all
+if [ ! -d "$fixtures" ]; then
+    echo "$fixtures is missing: the tests of upstream's fixtures cannot run (see tests/spec/README.md)"
+    [ "${CI:-}" != true ] || exit 1
+    ignored=default
 fi
 
-# run_tests FILTER [OPTION...]: always of the whole workspace, because a selection by package has other features and would
-# compile its dependencies again.
-run_tests() { cargo nextest run --workspace --locked -E "$@"; }
+# Always the whole workspace: a selection by package has other features and would compile its dependencies again.
+nextest=(cargo nextest run --workspace --locked --run-ignored "$ignored" -E)
 
-say "formatting"
+say "formatting and lints"
 cargo fmt --all --check
-say "lints"
+git ls-files '*.sh' | grep -vxFf tests/shellcheck-exempt.txt | xargs shellcheck --external-sources --source-path=SCRIPTDIR
 cargo clippy --workspace --all-targets --locked -- -D warnings
-say "unit and simulation tests"
-run_tests 'not binary(scenarios) & not binary(store) & not package(keelson-store-tests)'
+say "build"
+cargo build --workspace --all-targets --locked
+docs/reference/generate.sh --check
+wait $preparing || { cat "$target/prepare.log"; exit 1; }
+# Unwritten compiler output would delay the stores' own syncs.
+sync
+say "unit, simulation, API and differential tests"
+"${nextest[@]}" 'not binary(scenarios) & not binary(store) & not package(keelson-store-tests)'
 say "documentation tests"
 cargo test --workspace --doc --locked -q
 [ $cluster = yes ] || exit 0
 
-say "building the programs"
-cargo build --workspace --locked --bins
-export KEELSON_BIN=${CARGO_TARGET_DIR:-$PWD/target}/debug
-wait $preparing || { cat "${CARGO_TARGET_DIR:-target}/prepare.log"; exit 1; }
-# The scenarios compare the texts of kubectl 1.31 and newer; Debian 12 has 1.20.
-kubectl_minor() { kubectl version --client 2> /dev/null | sed -n 's/^Client Version: v1\.\([0-9]*\).*/\1/p'; }
-minor=$(kubectl_minor || true)
-if [ "${minor:-0}" -lt 31 ]; then
-    PATH=$(tests/reference/fetch.sh kubectl):$PATH
-    export PATH
-fi
-# What the compiler wrote would hold up the stores' own syncs for a while.
-sync
-say "the store beside etcd"
-run_tests 'package(keelson-tests) & binary(store)'
-say "the store under faults, beside etcd, and with bytes that are nearly right"
-run_tests 'package(keelson-store-tests)'
-say "what a cluster leaves behind"
-tests/down.sh
+mkdir -p "$target/path"
+ln -sf "$(tests/reference/fetch.sh kubernetes)/kubectl" "$target/path/"
+export PATH=$target/path:$PATH
+say "store transcripts, on kube-store and etcd"
+"${nextest[@]}" 'package(keelson-tests) & binary(store)'
+say "store processes under faults"
+"${nextest[@]}" 'package(keelson-store-tests)'
+say "cleanup by down.sh"
+tests/isolated.sh tests/down.sh
 say "two machines"
 tests/machines/two.sh "$KEELSON_BIN"
-export KEELSON_DIR=${KEELSON_DIR:-/var/lib/keelson/tests}
-finish() {
-    code=$?
-    if [ $code -ne 0 ]; then
-        for log in "$KEELSON_DIR"/log/*.log; do printf '\n--- %s\n' "$log"; tail -n 25 "$log"; done
-    fi
-    deploy/down.sh --dir "$KEELSON_DIR" || true
-    exit $code
-}
-trap finish EXIT
-say "starting a cluster"
-deploy/up.sh --dir "$KEELSON_DIR" --no-build
 say "scenarios and faults"
-run_tests 'binary(scenarios)' -j 4
-deploy/down.sh --dir "$KEELSON_DIR"
-
-# Every scenario again with a real etcd in the store's place, but the one about our own programs; 3.4 knows no progress requests.
-for etcd in etcd etcd-old; do
-    say "the same on $etcd"
-    KEELSON_BIN=$(tests/reference/on-etcd.sh $etcd) deploy/up.sh --dir "$KEELSON_DIR" --no-build --no-sample
-    run_tests 'binary(scenarios) & test(/^(scenarios::.*|faults::clients)$/) & not test(=scenarios::programs)' -j 4
-    deploy/down.sh --dir "$KEELSON_DIR"
-done
+tests/cluster.sh "${nextest[@]}" 'binary(scenarios)' -j 6
+say "scenarios with upstream's components"
+tests/swaps.sh ours:kube-apiserver upstream:kube-apiserver upstream:etcd-old
+say "all tests passed"
