@@ -18,8 +18,8 @@ use crate::unit_file::{Service, ordered, parse};
 /// How long `stop` waits for the supervisor, which itself gives each service its `TimeoutStopSec`.
 const STOP_LIMIT: Duration = Duration::from_secs(120);
 
-/// Says something in the log. A full disk takes no lines, which is no reason to end.
-fn tell(what: &str) {
+/// Logs a line. Write errors, such as a full disk, are ignored.
+fn log(what: &str) {
     _ = writeln!(std::io::stderr(), "{what}");
 }
 
@@ -29,13 +29,13 @@ pub fn start(options: &Start) -> anyhow::Result<()> {
         std::fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
     }
     if let Some(pid) = running(&options.run_dir) {
-        return kill(pid, Signal::SIGHUP).context("have the running supervisor reload");
+        return kill(pid, Signal::SIGHUP).context("reload the supervisor");
     }
     if options.foreground {
         return Supervisor::new(options.clone())?.run();
     }
     let log = append(&options.log_dir.join("supervisor.log"))?;
-    let child = Command::new(std::env::current_exe().context("find our own binary")?)
+    let child = Command::new(std::env::current_exe().context("locate the supervisor binary")?)
         .arg("start")
         .arg("--foreground")
         .arg("--units")
@@ -184,12 +184,12 @@ impl Supervisor {
             match spawn(&one.service, &self.options, &self.socket) {
                 Ok(child) => {
                     if let Err(error) = write_pid(&self.options.run_dir, &one.service.name, child.id()) {
-                        tell(&format!("{}: {error:#}", one.service.name));
+                        log(&format!("{}: {error:#}", one.service.name));
                     }
                     one.child = Some(child);
                 }
                 Err(error) => {
-                    tell(&format!("{}: {error:#}", one.service.name));
+                    log(&format!("{}: {error:#}", one.service.name));
                     one.due = one.service.restart.then(|| now + Duration::from_secs(1));
                 }
             }
@@ -200,7 +200,7 @@ impl Supervisor {
         for one in &mut self.running {
             let Some(child) = &mut one.child else { continue };
             if let Ok(Some(status)) = child.try_wait() {
-                tell(&format!(
+                log(&format!(
                     "{}: pid {} ended: {status}",
                     one.service.name,
                     child.id()
@@ -254,6 +254,7 @@ fn spawn(service: &Service, options: &Start, socket: &Path) -> anyhow::Result<Ch
     let mut command = Command::new(program);
     command
         .args(arguments)
+        .envs(service.environment.iter().cloned())
         .env("NOTIFY_SOCKET", socket)
         .stdin(Stdio::null())
         .stdout(log.try_clone().context("share the log file")?)
@@ -286,7 +287,7 @@ fn end(one: &mut Running, run_dir: &Path) {
     let pid_file = run_dir.join(format!("{}.pid", one.service.name));
     match std::fs::remove_file(&pid_file) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            tell(&format!("cannot remove {}: {error}", pid_file.display()));
+            log(&format!("cannot remove {}: {error}", pid_file.display()));
         }
         _ => {}
     }
@@ -296,17 +297,17 @@ fn end(one: &mut Running, run_dir: &Path) {
 fn end_process(mut child: Child, service: &Service) {
     let pid = Pid::from_raw(i32::try_from(child.id()).unwrap_or(i32::MAX));
     if let Err(error) = kill(pid, Signal::SIGTERM) {
-        tell(&format!("{}: cannot signal pid {pid}: {error}", service.name));
+        log(&format!("{}: cannot signal pid {pid}: {error}", service.name));
     }
     let began = Instant::now();
     while !matches!(child.try_wait(), Ok(Some(_)) | Err(_)) {
         if began.elapsed() > service.stop_timeout {
-            tell(&format!(
+            log(&format!(
                 "{}: did not stop in time; killing pid {pid}",
                 service.name
             ));
             if let Err(error) = child.kill().and_then(|()| child.wait()) {
-                tell(&format!("{}: cannot kill pid {pid}: {error}", service.name));
+                log(&format!("{}: cannot kill pid {pid}: {error}", service.name));
             }
             break;
         }

@@ -1,8 +1,8 @@
 //! Runs the systemd units of a node on a host without systemd.
 //!
 //! `start` puts itself in the background, starts every unit of a directory, restarts what ends, and writes
-//! `NAME.pid` and `NAME.log`; `stop` ends them all in reverse order. It understands of unit files what ours use:
-//! ExecStart, After, Type, Restart, RestartSec, KillMode, TimeoutStopSec. Left out: everything else of systemd.
+//! `NAME.pid` and `NAME.log`; `stop` ends them all in reverse order. It supports ExecStart, Environment,
+//! EnvironmentFile, After, Restart, RestartSec and TimeoutStopSec. Users, sandboxes and watchdogs need systemd.
 //!
 //! One thread, no timers while nothing happens: it sleeps in `poll` on signals and readiness messages.
 

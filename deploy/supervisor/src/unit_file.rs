@@ -1,4 +1,4 @@
-//! What we understand of a unit file.
+//! The subset of systemd's unit file syntax that kubeadm writes.
 
 use std::time::Duration;
 
@@ -7,6 +7,7 @@ use std::time::Duration;
 pub struct Service {
     pub name: String,
     pub command: Vec<String>,
+    pub environment: Vec<(String, String)>,
     pub after: Vec<String>,
     pub notify: bool,
     pub restart: bool,
@@ -23,10 +24,39 @@ pub fn parse(name: &str, text: &str) -> Result<Service, String> {
             .rev()
             .find_map(|line| line.trim().strip_prefix(key)?.strip_prefix('=').map(str::trim))
     };
-    let command: Vec<String> = value("ExecStart")
-        .unwrap_or("")
-        .split_whitespace()
-        .map(str::to_owned)
+    let values = |key| {
+        joined
+            .lines()
+            .filter_map(move |line| line.trim().strip_prefix(key))
+    };
+    let mut assignments: Vec<String> = values("Environment=")
+        .flat_map(|line| words(&line.replace("%%", "%")))
+        .collect();
+    for file in values("EnvironmentFile=-") {
+        let text = std::fs::read_to_string(file).unwrap_or_default();
+        assignments.extend(
+            text.lines()
+                .filter(|line| !line.starts_with('#'))
+                .map(|line| words(line).join(" ")),
+        );
+    }
+    let pairs = assignments
+        .iter()
+        .filter_map(|assignment| assignment.split_once('='));
+    let environment: Vec<_> = pairs
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .collect();
+    let expand = |word: String| match word.strip_prefix('$').filter(|name| !name.starts_with('$')) {
+        Some(name) => environment
+            .iter()
+            .rfind(|pair| pair.0 == name)
+            .map(|pair| words(&pair.1))
+            .unwrap_or_default(),
+        None => vec![word.replace("$$", "$").replace("%%", "%")],
+    };
+    let command: Vec<String> = words(value("ExecStart").unwrap_or(""))
+        .into_iter()
+        .flat_map(expand)
         .collect();
     if command.is_empty() {
         return Err(format!("{name}.service has no ExecStart"));
@@ -35,6 +65,7 @@ pub fn parse(name: &str, text: &str) -> Result<Service, String> {
     Ok(Service {
         name: name.to_owned(),
         command,
+        environment,
         after: after
             .filter_map(|unit| unit.strip_suffix(".service"))
             .map(str::to_owned)
@@ -44,6 +75,34 @@ pub fn parse(name: &str, text: &str) -> Result<Service, String> {
         restart_delay: duration(value("RestartSec"), Duration::from_millis(100)),
         stop_timeout: duration(value("TimeoutStopSec"), Duration::from_secs(90)),
     })
+}
+
+/// Splits at white space outside quotes and resolves `\"`, `\\` and `\xNN`.
+fn words(line: &str) -> Vec<String> {
+    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
+    let mut chars = line.chars();
+    while let Some(c) = chars.next() {
+        let literal = match c {
+            c if c.is_ascii_whitespace() && quote.is_none() => {
+                words.extend(word.take());
+                continue;
+            }
+            '"' | '\'' if quote.is_none_or(|open| open == c) => {
+                quote = quote.xor(Some(c));
+                None
+            }
+            '\\' => match chars.next() {
+                Some('x') => u8::from_str_radix(&chars.by_ref().take(2).collect::<String>(), 16)
+                    .ok()
+                    .map(char::from),
+                other => other,
+            },
+            c => Some(c),
+        };
+        word.get_or_insert_default().extend(literal);
+    }
+    words.extend(word);
+    words
 }
 
 /// `200ms`, `30s` or bare seconds.
@@ -98,5 +157,17 @@ mod tests {
         ]);
         let names: Vec<&str> = order.iter().map(|one| one.name.as_str()).collect();
         assert_eq!(names, ["b", "a", "c"]);
+    }
+
+    #[test]
+    fn resolves_quotes_and_variables() {
+        let text = concat!(
+            "Environment=\"MORE=--b --c\"\n",
+            r#"ExecStart=/a "--a=x \"y\"\x0a" 5%%$$ $MORE $UNSET"#
+        );
+        assert_eq!(
+            parse("a", text).unwrap().command,
+            ["/a", "--a=x \"y\"\n", "5%$", "--b", "--c"]
+        );
     }
 }
