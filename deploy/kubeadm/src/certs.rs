@@ -1,22 +1,21 @@
-//! `kubeadm certs`: when certificates expire, and new ones signed by the same CAs.
+//! Certificate expiry and renewal. A renewed certificate keeps its subject, names and usages.
 //!
-//! A renewed certificate says what the old one said (names, usages); only key and dates are new, so no flag of `init`
-//! has to be remembered. The kubelet's is not here: the kubelet renews it by itself.
+//! The kubelet rotates its own certificate.
 
 use std::path::Path;
 
 use anyhow::{Context, bail};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use jiff::{SignedDuration, Timestamp};
-use serde_json::Value;
+use keelson_base::kubeconfig::Kubeconfig;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
+use crate::files::{read, write_public};
+use crate::kubeconfig;
 use crate::layout::Layout;
-use crate::pki::{CAS, Date, Leaf, Subject, issue, write_public, write_secret};
+use crate::pki::{self, CAS, Leaf, Policy, Subject, Validity};
+use crate::settings::Settings;
 use crate::token::table;
-use crate::yaml;
 
 /// A certificate as the commands know it.
 struct Entry {
@@ -192,10 +191,6 @@ fn external(layout: &Layout, ca: &str) -> String {
     if here { "no" } else { "yes" }.to_owned()
 }
 
-fn read(path: &Path) -> anyhow::Result<String> {
-    std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))
-}
-
 /// The certificate's PEM, where there is one.
 fn present(layout: &Layout, entry: &Entry) -> anyhow::Result<Option<String>> {
     let path = match entry.file {
@@ -205,24 +200,115 @@ fn present(layout: &Layout, entry: &Entry) -> anyhow::Result<Option<String>> {
     if !path.exists() {
         return Ok(None);
     }
-    let text = read(&path)?;
     if entry.file.is_some() {
-        return Ok(Some(text));
+        read(&path)
+    } else {
+        embedded_certificate(&path)
     }
-    let config: Value = serde_yaml::from_str(&text).with_context(|| format!("parse {}", path.display()))?;
-    let data = config["users"][0]["user"]["client-certificate-data"].as_str();
-    let data = data.with_context(|| format!("{} holds no client certificate", path.display()))?;
-    let bytes = STANDARD.decode(data).context("decode the certificate")?;
-    String::from_utf8(bytes)
-        .context("the certificate is not PEM")
-        .map(Some)
+    .map(Some)
 }
 
-/// When it ends, and how long that is from now.
+/// The client certificate of a kubeconfig.
+pub fn embedded_certificate(path: &Path) -> anyhow::Result<String> {
+    let pem = Kubeconfig::load(path)?.user.certificate_pem()?;
+    Ok(String::from_utf8(pem.with_context(|| {
+        format!("{} has no client certificate", path.display())
+    })?)?)
+}
+
+/// The earliest expiry among this node's certificates and CAs.
+pub fn earliest_expiry(layout: &Layout) -> Option<Timestamp> {
+    let leaves = ENTRIES.iter().filter_map(|entry| present(layout, entry).ok()?);
+    let cas = CAS
+        .iter()
+        .filter_map(|(file, _)| read(&layout.pki_file(&format!("{file}.crt"))).ok());
+    let all = leaves
+        .chain(cas)
+        .chain(embedded_certificate(&layout.conf("kubelet")).ok());
+    all.filter_map(|pem| Some(Validity::of(&pem).ok()?.end)).min()
+}
+
+/// Renews the certificates that are due and whose CA key is present. One failure does not stop the others.
+///
+/// A certificate file keeps its key, so that a single rename replaces the pair and a crash cannot split it.
+pub fn renew_due(layout: &Layout, policy: Policy, now: Timestamp) -> anyhow::Result<()> {
+    let renew = |entry: &Entry| {
+        let Some(old) = present(layout, entry)? else {
+            return Ok(());
+        };
+        if !Validity::of(&old)?.is_due(now) {
+            return Ok(());
+        }
+        tracing::info!(certificate = entry.name, "renewing certificate");
+        match entry.file {
+            Some(_) => recertify(layout, &same_again(entry, &old)?, policy),
+            None => renew_one(layout, entry, &old, policy),
+        }
+    };
+    let mut outcome = Ok(());
+    for entry in ENTRIES.iter().filter(|entry| external(layout, entry.ca) == "no") {
+        outcome = outcome.and(renew(entry).with_context(|| format!("renew {}", entry.name)));
+    }
+    outcome
+}
+
+/// Serializes renewals until the result is dropped.
+pub fn lock(layout: &Layout) -> anyhow::Result<std::fs::File> {
+    let dir =
+        std::fs::File::open(layout.pki()).with_context(|| format!("open {}", layout.pki().display()))?;
+    dir.lock()?;
+    Ok(dir)
+}
+
+fn recertify(layout: &Layout, leaf: &Leaf, policy: Policy) -> anyhow::Result<()> {
+    let cert = pki::sign(
+        &layout.pki(),
+        leaf,
+        &pki::read_key(&layout.pki(), leaf.file)?,
+        policy,
+    )?;
+    write_public(&layout.pki_file(&format!("{}.crt", leaf.file)), &cert)
+}
+
+/// The alternative names in an existing certificate file.
+pub fn names_of(layout: &Layout, file: &'static str) -> anyhow::Result<Vec<String>> {
+    let pem = read(&layout.pki_file(&format!("{file}.crt")))?;
+    Ok(same_again(&leaf(file, file, "ca", ""), &pem)?.sans)
+}
+
+/// Reissues an existing certificate if it lacks names that the settings require.
+pub fn add_missing_names(settings: &Settings, wanted: &Leaf) -> anyhow::Result<()> {
+    let mut sans = names_of(&settings.layout, wanted.file)?;
+    let missing: Vec<String> = wanted
+        .sans
+        .iter()
+        .filter(|name| !sans.contains(name))
+        .cloned()
+        .collect();
+    if missing.is_empty() {
+        return Ok(());
+    }
+    sans.extend_from_slice(&missing);
+    recertify(
+        &settings.layout,
+        &Leaf {
+            sans,
+            ..wanted.clone()
+        },
+        Policy::of(&settings.cluster),
+    )
+    .with_context(|| {
+        format!(
+            "certificate {} is not valid for {} and cannot be reissued",
+            wanted.file,
+            missing.join(", ")
+        )
+    })
+}
+
+/// The expiry date and the time left.
 fn end(pem: &str, now: Timestamp) -> anyhow::Result<[String; 2]> {
-    let der = pem::parse(pem).context("not PEM")?;
-    let (_, cert) = X509Certificate::from_der(der.contents()).context("not a certificate")?;
-    let ends = Timestamp::from_second(cert.validity().not_after.timestamp()).context("its end's time")?;
+    let ends = Validity::of(pem)?.end;
     Ok([
         ends.strftime("%b %d, %Y %H:%M UTC").to_string(),
         short_duration(ends.duration_since(now)),
@@ -252,12 +338,15 @@ pub fn renew(layout: &Layout, name: &str) -> anyhow::Result<()> {
             "{name} is a CA: a new CA needs every certificate and kubeconfig replaced, which renew does not do"
         );
     }
+    let policy =
+        Settings::load(layout)?.map_or_else(Policy::default, |settings| Policy::of(&settings.cluster));
+    let _lock = lock(layout)?;
     let mut found = false;
     for entry in ENTRIES.iter().filter(|entry| name == "all" || name == entry.name) {
         found = true;
         match present(layout, entry)? {
             Some(pem) => {
-                renew_one(layout, entry, &pem).with_context(|| format!("renew {}", entry.name))?;
+                renew_one(layout, entry, &pem, policy).with_context(|| format!("renew {}", entry.name))?;
                 println!("{} renewed", entry.title);
             }
             None if name == "all" => println!("MISSING! {}", entry.title),
@@ -267,32 +356,24 @@ pub fn renew(layout: &Layout, name: &str) -> anyhow::Result<()> {
     if !found {
         bail!("no certificate named {name:?}: see 'kubeadm certs check-expiration'");
     }
-    println!(
-        "\nDone renewing certificates. You must restart the kube-apiserver, kube-controller-manager, kube-scheduler, \
-         etcd, kube-proxy, cluster-dns and keelson-network, so that they can use the new certificates."
-    );
+    println!("\nDone renewing certificates. The components load them without a restart.");
     Ok(())
 }
 
-fn renew_one(layout: &Layout, entry: &Entry, old: &str) -> anyhow::Result<()> {
-    let pki = layout.pki();
+fn renew_one(layout: &Layout, entry: &Entry, old: &str, policy: Policy) -> anyhow::Result<()> {
     if external(layout, entry.ca) == "yes" {
-        bail!(
-            "the key of its CA, {}.key, is not here: it is managed externally",
-            entry.ca
-        );
+        bail!("{}.key is missing: the CA is managed externally", entry.ca);
     }
-    let issued = issue(&pki, &same_again(entry, old)?, Date::today())?;
-    if let Some(file) = entry.file {
-        write_secret(&pki.join(format!("{file}.key")), &issued.key)?;
-        return write_public(&pki.join(format!("{file}.crt")), &issued.cert);
+    let leaf = same_again(entry, old)?;
+    if entry.file.is_some() {
+        return pki::renew_leaf(&layout.pki(), &leaf, policy);
     }
-    let path = layout.conf_dir().join(entry.name);
-    let mut config: Value = serde_yaml::from_str(&read(&path)?).context("parse the kubeconfig")?;
-    let user = &mut config["users"][0]["user"];
-    user["client-certificate-data"] = STANDARD.encode(&issued.cert).into();
-    user["client-key-data"] = STANDARD.encode(&issued.key).into();
-    write_secret(&path, &yaml::render(&config))
+    let issued = pki::issue(&layout.pki(), &leaf, policy)?;
+    kubeconfig::update(
+        &layout.conf_dir().join(entry.name),
+        "user",
+        &kubeconfig::embed(&issued),
+    )
 }
 
 /// What to sign so that it says what `old` said.
@@ -301,10 +382,12 @@ fn same_again(entry: &Entry, old: &str) -> anyhow::Result<Leaf> {
     let (_, cert) = X509Certificate::from_der(der.contents()).context("not a certificate")?;
     let text = |value: &x509_parser::x509::AttributeTypeAndValue<'_>| value.as_str().map(str::to_owned);
     let mut names = cert.subject().iter_common_name();
-    let common_name = names.next().context("it names nobody")?;
+    let common_name = names.next().context("the certificate has no common name")?;
     let organizations: Result<Vec<String>, _> = cert.subject().iter_organization().map(text).collect();
-    let usage = cert.extended_key_usage().context("its usages")?;
-    let alternative = cert.subject_alternative_name().context("its names")?;
+    let usage = cert.extended_key_usage().context("invalid key usages")?;
+    let alternative = cert
+        .subject_alternative_name()
+        .context("invalid alternative names")?;
     let sans = alternative
         .iter()
         .flat_map(|names| &names.value.general_names)
@@ -313,8 +396,8 @@ fn same_again(entry: &Entry, old: &str) -> anyhow::Result<Leaf> {
         file: entry.file.unwrap_or(entry.name),
         ca: entry.ca,
         subject: Subject {
-            common_name: text(common_name).context("its common name")?,
-            organizations: organizations.context("its organizations")?,
+            common_name: text(common_name).context("invalid common name")?,
+            organizations: organizations.context("invalid organization")?,
         },
         server: usage.as_ref().is_some_and(|usage| usage.value.server_auth),
         client: usage.as_ref().is_some_and(|usage| usage.value.client_auth),
@@ -334,7 +417,7 @@ fn san(name: &GeneralName<'_>) -> anyhow::Result<String> {
                 .context("an address of neither 4 nor 16 bytes")?;
             Ok(std::net::Ipv6Addr::from(sixteen).to_string())
         }
-        other => bail!("it has a name of a kind that is not renewed: {other}"),
+        other => bail!("unsupported alternative name: {other}"),
     }
 }
 
@@ -342,7 +425,6 @@ fn san(name: &GeneralName<'_>) -> anyhow::Result<String> {
 mod tests {
     use super::*;
     use crate::kubeconfig::identities;
-    use crate::phases::kubeconfigs;
     use crate::pki::{ensure_ca, ensure_leaf, leaves};
     use crate::settings::tests::sample;
 
@@ -350,16 +432,16 @@ mod tests {
     fn made(dir: &Path) -> Layout {
         let mut settings = sample();
         settings.layout = Layout::new(Some(dir.to_owned()), None);
-        settings.cert_extra_sans = vec!["api.example".into(), "2001:db8::7".into()];
+        settings.cluster.config.api_server.cert_sans = vec!["api.example".into(), "2001:db8::7".into()];
         let pki = settings.layout.pki();
         for (file, name) in CAS {
-            ensure_ca(&pki, file, name, Date::today()).unwrap();
+            ensure_ca(&pki, file, name, Policy::default()).unwrap();
         }
         for leaf in leaves(&settings).unwrap() {
-            ensure_leaf(&pki, &leaf, Date::today()).unwrap();
+            ensure_leaf(&pki, &leaf, Policy::default()).unwrap();
         }
         for identity in identities(&settings) {
-            kubeconfigs::write(&settings, identity.file).unwrap();
+            kubeconfig::write(&settings, &identity).unwrap();
         }
         settings.layout
     }
@@ -437,5 +519,28 @@ mod tests {
             ["59s", "1m", "23h", "1d"]
         );
         assert_eq!([shown(364 * 86_400), shown(3649 * 86_400)], ["364d", "9y"]);
+    }
+
+    #[test]
+    fn renews_in_the_last_third_and_keeps_key_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = made(dir.path());
+        let state = || {
+            ["pki/apiserver.crt", "scheduler.conf", "pki/apiserver.key"]
+                .map(|file| read(&dir.path().join(file)).unwrap())
+        };
+        let before = state();
+        let after_days = |days: i64| {
+            renew_due(
+                &layout,
+                Policy::default(),
+                Timestamp::now() + SignedDuration::from_hours(24 * days),
+            )
+            .unwrap();
+            state()
+        };
+        assert_eq!(after_days(240), before);
+        let after = after_days(245);
+        assert!(after[0] != before[0] && after[1] != before[1] && after[2] == before[2]);
     }
 }

@@ -1,52 +1,115 @@
 //! The command line: upstream's commands and flags, a file per command.
 
+mod backup;
 mod certs;
 mod config;
 mod init;
 mod join;
 mod node;
 mod reset;
+mod status;
 mod token;
+mod upgrade;
 mod version;
 
 use std::process::ExitCode;
 
 use anyhow::Context;
-use clap::{Parser, Subcommand};
-use jiff::SignedDuration;
+use clap::{CommandFactory, Parser, Subcommand};
+use keelson_base::runtime;
 
+use self::node::Place;
 use crate::phases::preflight::Refused;
+use crate::{agent, balancer, units};
 
-/// kubeadm: easily bootstrap a secure Kubernetes cluster.
+/// Create, join, upgrade, back up and reset Keelson clusters.
 #[derive(Debug, Parser)]
 #[command(name = "kubeadm", version = keelson_base::version::FULL)]
 pub struct Cli {
     #[command(subcommand)]
-    command: Command,
+    mode: Mode,
     /// Number for the log level verbosity.
     #[arg(short = 'v', long = "v", global = true, default_value_t = 0)]
     verbosity: u8,
+    /// No effect: use --v.
+    #[arg(long, global = true)]
+    vmodule: Option<String>,
+    /// Not supported: run kubeadm on the host itself.
+    #[arg(long, global = true)]
+    rootfs: Option<String>,
+}
+
+#[derive(Debug, Subcommand)]
+enum Mode {
+    #[command(flatten)]
+    Command(Box<Command>),
+    /// Run the keelson-agent service
+    #[command(hide = true)]
+    Agent(Place),
+    /// Run the keelson-balancer service
+    #[command(hide = true)]
+    Balancer(crate::balancer::Options),
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run this command in order to set up the Kubernetes control plane
+    /// Set up the first control node
     Init(Box<init::InitArgs>),
-    /// Run this on any machine you wish to join an existing cluster
+    /// Add this machine to a cluster
     Join(Box<join::JoinArgs>),
     /// Manage bootstrap tokens
     #[command(subcommand)]
     Token(token::TokenCommand),
-    /// Commands related to handling Kubernetes certificates
+    /// Check and renew certificates
     #[command(subcommand)]
     Certs(certs::CertsCommand),
     /// Print and check configuration files
     #[command(subcommand)]
     Config(config::ConfigCommand),
-    /// Performs a best effort revert of changes made to this host by 'kubeadm init' or 'kubeadm join'
+    /// Undo 'kubeadm init' or 'kubeadm join' on this machine
     Reset(reset::ResetArgs),
     /// Print the version of kubeadm
     Version(version::VersionArgs),
+    /// Show every component on every node; fail if any is unhealthy
+    Status(status::StatusArgs),
+    /// Upgrade or reconfigure this node
+    #[command(subcommand)]
+    Upgrade(upgrade::UpgradeCommand),
+    /// Save the cluster's objects and keys to a file
+    Backup(backup::BackupArgs),
+    /// Make this machine the only control node of a backed-up cluster
+    Restore(backup::RestoreArgs),
+    /// Point this worker at a control plane that has moved
+    Reconnect {
+        /// HOST:PORT of an API server
+        endpoint: String,
+        #[command(flatten)]
+        place: Place,
+    },
+    /// Remove a control node that is permanently lost
+    RemoveControlNode {
+        /// The node's name
+        name: String,
+        #[command(flatten)]
+        place: Place,
+    },
+    /// Manage the encryption of Secrets at rest
+    #[command(subcommand)]
+    Encryption(EncryptionCommand),
+    /// Generate kubeconfig files
+    #[command(subcommand)]
+    Kubeconfig(certs::KubeconfigCommand),
+    /// Print a shell completion script
+    Completion { shell: clap_complete::Shell },
+    /// Write the manual pages to a directory
+    #[command(hide = true)]
+    ManPages { directory: std::path::PathBuf },
+}
+
+#[derive(Debug, Subcommand)]
+enum EncryptionCommand {
+    /// Replace the key on all control nodes and re-encrypt every Secret
+    Rotate(Place),
 }
 
 /// Runs the command: 0 on success, else the reason on standard error and upstream's code.
@@ -56,9 +119,25 @@ pub fn run(cli: Cli) -> ExitCode {
         ..Default::default()
     });
     keelson_base::tls::install_provider();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let outcome = match runtime {
-        Ok(runtime) => runtime.block_on(dispatch(cli.command)),
+    node::warn_without_effect(&[("vmodule", cli.vmodule.is_some())]);
+    // Non-root services must be able to enter the directories created here. Private files get explicit modes.
+    nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
+    let command = match cli.mode {
+        Mode::Command(command) => *command,
+        Mode::Agent(place) => {
+            return runtime::main(units::AGENT, runtime::WORKERS_FEW, async |shutdown| {
+                agent::run(place.node()?, shutdown).await
+            });
+        }
+        Mode::Balancer(options) => {
+            return runtime::main(units::BALANCER, runtime::WORKERS_FEW, |shutdown| {
+                balancer::run(options, shutdown)
+            });
+        }
+    };
+    let outcome = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        _ if cli.rootfs.is_some() => Err(anyhow::anyhow!("--rootfs is not supported")),
+        Ok(runtime) => runtime.block_on(dispatch(command)),
         Err(error) => Err(error).context("start the async runtime"),
     };
     match outcome {
@@ -81,26 +160,49 @@ async fn dispatch(command: Command) -> anyhow::Result<()> {
         Command::Init(args) => init::run(*args).await,
         Command::Join(args) => join::run(*args).await,
         Command::Token(command) => token::run(command).await,
-        Command::Certs(command) => certs::run(&command),
+        Command::Certs(command) => certs::run(command),
         Command::Config(command) => config::run(&command),
         Command::Reset(args) => reset::run(&args).await,
         Command::Version(args) => version::run(&args),
+        Command::Status(args) => status::run(args).await,
+        Command::Upgrade(command) => upgrade::run(&command).await,
+        Command::Backup(args) => backup::save(args),
+        Command::Restore(args) => backup::restore(args).await,
+        Command::Reconnect { endpoint, place } => {
+            let _lock = place.layout().lock()?;
+            crate::restore::reconnect(place.node()?, &endpoint).await
+        }
+        Command::RemoveControlNode { name, place } => {
+            crate::reset::membership::remove(&place.control_node()?, &name).await
+        }
+        Command::Encryption(EncryptionCommand::Rotate(place)) => {
+            crate::encryption::rotate(&place.control_node()?).await
+        }
+        Command::Kubeconfig(command) => certs::user(command),
+        Command::Completion { shell } => {
+            clap_complete::generate(shell, &mut Cli::command(), "kubeadm", &mut std::io::stdout());
+            Ok(())
+        }
+        Command::ManPages { directory } => Ok(clap_mangen::generate_to(Cli::command(), directory)?),
     }
 }
 
-/// `24h`, `1h30m`, `45s`, `0`.
-fn go_duration(text: &str) -> Result<SignedDuration, String> {
-    if text == "0" {
-        return Ok(SignedDuration::ZERO);
-    }
-    text.parse()
-        .map_err(|_| format!("time: invalid duration {text:?}"))
+/// Asks the operator before a disruptive step.
+fn confirm(operation: &str) -> anyhow::Result<()> {
+    print!("[{operation}] Are you sure you want to proceed? [y/N]: ");
+    std::io::Write::flush(&mut std::io::stdout())?;
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer)?;
+    anyhow::ensure!(
+        matches!(answer.trim(), "y" | "Y" | "yes"),
+        "aborted {operation} operation"
+    );
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::CommandFactory;
 
     #[test]
     fn the_command_line_is_consistent() {
@@ -123,6 +225,9 @@ mod tests {
             "kubeadm init --pod-network-cidr 10.244.0.0/16 --apiserver-advertise-address=192.0.2.1 --upload-certs=false",
             "kubeadm init --config init.yaml --ignore-preflight-errors=all",
             "kubeadm init phase certs",
+            "kubeadm init phase upload-certs --upload-certs",
+            "kubeadm join phase control-plane-prepare all 192.0.2.1:6443 --control-plane",
+            "kubeadm upgrade apply v1.36.0 -y --certificate-renewal=false",
             "kubeadm token create --print-join-command --ttl 0",
             "kubeadm token list -o json",
             "kubeadm certs renew apiserver",
@@ -133,5 +238,53 @@ mod tests {
             let parsed = Cli::try_parse_from(line.split_whitespace());
             assert!(parsed.is_ok(), "{line}: {}", parsed.unwrap_err());
         }
+    }
+
+    /// Runs a command that only writes files below `dir`.
+    async fn kubeadm(dir: &std::path::Path, line: &str) -> anyhow::Result<()> {
+        let line = format!(
+            "kubeadm {line} --state-dir DIR --node-name n --apiserver-advertise-address 192.0.2.1 --service-manager none"
+        );
+        let words = line
+            .split(' ')
+            .map(|word| word.replace("DIR", dir.to_str().unwrap()));
+        let Mode::Command(command) = Cli::try_parse_from(words)?.mode else {
+            panic!()
+        };
+        dispatch(*command).await
+    }
+
+    #[tokio::test]
+    async fn phases_honour_rsa_keys_and_an_external_etcd() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        let config = "apiVersion: kubeadm.k8s.io/v1beta4\nkind: ClusterConfiguration\nencryptionAlgorithm: RSA-2048\n\
+                      etcd: {external: {endpoints: ['https://etcd.example:2379'], caFile: /etcd.crt}}";
+        std::fs::write(dir.join("c.yaml"), config).unwrap();
+        for phase in ["certs ca", "certs apiserver", "certs etcd-ca", "control-plane"] {
+            kubeadm(dir, &format!("init phase {phase} --config DIR/c.yaml"))
+                .await
+                .unwrap();
+        }
+        assert!(
+            crate::pki::read_key(&dir.join("pki"), "apiserver")
+                .unwrap()
+                .is_compatible(&rcgen::PKCS_RSA_SHA256)
+        );
+        assert!(!dir.join("pki/etcd").exists() && !dir.join("units/kube-store.service").exists());
+        let unit = std::fs::read_to_string(dir.join("units/kube-apiserver.service")).unwrap();
+        assert!(
+            unit.contains("--etcd-servers=https://etcd.example:2379") && !unit.contains("--etcd-keyfile")
+        );
+    }
+
+    #[tokio::test]
+    async fn generate_csr_never_overwrites_keys() {
+        let dir = tempfile::tempdir().unwrap();
+        kubeadm(dir.path(), "certs generate-csr").await.unwrap();
+        let request = std::fs::read_to_string(dir.path().join("pki/etcd/peer.csr")).unwrap();
+        assert!(rcgen::CertificateSigningRequestParams::from_pem(&request).is_ok());
+        let error = kubeadm(dir.path(), "certs generate-csr").await.unwrap_err();
+        assert!(error.to_string().contains("already exists"));
     }
 }

@@ -1,18 +1,47 @@
-//! The configuration file of `--config`: documents of `kubeadm.k8s.io/v1beta4` and one `KubeletConfiguration`.
-//!
-//! Only fields that are carried out are known; any other is refused by name, so that no file is half obeyed. Flags
-//! that are given besides the file win over it.
+//! The configuration file of `--config`. Unknown fields are errors; fields without effect produce a warning.
 
-use std::path::{Path, PathBuf};
+mod migrate;
+mod types;
+pub mod validate;
 
-use anyhow::{Context, bail};
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use std::io::Read;
+use std::path::Path;
+
+use anyhow::{Context, bail, ensure};
+use keelson_machinery::yaml;
+use serde_json::{Value, json};
+
+pub use migrate::to_current;
+pub use types::*;
 
 const API_VERSION: &str = "kubeadm.k8s.io/v1beta4";
-const KUBELET_API_VERSION: &str = "kubelet.config.k8s.io/v1beta1";
-/// Bytes of a file read at most.
 const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// Each kind with its API version.
+const KINDS: [(&str, &str); 8] = [
+    ("InitConfiguration", API_VERSION),
+    ("ClusterConfiguration", API_VERSION),
+    ("JoinConfiguration", API_VERSION),
+    ("ResetConfiguration", API_VERSION),
+    ("UpgradeConfiguration", API_VERSION),
+    ("KubeletConfiguration", "kubelet.config.k8s.io/v1beta1"),
+    ("KubeProxyConfiguration", "kubeproxy.config.k8s.io/v1alpha1"),
+    ("KeelsonConfiguration", "kubeadm.keelson.io/v1alpha1"),
+];
+
+/// Upstream fields that have no effect here, mostly because components are not run from images.
+const WITHOUT_EFFECT: [&str; 10] = [
+    "/imageRepository",
+    "/dns/imageRepository",
+    "/dns/imageTag",
+    "/etcd/local/imageRepository",
+    "/etcd/local/imageTag",
+    "/etcd/external/httpEndpoints",
+    "/nodeRegistration/imagePullPolicy",
+    "/nodeRegistration/imagePullSerial",
+    "/timeouts/kubernetesAPICall",
+    "/caCertPath",
+];
 
 /// All documents of a file.
 #[derive(Clone, Debug, Default)]
@@ -20,223 +49,138 @@ pub struct Configuration {
     pub init: InitConfiguration,
     pub cluster: ClusterConfiguration,
     pub join: JoinConfiguration,
-    /// Overrides of what kubelets start from.
+    pub keelson: Option<KeelsonConfiguration>,
     pub kubelet: Option<Value>,
+    pub proxy: Option<Value>,
+    kinds: Vec<String>,
+    without_effect: Vec<String>,
 }
 
-/// What `kubeadm init` does on this machine.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
-pub struct InitConfiguration {
-    #[serde(rename = "localAPIEndpoint")]
-    pub local_api_endpoint: LocalApiEndpoint,
-    pub node_registration: NodeRegistration,
-    pub bootstrap_tokens: Vec<BootstrapToken>,
-    pub skip_phases: Vec<String>,
+impl Configuration {
+    /// Whether the file has a document of this kind.
+    pub fn has(&self, kind: &str) -> bool {
+        self.kinds.iter().any(|one| one == kind)
+    }
+
+    fn add(&mut self, kind: &str, mut value: Value) -> anyhow::Result<()> {
+        ensure!(!self.has(kind), "the kind is specified twice");
+        self.kinds.push(kind.to_owned());
+        if !kind.starts_with("Kube") {
+            drop_unset(&mut value);
+            take(&mut value, "/metadata");
+            let ignored = WITHOUT_EFFECT
+                .iter()
+                .filter(|pointer| take(&mut value, pointer).is_some());
+            self.without_effect
+                .extend(ignored.map(|pointer| pointer[1..].replace('/', ".")));
+        }
+        match kind {
+            "InitConfiguration" => self.init = yaml::from_value(value)?,
+            "ClusterConfiguration" => self.cluster = yaml::from_value(value)?,
+            "JoinConfiguration" => self.join = yaml::from_value(value)?,
+            "KeelsonConfiguration" => self.keelson = Some(yaml::from_value(value)?),
+            "KubeletConfiguration" => self.kubelet = Some(value),
+            "KubeProxyConfiguration" => self.proxy = Some(value),
+            _ => self.without_effect.push(kind.to_owned()),
+        }
+        Ok(())
+    }
 }
 
-/// Where this machine's API server listens.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
-pub struct LocalApiEndpoint {
-    pub advertise_address: Option<std::net::IpAddr>,
-    pub bind_port: Option<u16>,
-}
-
-/// This machine as a node.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
-pub struct NodeRegistration {
-    pub name: Option<String>,
-    pub cri_socket: Option<String>,
-    pub kubelet_extra_args: Vec<Arg>,
-    pub ignore_preflight_errors: Vec<String>,
-}
-
-/// A token to create at `init`.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
-pub struct BootstrapToken {
-    pub token: Option<String>,
-    pub ttl: Option<String>,
-    pub description: Option<String>,
-    pub usages: Option<Vec<String>>,
-    pub groups: Option<Vec<String>>,
-}
-
-/// What the cluster is.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
-pub struct ClusterConfiguration {
-    pub kubernetes_version: Option<String>,
-    pub cluster_name: Option<String>,
-    pub control_plane_endpoint: Option<String>,
-    pub certificates_dir: Option<PathBuf>,
-    pub encryption_algorithm: Option<String>,
-    pub networking: Networking,
-    pub api_server: ApiServer,
-    pub controller_manager: Component,
-    pub scheduler: Component,
-    pub etcd: Etcd,
-}
-
-/// Address ranges and names.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
-pub struct Networking {
-    pub dns_domain: Option<String>,
-    pub pod_subnet: Option<String>,
-    pub service_subnet: Option<String>,
-}
-
-/// Flags added to a component's own.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
-pub struct Component {
-    pub extra_args: Vec<Arg>,
-}
-
-/// The API server's flags and names.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
-pub struct ApiServer {
-    pub extra_args: Vec<Arg>,
-    #[serde(rename = "certSANs")]
-    pub cert_sans: Vec<String>,
-}
-
-/// The store; only one on this machine.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
-pub struct Etcd {
-    pub local: Component,
-}
-
-/// `--name=value`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(deny_unknown_fields)]
-pub struct Arg {
-    pub name: String,
-    pub value: String,
-}
-
-/// What `kubeadm join` does on this machine.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
-pub struct JoinConfiguration {
-    pub discovery: Discovery,
-    pub node_registration: NodeRegistration,
-}
-
-/// How the cluster is found and trusted.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
-pub struct Discovery {
-    pub bootstrap_token: BootstrapTokenDiscovery,
-    pub tls_bootstrap_token: Option<String>,
-}
-
-/// By token and CA pin.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
-pub struct BootstrapTokenDiscovery {
-    pub token: Option<String>,
-    pub api_server_endpoint: Option<String>,
-    pub ca_cert_hashes: Vec<String>,
-    #[serde(rename = "unsafeSkipCAVerification")]
-    pub unsafe_skip_ca_verification: bool,
-}
-
-/// Reads a file; none is an empty configuration.
+/// Reads and validates a file; no file is an empty configuration.
 pub fn read(path: Option<&Path>) -> anyhow::Result<Configuration> {
     let Some(path) = path else {
         return Ok(Configuration::default());
     };
-    let context = || format!("read the configuration file {}", path.display());
-    let length = std::fs::metadata(path).with_context(context)?.len();
-    if length > FILE_BYTES_MAX {
-        bail!(
-            "{} has {length} bytes; at most {FILE_BYTES_MAX} are read",
-            path.display()
-        );
+    let all = from_documents(read_documents(path)?)
+        .with_context(|| format!("invalid configuration file {}", path.display()))?;
+    for field in all.without_effect.iter().chain(all.cluster.feature_gates.keys()) {
+        crate::phases::warn(format!("{field} has no effect in Keelson"));
     }
-    parse(&std::fs::read_to_string(path).with_context(context)?)
-        .with_context(|| format!("configuration file {}", path.display()))
-}
-
-/// Takes the documents apart.
-pub fn parse(text: &str) -> anyhow::Result<Configuration> {
-    let mut all = Configuration::default();
-    for document in serde_yaml::Deserializer::from_str(text) {
-        let mut value = Value::deserialize(document).context("not YAML")?;
-        if value.is_null() {
-            continue;
-        }
-        let mut take = |key: &str| {
-            let taken = value.as_object_mut().and_then(|fields| fields.remove(key));
-            taken
-                .and_then(|text| text.as_str().map(str::to_owned))
-                .unwrap_or_default()
-        };
-        let (api_version, kind) = (take("apiVersion"), take("kind"));
-        let what = || format!("{kind} of {api_version}");
-        match (api_version.as_str(), kind.as_str()) {
-            (API_VERSION, "InitConfiguration") => {
-                all.init = serde_json::from_value(value).with_context(what)?
-            }
-            (API_VERSION, "ClusterConfiguration") => {
-                all.cluster = serde_json::from_value(value).with_context(what)?
-            }
-            (API_VERSION, "JoinConfiguration") => {
-                all.join = serde_json::from_value(value).with_context(what)?
-            }
-            (KUBELET_API_VERSION, "KubeletConfiguration") => all.kubelet = Some(value),
-            _ => bail!(
-                "no kind {kind:?} of {api_version:?} is known: write InitConfiguration, ClusterConfiguration or \
-                 JoinConfiguration of {API_VERSION}, or KubeletConfiguration of {KUBELET_API_VERSION}"
-            ),
-        }
-    }
-    check(&all.cluster)?;
     Ok(all)
 }
 
-/// What can only have one value.
-fn check(cluster: &ClusterConfiguration) -> anyhow::Result<()> {
-    let minor = keelson_base::version::KUBERNETES
-        .rsplit_once('.')
-        .map_or("", |(minor, _)| minor);
-    if let Some(version) = &cluster.kubernetes_version
-        && !format!("{version}.").starts_with(&format!("{minor}."))
-    {
-        bail!("kubernetesVersion {version}: this kubeadm makes clusters of {minor} only");
-    }
-    if let Some(algorithm) = &cluster.encryption_algorithm
-        && algorithm != "ECDSA-P256"
-    {
-        bail!(
-            "encryptionAlgorithm {algorithm}: keys are ECDSA-P256; put keys of another kind into the certificates' directory beforehand"
-        );
-    }
-    if let Some(name) = &cluster.cluster_name
-        && name != "kubernetes"
-    {
-        bail!("clusterName {name}: it is kubernetes");
-    }
-    Ok(())
+/// Reads the YAML documents of a file of bounded size.
+pub fn read_documents(path: &Path) -> anyhow::Result<Vec<Value>> {
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)
+        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+        .with_context(|| format!("read {}", path.display()))?;
+    ensure!(
+        bytes.len() as u64 <= FILE_BYTES_MAX,
+        "{} is too large: at most {FILE_BYTES_MAX} bytes are allowed",
+        path.display()
+    );
+    yaml::documents(&bytes).with_context(|| format!("{} is not YAML", path.display()))
 }
 
-/// A command line with the extra arguments: one of the same name replaces ours.
-pub fn with_extra_args(mut flags: Vec<String>, extra: &[Arg]) -> Vec<String> {
-    for Arg { name, value } in extra {
-        let start = format!("--{name}=");
-        flags.retain(|flag| !flag.starts_with(&start));
-        flags.push(format!("{start}{value}"));
+/// Parses and validates a stream of documents.
+pub fn parse(text: &str) -> anyhow::Result<Configuration> {
+    from_documents(yaml::documents(text.as_bytes()).context("not YAML")?)
+}
+
+/// Converts and validates parsed documents.
+pub fn from_documents(mut documents: Vec<Value>) -> anyhow::Result<Configuration> {
+    to_current(&mut documents);
+    let mut all = Configuration::default();
+    for mut value in documents {
+        let [kind, version] = ["/kind", "/apiVersion"].map(|key| take(&mut value, key).unwrap_or_default());
+        match KINDS.iter().find(|known| kind == known.0) {
+            Some((kind, expected)) if version == *expected => all.add(kind, value).context(*kind)?,
+            Some((kind, expected)) => bail!("unsupported apiVersion {version} for {kind}: use {expected}"),
+            None => bail!(
+                "unknown kind {kind}: expected one of {}",
+                KINDS.map(|known| known.0).join(", ")
+            ),
+        }
     }
+    validate::validate(&all)?;
+    Ok(all)
+}
+
+/// A document of the given kind, without unset fields.
+pub fn document(kind: &str, fields: &impl serde::Serialize) -> Value {
+    let version = KINDS.iter().find(|known| known.0 == kind).map(|known| known.1);
+    let mut value = json!({"apiVersion": version, "kind": kind});
+    overlay(&mut value, &json!(fields));
+    drop_unset(&mut value);
+    value
+}
+
+/// Go treats null and the empty string like an absent field.
+fn drop_unset(value: &mut Value) {
+    match value {
+        Value::Object(fields) => {
+            fields.retain(|_, field| !field.is_null() && *field != "");
+            fields.values_mut().for_each(drop_unset);
+        }
+        Value::Array(items) => items.iter_mut().for_each(drop_unset),
+        _ => {}
+    }
+}
+
+/// Removes and returns the field at a JSON pointer.
+pub fn take(value: &mut Value, pointer: &str) -> Option<Value> {
+    let (parent, key) = pointer.rsplit_once('/')?;
+    value.pointer_mut(parent)?.as_object_mut()?.remove(key)
+}
+
+/// Appends extra arguments, which replace defaults of the same name and may repeat.
+pub fn with_extra_args(mut flags: Vec<String>, extra: &[Arg]) -> Vec<String> {
+    flags.retain(|flag| {
+        !extra
+            .iter()
+            .any(|arg| flag.starts_with(&format!("--{}=", arg.name)))
+    });
+    flags.extend(
+        extra
+            .iter()
+            .map(|Arg { name, value }| format!("--{name}={value}")),
+    );
     flags
 }
 
-/// Lays the fields of `over` over `base`, objects within objects.
+/// Merges `over` into `base` recursively.
 pub fn overlay(base: &mut Value, over: &Value) {
     match (base, over) {
         (Value::Object(base), Value::Object(over)) => {
@@ -266,17 +210,40 @@ mod tests {
     }
 
     #[test]
-    fn what_would_not_be_obeyed_is_refused() {
+    fn reports_invalid_fields_by_name() {
         let refused = |text: &str| format!("{:#}", parse(text).unwrap_err());
-        let cluster = "apiVersion: kubeadm.k8s.io/v1beta4\nkind: ClusterConfiguration\n";
-        assert!(
-            refused(&format!("{cluster}featureGates: {{A: true}}\n"))
-                .contains("unknown field `featureGates`")
-        );
-        assert!(refused(&format!("{cluster}kubernetesVersion: v1.30.1\n")).contains("v1.36 only"));
-        assert!(refused(&format!("{cluster}encryptionAlgorithm: RSA-2048\n")).contains("ECDSA-P256"));
-        assert!(refused("apiVersion: kubeadm.k8s.io/v1beta3\nkind: InitConfiguration\n").contains("v1beta3"));
+        for (kind, field, message) in [
+            ("Cluster", "featureGates: {A: true}", "A is not a valid feature"),
+            ("Cluster", "networkin: {}", "unknown field"),
+            ("Cluster", "kubernetesVersion: v1.30.1", "v1.36 only"),
+            ("Cluster", "encryptionAlgorithm: DSA", "ECDSA-P256"),
+            (
+                "Cluster",
+                "controlPlaneEndpoint: https://a:1",
+                "controlPlaneEndpoint",
+            ),
+            ("Cluster", "networking: {podSubnet: 10.1.0.0}", "podSubnet"),
+            ("Cluster", "etcd: {external: {}}", "endpoints is required"),
+            ("Init", "bootstrapTokens: [{token: x}]", "bootstrapTokens"),
+            ("Join", "nodeRegistration: {name: a_b}", "nodeRegistration.name"),
+        ] {
+            let text = refused(&format!(
+                "apiVersion: {API_VERSION}\nkind: {kind}Configuration\n{field}"
+            ));
+            assert!(text.contains(message), "{field}: {text}");
+        }
         assert!(refused("a: [").contains("not YAML"));
+    }
+
+    #[test]
+    fn converts_v1beta3_and_notes_fields_without_effect() {
+        let all = parse(
+            "apiVersion: kubeadm.k8s.io/v1beta3\nkind: ClusterConfiguration\nkubernetesVersion: 1.36.1\ndns:\n\
+             imageRepository: r.example\napiServer: {extraArgs: {profiling: 'false'}, timeoutForControlPlane: 1m}",
+        ).unwrap();
+        assert_eq!(all.cluster.api_server.extra_args[0].name, "profiling");
+        assert_eq!(all.init.timeouts.control_plane().as_secs(), 60);
+        assert_eq!(all.without_effect, ["imageRepository"]);
     }
 
     #[test]

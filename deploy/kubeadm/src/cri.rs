@@ -1,4 +1,4 @@
-//! The container runtime, asked to stop and remove every pod, so that its network plugins undo what they did.
+//! Calls to the container runtime: reading its configuration, and removing all pods.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -59,6 +59,25 @@ pub async fn remove_pods(socket: &str) -> anyhow::Result<Vec<String>> {
     Ok(uids.collect())
 }
 
+/// The configuration in the runtime's verbose status; null if it reports none.
+pub async fn configuration(socket: &str) -> anyhow::Result<serde_json::Value> {
+    let call = async {
+        let mut runtime = connect(socket.trim_start_matches("unix://").into()).await?;
+        let info = runtime
+            .status(pb::StatusRequest { verbose: true })
+            .await?
+            .into_inner()
+            .info;
+        Ok(info
+            .get("config")
+            .and_then(|text| serde_json::from_str(text).ok())
+            .unwrap_or_default())
+    };
+    tokio::time::timeout(START_LIMIT, call)
+        .await
+        .context("no response")?
+}
+
 /// Waits until a runtime that is starting answers: it takes connections before it knows its pods.
 pub async fn wait_for(socket: &str) -> anyhow::Result<()> {
     let path = PathBuf::from(socket.trim_start_matches("unix://"));
@@ -112,10 +131,13 @@ async fn remove_once(runtime: &mut RuntimeServiceClient<Channel>, id: &str) -> a
     tokio::time::timeout(STOP_TIMEOUT, runtime.stop_pod_sandbox(stop))
         .await
         .with_context(|| format!("not stopped after {} s", STOP_TIMEOUT.as_secs()))?
-        .context("stop it")?;
+        .context("stop the sandbox")?;
     let remove = pb::RemovePodSandboxRequest {
         pod_sandbox_id: id.to_owned(),
     };
-    runtime.remove_pod_sandbox(remove).await.context("remove it")?;
+    runtime
+        .remove_pod_sandbox(remove)
+        .await
+        .context("remove the sandbox")?;
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! How a joining machine comes to trust the cluster: the token signs `cluster-info`, the pin names its CA.
+//! Discovery: how a joining machine finds the cluster and verifies its identity, by token or from a file.
 //!
 //! First `cluster-info` is read without verifying the server (nothing secret is sent), its detached JWS is checked
 //! with the token and its CA with the pins; then it is read again, the server verified by that CA, and must be the
@@ -7,15 +7,17 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use http_body_util::{BodyExt, Empty, Limited};
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use crate::pki::spki_hash;
+use crate::configuration::{Discovery, Timeouts, or_seconds};
+use crate::kubeconfig::{self, Target};
+use crate::pki::{Issued, spki_hash};
 use crate::token::Token;
 
 /// Bytes of `cluster-info` read at most.
@@ -32,9 +34,92 @@ pub struct Cluster {
     pub ca_pem: String,
 }
 
-/// Finds the cluster at `endpoint` (`host:port`). `pins` are `sha256:` and hex; empty only if the operator said so.
-pub async fn discover(endpoint: &str, token: &Token, pins: &[String]) -> anyhow::Result<Cluster> {
-    let unverified = fetch_signed(endpoint, token).await?;
+/// Returns the cluster, and the kubeconfig user entry to bootstrap with.
+pub async fn find(discovery: &Discovery, timeouts: &Timeouts) -> anyhow::Result<(Target, Value)> {
+    let by_token = &discovery.bootstrap_token;
+    let token = discovery
+        .tls_bootstrap_token
+        .as_ref()
+        .or(by_token.token.as_ref())
+        .map(|token| json!({"token": token}));
+    let (cluster, credentials) = if let Some(path) = &discovery.file.kube_config_path {
+        let (cluster, own) = from_file(path)?;
+        (cluster, own.or(token))
+    } else {
+        let secret = by_token
+            .token
+            .as_ref()
+            .context("bootstrapToken or file must be set: pass --token or --discovery-file")?;
+        ensure!(
+            !by_token.ca_cert_hashes.is_empty() || by_token.unsafe_skip_ca_verification,
+            "using token-based discovery without caCertHashes can be unsafe. Set unsafeSkipCAVerification as true \
+             in your kubeadm config file or pass --discovery-token-unsafe-skip-ca-verification flag to continue"
+        );
+        let endpoint = by_token
+            .api_server_endpoint
+            .as_ref()
+            .context("the API server is missing: use 'kubeadm join HOST:PORT'")?;
+        let mut cluster = discover(
+            endpoint,
+            &secret.parse()?,
+            &by_token.ca_cert_hashes,
+            or_seconds(timeouts.discovery, 60),
+        )
+        .await?;
+        // The published endpoint may be a control node that is down; this one has just been verified.
+        cluster.server = format!("https://{endpoint}");
+        (cluster, token)
+    };
+    let target = Target {
+        name: "kubernetes".to_owned(),
+        server: cluster.server,
+        ca_pem: cluster.ca_pem,
+    };
+    Ok((
+        target,
+        credentials.context("the discovery file has no credentials: pass --tls-bootstrap-token")?,
+    ))
+}
+
+fn from_file(path: &std::path::Path) -> anyhow::Result<(Cluster, Option<Value>)> {
+    ensure!(
+        !path.to_string_lossy().contains("://"),
+        "the discovery file must be local: download it first"
+    );
+    let file = keelson_base::kubeconfig::Kubeconfig::load(path)?;
+    let ca_pem = String::from_utf8(
+        file.cluster
+            .ca_pem()?
+            .context("the discovery file has no CA certificate")?,
+    )?;
+    let credentials = match (file.user.certificate_pem()?, file.user.key_pem()?) {
+        (Some(cert), Some(key)) => Some(kubeconfig::embed(&Issued {
+            cert: String::from_utf8(cert)?,
+            key: String::from_utf8(key)?,
+        })),
+        _ => file.user.token.map(|token| json!({"token": token})),
+    };
+    Ok((
+        Cluster {
+            server: file.cluster.server,
+            ca_pem,
+        },
+        credentials,
+    ))
+}
+
+/// Token discovery at `host:port`. An unreachable server is retried until `limit`.
+pub async fn discover(
+    endpoint: &str,
+    token: &Token,
+    pins: &[String],
+    limit: Duration,
+) -> anyhow::Result<Cluster> {
+    ensure!(
+        crate::settings::split_endpoint(endpoint)?.1.is_some(),
+        "{endpoint:?} is not HOST:PORT"
+    );
+    let unverified = crate::api::retry(limit, async || fetch_signed(endpoint, token).await).await?;
     let cluster = checked(&unverified, token, pins)?;
     let mut roots = RootCertStore::empty();
     roots
@@ -45,9 +130,9 @@ pub async fn discover(endpoint: &str, token: &Token, pins: &[String]) -> anyhow:
         .context("TLS versions")?
         .with_root_certificates(roots)
         .with_no_client_auth();
-    let verified = fetch(endpoint, config)
-        .await
-        .context("the API server's certificate is not signed by the CA that cluster-info names")?;
+    let verified = tokio::time::timeout(limit, fetch(endpoint, config))
+        .await?
+        .context("cannot verify the API server's certificate; check the address and this machine's clock")?;
     if verified["data"]["kubeconfig"] != unverified["data"]["kubeconfig"] {
         bail!(
             "the second kubeconfig from the cluster-info ConfigMap (secure connection) is different from the first"
@@ -89,7 +174,7 @@ pub fn checked(config_map: &Value, token: &Token, pins: &[String]) -> anyhow::Re
         );
     };
     verify_jws(signature, text, token)?;
-    let config: Value = serde_yaml::from_str(text).context("parse the kubeconfig in cluster-info")?;
+    let config: Value = crate::yaml::parse(text).context("parse the kubeconfig in cluster-info")?;
     let entry = &config["clusters"][0]["cluster"];
     let encoded = entry["certificate-authority-data"]
         .as_str()
@@ -175,8 +260,7 @@ async fn fetch(endpoint: &str, config: ClientConfig) -> anyhow::Result<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pki::{Date, ensure_ca};
-    use serde_json::json;
+    use crate::pki::{Policy, ensure_ca};
 
     fn signed(token: &Token, text: &str) -> Value {
         let header = URL_SAFE_NO_PAD.encode(json!({"alg": "HS256", "kid": token.id}).to_string());
@@ -190,7 +274,7 @@ mod tests {
     #[test]
     fn only_the_right_token_and_pin_are_trusted() {
         let dir = tempfile::tempdir().unwrap();
-        ensure_ca(dir.path(), "ca", "kubernetes", Date::today()).unwrap();
+        ensure_ca(dir.path(), "ca", "kubernetes", Policy::default()).unwrap();
         let ca = std::fs::read_to_string(dir.path().join("ca.crt")).unwrap();
         let text = crate::kubeconfig::cluster_only("https://h:6443", &ca);
         let token: Token = "abcdef.0123456789abcdef".parse().unwrap();

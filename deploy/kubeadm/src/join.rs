@@ -1,213 +1,158 @@
-//! `kubeadm join`: makes this machine a worker. Nothing is left behind where it fails.
+//! `kubeadm join`: the phases that add a worker or a control node. A failed join is undone.
 
-use std::path::PathBuf;
-use std::time::{Duration, Instant};
+mod checks;
+mod control_plane;
 
-use anyhow::{Context, bail};
-use k8s_openapi::api::core::v1::{ConfigMap, Node};
-use keelson_client::connect;
-use kube::api::Api;
-use serde_json::Value;
+use anyhow::{Context, bail, ensure};
 
-use crate::configuration::overlay;
-use crate::discovery::{Cluster, discover};
-use crate::kubeconfig::with_token;
-use crate::phases::{preflight, say};
-use crate::pki::{write_public, write_secret};
-use crate::services::ServiceManager;
+use crate::kubeconfig::Target;
+use crate::phases::{self, Phase, Run, say, services, table, upload};
 use crate::settings::Settings;
-use crate::token::Token;
-use crate::units::Unit;
-use crate::{objects, reset, services, units, yaml};
+use crate::{addons, api, files, reset, units};
 
-/// How long the kubelet may take to get its certificate.
-const BOOTSTRAP_LIMIT: Duration = Duration::from_secs(300);
+pub use checks::Found;
 
-/// What `join` was asked for.
-pub struct Join {
-    pub endpoint: String,
-    pub discovery_token: Token,
-    pub tls_bootstrap_token: Token,
-    pub pins: Vec<String>,
-    pub settings: Settings,
-    pub manager: ServiceManager,
-    pub ignore_preflight_errors: Vec<String>,
+/// Every phase, in order. Workers run those that [`applies_to_workers`] selects.
+pub const PHASES: &[Phase] = table! {
+    "preflight" => checks::preflight: "Run pre-flight checks",
+    "control-plane-prepare/download-certs" => control_plane::shared_keys: "Install the shared keys",
+    "control-plane-prepare/certs" => control_plane::certificates: "Generate this node's certificates",
+    "control-plane-prepare/kubeconfig" => control_plane::kubeconfigs: "Write the kubeconfig files",
+    "etcd-join" => control_plane::join_store: "Add a store member as a learner and promote it",
+    "control-plane-prepare/control-plane" => control_plane::start: "Start the control plane",
+    "kubelet-start" => start_kubelet: "Configure and start the kubelet",
+    "wait-control-plane" => services::wait: "Wait for the API server",
+    "kubelet-wait-bootstrap" => finish_node: "Wait for the kubelet, then start the add-ons",
+    "control-plane-join/mark-control-plane" => upload::mark: "Label and taint the node",
+};
+
+pub fn applies_to_workers(phase: &Phase) -> bool {
+    phase.name == "preflight" || phase.name.starts_with("kubelet")
 }
 
-/// Joins; what was written is removed again where a step fails.
-pub async fn run(join: &Join) -> anyhow::Result<()> {
-    say("preflight", "Running pre-flight checks");
-    let layout = &join.settings.layout;
-    let mut errors = preflight::common(layout, &join.settings.cri_socket);
-    errors.extend(preflight::port_free(10250));
-    let files = [
-        layout.conf("kubelet"),
-        layout.conf("bootstrap-kubelet"),
-        layout.pki_file("ca.crt"),
-    ];
-    errors.extend(files.iter().filter_map(|file| preflight::file_available(file)));
-    preflight::report(errors, &join.ignore_preflight_errors).context("error execution phase preflight")?;
-    // A join that fails removes what it finds, so it must not begin on a machine that is a node, whatever is ignored.
-    let own = [layout.conf("kubelet"), layout.pki_file("ca.key")];
-    if let Some(file) = own.iter().find(|file| file.exists()) {
-        bail!(
-            "{} belongs to a node that is here already: run 'kubeadm reset' first",
-            file.display()
-        );
+/// Runs the selected phases. `whole` is false for `kubeadm join phase`.
+pub async fn run(run: &mut Run, selected: &[&'static Phase], whole: bool) -> anyhow::Result<()> {
+    let (preflight, steps) = phases::split_preflight(selected);
+    run.execute(preflight).await?;
+    let fresh = whole && !run.options.resuming;
+    if fresh {
+        refuse_existing_node(&run.settings)?;
     }
-    let cluster = discover(&join.endpoint, &join.discovery_token, &join.pins)
-        .await
-        .context("error execution phase preflight: couldn't validate the identity of the API Server")?;
-    let outcome = join_cluster(join, &cluster).await;
-    if outcome.is_err() {
-        reset::remove_node(join.manager, layout)?;
+    checks::discover(run).await?;
+    units::check(&run.settings)?;
+    if run.options.dry_run {
+        return run.preview(steps);
     }
-    outcome
-}
-
-async fn join_cluster(join: &Join, cluster: &Cluster) -> anyhow::Result<()> {
-    let layout = &join.settings.layout;
-    let token = join.tls_bootstrap_token.reveal();
-    let bootstrap = layout.conf("bootstrap-kubelet");
-    write_public(&layout.pki_file("ca.crt"), &cluster.ca_pem)?;
-    write_secret(
-        &bootstrap,
-        &with_token(
-            &cluster.server,
-            &cluster.ca_pem,
-            "tls-bootstrap-token-user",
-            &token,
-        ),
-    )?;
-    let client = connect(Some(bootstrap.as_path()), "kubeadm")
-        .await
-        .context("use the bootstrap token")?;
-    say(
-        "preflight",
-        "Reading configuration from the \"kubeadm-config\" ConfigMap in namespace \"kube-system\"...",
-    );
-    say(
-        "preflight",
-        "Use 'kubeadm init phase upload-config --config your-config-file' to re-upload it.",
-    );
-    let mut settings = join.settings.clone();
-    read_cluster_configuration(&client, &mut settings).await?;
-    refuse_taken_name(&client, &settings.node_name).await?;
-    let kubelet = kubelet_configuration(&client, &settings).await?;
-    say(
-        "kubelet-start",
-        format!(
-            "Writing kubelet configuration to file {:?}",
-            config_file(&settings).display().to_string()
-        ),
-    );
-    write_public(&config_file(&settings), &kubelet)?;
-    // The others use the kubeconfig that the kubelet obtains.
-    let (first, others): (Vec<Unit>, Vec<Unit>) = units::worker(&settings)
-        .into_iter()
-        .partition(|unit| matches!(unit.name, "containerd" | "kubelet"));
-    services::write(layout, &first)?;
-    say("kubelet-start", "Starting the kubelet");
-    services::start(join.manager, layout, &first)?;
-    wait_for_certificate(&settings).await?;
-    services::write(layout, &others)?;
-    services::start(join.manager, layout, &others)?;
-    std::fs::remove_file(&bootstrap).with_context(|| format!("remove {}", bootstrap.display()))?;
-    let own = connect(Some(layout.conf("kubelet").as_path()), "kubeadm")
-        .await
-        .context("use the kubelet's kubeconfig")?;
-    crate::phases::upload::wait_for_node(&Api::<Node>::all(own), &settings.node_name).await?;
+    if !whole {
+        return run.execute(steps).await;
+    }
+    let had_keys = run.settings.layout.pki_file("ca.crt").exists();
+    let had_data = !files::entries(&run.settings.store_dir()).is_empty();
+    run.record(Some("join"))?;
+    if let Err(error) = run.execute(steps).await {
+        if fresh && let Err(cause) = undo(run, had_keys, had_data).await {
+            phases::warn(format!(
+                "cannot undo the join: {cause:#}; run the command again, or 'kubeadm reset'"
+            ));
+        }
+        return Err(error);
+    }
+    run.record(None)?;
     println!(
-        "\nThis node has joined the cluster:\n* Certificate signing request was sent to apiserver and a response was \
-         received.\n* The Kubelet was informed of the new secure connection details.\n\n\
-         Run 'kubectl get nodes' on the control-plane to see this node join the cluster.\n"
+        "\nThis node has joined the cluster{}:\n* Its kubelet has a client certificate and has registered the node.\n\n\
+         Run 'kubectl get nodes' on the control-plane to see this node join the cluster.\n",
+        if run.settings.node.control_plane {
+            " and a new control plane instance was created"
+        } else {
+            ""
+        },
     );
     Ok(())
 }
 
-fn config_file(settings: &Settings) -> PathBuf {
-    settings.layout.kubelet().join("config.yaml")
+/// Undoing a join deletes the node's files, so this check cannot be ignored or skipped.
+fn refuse_existing_node(settings: &Settings) -> anyhow::Result<()> {
+    let mut own = vec![settings.layout.conf("kubelet")];
+    own.extend((!settings.node.control_plane).then(|| settings.layout.pki_file("ca.key")));
+    match own.iter().find(|file| file.exists()) {
+        Some(file) => bail!(
+            "{} exists, so this machine is already a node: run 'kubeadm reset' first",
+            file.display()
+        ),
+        None => Ok(()),
+    }
 }
 
-async fn config_map_text(client: &kube::Client, name: &str, key: &str) -> anyhow::Result<Value> {
-    let api: Api<ConfigMap> = Api::namespaced(client.clone(), "kube-system");
-    let found = api
-        .get(name)
+async fn undo(run: &Run, had_keys: bool, had_data: bool) -> anyhow::Result<()> {
+    say("join", "Undoing the changes to this machine");
+    if found(run)?.registered {
+        reset::membership::leave(&run.settings).await?;
+    }
+    let mut dirs = Vec::from_iter((!had_keys).then(|| run.settings.layout.pki()));
+    dirs.extend((run.settings.has_store() && !had_data).then(|| run.settings.store_dir()));
+    reset::remove_node(run.settings.manager, &run.settings.layout, &dirs)
+}
+
+fn found(run: &Run) -> anyhow::Result<&Found> {
+    run.found.as_ref().context("the cluster has not been discovered")
+}
+
+async fn start_kubelet(run: &mut Run, phase: &str) -> anyhow::Result<()> {
+    let (found, layout) = (found(run)?, &run.settings.layout);
+    if !run.settings.node.control_plane {
+        files::write_public(&layout.pki_file("ca.crt"), &found.target.ca_pem)?;
+        let target = Target::new(&run.settings, run.settings.node_server())?;
+        files::write_secret(
+            &layout.conf("bootstrap-kubelet"),
+            &target.render("tls-bootstrap-token-user", &found.credentials),
+        )?;
+    }
+    services::kubelet(run, phase).await
+}
+
+async fn finish_node(run: &mut Run, phase: &str) -> anyhow::Result<()> {
+    run.start_queued()?;
+    let (settings, limit) = (&run.settings, run.settings.node.timeouts.bootstrap());
+    say(phase, "Waiting for the kubelet to perform the TLS Bootstrap");
+    let client = api::retry(limit, async || {
+        ensure!(
+            settings.layout.conf("kubelet").exists(),
+            "the kubelet has no certificate: see {} and 'kubectl get csr'",
+            settings.log_of("kubelet")
+        );
+        api::kubelet(settings).await
+    })
+    .await?;
+    files::remove_file(&settings.layout.conf("bootstrap-kubelet"))?;
+    addons::obtain_credentials(settings).await?;
+    api::wait_registered(&client, settings).await?;
+    run.install(&addons::ALL.map(|addon| addon.unit))?;
+    run.install(&[units::AGENT])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn mistaken_join_on_a_control_node_keeps_its_keys() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut settings = crate::settings::tests::sample();
+        settings.layout = crate::layout::Layout::new(Some(dir.path().into()), None);
+        settings.node.control_plane = false;
+        let key = settings.layout.pki_file("ca.key");
+        files::write_secret(&key, "key").unwrap();
+        let selected = phases::select(PHASES, &[], &["preflight".into()]).unwrap();
+        let error = run(
+            &mut Run::new(settings, phases::Options::default()),
+            &selected,
+            true,
+        )
         .await
-        .with_context(|| format!("read ConfigMap {name}: is the bootstrap token expired or deleted?"))?;
-    let text = found.data.and_then(|mut data| data.remove(key));
-    let text = text.with_context(|| format!("ConfigMap {name} has no key {key}"))?;
-    serde_yaml::from_str(&text).with_context(|| format!("parse {key} of ConfigMap {name}"))
-}
-
-async fn read_cluster_configuration(client: &kube::Client, settings: &mut Settings) -> anyhow::Result<()> {
-    let configuration = config_map_text(client, "kubeadm-config", "ClusterConfiguration").await?;
-    let networking = &configuration["networking"];
-    let take = |key: &str, into: &mut String| {
-        if let Some(text) = networking[key].as_str() {
-            text.clone_into(into);
-        }
-    };
-    take("dnsDomain", &mut settings.dns_domain);
-    take("podSubnet", &mut settings.pod_cidr);
-    take("serviceSubnet", &mut settings.service_cidr);
-    Ok(())
-}
-
-/// Two machines of one name would fight over one Node.
-async fn refuse_taken_name(client: &kube::Client, name: &str) -> anyhow::Result<()> {
-    let nodes: Api<Node> = Api::all(client.clone());
-    let Some(node) = nodes
-        .get_opt(name)
-        .await
-        .context("look for a node of this name")?
-    else {
-        return Ok(());
-    };
-    let conditions = node
-        .status
-        .and_then(|status| status.conditions)
-        .unwrap_or_default();
-    if conditions
-        .iter()
-        .any(|condition| condition.type_ == "Ready" && condition.status == "True")
-    {
-        bail!(
-            "a Node with name {name:?} and status \"Ready\" already exists in the cluster. You must delete the \
-             existing Node or change the name of this new joining Node"
+        .unwrap_err();
+        assert!(
+            error.to_string().contains("already a node") && key.exists(),
+            "{error}"
         );
     }
-    Ok(())
-}
-
-/// The cluster's kubelet configuration with this machine's own paths.
-async fn kubelet_configuration(client: &kube::Client, settings: &Settings) -> anyhow::Result<String> {
-    let mut configuration = config_map_text(client, "kubelet-config", "kubelet").await?;
-    let own = objects::kubelet_configuration(settings)?;
-    for key in ["podLogsDir", "staticPodPath"] {
-        configuration[key] = own[key].clone();
-    }
-    configuration["authentication"]["x509"] = own["authentication"]["x509"].clone();
-    overlay(&mut configuration, &settings.kubelet_overrides);
-    Ok(yaml::render(&configuration))
-}
-
-/// The kubelet writes its kubeconfig once its signing request is approved and signed.
-async fn wait_for_certificate(settings: &Settings) -> anyhow::Result<()> {
-    say(
-        "kubelet-start",
-        "Waiting for the kubelet to perform the TLS Bootstrap",
-    );
-    let file = settings.layout.conf("kubelet");
-    let began = Instant::now();
-    while !file.exists() {
-        if began.elapsed() > BOOTSTRAP_LIMIT {
-            bail!(
-                "the kubelet got no certificate within {} s: see its log, and 'kubectl get csr' on the control plane",
-                BOOTSTRAP_LIMIT.as_secs()
-            );
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-    Ok(())
 }

@@ -1,14 +1,15 @@
-//! Kubeconfig files: how each component and person proves who it is.
+//! Kubeconfig files for components and administrators.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use anyhow::Context;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use crate::pki::{Issued, Leaf, Subject, subject};
+use crate::pki::{self, Issued, Leaf, Policy, Subject, subject};
 use crate::settings::Settings;
-use crate::yaml;
+use crate::{addons, files, yaml};
 
 /// One kubeconfig to have: file name without ending, and the identity in it.
 #[derive(Clone, Debug)]
@@ -21,7 +22,7 @@ pub struct Identity {
 
 /// The table of kubeconfigs of a control-plane node.
 pub fn identities(settings: &Settings) -> Vec<Identity> {
-    let node = format!("system:node:{}", settings.node_name);
+    let node = format!("system:node:{}", settings.node.name);
     let plain = |file, name: &str| Identity {
         file,
         user: name.to_owned(),
@@ -38,71 +39,143 @@ pub fn identities(settings: &Settings) -> Vec<Identity> {
         grouped("kubelet", &node, "system:nodes"),
         plain("controller-manager", "system:kube-controller-manager"),
         plain("scheduler", "system:kube-scheduler"),
-        plain("kube-proxy", "system:kube-proxy"),
-        plain("cluster-dns", "keelson:cluster-dns"),
-        plain("network", "keelson:network"),
+        plain(addons::PROXY.conf, addons::PROXY.user),
+        plain(addons::DNS.conf, addons::DNS.user),
+        plain(addons::NETWORK.conf, addons::NETWORK.user),
     ]
 }
 
-/// The client certificate behind an identity.
+/// The client certificate of an identity.
 pub fn leaf(identity: &Identity) -> Leaf {
-    Leaf {
-        file: identity.file,
-        ca: "ca",
-        subject: identity.subject.clone(),
-        server: false,
-        client: true,
-        sans: vec![],
+    Leaf::client(identity.file, "ca", identity.subject.clone())
+}
+
+/// The server URL that belongs in a kubeconfig.
+pub fn server_for(settings: &Settings, file: &str) -> String {
+    match file {
+        "admin" | "super-admin" => settings.server(),
+        "controller-manager" | "scheduler" => settings.local_server(),
+        _ => settings.node_server(),
     }
 }
 
-/// The file's text with a certificate inside.
-pub fn with_certificate(server: &str, ca_pem: &str, user: &str, issued: &Issued) -> String {
-    let credentials = json!({
-        "client-certificate-data": STANDARD.encode(&issued.cert),
-        "client-key-data": STANDARD.encode(&issued.key),
-    });
-    render(server, Some(ca_pem), user, &credentials)
+/// Writes an identity's kubeconfig with a new certificate.
+pub fn write(settings: &Settings, identity: &Identity) -> anyhow::Result<()> {
+    let target = Target::new(settings, server_for(settings, identity.file))?;
+    let issued = pki::issue(
+        &settings.layout.pki(),
+        &leaf(identity),
+        Policy::of(&settings.cluster),
+    )?;
+    let text = if identity.file == "kubelet" {
+        let file = store_kubelet_certificate(settings, &issued)?;
+        target.render(
+            &identity.user,
+            &json!({"client-certificate": file, "client-key": file}),
+        )
+    } else {
+        target.with_certificate(&identity.user, &issued)
+    };
+    files::write_secret(&settings.layout.conf(identity.file), &text)
 }
 
-/// The file's text with the path of a file that holds certificate and key.
-pub fn with_certificate_file(server: &str, ca_pem: &str, user: &str, file: &Path) -> String {
-    render(
-        server,
-        Some(ca_pem),
-        user,
-        &json!({"client-certificate": file, "client-key": file}),
+/// Stores the certificate behind the link that the kubelet updates when it rotates.
+fn store_kubelet_certificate(settings: &Settings, issued: &Issued) -> anyhow::Result<PathBuf> {
+    let dir = settings.layout.kubelet().join("pki");
+    let stamp = jiff::Timestamp::now().strftime("%Y-%m-%d-%H-%M-%S");
+    let name = format!("kubelet-client-{stamp}.pem");
+    files::write_secret(&dir.join(&name), &format!("{}{}", issued.cert, issued.key))?;
+    let (staged, current) = (
+        dir.join("kubelet-client-updated.pem"),
+        dir.join("kubelet-client-current.pem"),
+    );
+    files::remove_file(&staged)?;
+    std::os::unix::fs::symlink(&name, &staged)
+        .and_then(|()| std::fs::rename(&staged, &current))
+        .with_context(|| format!("link {}", current.display()))?;
+    Ok(current)
+}
+
+/// Points an existing kubeconfig at the server that the settings call for.
+pub fn retarget(settings: &Settings, file: &str) -> anyhow::Result<()> {
+    update(
+        &settings.layout.conf(file),
+        "cluster",
+        &json!({"server": server_for(settings, file)}),
     )
 }
 
-/// The file's text with a bearer token, as a joining kubelet starts from.
-pub fn with_token(server: &str, ca_pem: &str, user: &str, token: &str) -> String {
-    render(server, Some(ca_pem), user, &json!({"token": token}))
+/// Sets fields of the current context's `cluster` or `user` entry, keeping everything else.
+pub fn update(path: &Path, section: &str, fields: &Value) -> anyhow::Result<()> {
+    let mut config: Value =
+        yaml::parse(&files::read(path)?).with_context(|| format!("parse {}", path.display()))?;
+    let current = config["contexts"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .find(|one| one["name"] == config["current-context"]);
+    let name = current
+        .map(|context| context["context"][section].clone())
+        .unwrap_or_default();
+    let entries = config
+        .get_mut(format!("{section}s"))
+        .and_then(Value::as_array_mut);
+    let entry = entries.into_iter().flatten().find(|one| one["name"] == name);
+    let entry = entry.with_context(|| format!("{} has no current {section}", path.display()))?;
+    crate::configuration::overlay(entry, &json!({section: fields}));
+    files::write_secret(path, &yaml::render(&config))
 }
 
-/// The public half: what `cluster-info` offers to anyone.
-pub fn cluster_only(server: &str, ca_pem: &str) -> String {
-    yaml::render(&json!({
-        "apiVersion": "v1", "kind": "Config", "contexts": null, "current-context": "", "preferences": {}, "users": null,
-        "clusters": [{"name": "", "cluster": cluster(server, Some(ca_pem))}],
-    }))
+/// The fields of a user entry that embed a certificate.
+pub fn embed(issued: &Issued) -> Value {
+    json!({
+        "client-certificate-data": STANDARD.encode(&issued.cert),
+        "client-key-data": STANDARD.encode(&issued.key),
+    })
 }
 
-fn cluster(server: &str, ca_pem: Option<&str>) -> Value {
-    match ca_pem {
-        Some(pem) => json!({"certificate-authority-data": STANDARD.encode(pem), "server": server}),
-        None => json!({"server": server}),
+/// The cluster that a kubeconfig points to.
+#[derive(Clone, Debug)]
+pub struct Target {
+    pub name: String,
+    pub server: String,
+    pub ca_pem: String,
+}
+
+impl Target {
+    pub fn new(settings: &Settings, server: String) -> anyhow::Result<Self> {
+        Ok(Self {
+            name: settings.cluster.name().to_owned(),
+            server,
+            ca_pem: files::read(&settings.layout.pki_file("ca.crt"))?,
+        })
+    }
+
+    pub fn with_certificate(&self, user: &str, issued: &Issued) -> String {
+        self.render(user, &embed(issued))
+    }
+
+    pub fn render(&self, user: &str, credentials: &Value) -> String {
+        let context = format!("{user}@{}", self.name);
+        yaml::render(&json!({
+            "apiVersion": "v1", "kind": "Config", "preferences": {}, "current-context": context,
+            "clusters": [{"name": self.name, "cluster": cluster(&self.server, &self.ca_pem)}],
+            "contexts": [{"name": context, "context": {"cluster": self.name, "user": user}}],
+            "users": [{"name": user, "user": credentials}],
+        }))
     }
 }
 
-fn render(server: &str, ca_pem: Option<&str>, user: &str, credentials: &Value) -> String {
-    let context = format!("{user}@kubernetes");
+/// A kubeconfig without credentials, as published in `cluster-info`.
+pub fn cluster_only(server: &str, ca_pem: &str) -> String {
     yaml::render(&json!({
-        "apiVersion": "v1", "kind": "Config", "preferences": {}, "current-context": context,
-        "clusters": [{"name": "kubernetes", "cluster": cluster(server, ca_pem)}],
-        "contexts": [{"name": context, "context": {"cluster": "kubernetes", "user": user}}],
-        "users": [{"name": user, "user": credentials}],
+        "apiVersion": "v1", "kind": "Config", "contexts": null, "current-context": "", "preferences": {}, "users": null,
+        "clusters": [{"name": "", "cluster": cluster(server, ca_pem)}],
     }))
+}
+
+fn cluster(server: &str, ca_pem: &str) -> Value {
+    json!({"certificate-authority-data": STANDARD.encode(ca_pem), "server": server})
 }
 
 #[cfg(test)]
@@ -111,13 +184,16 @@ mod tests {
 
     #[test]
     fn the_text_reads_back() {
-        let text = with_token(
-            "https://h:6443",
-            "PEM",
+        let target = Target {
+            name: "kubernetes".into(),
+            server: "https://h:6443".into(),
+            ca_pem: "PEM".into(),
+        };
+        let text = target.render(
             "tls-bootstrap-token-user",
-            "abcdef.0123456789abcdef",
+            &json!({"token": "abcdef.0123456789abcdef"}),
         );
-        let back: Value = serde_yaml::from_str(&text).unwrap();
+        let back: Value = crate::yaml::parse(&text).unwrap();
         assert_eq!(back["users"][0]["user"]["token"], "abcdef.0123456789abcdef");
         assert_eq!(back["current-context"], "tls-bootstrap-token-user@kubernetes");
         assert_eq!(back["clusters"][0]["cluster"]["server"], "https://h:6443");

@@ -1,12 +1,10 @@
-//! Where every file of a node lies: upstream's paths, or all below one directory.
-//!
-//! The second form (`--state-dir`) is the local cluster's: nothing outside the directory is written, so removing it
-//! removes the node, and several nodes fit on one host.
+//! The paths of a node's files: upstream's locations, or all below `--state-dir`.
 
 use std::path::{Path, PathBuf};
 
 /// The paths of one node.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Deserialize, serde::Serialize)]
+#[serde(rename_all = "camelCase")]
 pub struct Layout {
     state_dir: Option<PathBuf>,
     cert_dir: Option<PathBuf>,
@@ -15,7 +13,11 @@ pub struct Layout {
 impl Layout {
     /// `state_dir`: all below it; `cert_dir` moves the certificates alone.
     pub fn new(state_dir: Option<PathBuf>, cert_dir: Option<PathBuf>) -> Self {
-        Self { state_dir, cert_dir }
+        let absolute = |dir: PathBuf| std::path::absolute(&dir).unwrap_or(dir);
+        Self {
+            state_dir: state_dir.map(absolute),
+            cert_dir: cert_dir.map(absolute),
+        }
     }
 
     fn pick(&self, local: &str, system: &str) -> PathBuf {
@@ -59,6 +61,55 @@ impl Layout {
     /// The kubelet's root directory.
     pub fn kubelet(&self) -> PathBuf {
         self.pick("kubelet", "/var/lib/kubelet")
+    }
+
+    pub fn state_dir(&self) -> Option<&Path> {
+        self.state_dir.as_deref()
+    }
+
+    pub fn kubelet_config(&self) -> PathBuf {
+        self.kubelet().join("config.yaml")
+    }
+
+    pub fn proxy_config(&self) -> PathBuf {
+        self.conf_dir().join("kube-proxy.yaml")
+    }
+
+    /// The settings this node was set up with.
+    pub fn record(&self) -> PathBuf {
+        self.conf_dir().join("keelson-node.json")
+    }
+
+    /// The balancer's list of API servers.
+    pub fn api_servers(&self) -> PathBuf {
+        self.conf_dir().join("api-servers")
+    }
+
+    /// The previous files, while an upgrade is in progress.
+    pub fn rollback(&self) -> PathBuf {
+        self.conf_dir().join("keelson-rollback.json")
+    }
+
+    /// One directory of binaries per release.
+    pub fn releases(&self) -> PathBuf {
+        self.pick("releases", "/opt/keelson/releases")
+    }
+
+    /// The default directory for backups.
+    pub fn backups(&self) -> PathBuf {
+        self.pick("backups", "/var/backups/keelson")
+    }
+
+    /// Excludes other commands that change this node until the result is dropped.
+    pub fn lock(&self) -> anyhow::Result<std::fs::File> {
+        use anyhow::Context;
+        let dir = self.pick("", "/run/kubeadm");
+        let file = std::fs::create_dir_all(&dir)
+            .and_then(|()| std::fs::File::open(&dir))
+            .with_context(|| format!("lock {} (this command needs root)", dir.display()))?;
+        file.try_lock()
+            .context("another kubeadm command is changing this node")?;
+        Ok(file)
     }
 
     /// Logs of pods.

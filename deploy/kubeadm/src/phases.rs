@@ -1,114 +1,188 @@
-//! The phases of `kubeadm init`, in order, in one table; each can be run alone (`kubeadm init phase NAME`).
+//! Phases: the steps of `init`, `join` and `restore`. Each can be skipped, run alone, or run again.
 
-mod addons;
-mod certs;
-pub mod kubeconfigs;
+pub mod certs;
 pub mod preflight;
-mod services;
+pub mod runtime;
+pub mod services;
 pub mod upload;
-mod wait;
 
-use std::future::Future;
-use std::pin::Pin;
+use anyhow::{Context, ensure};
+use futures::future::LocalBoxFuture;
 
-use anyhow::Context;
-
-use crate::services::ServiceManager;
+use crate::configuration::Discovery;
+use crate::sealing::Key;
 use crate::settings::Settings;
 use crate::token::{Terms, Token};
 
-/// What the phases share.
-pub struct Init {
-    pub settings: Settings,
-    pub manager: ServiceManager,
-    pub token: Token,
-    pub terms: Terms,
-    pub ignore_preflight_errors: Vec<String>,
+/// The inputs of one command that are not recorded on the node.
+#[derive(Default)]
+pub struct Options {
+    pub tokens: Vec<(Token, Terms)>,
+    pub discovery: Discovery,
+    pub certificate_key: Option<Key>,
+    pub upload_certs: bool,
     pub hide_token: bool,
+    pub hide_key: bool,
+    pub ignore_preflight_errors: Vec<String>,
+    pub dry_run: bool,
+    /// An earlier run of the same command was interrupted, so its files and ports are expected.
+    pub resuming: bool,
 }
 
-type Outcome<'a> = Pin<Box<dyn Future<Output = anyhow::Result<()>> + 'a>>;
+impl Options {
+    /// The options that all commands share. `interrupted` is the record of an earlier, unfinished run.
+    pub fn new(
+        local: &crate::configuration::InitConfiguration,
+        settings: &Settings,
+        interrupted: Option<&Settings>,
+    ) -> anyhow::Result<Self> {
+        if let Some(Settings { node: old, .. }) = interrupted {
+            ensure!(
+                (&old.name, old.address, old.control_plane)
+                    == (
+                        &settings.node.name,
+                        settings.node.address,
+                        settings.node.control_plane
+                    ),
+                "this machine was set up as {} at {}; to change its name, address or role, run 'kubeadm reset' first",
+                old.name,
+                old.address
+            );
+        }
+        Ok(Self {
+            certificate_key: local.certificate_key.as_deref().map(str::parse).transpose()?,
+            ignore_preflight_errors: local.node_registration.ignore_preflight_errors.clone(),
+            dry_run: local.dry_run,
+            resuming: interrupted.is_some(),
+            ..Self::default()
+        })
+    }
+}
 
-/// One step of `init`.
+/// The state that phases share.
+pub struct Run {
+    pub settings: Settings,
+    pub options: Options,
+    /// What `join` has learned about the cluster.
+    pub found: Option<crate::join::Found>,
+    /// Units that are written but not started. They start together, which saves reloads of systemd.
+    queued: Vec<&'static str>,
+}
+
+/// One step. `run` receives the last part of the name.
 pub struct Phase {
     pub name: &'static str,
     pub about: &'static str,
-    pub run: fn(&Init) -> Outcome<'_>,
+    pub run: for<'a> fn(&'a mut Run, &'static str) -> LocalBoxFuture<'a, anyhow::Result<()>>,
 }
 
-/// Every phase, in order.
-pub const PHASES: &[Phase] = &[
-    Phase {
-        name: "preflight",
-        about: "Run pre-flight checks",
-        run: |init| Box::pin(preflight::run(init)),
-    },
-    Phase {
-        name: "certs",
-        about: "Generate certificates",
-        run: |init| Box::pin(certs::run(init)),
-    },
-    Phase {
-        name: "kubeconfig",
-        about: "Generate kubeconfig files",
-        run: |init| Box::pin(kubeconfigs::run(init)),
-    },
-    Phase {
-        name: "control-plane",
-        about: "Write and start the units",
-        run: |init| Box::pin(services::run(init)),
-    },
-    Phase {
-        name: "wait-control-plane",
-        about: "Wait for the API server",
-        run: |init| Box::pin(wait::run(init)),
-    },
-    Phase {
-        name: "upload-config",
-        about: "Store the configuration",
-        run: |init| Box::pin(upload::config(init)),
-    },
-    Phase {
-        name: "mark-control-plane",
-        about: "Label and taint the node",
-        run: |init| Box::pin(upload::mark(init)),
-    },
-    Phase {
-        name: "bootstrap-token",
-        about: "Let machines join",
-        run: |init| Box::pin(upload::bootstrap(init)),
-    },
-    Phase {
-        name: "addon",
-        about: "Cluster DNS and node components",
-        run: |init| Box::pin(addons::run(init)),
-    },
-    Phase {
-        name: "show-join-command",
-        about: "Print how to join",
-        run: |init| Box::pin(upload::show_join(init)),
-    },
-];
+/// Builds a table from rows of `"name" => function: "description"`.
+macro_rules! table {
+    ($($name:literal => $run:path: $about:literal,)*) => {
+        &[$(Phase { name: $name, about: $about, run: |run, part| Box::pin($run(run, part)) },)*]
+    };
+}
+pub(crate) use table;
 
-/// Runs all phases but the skipped ones.
-pub async fn run_all(init: &Init, skip: &[String]) -> anyhow::Result<()> {
-    for phase in PHASES
-        .iter()
-        .filter(|phase| !skip.iter().any(|name| name == phase.name))
-    {
-        run_one(init, phase).await?;
+impl Phase {
+    /// Whether a name selects this phase, directly or through its parent.
+    pub fn matches(&self, name: &str) -> bool {
+        let name = name.trim_end_matches("/all");
+        self.name == name || self.name.split('/').next() == Some(name)
     }
-    Ok(())
 }
 
-/// Runs one phase.
-pub async fn run_one(init: &Init, phase: &Phase) -> anyhow::Result<()> {
-    (phase.run)(init)
-        .await
-        .with_context(|| format!("error execution phase {}", phase.name))
+/// The phases named in `only` (all, if it is empty) and not in `skip`.
+pub fn select(
+    table: &'static [Phase],
+    only: &[String],
+    skip: &[String],
+) -> anyhow::Result<Vec<&'static Phase>> {
+    for name in only.iter().chain(skip) {
+        ensure!(
+            table.iter().any(|phase| phase.matches(name)),
+            "invalid phase name: {name}"
+        );
+    }
+    let named = |names: &[String], phase: &Phase| names.iter().any(|name| phase.matches(name));
+    Ok(table
+        .iter()
+        .filter(|phase| (only.is_empty() || named(only, phase)) && !named(skip, phase))
+        .collect())
 }
 
-/// Progress as upstream prints it.
+/// The table as help text.
+pub fn describe(table: &[Phase]) -> String {
+    let rows: String = table
+        .iter()
+        .map(|phase| format!("\n  {:46}{}", phase.name, phase.about))
+        .collect();
+    format!("Phases:{rows}")
+}
+
+/// Separates the preflight phase, which changes nothing, from the rest.
+pub fn split_preflight<'a>(phases: &'a [&'static Phase]) -> (&'a [&'static Phase], &'a [&'static Phase]) {
+    phases.split_at(
+        phases
+            .iter()
+            .take_while(|phase| phase.name == "preflight")
+            .count(),
+    )
+}
+
+impl Run {
+    pub fn new(settings: Settings, options: Options) -> Self {
+        Self {
+            settings,
+            options,
+            found: None,
+            queued: Vec::new(),
+        }
+    }
+
+    /// Runs phases in order and starts the units they wrote.
+    pub async fn execute(&mut self, phases: &[&Phase]) -> anyhow::Result<()> {
+        for phase in phases {
+            let part = phase.name.rsplit('/').next().unwrap_or(phase.name);
+            (phase.run)(self, part)
+                .await
+                .with_context(|| format!("error execution phase {}", phase.name))?;
+        }
+        self.start_queued()
+    }
+
+    /// Records that a command has begun or, with `None`, finished.
+    pub fn record(&mut self, unfinished: Option<&str>) -> anyhow::Result<()> {
+        self.settings.unfinished = unfinished.map(str::to_owned);
+        self.settings.save()
+    }
+
+    /// Prints what the phases would do.
+    pub fn preview(&self, phases: &[&Phase]) -> anyhow::Result<()> {
+        for phase in phases {
+            say(
+                "dryrun",
+                format!("Would run phase {}: {}", phase.name, phase.about),
+            );
+        }
+        for unit in crate::units::of(&self.settings)? {
+            for (path, text) in services::files_of(&self.settings, &unit)? {
+                say(
+                    "dryrun",
+                    format!("The node's {} would be:\n{text}", path.display()),
+                );
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Prints progress in upstream's format. A closed terminal must not abort a command halfway.
 pub(crate) fn say(phase: &str, what: impl std::fmt::Display) {
-    println!("[{phase}] {what}");
+    use std::io::Write;
+    _ = writeln!(std::io::stdout(), "[{phase}] {what}");
+}
+
+pub(crate) fn warn(what: impl std::fmt::Display) {
+    eprintln!("warning: {what}");
 }

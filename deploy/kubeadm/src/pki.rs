@@ -1,27 +1,84 @@
-//! The cluster's certificates: one table of what each certifies, and the making of it.
+//! The cluster's certificates, with upstream's names, subjects and usages, and how they are issued.
 //!
-//! Upstream's names, subjects, usages and files. Keys are ECDSA P-256 (kubeadm's `ECDSA-P256` choice): signing one
-//! costs a tenth of RSA-2048, which every handshake pays. Private keys are written 0600 before they hold anything.
-//! Files that exist are kept, so that an operator's own CA is used.
+//! Keys are ECDSA P-256 unless configured otherwise. Existing files are kept, so an operator can supply a CA.
 
-use std::fs;
-use std::io::Write;
 use std::net::IpAddr;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
+use std::time::{Duration, SystemTime};
 
-use anyhow::{Context, bail};
+use anyhow::Context;
+use jiff::Timestamp;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose as Usage, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType, date_time_ymd,
+    KeyUsagePurpose, PublicKeyData, RsaKeySize, SanType,
 };
 
-use crate::settings::Settings;
+use crate::cluster::Cluster;
+use crate::configuration::{KeyAlgorithm, or_seconds};
+use crate::files::read;
+pub use crate::files::{write_public, write_secret};
+use crate::settings::{Settings, split_endpoint};
 
-/// Days a leaf certificate holds, as upstream.
-pub const LEAF_DAYS: i32 = 365;
-/// Days a CA holds, as upstream.
-pub const CA_DAYS: i32 = 3650;
+const DAY: u64 = 24 * 60 * 60;
+
+/// Key type and lifetimes of new certificates.
+#[derive(Clone, Copy, Debug)]
+pub struct Policy {
+    pub algorithm: KeyAlgorithm,
+    pub leaf: Duration,
+    pub ca: Duration,
+}
+
+impl Default for Policy {
+    fn default() -> Self {
+        Self::of(&Cluster::default())
+    }
+}
+
+impl Policy {
+    pub fn of(cluster: &Cluster) -> Self {
+        Self {
+            algorithm: cluster.config.encryption_algorithm,
+            leaf: or_seconds(cluster.config.certificate_validity_period, 365 * DAY),
+            ca: or_seconds(cluster.config.ca_certificate_validity_period, 3650 * DAY),
+        }
+    }
+
+    fn key(self) -> anyhow::Result<KeyPair> {
+        let rsa = |size| KeyPair::generate_rsa_for(&rcgen::PKCS_RSA_SHA256, size);
+        match self.algorithm {
+            KeyAlgorithm::P256 => KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256),
+            KeyAlgorithm::P384 => KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384),
+            KeyAlgorithm::Rsa2048 => rsa(RsaKeySize::_2048),
+            KeyAlgorithm::Rsa3072 => rsa(RsaKeySize::_3072),
+            KeyAlgorithm::Rsa4096 => rsa(RsaKeySize::_4096),
+        }
+        .context("generate a key")
+    }
+}
+
+/// A certificate's validity period.
+#[derive(Clone, Copy, Debug)]
+pub struct Validity {
+    pub start: Timestamp,
+    pub end: Timestamp,
+}
+
+impl Validity {
+    pub fn of(pem: &str) -> anyhow::Result<Self> {
+        let der = pem::parse(pem).context("not PEM")?;
+        let (_, cert) = x509_parser::parse_x509_certificate(der.contents()).context("not a certificate")?;
+        Ok(Self {
+            start: Timestamp::from_second(cert.validity().not_before.timestamp())?,
+            end: Timestamp::from_second(cert.validity().not_after.timestamp())?,
+        })
+    }
+
+    /// Whether less than a third of the period is left.
+    pub fn is_due(self, now: Timestamp) -> bool {
+        self.end.duration_since(now) < self.end.duration_since(self.start) / 3
+    }
+}
 
 /// Whom a certificate names.
 #[derive(Clone, Debug, PartialEq)]
@@ -43,6 +100,20 @@ pub struct Leaf {
     pub sans: Vec<String>,
 }
 
+impl Leaf {
+    /// A client certificate.
+    pub fn client(file: &'static str, ca: &'static str, subject: Subject) -> Self {
+        Self {
+            file,
+            ca,
+            subject,
+            server: false,
+            client: true,
+            sans: Vec::new(),
+        }
+    }
+}
+
 /// The CAs: file and common name.
 pub const CAS: [(&str, &str); 3] = [
     ("ca", "kubernetes"),
@@ -62,19 +133,13 @@ pub fn subject(common_name: impl Into<String>, organizations: &[&str]) -> Subjec
 pub fn leaves(settings: &Settings) -> anyhow::Result<Vec<Leaf>> {
     let mut leaves = api_leaves(settings)?;
     leaves.extend(store_leaves(settings));
+    leaves.retain(|leaf| settings.cluster.is_stacked() || leaf.ca != "etcd/ca");
     Ok(leaves)
 }
 
 /// What the API server shows to its clients, and to those it calls.
 fn api_leaves(settings: &Settings) -> anyhow::Result<Vec<Leaf>> {
-    let client = |file, ca, subject| Leaf {
-        file,
-        ca,
-        subject,
-        server: false,
-        client: true,
-        sans: vec![],
-    };
+    let client = Leaf::client;
     let kubelet_client = subject("kube-apiserver-kubelet-client", &["kubeadm:cluster-admins"]);
     Ok(vec![
         Leaf {
@@ -101,20 +166,20 @@ fn api_leaves(settings: &Settings) -> anyhow::Result<Vec<Leaf>> {
 
 /// What the store's members show to clients and to each other.
 fn store_leaves(settings: &Settings) -> Vec<Leaf> {
-    let sans = vec![
-        settings.node_name.clone(),
+    let sans = [
+        settings.node.name.clone(),
         "localhost".to_owned(),
-        settings.advertise_address.to_string(),
+        settings.node.address.to_string(),
         "127.0.0.1".to_owned(),
         "::1".to_owned(),
     ];
-    let both = |file| Leaf {
+    let both = |file, extra: &[String]| Leaf {
         file,
         ca: "etcd/ca",
-        subject: subject(&settings.node_name, &[]),
+        subject: subject(&settings.node.name, &[]),
         server: true,
         client: true,
-        sans: sans.clone(),
+        sans: [&sans[..], extra].concat(),
     };
     let checker = Leaf {
         file: "etcd/healthcheck-client",
@@ -124,30 +189,35 @@ fn store_leaves(settings: &Settings) -> Vec<Leaf> {
         client: true,
         sans: vec![],
     };
-    vec![both("etcd/server"), both("etcd/peer"), checker]
+    let local = &settings.cluster.config.etcd.local;
+    vec![
+        both("etcd/server", &local.server_cert_sans),
+        both("etcd/peer", &local.peer_cert_sans),
+        checker,
+    ]
 }
 
 fn server_sans(settings: &Settings) -> anyhow::Result<Vec<String>> {
     let mut sans = vec![
-        settings.node_name.clone(),
+        settings.node.name.clone(),
         "kubernetes".to_owned(),
         "kubernetes.default".to_owned(),
         "kubernetes.default.svc".to_owned(),
-        format!("kubernetes.default.svc.{}", settings.dns_domain),
+        format!("kubernetes.default.svc.{}", settings.cluster.dns_domain()),
         "localhost".to_owned(),
         settings.service_address(1)?.to_string(),
-        settings.advertise_address.to_string(),
+        settings.node.address.to_string(),
         "127.0.0.1".to_owned(),
     ];
-    if let Some(endpoint) = &settings.control_plane_endpoint {
-        sans.push(
-            endpoint
-                .rsplit_once(':')
-                .map_or(endpoint.as_str(), |(host, _)| host)
-                .to_owned(),
-        );
-    }
-    sans.extend(settings.cert_extra_sans.iter().cloned());
+    sans.push(split_endpoint(&settings.endpoint())?.0.to_owned());
+    sans.extend(
+        settings
+            .cluster
+            .keelson
+            .virtual_ip
+            .map(|address| address.to_string()),
+    );
+    sans.extend(settings.cluster.config.api_server.cert_sans.iter().cloned());
     Ok(sans)
 }
 
@@ -158,12 +228,12 @@ pub struct Issued {
 }
 
 /// Makes a CA that is missing.
-pub fn ensure_ca(dir: &Path, file: &str, common_name: &str, today: Date) -> anyhow::Result<Made> {
+pub fn ensure_ca(dir: &Path, file: &str, common_name: &str, policy: Policy) -> anyhow::Result<Made> {
     let (cert, key) = (dir.join(format!("{file}.crt")), dir.join(format!("{file}.key")));
     if cert.exists() {
         return Ok(Made::Existing);
     }
-    let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).context("generate a CA key")?;
+    let pair = policy.key()?;
     let mut params = CertificateParams::new(vec![common_name.to_owned()]).context("CA parameters")?;
     params.distinguished_name.push(DnType::CommonName, common_name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -172,7 +242,7 @@ pub fn ensure_ca(dir: &Path, file: &str, common_name: &str, today: Date) -> anyh
         KeyUsagePurpose::KeyEncipherment,
         KeyUsagePurpose::KeyCertSign,
     ];
-    validity(&mut params, today, CA_DAYS);
+    validity(&mut params, policy.ca);
     let made = params.self_signed(&pair).context("sign a CA")?;
     write_secret(&key, &pair.serialize_pem())?;
     write_public(&cert, &made.pem())?;
@@ -187,47 +257,72 @@ pub enum Made {
 }
 
 /// Makes a leaf that is missing.
-pub fn ensure_leaf(dir: &Path, leaf: &Leaf, today: Date) -> anyhow::Result<Made> {
+pub fn ensure_leaf(dir: &Path, leaf: &Leaf, policy: Policy) -> anyhow::Result<Made> {
     if dir.join(format!("{}.crt", leaf.file)).exists() {
         return Ok(Made::Existing);
     }
-    renew_leaf(dir, leaf, today)?;
+    renew_leaf(dir, leaf, policy)?;
     Ok(Made::New)
 }
 
 /// Makes a leaf anew, whatever lies there.
-pub fn renew_leaf(dir: &Path, leaf: &Leaf, today: Date) -> anyhow::Result<()> {
-    let issued = issue(dir, leaf, today)?;
+pub fn renew_leaf(dir: &Path, leaf: &Leaf, policy: Policy) -> anyhow::Result<()> {
+    let issued = issue(dir, leaf, policy)?;
     write_secret(&dir.join(format!("{}.key", leaf.file)), &issued.key)?;
     write_public(&dir.join(format!("{}.crt", leaf.file)), &issued.cert)
 }
 
-/// Signs a leaf by its CA in `dir`.
-pub fn issue(dir: &Path, leaf: &Leaf, today: Date) -> anyhow::Result<Issued> {
-    let ca = dir.join(format!("{}.crt", leaf.ca));
-    let ca_key = dir.join(format!("{}.key", leaf.ca));
-    let read = |path: &Path| fs::read_to_string(path).with_context(|| format!("read {}", path.display()));
-    let signer = KeyPair::from_pem(&read(&ca_key)?).with_context(|| format!("key {}", ca_key.display()))?;
-    let issuer = Issuer::from_ca_cert_pem(&read(&ca)?, signer)
-        .with_context(|| format!("certificate {}", ca.display()))?;
-    let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).context("generate a key")?;
-    let params = leaf_params(leaf, today)?;
-    let made = params
-        .signed_by(&pair, &issuer)
-        .with_context(|| format!("sign {}", leaf.file))?;
+/// Generates a key and has the leaf's CA in `dir` certify it.
+pub fn issue(dir: &Path, leaf: &Leaf, policy: Policy) -> anyhow::Result<Issued> {
+    let pair = policy.key()?;
     Ok(Issued {
-        cert: made.pem(),
+        cert: sign(dir, leaf, &pair, policy)?,
         key: pair.serialize_pem(),
     })
 }
 
-fn leaf_params(leaf: &Leaf, today: Date) -> anyhow::Result<CertificateParams> {
+/// Certifies an existing key.
+pub fn sign(dir: &Path, leaf: &Leaf, key: &impl PublicKeyData, policy: Policy) -> anyhow::Result<String> {
+    let ca = dir.join(format!("{}.crt", leaf.ca));
+    let issuer = Issuer::from_ca_cert_pem(&read(&ca)?, read_key(dir, leaf.ca)?)
+        .with_context(|| format!("parse {}", ca.display()))?;
+    let mut params = leaf_params(leaf)?;
+    params.use_authority_key_identifier_extension = true;
+    // The default serial number is a hash of the key, which a renewal may keep.
+    params.serial_number = Some(rand::random::<u64>().into());
+    validity(&mut params, policy.leaf);
+    Ok(params
+        .signed_by(key, &issuer)
+        .with_context(|| format!("sign {}", leaf.file))?
+        .pem())
+}
+
+/// Reads `FILE.key`.
+pub fn read_key(dir: &Path, file: &str) -> anyhow::Result<KeyPair> {
+    let path = dir.join(format!("{file}.key"));
+    KeyPair::from_pem(&read(&path)?).with_context(|| format!("parse {}", path.display()))
+}
+
+/// Generates a signing request and its private key, both PEM.
+pub fn signing_request(leaf: &Leaf, policy: Policy) -> anyhow::Result<(String, String)> {
+    let pair = policy.key()?;
+    Ok((
+        leaf_params(leaf)?.serialize_request(&pair)?.pem()?,
+        pair.serialize_pem(),
+    ))
+}
+
+fn leaf_params(leaf: &Leaf) -> anyhow::Result<CertificateParams> {
     let mut params = CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
-    for organization in &leaf.subject.organizations {
-        params
-            .distinguished_name
-            .push(DnType::OrganizationName, organization.as_str());
+    // rcgen keeps one value per `DnType`, so a second organization is named by its OID.
+    let types = [DnType::OrganizationName, DnType::CustomDnType(vec![2, 5, 4, 10])];
+    anyhow::ensure!(
+        leaf.subject.organizations.len() <= types.len(),
+        "at most two organizations are supported"
+    );
+    for (kind, organization) in types.into_iter().zip(&leaf.subject.organizations) {
+        params.distinguished_name.push(kind, organization.as_str());
     }
     params
         .distinguished_name
@@ -251,79 +346,25 @@ fn leaf_params(leaf: &Leaf, today: Date) -> anyhow::Result<CertificateParams> {
     if leaf.client {
         params.extended_key_usages.push(Usage::ClientAuth);
     }
-    params.use_authority_key_identifier_extension = true;
-    validity(&mut params, today, LEAF_DAYS);
     Ok(params)
 }
 
-/// A day; validity counts from it.
-#[derive(Clone, Copy, Debug)]
-pub struct Date(pub jiff::civil::Date);
-
-impl Date {
-    /// Today in UTC.
-    pub fn today() -> Self {
-        Self(jiff::Timestamp::now().to_zoned(jiff::tz::TimeZone::UTC).date())
-    }
+/// Backdates the start by a tenth of the lifetime, at most a day, to tolerate clock skew.
+fn validity(params: &mut CertificateParams, lifetime: Duration) {
+    let now = SystemTime::now();
+    params.not_before = (now - (lifetime / 10).min(Duration::from_secs(DAY))).into();
+    params.not_after = (now + lifetime).into();
 }
 
-/// From a day before `today`, so that a clock a little behind accepts it.
-fn validity(params: &mut CertificateParams, today: Date, days: i32) {
-    let at = |offset: i32| {
-        let date = today.0.saturating_add(jiff::Span::new().days(offset));
-        // Months and days of a civil date fit u8.
-        date_time_ymd(
-            date.year().into(),
-            date.month().unsigned_abs(),
-            date.day().unsigned_abs(),
-        )
-    };
-    params.not_before = at(-1);
-    params.not_after = at(days);
-}
-
-/// The service accounts' signing key pair.
-pub fn ensure_service_account_key(dir: &Path) -> anyhow::Result<Made> {
+/// Generates the service account key pair if it is missing.
+pub fn ensure_service_account_key(dir: &Path, policy: Policy) -> anyhow::Result<Made> {
     if dir.join("sa.key").exists() {
         return Ok(Made::Existing);
     }
-    let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).context("generate the service account key")?;
-    write_secret(&dir.join("sa.key"), &pair.serialize_pem())?;
+    let pair = policy.key()?;
     write_public(&dir.join("sa.pub"), &pair.public_key_pem())?;
+    write_secret(&dir.join("sa.key"), &pair.serialize_pem())?;
     Ok(Made::New)
-}
-
-/// Writes a file that only root may read.
-pub fn write_secret(path: &Path, text: &str) -> anyhow::Result<()> {
-    write_mode(path, text, 0o600)
-}
-
-/// Writes a file that all may read.
-pub fn write_public(path: &Path, text: &str) -> anyhow::Result<()> {
-    write_mode(path, text, 0o644)
-}
-
-/// By way of a new file that is renamed over the old, so a reader sees one or the other whole.
-fn write_mode(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
-    let Some(parent) = path.parent() else {
-        bail!("{} is no file", path.display())
-    };
-    fs::create_dir_all(parent).with_context(|| format!("create {}", parent.display()))?;
-    let fresh = path.with_extension("new");
-    // One left behind may be readable for all, and would stay so.
-    _ = fs::remove_file(&fresh);
-    let mut options = fs::OpenOptions::new();
-    let mut file = options
-        .write(true)
-        .create_new(true)
-        .mode(mode)
-        .open(&fresh)
-        .with_context(|| format!("create {}", fresh.display()))?;
-    file.write_all(text.as_bytes())
-        .with_context(|| format!("write {}", fresh.display()))?;
-    file.sync_all()
-        .with_context(|| format!("sync {}", fresh.display()))?;
-    fs::rename(&fresh, path).with_context(|| format!("rename to {}", path.display()))
 }
 
 /// The pin of a CA certificate: SHA-256 of its subject public key info, as `sha256:` and hex.
@@ -331,18 +372,13 @@ pub fn spki_hash(der: &[u8]) -> anyhow::Result<String> {
     use sha2::Digest;
     let (_, cert) = x509_parser::parse_x509_certificate(der).context("parse the CA certificate")?;
     let digest = sha2::Sha256::digest(cert.tbs_certificate.subject_pki.raw);
-    Ok(format!(
-        "sha256:{}",
-        digest
-            .iter()
-            .map(|byte| format!("{byte:02x}"))
-            .collect::<String>()
-    ))
+    Ok(format!("sha256:{digest:x}"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::fs;
     use std::os::unix::fs::PermissionsExt;
 
     #[test]
@@ -350,17 +386,17 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         for (file, name) in CAS {
             assert_eq!(
-                ensure_ca(dir.path(), file, name, Date::today()).unwrap(),
+                ensure_ca(dir.path(), file, name, Policy::default()).unwrap(),
                 Made::New
             );
             assert_eq!(
-                ensure_ca(dir.path(), file, name, Date::today()).unwrap(),
+                ensure_ca(dir.path(), file, name, Policy::default()).unwrap(),
                 Made::Existing
             );
         }
         let settings = crate::settings::tests::sample();
         for leaf in leaves(&settings).unwrap() {
-            ensure_leaf(dir.path(), &leaf, Date::today()).unwrap();
+            ensure_leaf(dir.path(), &leaf, Policy::default()).unwrap();
             let key = dir.path().join(format!("{}.key", leaf.file));
             assert_eq!(fs::metadata(key).unwrap().permissions().mode() & 0o777, 0o600);
             let text = fs::read(dir.path().join(format!("{}.crt", leaf.file))).unwrap();

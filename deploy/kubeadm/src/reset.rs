@@ -1,30 +1,24 @@
 //! `kubeadm reset`: undoes `init` and `join` on this machine.
 //!
-//! What has to be asked of others goes first (the runtime removes pods, and with them their network), then what the
-//! kernel keeps for us, then files. A step that fails is told and does not keep the rest from being undone.
+//! Pods go first, then kernel state, then files. A failed step is reported and the others still run.
+
+pub mod membership;
+mod mounts;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
+use anyhow::bail;
 
-use crate::cri;
+use crate::files::remove_file;
 use crate::layout::Layout;
 use crate::phases::say;
 use crate::services::{self, ServiceManager};
-
-/// Every unit a node may have, in the order they are stopped: what starts containers goes first.
-const UNITS: &[&str] = &[
-    "kubelet",
-    "cluster-dns",
-    "kube-scheduler",
-    "kube-controller-manager",
-    "kube-proxy",
-    "keelson-network",
-    "kube-apiserver",
-    "kube-store",
-];
+use crate::units::ALL as UNITS;
+use crate::{cri, process};
+pub use mounts::remove_dir;
+use mounts::unmount_below;
 
 /// Kubeconfigs of a node, without ending.
 const CONFS: [&str; 9] = [
@@ -52,6 +46,28 @@ pub struct Reset<'a> {
     pub cgroup_root: &'a Path,
     /// Keep certificates, administrators' kubeconfigs and the store: the next `init` finds the same cluster.
     pub keep_data: bool,
+    /// The data directory of this node's store member, if it has one.
+    pub store_dir: Option<PathBuf>,
+}
+
+impl Reset<'_> {
+    /// The directories to delete.
+    pub fn directories(&self) -> Vec<PathBuf> {
+        let layout = self.layout;
+        let mut dirs = vec![
+            layout.manifests(),
+            layout.kubelet(),
+            layout.pod_logs(),
+            layout.releases(),
+        ];
+        if !layout.is_local() {
+            dirs.extend([layout.run(), layout.log()]);
+        }
+        if !self.keep_data {
+            dirs.extend(self.store_dir.clone().into_iter().chain([layout.pki()]));
+        }
+        dirs
+    }
 }
 
 /// Stops the node's services and removes its pods, rules and files; every failure at the end.
@@ -79,15 +95,18 @@ pub async fn run(reset: &Reset<'_>) -> anyhow::Result<()> {
         "reset",
         "Removing nftables rules, routes, bridges and CNI configuration",
     );
-    note(clean_up(
-        &reset.bin_dir.join("kube-proxy"),
-        &["--cleanup".to_owned()],
-    ));
-    let cni = format!("--cni-conf-dir={}", layout.cni_conf().display());
-    note(clean_up(
-        &reset.bin_dir.join("keelson-network"),
-        &["--cleanup".to_owned(), cni],
-    ));
+    for unit in UNITS {
+        note(clean_up_after(unit, reset.bin_dir, layout));
+    }
+    if reset.manager == ServiceManager::Systemd && !layout.is_local() {
+        // Fails if the kubelet did not use the systemd cgroup driver.
+        _ = services::systemctl(&["stop", "kubepods.slice"]);
+        for dir in crate::files::entries(Path::new("/run/systemd/system.control")) {
+            if crate::files::name(&dir).starts_with("kubepods") {
+                note(remove_dir(&dir));
+            }
+        }
+    }
     note(remove_cgroups(reset.cgroup_root, &our_pods));
     note(remove_files(reset));
     if !failed.is_empty() {
@@ -111,28 +130,24 @@ async fn remove_pods(reset: &Reset<'_>) -> anyhow::Result<Vec<String>> {
     cri::remove_pods(reset.cri_socket).await
 }
 
-/// Lets a component take away its own rules.
-fn clean_up(binary: &Path, arguments: &[String]) -> anyhow::Result<()> {
-    if !binary.exists() {
+/// Has an add-on remove the rules, routes and files that it created.
+pub fn clean_up_after(unit: &str, bin_dir: &Path, layout: &Layout) -> anyhow::Result<()> {
+    let binary = bin_dir.join(unit);
+    if !matches!(unit, "kube-proxy" | "keelson-network") || !binary.exists() {
         return Ok(());
     }
-    let output = Command::new(binary).args(arguments).output();
-    let output = output.with_context(|| format!("run {}", binary.display()))?;
-    if !output.status.success() {
-        let why = String::from_utf8_lossy(&output.stderr);
-        bail!("{} {}: {}", binary.display(), arguments.join(" "), why.trim());
-    }
-    Ok(())
+    let cni = (unit == "keelson-network").then(|| format!("--cni-conf-dir={}", layout.cni_conf().display()));
+    process::output(Command::new(binary).arg("--cleanup").args(cni)).map(drop)
 }
 
-/// The kubelet's cgroups: one tree on v2, one per controller on v1. Those of our pods must go, though killed processes
-/// may take a moment to leave them; others go if nothing is in them, since another node may run on this host.
+/// Removes the pod cgroups. It waits for this node's pods to exit and leaves those of other nodes on the host.
 fn remove_cgroups(root: &Path, our_pods: &[String]) -> anyhow::Result<()> {
     let mut trees = vec![root.join("kubepods")];
     let entries = std::fs::read_dir(root).into_iter().flatten().flatten();
     trees.extend(entries.map(|entry| entry.path().join("kubepods")));
     let began = Instant::now();
     for tree in &trees {
+        remove_empty(&tree.with_extension("slice"));
         loop {
             remove_empty(tree);
             let Some(left) = our_pods.iter().find_map(|uid| cgroup_of(tree, uid)) else {
@@ -169,33 +184,32 @@ fn remove_empty(dir: &Path) {
 fn remove_files(reset: &Reset<'_>) -> anyhow::Result<()> {
     let layout = reset.layout;
     remove_container_logs(&layout.pod_logs())?;
-    let mut dirs = vec![
-        layout.manifests(),
-        layout.kubelet(),
-        layout.pod_logs(),
-        layout.run(),
-        layout.log(),
-    ];
-    if layout.is_local() {
-        // The supervisor's own: gone with the directory, wanted while it ends.
-        dirs.retain(|dir| *dir != layout.run() && *dir != layout.log());
-    }
-    let mut confs: Vec<&str> = CONFS.to_vec();
-    if reset.keep_data {
-        confs = vec!["kubelet", "bootstrap-kubelet"];
-    } else {
-        dirs.extend([layout.store(), layout.pki()]);
-    }
-    let shown: Vec<String> = dirs.iter().map(|dir| dir.display().to_string()).collect();
-    say(
-        "reset",
-        format!("Deleting contents of directories: [{}]", shown.join(" ")),
-    );
+    let dirs = reset.directories();
+    say("reset", format!("Deleting contents of directories: {dirs:?}"));
     dirs.iter().try_for_each(|dir| remove_dir(dir))?;
-    let files: Vec<PathBuf> = confs.iter().map(|name| layout.conf(name)).collect();
-    let shown: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
-    say("reset", format!("Deleting files: [{}]", shown.join(" ")));
-    files.iter().try_for_each(|file| remove_file(file))?;
+    remove_configuration(
+        layout,
+        if reset.keep_data {
+            &["kubelet", "bootstrap-kubelet"]
+        } else {
+            &CONFS
+        },
+    )
+}
+
+/// The record goes last, so that a repeated reset still knows the node's directories.
+fn remove_configuration(layout: &Layout, kubeconfigs: &[&str]) -> anyhow::Result<()> {
+    let others = [
+        layout.proxy_config(),
+        layout.api_servers(),
+        layout.rollback(),
+        layout.record(),
+    ];
+    kubeconfigs
+        .iter()
+        .map(|name| layout.conf(name))
+        .chain(others)
+        .try_for_each(|file| remove_file(&file))?;
     if !layout.is_local() {
         remove_if_empty(&layout.conf_dir());
     }
@@ -217,80 +231,19 @@ fn remove_container_logs(pod_logs: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Removes what a join that failed has written; a machine's own state is untouched.
-pub fn remove_node(manager: ServiceManager, layout: &Layout) -> anyhow::Result<()> {
+/// Removes what a failed join has written, including the directories in `created`.
+pub fn remove_node(manager: ServiceManager, layout: &Layout, created: &[PathBuf]) -> anyhow::Result<()> {
     services::remove(manager, layout, UNITS)?;
     unmount_below(&layout.kubelet())?;
-    for dir in [layout.pki(), layout.kubelet()] {
-        remove_dir(&dir)?;
-    }
-    CONFS
+    created
         .iter()
-        .try_for_each(|name| remove_file(&layout.conf(name)))?;
-    if !layout.is_local() {
-        remove_if_empty(&layout.conf_dir());
-    }
-    Ok(())
+        .chain(&[layout.kubelet(), layout.releases()])
+        .try_for_each(|dir| remove_dir(dir))?;
+    remove_configuration(layout, &CONFS)
 }
 
-fn remove_file(file: &Path) -> anyhow::Result<()> {
-    match std::fs::remove_file(file) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(error).with_context(|| format!("remove {}", file.display()))
-        }
-        _ => Ok(()),
-    }
-}
-
-/// Removes what is in a directory, and the directory itself unless it is a mount point.
-fn remove_dir(dir: &Path) -> anyhow::Result<()> {
-    let Ok(entries) = std::fs::read_dir(dir) else {
-        return Ok(());
-    };
-    for path in entries.flatten().map(|entry| entry.path()) {
-        let removed = if path.is_dir() && !path.is_symlink() {
-            std::fs::remove_dir_all(&path)
-        } else {
-            std::fs::remove_file(&path)
-        };
-        removed.with_context(|| format!("remove {}", path.display()))?;
-    }
-    remove_if_empty(dir);
-    Ok(())
-}
-
-/// A directory that others use, too, or that is a mount point, stays.
 fn remove_if_empty(dir: &Path) {
     _ = std::fs::remove_dir(dir);
-}
-
-/// Unmounts what is below the kubelet's directory, deepest first. The directory itself may be a disk of its own: that stays.
-fn unmount_below(dir: &Path) -> anyhow::Result<()> {
-    // The kernel names mounts by their real paths.
-    let dir = match dir.canonicalize() {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-        real => real.with_context(|| format!("find {}", dir.display()))?,
-    };
-    for path in mounts_below(&dir)?.iter().rev() {
-        // Some go together with others: what counts is what is left.
-        let status = Command::new("umount").arg("-l").arg(path).status();
-        status.context("run umount")?;
-    }
-    match mounts_below(&dir)?.first() {
-        Some(left) => bail!("cannot unmount {}", left.display()),
-        None => Ok(()),
-    }
-}
-
-fn mounts_below(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
-    let mounts = std::fs::read_to_string("/proc/self/mounts").context("read the mounts")?;
-    let points = mounts.lines().filter_map(|line| line.split_whitespace().nth(1));
-    let mut below: Vec<PathBuf> = points
-        .map(PathBuf::from)
-        .filter(|path| path.starts_with(dir) && path != dir)
-        .collect();
-    below.sort();
-    Ok(below)
 }
 
 #[cfg(test)]
@@ -344,6 +297,7 @@ mod tests {
             bin_dir: Path::new("/nowhere"),
             cgroup_root: dir.path(),
             keep_data,
+            store_dir: Some(layout.store()),
         };
         files();
         run(&reset(true)).await.unwrap();

@@ -1,4 +1,4 @@
-//! Who runs the units: systemd, our supervisor, or nobody (the files alone are wanted).
+//! Installing, starting and stopping units through systemd or the supervisor.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 
 use crate::layout::Layout;
-use crate::pki::write_public;
-use crate::units::{Unit, render};
+use crate::units::Unit;
+use crate::{files, process};
 
 /// How long services may take to end: the longest `TimeoutStopSec` of all, one after another.
 const END_LIMIT: Duration = Duration::from_secs(120);
@@ -17,13 +17,13 @@ const END_LIMIT: Duration = Duration::from_secs(120);
 const ORPHAN_LIMIT: Duration = Duration::from_secs(10);
 
 /// The service manager of this host.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, serde::Deserialize, serde::Serialize)]
 pub enum ServiceManager {
-    /// systemd, by `systemctl`.
+    /// Use systemd.
     Systemd,
     /// `keelson-supervisor`, which reads the same unit files.
     Supervisor,
-    /// Units are written, nothing is started.
+    /// Write the unit files without starting them.
     None,
 }
 
@@ -46,38 +46,115 @@ impl ServiceManager {
     }
 }
 
-/// Writes the units' files.
-pub fn write(layout: &Layout, units: &[Unit]) -> anyhow::Result<()> {
-    units
-        .iter()
-        .try_for_each(|unit| write_public(&unit_file(layout, unit.name), &render(unit)))
-}
-
-fn unit_file(layout: &Layout, name: &str) -> PathBuf {
+pub fn unit_file(layout: &Layout, name: &str) -> PathBuf {
     layout.units().join(format!("{name}.service"))
 }
 
-/// Starts units, now and at every boot.
-pub fn start(manager: ServiceManager, layout: &Layout, units: &[Unit]) -> anyhow::Result<()> {
+/// Creates the users and directories that the units' sandboxes name.
+pub fn prepare(manager: ServiceManager, units: &[Unit]) -> anyhow::Result<()> {
+    use std::os::unix::fs::DirBuilderExt;
+    let mut users = std::collections::BTreeSet::new();
+    for sandbox in units.iter().filter_map(|unit| unit.sandbox.as_ref()) {
+        users.extend(sandbox.user.map(|user| format!("u {user} - Keelson")));
+        let volumes = |kind| {
+            sandbox
+                .volumes
+                .iter()
+                .filter(move |volume| volume.path_type.as_deref().unwrap_or("DirectoryOrCreate") == kind)
+                .map(|volume| &volume.host_path)
+        };
+        for dir in sandbox
+            .writes
+            .iter()
+            .chain(volumes("DirectoryOrCreate"))
+            .map(PathBuf::from)
+            .filter(|dir| !dir.exists())
+        {
+            dir.parent()
+                .map_or(Ok(()), std::fs::create_dir_all)
+                .and_then(|()| std::fs::DirBuilder::new().mode(0o700).create(&dir))
+                .with_context(|| format!("create {}", dir.display()))?;
+        }
+        for file in volumes("FileOrCreate")
+            .map(PathBuf::from)
+            .filter(|file| !file.exists())
+        {
+            files::write_secret(&file, "")?;
+        }
+    }
+    if manager == ServiceManager::Systemd && !users.is_empty() {
+        process::output(Command::new("systemd-sysusers").arg("--inline").args(users))?;
+    }
+    Ok(())
+}
+
+/// Enables units and starts them from their current files, without waiting for readiness.
+pub fn start(manager: ServiceManager, layout: &Layout, names: &[&str]) -> anyhow::Result<()> {
     match manager {
+        _ if names.is_empty() => Ok(()),
         ServiceManager::None => Ok(()),
         ServiceManager::Systemd => {
-            systemctl(&["daemon-reload"])?;
-            let names = || units.iter().map(|unit| unit.name);
-            systemctl(&["enable"].into_iter().chain(names()).collect::<Vec<_>>())?;
-            // What was running before must take up the new files.
-            systemctl(
-                &["restart", "--no-block"]
-                    .into_iter()
-                    .chain(names())
-                    .collect::<Vec<_>>(),
-            )
+            // `enable` also reloads the unit files.
+            systemctl(&[&["enable"], names].concat())?;
+            systemctl(&[&["restart", "--no-block"], names].concat())
         }
         ServiceManager::Supervisor => supervise(layout),
     }
 }
 
-fn present<'a>(layout: &Layout, names: &[&'a str]) -> Vec<&'a str> {
+/// Like [`start`], but also replaces processes whose unit file is unchanged.
+pub fn restart(manager: ServiceManager, layout: &Layout, names: &[&str]) -> anyhow::Result<()> {
+    if manager != ServiceManager::Supervisor {
+        return start(manager, layout, names);
+    }
+    let before = running(manager, layout)?;
+    start(manager, layout, names)?;
+    for pid in names.iter().filter_map(|name| before.get(*name)) {
+        // The supervisor may have ended it already.
+        _ = nix::sys::signal::kill(
+            nix::unistd::Pid::from_raw(pid.cast_signed()),
+            nix::sys::signal::SIGTERM,
+        );
+    }
+    Ok(())
+}
+
+/// The process ID of each unit that is running and, under systemd, has reported readiness.
+pub fn running(
+    manager: ServiceManager,
+    layout: &Layout,
+) -> anyhow::Result<std::collections::BTreeMap<String, u32>> {
+    if manager != ServiceManager::Systemd {
+        let alive = |name: &&str| {
+            let pid: u32 = files::read(&layout.run().join(format!("{name}.pid")))
+                .ok()?
+                .trim()
+                .parse()
+                .ok()?;
+            std::fs::read_link(format!("/proc/{pid}/exe"))
+                .ok()
+                .map(|_| ((*name).to_owned(), pid))
+        };
+        return Ok(crate::units::ALL.iter().filter_map(alive).collect());
+    }
+    let shown = process::output(
+        Command::new("systemctl")
+            .args(["show", "--property=Id,ActiveState,MainPID"])
+            .args(crate::units::ALL),
+    )?;
+    let active = |block: &str| {
+        let value = |key| block.lines().find_map(|line| line.strip_prefix(key));
+        value("ActiveState=").filter(|state| *state == "active")?;
+        Some((
+            value("Id=")?.strip_suffix(".service")?.to_owned(),
+            value("MainPID=")?.parse().ok()?,
+        ))
+    };
+    Ok(shown.split("\n\n").filter_map(active).collect())
+}
+
+/// The given units that have a unit file.
+pub fn present<'a>(layout: &Layout, names: &[&'a str]) -> Vec<&'a str> {
     let exists = |name: &&str| unit_file(layout, name).exists();
     names.iter().copied().filter(exists).collect()
 }
@@ -135,6 +212,11 @@ fn end_orphans(layout: &Layout) -> anyhow::Result<()> {
 
 /// Ends a process if it still is the one of that name: the number may have been given to another.
 fn end_orphan(name: &str, pid: u32) -> anyhow::Result<()> {
+    let name = if [crate::units::AGENT, crate::units::BALANCER].contains(&name) {
+        "kubeadm"
+    } else {
+        name
+    };
     let is_it = || {
         let command = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         command
@@ -158,14 +240,14 @@ fn end_orphan(name: &str, pid: u32) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Forgets units that were stopped.
+/// Stops units and deletes their files. Removing all units also ends the supervisor.
 pub fn remove(manager: ServiceManager, layout: &Layout, names: &[&str]) -> anyhow::Result<()> {
     stop(manager, layout, names)?;
     let present = present(layout, names);
     remove_files(layout, &present)?;
     match manager {
         ServiceManager::Systemd if !present.is_empty() => systemctl(&["daemon-reload"]),
-        ServiceManager::Supervisor => stop_supervisor(layout),
+        ServiceManager::Supervisor if names == crate::units::ALL => stop_supervisor(layout),
         _ => Ok(()),
     }
 }
@@ -194,16 +276,8 @@ fn wait_for_ends(layout: &Layout, names: &[&str]) -> anyhow::Result<()> {
     }
 }
 
-fn systemctl(arguments: &[&str]) -> anyhow::Result<()> {
-    let output = Command::new("systemctl")
-        .args(arguments)
-        .output()
-        .context("run systemctl")?;
-    if !output.status.success() {
-        let why = String::from_utf8_lossy(&output.stderr);
-        bail!("systemctl {} failed: {}", arguments.join(" "), why.trim());
-    }
-    Ok(())
+pub fn systemctl(arguments: &[&str]) -> anyhow::Result<()> {
+    process::output(Command::new("systemctl").args(arguments)).map(drop)
 }
 
 /// The supervisor's own pid file.
@@ -228,7 +302,7 @@ fn supervisor_runs(layout: &Layout) -> bool {
 /// A running supervisor takes up changed files at SIGHUP; otherwise one is started.
 fn supervise(layout: &Layout) -> anyhow::Result<()> {
     let binary = crate::layout::bin_dir()
-        .context("find our own directory")?
+        .context("locate kubeadm")?
         .join("keelson-supervisor");
     let status = Command::new(&binary)
         .arg("start")
@@ -252,7 +326,7 @@ fn stop_supervisor(layout: &Layout) -> anyhow::Result<()> {
         return Ok(());
     }
     let binary = crate::layout::bin_dir()
-        .context("find our own directory")?
+        .context("locate kubeadm")?
         .join("keelson-supervisor");
     let status = Command::new(&binary)
         .arg("stop")

@@ -1,8 +1,15 @@
-//! YAML of values we built, as files and ConfigMaps carry it.
+//! YAML output for files and ConfigMaps.
 
 use serde::Serialize;
 
-/// The text; every scalar we write is plain in YAML 1.1 too.
+pub use keelson_machinery::yaml::from_str as parse;
+
+/// Serializes one document.
 pub fn render(value: &impl Serialize) -> String {
-    serde_yaml::to_string(value).expect("a value of strings, numbers, lists and string maps has a YAML form")
+    keelson_machinery::yaml::to_string(&serde_json::json!(value))
+}
+
+/// Serializes a stream of documents.
+pub fn render_all(documents: &[serde_json::Value]) -> String {
+    documents.iter().map(render).collect::<Vec<_>>().join("---\n")
 }

@@ -1,47 +1,162 @@
-//! `kubeadm certs`.
+//! `kubeadm certs` and `kubeadm kubeconfig`.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
+use anyhow::ensure;
+use base64::Engine;
 use clap::{Args, Subcommand};
+use serde_json::json;
 
-use crate::certs;
-use crate::layout::Layout;
+use super::node::{ClusterArgs, NodeArgs, Place, control_settings};
+use crate::kubeconfig::{self, Target};
+use crate::pki::{self, Leaf, Policy, Subject};
+use crate::settings::Settings;
+use crate::{certs, configuration, files};
 
 #[derive(Debug, Subcommand)]
 pub enum CertsCommand {
-    /// Check certificates expiration for a Kubernetes cluster
+    /// Show when this node's certificates expire
     CheckExpiration(Place),
-    /// Renew certificates for a Kubernetes cluster
+    /// Renew certificates now, with new keys
     Renew {
-        /// Name as check-expiration shows it, or 'all'
+        /// A name from check-expiration, or 'all'
         name: String,
         #[command(flatten)]
         place: Place,
     },
+    /// Print a new key for --certificate-key
+    CertificateKey,
+    /// Generate a control node's keys and signing requests for an external CA
+    GenerateCsr {
+        #[command(flatten)]
+        source: Source,
+        /// The directory for kubeconfig files [default: /etc/kubernetes]
+        #[arg(long)]
+        kubeconfig_dir: Option<PathBuf>,
+    },
 }
 
-/// Where the certificates are.
 #[derive(Args, Debug)]
-pub struct Place {
-    /// The path where the certificates are stored.
+pub struct Source {
+    /// Path to a kubeadm configuration file [default: this node's settings]
     #[arg(long)]
-    cert_dir: Option<PathBuf>,
-    /// Directory of a node whose files lie below one directory.
-    #[arg(long)]
-    state_dir: Option<PathBuf>,
+    config: Option<PathBuf>,
+    #[command(flatten)]
+    node: NodeArgs,
 }
 
-/// Runs the command.
-pub fn run(command: &CertsCommand) -> anyhow::Result<()> {
-    let layout = |place: &Place| Layout::new(place.state_dir.clone(), place.cert_dir.clone());
-    match command {
-        CertsCommand::CheckExpiration(place) => {
-            print!(
-                "{}",
-                certs::render_expiration(&layout(place), jiff::Timestamp::now())?
-            );
-            Ok(())
-        }
-        CertsCommand::Renew { name, place } => certs::renew(&layout(place), name),
+impl Source {
+    fn settings(&self) -> anyhow::Result<Settings> {
+        control_settings(
+            &self.node,
+            &ClusterArgs::default(),
+            &mut configuration::read(self.config.as_deref())?,
+            self.node.place.existing()?,
+        )
     }
+}
+
+pub fn run(command: CertsCommand) -> anyhow::Result<()> {
+    match command {
+        CertsCommand::CheckExpiration(place) => print!(
+            "{}",
+            certs::render_expiration(&place.layout(), jiff::Timestamp::now())?
+        ),
+        CertsCommand::Renew { name, place } => certs::renew(&place.layout(), &name)?,
+        CertsCommand::CertificateKey => println!("{}", crate::sealing::Key::generate().reveal()),
+        CertsCommand::GenerateCsr {
+            source,
+            kubeconfig_dir,
+        } => generate_requests(&source.settings()?, kubeconfig_dir)?,
+    }
+    Ok(())
+}
+
+fn generate_requests(settings: &Settings, kubeconfig_dir: Option<PathBuf>) -> anyhow::Result<()> {
+    let (layout, policy) = (&settings.layout, Policy::of(&settings.cluster));
+    let mut output = Vec::new();
+    for leaf in pki::leaves(settings)? {
+        let (request, key) = pki::signing_request(&leaf, policy)?;
+        output.extend(
+            [("csr", request), ("key", key)]
+                .map(|(ending, text)| (layout.pki_file(&format!("{}.{ending}", leaf.file)), text)),
+        );
+    }
+    let dir = kubeconfig_dir.unwrap_or_else(|| layout.conf_dir());
+    for identity in kubeconfig::identities(settings) {
+        let (request, key) = pki::signing_request(&kubeconfig::leaf(&identity), policy)?;
+        let target = Target {
+            name: settings.cluster.name().to_owned(),
+            server: kubeconfig::server_for(settings, identity.file),
+            ca_pem: files::read(&layout.pki_file("ca.crt")).unwrap_or_default(),
+        };
+        let conf = target.render(
+            &identity.user,
+            &json!({"client-key-data": base64::prelude::BASE64_STANDARD.encode(key)}),
+        );
+        output.extend(
+            [("conf.csr", request), ("conf", conf)]
+                .map(|(ending, text)| (dir.join(format!("{}.{ending}", identity.file)), text)),
+        );
+    }
+    for (path, _) in &output {
+        ensure!(!path.exists(), "{} already exists", path.display());
+    }
+    for (path, text) in &output {
+        files::write_secret(path, text)?;
+        println!("{}", path.display());
+    }
+    Ok(())
+}
+
+#[derive(Debug, Subcommand)]
+pub enum KubeconfigCommand {
+    /// Print a kubeconfig for an additional user
+    User {
+        #[command(flatten)]
+        source: Source,
+        /// The user's name.
+        #[arg(long)]
+        client_name: String,
+        /// The user's groups, at most two.
+        #[arg(long, value_delimiter = ',')]
+        org: Vec<String>,
+        /// Use this token instead of a client certificate.
+        #[arg(long)]
+        token: Option<String>,
+        /// How long the certificate is valid [default: certificateValidityPeriod]
+        #[arg(long, value_parser = keelson_machinery::time::parse_std_duration)]
+        validity_period: Option<Duration>,
+    },
+}
+
+pub fn user(command: KubeconfigCommand) -> anyhow::Result<()> {
+    let KubeconfigCommand::User {
+        source,
+        client_name,
+        org,
+        token,
+        validity_period,
+    } = command;
+    let settings = source.settings()?;
+    let mut policy = Policy::of(&settings.cluster);
+    policy.leaf = validity_period.unwrap_or(policy.leaf);
+    let leaf = Leaf::client(
+        "user",
+        "ca",
+        Subject {
+            common_name: client_name.clone(),
+            organizations: org,
+        },
+    );
+    let credentials = match token {
+        Some(token) => json!({"token": token}),
+        None => kubeconfig::embed(&pki::issue(&settings.layout.pki(), &leaf, policy)?),
+    };
+    print!(
+        "{}",
+        Target::new(&settings, settings.server())?.render(&client_name, &credentials)
+    );
+    Ok(())
 }

@@ -1,18 +1,36 @@
-//! `kubeadm config`: the defaults as files, and a check of one.
+//! `kubeadm config`: printing, validating and migrating configuration files.
 
 use std::path::PathBuf;
 
 use clap::Subcommand;
 use serde_json::{Value, json};
 
-use crate::{configuration, yaml};
+use crate::yaml::render_all as documents;
+use crate::{configuration, files};
 
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
     /// Print configuration
     #[command(subcommand)]
     Print(PrintCommand),
-    /// Read a file containing the kubeadm configuration API and report any similar problems
+    /// Convert a v1beta3 file to v1beta4
+    Migrate {
+        /// The file to convert.
+        #[arg(long)]
+        old_config: PathBuf,
+        /// The file to write [default: standard output]
+        #[arg(long)]
+        new_config: Option<PathBuf>,
+    },
+    /// List or pull the images that kubeadm needs from a registry: there are none
+    Images {
+        #[arg(value_parser = ["list", "pull"])]
+        action: String,
+        /// Upstream's flags, which have no effect
+        #[arg(allow_hyphen_values = true, trailing_var_arg = true)]
+        flags: Vec<String>,
+    },
+    /// Check a configuration file
     Validate {
         /// Path to a kubeadm configuration file.
         #[arg(long)]
@@ -33,16 +51,27 @@ pub fn run(command: &ConfigCommand) -> anyhow::Result<()> {
     match command {
         ConfigCommand::Print(PrintCommand::InitDefaults) => print!("{}", documents(&init_defaults())),
         ConfigCommand::Print(PrintCommand::JoinDefaults) => print!("{}", documents(&[join_defaults()])),
+        ConfigCommand::Migrate {
+            old_config,
+            new_config,
+        } => {
+            configuration::read(Some(old_config))?;
+            let mut all = configuration::read_documents(old_config)?;
+            configuration::to_current(&mut all);
+            match new_config {
+                Some(path) => files::write_secret(path, &documents(&all))?,
+                None => print!("{}", documents(&all)),
+            }
+        }
+        ConfigCommand::Images { action, .. } => eprintln!(
+            "No images to {action}: components run as units, and the package includes the pause image."
+        ),
         ConfigCommand::Validate { config } => {
             configuration::read(Some(config))?;
             println!("ok");
         }
     }
     Ok(())
-}
-
-fn documents(all: &[Value]) -> String {
-    all.iter().map(yaml::render).collect::<Vec<_>>().join("---\n")
 }
 
 /// The values upstream shows where there is no default: an address and a token to replace.

@@ -1,122 +1,121 @@
-//! `kubeadm join`.
+//! The flags of `kubeadm join`.
 
 use std::path::PathBuf;
 
-use anyhow::{Context, bail};
+use anyhow::ensure;
 use clap::Args;
 
-use super::node::{ClusterArgs, NodeArgs};
-use crate::configuration;
-use crate::join;
-use crate::token::Token;
+use super::node::{NodeArgs, PhaseCommand, WorkflowArgs, set};
+use crate::configuration::{self, Discovery, InitConfiguration, JoinConfiguration};
+use crate::join::{self, PHASES};
+use crate::phases::{self, Options, Run};
 
 #[derive(Args, Debug)]
+#[command(after_long_help = phases::describe(PHASES))]
 pub struct JoinArgs {
-    /// HOST:PORT of the API server
+    /// HOST:PORT of an API server
     endpoint: Option<String>,
+    #[command(subcommand)]
+    phase: Option<PhaseCommand>,
     #[command(flatten)]
     node: NodeArgs,
-    /// Path to a kubeadm configuration file.
-    #[arg(long)]
-    config: Option<PathBuf>,
-    /// Use this token for both discovery-token and tls-bootstrap-token when those values are not provided.
-    #[arg(long)]
-    token: Option<Token>,
-    /// For token-based discovery, the token used to validate cluster information fetched from the API server.
-    #[arg(long)]
-    discovery_token: Option<Token>,
-    /// Specify the token used to temporarily authenticate with the Kubernetes Control Plane while joining the node.
-    #[arg(long)]
-    tls_bootstrap_token: Option<Token>,
-    /// For token-based discovery, validate that the root CA public key matches this hash (format: "<type>:<value>").
-    #[arg(long = "discovery-token-ca-cert-hash", value_delimiter = ',')]
+    #[command(flatten)]
+    workflow: WorkflowArgs,
+    /// The default for --discovery-token and --tls-bootstrap-token.
+    #[arg(long, global = true)]
+    token: Option<String>,
+    /// The token that verifies the cluster information fetched from the API server.
+    #[arg(long, global = true)]
+    discovery_token: Option<String>,
+    /// The token that authenticates this node until it has a certificate.
+    #[arg(long, global = true)]
+    tls_bootstrap_token: Option<String>,
+    /// The expected hash of the cluster CA's public key, as sha256:HEX.
+    #[arg(long = "discovery-token-ca-cert-hash", global = true, value_delimiter = ',')]
     pins: Vec<String>,
-    /// For token-based discovery, allow joining without --discovery-token-ca-cert-hash pinning.
-    #[arg(long)]
+    /// Allow token discovery without --discovery-token-ca-cert-hash.
+    #[arg(long, global = true)]
     discovery_token_unsafe_skip_ca_verification: bool,
-    /// Create a new control plane instance on this node (not supported: there is one control-plane machine).
-    #[arg(long)]
+    /// A local kubeconfig file that names the API server and its CA, instead of token discovery.
+    #[arg(long, global = true)]
+    discovery_file: Option<PathBuf>,
+    /// Join as a control node.
+    #[arg(long, global = true)]
     control_plane: bool,
 }
 
-/// Runs the command.
-pub async fn run(args: JoinArgs) -> anyhow::Result<()> {
-    if args.control_plane {
-        bail!(
-            "--control-plane: further control-plane machines cannot join yet; join as a worker, without the flag"
+impl JoinArgs {
+    fn merge_into(&self, discovery: &mut Discovery) {
+        let by_token = &mut discovery.bootstrap_token;
+        set(&mut by_token.api_server_endpoint, &self.endpoint);
+        set(
+            &mut by_token.token,
+            &self.discovery_token.clone().or_else(|| self.token.clone()),
         );
-    }
-    let file = configuration::read(args.config.as_deref())?;
-    let found = &file.join.discovery.bootstrap_token;
-    let parsed = |text: &Option<String>| text.as_ref().map(|text| text.parse::<Token>()).transpose();
-    let endpoint = args
-        .endpoint
-        .clone()
-        .or_else(|| found.api_server_endpoint.clone());
-    let both = args.token.clone().or(parsed(&found.token)?);
-    let pins = [args.pins.clone(), found.ca_cert_hashes.clone()].concat();
-    check_pins(&pins)?;
-    let unsafe_skip = args.discovery_token_unsafe_skip_ca_verification || found.unsafe_skip_ca_verification;
-    if pins.is_empty() && !unsafe_skip {
-        bail!(
-            "discovery.bootstrapToken: Invalid value: \"\": using token-based discovery without caCertHashes can be \
-             unsafe. Set unsafeSkipCAVerification as true in your kubeadm config file or pass \
-             --discovery-token-unsafe-skip-ca-verification flag to continue"
+        by_token.ca_cert_hashes.extend_from_slice(&self.pins);
+        by_token.unsafe_skip_ca_verification |= self.discovery_token_unsafe_skip_ca_verification;
+        set(
+            &mut discovery.tls_bootstrap_token,
+            &self.tls_bootstrap_token.clone().or_else(|| self.token.clone()),
         );
+        set(&mut discovery.file.kube_config_path, &self.discovery_file);
     }
-    let no_token = "discovery: Invalid value: \"\": bootstrapToken or file must be set: give --token";
-    let tls = args
-        .tls_bootstrap_token
-        .clone()
-        .or(parsed(&file.join.discovery.tls_bootstrap_token)?);
-    join::run(&join::Join {
-        endpoint: endpoint.context("no API server named: write 'kubeadm join HOST:PORT ...'")?,
-        discovery_token: args
-            .discovery_token
-            .clone()
-            .or_else(|| both.clone())
-            .context(no_token)?,
-        tls_bootstrap_token: tls.or(both).context(no_token)?,
-        pins,
-        settings: args
-            .node
-            .settings(&ClusterArgs::default(), &file, &file.join.node_registration)?,
-        manager: args.node.manager(),
-        ignore_preflight_errors: args.node.ignored(&file.join.node_registration),
-    })
-    .await
 }
 
-/// Pins are `sha256:` and 64 hex digits.
-fn check_pins(pins: &[String]) -> anyhow::Result<()> {
-    for pin in pins {
-        let Some((kind, value)) = pin.split_once(':') else {
-            bail!("invalid public key hash {pin:?}, expected \"format:hex-value\"");
-        };
-        if kind != "sha256" {
-            bail!("unknown hash format {kind:?}, only sha256 is supported");
-        }
-        if value.len() != 64 || !value.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            bail!("invalid hash {pin:?}, expected a 32 byte SHA-256 hash, 64 hex digits");
-        }
+/// The settings that `join` shares with `init`.
+fn local_part(join: JoinConfiguration) -> InitConfiguration {
+    let control_plane = join.control_plane.unwrap_or_default();
+    InitConfiguration {
+        local_api_endpoint: control_plane.local_api_endpoint,
+        certificate_key: control_plane.certificate_key,
+        node_registration: join.node_registration,
+        bootstrap_tokens: Vec::new(),
+        skip_phases: join.skip_phases,
+        dry_run: join.dry_run,
+        patches: join.patches,
+        timeouts: join.timeouts,
     }
-    Ok(())
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pins_have_one_form() {
-        assert!(check_pins(&[format!("sha256:{}", "a0".repeat(32))]).is_ok());
-        for wrong in [
-            "sha256:00",
-            "md5:00",
-            "00",
-            &format!("sha256:{}", "zz".repeat(32)),
-        ] {
-            assert!(check_pins(&[wrong.to_owned()]).is_err(), "{wrong}");
-        }
+pub async fn run(mut args: JoinArgs) -> anyhow::Result<()> {
+    let mut only = Vec::new();
+    if let Some(PhaseCommand::Phase { name }) = &mut args.phase {
+        set(&mut args.endpoint, &name.pop_if(|word| word.contains([':', '.'])));
+        only.push(name.join("/"));
     }
+    let mut file = configuration::read(args.workflow.config.as_deref())?;
+    args.merge_into(&mut file.join.discovery);
+    file.init = local_part(file.join.clone());
+    args.workflow.merge_into(&mut file.init);
+    args.node.merge_into(&mut file.init);
+    let (place, whole) = (&args.node.place, only.is_empty());
+    let mut selected = phases::select(PHASES, &only, if whole { &file.init.skip_phases } else { &[] })?;
+    let _lock = (!file.init.dry_run).then(|| place.layout().lock()).transpose()?;
+    let base = if whole {
+        place.interrupted("join")?
+    } else {
+        place.existing()?
+    };
+    let mut settings = args.node.settings(&file, base.clone())?;
+    settings.node.control_plane |= args.control_plane || file.join.control_plane.is_some();
+    set(&mut settings.node.kubelet, &file.kubelet);
+    if base.is_none() {
+        settings.unfinished = Some("join".to_owned());
+    }
+    if !settings.node.control_plane {
+        ensure!(
+            file.init.certificate_key.is_none(),
+            "--certificate-key requires --control-plane"
+        );
+        selected.retain(|phase| join::applies_to_workers(phase));
+        ensure!(
+            whole || !selected.is_empty(),
+            "this phase requires --control-plane"
+        );
+    }
+    let options = Options {
+        discovery: file.join.discovery,
+        ..Options::new(&file.init, &settings, base.as_ref())?
+    };
+    join::run(&mut Run::new(settings, options), &selected, whole).await
 }

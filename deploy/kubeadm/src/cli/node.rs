@@ -1,145 +1,293 @@
-//! Flags that several commands take: about this machine, about the cluster.
+//! Flags that several commands share. They are merged into the configuration file's values, and win over them.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use anyhow::Context;
-use clap::Args;
+use anyhow::{Context, ensure};
+use clap::{Args, Subcommand};
 
-use crate::configuration::{Configuration, NodeRegistration};
-use crate::layout::{Layout, bin_dir};
+use crate::cluster::Cluster;
+use crate::configuration::{self, Configuration, InitConfiguration};
+use crate::layout::Layout;
+use crate::phases::{runtime, warn};
 use crate::services::ServiceManager;
-use crate::settings::{ExtraArgs, Settings, default_address, default_node_name};
+use crate::settings::{Node, Settings, default_address, default_node_name};
+use crate::{patches, release, upgrade};
 
-/// About this machine.
-#[derive(Args, Clone, Debug)]
-pub struct NodeArgs {
-    /// Specify the node name; the host's name by default.
-    #[arg(long)]
-    pub node_name: Option<String>,
-    /// Path to the CRI socket to connect.
-    #[arg(long)]
-    pub cri_socket: Option<String>,
-    /// The path where to save and store the certificates.
-    #[arg(long)]
-    pub cert_dir: Option<PathBuf>,
-    /// Keep every file of the node below this directory instead of the system's places.
-    #[arg(long)]
-    pub state_dir: Option<PathBuf>,
-    /// Who runs the units: systemd where it runs, else our supervisor.
-    #[arg(long, value_enum)]
-    pub service_manager: Option<ServiceManager>,
-    /// A list of checks whose errors will be shown as warnings. Value 'all' ignores errors from all checks.
-    #[arg(long, value_delimiter = ',')]
-    pub ignore_preflight_errors: Vec<String>,
-    /// The IP address of this machine; that of the default route by default.
-    #[arg(long)]
-    pub apiserver_advertise_address: Option<IpAddr>,
+/// Overwrites a setting if a value was given.
+pub fn set<T: Clone>(setting: &mut Option<T>, given: &Option<T>) {
+    if given.is_some() {
+        setting.clone_from(given);
+    }
 }
 
-/// About the cluster.
-#[derive(Args, Clone, Debug, Default)]
-pub struct ClusterArgs {
-    /// Port for the API Server to bind to [default: 6443]
-    #[arg(long)]
+#[derive(Args, Clone, Debug)]
+pub struct Place {
+    /// The directory for certificates and keys.
+    #[arg(long, global = true)]
+    pub cert_dir: Option<PathBuf>,
+    /// Keep all of the node's files below this directory instead of the system locations.
+    #[arg(long, global = true)]
+    pub state_dir: Option<PathBuf>,
+}
+
+impl Place {
+    /// The recorded layout, unless flags say otherwise.
+    pub fn layout(&self) -> Layout {
+        let given = Layout::new(self.state_dir.clone(), self.cert_dir.clone());
+        match Settings::load(&given) {
+            Ok(Some(recorded)) if self.cert_dir.is_none() => recorded.layout,
+            _ => given,
+        }
+    }
+
+    /// The settings of the node on this machine, if there is one.
+    pub fn existing(&self) -> anyhow::Result<Option<Settings>> {
+        let layout = self.layout();
+        Settings::load(&layout)?.map_or_else(|| upgrade::legacy::adopt(&layout), |found| Ok(Some(found)))
+    }
+
+    pub fn node(&self) -> anyhow::Result<Settings> {
+        self.existing()?
+            .context("this machine is not a node: run 'kubeadm init' or 'kubeadm join' first")
+    }
+
+    pub fn control_node(&self) -> anyhow::Result<Settings> {
+        let settings = self.node()?;
+        ensure!(
+            settings.node.control_plane,
+            "this command must run on a control node"
+        );
+        Ok(settings)
+    }
+
+    /// The record of an interrupted run of `command`.
+    pub fn interrupted(&self, command: &str) -> anyhow::Result<Option<Settings>> {
+        Ok(
+            Settings::load(&self.layout())?
+                .filter(|recorded| recorded.unfinished.as_deref() == Some(command)),
+        )
+    }
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct NodeArgs {
+    #[command(flatten)]
+    pub place: Place,
+    /// The node's name [default: the host name]
+    #[arg(long, global = true)]
+    pub node_name: Option<String>,
+    /// The container runtime's socket [default: detected]
+    #[arg(long, global = true)]
+    pub cri_socket: Option<String>,
+    /// What runs the units [default: systemd if it is running, otherwise supervisor]
+    #[arg(long, global = true, value_enum)]
+    pub service_manager: Option<ServiceManager>,
+    /// Checks whose errors are shown as warnings, or 'all'.
+    #[arg(long, global = true, value_delimiter = ',')]
+    pub ignore_preflight_errors: Vec<String>,
+    /// This machine's IP address [default: the source address of the default route]
+    #[arg(long, global = true)]
+    pub apiserver_advertise_address: Option<IpAddr>,
+    /// The API server's port [default: 6443]
+    #[arg(long, global = true)]
     pub apiserver_bind_port: Option<u16>,
-    /// Extra Subject Alternative Names for the API Server serving certificate.
-    #[arg(long, value_delimiter = ',')]
-    pub apiserver_cert_extra_sans: Vec<String>,
-    /// Specify a stable IP address or DNS name for the control plane.
-    #[arg(long)]
-    pub control_plane_endpoint: Option<String>,
-    /// Use alternative range of IP address for service VIPs [default: 10.96.0.0/12]
-    #[arg(long)]
-    pub service_cidr: Option<String>,
-    /// Range of IP addresses for the pod network [default: 10.244.0.0/16]
-    #[arg(long)]
-    pub pod_network_cidr: Option<String>,
-    /// Use alternative domain for services [default: cluster.local]
-    #[arg(long)]
-    pub service_dns_domain: Option<String>,
 }
 
 impl NodeArgs {
-    /// Where this node's files lie.
-    pub fn layout(&self) -> Layout {
-        Layout::new(self.state_dir.clone(), self.cert_dir.clone())
+    pub fn merge_into(&self, local: &mut InitConfiguration) {
+        set(&mut local.node_registration.name, &self.node_name);
+        set(&mut local.node_registration.cri_socket, &self.cri_socket);
+        set(
+            &mut local.local_api_endpoint.advertise_address,
+            &self.apiserver_advertise_address,
+        );
+        set(&mut local.local_api_endpoint.bind_port, &self.apiserver_bind_port);
+        local
+            .node_registration
+            .ignore_preflight_errors
+            .extend_from_slice(&self.ignore_preflight_errors);
     }
 
-    /// Who runs its units.
-    pub fn manager(&self) -> ServiceManager {
-        self.service_manager.unwrap_or_else(ServiceManager::detect)
-    }
-
-    /// Checks that only warn, by flag and by file.
-    pub fn ignored(&self, file: &NodeRegistration) -> Vec<String> {
-        [
-            self.ignore_preflight_errors.clone(),
-            file.ignore_preflight_errors.clone(),
-        ]
-        .concat()
-    }
-
-    /// Flags first, then the file, then defaults.
-    pub fn settings(
-        &self,
-        flags: &ClusterArgs,
-        file: &Configuration,
-        node: &NodeRegistration,
-    ) -> anyhow::Result<Settings> {
+    /// Validates the merged configuration and resolves it on top of `base`, or of this machine's defaults.
+    pub fn settings(&self, file: &Configuration, base: Option<Settings>) -> anyhow::Result<Settings> {
+        configuration::validate::validate(file)?;
         let cert_dir = self
+            .place
             .cert_dir
             .clone()
             .or_else(|| file.cluster.certificates_dir.clone());
-        let layout = Layout::new(self.state_dir.clone(), cert_dir);
-        let socket = format!("unix://{}", layout.runtime_socket().display());
-        let or = |flag: &Option<String>, file: &Option<String>, default: &str| {
-            flag.clone()
-                .or_else(|| file.clone())
-                .unwrap_or_else(|| default.to_owned())
-        };
-        let (cluster, endpoint) = (&file.cluster, &file.init.local_api_endpoint);
-        let name = self.node_name.clone().or_else(|| node.name.clone());
-        let address = self.apiserver_advertise_address.or(endpoint.advertise_address);
-        Ok(Settings {
-            bin_dir: bin_dir().context("find our own directory")?,
-            node_name: name.map_or_else(default_node_name, Ok)?,
-            advertise_address: address.map_or_else(default_address, Ok)?,
-            bind_port: flags.apiserver_bind_port.or(endpoint.bind_port).unwrap_or(6443),
-            control_plane_endpoint: flags
-                .control_plane_endpoint
-                .clone()
-                .or_else(|| cluster.control_plane_endpoint.clone()),
-            cert_extra_sans: [
-                flags.apiserver_cert_extra_sans.clone(),
-                cluster.api_server.cert_sans.clone(),
-            ]
-            .concat(),
-            service_cidr: or(
-                &flags.service_cidr,
-                &cluster.networking.service_subnet,
-                "10.96.0.0/12",
-            ),
-            pod_cidr: or(
-                &flags.pod_network_cidr,
-                &cluster.networking.pod_subnet,
-                "10.244.0.0/16",
-            ),
-            dns_domain: or(
-                &flags.service_dns_domain,
-                &cluster.networking.dns_domain,
-                "cluster.local",
-            ),
-            cri_socket: or(&self.cri_socket, &node.cri_socket, &socket),
-            extra_args: ExtraArgs {
-                store: cluster.etcd.local.extra_args.clone(),
-                apiserver: cluster.api_server.extra_args.clone(),
-                controller_manager: cluster.controller_manager.extra_args.clone(),
-                scheduler: cluster.scheduler.extra_args.clone(),
-                kubelet: node.kubelet_extra_args.clone(),
+        let layout = Layout::new(self.place.state_dir.clone(), cert_dir);
+        let mut settings = match base {
+            Some(base) if self.place.cert_dir.is_some() => Settings { layout, ..base },
+            Some(base) => base,
+            None => Settings {
+                bin_dir: release::directory(&layout)?,
+                manager: ServiceManager::detect(),
+                node: Node {
+                    name: default_node_name()?,
+                    cri_socket: runtime::detect_socket(&layout),
+                    ..Node::default()
+                },
+                layout,
+                cluster: Cluster::default(),
+                unfinished: None,
             },
-            kubelet_overrides: file.kubelet.clone().unwrap_or_else(|| serde_json::json!({})),
-            layout,
-        })
+        };
+        settings.manager = self.service_manager.unwrap_or(settings.manager);
+        resolve(&mut settings.node, file.init.clone())?;
+        Ok(settings)
     }
+}
+
+fn resolve(node: &mut Node, local: InitConfiguration) -> anyhow::Result<()> {
+    let (registration, endpoint) = (local.node_registration, local.local_api_endpoint);
+    node.name = registration.name.as_ref().unwrap_or(&node.name).to_lowercase();
+    configuration::validate::host(&node.name).context("invalid node name; set --node-name")?;
+    if let Some(socket) = registration.cri_socket {
+        node.cri_socket = format!("unix://{}", socket.trim_start_matches("unix://"));
+    }
+    if !registration.kubelet_extra_args.is_empty() {
+        node.kubelet_extra_args = registration.kubelet_extra_args;
+    }
+    let node_ip = node
+        .kubelet_extra_args
+        .iter()
+        .rfind(|arg| arg.name == "node-ip")
+        .and_then(|arg| arg.value.split(',').next()?.parse().ok());
+    let known = [endpoint.advertise_address, Some(node.address), node_ip]
+        .into_iter()
+        .flatten()
+        .find(|address| !address.is_unspecified());
+    node.address = known.map_or_else(default_address, Ok)?;
+    node.bind_port = endpoint
+        .bind_port
+        .filter(|port| *port != 0)
+        .unwrap_or(node.bind_port);
+    set(&mut node.taints, &registration.taints);
+    if local.timeouts != configuration::Timeouts::default() {
+        node.timeouts = local.timeouts;
+    }
+    if let Some(dir) = local.patches.directory {
+        node.patches = patches::read(&dir)?;
+    }
+    Ok(())
+}
+
+#[derive(Args, Debug)]
+pub struct WorkflowArgs {
+    /// Path to a kubeadm configuration file.
+    #[arg(long, global = true)]
+    pub config: Option<PathBuf>,
+    /// Phases to skip.
+    #[arg(long, value_delimiter = ',')]
+    skip_phases: Vec<String>,
+    /// Print what would be done without changing anything.
+    #[arg(long, global = true)]
+    dry_run: bool,
+    /// A directory of patches named TARGET[SUFFIX][+strategic|+merge|+json].yaml.
+    #[arg(long, global = true)]
+    patches: Option<PathBuf>,
+    /// The key that encrypts the kubeadm-certs Secret: 64 hex digits.
+    #[arg(long, global = true)]
+    certificate_key: Option<String>,
+}
+
+impl WorkflowArgs {
+    pub fn merge_into(&self, local: &mut InitConfiguration) {
+        local
+            .skip_phases
+            .extend(self.skip_phases.iter().filter(|name| !name.is_empty()).cloned());
+        local.dry_run |= self.dry_run;
+        set(&mut local.patches.directory, &self.patches);
+        set(&mut local.certificate_key, &self.certificate_key);
+    }
+}
+
+#[derive(Debug, Subcommand)]
+pub enum PhaseCommand {
+    /// Run a single phase
+    Phase {
+        /// The phase, followed by a sub-phase or 'all'
+        #[arg(required = true)]
+        name: Vec<String>,
+    },
+}
+
+#[derive(Args, Clone, Debug, Default)]
+pub struct ClusterArgs {
+    /// Extra Subject Alternative Names for the API server's certificate.
+    #[arg(long, global = true, value_delimiter = ',')]
+    apiserver_cert_extra_sans: Vec<String>,
+    /// A stable IP address or DNS name for the control plane.
+    #[arg(long, global = true)]
+    control_plane_endpoint: Option<String>,
+    /// A free IPv4 address in the control nodes' subnet, held by one healthy control node at a time.
+    #[arg(long, global = true)]
+    virtual_ip: Option<std::net::Ipv4Addr>,
+    /// The address range for Services [default: 10.96.0.0/12]
+    #[arg(long, global = true)]
+    service_cidr: Option<String>,
+    /// The address range for pods [default: 10.244.0.0/16]
+    #[arg(long, global = true)]
+    pod_network_cidr: Option<String>,
+    /// The DNS domain for Services [default: cluster.local]
+    #[arg(long, global = true)]
+    service_dns_domain: Option<String>,
+    /// The Kubernetes version; it must be the minor version of this kubeadm.
+    #[arg(long, global = true)]
+    kubernetes_version: Option<String>,
+    /// No effect: components do not run from images.
+    #[arg(long, global = true)]
+    image_repository: Option<String>,
+    /// No effect: upstream's kubeadm gates concern static Pods or are always on.
+    #[arg(long, global = true)]
+    feature_gates: Option<String>,
+}
+
+impl ClusterArgs {
+    pub fn merge_into(&self, cluster: &mut Cluster) {
+        let config = &mut cluster.config;
+        config
+            .api_server
+            .cert_sans
+            .extend_from_slice(&self.apiserver_cert_extra_sans);
+        set(&mut config.control_plane_endpoint, &self.control_plane_endpoint);
+        set(&mut config.networking.service_subnet, &self.service_cidr);
+        set(&mut config.networking.pod_subnet, &self.pod_network_cidr);
+        set(&mut config.networking.dns_domain, &self.service_dns_domain);
+        set(&mut config.kubernetes_version, &self.kubernetes_version);
+        set(&mut cluster.keelson.virtual_ip, &self.virtual_ip);
+        warn_without_effect(&[
+            ("image-repository", self.image_repository.is_some()),
+            ("feature-gates", self.feature_gates.is_some()),
+        ]);
+    }
+}
+
+/// Warns about each flag that was given.
+pub fn warn_without_effect(flags: &[(&str, bool)]) {
+    for (name, _) in flags.iter().filter(|(_, given)| *given) {
+        warn(format!("--{name} has no effect in Keelson"));
+    }
+}
+
+/// A control node's settings: `base`, then the file, then the flags.
+pub fn control_settings(
+    node: &NodeArgs,
+    flags: &ClusterArgs,
+    file: &mut Configuration,
+    base: Option<Settings>,
+) -> anyhow::Result<Settings> {
+    let mut cluster = base.as_ref().map(|base| base.cluster.clone()).unwrap_or_default();
+    cluster.update(file);
+    flags.merge_into(&mut cluster);
+    file.cluster = cluster.config.clone();
+    node.merge_into(&mut file.init);
+    let mut settings = Settings {
+        cluster,
+        ..node.settings(file, base)?
+    };
+    settings.node.control_plane = true;
+    Ok(settings)
 }

@@ -1,25 +1,27 @@
-//! What must hold before anything is written; every failure at once.
+//! Checks that run before anything is written. Each failure names its cause and the fix.
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::path::Path;
 
-use super::{Init, say};
-use crate::layout::Layout;
+use super::{Run, runtime, say};
+use crate::services::ServiceManager;
+use crate::settings::Settings;
+use crate::{files, process};
 
-/// Runs the checks; those named in `--ignore-preflight-errors` (or `all`) only warn.
-pub async fn run(init: &Init) -> anyhow::Result<()> {
-    say("preflight", "Running pre-flight checks");
-    let mut errors = common(&init.settings.layout, &init.settings.cri_socket);
-    for port in [init.settings.bind_port, 10250, 10257, 10259, 2379, 2380] {
-        errors.extend(port_free(port));
-    }
-    let store = init.settings.layout.store();
-    if !init.settings.layout.is_local() && std::fs::read_dir(&store).is_ok_and(|mut dir| dir.next().is_some())
+/// Runs the checks; those named in `--ignore-preflight-errors` only warn.
+pub async fn run(run: &mut Run, phase: &str) -> anyhow::Result<()> {
+    say(phase, "Running pre-flight checks");
+    let mut failures = machine(run);
+    failures.extend(components(run).await);
+    if !run.settings.has_store()
+        && let Err(error) = crate::store::Store::of(&run.settings).members()
     {
-        let why = format!("{} is not empty", store.display());
-        errors.push(Failure::new(path_name("DirAvailable", &store), why));
+        failures.push(Failure::new(
+            "ExternalEtcd",
+            format!("cannot use the external etcd: {error:#}"),
+        ));
     }
-    report(errors, &init.ignore_preflight_errors)
+    report(failures, &run.options.ignore_preflight_errors)
 }
 
 /// A check that failed.
@@ -50,78 +52,157 @@ pub fn file_available(path: &Path) -> Option<Failure> {
         .then(|| Failure::new(path_name("FileAvailable", path), why()))
 }
 
-/// The checks of every machine.
-pub fn common(layout: &Layout, cri_socket: &str) -> Vec<Failure> {
-    let mut errors = Vec::new();
-    if !nix_is_root() {
-        errors.push(Failure::new("IsPrivilegedUser", "user is not running as root"));
+/// The checks that do not depend on the cluster's configuration.
+pub fn machine(run: &Run) -> Vec<Failure> {
+    let (layout, node) = (&run.settings.layout, &run.settings.node);
+    let mut failures = Vec::new();
+    if !nix::unistd::geteuid().is_root() {
+        failures.push(Failure::new("IsPrivilegedUser", "user is not running as root"));
     }
-    for program in ["nft", "ip", "mount", "conntrack"] {
-        if !in_path(program) {
-            let name = format!("FileExisting-{program}");
-            errors.push(Failure::new(
-                name,
-                format!("{program} not found in system path: install it with apt"),
+    for (program, package) in [
+        ("nft", "nftables"),
+        ("ip", "iproute2"),
+        ("mount", "mount"),
+        ("conntrack", "conntrack"),
+    ] {
+        if process::find(program).is_none() {
+            failures.push(Failure::new(
+                format!("FileExisting-{program}"),
+                format!("{program} not found in system path: install {package}"),
             ));
         }
-    }
-    let socket = cri_socket.trim_start_matches("unix://");
-    if !layout.is_local()
-        && let Err(error) = std::os::unix::net::UnixStream::connect(socket)
-    {
-        let why = format!(
-            "could not connect to the container runtime: {cri_socket}: {error}: is containerd running?"
-        );
-        errors.push(Failure::new("CRI", why));
     }
     if std::fs::read_to_string("/proc/sys/net/ipv4/ip_forward").is_ok_and(|value| value.trim() == "0") {
         let why =
             "/proc/sys/net/ipv4/ip_forward contents are not set to 1: run 'sysctl -w net.ipv4.ip_forward=1'";
-        errors.push(Failure::new("FileContent--proc-sys-net-ipv4-ip_forward", why));
+        failures.push(Failure::new("FileContent--proc-sys-net-ipv4-ip_forward", why));
     }
-    errors
+    if run.settings.manager == ServiceManager::Systemd {
+        for root in ["/etc", "/run", "/usr/lib", "/usr/local/lib"] {
+            failures.extend(overriding_drop_in(
+                &Path::new(root).join("systemd/system/kubelet.service.d"),
+            ));
+        }
+    }
+    if !run.options.resuming && !node.control_plane {
+        let own = [
+            layout.conf("kubelet"),
+            layout.conf("bootstrap-kubelet"),
+            layout.pki_file("ca.crt"),
+        ];
+        failures.extend(own.iter().filter_map(|file| file_available(file)));
+    }
+    failures
 }
 
-/// The effective user is root.
-fn nix_is_root() -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    status
-        .lines()
-        .find_map(|line| line.strip_prefix("Uid:"))
-        .is_some_and(|ids| ids.split_whitespace().nth(1) == Some("0"))
+/// Upstream's packages ship a drop-in that would start their kubelet instead.
+fn overriding_drop_in(dir: &Path) -> Option<Failure> {
+    let overrides = |text: String| {
+        text.lines()
+            .any(|line| line.trim_start().starts_with("ExecStart="))
+    };
+    let file = files::entries(dir)
+        .into_iter()
+        .find(|file| files::name(file).ends_with(".conf") && files::read(file).is_ok_and(overrides))?;
+    Some(Failure::new(
+        "KubeletDropIn",
+        format!(
+            "{} replaces the kubelet's command: remove it, or the package that owns it",
+            file.display()
+        ),
+    ))
 }
 
-fn in_path(program: &str) -> bool {
-    let path = std::env::var("PATH").unwrap_or_default();
-    path.split(':')
-        .chain(["/usr/sbin", "/sbin"])
-        .any(|dir| Path::new(dir).join(program).exists())
+/// The checks for the components that this node will run.
+pub async fn components(run: &Run) -> Vec<Failure> {
+    let settings = &run.settings;
+    let (address, store) = (settings.node.address, settings.store_dir());
+    let mut failures = Vec::new();
+    if !settings.layout.is_local() {
+        failures.extend(runtime::check(settings).await);
+    }
+    if settings.has_store() && UdpSocket::bind((address, 0)).is_err() {
+        failures.push(Failure::new(
+            "AdvertiseAddress",
+            format!("{address} is not an address of this machine: set --apiserver-advertise-address"),
+        ));
+    }
+    if run.options.resuming {
+        say("preflight", "Resuming an earlier run");
+        return failures;
+    }
+    failures.extend(ports(settings));
+    if settings.has_store()
+        && !settings.layout.is_local()
+        && files::entries(&store)
+            .iter()
+            .any(|entry| !entry.ends_with("lost+found"))
+    {
+        failures.push(Failure::new(
+            path_name("DirAvailable", &store),
+            format!("{} is not empty", store.display()),
+        ));
+    }
+    if let Some(ip) = settings.cluster.keelson.virtual_ip
+        && UdpSocket::bind((ip, 0)).is_ok()
+    {
+        failures.push(Failure::new(
+            "VirtualIP",
+            format!("{ip} is an address of this machine: choose a free one"),
+        ));
+    }
+    failures
 }
 
-/// A port that something already listens on.
+fn ports(settings: &Settings) -> Vec<Failure> {
+    let needed: [(bool, &[u16]); 4] = [
+        (
+            settings.node.control_plane,
+            &[settings.node.bind_port, 10257, 10259],
+        ),
+        (settings.has_store(), &[2379, 2380]),
+        (settings.uses_balancer(), &[crate::balancer::ADDRESS.port()]),
+        (true, &[10250]),
+    ];
+    let mut failures: Vec<_> = needed
+        .iter()
+        .filter(|(used, _)| *used)
+        .flat_map(|(_, ports)| *ports)
+        .filter_map(|port| port_free(*port))
+        .collect();
+    let dns = (settings.node.address, 53);
+    let taken = [UdpSocket::bind(dns).err(), TcpListener::bind(dns).err()]
+        .iter()
+        .flatten()
+        .any(|error| error.kind() == std::io::ErrorKind::AddrInUse);
+    if taken && !settings.cluster.config.dns.disabled {
+        failures.push(Failure::new(
+            "Port-53",
+            format!(
+                "cluster DNS needs port 53 on {}: bind the other DNS server to loopback",
+                dns.0
+            ),
+        ));
+    }
+    failures
+}
+
+/// Fails if something listens on the port.
 pub fn port_free(port: u16) -> Option<Failure> {
-    let address: SocketAddr = (Ipv4Addr::UNSPECIFIED, port).into();
-    TcpListener::bind(address)
+    TcpListener::bind((Ipv4Addr::UNSPECIFIED, port))
         .err()
         .map(|_| Failure::new(format!("Port-{port}"), format!("Port {port} is in use")))
 }
 
-/// Checks that failed and were not ignored; the command ends with upstream's exit code for it.
-#[derive(Debug)]
+/// Checks failed and were not ignored.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 pub struct Refused(String);
 
 impl Refused {
     /// Upstream's exit code.
     pub const EXIT_CODE: u8 = 2;
 }
-
-impl std::fmt::Display for Refused {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for Refused {}
 
 /// Ends with all errors that are not ignored.
 pub fn report(errors: Vec<Failure>, ignored: &[String]) -> anyhow::Result<()> {
@@ -166,6 +247,24 @@ mod tests {
         assert!(
             text.contains("[ERROR Port-6443]: Port 6443 is in use") && !text.contains("CRI"),
             "{text}"
+        );
+    }
+
+    #[test]
+    fn finds_drop_ins_that_replace_the_command() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("proxy.conf"), "[Service]\nEnvironment=A=b\n").unwrap();
+        assert!(overriding_drop_in(dir.path()).is_none());
+        std::fs::write(
+            dir.path().join("10-kubeadm.conf"),
+            "[Service]\nExecStart=\nExecStart=/usr/bin/kubelet\n",
+        )
+        .unwrap();
+        assert!(
+            overriding_drop_in(dir.path())
+                .unwrap()
+                .why
+                .contains("10-kubeadm.conf")
         );
     }
 }

@@ -1,28 +1,141 @@
-//! The node's services: configuration files, units, start.
+//! Phases that install and start units.
 
-use super::{Init, say};
-use crate::pki::write_public;
-use crate::{objects, services, units, yaml};
+use std::path::PathBuf;
 
-/// Runs the phase.
-pub async fn run(init: &Init) -> anyhow::Result<()> {
-    let settings = &init.settings;
-    let configuration = objects::kubelet_configuration(settings)?;
-    write_public(
-        &settings.layout.kubelet().join("config.yaml"),
-        &yaml::render(&configuration),
+use super::{Run, say};
+use crate::balancer::Servers;
+use crate::services::{self, ServiceManager};
+use crate::settings::Settings;
+use crate::units::{self, Unit};
+use crate::{addons, api, encryption, files, objects, release, upgrade, yaml};
+
+/// A unit's configuration file, if it has one, and its unit file.
+pub fn files_of(settings: &Settings, unit: &Unit) -> anyhow::Result<Vec<(PathBuf, String)>> {
+    let layout = &settings.layout;
+    let config = match unit.name {
+        "kubelet" => Some((
+            layout.kubelet_config(),
+            objects::node_kubelet_configuration(settings)?,
+        )),
+        "kube-proxy" => objects::proxy_configuration(settings).map(|config| (layout.proxy_config(), config)),
+        _ => None,
+    };
+    let mut files = Vec::from_iter(config.map(|(path, config)| (path, yaml::render(&config))));
+    files.push((services::unit_file(layout, unit.name), units::render(unit)));
+    Ok(files)
+}
+
+/// Writes everything a unit needs to start.
+pub fn install(settings: &Settings, unit: &Unit) -> anyhow::Result<()> {
+    release::stage(settings)?;
+    services::prepare(settings.manager, std::slice::from_ref(unit))?;
+    files_of(settings, unit)?
+        .iter()
+        .try_for_each(|(path, text)| files::write_public(path, text))
+}
+
+impl Run {
+    /// Installs those of the named units that this node has, and queues them for starting.
+    pub fn install(&mut self, names: &[&str]) -> anyhow::Result<()> {
+        self.settings.inspect_host();
+        for unit in units::of(&self.settings)?
+            .iter()
+            .filter(|unit| names.contains(&unit.name))
+        {
+            install(&self.settings, unit)?;
+            self.queued.push(unit.name);
+        }
+        Ok(())
+    }
+
+    pub fn start_queued(&mut self) -> anyhow::Result<()> {
+        let names = std::mem::take(&mut self.queued);
+        if names.is_empty() {
+            return Ok(());
+        }
+        self.settings.save()?;
+        say("units", format!("Starting {}", names.join(", ")));
+        services::start(self.settings.manager, &self.settings.layout, &names)
+    }
+}
+
+pub async fn store(run: &mut Run, _: &str) -> anyhow::Result<()> {
+    run.install(&["kube-store"])
+}
+
+pub async fn component(run: &mut Run, name: &str) -> anyhow::Result<()> {
+    encryption::ensure_file(
+        &run.settings,
+        !run.settings.cluster.keelson.secrets_encryption.disabled,
     )?;
-    let units = units::control_plane(settings);
-    services::write(&settings.layout, &units)?;
+    run.install(&[&format!("kube-{name}")])
+}
+
+pub async fn kubelet(run: &mut Run, _: &str) -> anyhow::Result<()> {
+    let settings = &run.settings;
+    let control_nodes = run
+        .found
+        .as_ref()
+        .map(|found| found.control_nodes.clone())
+        .unwrap_or_default();
+    Servers::new(settings, &control_nodes).write(&settings.layout)?;
+    if let Err(error) = super::runtime::import_pause_image(settings).await {
+        super::warn(format!(
+            "cannot import the pause image; the runtime will pull its own: {error:#}"
+        ));
+    }
+    run.install(&["containerd", units::BALANCER, "kubelet"])
+}
+
+pub async fn wait(run: &mut Run, _: &str) -> anyhow::Result<()> {
+    run.start_queued()?;
+    let settings = &run.settings;
+    if settings.manager == ServiceManager::None {
+        return Ok(());
+    }
     say(
-        "control-plane",
+        "wait-control-plane",
+        format!("Waiting for a healthy API server at {}", settings.local_server()),
+    );
+    let began = std::time::Instant::now();
+    api::wait_ready(settings).await?;
+    say(
+        "wait-control-plane",
         format!(
-            "Wrote {} units to {}",
-            units.len(),
-            settings.layout.units().display()
+            "The API server is healthy after {} ms",
+            began.elapsed().as_millis()
         ),
     );
-    services::start(init.manager, &settings.layout, &units)?;
-    say("control-plane", "Started the units");
     Ok(())
+}
+
+pub async fn agent(run: &mut Run, _: &str) -> anyhow::Result<()> {
+    run.install(&[units::AGENT])
+}
+
+pub async fn addon(run: &mut Run, name: &str) -> anyhow::Result<()> {
+    let addon = match name {
+        "coredns" => addons::DNS,
+        "kube-proxy" => addons::PROXY,
+        _ => addons::NETWORK,
+    };
+    if !addons::enabled(&run.settings.cluster).contains(&addon) {
+        say(
+            "addons",
+            format!(
+                "Skipping {}: it is disabled in the cluster's configuration",
+                addon.unit
+            ),
+        );
+        return Ok(());
+    }
+    let client = super::upload::admin(run).await?;
+    let shared = upgrade::legacy::rights_are_shared(&client).await?;
+    addon.install(&client, &run.settings, shared).await?;
+    say("addons", format!("Applied essential addon: {}", addon.unit));
+    // `init phase addon` starts the agent too, for scripts that do not run kubelet-finalize.
+    if services::present(&run.settings.layout, &[units::AGENT]).is_empty() {
+        run.install(&[units::AGENT])?;
+    }
+    run.install(&[addon.unit])
 }

@@ -1,149 +1,182 @@
-//! What the cluster itself remembers: its configuration, its administrators, how machines join.
+//! Phases that write API objects: configuration, node roles, and what joining machines need.
+
+use std::time::Duration;
 
 use anyhow::Context;
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, Taint};
+use kube::Client;
 use kube::api::{Api, Patch, PatchParams};
 use serde_json::json;
 
-use super::wait::super_admin;
-use super::{Init, say};
-use crate::objects;
-use crate::pki::spki_hash;
-use crate::token;
+use super::{Run, say};
+use crate::layout::Layout;
+use crate::sealing::Key;
+use crate::settings::Settings;
+use crate::{api, cluster, files, objects, pki, rbac, token};
 
-/// Stores the configuration and binds the administrators.
-pub async fn config(init: &Init) -> anyhow::Result<()> {
-    let client = super_admin(init).await?;
-    objects::ensure(&client, &objects::admins()).await?;
+const CONTROL_PLANE_ROLE: &str = "node-role.kubernetes.io/control-plane";
+
+/// An administrator's client. Starts the API server first if `wait-control-plane` was skipped.
+pub async fn admin(run: &mut Run) -> anyhow::Result<Client> {
+    if run.queued.contains(&"kube-apiserver") {
+        super::services::wait(run, "").await?;
+    }
+    api::admin(&run.settings).await
+}
+
+pub async fn cluster_config(run: &mut Run, _: &str) -> anyhow::Result<()> {
     say(
         "upload-config",
         "Storing the configuration used in ConfigMap \"kubeadm-config\" in the \"kube-system\" Namespace",
     );
-    objects::ensure(&client, &objects::kubeadm_config(&init.settings)).await?;
-    let kubelet = objects::kubelet_configuration(&init.settings)?;
+    let (client, settings) = (admin(run).await?, &run.settings);
+    objects::ensure(&client, &rbac::admins()).await?;
+    objects::ensure_all(&client, &rbac::configuration_rules()).await?;
+    cluster::register(&client, &settings.node.name, settings.api_address()).await?;
+    objects::ensure(&client, &settings.cluster.config_map(&settings.endpoint())).await
+}
+
+pub async fn kubelet_config(run: &mut Run, _: &str) -> anyhow::Result<()> {
     say(
         "kubelet",
-        "Creating a ConfigMap \"kubelet-config\" in namespace kube-system with the configuration for the kubelets in \
-         the cluster",
+        "Creating a ConfigMap \"kubelet-config\" in namespace kube-system",
     );
-    objects::ensure(&client, &objects::kubelet_config_map(&kubelet)).await
+    let standard = Settings {
+        layout: Layout::default(),
+        ..run.settings.clone()
+    };
+    objects::ensure(
+        &admin(run).await?,
+        &objects::kubelet_config_map(&objects::kubelet_configuration(&standard)?),
+    )
+    .await
 }
 
-/// Labels and taints the node as one of the control plane.
-pub async fn mark(init: &Init) -> anyhow::Result<()> {
-    let name = init.settings.node_name.as_str();
+pub async fn shared_keys(run: &mut Run, phase: &str) -> anyhow::Result<()> {
+    if !run.options.upload_certs {
+        say(phase, "Skipping phase. Please see --upload-certs");
+        return Ok(());
+    }
     say(
-        "mark-control-plane",
-        format!(
-            "Marking the node {name} as control-plane by adding the labels: [node-role.kubernetes.io/control-plane \
-             node.kubernetes.io/exclude-from-external-load-balancers]"
-        ),
+        phase,
+        "Storing the certificates in Secret \"kubeadm-certs\" in the \"kube-system\" Namespace",
     );
-    say(
-        "mark-control-plane",
-        format!(
-            "Marking the node {name} as control-plane by adding the taints \
-             [node-role.kubernetes.io/control-plane:NoSchedule]"
-        ),
-    );
-    let nodes: Api<Node> = Api::all(super_admin(init).await?);
-    wait_for_node(&nodes, name).await?;
-    let labels = json!({
-        "node-role.kubernetes.io/control-plane": "",
-        "node.kubernetes.io/exclude-from-external-load-balancers": "",
-    });
-    let taint = json!([{"key": "node-role.kubernetes.io/control-plane", "effect": "NoSchedule"}]);
-    let patch = json!({"metadata": {"labels": labels}, "spec": {"taints": taint}});
-    let patched = nodes
-        .patch(name, &PatchParams::default(), &Patch::Strategic(patch))
-        .await;
-    patched.map(drop).with_context(|| format!("mark node {name}"))
-}
-
-/// Waits for the kubelet to register the node.
-pub async fn wait_for_node(nodes: &Api<Node>, name: &str) -> anyhow::Result<()> {
-    let registered =
-        kube::runtime::wait::await_condition(nodes.clone(), name, |node: Option<&Node>| node.is_some());
-    let limit = std::time::Duration::from_secs(240);
-    tokio::time::timeout(limit, registered)
-        .await
-        .with_context(|| {
-            format!(
-                "node {name} is not registered after {} s: see the kubelet's log",
-                limit.as_secs()
-            )
-        })?
-        .with_context(|| format!("watch node {name}"))?;
+    let key = run
+        .options
+        .certificate_key
+        .get_or_insert_with(Key::generate)
+        .clone();
+    crate::shared_keys::upload(&admin(run).await?, &run.settings, &key).await?;
+    if !run.options.hide_key {
+        say(phase, format!("Using certificate key:\n{}", key.reveal()));
+    }
     Ok(())
 }
 
-/// A token, the rules for joining machines, and the public `cluster-info`.
-pub async fn bootstrap(init: &Init) -> anyhow::Result<()> {
-    let client = super_admin(init).await?;
-    if !init.hide_token {
-        say("bootstrap-token", format!("Using token: {}", init.token.reveal()));
-    }
-    say(
-        "bootstrap-token",
-        "Configuring bootstrap tokens, cluster-info ConfigMap, RBAC Roles",
-    );
-    objects::ensure(
-        &client,
-        &token::secret_object(&init.token, &init.terms, jiff::Timestamp::now()),
-    )
-    .await?;
-    for rule in objects::bootstrap_rules()
-        .iter()
-        .chain(&objects::cluster_info_rules())
-    {
-        objects::ensure(&client, rule).await?;
-    }
-    for allowed in [
-        "Node Bootstrap tokens to get nodes",
-        "Node Bootstrap tokens to post CSRs in order for nodes to get long term certificate credentials",
-        "the csrapprover controller automatically approve CSRs from a Node Bootstrap Token",
-        "certificate rotation for all node client certificates in the cluster",
-    ] {
-        say(
-            "bootstrap-token",
-            format!("Configured RBAC rules to allow {allowed}"),
-        );
-    }
-    say(
-        "bootstrap-token",
-        "Creating the \"cluster-info\" ConfigMap in the \"kube-public\" namespace",
-    );
-    let ca =
-        std::fs::read_to_string(init.settings.layout.pki_file("ca.crt")).context("read the cluster's CA")?;
-    objects::ensure(&client, &objects::cluster_info(&init.settings, &ca)).await
+/// Labels and taints a control node, keeping the taints it already has.
+pub async fn mark(run: &mut Run, phase: &str) -> anyhow::Result<()> {
+    let (client, node) = (admin(run).await?, &run.settings.node);
+    say(phase, format!("Marking the node {} as control-plane", node.name));
+    api::wait_registered(&client, &run.settings).await?;
+    let default = Taint {
+        key: CONTROL_PLANE_ROLE.to_owned(),
+        effect: "NoSchedule".to_owned(),
+        ..Taint::default()
+    };
+    let wanted = node.taints.clone().unwrap_or_else(|| vec![default]);
+    let labels =
+        json!({CONTROL_PLANE_ROLE: "", "node.kubernetes.io/exclude-from-external-load-balancers": ""});
+    let nodes: Api<Node> = Api::all(client);
+    let update = async || {
+        let current = nodes.get(&node.name).await?;
+        let mut taints = current.spec.and_then(|spec| spec.taints).unwrap_or_default();
+        taints.retain(|old| {
+            !wanted
+                .iter()
+                .any(|new| new.key == old.key && new.effect == old.effect)
+        });
+        taints.extend_from_slice(&wanted);
+        let version = current.metadata.resource_version;
+        let patch =
+            json!({"metadata": {"labels": labels, "resourceVersion": version}, "spec": {"taints": taints}});
+        Ok(nodes
+            .patch(&node.name, &PatchParams::default(), &Patch::Merge(patch))
+            .await?)
+    };
+    api::retry(Duration::from_secs(60), update)
+        .await
+        .map(drop)
+        .context("update the Node")
 }
 
-/// Prints what to type on the next machine.
-pub async fn show_join(init: &Init) -> anyhow::Result<()> {
-    let shown = if init.hide_token {
-        "<value withheld>".to_owned()
-    } else {
-        init.token.reveal()
+/// Creates the tokens, the rules for joining machines, and `cluster-info`.
+pub async fn bootstrap(run: &mut Run, phase: &str) -> anyhow::Result<()> {
+    let client = admin(run).await?;
+    for (token, terms) in &run.options.tokens {
+        if !run.options.hide_token {
+            say(phase, format!("Using token: {}", token.reveal()));
+        }
+        objects::ensure(
+            &client,
+            &token::secret_object(token, terms, jiff::Timestamp::now()),
+        )
+        .await?;
+    }
+    say(
+        phase,
+        "Configuring bootstrap tokens, cluster-info ConfigMap, RBAC Roles",
+    );
+    objects::ensure_all(&client, &rbac::bootstrap_rules()).await?;
+    let ca = files::read(&run.settings.layout.pki_file("ca.crt"))?;
+    objects::ensure(&client, &objects::cluster_info(&run.settings, &ca)).await
+}
+
+pub async fn show_join(run: &mut Run, _: &str) -> anyhow::Result<()> {
+    run.start_queued()?;
+    let (options, layout) = (&run.options, &run.settings.layout);
+    let shown = |secret: String, hide| {
+        if hide {
+            "<value withheld>".to_owned()
+        } else {
+            secret
+        }
     };
-    let (conf, endpoint) = (init.settings.layout.conf("admin"), init.settings.endpoint());
-    let join = join_command(&endpoint, &shown, &init.settings.layout.pki_file("ca.crt"))?;
-    let conf = conf.display();
+    let (token, _) = options.tokens.first().context("there is no bootstrap token")?;
+    let join = join_command(
+        &run.settings.endpoint(),
+        &shown(token.reveal(), options.hide_token),
+        &layout.pki_file("ca.crt"),
+    )?
+    .replace(" --discovery", " \\\n\t--discovery");
     println!(
         "\nYour Kubernetes control-plane has initialized successfully!\n\n\
          To start using your cluster, you need to run the following as a regular user:\n\n  \
          mkdir -p $HOME/.kube\n  sudo cp -i {conf} $HOME/.kube/config\n  \
          sudo chown $(id -u):$(id -g) $HOME/.kube/config\n\n\
-         Alternatively, if you are the root user, you can run:\n\n  export KUBECONFIG={conf}\n\n\
-         Then you can join any number of worker nodes by running the following on each as root:\n\n{}",
-        join.replace(" --discovery", " \\\n\t--discovery")
+         Alternatively, if you are the root user, you can run:\n\n  export KUBECONFIG={conf}\n",
+        conf = layout.conf("admin").display(),
+    );
+    if let Some(key) = options.certificate_key.as_ref().filter(|_| options.upload_certs) {
+        println!(
+            "To add a control node within the next two hours, run the following on it as root:\n\n  \
+             {join}\\\n\t--control-plane --certificate-key {}\n\n\
+             The certificate key gives access to the cluster's CA keys. Keep it secret.\n",
+            shown(key.reveal(), options.hide_key),
+        );
+    }
+    println!(
+        "Then you can join any number of worker nodes by running the following on each as root:\n\n{join}"
     );
     Ok(())
 }
 
 /// `kubeadm join ...` with the token and the CA's pin.
 pub fn join_command(endpoint: &str, token: &str, ca: &std::path::Path) -> anyhow::Result<String> {
-    let text = std::fs::read(ca).with_context(|| format!("read {}", ca.display()))?;
-    let hash = spki_hash(pem::parse(text).context("parse the cluster's CA")?.contents())?;
+    let hash = pki::spki_hash(
+        pem::parse(files::read(ca)?)
+            .context("parse the cluster's CA")?
+            .contents(),
+    )?;
     Ok(format!(
         "kubeadm join {endpoint} --token {token} --discovery-token-ca-cert-hash {hash} "
     ))

@@ -1,0 +1,224 @@
+//! The add-ons that run on every node, and their client certificates on workers.
+//!
+//! A worker requests each certificate with its kubelet's identity; the agent on a control node signs it.
+
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use k8s_openapi::ByteString;
+use k8s_openapi::api::certificates::v1::{CertificateSigningRequest as Csr, CertificateSigningRequestSpec};
+use kube::api::{Api, PostParams};
+use kube::{Client, ResourceExt};
+
+use crate::cluster::Cluster;
+use crate::pki::{self, Issued, Leaf, Policy};
+use crate::settings::Settings;
+use crate::{certs, files, kubeconfig, objects, rbac};
+
+/// The `signerName` of add-on certificates.
+pub const SIGNER: &str = "keelson.io/node-addon";
+
+const SIGNING_TIMEOUT: Duration = Duration::from_secs(25);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Addon {
+    pub unit: &'static str,
+    /// The kubeconfig's name without `.conf`.
+    pub conf: &'static str,
+    /// The user on control nodes.
+    pub user: &'static str,
+    /// The group on workers, where the user is `GROUP:NODE`.
+    pub group: &'static str,
+}
+
+pub const PROXY: Addon = Addon {
+    unit: "kube-proxy",
+    conf: "kube-proxy",
+    user: "system:kube-proxy",
+    group: "keelson:kube-proxy",
+};
+pub const DNS: Addon = Addon {
+    unit: "cluster-dns",
+    conf: "cluster-dns",
+    user: "keelson:cluster-dns",
+    group: "keelson:cluster-dns",
+};
+pub const NETWORK: Addon = Addon {
+    unit: "keelson-network",
+    conf: "network",
+    user: "keelson:network",
+    group: "keelson:network",
+};
+pub const ALL: [Addon; 3] = [PROXY, NETWORK, DNS];
+
+/// The add-ons that a cluster runs.
+pub fn enabled(cluster: &Cluster) -> Vec<Addon> {
+    let switches = [
+        (PROXY, cluster.config.proxy.disabled),
+        (NETWORK, cluster.keelson.network.disabled),
+        (DNS, cluster.config.dns.disabled),
+    ];
+    switches
+        .into_iter()
+        .filter(|(_, disabled)| !disabled)
+        .map(|(addon, _)| addon)
+        .collect()
+}
+
+impl Addon {
+    fn leaf(self, node: &str) -> Leaf {
+        Leaf::client(
+            self.conf,
+            "ca",
+            pki::subject(format!("{}:{node}", self.group), &[self.group]),
+        )
+    }
+
+    /// Creates the add-on's API objects. See [`rbac::addon_rules`] for `shared`.
+    pub async fn install(self, client: &Client, settings: &Settings, shared: bool) -> anyhow::Result<()> {
+        if self == DNS {
+            objects::ensure(client, &objects::dns_service(settings)?).await?;
+        }
+        if self == NETWORK {
+            objects::ensure_all(
+                client,
+                &rbac::network_policy_rules(!settings.cluster.keelson.network_policy.disabled),
+            )
+            .await?;
+        }
+        objects::ensure_all(client, &rbac::addon_rules(self, shared)).await
+    }
+}
+
+/// Waits for a joining worker's certificates.
+pub async fn obtain_credentials(settings: &Settings) -> anyhow::Result<()> {
+    if settings.node.control_plane || settings.cluster.agentless {
+        return Ok(());
+    }
+    let client = crate::api::kubelet(settings).await?;
+    crate::api::retry(settings.node.timeouts.bootstrap(), async || {
+        refresh_credentials(&client, settings).await
+    })
+    .await
+}
+
+/// Obtains the certificates that a worker lacks or that are due for renewal.
+pub async fn refresh_credentials(kubelet: &Client, settings: &Settings) -> anyhow::Result<()> {
+    for addon in enabled(&settings.cluster) {
+        let path = settings.layout.conf(addon.conf);
+        if certs::embedded_certificate(&path)
+            .and_then(|pem| pki::Validity::of(&pem))
+            .is_ok_and(|validity| !validity.is_due(jiff::Timestamp::now()))
+        {
+            continue;
+        }
+        let leaf = addon.leaf(&settings.node.name);
+        let issued = tokio::time::timeout(
+            SIGNING_TIMEOUT,
+            request(kubelet, &leaf, Policy::of(&settings.cluster)),
+        )
+        .await
+        .with_context(|| {
+            format!(
+                "no certificate was issued for {}: check keelson-agent on the control nodes",
+                addon.unit
+            )
+        })??;
+        let target = kubeconfig::Target::new(settings, settings.node_server())?;
+        files::write_secret(
+            &path,
+            &target.with_certificate(&leaf.subject.common_name, &issued),
+        )?;
+    }
+    Ok(())
+}
+
+async fn request(client: &Client, leaf: &Leaf, policy: Policy) -> anyhow::Result<Issued> {
+    let (request, key) = pki::signing_request(leaf, policy)?;
+    let mut csr = Csr::default();
+    csr.metadata.generate_name = Some(format!("{}-", leaf.file));
+    csr.spec.request = ByteString(request.into_bytes());
+    csr.spec.signer_name = SIGNER.to_owned();
+    csr.spec.usages = Some(vec!["digital signature".to_owned(), "client auth".to_owned()]);
+    let api: Api<Csr> = Api::all(client.clone());
+    let name = api
+        .create(&PostParams::default(), &csr)
+        .await
+        .context("request an add-on certificate")?
+        .name_any();
+    let signed = kube::runtime::wait::await_condition(api, &name, |csr: Option<&Csr>| {
+        csr.and_then(certificate).is_some()
+    })
+    .await?;
+    let cert = signed
+        .as_ref()
+        .and_then(certificate)
+        .context("the signing request was deleted")?;
+    Ok(Issued {
+        cert: String::from_utf8(cert.0.clone())?,
+        key,
+    })
+}
+
+/// The certificate that was issued for a request.
+pub fn certificate(csr: &Csr) -> Option<&ByteString> {
+    csr.status.as_ref()?.certificate.as_ref()
+}
+
+/// The certificate a requester is entitled to: a node gets add-on identities for its own name only.
+pub fn entitlement(spec: &CertificateSigningRequestSpec) -> anyhow::Result<Leaf> {
+    use x509_parser::prelude::{FromDer, X509CertificationRequest};
+    ensure!(spec.signer_name == SIGNER, "the request names another signer");
+    let in_group = spec.groups.iter().flatten().any(|group| group == "system:nodes");
+    let node = spec
+        .username
+        .as_deref()
+        .and_then(|user| user.strip_prefix("system:node:"));
+    let node = node
+        .filter(|node| in_group && !node.contains(':'))
+        .context("the requester is not a node")?;
+    let der = pem::parse(&spec.request.0)?;
+    let (_, request) = X509CertificationRequest::from_der(der.contents())?;
+    let asked = request
+        .certification_request_info
+        .subject
+        .iter_common_name()
+        .next()
+        .and_then(|name| name.as_str().ok());
+    let leaves = ALL.map(|addon| addon.leaf(node));
+    leaves
+        .into_iter()
+        .find(|leaf| asked == Some(&leaf.subject.common_name))
+        .context("the subject is not an add-on of the requesting node")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_get_only_their_own_addon_identities() {
+        let ask = |user: &str, group: &str, leaf: &Leaf| {
+            entitlement(&CertificateSigningRequestSpec {
+                request: ByteString(
+                    pki::signing_request(leaf, Policy::default())
+                        .unwrap()
+                        .0
+                        .into_bytes(),
+                ),
+                signer_name: SIGNER.into(),
+                username: Some(user.into()),
+                groups: Some(vec![group.into()]),
+                ..Default::default()
+            })
+        };
+        let mut leaf = DNS.leaf("a");
+        leaf.subject.organizations = vec!["system:masters".into()];
+        assert_eq!(
+            ask("system:node:a", "system:nodes", &leaf).unwrap().subject,
+            DNS.leaf("a").subject
+        );
+        assert!(ask("system:node:b", "system:nodes", &leaf).is_err());
+        assert!(ask("system:node:a", "developers", &leaf).is_err());
+    }
+}

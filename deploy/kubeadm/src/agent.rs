@@ -1,0 +1,177 @@
+//! The node agent: kubeadm's recurring work. The cluster keeps running without it.
+//!
+//! On every node it renews certificates, tracks the control nodes and reports status. On control nodes it also signs
+//! add-on certificates, installs encryption keys, takes backups and may hold the virtual IP.
+
+mod signer;
+mod virtual_ip;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{FutureExt, TryStreamExt};
+use k8s_openapi::api::core::v1::{ConfigMap, Node};
+use keelson_base::Shutdown;
+use kube::Client;
+use kube::runtime::watcher::watch_object;
+use tokio::task::spawn_blocking;
+
+use crate::balancer::Servers;
+use crate::pki::Policy;
+use crate::settings::Settings;
+use crate::status::Report;
+use crate::{addons, api, backup, certs, cluster, encryption, upgrade};
+
+const REPORT_INTERVAL: Duration = Duration::from_secs(15);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Runs until shutdown.
+pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
+    let settings = &Arc::new(settings);
+    let (control_plane, keelson) = (settings.node.control_plane, &settings.cluster.keelson);
+    let client = &api::connect(
+        &settings
+            .layout
+            .conf(if control_plane { "admin" } else { "kubelet" }),
+        Some(&settings.node_server()),
+    )
+    .await?;
+    let mut tasks = vec![
+        repeat("track the control nodes", RETRY_DELAY, async || {
+            track_control_nodes(client, settings).await
+        })
+        .boxed_local(),
+        repeat("report status", RETRY_DELAY, async || {
+            report(client, settings).await
+        })
+        .boxed_local(),
+    ];
+    if !keelson.certificate_renewal.disabled {
+        let interval = (Policy::of(&settings.cluster).leaf / 20).min(Duration::from_secs(600));
+        tasks.push(
+            repeat("renew certificates", interval, async || {
+                renew(client, settings).await
+            })
+            .boxed_local(),
+        );
+    }
+    if control_plane {
+        tasks.push(
+            repeat("install encryption keys", RETRY_DELAY, async || {
+                track_keys(client, settings).await
+            })
+            .boxed_local(),
+        );
+        tasks.push(
+            repeat("revoke shared add-on rights", RETRY_DELAY, async || {
+                upgrade::legacy::revoke_when_unused(client, settings).await
+            })
+            .boxed_local(),
+        );
+    }
+    if control_plane && !settings.node.external_ca {
+        tasks.push(
+            repeat("sign add-on certificates", RETRY_DELAY, async || {
+                signer::run(client, settings).await
+            })
+            .boxed_local(),
+        );
+    }
+    if let Some(interval) = backup::interval(settings) {
+        let take = async move || {
+            let settings = settings.clone();
+            spawn_blocking(move || backup::take_if_due(&settings, interval)).await?
+        };
+        tasks.push(repeat("take a backup", (interval / 4).min(Duration::from_secs(60)), take).boxed_local());
+    }
+    keelson_base::notify::ready();
+    tokio::select! {
+        _ = futures::future::join_all(tasks) => Ok(()),
+        ended = virtual_ip::run(settings, shutdown) => ended,
+    }
+}
+
+/// Runs a task again and again. A failure that repeats is logged once.
+async fn repeat(name: &str, pause: Duration, task: impl AsyncFn() -> anyhow::Result<()>) {
+    let mut last = None;
+    loop {
+        let error = task().await.err().map(|error| format!("{error:#}"));
+        if error.is_some() && error != last {
+            tracing::warn!(error, "failed to {name}; retrying");
+        }
+        let pause = if error.is_some() {
+            pause.min(Duration::from_secs(30))
+        } else {
+            pause
+        };
+        last = error;
+        tokio::time::sleep(pause.mul_f64(rand::random_range(1.0..1.5))).await;
+    }
+}
+
+async fn on_change(
+    client: &Client,
+    name: &str,
+    apply: impl AsyncFn(Option<ConfigMap>) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let mut versions = std::pin::pin!(watch_object(cluster::config_maps(client), name));
+    while let Some(version) = versions.try_next().await? {
+        apply(version).await?;
+    }
+    Ok(())
+}
+
+async fn track_control_nodes(client: &Client, settings: &Settings) -> anyhow::Result<()> {
+    on_change(client, cluster::CONTROL_NODES, async |found| {
+        let nodes = cluster::parse_control_nodes(found.unwrap_or_default())?;
+        if nodes.is_empty() {
+            Ok(())
+        } else {
+            Servers::new(settings, &nodes).write(&settings.layout)
+        }
+    })
+    .await
+}
+
+async fn track_keys(client: &Client, settings: &Settings) -> anyhow::Result<()> {
+    on_change(client, encryption::CONFIG_MAP, async |_| {
+        encryption::fetch(client, settings).await
+    })
+    .await
+}
+
+async fn renew(client: &Client, settings: &Arc<Settings>) -> anyhow::Result<()> {
+    if !settings.node.control_plane {
+        return addons::refresh_credentials(client, settings).await;
+    }
+    let settings = settings.clone();
+    spawn_blocking(move || {
+        // `kubeadm certs renew` replaces keys; it must not interleave with this.
+        let _lock = certs::lock(&settings.layout)?;
+        certs::renew_due(
+            &settings.layout,
+            Policy::of(&settings.cluster),
+            jiff::Timestamp::now(),
+        )
+    })
+    .await?
+}
+
+/// Updates the Node's annotation whenever it differs from the local state.
+async fn report(client: &Client, settings: &Arc<Settings>) -> anyhow::Result<()> {
+    let nodes = kube::Api::<Node>::all(client.clone());
+    let mut versions = std::pin::pin!(watch_object(nodes.clone(), &settings.node.name));
+    let mut node = None;
+    loop {
+        if let Ok(next) = tokio::time::timeout(REPORT_INTERVAL, versions.try_next()).await {
+            let Some(next) = next? else { return Ok(()) };
+            node = next;
+        }
+        let Some(node) = &node else { continue };
+        let own = settings.clone();
+        let report = spawn_blocking(move || Report::collect(&own)).await??;
+        if Report::of(node).as_ref() != Some(&report) {
+            report.publish(&nodes, &settings.node.name).await?;
+        }
+    }
+}

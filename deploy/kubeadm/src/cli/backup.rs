@@ -1,0 +1,102 @@
+//! The flags of `kubeadm backup` and `kubeadm restore`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+use super::node::{NodeArgs, Place, set};
+use crate::configuration::Configuration;
+use crate::phases::{Options, Run, say};
+use crate::settings::Settings;
+use crate::{backup, restore};
+
+#[derive(Args, Debug)]
+pub struct BackupArgs {
+    /// The file to write [default: a new file in the backup directory]
+    file: Option<PathBuf>,
+    #[command(flatten)]
+    place: Place,
+}
+
+pub fn save(args: BackupArgs) -> anyhow::Result<()> {
+    let settings = args.place.control_node()?;
+    let path = args
+        .file
+        .unwrap_or_else(|| backup::default_path(&settings, "manual"));
+    anyhow::ensure!(
+        !path.exists() || (path.is_file() && !path.is_symlink()),
+        "{} is not a regular file",
+        path.display()
+    );
+    backup::take(&settings, &path)?;
+    println!("{}", path.display());
+    Ok(())
+}
+
+#[derive(Args, Debug)]
+pub struct RestoreArgs {
+    /// A file written by 'kubeadm backup'
+    file: PathBuf,
+    #[command(flatten)]
+    node: NodeArgs,
+    /// A new address or DNS name for the control plane. It also turns the backup's virtual IP off.
+    #[arg(long)]
+    control_plane_endpoint: Option<String>,
+    /// A new virtual IP.
+    #[arg(long)]
+    virtual_ip: Option<std::net::Ipv4Addr>,
+    /// Only verify the backup.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+pub async fn restore(args: RestoreArgs) -> anyhow::Result<()> {
+    let layout = args.node.place.layout();
+    let scratch = backup::scratch(&layout.store())?;
+    let manifest = backup::unpack(&args.file, scratch.path())?;
+    say(
+        "restore",
+        format!(
+            "Verified a backup of {} taken on {}",
+            manifest.settings.endpoint(),
+            manifest.settings.node.name
+        ),
+    );
+    if args.dry_run {
+        return Ok(());
+    }
+    let _lock = layout.lock()?;
+    let mut cluster = restore::cluster_of(&manifest);
+    if args.control_plane_endpoint.is_some() || args.virtual_ip.is_some() {
+        cluster.config.control_plane_endpoint = args.control_plane_endpoint;
+        cluster.keelson.virtual_ip = args.virtual_ip;
+    }
+    let (mut file, old) = (Configuration::default(), &manifest.settings.node);
+    file.cluster = cluster.config.clone();
+    file.init.local_api_endpoint.bind_port = Some(old.bind_port);
+    set(&mut file.init.node_registration.taints, &old.taints);
+    args.node.merge_into(&mut file.init);
+    let mut settings = Settings {
+        cluster,
+        ..args.node.settings(&file, None)?
+    };
+    settings.node.control_plane = true;
+    settings.node.patches.clone_from(&old.patches);
+    // Only a restore of the same backup can be resumed.
+    let command = format!(
+        "restore {}",
+        crate::files::read(&scratch.path().join(backup::CHECKSUMS))?
+    );
+    let options = Options::new(
+        &file.init,
+        &settings,
+        args.node.place.interrupted(&command)?.as_ref(),
+    )?;
+    restore::run(
+        &mut Run::new(settings, options),
+        &manifest,
+        &scratch.path().join(backup::SNAPSHOT),
+        &command,
+    )
+    .await
+}

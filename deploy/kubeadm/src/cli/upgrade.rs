@@ -1,0 +1,152 @@
+//! The flags of `kubeadm upgrade`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::ensure;
+use clap::{Args, Subcommand};
+
+use super::node::{Place, warn_without_effect};
+use crate::configuration::{self, or_seconds};
+use crate::upgrade::{self, Plan};
+use crate::{api, status};
+
+#[derive(Debug, Subcommand)]
+pub enum UpgradeCommand {
+    /// Show each node's version and what an upgrade would change on this node
+    Plan(UpgradeArgs),
+    /// Upgrade the first control node and the cluster-wide configuration
+    Apply(UpgradeArgs),
+    /// Upgrade another control node or a worker
+    Node(UpgradeArgs),
+    /// Undo an interrupted upgrade of this node
+    Rollback(Place),
+}
+
+#[derive(Args, Debug)]
+pub struct UpgradeArgs {
+    /// The Kubernetes version; it must be the minor version of this kubeadm
+    #[arg(value_name = "VERSION")]
+    target: Option<String>,
+    #[command(flatten)]
+    place: Place,
+    /// A file whose documents replace the cluster's documents of the same kinds.
+    #[arg(long)]
+    config: Option<PathBuf>,
+    /// A directory of patches that replace the recorded ones.
+    #[arg(long)]
+    patches: Option<PathBuf>,
+    /// Do not ask for confirmation.
+    #[arg(short, long)]
+    yes: bool,
+    /// Upgrade even if a store member is unhealthy or the backup fails. Implies --yes.
+    #[arg(short, long)]
+    force: bool,
+    /// Print what would be done without changing anything.
+    #[arg(long)]
+    dry_run: bool,
+    /// How long each unit has to become healthy [default: timeouts.upgradeManifests, or 2m]
+    #[arg(long, value_parser = keelson_machinery::time::parse_std_duration)]
+    health_timeout: Option<Duration>,
+    /// No effect: certificates are renewed continuously.
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    certificate_renewal: Option<bool>,
+    /// The store is always upgraded with the node.
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = ["true"])]
+    etcd_upgrade: Option<String>,
+    /// No effect: the target is always this kubeadm's version.
+    #[arg(long, alias = "allow-release-candidate-upgrades", action = clap::ArgAction::Count)]
+    allow_experimental_upgrades: u8,
+    /// No effect: use --force.
+    #[arg(long)]
+    ignore_preflight_errors: Vec<String>,
+    /// No effect: the node's own credentials are used.
+    #[arg(long)]
+    kubeconfig: Option<PathBuf>,
+}
+
+pub async fn run(command: &UpgradeCommand) -> anyhow::Result<()> {
+    match command {
+        UpgradeCommand::Apply(args) => apply(args, true).await,
+        UpgradeCommand::Node(args) => apply(args, false).await,
+        UpgradeCommand::Plan(args) => {
+            let settings = args.place.node()?;
+            let plan = plan(args, settings.node.control_plane).await?;
+            if settings.node.control_plane {
+                let mut rows = vec![["NODE", "CURRENT", "TARGET"].map(str::to_owned)];
+                let nodes = status::gather(&api::any_admin(&settings).await?).await?;
+                rows.extend(
+                    nodes.into_iter().map(|(name, node)| {
+                        [name, node.report.version, keelson_base::version::FULL.to_owned()]
+                    }),
+                );
+                println!("\n{}", crate::token::table(&rows));
+            }
+            plan.check_health()?;
+            println!(
+                "Run 'kubeadm upgrade apply' on one control node, then 'kubeadm upgrade node' on each other node."
+            );
+            Ok(())
+        }
+        UpgradeCommand::Rollback(place) => {
+            let _lock = place.layout().lock()?;
+            ensure!(
+                upgrade::roll_back(&place.layout()).await?,
+                "no upgrade is in progress on this node"
+            );
+            Ok(())
+        }
+    }
+}
+
+async fn plan(args: &UpgradeArgs, cluster_wide: bool) -> anyhow::Result<Plan> {
+    warn_without_effect(&[
+        ("certificate-renewal", args.certificate_renewal.is_some()),
+        (
+            "allow-experimental-upgrades",
+            args.allow_experimental_upgrades > 0,
+        ),
+        (
+            "ignore-preflight-errors",
+            !args.ignore_preflight_errors.is_empty(),
+        ),
+        ("kubeconfig", args.kubeconfig.is_some()),
+    ]);
+    args.target
+        .as_deref()
+        .map(configuration::validate::version)
+        .transpose()?;
+    ensure!(
+        cluster_wide || args.config.is_none(),
+        "pass --config to 'kubeadm upgrade apply' on a control node"
+    );
+    let file = configuration::read(args.config.as_deref())?;
+    ensure!(
+        !file.has("UpgradeConfiguration"),
+        "UpgradeConfiguration is not supported; use flags"
+    );
+    let settings = if cluster_wide {
+        args.place.control_node()?
+    } else {
+        args.place.node()?
+    };
+    let plan = Plan::new(settings, &file, args.patches.as_deref(), cluster_wide).await?;
+    plan.print();
+    Ok(plan)
+}
+
+async fn apply(args: &UpgradeArgs, cluster_wide: bool) -> anyhow::Result<()> {
+    if args.dry_run {
+        return plan(args, cluster_wide).await?.check_health();
+    }
+    let layout = args.place.layout();
+    let _lock = layout.lock()?;
+    upgrade::roll_back(&layout).await?;
+    let plan = plan(args, cluster_wide).await?;
+    if cluster_wide && !args.yes && !args.force {
+        super::confirm("upgrade")?;
+    }
+    let recorded = or_seconds(args.place.node()?.node.timeouts.upgrade_manifests, 120);
+    plan.apply(args.health_timeout.unwrap_or(recorded), args.force)
+        .await
+}

@@ -1,0 +1,145 @@
+//! The container runtime's side of a node: CRI and CNI checks, and the pause image.
+
+use std::path::Path;
+use std::process::Command;
+
+use serde_json::Value;
+
+use super::preflight::Failure;
+use super::{say, warn};
+use crate::layout::Layout;
+use crate::settings::Settings;
+use crate::{cri, files, process};
+
+const PAUSE_IMAGE: &str = "keelson.local/pause:1";
+const PAUSE_ARCHIVE: &str = "/usr/lib/keelson/pause.tar";
+
+/// The endpoint of the first known runtime that has a socket.
+pub fn detect_socket(layout: &Layout) -> String {
+    let known = [
+        layout.runtime_socket(),
+        "/run/crio/crio.sock".into(),
+        "/run/cri-dockerd.sock".into(),
+    ];
+    let found = known.iter().find(|socket| layout.is_local() || socket.exists());
+    format!("unix://{}", found.unwrap_or(&known[0]).display())
+}
+
+/// Checks that the runtime serves CRI and finds the plugins that the pod network needs.
+pub async fn check(settings: &Settings) -> Option<Failure> {
+    let socket = &settings.node.cri_socket;
+    let config = match cri::configuration(socket).await {
+        Ok(config) => config,
+        Err(error) => {
+            let disabled = error
+                .downcast_ref::<tonic::Status>()
+                .is_some_and(|status| status.code() == tonic::Code::Unimplemented);
+            let why = if disabled {
+                format!(
+                    "{socket} does not serve CRI: remove \"cri\" from disabled_plugins in /etc/containerd/config.toml and restart containerd"
+                )
+            } else {
+                format!(
+                    "could not connect to the container runtime: {socket}: {}: start it, or pass --cri-socket",
+                    error.root_cause()
+                )
+            };
+            return Some(Failure::new("CRI", why));
+        }
+    };
+    if settings.cluster.keelson.network.disabled {
+        return None;
+    }
+    for file in files::entries(&settings.layout.cni_conf()) {
+        if files::name(&file).contains(".conf") && !files::name(&file).contains("keelson") {
+            warn(format!(
+                "{} configures another pod network: remove it, or init with --skip-phases=addon/network",
+                file.display()
+            ));
+        }
+    }
+    missing_plugins(&config["cni"])
+}
+
+fn missing_plugins(cni: &Value) -> Option<Failure> {
+    let named = cni["binDirs"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .chain([&cni["binDir"]]);
+    let dirs: Vec<&str> = named
+        .filter_map(Value::as_str)
+        .filter(|dir| !dir.is_empty())
+        .collect();
+    let first = dirs.first()?;
+    let missing = ["bridge", "host-local", "loopback"]
+        .into_iter()
+        .find(|plugin| !dirs.iter().any(|dir| Path::new(dir).join(plugin).exists()))?;
+    let fix = if Path::new("/usr/lib/cni").join(missing).exists() {
+        format!("run 'mkdir -p {first} && ln -s /usr/lib/cni/* {first}'")
+    } else {
+        "install containernetworking-plugins".to_owned()
+    };
+    Some(Failure::new(
+        "CNI",
+        format!("the runtime looks for CNI plugins in {first}, which has no {missing}: {fix}"),
+    ))
+}
+
+/// If containerd lacks its sandbox image, imports the packaged one under that name, so that no registry is needed.
+pub async fn import_pause_image(settings: &Settings) -> anyhow::Result<()> {
+    let socket = settings.node.cri_socket.trim_start_matches("unix://");
+    if settings.layout.is_local() || !socket.contains("containerd") || !Path::new(PAUSE_ARCHIVE).exists() {
+        return Ok(());
+    }
+    let reported = cri::configuration(socket).await?["sandboxImage"]
+        .as_str()
+        .map(str::to_owned);
+    let dumped =
+        || pinned_sandbox(&process::output(Command::new("containerd").args(["config", "dump"])).ok()?);
+    let name = reported.or_else(dumped).unwrap_or_else(|| PAUSE_IMAGE.to_owned());
+    let images = |arguments: &[&str]| {
+        process::output(
+            Command::new("ctr")
+                .args(["-a", socket, "-n", "k8s.io", "images"])
+                .args(arguments),
+        )
+    };
+    if name.contains('@') || images(&["list", "-q"])?.lines().any(|image| image == name) {
+        return Ok(());
+    }
+    say(
+        "kubelet-start",
+        format!("Importing Keelson's pause image as {name}"),
+    );
+    images(&["import", PAUSE_ARCHIVE])?;
+    if name != PAUSE_IMAGE {
+        images(&["tag", PAUSE_IMAGE, &name])?;
+    }
+    Ok(())
+}
+
+/// containerd 2 names the image only in its configuration.
+fn pinned_sandbox(dump: &str) -> Option<String> {
+    let quoted = dump
+        .lines()
+        .find_map(|line| line.trim().strip_prefix("sandbox = "))?;
+    Some(quoted.trim_matches(['"', '\'']).to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn plugins_must_be_where_the_runtime_looks() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(missing_plugins(&json!({"binDir": dir.path()})).is_some());
+        for plugin in ["bridge", "host-local", "loopback"] {
+            std::fs::write(dir.path().join(plugin), "").unwrap();
+        }
+        assert!(missing_plugins(&json!({"binDir": "", "binDirs": ["/nowhere", dir.path()]})).is_none());
+        assert!(missing_plugins(&Value::Null).is_none());
+    }
+}

@@ -1,0 +1,263 @@
+//! `kubeadm status`, and the per-node report behind it, which agents keep in a Node annotation.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::Node;
+use kube::api::{Api, ListParams, Patch, PatchParams};
+use kube::{Client, ResourceExt};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::certs::short_duration;
+use crate::settings::Settings;
+use crate::store::{self, Store};
+use crate::token::table;
+use crate::{api, backup, certs, cluster, services, units};
+
+const ANNOTATION: &str = "keelson.io/status";
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Each lease, and the component that competes for it.
+const LEASES: [(&str, &str); 3] = [
+    ("kube-controller-manager", "kube-controller-manager"),
+    ("kube-scheduler", "kube-scheduler"),
+    ("keelson-virtual-ip", units::AGENT),
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
+pub enum Health {
+    Healthy,
+    Unhealthy,
+    Down,
+    Unknown,
+}
+
+/// What a node says about itself.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Report {
+    pub version: String,
+    /// Lease holders are identified by host name.
+    pub hostname: String,
+    pub components: BTreeMap<String, Health>,
+    pub certificates_expire: Option<String>,
+    pub last_backup: Option<String>,
+}
+
+impl Report {
+    pub fn collect(settings: &Settings) -> anyhow::Result<Self> {
+        let running = services::running(settings.manager, &settings.layout)?;
+        let health = |name: &str| {
+            (
+                name.to_owned(),
+                if running.contains_key(name) {
+                    Health::Healthy
+                } else {
+                    Health::Down
+                },
+            )
+        };
+        Ok(Self {
+            version: keelson_base::version::FULL.to_owned(),
+            hostname: crate::settings::default_node_name()?,
+            components: services::present(&settings.layout, units::ALL)
+                .into_iter()
+                .map(health)
+                .collect(),
+            certificates_expire: certs::earliest_expiry(&settings.layout).map(|time| time.to_string()),
+            last_backup: backup::latest(settings).map(|time| time.to_string()),
+        })
+    }
+
+    pub fn of(node: &Node) -> Option<Self> {
+        serde_json::from_str(node.annotations().get(ANNOTATION)?).ok()
+    }
+
+    pub async fn publish(&self, nodes: &Api<Node>, name: &str) -> anyhow::Result<()> {
+        let patch = json!({"metadata": {"annotations": {ANNOTATION: serde_json::to_string(self)?}}});
+        Ok(nodes
+            .patch(name, &PatchParams::default(), &Patch::Merge(patch))
+            .await
+            .map(drop)?)
+    }
+}
+
+/// One node in the output.
+#[derive(Debug, Default, Serialize)]
+pub struct NodeStatus {
+    pub ready: bool,
+    /// The components whose leader is on this node.
+    pub leads: Vec<&'static str>,
+    #[serde(flatten)]
+    pub report: Report,
+}
+
+impl NodeStatus {
+    fn of(node: &Node) -> Self {
+        let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
+        let mut report = Report::of(node).unwrap_or_else(|| Report {
+            version: info.map(|info| info.kubelet_version.clone()).unwrap_or_default(),
+            components: [
+                ("kubelet".to_owned(), Health::Healthy),
+                (units::AGENT.to_owned(), Health::Unknown),
+            ]
+            .into(),
+            ..Report::default()
+        });
+        let mut conditions = node
+            .status
+            .iter()
+            .flat_map(|status| status.conditions.iter().flatten());
+        if conditions.any(|condition| condition.type_ == "Ready" && condition.status == "Unknown") {
+            report
+                .components
+                .values_mut()
+                .for_each(|health| *health = Health::Unknown);
+        }
+        Self {
+            ready: api::is_ready(node),
+            leads: Vec::new(),
+            report,
+        }
+    }
+
+    fn probed(&mut self, component: &str, healthy: bool) {
+        self.report.components.insert(
+            component.to_owned(),
+            if healthy {
+                Health::Healthy
+            } else {
+                Health::Unhealthy
+            },
+        );
+    }
+
+    pub fn is_healthy(&self) -> bool {
+        self.ready
+            && self
+                .report
+                .components
+                .values()
+                .all(|health| *health == Health::Healthy)
+    }
+}
+
+/// Nodes by name.
+pub type Status = BTreeMap<String, NodeStatus>;
+
+/// Reads every node's report and the leaders.
+pub async fn gather(client: &Client) -> anyhow::Result<Status> {
+    let nodes = Api::<Node>::all(client.clone())
+        .list(&ListParams::default())
+        .await?;
+    let mut status: Status = nodes
+        .iter()
+        .map(|node| (node.name_any(), NodeStatus::of(node)))
+        .collect();
+    for (lease, component) in LEASES {
+        let lease = Api::<Lease>::namespaced(client.clone(), "kube-system")
+            .get_opt(lease)
+            .await?;
+        let holder = lease
+            .and_then(|lease| lease.spec?.holder_identity)
+            .unwrap_or_default()
+            .to_lowercase();
+        if let Some(node) = status
+            .values_mut()
+            .find(|node| holder.starts_with(&format!("{}_", node.report.hostname)))
+        {
+            node.leads.push(component);
+        }
+    }
+    Ok(status)
+}
+
+/// Replaces the reported health of API servers and store members with direct probes.
+pub async fn probe_control_plane(
+    client: &Client,
+    settings: &Settings,
+    status: &mut Status,
+) -> anyhow::Result<()> {
+    let nodes = cluster::control_nodes(client).await?;
+    let members = if settings.has_store() && !nodes.is_empty() {
+        Store::on(settings, nodes.values()).health()?
+    } else {
+        Vec::new()
+    };
+    for (name, address) in nodes {
+        let node = status.entry(name).or_default();
+        let ready = tokio::time::timeout(
+            PROBE_TIMEOUT,
+            api::get(&api::admin_at(settings, address).await?, "/readyz"),
+        )
+        .await;
+        node.probed("kube-apiserver", matches!(ready, Ok(Ok(_))));
+        if let Some(member) = members
+            .iter()
+            .find(|member| member.endpoint.starts_with(&store::client_url(address.ip())))
+        {
+            node.probed("kube-store", member.healthy && !member.is_learner);
+            node.leads.extend(member.is_leader.then_some("kube-store"));
+        }
+    }
+    Ok(())
+}
+
+/// A table of nodes and a table of components.
+pub fn render(status: &Status, now: Timestamp) -> String {
+    let mut nodes =
+        vec![["NODE", "READY", "VERSION", "CERTIFICATES EXPIRE", "LAST BACKUP"].map(str::to_owned)];
+    let mut components = vec![["NODE", "COMPONENT", "HEALTH", "LEADER"].map(str::to_owned)];
+    let until = |time: &Option<String>| Some(time.as_ref()?.parse::<Timestamp>().ok()?.duration_since(now));
+    for (name, NodeStatus { ready, leads, report }) in status {
+        let expiry = until(&report.certificates_expire).map(short_duration);
+        let backup = until(&report.last_backup).map(|age| format!("{} ago", short_duration(-age)));
+        let [expiry, backup] = [expiry, backup].map(|text| text.unwrap_or_else(|| "-".to_owned()));
+        nodes.push([
+            name.clone(),
+            ready.to_string(),
+            report.version.clone(),
+            expiry,
+            backup,
+        ]);
+        for (component, health) in &report.components {
+            let leader = if leads.contains(&component.as_str()) {
+                "yes"
+            } else {
+                ""
+            };
+            components.push([
+                name.clone(),
+                component.clone(),
+                format!("{health:?}"),
+                leader.to_owned(),
+            ]);
+        }
+    }
+    format!("{}\n{}", table(&nodes), table(&components))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn report_of_a_silent_node_is_not_trusted() {
+        let health = |ready: &str| {
+            let node = json!({
+                "metadata": {"annotations": {ANNOTATION: r#"{"components": {"kube-proxy": "Healthy"}}"#}},
+                "status": {"conditions": [{"type": "Ready", "status": ready}]},
+            });
+            NodeStatus::of(&serde_json::from_value(node).unwrap())
+                .report
+                .components["kube-proxy"]
+        };
+        assert_eq!(
+            [health("True"), health("Unknown")],
+            [Health::Healthy, Health::Unknown]
+        );
+    }
+}

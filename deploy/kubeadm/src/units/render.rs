@@ -1,0 +1,150 @@
+//! The text of a unit file: quoting, restart policy and sandbox.
+
+use super::{Sandbox, Unit};
+
+/// Restrictions shared by every sandboxed unit.
+const CONFINED: &str = "NoNewPrivileges=yes
+ProtectHome=read-only
+ProtectControlGroups=yes
+ProtectKernelLogs=yes
+LockPersonality=yes
+MemoryDenyWriteExecute=yes
+RestrictNamespaces=yes
+RestrictRealtime=yes
+RestrictSUIDSGID=yes
+SystemCallArchitectures=native";
+
+/// Further restrictions for units that need no privileges.
+const UNPRIVILEGED: &str = "ProtectSystem=strict
+ProtectKernelTunables=yes
+ProtectKernelModules=yes
+ProtectClock=yes
+ProtectHostname=yes
+ProtectProc=invisible
+PrivateDevices=yes
+RestrictAddressFamilies=AF_UNIX AF_INET AF_INET6 AF_NETLINK
+SystemCallFilter=@system-service
+SystemCallErrorNumber=EPERM
+UMask=0077";
+
+/// Renders a unit file.
+pub fn render(unit: &Unit) -> String {
+    let after: String = unit.after.iter().map(|name| format!(" {name}.service")).collect();
+    let mut command: Vec<String> = unit.command.iter().map(|word| argument(word)).collect();
+    let mut lines: Vec<String> = unit
+        .environment
+        .iter()
+        .map(|variable| {
+            format!(
+                "Environment={}",
+                quote(&format!("{}={}", variable.name, variable.value))
+            )
+        })
+        .collect();
+    if let Some((file, variable)) = unit.extra_args_from {
+        lines.push(format!("EnvironmentFile=-{file}"));
+        command.push(format!("${variable}"));
+    }
+    lines.push(format!("ExecStart={}", command.join(" \\\n    ")));
+    lines.push("Restart=always\nRestartSec=200ms\nTimeoutStartSec=infinity\nTimeoutStopSec=30s".to_owned());
+    lines.push(format!("LimitNOFILE=1048576\nOOMScoreAdjust={}", unit.oom_score));
+    if unit.watchdog {
+        // SIGABRT, the default, does not end a stopped process and would dump keys to disk.
+        lines.push("WatchdogSec=60s\nWatchdogSignal=SIGKILL".to_owned());
+    }
+    lines.push(
+        if unit.leaves_children {
+            "KillMode=process\nDelegate=yes"
+        } else {
+            "KillMode=mixed"
+        }
+        .to_owned(),
+    );
+    lines.extend(unit.sandbox.iter().flat_map(sandbox));
+    format!(
+        "# Written by kubeadm and replaced on upgrade. Put local changes in a drop-in.\n\
+         [Unit]\nDescription={}\nDocumentation=man:kubeadm(1)\nWants=network-online.target\n\
+         After=network-online.target{after}\nStartLimitIntervalSec=0\n\n\
+         [Service]\nType=notify\nNotifyAccess=main\n{}\n\n[Install]\nWantedBy=multi-user.target\n",
+        unit.description,
+        lines.join("\n"),
+    )
+}
+
+fn sandbox(sandbox: &Sandbox) -> Vec<String> {
+    let capabilities = sandbox.capabilities.join(" ");
+    let mut lines = vec![String::new(), format!("CapabilityBoundingSet={capabilities}")];
+    if let Some(user) = sandbox.user {
+        lines.push(format!("AmbientCapabilities={capabilities}\nUser={user}"));
+        if !sandbox.owns.is_empty() {
+            let paths: Vec<String> = sandbox.owns.iter().map(|path| argument(path)).collect();
+            lines.push(format!(
+                "ExecStartPre=-+chown -RH {user} \\\n    {}",
+                paths.join(" \\\n    ")
+            ));
+        }
+        lines.push(UNPRIVILEGED.to_owned());
+    } else {
+        lines.push("ProtectSystem=yes".to_owned());
+    }
+    lines.push(CONFINED.to_owned());
+    lines.extend(
+        sandbox
+            .writes
+            .iter()
+            .map(|path| format!("ReadWritePaths={}", quote(path))),
+    );
+    lines.extend(
+        sandbox
+            .hides
+            .iter()
+            .map(|path| format!("InaccessiblePaths={}", quote(&format!("-{path}")))),
+    );
+    for volume in &sandbox.volumes {
+        let key = if volume.read_only {
+            "BindReadOnlyPaths"
+        } else {
+            "BindPaths"
+        };
+        lines.push(format!(
+            "{key}={}:{}",
+            quote(&volume.host_path),
+            quote(&volume.mount_path)
+        ));
+    }
+    lines
+}
+
+/// One word of a command line, where systemd also expands variables.
+pub fn argument(word: &str) -> String {
+    quote(&word.replace('$', "$$"))
+}
+
+/// Keeps systemd from splitting a word or expanding specifiers in it.
+fn quote(word: &str) -> String {
+    let word = word.replace('%', "%%");
+    if !word.is_empty()
+        && word
+            .chars()
+            .all(|c| c.is_ascii_graphic() && !"\"'\\;#".contains(c))
+    {
+        return word;
+    }
+    let escape = |c: char| match c {
+        '"' | '\\' => format!("\\{c}"),
+        c if c.is_ascii_control() => format!("\\x{:02x}", u32::from(c)),
+        c => c.to_string(),
+    };
+    format!("\"{}\"", word.chars().map(escape).collect::<String>())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn arguments_stay_single_literal_words() {
+        assert_eq!(argument("--a=5%,$HOME"), "--a=5%%,$$HOME");
+        assert_eq!(argument("--a=b \"c\"\\\nUser=x"), r#""--a=b \"c\"\\\x0aUser=x""#);
+    }
+}
