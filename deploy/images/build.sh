@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Builds the local images (there is no registry to pull them from) as archives that `ctr images import` takes:
 #   build.sh OUT_DIR   writes OUT_DIR/pause.tar and OUT_DIR/web.tar; what is newer than its sources is kept.
+#   build.sh OUT_DIR pause   writes only the pause image; CC and ARCH select another architecture.
 # keelson.local/pause:1  the sandbox
 # keelson.local/web:1    busybox with its httpd on port 80: the sample application and the tests' tool box
 set -euo pipefail
@@ -17,8 +18,8 @@ archive() {
     rm -rf "$dir" && mkdir -p "$dir"
     tar --sort=name --mtime=@0 --owner=0 --group=0 --numeric-owner -C "$rootfs" -cf "$dir/layer.tar" .
     diff=$(sha256sum "$dir/layer.tar" | cut -d' ' -f1)
-    printf '{"architecture":"amd64","os":"linux","created":"1970-01-01T00:00:00Z","config":{"Env":["PATH=/bin:/sbin:/usr/bin"],"Entrypoint":%s},"rootfs":{"type":"layers","diff_ids":["sha256:%s"]},"history":[{"created":"1970-01-01T00:00:00Z"}]}' \
-        "$entrypoint" "$diff" > "$dir/config.json"
+    printf '{"architecture":"%s","os":"linux","created":"1970-01-01T00:00:00Z","config":{"Env":["PATH=/bin:/sbin:/usr/bin"],"Entrypoint":%s},"rootfs":{"type":"layers","diff_ids":["sha256:%s"]},"history":[{"created":"1970-01-01T00:00:00Z"}]}' \
+        "${ARCH:-$(uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/')}" "$entrypoint" "$diff" > "$dir/config.json"
     config=$(sha256sum "$dir/config.json" | cut -d' ' -f1)
     mv "$dir/config.json" "$dir/$config.json"
     printf '[{"Config":"%s.json","RepoTags":["keelson.local/%s"],"Layers":["layer.tar"]}]' "$config" "$name" \
@@ -29,9 +30,10 @@ archive() {
 
 if [ ! "$out/pause.tar" -nt "$here/pause.c" ] || [ ! "$out/pause.tar" -nt "$here/build.sh" ]; then
     mkdir -p "$work/pause"
-    gcc -Os -static -s -o "$work/pause/pause" "$here/pause.c"
+    "${CC:-gcc}" -Os -static -s -o "$work/pause/pause" "$here/pause.c"
     archive pause:1 "$work/pause" '["/pause"]'
 fi
+[ "${2:-}" != pause ] || exit 0
 if [ ! "$out/web.tar" -nt "$here/web-init" ] || [ ! "$out/web.tar" -nt "$here/fetch" ] || [ ! "$out/web.tar" -nt "$here/build.sh" ]; then
     root=$work/web
     mkdir -p "$root"/{bin,sbin,etc,tmp,www,root,var}

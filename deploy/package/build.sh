@@ -1,0 +1,128 @@
+#!/usr/bin/env bash
+# Builds a Debian package and a tarball with an offline installer.
+#   deploy/package/build.sh [OPTION...]
+#     --arch amd64|arm64     target architecture (default: this machine's)
+#     --bin-dir DIR          package these binaries instead of building a release
+#     --out DIR              output directory (default: target/packages)
+#     --format deb|tar|all   what to build (default: all)
+#     --no-compress          faster, for tests
+set -euo pipefail
+umask 022
+here=$(cd "$(dirname "$0")" && pwd)
+repo=$(cd "$here/../.." && pwd)
+target=${CARGO_TARGET_DIR:-$repo/target}
+fail() { echo "error: $*" >&2; exit 1; }
+
+host=$(dpkg --print-architecture)
+arch=$host bin='' out=$target/packages format=all compression=xz tar_suffix=.gz
+while [ $# -gt 0 ]; do
+    case $1 in
+        --*=*) set -- "${1%%=*}" "${1#*=}" "${@:2}"; continue ;;
+        --arch) arch=${2:?--arch needs a value}; shift ;;
+        --bin-dir) bin=${2:?--bin-dir needs a directory}; shift ;;
+        --out) out=${2:?--out needs a directory}; shift ;;
+        --format) format=${2:?--format needs a value}; shift ;;
+        --no-compress) compression=none tar_suffix='' ;;
+        -h | --help) sed -n '2,8s/^# //p' "$0"; exit 0 ;;
+        *) fail "unknown option $1 (see --help)" ;;
+    esac
+    shift
+done
+case $format in deb | tar | all) ;; *) fail "unknown format $format" ;; esac
+case $arch in
+    amd64) cpu=x86_64 elf=62 ;;
+    arm64) cpu=aarch64 elf=183 ;;
+    *) fail "unknown architecture $arch: use amd64 or arm64" ;;
+esac
+tools=$cpu-linux-gnu emulator=()
+version=$(sed -n 's/^version = "\(.*\)"/\1/p' "$repo/Cargo.toml")
+programs=(kubeadm kubelet kube-proxy keelson-network cluster-dns kube-store kube-apiserver kube-scheduler
+    kube-controller-manager keelson-supervisor)
+
+need() { command -v "$1" > /dev/null || fail "$1 is missing: install $2"; }
+if [ "$arch" = "$host" ]; then
+    need "$tools-gcc" build-essential
+else
+    need "$tools-gcc" "crossbuild-essential-$arch"
+    # The manual pages come from the binaries themselves.
+    need "qemu-$cpu" qemu-user
+    emulator=("qemu-$cpu" -L "/usr/$tools")
+fi
+
+compile() {
+    local triple=$cpu-unknown-linux-gnu options=()
+    need cargo "Rust with rustup"
+    need protoc protobuf-compiler
+    bin=$target/release
+    if [ "$arch" != "$host" ]; then
+        [ -d "$(rustc --print target-libdir --target "$triple")" ] || fail "run 'rustup target add $triple' first"
+        options=(--target "$triple" --config "target.$triple.linker=\"$tools-gcc\"")
+        bin=$target/$triple/release
+    fi
+    cargo build --manifest-path "$repo/Cargo.toml" --release --locked "${options[@]}" "${programs[@]/#/--bin=}"
+}
+
+run() { "${emulator[@]}" "$lib/bin/$1" "${@:2}"; }
+
+stage_programs() {
+    local name
+    mkdir -p "$lib/bin" "$root/usr/bin"
+    for name in "${programs[@]}"; do
+        [ -x "$bin/$name" ] || fail "$bin/$name is missing"
+        [ "$(od -An -j18 -N1 -tu1 "$bin/$name")" -eq $elf ] || fail "$bin/$name is not an $arch program"
+        "$tools-strip" -o "$lib/bin/$name" "$bin/$name"
+    done
+    for name in kubeadm kubelet kube-store; do ln -s "../lib/keelson/bin/$name" "$root/usr/bin/"; done
+    CC=$tools-gcc ARCH=$arch "$repo/deploy/images/build.sh" "$lib" pause
+    install -D -m 644 "$here/sysctl.conf" "$root/usr/lib/sysctl.d/60-keelson.conf"
+    install -D -m 644 "$here/modules.conf" "$root/usr/lib/modules-load.d/keelson.conf"
+}
+
+stage_documentation() {
+    local share=$root/usr/share name
+    mkdir -p "$share"/{man/man1,man/man8,bash-completion/completions,zsh/vendor-completions,fish/vendor_completions.d}
+    run kubeadm man-pages "$share/man/man1"
+    for name in "${programs[@]:1}"; do
+        {
+            printf '.TH %s 8 "" "Keelson %s"\n.SH NAME\n%s \\- Keelson component\n.SH DESCRIPTION\n.nf\n' "${name^^}" "$version" "$name"
+            run "$name" --help | sed 's/\\/\\e/g; s/-/\\-/g; s/^/\\\&/'
+        } > "$share/man/man8/$name.8"
+    done
+    gzip -9n "$share"/man/man?/*
+    run kubeadm completion bash > "$share/bash-completion/completions/kubeadm"
+    run kubeadm completion zsh > "$share/zsh/vendor-completions/_kubeadm"
+    run kubeadm completion fish > "$share/fish/vendor_completions.d/kubeadm.fish"
+    install -D -m 644 -t "$share/doc/keelson" "$repo"/docs/*.md
+    install -D -m 644 -t "$share/doc/keelson/systemd" "$repo"/deploy/systemd/*.service
+    install -m 644 "$repo/LICENSE" "$share/doc/keelson/copyright"
+}
+
+build_tarball() {
+    local name=keelson-$version-linux-$arch
+    mkdir "$work/$name"
+    cp -al "$root/usr" "$work/$name/"
+    install -m 755 "$here"/{install.sh,postinst,prerm} "$work/$name/"
+    (cd "$root" && find usr -type f -print0 | sort -z | xargs -0 sha256sum) > "$work/$name/SHA256SUMS"
+    tar --sort=name --owner=0 --group=0 -C "$work" -caf "$out/$name.tar$tar_suffix" "$name"
+    echo "$out/$name.tar$tar_suffix"
+}
+
+build_deb() {
+    local file=$out/keelson_${version}_$arch.deb glibc
+    glibc=$("$tools-objdump" -p "$lib"/bin/* | sed -n 's/.* GLIBC_\([0-9.]*\)$/\1/p' | sort -V | tail -n 1)
+    install -D -m 755 -t "$root/DEBIAN" "$here"/{postinst,prerm}
+    sed "s/@VERSION@/$version/; s/@ARCH@/$arch/; s/@GLIBC@/$glibc/; s/@SIZE@/$(du -sk "$root/usr" | cut -f1)/" \
+        "$here/control" > "$root/DEBIAN/control"
+    dpkg-deb --root-owner-group "-Z$compression" --build "$root" "$file" > /dev/null
+    echo "$file"
+}
+
+[ -n "$bin" ] || compile
+mkdir -p "$out"
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+root=$work/root lib=$work/root/usr/lib/keelson
+stage_programs
+stage_documentation
+[ "$format" = deb ] || build_tarball
+[ "$format" = tar ] || build_deb
