@@ -4,25 +4,11 @@
 #   base.sh DIR
 set -euo pipefail
 base=${1:?usage: base.sh DIR}
+"$(dirname "$0")/debian.sh" "$base" busybox-static
+command -v systemd-nspawn > /dev/null ||
+    { apt-get -qq update; DEBIAN_FRONTEND=noninteractive apt-get -qq install -y --no-install-recommends systemd-container > /dev/null; }
 made_by=$(sha256sum < "$0")
 [ "$(cat "$base/.done" 2> /dev/null)" != "$made_by" ] || exit 0
-export DEBIAN_FRONTEND=noninteractive
-missing=()
-command -v debootstrap > /dev/null || missing+=(debootstrap)
-command -v systemd-nspawn > /dev/null || missing+=(systemd-container)
-[ ${#missing[@]} = 0 ] || { apt-get -qq update; apt-get -qq install -y --no-install-recommends "${missing[@]}" > /dev/null; }
-rm -rf "$base"
-mkdir -p "$base"
-
-# The mirror and proxy that this machine's apt uses.
-mirror=$(apt-get indextargets --format '$(RELEASE) $(REPO_URI)' 'Created-By: Packages' 'Component: main' | sed -n 's/^bookworm //p' | sed -n 1p)
-eval "$(apt-config shell http_proxy Acquire::http::Proxy)"
-[ -z "${http_proxy:-}" ] || export http_proxy
-packages=systemd,systemd-sysv,dbus,iproute2,nftables,conntrack,containerd,runc,containernetworking-plugins,procps,kmod,busybox-static
-debootstrap --variant=minbase --include=$packages bookworm "$base" "${mirror:-http://deb.debian.org/debian}" > "$base.log" 2>&1 ||
-    { tail -5 "$base.log" >&2; exit 1; }
-rm -rf "$base"/var/cache/apt/archives/*.deb "$base"/var/lib/apt/lists/*
-: > "$base/etc/machine-id"
 ln -sf /dev/null "$base/etc/systemd/system/systemd-resolved.service"
 mkdir -p "$base/etc/systemd/system/containerd.service.d" "$base/etc/containerd" "$base/usr/local/sbin"
 

@@ -1,17 +1,18 @@
+# shellcheck shell=bash disable=SC2154
 # Test machines in systemd-nspawn; sourced, not run. Expects: work (a directory), base (see base.sh), programs (a
 # directory, which every machine has as /usr/local/bin).
 # Nothing of the host's is shared: the machines' bridge lies in a network namespace of its own, where the host's end is
 # 10.98.7.254 and machine N is 10.98.7.N; their files are memory over the base; each has its own cgroups.
-machines_netns=keelson-machines machines_bridge=machines0
+machines_netns=keelson-${work##*/} machines_bridge=machines0
 
 # outside COMMAND...: runs a command in the machines' network, on no machine.
-outside() { nsenter --net=/run/netns/$machines_netns "$@"; }
+outside() { nsenter --net="/run/netns/$machines_netns" "$@"; }
 
 machines_up() {
     machines_down
     mkdir -p "$work"
-    mount -t tmpfs -o mode=755,size=4g keelson-machines "$work"
-    ip netns add $machines_netns
+    mount -t tmpfs -o mode=755,size=8g keelson-machines "$work"
+    ip netns add "$machines_netns"
     outside ip link set lo up
     outside ip link add $machines_bridge type bridge
     outside ip address add 10.98.7.254/24 dev $machines_bridge
@@ -24,7 +25,7 @@ machines_down() {
     for pid in "$work"/*.pid; do
         [ ! -e "$pid" ] || { pid=${pid##*/}; machine_off "${pid%.pid}"; }
     done
-    [ ! -e /run/netns/$machines_netns ] || ip netns del $machines_netns
+    [ ! -e "/run/netns/$machines_netns" ] || ip netns del "$machines_netns"
     ! mountpoint -q "$work" || umount -R -l "$work"
     rm -rf "$work"
 }
@@ -73,7 +74,7 @@ machine_boot() {
     local name=$1 end
     (
         enter_cgroups "$name"
-        exec setsid nsenter --net=/run/netns/$machines_netns systemd-nspawn --quiet --boot --register=no --keep-unit \
+        exec setsid nsenter --net="/run/netns/$machines_netns" systemd-nspawn --quiet --boot --register=no --keep-unit \
             --machine="$name" --directory="$work/$name" --network-bridge=$machines_bridge --capability=all \
             --system-call-filter='@mount @keyring bpf' --console=passive --bind-ro="$programs:/usr/local/bin" \
             --bind="$work/$name.files/containerd:/var/lib/containerd"
@@ -110,8 +111,26 @@ machine() {
 machine_off() {
     local leader
     if leader=$(machine_leader "$1"); then kill -KILL "$leader" "$(cat "$work/$1.pid")" 2> /dev/null || true; fi
+    machine_thaw "$1"
     machine_ended "$1"
 }
+
+# set_freezer NAME V1_STATE V2_STATE
+set_freezer() {
+    local dir
+    for dir in $(machine_cgroups "$1"); do
+        if [ -e "$dir/freezer.state" ]; then echo "$2" > "$dir/freezer.state"; return; fi
+        if [ -e "$dir/cgroup.freeze" ]; then echo "$3" > "$dir/cgroup.freeze"; return; fi
+    done
+}
+
+# A frozen machine runs no process, but its kernel still accepts connections.
+machine_freeze() { set_freezer "$1" FROZEN 1; }
+machine_thaw() { set_freezer "$1" THAWED 0; }
+
+# A disconnected machine keeps its link, but no packet gets through.
+machine_disconnect() { outside ip link set "vb-$1" nomaster; }
+machine_connect() { outside ip link set "vb-$1" master $machines_bridge; }
 
 # machine_shutdown NAME: an orderly end.
 machine_shutdown() {

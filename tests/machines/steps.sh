@@ -1,47 +1,5 @@
 # The steps of two.sh, in order; sourced, not run.
 
-say() { printf '[%3ds] %s\n' "$SECONDS" "$*"; }
-
-# until_true LIMIT WHAT COMMAND...: waits for a condition.
-until_true() {
-    local limit=$1 what=$2 end
-    shift 2
-    end=$((SECONDS + limit))
-    until "$@" > /dev/null 2>&1; do
-        [ "$SECONDS" -lt "$end" ] || { echo "not within $limit s: $what" >&2; "$@" >&2 || true; return 1; }
-        sleep 0.2
-    done
-    say "$what"
-}
-
-equals() { local got; got=$("${@:2}" 2> /dev/null); [ "$got" = "$1" ] || { echo "expected '$1' from: ${*:2}; got '$got'" >&2; return 1; }; }
-
-# shows TEXT COMMAND...: the command's output has the text.
-shows() {
-    local text=$1 output
-    shift
-    output=$("$@" 2>&1) || { echo "failed: $*: $output" >&2; return 1; }
-    grep -qF -e "$text" <<< "$output" || { echo "expected '$text' from: $*; got: $output" >&2; return 1; }
-}
-
-# fails_with TEXT COMMAND...: the command fails, and says the text.
-fails_with() {
-    local text=$1 output
-    shift
-    ! output=$("$@" 2>&1) || { echo "succeeded: $*: $output" >&2; return 1; }
-    grep -qF -e "$text" <<< "$output" || { echo "expected '$text' from: $*; got: $output" >&2; return 1; }
-}
-
-k() { outside kubectl --kubeconfig "$work/admin.conf" "$@"; }
-
-inventory() { machine "$1" bash -s < "$here/../inventory.sh"; }
-
-# same WHAT BEFORE AFTER: two inventories are equal.
-same() {
-    diff "$2" "$3" > "$work/difference" || { echo "$1 (< was there before, > is left):" >&2; cat "$work/difference" >&2; return 1; }
-    say "$1"
-}
-
 show_machines() {
     local name
     for name in one two; do
@@ -83,7 +41,7 @@ secrets_are_private() {
     local open
     open=$(machine one find /etc/kubernetes /var/lib/kubelet/pki \( -name '*.key' -o -name '*.conf' -o -name 'kubelet-client-*.pem' \) -type f -perm /077)
     [ -z "$open" ] || { echo "others may read: $open" >&2; return 1; }
-    say "keys and kubeconfigs are root's alone"
+    say "keys and kubeconfigs are private"
 }
 
 signatures() { k get configmap cluster-info -n kube-public -o jsonpath='{.data}'; }

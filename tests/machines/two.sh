@@ -11,6 +11,7 @@ bin=${1:-${CARGO_TARGET_DIR:-$repo/target}/release}
 state=${KEELSON_MACHINES:-/var/lib/keelson/machines}
 base=$state/base work=$state/two programs=$state/programs
 . "$here/machine.sh"
+. "$here/assert.sh"
 . "$here/steps.sh"
 
 finish() {

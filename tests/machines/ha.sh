@@ -1,0 +1,170 @@
+#!/usr/bin/env bash
+# Three control nodes and two workers, installed from the Debian package: refused joins, failover under load, loss of
+# quorum, key rotation, replacing control nodes, and a restore onto a new address. Times are printed, not asserted.
+#   ha.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
+# shellcheck disable=SC2317
+set -euo pipefail
+here=$(cd "$(dirname "$0")" && pwd)
+suite=ha bin=${1:-${CARGO_TARGET_DIR:-$here/../../target}/release}
+# shellcheck source=tests/machines/cluster.sh
+. "$here/cluster.sh"
+vip=10.98.7.100
+
+install_machines() {
+    local name number=0
+    prepare deb
+    for name in c1 c2 c3 w1 w2; do
+        new_machine $name $((++number))
+        install_deb $name
+        inventory $name > "$work/$name.before"
+    done
+}
+
+unchanged() { same "$2" "$work/$1.before" <(inventory "$1"); }
+
+init_cluster() {
+    timed "init" machine c1 kubeadm init --control-plane-endpoint $vip --virtual-ip $vip --token $token \
+        --upload-certs --certificate-key "$key"
+    use_admin_of c1
+}
+
+refuse_bad_joins() {
+    fails_with 'certificate key does not decrypt' join c2 $vip --control-plane --certificate-key "${key/7/8}"
+    fails_with 'name' join_control c2 $vip --node-name c1
+    fails_with 'pass --certificate-key' join c2 $vip --control-plane
+    shows 'Would run phase etcd-join' join_control c2 $vip --dry-run
+    unchanged c2 "refused joins and a dry run changed nothing"
+}
+
+join_nodes() {
+    local name
+    for name in c2 c3; do timed "join of $name" join_control $name $vip; done
+    for name in w1 w2; do timed "join of $name" join $name $vip; done
+    healthy c1
+    equals 3 voters c1
+    deploy_application
+}
+
+rights_are_minimal() {
+    local node=(--as system:node:w1 --as-group system:nodes -n kube-system)
+    local dns=(--as keelson:cluster-dns:w1 --as-group keelson:cluster-dns -n kube-system)
+    equals "" machine c1 pgrep -u root 'kube-(store|api|contr|sched)|cluster-dns' || return
+    fails_with Forbidden k "${node[@]}" get pods
+    fails_with Forbidden k "${node[@]}" delete endpointslice kube-dns-w2
+    fails_with 'its own node' k "${dns[@]}" delete endpointslice kube-dns-w2
+    k get -n kube-system endpointslice kube-dns-w1 -o json | sed 's/"name": "w1"$/"name": "w2"/' |
+        fails_with 'its own node' k "${dns[@]}" replace --validate=false -f -
+    new_pod_works
+}
+
+leaders_are_not() {
+    local holders
+    holders=$(k --request-timeout=2s get leases -n kube-system kube-scheduler kube-controller-manager \
+        -o jsonpath='{.items[*].spec.holderIdentity}') && [[ $holders == *_*_* && $holders != *$1_* ]]
+}
+
+# survive NAME FAULT REPAIR
+survive() {
+    local since
+    # Make the writer's balancer use the node that is about to fail.
+    sed -i "s/ balancer.* \\\\$/ balancer --prefer=10.98.7.${1#c}:6443 \\\\/" "$work/w1/etc/systemd/system/keelson-balancer.service"
+    machine w1 sh -c 'systemctl daemon-reload && systemctl restart keelson-balancer'
+    until_true 60 "writes go through $1" first_write_after "${EPOCHREALTIME/./}"
+    "$2" "$1"
+    since=${EPOCHREALTIME/./}
+    say "$2 $1"
+    until_true 60 "the virtual IP answers" k --request-timeout=1s get --raw /readyz
+    until_true 60 "writes succeed" first_write_after "$since"
+    say "the API was back after $(first_write_after "$since") ms"
+    until_true 90 "the leaders are on other nodes" leaders_are_not "$1"
+    "$3" "$1"
+    healthy "$1"
+}
+
+control_nodes_fail_in_turn() {
+    local name
+    start_load w1
+    for name in c1 c2 c3; do survive $name machine_freeze machine_thaw; done
+    for name in c1 c2 c3; do survive $name machine_disconnect machine_connect; done
+    for name in c1 c2 c3; do survive $name machine_off machine_boot; done
+    stop_load
+}
+
+quorum_is_lost() {
+    start_load w1
+    machine_off c1
+    machine_off c2
+    until_true 60 "writes fail without a quorum" test -s "$work/write-errors"
+    fails_with 'nothing was deleted' machine c3 kubeadm reset --force
+    machine_boot c1
+    machine_boot c2
+    until_true 120 "writes succeed again" first_write_after "${EPOCHREALTIME/./}"
+    healthy c3
+    stop_load
+}
+
+secret_is_readable() { equals "$(printf plain-marker | base64)" k "$@" get secret marker -o jsonpath='{.data.value}'; }
+
+key_is_rotated() {
+    local file=etc/kubernetes/pki/encryption.yaml old number
+    quietly k create secret generic marker --from-literal value=plain-marker
+    equals "" grep -rlE "plain-marker|$(printf plain-marker | base64)" "$work"/c?/var/lib/etcd || return
+    old=$(grep 'secret:' "$work/c1/$file")
+    timed "key rotation" machine c2 kubeadm encryption rotate
+    equals "" grep -lF -e "$old" "$work"/c?/$file || return
+    machine c3 systemctl restart kube-apiserver
+    healthy c3
+    for number in 1 2 3; do secret_is_readable --server "https://10.98.7.$number:6443"; done
+}
+
+control_node_is_replaced() {
+    quietly machine c3 kubeadm reset --force
+    unchanged c3 "reset left nothing on c3"
+    equals 2 voters c1
+    until_true 30 "its Node is deleted" k delete node c3
+    # Killed once its learner has been added. The uploaded keys predate the rotation.
+    join_control c3 $vip > /dev/null 2>&1 &
+    poll=0.05 until_true 60 "c3 is joining" test -e "$work/c3/etc/systemd/system/kube-store.service"
+    machine_off c3
+    wait
+    machine_boot c3
+    shows 'Resuming' join_control c3 $vip
+    healthy c3
+    equals 3 voters c1
+    secret_is_readable --server https://10.98.7.3:6443
+    fails_with 'is running' machine c1 kubeadm remove-control-node c3
+    machine_off c3
+    quietly machine c1 kubeadm remove-control-node c3
+    equals 2 voters c1
+}
+
+objects() { k get deployments,pods,services,secrets,configmaps -A -o jsonpath='{.items[*].metadata.uid}'; }
+
+cluster_is_restored() {
+    local before running
+    until_true 30 "the API answers" objects
+    before=$(objects) running=$(containers w1)
+    quietly machine c1 kubeadm backup /root/backup.tar
+    machine_off c1
+    machine_off c2
+    new_machine c4 9
+    install_deb c4
+    inventory c4 > "$work/c4.before"
+    cp "$work/c1/root/backup.tar" "$work/c4/root/"
+    head -c 100000 "$work/c1/root/backup.tar" > "$work/c4/root/damaged.tar"
+    fails_with 'is damaged' machine c4 kubeadm restore /root/damaged.tar
+    unchanged c4 "a damaged backup changed nothing"
+    timed "restore" machine c4 kubeadm restore /root/backup.tar
+    until_true 60 "every object is back, for the old admin.conf" equals "$before" objects
+    no_write_is_lost
+    secret_is_readable
+    quietly k delete node c1 c2 c3
+    until_true 120 "w1 has found the new control node" grep -F 10.98.7.9 "$work/w1/etc/kubernetes/api-servers"
+    quietly machine w2 kubeadm reconnect 10.98.7.9:6443
+    healthy c4
+    equals "$running" containers w1
+    new_pod_works
+}
+
+run_steps install_machines init_cluster refuse_bad_joins join_nodes rights_are_minimal control_nodes_fail_in_turn \
+    quorum_is_lost key_is_rotated control_node_is_replaced cluster_is_restored

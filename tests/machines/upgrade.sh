@@ -1,0 +1,108 @@
+#!/usr/bin/env bash
+# A cluster made by the previous release: a failed upgrade rolls back; a good one, and growing to three control nodes,
+# restart no container. Then certificates that last minutes are renewed under load, and backups are pruned.
+#   upgrade.sh OLD_BIN_DIR [BIN_DIR]      new programs from BIN_DIR (default target/release)
+# shellcheck disable=SC2317
+set -euo pipefail
+here=$(cd "$(dirname "$0")" && pwd)
+old=${1:?usage: upgrade.sh OLD_BIN_DIR [BIN_DIR]}
+suite=upgrade bin=${2:-${CARGO_TARGET_DIR:-$here/../../target}/release}
+# shellcheck source=tests/machines/cluster.sh
+. "$here/cluster.sh"
+first=10.98.7.1
+
+make_old_cluster() {
+    prepare all
+    mkdir "$programs/old"
+    cp "$old"/{kubeadm,kubelet,keelson-network,cluster-dns,kube-{proxy,store,apiserver,scheduler,controller-manager}} "$programs/old/"
+    new_machine u1 1
+    new_machine worker 4
+    import_image u1 pause
+    import_image worker pause
+    cp "$here/init.yaml" "$work/u1/root/"
+    cp "$here/join.yaml" "$work/worker/root/"
+    quietly machine u1 /usr/local/bin/old/kubeadm init --config /root/init.yaml
+    quietly machine worker /usr/local/bin/old/kubeadm join --config /root/join.yaml
+    use_admin_of u1
+    quietly k taint nodes u1 node-role.kubernetes.io/control-plane-
+    quietly k create secret generic early --from-literal value=abc
+    deploy_application
+    all_containers > "$work/containers"
+}
+
+all_containers() { containers u1 && containers worker; }
+no_container_restarted() { same "no container was restarted" "$work/containers" <(all_containers); }
+units() { cat "$work"/u1/etc/systemd/system/{k,cluster}*.service; }
+
+failed_upgrade_rolls_back() {
+    local before
+    before=$(units)
+    install_deb u1
+    # The last unit to restart is broken, so that every other one has to be rolled back.
+    machine u1 cp /bin/false /usr/lib/keelson/bin/cluster-dns
+    fails_with 'rolled back: cluster-dns is not healthy' machine u1 kubeadm upgrade apply --yes --health-timeout 40s
+    equals "$before" units
+    no_container_restarted
+    new_pod_works
+}
+
+nodes_are_upgraded() {
+    install_deb u1
+    quietly machine worker sh -c 'cd /root && tar -xf /usr/local/bin/packages/*.tar && keelson-*/install.sh && rm -r keelson-*'
+    fails_with 'on the control node first' machine worker kubeadm upgrade node
+    shows 'Units to restart on u1: kube-store' machine u1 kubeadm upgrade plan
+    timed "upgrade apply" machine u1 kubeadm upgrade apply v1.36.0 --yes
+    quietly k --as system:node:worker --as-group system:nodes get endpointslices
+    timed "upgrade node" machine worker kubeadm upgrade node
+    healthy u1
+    until_true 60 "kubelets have lost the add-ons' rights" \
+        fails_with Forbidden k --as system:node:worker --as-group system:nodes get endpointslices
+    shows node-monitor-grace-period=20s units
+    equals "7 7" k get nodes -o jsonpath='{.items[*].status.capacity.pods}'
+    no_container_restarted
+}
+
+cluster_grows() {
+    local number
+    upload_keys u1
+    for number in 2 3; do
+        new_machine u$number $number
+        install_deb u$number
+        timed "join of u$number" join_control u$number $first
+    done
+    healthy u3
+    equals 3 voters u1
+    quietly machine u3 kubeadm encryption rotate
+    equals YWJj k get secret early -o jsonpath='{.data.value}'
+    no_container_restarted
+}
+
+processes() { for name in u1 u2 u3 worker; do machine "$name" pgrep 'kube(let|-api|-contr|-sched|-proxy)|cluster-dns'; done; }
+expired() { ! openssl x509 -in "$1" -checkend 0; }
+scheduled_backups() { find "$work/u1/var/backups/keelson" -name '*_scheduled.tar' | wc -l; }
+
+certificates_renew_under_load() {
+    local name before
+    {
+        k get configmap -n kube-system kubeadm-config -o jsonpath='{.data.ClusterConfiguration}'
+        printf '%s\n' 'certificateValidityPeriod: 2m' --- 'apiVersion: kubeadm.keelson.io/v1alpha1' \
+            'kind: KeelsonConfiguration' 'backup: {interval: 30s, keep: 2}'
+    } > "$work/u1/root/short.yaml"
+    quietly machine u1 kubeadm upgrade apply --yes --config /root/short.yaml
+    for name in u2 u3 worker; do quietly machine $name kubeadm upgrade node; done
+    machine u1 kubeadm kubeconfig user --client-name test --org kubeadm:cluster-admins --validity-period 1h > "$work/admin.conf"
+    before=$(processes)
+    start_load worker
+    rm "$work"/worker/etc/kubernetes/{kube-proxy,cluster-dns,network}.conf
+    for name in u1 u2 u3; do quietly machine $name kubeadm certs renew all; done
+    cp "$work/u3/etc/kubernetes/pki/apiserver.crt" "$work/first.crt"
+    until_true 180 "the first short-lived certificates have expired" expired "$work/first.crt"
+    new_pod_works
+    healthy u2
+    stop_load
+    equals "" cat "$work/write-errors"
+    equals "$before" processes
+    until_true 10 "two scheduled backups are kept" equals 2 scheduled_backups
+}
+
+run_steps make_old_cluster failed_upgrade_rolls_back nodes_are_upgraded cluster_grows certificates_renew_under_load
