@@ -1,11 +1,11 @@
-//! Reads the files that authentication and authorization need, and has them put together.
+//! Reads the files of the local authenticators and builds them.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context;
 use keelson_admission::chain::{self, Chain, chain};
-use keelson_auth::build::{Auth, Config, FrontProxy, build as join};
+use keelson_auth::build::{Auth, Config, FrontProxy, build_with_lookup};
 use keelson_auth::token::discovery;
 use keelson_machinery::ObjectReader;
 
@@ -13,10 +13,7 @@ use crate::handlers::discovery::oidc::Documents;
 use crate::options::Options;
 use crate::registry::reader::CacheReader;
 
-/// Paths that need no authorization, as upstream's default.
-const ALWAYS_ALLOWED: &[&str] = &["/healthz", "/readyz", "/livez"];
-
-/// Authentication and authorization as the command line says.
+/// The local authenticators. Anonymous access and the authorizer chain are added by `run`.
 ///
 /// # Errors
 /// A file that cannot be read or used, by its flag.
@@ -36,7 +33,7 @@ pub fn build(options: &Options, reader: &Arc<CacheReader>) -> anyhow::Result<Aut
     let optional = |flag, path: &Option<PathBuf>| path.as_deref().map(|path| read(flag, path)).transpose();
     let token_file = optional("--token-auth-file", &authn.token_auth_file)?;
     let config = Config {
-        anonymous: authn.anonymous_auth,
+        anonymous: false,
         client_ca_pem: optional("--client-ca-file", &authn.client_ca_file)?,
         front_proxy,
         token_file: token_file.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()),
@@ -52,14 +49,14 @@ pub fn build(options: &Options, reader: &Arc<CacheReader>) -> anyhow::Result<Aut
             &authn.service_account_signing_key_file,
         )?,
         api_audiences: authn.api_audiences.clone(),
-        modes: options.authorization_mode.clone(),
-        always_allow_paths: ALWAYS_ALLOWED.iter().map(|path| (*path).to_owned()).collect(),
+        modes: Vec::new(),
+        always_allow_paths: Vec::new(),
     };
     let reader: Arc<dyn ObjectReader> = reader.clone();
-    Ok(join(&config, &reader)?)
+    Ok(build_with_lookup(&config, &reader, authn.service_account_lookup)?)
 }
 
-fn read(flag: &str, path: &Path) -> anyhow::Result<Vec<u8>> {
+pub(crate) fn read(flag: &str, path: &Path) -> anyhow::Result<Vec<u8>> {
     std::fs::read(path).with_context(|| format!("{flag}: cannot read {}", path.display()))
 }
 

@@ -22,6 +22,9 @@ pub mod controllers;
 // Verbs, admission, encodings, discovery and proxies.
 pub mod handlers;
 
+// OIDC issuers, and authentication and authorization webhooks.
+pub mod access;
+
 // Resources, transactions and per-kind hooks.
 pub mod registry;
 

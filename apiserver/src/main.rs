@@ -3,14 +3,14 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use kube_apiserver::options::Options;
+use kube_apiserver::options::{Options, normalized};
 
-/// Requests allocate by the thousand, on every thread: glibc's allocator was half of a write's CPU.
+/// Requests make many small allocations on every thread, which mimalloc serves faster than glibc.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    let options = Options::parse();
+    let options = Options::parse_from(normalized(std::env::args_os()));
     keelson_base::logging::init(&options.logging);
     let workers = std::thread::available_parallelism().map_or(2, |count| count.get().clamp(2, 16));
     keelson_base::runtime::main("kube-apiserver", workers, |shutdown| {

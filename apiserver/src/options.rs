@@ -1,7 +1,11 @@
-//! The command line, with upstream's flag names; checked once, before anything starts.
-//!
-//! A flag that is listed is honoured, or changes nothing here because what it tunes does not exist (said at the flag). An
-//! unknown flag ends the program.
+//! The command line, with upstream's flag names. Flags without effect are listed in `unimplemented`.
+
+mod authorization;
+mod command_line;
+mod external_authn;
+mod features;
+mod runtime_config;
+mod unimplemented;
 
 pub mod lifecycle;
 pub mod storage;
@@ -11,13 +15,27 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Parser;
+use clap::builder::{OsStringValueParser, TypedValueParser};
 use keelson_base::logging;
+use keelson_base::settings::Unused;
+use keelson_base::tls::SniCertificate;
+use keelson_machinery::time::parse_std_duration as duration;
+
+pub use authorization::AuthzOptions;
+pub use command_line::{Given, normalized};
+pub use external_authn::ExternalAuthnOptions;
+pub use features::Features;
+pub use runtime_config::{RuntimeConfig, RuntimeConfigError};
+pub use unimplemented::Unimplemented;
 
 /// kube-apiserver: the Kubernetes API over an etcd v3 store.
 #[derive(Clone, Debug, Parser)]
 #[group(id = "apiserver")]
 #[command(name = "kube-apiserver", version = keelson_base::version::FULL, max_term_width = 120, args_override_self = true)]
 pub struct Options {
+    // First, because the other fields take their values out of the parser.
+    #[command(flatten)]
+    pub given: Given,
     #[command(flatten)]
     pub logging: logging::Options,
     #[command(flatten)]
@@ -31,14 +49,18 @@ pub struct Options {
     #[command(flatten)]
     pub authn: AuthnOptions,
     #[command(flatten)]
+    pub external_authn: ExternalAuthnOptions,
+    #[command(flatten)]
+    pub authz: AuthzOptions,
+    #[command(flatten)]
     pub services: ServiceOptions,
     #[command(flatten)]
     pub kubelet: KubeletOptions,
     #[command(flatten)]
     pub audit: AuditOptions,
 
-    /// Ordered list of authorizers: AlwaysAllow, AlwaysDeny, Node, RBAC.
-    #[arg(long, value_delimiter = ',', default_value = "AlwaysAllow")]
+    /// Ordered list of authorizers. AlwaysAllow disables anonymous access.
+    #[arg(long, value_delimiter = ',', default_value = "AlwaysAllow", value_parser = keelson_auth::authz::config::TYPES)]
     pub authorization_mode: Vec<String>,
     /// Admission plugins enabled beside the default ones.
     #[arg(long, value_delimiter = ',')]
@@ -46,36 +68,46 @@ pub struct Options {
     /// Admission plugins disabled although they are on by default.
     #[arg(long, value_delimiter = ',')]
     pub disable_admission_plugins: Vec<String>,
-    /// Whether privileged containers are allowed.
+    /// Allow privileged containers.
     #[arg(long, default_value_t = false, num_args = 0..=1, default_missing_value = "true", action = clap::ArgAction::Set)]
     pub allow_privileged: bool,
     /// Time to live of Events.
     #[arg(long, default_value = "1h", value_parser = duration)]
     pub event_ttl: Duration,
-    /// Requests that only read, at one time; 0 is no limit.
+    /// Limit on concurrent reads; 0 is no limit. With priority and fairness, the sum of both limits is the number of seats.
     #[arg(long, default_value_t = 400)]
     pub max_requests_inflight: usize,
-    /// Requests that write, at one time; 0 is no limit.
+    /// Limit on concurrent writes; 0 is no limit.
     #[arg(long, default_value_t = 200)]
     pub max_mutating_requests_inflight: usize,
-    /// How long a request that is not long-running may take.
+    /// Timeout for requests other than watches and streams.
     #[arg(long, default_value = "1m0s", value_parser = duration)]
     pub request_timeout: Duration,
-    /// Taken for compatibility: priority and fairness has no separate switch here.
+    /// Divide concurrency by FlowSchemas and priority levels instead of the two in-flight limits.
     #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true", action = clap::ArgAction::Set)]
     pub enable_priority_and_fairness: bool,
-    /// Whether profiling is served; it is not built in.
+    /// No effect: profiling endpoints are not served.
     #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true", action = clap::ArgAction::Set)]
     pub profiling: bool,
-    /// Versions to serve beside the stable ones: GROUP/VERSION=true.
+    /// Built-in APIs to switch off or on: GROUP/VERSION[/RESOURCE]=true|false, or api/all, api/ga.
     #[arg(long, value_delimiter = ',')]
     pub runtime_config: Vec<String>,
-    /// Feature gates: NAME=true; all of them are as the release ships.
+    /// NAME=true|false pairs. Only these gates have an effect, all on by default: APIResponseCompression,
+    /// ComponentFlagz, ComponentStatusz, ConstrainedImpersonation, WatchList.
     #[arg(long, value_delimiter = ',')]
     pub feature_gates: Vec<String>,
-    /// How many API servers run; the `kubernetes` Service's endpoints are leased, so the number is not needed.
+    /// No effect: the kubernetes Service uses leases.
     #[arg(long, default_value_t = 1)]
     pub apiserver_count: u32,
+    /// No effect for Events, which stay in the main store. Refused for other resources.
+    #[arg(long, value_delimiter = ',', value_parser = unimplemented::events_override)]
+    pub etcd_servers_overrides: Vec<String>,
+    /// Answer 502 when an aggregated API server redirects a request.
+    #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true", action = clap::ArgAction::Set)]
+    pub aggregator_reject_forwarding_redirect: bool,
+
+    #[command(flatten)]
+    pub unimplemented: Unused<Unimplemented>,
 }
 
 /// The store.
@@ -84,74 +116,95 @@ pub struct StoreOptions {
     /// etcd v3 servers: scheme://host:port, comma separated.
     #[arg(long, value_delimiter = ',', required = true)]
     pub etcd_servers: Vec<String>,
-    /// CA of the store's servers.
+    /// CA bundle for the store's certificates.
     #[arg(long)]
     pub etcd_cafile: Option<PathBuf>,
-    /// Our certificate towards the store.
+    /// Client certificate for the store.
     #[arg(long, requires = "etcd_keyfile")]
     pub etcd_certfile: Option<PathBuf>,
-    /// Its key.
+    /// Private key of --etcd-certfile.
     #[arg(long, requires = "etcd_certfile")]
     pub etcd_keyfile: Option<PathBuf>,
     /// Prefix of all keys.
     #[arg(long, default_value = "/registry")]
     pub etcd_prefix: String,
-    /// Interval of compaction; 0 leaves it to others.
+    /// Interval between compactions; 0 disables them.
     #[arg(long, default_value = "5m0s", value_parser = duration)]
     pub etcd_compaction_interval: Duration,
-    /// Form of stored objects; JSON is the one written here, upstream reads both.
+    /// No effect: objects are written as JSON, and both JSON and protobuf are read.
     #[arg(long, default_value = "application/json")]
     pub storage_media_type: String,
 }
 
-/// Where and as whom we serve.
+/// The secure port.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ServingOptions {
-    /// Port of HTTPS.
+    /// HTTPS port.
     #[arg(long, default_value_t = 6443)]
     pub secure_port: u16,
     /// Address to listen on.
     #[arg(long, default_value = "0.0.0.0")]
     pub bind_address: IpAddr,
-    /// Address other members of the cluster reach us at; the host's own where none is given.
+    /// Address that cluster members connect to. Defaults to the bind address, or to the default route's source address.
     #[arg(long)]
     pub advertise_address: Option<IpAddr>,
-    /// Serving certificate.
-    #[arg(long, required = true)]
+    /// Serving certificate. Reloaded on change.
+    #[arg(long, default_value = "", value_parser = OsStringValueParser::new().map(PathBuf::from))]
     pub tls_cert_file: PathBuf,
-    /// Its key.
-    #[arg(long, required = true)]
+    /// Private key of --tls-cert-file.
+    #[arg(long, default_value = "", value_parser = OsStringValueParser::new().map(PathBuf::from))]
     pub tls_private_key_file: PathBuf,
-    /// Protocol floor: VersionTLS12 or VersionTLS13.
-    #[arg(long, default_value = "VersionTLS12", value_parser = ["VersionTLS12", "VersionTLS13"])]
+    /// Minimum TLS version: VersionTLS12 or VersionTLS13. Older versions are never negotiated.
+    #[arg(long, default_value = "VersionTLS12")]
     pub tls_min_version: String,
-    /// Streams per HTTP/2 connection.
+    /// Allowed TLS 1.2 cipher suites. Only the ECDHE suites with AES-GCM or ChaCha20 are ever negotiated.
+    #[arg(long, value_delimiter = ',')]
+    pub tls_cipher_suites: Vec<String>,
+    /// Allowed key exchange groups, as IANA numbers: 23, 24, 29, 4588.
+    #[arg(long, value_delimiter = ',')]
+    pub tls_curve_preferences: Vec<u16>,
+    /// Additional certificate, selected by host name: CERT_FILE,KEY_FILE[:NAME,NAME]. Repeatable.
+    #[arg(long)]
+    pub tls_sni_cert_key: Vec<SniCertificate>,
+    /// Directory of apiserver.crt and apiserver.key, used without --tls-cert-file and generated if missing.
+    #[arg(long, default_value = "/var/run/kubernetes")]
+    pub cert_dir: PathBuf,
+    /// Serve HTTP/1.1 only.
+    #[arg(long, default_value_t = false, num_args = 0..=1, default_missing_value = "true", action = clap::ArgAction::Set)]
+    pub disable_http2_serving: bool,
+    /// Directives of the Strict-Transport-Security response header, such as max-age=31536000.
+    #[arg(long, value_delimiter = ',')]
+    pub strict_transport_security_directives: Vec<String>,
+    /// Host name for the URLs in discovery documents. Defaults to the advertise address.
+    #[arg(long)]
+    pub external_hostname: Option<String>,
+    /// Maximum streams per HTTP/2 connection; 0 selects the default.
     #[arg(long, default_value_t = crate::limits::HTTP2_STREAMS_MAX)]
     pub http2_max_streams_per_connection: u32,
-    /// Port of the `kubernetes` Service on every node; 0 makes it a ClusterIP alone.
+    /// Node port of the kubernetes Service; 0 gives it the type ClusterIP.
     #[arg(long, default_value_t = 0)]
     pub kubernetes_service_node_port: u16,
 }
 
-/// Who may come in.
+/// Local authenticators and service account tokens.
 #[derive(Clone, Debug, clap::Args)]
 pub struct AuthnOptions {
-    /// CA of client certificates.
+    /// CA bundle for client certificates. Reloaded on change.
     #[arg(long)]
     pub client_ca_file: Option<PathBuf>,
-    /// Whether requests without credentials are let in as system:anonymous.
+    /// Serve requests without credentials as system:anonymous.
     #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true", action = clap::ArgAction::Set)]
     pub anonymous_auth: bool,
     /// CSV of static tokens: token,user,uid,"group1,group2".
     #[arg(long)]
     pub token_auth_file: Option<PathBuf>,
-    /// Whether bootstrap token Secrets authenticate.
+    /// Accept the bootstrap tokens in kube-system.
     #[arg(long, default_value_t = false, num_args = 0..=1, default_missing_value = "true", action = clap::ArgAction::Set)]
     pub enable_bootstrap_token_auth: bool,
-    /// Issuers of service account tokens; the first one signs new tokens.
+    /// Accepted issuer of service account tokens. Repeatable; new tokens use the first.
     #[arg(long)]
     pub service_account_issuer: Vec<String>,
-    /// Public keys that service account tokens verify with.
+    /// Keys that verify service account tokens. Repeatable; reloaded on change.
     #[arg(long)]
     pub service_account_key_file: Vec<PathBuf>,
     /// Key that signs service account tokens.
@@ -160,38 +213,43 @@ pub struct AuthnOptions {
     /// URL of the key set in the discovery document.
     #[arg(long, default_value = "")]
     pub service_account_jwks_uri: String,
-    /// Longest life of a service account token.
+    /// Maximum lifetime of a service account token; 0 is no limit.
     #[arg(long, default_value = "0s", value_parser = duration)]
     pub service_account_max_token_expiration: Duration,
-    /// Whether tokens of deleted accounts are refused; always so here.
+    /// Reject Secret-based tokens whose Secret or service account was deleted.
     #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true", action = clap::ArgAction::Set)]
     pub service_account_lookup: bool,
-    /// Whether the kubelets' projected tokens live longer than asked for, as upstream's transition aid.
+    /// Extend the lifetime of tokens injected into pods, for clients that do not reload them.
     #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true", action = clap::ArgAction::Set)]
     pub service_account_extend_token_expiration: bool,
-    /// Audiences of this API; the issuer where none is given.
+    /// Audiences that tokens must be issued for. Defaults to the service account issuers.
     #[arg(long, value_delimiter = ',')]
     pub api_audiences: Vec<String>,
-    /// CA of front proxies.
+    /// CA bundle for front proxies. Reloaded on change.
     #[arg(long)]
     pub requestheader_client_ca_file: Option<PathBuf>,
-    /// Common names front proxies may have; empty allows all.
+    /// Allowed common names of front proxies. Empty allows any.
     #[arg(long, value_delimiter = ',')]
     pub requestheader_allowed_names: Vec<String>,
+    /// Front proxy headers that carry the user name.
     #[arg(long, value_delimiter = ',')]
     pub requestheader_username_headers: Vec<String>,
+    /// Front proxy headers that carry the user's UID.
     #[arg(long, value_delimiter = ',')]
     pub requestheader_uid_headers: Vec<String>,
+    /// Front proxy headers that carry the user's groups.
     #[arg(long, value_delimiter = ',')]
     pub requestheader_group_headers: Vec<String>,
+    /// Prefixes of front proxy headers that carry extra user attributes.
     #[arg(long, value_delimiter = ',')]
     pub requestheader_extra_headers_prefix: Vec<String>,
-    /// Our certificate towards aggregated API servers and webhooks.
+    /// Client certificate for aggregated API servers.
     #[arg(long)]
     pub proxy_client_cert_file: Option<PathBuf>,
+    /// Private key of --proxy-client-cert-file.
     #[arg(long)]
     pub proxy_client_key_file: Option<PathBuf>,
-    /// Whether aggregated API servers are reached by endpoint instead of cluster IP.
+    /// Connect to aggregated API servers and webhooks by endpoint instead of cluster IP.
     #[arg(long, default_value_t = false, num_args = 0..=1, default_missing_value = "true", action = clap::ArgAction::Set)]
     pub enable_aggregator_routing: bool,
 }
@@ -207,22 +265,26 @@ pub struct ServiceOptions {
     pub service_node_port_range: String,
 }
 
-/// How kubelets are reached.
+/// Connections to kubelets.
 #[derive(Clone, Debug, clap::Args)]
 pub struct KubeletOptions {
+    /// Client certificate for kubelets.
     #[arg(long)]
     pub kubelet_client_certificate: Option<PathBuf>,
+    /// Private key of --kubelet-client-certificate.
     #[arg(long)]
     pub kubelet_client_key: Option<PathBuf>,
-    /// CA of kubelets' serving certificates; without it they are not verified, as upstream.
+    /// CA bundle for kubelet serving certificates. If unset, they are not verified.
     #[arg(long)]
     pub kubelet_certificate_authority: Option<PathBuf>,
+    /// Node address types to connect to, in order of preference.
     #[arg(
         long,
         value_delimiter = ',',
         default_value = "Hostname,InternalDNS,InternalIP,ExternalDNS,ExternalIP"
     )]
     pub kubelet_preferred_address_types: Vec<String>,
+    /// No effect: the timeout for kubelet connections is fixed.
     #[arg(long, default_value = "5s", value_parser = duration)]
     pub kubelet_timeout: Duration,
 }
@@ -230,71 +292,68 @@ pub struct KubeletOptions {
 /// The audit log.
 #[derive(Clone, Debug, clap::Args)]
 pub struct AuditOptions {
-    /// Policy that says what is logged of which request.
+    /// Audit policy file.
     #[arg(long)]
     pub audit_policy_file: Option<PathBuf>,
-    /// File of the audit log; - is standard output.
+    /// Audit log file, or - for standard output.
     #[arg(long)]
     pub audit_log_path: Option<PathBuf>,
-    /// Megabytes a file of the log may have before it is put aside; 0 is 100.
+    /// Size in megabytes at which the log is rotated; 0 means 100.
     #[arg(long, default_value_t = 0)]
     pub audit_log_maxsize: u64,
-    /// Days that old files are kept; 0 is no limit.
+    /// Days to keep rotated logs; 0 is no limit.
     #[arg(long, default_value_t = 0)]
     pub audit_log_maxage: u32,
-    /// Old files that are kept; 0 is no limit.
+    /// Number of rotated logs to keep; 0 is no limit.
     #[arg(long, default_value_t = 0)]
     pub audit_log_maxbackup: usize,
-    /// Kubeconfig that says where audit events are sent.
+    /// With blocking-strict, a request fails unless its RequestReceived event is written. The other modes queue events.
+    #[arg(long, value_enum, default_value_t = AuditWebhookMode::Blocking)]
+    pub audit_log_mode: AuditWebhookMode,
+    /// Kubeconfig of the audit webhook.
     #[arg(long)]
     pub audit_webhook_config_file: Option<PathBuf>,
-    /// Whether events are sent in batches, or each before its request goes on.
+    /// Send events in batches, or make each request wait. With blocking-strict, a request fails unless its
+    /// RequestReceived event is delivered.
     #[arg(long, value_enum, default_value_t = AuditWebhookMode::Batch)]
     pub audit_webhook_mode: AuditWebhookMode,
-    /// Events that wait to be sent; further ones are lost.
+    /// Maximum buffered events; further ones are dropped.
     #[arg(long, default_value_t = 10_000)]
     pub audit_webhook_batch_buffer_size: usize,
-    /// Events of one batch.
+    /// Maximum events per batch.
     #[arg(long, default_value_t = 400)]
     pub audit_webhook_batch_max_size: usize,
-    /// How long a batch waits to be full.
+    /// Longest wait before an incomplete batch is sent.
     #[arg(long, default_value = "30s", value_parser = duration)]
     pub audit_webhook_batch_max_wait: Duration,
-    /// Whether the number of batches is bounded.
+    /// Limit the rate of batches.
     #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true", action = clap::ArgAction::Set)]
     pub audit_webhook_batch_throttle_enable: bool,
-    /// Batches a second.
+    /// Maximum average batches per second.
     #[arg(long, default_value_t = 10.0)]
     pub audit_webhook_batch_throttle_qps: f64,
-    /// Batches at once after a rest.
+    /// Maximum burst of batches.
     #[arg(long, default_value_t = 15)]
     pub audit_webhook_batch_throttle_burst: u32,
-    /// Pause before a batch that failed is sent again.
-    #[arg(long, default_value = "10s", value_parser = duration)]
+    /// Wait before the first retry of a failed batch.
+    #[arg(long, alias = "audit-webhook-batch-initial-backoff", default_value = "10s", value_parser = duration)]
     pub audit_webhook_initial_backoff: Duration,
-    /// Version in which events are sent.
+    /// API version of the events.
     #[arg(long, default_value = "audit.k8s.io/v1", value_parser = ["audit.k8s.io/v1"])]
     pub audit_webhook_version: String,
 }
 
-/// `--audit-webhook-mode`.
+/// `--audit-webhook-mode` and `--audit-log-mode`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum AuditWebhookMode {
     Batch,
     Blocking,
-}
-
-/// A duration as Go writes it; never negative.
-fn duration(text: &str) -> Result<Duration, String> {
-    let nanos = keelson_machinery::time::parse_duration(text)?;
-    u64::try_from(nanos)
-        .map(Duration::from_nanos)
-        .map_err(|_| format!("{text:?} is negative"))
+    BlockingStrict,
 }
 
 /// `low-high`, inclusive.
 pub fn port_range(text: &str) -> Result<(u16, u16), String> {
-    let refuse = || format!("--service-node-port-range: {text:?} is no range of ports such as 30000-32767");
+    let refuse = || format!("--service-node-port-range: {text:?} is not a port range such as 30000-32767");
     let (low, high) = match text.split_once(['-', '+']) {
         Some((low, size)) if text.contains('+') => {
             let low: u16 = low.parse().map_err(|_| refuse())?;
@@ -318,7 +377,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn upstreams_command_line_is_taken_and_unknown_flags_are_not() {
+    fn parses_known_flags_and_rejects_unknown_ones() {
         let base = [
             "kube-apiserver",
             "--etcd-servers=https://a:2379,https://b:2379",

@@ -1,19 +1,23 @@
-//! From the command line to a running server, and its end.
+//! Builds the server from its flags and runs it until shutdown.
 
+mod access;
 mod backend;
 mod background;
 mod checks;
+mod tls;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::Context as _;
 use keelson_base::Shutdown;
-use keelson_base::tls::{ClientAuth, ServerTls};
+use keelson_flowcontrol::Dispatcher;
 use tokio::net::TcpListener;
 
+use crate::access::LegacyTokenTracker;
 use crate::auth;
 use crate::controllers::bootstrap;
+use crate::controllers::flow_control;
 use crate::filters::auth_files::AuthFiles;
 use crate::filters::{Filters, InFlight};
 use crate::handlers::Api;
@@ -22,10 +26,11 @@ use crate::handlers::aggregator::Aggregator;
 use crate::handlers::discovery::Discovery;
 use crate::handlers::streams::Kubelets;
 use crate::handlers::subresources::token::TokenOptions;
-use crate::options::Options;
+use crate::options::{Features, Options};
 use crate::registry::Backend;
 use crate::request::audit::Audit;
 use crate::server::connection;
+use crate::server::zpages::ZPages;
 use crate::server::{RequestOptions, Server};
 use backend::backend;
 use checks::checks;
@@ -47,27 +52,19 @@ pub async fn run(options: Options, shutdown: Shutdown) -> anyhow::Result<()> {
 /// # Errors
 /// As `run`.
 pub async fn serve(options: Options, listener: TcpListener, shutdown: Shutdown) -> anyhow::Result<()> {
-    let server_tls = ServerTls {
-        cert: options.serving.tls_cert_file.clone(),
-        key: options.serving.tls_private_key_file.clone(),
-        client_ca: None::<(std::path::PathBuf, ClientAuth)>,
-    }
-    .config_with_verifier(&["h2", "http/1.1"], keelson_base::any_client())
-    .context("--tls-cert-file and --tls-private-key-file")?;
+    log_warnings(&options.warnings());
+    let server_tls = tls::config(&options)?;
     let done = bootstrap::Done::default();
     let server = build(&options, &done, &shutdown)?;
     let background = background::start(&server.api, &options, done);
     tracing::info!(address = %listener.local_addr()?, "serving");
     keelson_base::notify::ready();
-    let streams = options.serving.http2_max_streams_per_connection;
-    connection::serve(
-        server.clone(),
-        listener,
-        server_tls,
-        streams,
-        server.api.shutdown.clone(),
-    )
-    .await;
+    let streams = match options.serving.http2_max_streams_per_connection {
+        0 => crate::limits::HTTP2_STREAMS_MAX,
+        streams => streams,
+    };
+    let stopping = server.api.shutdown.clone();
+    connection::serve(server.clone(), listener, server_tls, streams, stopping).await;
     background.stop().await;
     if let Some(audit) = &server.filters.audit {
         audit.flush().await;
@@ -76,15 +73,19 @@ pub async fn serve(options: Options, listener: TcpListener, shutdown: Shutdown) 
 }
 
 fn api(options: &Options, backend: Arc<Backend>) -> anyhow::Result<Api> {
-    let auth = auth::build(options, &backend.reader)?;
+    let mut auth = auth::build(options, &backend.reader)?;
+    let authorizers = access::install_authorizers(options, &backend, &mut auth)?;
     let admission = auth::admission(options)?.each(|plugin| backend.metrics.admission.observed(plugin));
-    let address = SocketAddr::new(advertised(options), options.serving.secure_port).to_string();
+    let address = external_address(options);
     Ok(Api {
         options: RequestOptions {
             request_timeout: options.request_timeout,
             allow_privileged: options.allow_privileged,
         },
         discovery: Discovery::new(&address, auth::oidc(options, &auth, &address)),
+        token_authenticators: access::token_authenticators(options, &backend, &auth)?,
+        legacy_tokens: LegacyTokenTracker::new(backend.clone(), auth.legacy_tokens.clone()),
+        authorizers,
         auth,
         admission,
         configured: Configured::default(),
@@ -101,24 +102,87 @@ fn build(options: &Options, done: &bootstrap::Done, shutdown: &Shutdown) -> anyh
     let backend = Arc::new(backend(options, shutdown)?);
     let auth_files = AuthFiles::new(options);
     let api = Arc::new(api(options, backend)?);
+    let (features, warnings) = Features::parse(&options.feature_gates).context("--feature-gates")?;
+    log_warnings(&warnings);
+    log_warnings(&api.registry.runtime_config.warnings);
+    let hsts = options.serving.strict_transport_security_directives.join("; ");
+    let hsts = (!hsts.is_empty()).then(|| hsts.parse()).transpose();
+    let fairness = start_fairness(options, &api.backend, done);
     let filters = Filters {
         api: api.clone(),
         auth_files,
         audit: Audit::new(&options.audit, &api.metrics.audits)?,
-        in_flight: InFlight::new(
-            options.max_requests_inflight,
-            options.max_mutating_requests_inflight,
-        ),
+        anonymous: access::anonymous(options, api.token_authenticators.anonymous.as_ref())?,
+        in_flight: match fairness {
+            Some(_) => InFlight::counting(),
+            None => InFlight::new(
+                options.max_requests_inflight,
+                options.max_mutating_requests_inflight,
+            ),
+        },
+        fairness,
+        features,
+        bootstrapped: done.clone(),
     };
     Ok(Arc::new(Server {
         checks: checks(&api, done, &options.storage),
+        zpages: ZPages::new(options, features),
+        strict_transport_security: hsts.context("--strict-transport-security-directives")?,
+        reject_forwarded_redirects: options.aggregator_reject_forwarding_redirect,
         filters,
         api,
         bootstrapped: done.clone(),
     }))
 }
 
-/// The address others reach us at: the flag's, the one we listen on, or the one the default route leaves from.
+fn log_warnings(warnings: &[String]) {
+    for warning in warnings {
+        tracing::warn!("{warning}");
+    }
+}
+
+/// `None` if it is switched off, or if there is no concurrency limit to divide.
+fn start_fairness(
+    options: &Options,
+    backend: &Arc<Backend>,
+    done: &bootstrap::Done,
+) -> Option<Arc<Dispatcher>> {
+    let seats = options
+        .max_requests_inflight
+        .saturating_add(options.max_mutating_requests_inflight);
+    let is_served = !backend
+        .registry
+        .runtime_config
+        .disables_version("flowcontrol.apiserver.k8s.io", "v1");
+    if !options.enable_priority_and_fairness || !is_served || seats == 0 {
+        tracing::info!("API priority and fairness is off");
+        return None;
+    }
+    let dispatcher = Arc::new(Dispatcher::new(seats, backend.metrics.registry()));
+    flow_control::configure(backend, &dispatcher);
+    let (backend, followed, done) = (backend.clone(), dispatcher.clone(), done.clone());
+    tokio::spawn(crate::tasks::keep("flow control", move || {
+        flow_control::run(backend.clone(), followed.clone(), done.clone())
+    }));
+    Some(dispatcher)
+}
+
+/// `HOST:PORT` for the URLs in discovery documents.
+fn external_address(options: &Options) -> String {
+    let port = options.serving.secure_port;
+    let host = options
+        .serving
+        .external_hostname
+        .clone()
+        .unwrap_or_else(|| advertised(options).to_string());
+    match host.parse() {
+        Ok(address) => SocketAddr::new(address, port).to_string(),
+        Err(_) if host.contains(':') => host,
+        Err(_) => format!("{host}:{port}"),
+    }
+}
+
+/// `--advertise-address`, or else the bind address, or else the source address of the default route.
 pub fn advertised(options: &Options) -> std::net::IpAddr {
     let listening = Some(options.serving.bind_address).filter(|address| !address.is_unspecified());
     options

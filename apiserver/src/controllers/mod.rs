@@ -2,3 +2,4 @@
 
 pub mod bootstrap;
 pub mod crd;
+pub mod flow_control;

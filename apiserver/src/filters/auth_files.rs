@@ -1,111 +1,125 @@
-//! Follows the files authentication rests on: CA bundles and the keys that verify tokens.
+//! Reloads CA bundles, token keys and the authentication and authorization configuration files.
 //!
-//! As lib/base does for the server's own certificate, the files are looked at while requests are authenticated, at most every
-//! `LOOK_INTERVAL`: no timer, no signal, no restart. A content that cannot be used leaves the old in place.
+//! Incoming requests trigger a check, at most every `CHECK_INTERVAL`. Content that cannot be applied leaves the
+//! previous content in effect and is retried at each check, since a file that it refers to may appear later.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
-use keelson_auth::build::{Auth, BuildError};
+use keelson_auth::authn::config::AuthenticationConfig;
+use keelson_auth::authz;
 use parking_lot::Mutex;
 
+use crate::handlers::Api;
 use crate::options::Options;
 
-/// How old a look at the files may be.
-const LOOK_INTERVAL: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Takes the new contents of some files.
-type Reload = fn(&Auth, &[Vec<u8>]) -> Result<(), BuildError>;
+/// Applies the contents of a group's files.
+type Reload = fn(&Api, &[Vec<u8>]) -> anyhow::Result<()>;
+/// Inode and change time of each file. Unlike the modification time, tools cannot preserve them across an edit.
+type Stamps = Vec<Option<(u64, i64, i64)>>;
 
-/// The followed files, in groups that are taken together.
+/// The watched files.
 #[derive(Debug)]
 pub struct AuthFiles {
-    /// Guards when the files were last looked at and what was seen then.
-    seen: Mutex<Seen>,
+    state: Mutex<State>,
 }
 
 #[derive(Debug)]
-struct Seen {
-    looked: Instant,
+struct State {
+    checked: Instant,
     groups: Vec<Group>,
 }
 
+/// Files that are applied together.
 #[derive(Debug)]
 struct Group {
     files: Vec<PathBuf>,
-    stamps: Vec<Option<SystemTime>>,
+    stamps: Stamps,
+    has_failed: bool,
     reload: Reload,
 }
 
-fn stamps(files: &[PathBuf]) -> Vec<Option<SystemTime>> {
-    let stamp = |file: &PathBuf| std::fs::metadata(file).and_then(|file| file.modified()).ok();
+fn stamps(files: &[PathBuf]) -> Stamps {
+    let stamp = |path| {
+        std::fs::metadata(path)
+            .ok()
+            .map(|file| (file.ino(), file.ctime(), file.ctime_nsec()))
+    };
     files.iter().map(stamp).collect()
 }
 
-fn first(contents: &[Vec<u8>]) -> &[u8] {
-    contents.first().map_or(&[], Vec::as_slice)
-}
-
 impl AuthFiles {
-    /// Remembers the files as they are; to be called before they are read for the first time.
+    /// Call it before the files are first read, so that no change is missed.
     pub fn new(options: &Options) -> Self {
         let authn = &options.authn;
-        let one = |file: &Option<PathBuf>| file.iter().cloned().collect::<Vec<_>>();
-        let groups: [(Vec<PathBuf>, Reload); 3] = [
-            (one(&authn.client_ca_file), |auth, contents| {
-                auth.reload_client_ca(first(contents))
+        let groups: [(&[PathBuf], Reload); 5] = [
+            (authn.client_ca_file.as_slice(), |api, pem| {
+                Ok(api.auth.reload_client_ca(&pem.concat())?)
             }),
-            (one(&authn.requestheader_client_ca_file), |auth, contents| {
-                auth.reload_front_proxy_ca(first(contents))
+            (authn.requestheader_client_ca_file.as_slice(), |api, pem| {
+                Ok(api.auth.reload_front_proxy_ca(&pem.concat())?)
             }),
-            (authn.service_account_key_file.clone(), |auth, contents| {
-                auth.reload_service_account_keys(contents)
+            (&authn.service_account_key_file, |api, pem| {
+                Ok(api.auth.reload_service_account_keys(pem)?)
+            }),
+            (
+                options.external_authn.authentication_config.as_slice(),
+                |api, content| {
+                    let config = AuthenticationConfig::parse(&content.concat(), api.auth.verifier.issuers())?;
+                    Ok(api.token_authenticators.configure(config)?)
+                },
+            ),
+            (options.authz.authorization_config.as_slice(), |api, content| {
+                Ok(api
+                    .authorizers
+                    .configure(authz::config::parse(&content.concat())?)?)
             }),
         ];
-        let groups = groups.into_iter().filter(|(files, _)| !files.is_empty());
+        let groups = groups.map(|(files, reload)| Group {
+            stamps: stamps(files),
+            files: files.to_vec(),
+            has_failed: false,
+            reload,
+        });
         Self {
-            seen: Mutex::new(Seen {
-                looked: Instant::now(),
-                groups: groups
-                    .map(|(files, reload)| Group {
-                        stamps: stamps(&files),
-                        files,
-                        reload,
-                    })
-                    .collect(),
+            state: Mutex::new(State {
+                checked: Instant::now(),
+                groups: groups.into(),
             }),
         }
     }
 
-    /// Looks at the files if that is due, and has `auth` take what changed. Others do not wait for the one who looks.
-    pub fn follow(&self, auth: &Auth) {
-        let Some(mut seen) = self.seen.try_lock() else {
-            return;
-        };
-        if seen.looked.elapsed() < LOOK_INTERVAL {
-            return;
-        }
-        seen.looked = Instant::now();
-        for group in &mut seen.groups {
-            let now = stamps(&group.files);
-            if now != group.stamps {
-                group.stamps = now;
-                take(group, auth);
-            }
+    /// Applies changed files if a check is due. Concurrent requests do not wait for it.
+    pub fn follow(&self, api: &Api) {
+        if let Some(mut state) = self.state.try_lock()
+            && state.checked.elapsed() >= CHECK_INTERVAL
+        {
+            state.checked = Instant::now();
+            state.groups.iter_mut().for_each(|group| group.check(api));
         }
     }
 }
 
-fn take(group: &Group, auth: &Auth) {
-    let contents: Result<Vec<_>, _> = group.files.iter().map(std::fs::read).collect();
-    let taken = match contents {
-        Ok(contents) => (group.reload)(auth, &contents).map_err(|error| keelson_base::error::chain(&error)),
-        Err(error) => Err(error.to_string()),
-    };
-    match taken {
-        Ok(()) => tracing::info!(files = ?group.files, "authentication reloaded"),
-        Err(error) => {
-            tracing::warn!(error, files = ?group.files, "changed on disk but cannot be used; keeping the old content");
+impl Group {
+    fn check(&mut self, api: &Api) {
+        let has_changed = std::mem::replace(&mut self.stamps, stamps(&self.files)) != self.stamps;
+        if !has_changed && !self.has_failed {
+            return;
+        }
+        let contents: Result<Vec<_>, _> = self.files.iter().map(std::fs::read).collect();
+        let outcome = contents
+            .map_err(anyhow::Error::from)
+            .and_then(|contents| (self.reload)(api, &contents));
+        self.has_failed = outcome.is_err();
+        match outcome {
+            Ok(()) => tracing::info!(files = ?self.files, "configuration reloaded"),
+            Err(error) if has_changed => {
+                tracing::warn!(files = ?self.files, "reload failed; keeping the previous content: {error:#}");
+            }
+            Err(_) => {}
         }
     }
 }

@@ -1,48 +1,74 @@
-//! Who asks. Credentials are taken off the request, so that nothing behind this filter can pass them on.
+//! Authenticates the request and removes its credentials, so that no handler can pass them on.
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use http::header::AUTHORIZATION;
-use keelson_auth::Credentials;
-use keelson_auth::authn::bearer;
+use keelson_auth::authn::{bearer, union};
+use keelson_auth::{AuthError, Credentials, UserInfo};
 use keelson_machinery::Status;
 
 use super::Filters;
+use crate::access::LegacyTokenTracker;
 use crate::request::context::Context;
 
 pub async fn apply(filters: &Filters, context: &mut Context) -> Result<(), Status> {
-    filters.auth_files.follow(&filters.api.auth);
-    if filters.api.auth.takes_certificates()
+    let api = &filters.api;
+    filters.auth_files.follow(api);
+    if api.auth.takes_certificates()
         && let Some(ends_s) = context.peer.certificate_ends_s
     {
-        filters.api.metrics.certificate_shown(ends_s, context.now);
+        api.metrics.certificate_shown(ends_s, context.now);
     }
+    let start = Instant::now();
+    let outcome = authenticate(filters, context).await;
+    api.metrics.authentication.attempted(&outcome, start.elapsed());
+    let user = outcome
+        .inspect_err(|error| tracing::info!(%error, peer = %context.peer.address, "authentication failed"));
+    let user = user.ok().flatten().ok_or_else(Status::unauthorized)?;
+    context.user = user.clone();
+    // The audit policy decides on the authenticated user, before impersonation.
+    if let Some(audit) = &filters.audit {
+        context.audit = audit.record(context, &api.metrics.audits);
+    }
+    if LegacyTokenTracker::may_apply(&user)
+        && let Some(token) = bearer::token_of(&context.parts.headers)
+    {
+        api.legacy_tokens.record(&token, &user, context);
+    }
+    let headers = &mut context.parts.headers;
+    headers.remove(AUTHORIZATION);
+    bearer::strip(headers);
+    if let Some(proxy) = &api.auth.front_proxy {
+        proxy.strip(headers);
+    }
+    Ok(())
+}
+
+/// Rejected credentials never fall back to the anonymous user.
+async fn authenticate(filters: &Filters, context: &Context) -> Result<Option<Arc<UserInfo>>, AuthError> {
+    let (api, headers) = (&filters.api, &context.parts.headers);
     let credentials = Credentials {
         client_certificates: &context.peer.certificates,
-        headers: &context.parts.headers,
+        headers,
     };
-    let start = Instant::now();
-    let outcome = filters
-        .api
-        .auth
-        .authenticator
-        .authenticate(&credentials, context.now);
-    let metrics = &filters.api.metrics.authentication;
-    metrics.attempted(&outcome, start.elapsed());
-    context.parts.headers.remove(AUTHORIZATION);
-    bearer::strip(&mut context.parts.headers);
-    if let Some(proxy) = &filters.api.auth.front_proxy {
-        proxy.strip(&mut context.parts.headers);
-    }
-    match outcome {
-        Ok(Some(user)) => {
-            context.user = user;
-            Ok(())
+    let error = match api.auth.authenticator.authenticate(&credentials, context.now) {
+        Ok(None) if filters.anonymous.allows(&context.info.path) => {
+            return Ok(Some(Arc::new(UserInfo::anonymous())));
         }
-        Ok(None) => Err(Status::unauthorized()),
-        Err(error) => {
-            tracing::info!(%error, peer = %context.peer.address, "authentication failed");
-            Err(Status::unauthorized())
-        }
-    }
+        Ok(user) => return Ok(user),
+        Err(error) => error,
+    };
+    let Some(token) = bearer::token_of(headers) else {
+        return Err(error);
+    };
+    // Boxed to keep the future small for the credentials that are verified above.
+    let reviewed = Box::pin(
+        api.token_authenticators
+            .review(&token, &api.auth.bearer.audiences, context.now),
+    )
+    .await?;
+    reviewed
+        .map(|(user, _)| Some(union::with_group(user)))
+        .ok_or(error)
 }

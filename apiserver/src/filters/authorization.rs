@@ -1,4 +1,4 @@
-//! Whether the user may.
+//! Authorizes the request.
 
 use keelson_auth::Decision;
 use keelson_machinery::Status;
@@ -8,14 +8,16 @@ use crate::request::attributes;
 use crate::request::context::Context;
 
 pub async fn apply(filters: &Filters, context: &mut Context) -> Result<(), Status> {
+    // The role that opens the probes cannot be read while the server starts, which is when they matter most.
+    if !filters.bootstrapped.is_done()
+        && matches!(context.info.path.as_str(), "/healthz" | "/livez" | "/readyz")
+    {
+        return Ok(());
+    }
     let attributes = attributes(context);
-    let (decision, reason) = filters.api.auth.authorizer.authorize(&attributes);
-    let is_allowed = decision == Decision::Allow;
+    let verdict = filters.api.authorizers.decide(&attributes).await;
     if let Some(record) = &mut context.audit {
-        record.authorized(is_allowed, &reason);
+        record.authorized(verdict.decision == Decision::Allow, &verdict.reason);
     }
-    match is_allowed {
-        true => Ok(()),
-        false => Err(attributes.forbidden(&reason)),
-    }
+    verdict.require(&attributes)
 }

@@ -1,4 +1,4 @@
-//! Requests that are not long-running end by a deadline: the server's, or an earlier one of the client's `timeout`.
+//! Sets the deadline of a request that is not long-running: `--request-timeout`, or the client's shorter `timeout`.
 
 use std::time::Duration;
 
@@ -26,4 +26,9 @@ pub async fn apply(filters: &Filters, context: &mut Context) -> Result<(), Statu
     };
     context.deadline = Some(context.received + asked);
     Ok(())
+}
+
+/// The response to a request that missed its deadline.
+pub fn timed_out() -> Status {
+    Status::timeout("Timeout: request did not complete within the allotted timeout", 0)
 }

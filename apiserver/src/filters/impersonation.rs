@@ -1,16 +1,31 @@
-//! Acting as somebody else: the user changes, the headers go.
+//! Replaces the user with the impersonated one and removes the `Impersonate-*` headers.
 
-use keelson_auth::impersonation;
+use keelson_auth::Authorizer;
+use keelson_auth::impersonation::{self, Impersonation};
 use keelson_machinery::Status;
 
 use super::Filters;
+use crate::request::attributes;
 use crate::request::context::Context;
 
 pub async fn apply(filters: &Filters, context: &mut Context) -> Result<(), Status> {
-    let headers = &context.parts.headers;
-    if let Some(user) = impersonation::resolve(headers, &context.user, &*filters.api.auth.authorizer)? {
-        context.user = user;
-        impersonation::strip(&mut context.parts.headers);
+    let Some(wanted) = impersonation::wanted(&context.parts.headers)? else {
+        return Ok(());
+    };
+    let request = attributes(context);
+    let authorize = |authorizer: &dyn Authorizer| match filters.features.constrained_impersonation {
+        true => impersonation::authorize(&request, &wanted, authorizer),
+        false => impersonation::unconstrained(&request.user, &wanted, authorizer).map(|user| Impersonation {
+            user,
+            constraint: None,
+        }),
+    };
+    let (outcome, _) = Box::pin(filters.api.authorizers.evaluate(authorize)).await;
+    let Impersonation { user, constraint } = outcome?;
+    if let Some(record) = &mut context.audit {
+        record.impersonated_under(constraint);
     }
+    context.user = user;
+    impersonation::strip(&mut context.parts.headers);
     Ok(())
 }

@@ -1,8 +1,7 @@
-//! How many requests run at once: `--max-requests-inflight` for reads, `--max-mutating-requests-inflight` for writes, and
-//! `LONG_RUNNING_MAX` for watches and all else that stays open. system:masters are not counted.
+//! Limits concurrent long-running requests, and reads and writes when priority and fairness is off.
 //!
-//! Heartbeats have as many places of their own as writes have: where writes wait for a webhook that is gone until all
-//! places are taken, nodes must still be known to live, and controllers to lead.
+//! Heartbeats have slots of their own, so that writes stuck on a webhook cannot block nodes and leader election.
+//! `system:masters` is exempt.
 
 use std::sync::Arc;
 
@@ -45,6 +44,11 @@ impl InFlight {
             heartbeats: places(writes),
             long_running: places(LONG_RUNNING_MAX),
         }
+    }
+
+    /// Counts reads and writes for the metrics without limiting them.
+    pub fn counting() -> Self {
+        Self::new(Semaphore::MAX_PERMITS, Semaphore::MAX_PERMITS)
     }
 
     /// A place for the request; `None`: it needs none.

@@ -1,28 +1,34 @@
-//! What every request passes before its verb, in upstream's order.
+//! The filters that every request passes before its handler, in upstream's order.
 //!
-//! A filter looks at the request, adds what it found out, or refuses it. The table below is the order; priority and fairness
-//! takes the place of the limits in flight.
+//! A filter adds to the request's context or rejects the request.
 
-mod audit;
 pub mod auth_files;
 mod authentication;
 mod authorization;
 mod deadline;
+mod fairness;
 mod impersonation;
 mod in_flight;
+mod switches;
 
 use std::sync::Arc;
 
+use futures::FutureExt;
 use futures::future::BoxFuture;
+use keelson_auth::authn::config::Anonymous;
+use keelson_flowcontrol::Dispatcher;
 use keelson_machinery::Status;
 
+use crate::controllers::bootstrap::Done;
 use crate::handlers::Api;
+use crate::options::Features;
 use crate::request::audit::Audit;
 use crate::request::context::Context;
 use auth_files::AuthFiles;
 
 pub use crate::handlers::authorization::may_create;
 pub use crate::request::attributes;
+pub use deadline::timed_out;
 pub use in_flight::InFlight;
 
 /// The state of the filter layer.
@@ -31,7 +37,12 @@ pub struct Filters {
     pub auth_files: AuthFiles,
     /// `None`: auditing is off.
     pub audit: Option<Audit>,
+    pub anonymous: Anonymous,
+    /// `None`: `in_flight` limits requests instead.
+    pub fairness: Option<Arc<Dispatcher>>,
     pub in_flight: InFlight,
+    pub features: Features,
+    pub bootstrapped: Done,
 }
 
 /// One filter. An error becomes the response.
@@ -41,16 +52,27 @@ pub type Filter = for<'a> fn(&'a Filters, &'a mut Context) -> BoxFuture<'a, Resu
 pub const FILTERS: &[(&str, Filter)] = &[
     ("deadline", |f, c| Box::pin(deadline::apply(f, c))),
     ("authentication", |f, c| Box::pin(authentication::apply(f, c))),
-    ("audit", |f, c| Box::pin(audit::apply(f, c))),
     ("impersonation", |f, c| Box::pin(impersonation::apply(f, c))),
+    ("fairness", |f, c| Box::pin(fairness::apply(f, c))),
     ("in-flight", |f, c| Box::pin(in_flight::apply(f, c))),
     ("authorization", |f, c| Box::pin(authorization::apply(f, c))),
+    ("switches", |f, c| Box::pin(switches::apply(f, c))),
 ];
 
-/// Runs them all.
+/// Runs all filters within the request's deadline.
 pub async fn apply(filters: &Filters, context: &mut Context) -> Result<(), Status> {
     for (_, filter) in FILTERS {
-        filter(filters, context).await?;
+        let deadline = context
+            .deadline
+            .unwrap_or(context.received + filters.api.options.request_timeout);
+        let mut running = filter(filters, context);
+        // Most filters finish at once and need no timer.
+        match (&mut running).now_or_never() {
+            Some(outcome) => outcome?,
+            None => tokio::time::timeout_at(deadline.into(), running)
+                .await
+                .map_err(|_| timed_out())??,
+        }
     }
     Ok(())
 }

@@ -1,14 +1,14 @@
 //! Authorization checks that handlers make in addition to the filter's.
 
-use keelson_auth::{Attributes, Decision};
+use keelson_auth::Attributes;
 use keelson_machinery::Status;
 
 use crate::handlers::Api;
 use crate::request::attributes;
 use crate::request::context::Context;
 
-/// For requests that create although their method says otherwise: whether the user may do that, too.
-pub fn may_create(api: &Api, context: &Context) -> Result<(), Status> {
+/// Requires the verb `create` for a request that creates through another verb, such as apply or a WebSocket exec.
+pub async fn may_create(api: &Api, context: &Context) -> Result<(), Status> {
     if context.info.verb == "create" {
         return Ok(());
     }
@@ -16,8 +16,5 @@ pub fn may_create(api: &Api, context: &Context) -> Result<(), Status> {
         verb: "create".into(),
         ..attributes(context)
     };
-    match api.auth.authorizer.authorize(&asked) {
-        (Decision::Allow, _) => Ok(()),
-        (_, reason) => Err(asked.forbidden(&reason)),
-    }
+    api.authorizers.decide(&asked).await.require(&asked)
 }

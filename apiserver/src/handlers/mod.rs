@@ -15,6 +15,7 @@ use std::time::Duration;
 use keelson_admission::chain::Chain;
 use keelson_auth::build::Auth;
 
+use crate::access::{AuthorizerChain, LegacyTokenTracker, TokenAuthenticators};
 use crate::registry::Backend;
 
 /// Flags that apply to every request.
@@ -29,6 +30,10 @@ pub struct Api {
     pub backend: Arc<Backend>,
     pub options: RequestOptions,
     pub auth: Auth,
+    pub token_authenticators: TokenAuthenticators,
+    pub legacy_tokens: LegacyTokenTracker,
+    /// Also installed as `auth.authorizer`, for callers that cannot await.
+    pub authorizers: Arc<AuthorizerChain>,
     pub admission: Chain,
     pub configured: admission::Configured,
     pub waiting: admission::Waiting,

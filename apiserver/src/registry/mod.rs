@@ -122,6 +122,8 @@ impl std::fmt::Debug for Served {
 pub struct Registry {
     by_path: HashMap<(String, String, String), Arc<Served>>,
     hubs: Vec<Arc<Hub>>,
+    /// Built-in resources that are hidden from clients.
+    pub runtime_config: crate::options::RuntimeConfig,
     /// Swapped as a whole: readers share what was there when they looked.
     custom_resources: RwLock<Arc<CustomResources>>,
     pub stretches: Arc<Interner>,
@@ -157,6 +159,7 @@ impl Registry {
         Self {
             by_path,
             hubs,
+            runtime_config: Default::default(),
             custom_resources: RwLock::default(),
             stretches,
         }

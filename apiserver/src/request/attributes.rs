@@ -21,14 +21,20 @@ pub fn attributes(context: &Context) -> Attributes {
         path: info.path.clone(),
         is_resource: info.is_resource,
         field_selector: field_selector(context),
-        ..Attributes::default()
+        label_selector: selector(context, "labelSelector")
+            .map(Attributes::label_requirements)
+            .unwrap_or_default(),
     }
 }
 
-/// What a list or watch is limited to; a selector that cannot be parsed limits nothing here and is refused later.
+fn selector<'a>(context: &'a Context, parameter: &str) -> Option<&'a str> {
+    let selects = matches!(context.info.verb.as_str(), "list" | "watch" | "deletecollection");
+    context.query.get(parameter).filter(|_| selects)
+}
+
+/// An invalid selector restricts nothing here; the handler rejects it.
 fn field_selector(context: &Context) -> Vec<SelectorRequirement> {
-    let limited = matches!(context.info.verb.as_str(), "list" | "watch" | "deletecollection");
-    let text = context.query.get("fieldSelector").filter(|_| limited);
+    let text = selector(context, "fieldSelector");
     let selector = text.and_then(|text| fields::Selector::parse(text).ok());
     selector.map_or_else(Vec::new, |s| Attributes::field_requirements(&s))
 }

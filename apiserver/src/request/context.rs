@@ -1,4 +1,4 @@
-//! One request on its way through the filters to its verb.
+//! The state of one request as it passes through the filters to its handler.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -6,6 +6,7 @@ use std::time::Instant;
 use hyper::body::Incoming;
 use jiff::Timestamp;
 use keelson_auth::UserInfo;
+use keelson_flowcontrol::{Class, Seat};
 use keelson_machinery::Status;
 use rustls::pki_types::CertificateDer;
 use tokio::sync::OwnedSemaphorePermit;
@@ -42,7 +43,11 @@ pub struct Context {
     pub deadline: Option<Instant>,
     /// The place among the requests in flight, given back when the request is dropped.
     pub permit: Option<OwnedSemaphorePermit>,
-    /// What the audit log is told.
+    /// The FlowSchema that matched.
+    pub flow_class: Option<Arc<Class>>,
+    /// The request's seats in its priority level.
+    pub seat: Option<Seat>,
+    /// `None` if the request is not audited.
     pub audit: Option<Box<Record>>,
     /// That a long-running request runs, for as long as somebody holds it.
     pub running: Option<Arc<Running>>,
@@ -65,6 +70,8 @@ impl Context {
             now,
             deadline: None,
             permit: None,
+            flow_class: None,
+            seat: None,
             audit: None,
             running: None,
         }
@@ -84,6 +91,8 @@ impl Context {
             now: self.now,
             deadline: self.deadline,
             permit: None,
+            flow_class: None,
+            seat: None,
             audit: None,
             running: None,
         }
@@ -96,6 +105,13 @@ impl Context {
             .get(name)
             .and_then(|value| value.to_str().ok())
             .unwrap_or_default()
+    }
+
+    /// Adds an audit annotation. The first value of a key wins.
+    pub fn annotate(&mut self, key: impl Into<String>, value: impl Into<String>) {
+        if let Some(record) = &mut self.audit {
+            record.annotate(key.into(), value.into());
+        }
     }
 
     /// A warning, unless it was given before.

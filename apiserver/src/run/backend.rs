@@ -10,7 +10,7 @@ use crate::cache::Progress;
 use crate::cache::feed::Feed;
 use crate::controllers::bootstrap::identity_lease;
 use crate::metrics::Metrics;
-use crate::options::Options;
+use crate::options::{Options, RuntimeConfig};
 use crate::outbound::{dial, webhook};
 use crate::registry::allocators::Allocators;
 use crate::registry::crd;
@@ -36,7 +36,9 @@ pub fn backend(options: &Options, shutdown: &Shutdown) -> anyhow::Result<Backend
     .with_encryption(encryption(options, &metrics)?);
     let keys = Keys::new(&options.store.etcd_prefix);
     let progress = Progress::start(store.clone(), &keys.other("progress"));
-    let registry = Arc::new(Registry::new(&progress));
+    let mut registry = Registry::new(&progress);
+    registry.runtime_config = RuntimeConfig::parse(&options.runtime_config)?;
+    let registry = Arc::new(registry);
     let feed = Arc::new(Feed::new(
         store.clone(),
         keys.root(),

@@ -5,6 +5,7 @@ pub mod connection;
 pub mod health;
 pub mod routing;
 pub mod sending;
+pub mod zpages;
 
 use std::sync::Arc;
 
@@ -21,4 +22,8 @@ pub struct Server {
     pub api: Arc<Api>,
     pub bootstrapped: Done,
     pub checks: Checks,
+    pub zpages: zpages::ZPages,
+    pub strict_transport_security: Option<http::HeaderValue>,
+    /// `--aggregator-reject-forwarding-redirect`.
+    pub reject_forwarded_redirects: bool,
 }

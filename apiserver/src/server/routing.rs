@@ -1,11 +1,11 @@
-//! From a request to its answer: filters, then discovery, a verb or another server, then warnings, metrics and the log.
+//! Handles one request: filters, routing to a handler, response headers, metrics and auditing.
 
 use std::convert::Infallible;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use futures::FutureExt;
-use http::{HeaderMap, HeaderValue, Method, Version, header};
+use http::{HeaderMap, HeaderValue, Method, StatusCode, Version, header};
 use hyper::body::Incoming;
 use jiff::Timestamp;
 use keelson_machinery::Status;
@@ -23,7 +23,7 @@ use crate::server::connection::Asked;
 use crate::server::health;
 use crate::server::sending::{self, Sending};
 use crate::wire::negotiate::{Form, Shape};
-use crate::wire::{Body, Query, Response};
+use crate::wire::{Body, Query, Response, body};
 
 /// Answers one request; never fails, whatever happens inside.
 pub async fn handle(
@@ -38,7 +38,7 @@ pub async fn handle(
         .await;
     let has_panicked = outcome.is_err();
     let outcome = outcome.unwrap_or_else(|_| {
-        tracing::error!(path = context.info.path, "a request made the server panic");
+        tracing::error!(path = context.info.path, "request handler panicked");
         let told = "This request caused apiserver to panic. Look in the logs for details.";
         Err(Status::internal(told))
     });
@@ -50,6 +50,14 @@ pub async fn handle(
         ),
     };
     add_warnings(&context, &mut response);
+    if let Some(class) = &context.flow_class {
+        class.add_headers(response.headers_mut());
+    }
+    if let Some(directives) = &server.strict_transport_security {
+        response
+            .headers_mut()
+            .insert(header::STRICT_TRANSPORT_SECURITY, directives.clone());
+    }
     if context.parts.method == Method::HEAD {
         *response.body_mut() = Body::Empty;
     }
@@ -95,18 +103,17 @@ pub fn no_room(request: &http::Request<Incoming>, most: usize, asked: Asked) -> 
 async fn answer(server: &Arc<Server>, context: &mut Context) -> Result<Response, Status> {
     wait_for_policy(server, context).await?;
     filters::apply(&server.filters, context).await?;
-    if let Some(record) = &mut context.audit {
-        record.received(&context.user).await;
+    if let Some(record) = &mut context.audit
+        && !record.received(&context.user).await
+    {
+        return Err(Status::internal("failed to store audit event"));
     }
     let Some(deadline) = context.deadline else {
         return route(server, context).await;
     };
     match tokio::time::timeout_at(deadline.into(), route(server, context)).await {
         Ok(outcome) => outcome,
-        Err(_) => Err(Status::timeout(
-            "Timeout: request did not complete within the allotted timeout",
-            0,
-        )),
+        Err(_) => Err(filters::timed_out()),
     }
 }
 
@@ -131,13 +138,26 @@ async fn route(server: &Arc<Server>, context: &mut Context) -> Result<Response, 
         .aggregator
         .find(&*server.api.reader, &context.info.path)
     {
-        return aggregator::proxy::serve(&server.api, context, &remote).await;
+        let response = aggregator::proxy::serve(&server.api, context, &remote).await?;
+        // A client would follow the redirect with its credentials. OpenAPI documents redirect to their current hash.
+        let is_redirect =
+            response.status().is_redirection() && response.headers().contains_key(header::LOCATION);
+        if is_redirect && server.reject_forwarded_redirects && !redirects_to_own_path(context, &response) {
+            return Ok(body::text(
+                StatusCode::BAD_GATEWAY,
+                "the backend attempted to redirect this request, which is not permitted",
+            ));
+        }
+        return Ok(response);
     }
     if context.info.is_resource {
         return verbs::serve(&server.api, context).await;
     }
     if let Some(response) = health::serve(server, context).await {
         return Ok(response);
+    }
+    if let Some(outcome) = server.zpages.serve(context) {
+        return outcome;
     }
     if discovery::tells_resources(&context.info.path) {
         server.api.followed.wait_started(START_WAIT).await?;
@@ -146,6 +166,15 @@ async fn route(server: &Arc<Server>, context: &mut Context) -> Result<Response, 
         return outcome;
     }
     Err(Status::no_such_path())
+}
+
+fn redirects_to_own_path(context: &Context, response: &Response) -> bool {
+    let location = response
+        .headers()
+        .get(header::LOCATION)
+        .and_then(|value| value.to_str().ok());
+    location.and_then(|location| location.split('?').next()) == Some(&context.info.path)
+        && context.info.path.starts_with("/openapi/")
 }
 
 /// A refusal in the encoding the client takes, where that can be told.

@@ -1,8 +1,7 @@
-//! An answer on its way out, with what lives until its last byte was taken.
+//! A response body, together with the resources that it holds until it is sent.
 //!
-//! A list counts as in flight while its client reads it. At the request's deadline it ends: what was not asked for by then is
-//! not made, and the stream is cut, as upstream does. A client that has stopped reading altogether keeps its
-//! connection's buffers, but no longer its place.
+//! A streamed list keeps its in-flight slot and its seats while the client reads it. At the deadline both are released
+//! and the stream is cut.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -11,7 +10,7 @@ use std::task::{self, Poll};
 use std::time::Instant;
 
 use http_body::{Frame, SizeHint};
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::oneshot;
 
 use crate::metrics::{Abort, Requests, Running};
 use crate::request::context::Context;
@@ -41,7 +40,8 @@ pub fn send(
     context: &mut Context,
     requests: &Requests,
 ) -> http::Response<Sending> {
-    let (running, permit) = (context.running.take(), context.permit.take());
+    let running = context.running.take();
+    let permit = Some((context.permit.take(), context.seat.take()));
     response.map(|body| {
         let mut sending = Sending::new(body, asked, running, permit, context.deadline);
         sending.abort = sending.deadline.map(|_| requests.abort(context));
@@ -51,7 +51,7 @@ pub fn send(
 
 /// The answer to a request that was refused before it was one.
 pub fn refuse(response: Response, asked: Asked) -> http::Response<Sending> {
-    response.map(|body| Sending::new(body, asked, None, None, None))
+    response.map(|body| Sending::new(body, asked, None, None::<()>, None))
 }
 
 impl Sending {
@@ -59,7 +59,7 @@ impl Sending {
         body: Body,
         asked: Asked,
         running: Option<Arc<Running>>,
-        permit: Option<OwnedSemaphorePermit>,
+        permit: Option<impl Send + 'static>,
         deadline: Option<Instant>,
     ) -> Self {
         // What is whole is as good as sent.
@@ -78,7 +78,7 @@ impl Sending {
     }
 }
 
-fn lend(permit: OwnedSemaphorePermit, deadline: Instant) -> Place {
+fn lend(permit: impl Send + 'static, deadline: Instant) -> Place {
     let (place, sent) = oneshot::channel();
     tokio::spawn(async move {
         // Its end and the deadline both give the place back.
@@ -101,7 +101,7 @@ impl http_body::Body for Sending {
                 abort.count();
             }
             return Poll::Ready(Some(Err(
-                "the answer was not taken within the allotted timeout".into()
+                "the response was not read within the allotted timeout".into()
             )));
         }
         Pin::new(&mut self.body).poll_frame(cx)

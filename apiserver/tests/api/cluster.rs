@@ -281,6 +281,9 @@ pub fn command_line(store: &Store, dir: &Path, port: u16, advertised: &str) -> V
     let cert = parameters.self_signed(&key).unwrap();
     std::fs::write(file(CERTIFICATE), cert.pem()).unwrap();
     std::fs::write(file("tls.key"), key.serialize_pem()).unwrap();
+    // Most tests send no credentials. With AlwaysAllow, only the configuration file can permit that.
+    let anonymous = "{apiVersion: apiserver.config.k8s.io/v1, kind: AuthenticationConfiguration, anonymous: {enabled: true}}";
+    std::fs::write(file("anonymous.yaml"), anonymous).unwrap();
     vec![
         "kube-apiserver".to_owned(),
         format!("--etcd-servers={}", store.url),
@@ -291,6 +294,7 @@ pub fn command_line(store: &Store, dir: &Path, port: u16, advertised: &str) -> V
         "--service-cluster-ip-range=10.96.0.0/16".to_owned(),
         "--disable-admission-plugins=ServiceAccount".to_owned(),
         "--allow-privileged=true".to_owned(),
+        format!("--authentication-config={}", file("anonymous.yaml")),
     ]
 }
 

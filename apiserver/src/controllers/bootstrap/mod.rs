@@ -92,6 +92,7 @@ async fn all(backend: &Backend, identity: &Identity, done: &Done, repair: &mut R
     service_cidr(backend).await?;
     kubernetes_service::service(backend, identity.place).await?;
     register::own_groups(backend).await?;
+    crate::access::LegacyTokenTracker::announce(backend).await?;
     repair.pass(backend).await
 }
 

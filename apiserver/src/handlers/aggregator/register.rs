@@ -157,7 +157,12 @@ fn of_customs(definitions: &[Arc<Value>]) -> BTreeMap<String, Value> {
 /// Registers our own groups; done once, at start.
 pub async fn own_groups(backend: &Backend) -> Result<(), Status> {
     let there = backend.reader.list(&API_SERVICES, None);
-    apply(backend, plan(&own(), &there, ON_START)).await
+    let mut wanted = own();
+    wanted.retain(|name, _| {
+        let (version, group) = name.split_once('.').unwrap_or_default();
+        !backend.registry.runtime_config.disables_version(group, version)
+    });
+    apply(backend, plan(&wanted, &there, ON_START)).await
 }
 
 /// Registers what is defined now.

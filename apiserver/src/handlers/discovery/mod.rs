@@ -1,7 +1,6 @@
-//! What the server tells about itself: groups, versions, resources, schemas, token issuer.
+//! Discovery: groups, versions, resources, OpenAPI schemas and the token issuer.
 //!
-//! Documents are made once for what is served, and answered as bytes with their hash as ETag. When custom resources or
-//! aggregated API servers come or go they are made anew by the next who asks.
+//! Documents are cached, and rebuilt on the first request after custom resources or aggregated API servers change.
 
 mod aggregated;
 mod legacy;
@@ -234,6 +233,9 @@ fn add_custom_resources(groups: &mut Vec<Group>, custom_resources: &CustomResour
 
 fn is_served(registry: &Registry, info: &ResourceInfo) -> bool {
     info.by_default
+        && !registry
+            .runtime_config
+            .disables(&info.group, &info.version, &info.resource)
         && (info.storage_prefix.is_empty()
             || registry
                 .find(&info.group, &info.version, &info.resource)

@@ -25,7 +25,7 @@ pub use kubelet::{Kubelets, any_server};
 pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<Response, Status> {
     // With WebSockets these are GETs, which the right to read must not be enough for.
     if matches!(target.subresource.as_str(), "exec" | "attach" | "portforward") {
-        may_create(api, context)?;
+        may_create(api, context).await?;
     }
     if target.subresource == "proxy" {
         admit(api, context, target).await?;

@@ -1,10 +1,11 @@
-//! The review kinds: answered from what authentication and authorization know.
+//! TokenReview, SelfSubjectReview and the access reviews.
 
 use http::StatusCode;
-use keelson_auth::review;
+use keelson_auth::{Authorizer, review};
 use keelson_machinery::{GroupVersionKind, Status, Value};
 use keelson_schema::{resources, types};
 
+use crate::access::LegacyTokenTracker;
 use crate::handlers::Api;
 use crate::handlers::encoding::object::respond_value;
 use crate::handlers::verbs::{decode, method_not_allowed};
@@ -26,25 +27,48 @@ pub async fn create(api: &Api, context: &mut Context) -> Result<Response, Status
     let def = types::of_kind(&gvk).ok_or_else(Status::no_such_path)?;
     let form = Form::negotiate_whole(&context.parts.headers, &context.query)?;
     let posted = decode::object(context, &gvk, def).await?;
-    let answer = answer(api, context, &posted)?;
+    let answer = Box::pin(answer(api, context, &posted)).await?;
     respond_value(StatusCode::CREATED, &answer, form)
 }
 
-fn answer(api: &Api, context: &Context, posted: &Value) -> Result<Value, Status> {
-    let auth = &api.auth;
+async fn answer(api: &Api, context: &mut Context, posted: &Value) -> Result<Value, Status> {
     match context.info.resource.as_str() {
-        "tokenreviews" => review::token_review(posted, &auth.bearer, context.now),
+        "tokenreviews" => token_review(api, context, posted).await,
         "selfsubjectreviews" => Ok(review::self_subject_review(posted, &context.user)),
-        "subjectaccessreviews" => review::subject_access_review(posted, &*auth.authorizer),
-        "selfsubjectaccessreviews" => {
-            review::self_subject_access_review(posted, &context.user, &*auth.authorizer)
-        }
-        "localsubjectaccessreviews" => {
-            review::local_subject_access_review(posted, &context.info.namespace, &*auth.authorizer)
-        }
         "selfsubjectrulesreviews" => {
-            review::self_subject_rules_review(posted, &context.user, &auth.resolvers)
+            review::self_subject_rules_review(posted, &context.user, &api.auth.resolvers)
+        }
+        _ => access_review(api, context, posted).await,
+    }
+}
+
+async fn token_review(api: &Api, context: &mut Context, posted: &Value) -> Result<Value, Status> {
+    let (token, audiences) = review::token_to_review(posted, &api.auth.bearer.audiences)?;
+    let outcome = api
+        .token_authenticators
+        .review(token, &audiences, context.now)
+        .await;
+    if let Ok(Some((user, _))) = &outcome
+        && LegacyTokenTracker::may_apply(user)
+    {
+        api.legacy_tokens.record(token, user, context);
+    }
+    Ok(review::reviewed_token(posted, outcome))
+}
+
+async fn access_review(api: &Api, context: &Context, posted: &Value) -> Result<Value, Status> {
+    let decide = |authorizer: &dyn Authorizer| match context.info.resource.as_str() {
+        "subjectaccessreviews" => review::subject_access_review(posted, authorizer),
+        "selfsubjectaccessreviews" => review::self_subject_access_review(posted, &context.user, authorizer),
+        "localsubjectaccessreviews" => {
+            review::local_subject_access_review(posted, &context.info.namespace, authorizer)
         }
         _ => Err(Status::no_such_path()),
+    };
+    let (answer, error) = api.authorizers.evaluate(decide).await;
+    let mut answer = answer?;
+    if let Some(error) = error {
+        answer["status"]["evaluationError"] = error.into();
     }
+    Ok(answer)
 }

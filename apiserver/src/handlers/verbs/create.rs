@@ -68,7 +68,7 @@ pub async fn store_new(
     value: Value,
 ) -> Result<Done, Status> {
     // Patches and updates of what is not there come here, too.
-    may_create(api, context)?;
+    may_create(api, context).await?;
     let dry_run = context.dry_run()?;
     if !is_to_be_named(&value) {
         let mut target = target.clone();

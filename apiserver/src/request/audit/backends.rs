@@ -11,18 +11,24 @@ use super::webhook::Webhook;
 pub struct Backends {
     pub log: Option<Log>,
     pub webhook: Option<Webhook>,
+    pub is_log_strict: bool,
+    pub is_webhook_strict: bool,
 }
 
 impl Backends {
-    /// Hands an event on, as soon as there is room for it.
-    pub async fn write(&self, line: Vec<u8>) {
+    /// Passes an event to every backend. Returns false if one in strict mode failed to record it.
+    pub async fn write(&self, line: Vec<u8>) -> bool {
         let line = Bytes::from(line);
-        if let Some(log) = &self.log {
-            log.write(line.clone()).await;
+        let mut is_recorded = true;
+        match &self.log {
+            Some(log) if self.is_log_strict => is_recorded = log.write_confirmed(line.clone()).await,
+            Some(log) => log.write(line.clone()).await,
+            None => {}
         }
         if let Some(webhook) = &self.webhook {
-            webhook.write(line).await;
+            is_recorded &= webhook.write(line).await || !self.is_webhook_strict;
         }
+        is_recorded
     }
 
     /// The same from where nobody can wait.

@@ -1,5 +1,6 @@
 //! An audit event as upstream writes it (`audit.k8s.io/v1`), a line of JSON.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -26,7 +27,8 @@ pub struct About {
     pub received: Timestamp,
     /// Whom the user acts as.
     pub impersonated: Option<Arc<UserInfo>>,
-    pub annotations: BTreeMap<&'static str, String>,
+    pub impersonation_constraint: Option<&'static str>,
+    pub annotations: BTreeMap<Cow<'static, str>, String>,
     /// As it was sent.
     pub request: Option<Value>,
 }
@@ -104,6 +106,8 @@ struct Event<'a> {
     user: Value,
     #[serde(skip_serializing_if = "Option::is_none")]
     impersonated_user: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    authentication_metadata: Option<Value>,
     #[serde(rename = "sourceIPs", skip_serializing_if = "<[String]>::is_empty")]
     source_ips: &'a [String],
     #[serde(skip_serializing_if = "str::is_empty")]
@@ -119,7 +123,7 @@ struct Event<'a> {
     request_received_timestamp: String,
     stage_timestamp: String,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    annotations: &'a BTreeMap<&'static str, String>,
+    annotations: &'a BTreeMap<Cow<'static, str>, String>,
 }
 
 /// The event of one stage, with its line end.
@@ -134,6 +138,9 @@ pub fn line(about: &About, stage: Stage, answer: &Answer, now: Timestamp) -> Vec
         verb: &about.verb,
         user: about.user.to_value(),
         impersonated_user: about.impersonated.as_ref().map(|user| user.to_value()),
+        authentication_metadata: about
+            .impersonation_constraint
+            .map(|verb| serde_json::json!({"impersonationConstraint": verb})),
         source_ips: &about.source_ips,
         user_agent: &about.user_agent,
         object_ref: about.object.as_ref(),
@@ -211,7 +218,8 @@ mod tests {
             object: Some(object),
             received: Timestamp::UNIX_EPOCH,
             impersonated: None,
-            annotations: [("authorization.k8s.io/decision", "allow".to_owned())].into(),
+            impersonation_constraint: None,
+            annotations: [("authorization.k8s.io/decision".into(), "allow".to_owned())].into(),
             request: Some(json!({"data": {}})),
         };
         let answer = Answer {

@@ -1,7 +1,7 @@
-//! The audit log's file: lines in the order they came, written by a thread of its own, rotated by size.
+//! The audit log file: written in order by a dedicated thread and rotated by size.
 //!
-//! What waits to be written is bounded by its bytes: where the disk does not keep up requests wait for it, and nothing is
-//! lost. Names of old files are upstream's: `audit-2026-01-01T00-00-00.000.log`.
+//! The queue is bounded in bytes. If the disk falls behind, requests wait and no event is dropped. Rotated files are
+//! named like `audit-2026-01-01T00-00-00.000.log`.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -14,7 +14,7 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use jiff::{SignedDuration, Timestamp};
 use prometheus_client::metrics::counter::Counter;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use crate::limits::AUDIT_QUEUE_BYTES_MAX;
 
@@ -33,10 +33,13 @@ pub struct Rotation {
     pub backups_max: usize,
 }
 
+/// A line, its share of the queue, and who is told once it is written.
+type Queued = (Bytes, OwnedSemaphorePermit, Option<oneshot::Sender<()>>);
+
 /// The writing thread's queue.
 #[derive(Clone, Debug)]
 pub struct Log {
-    lines: mpsc::UnboundedSender<(Bytes, OwnedSemaphorePermit)>,
+    lines: mpsc::UnboundedSender<Queued>,
     /// Bytes that may still be queued.
     room: Arc<Semaphore>,
 }
@@ -51,19 +54,21 @@ impl Log {
             true => Box::new(io::stdout()),
             false => Box::new(Rotated::open(path, rotation).context("--audit-log-path")?),
         };
-        let (lines, mut queue) = mpsc::unbounded_channel::<(Bytes, OwnedSemaphorePermit)>();
+        let (lines, mut queue) = mpsc::unbounded_channel::<Queued>();
         let write = move || {
-            while let Some((line, _room)) = queue.blocking_recv() {
+            while let Some((line, _room, written)) = queue.blocking_recv() {
                 if let Err(error) = target.write_all(&line) {
                     failed.inc();
-                    tracing::error!(%error, "an audit event was lost: it could not be written to --audit-log-path");
+                    tracing::error!(%error, "audit event lost: cannot write to --audit-log-path");
+                } else if let Some(written) = written {
+                    let _ = written.send(());
                 }
             }
         };
         std::thread::Builder::new()
             .name("audit-log".to_owned())
             .spawn(write)
-            .context("the audit log's thread")?;
+            .context("cannot start the audit log thread")?;
         Ok(Self {
             lines,
             room: Arc::new(Semaphore::new(AUDIT_QUEUE_BYTES_MAX as usize)),
@@ -72,9 +77,20 @@ impl Log {
 
     /// Queues a line, as soon as there is room for it.
     pub async fn write(&self, line: Bytes) {
+        self.enqueue(line, None).await;
+    }
+
+    /// Waits for the write and returns whether it succeeded.
+    pub async fn write_confirmed(&self, line: Bytes) -> bool {
+        let (written, confirmation) = oneshot::channel();
+        self.enqueue(line, Some(written)).await;
+        confirmation.await.is_ok()
+    }
+
+    async fn enqueue(&self, line: Bytes, written: Option<oneshot::Sender<()>>) {
         if let Ok(room) = self.room.clone().acquire_many_owned(places(&line)).await {
             // The thread ends with the last sender.
-            let _ = self.lines.send((line, room));
+            let _ = self.lines.send((line, room, written));
         }
     }
 
@@ -85,7 +101,7 @@ impl Log {
     pub fn try_write(&self, line: Bytes) -> Result<(), Bytes> {
         match self.room.clone().try_acquire_many_owned(places(&line)) {
             Ok(room) => {
-                let _ = self.lines.send((line, room));
+                let _ = self.lines.send((line, room, None));
                 Ok(())
             }
             Err(_) => Err(line),
@@ -96,7 +112,7 @@ impl Log {
     pub async fn flush(&self) {
         let all = self.room.acquire_many(AUDIT_QUEUE_BYTES_MAX);
         if tokio::time::timeout(FLUSH_PATIENCE, all).await.is_err() {
-            tracing::warn!("audit events were still queued at the end");
+            tracing::warn!("audit events were still queued at shutdown");
         }
     }
 }

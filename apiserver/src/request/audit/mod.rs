@@ -1,8 +1,7 @@
-//! The audit log: who asked for what, and how it was answered (`--audit-policy-file`, `--audit-log-path`,
-//! `--audit-webhook-config-file`).
+//! Auditing.
 //!
-//! [`policy`] decides, [`event`] words it, [`log`] writes it and [`webhook`] sends it. A request that is logged carries a
-//! [`Record`], which grows as the request goes on and gives an event at each stage. Left out: annotations of admission.
+//! [`policy`] selects the level, [`event`] formats events, and [`log`] and [`webhook`] deliver them. An audited request
+//! carries a [`Record`], which collects details and emits an event at each stage.
 
 pub mod backends;
 pub mod event;
@@ -21,7 +20,7 @@ use keelson_machinery::{Status, Value};
 use keelson_schema::{protobuf, yaml};
 use serde_json::json;
 
-use crate::options::AuditOptions;
+use crate::options::{AuditOptions, AuditWebhookMode};
 use crate::request;
 use crate::request::audit::metrics::Audits;
 use crate::request::context::Context;
@@ -59,7 +58,7 @@ impl Audit {
         let Some(policy) = options.audit_policy_file.as_ref().filter(|_| has_backend) else {
             if options.audit_policy_file.is_some() || has_backend {
                 tracing::warn!(
-                    "nothing is audited: that takes --audit-policy-file, and --audit-log-path or --audit-webhook-config-file"
+                    "auditing is off: it requires --audit-policy-file, and --audit-log-path or --audit-webhook-config-file"
                 );
             }
             return Ok(None);
@@ -86,6 +85,8 @@ impl Audit {
             backends: Backends {
                 log: log.transpose()?,
                 webhook: webhook.transpose()?,
+                is_log_strict: options.audit_log_mode == AuditWebhookMode::BlockingStrict,
+                is_webhook_strict: options.audit_webhook_mode == AuditWebhookMode::BlockingStrict,
             },
         }))
     }
@@ -119,6 +120,7 @@ impl Audit {
                 object: ObjectRef::of(&request),
                 received: context.now,
                 impersonated: None,
+                impersonation_constraint: None,
                 annotations: Default::default(),
                 request: None,
             },
@@ -215,11 +217,27 @@ impl Record {
         &self.about.id
     }
 
+    pub fn level(&self) -> Level {
+        self.decision.level
+    }
+
+    /// The first value of a key wins.
+    pub fn annotate(&mut self, key: String, value: String) {
+        self.about.annotations.entry(key.into()).or_insert(value);
+    }
+
+    /// Records the constrained verb that permitted an impersonation.
+    pub fn impersonated_under(&mut self, constraint: Option<&'static str>) {
+        self.about.impersonation_constraint = constraint;
+    }
+
     /// The authorizer's verdict.
     pub fn authorized(&mut self, is_allowed: bool, reason: &str) {
         let decision = if is_allowed { "allow" } else { "forbid" };
-        self.about.annotations.insert(DECISION, decision.to_owned());
-        self.about.annotations.insert(REASON, reason.to_owned());
+        self.about
+            .annotations
+            .insert(DECISION.into(), decision.to_owned());
+        self.about.annotations.insert(REASON.into(), reason.to_owned());
     }
 
     /// The body, as it was sent.
@@ -247,14 +265,18 @@ impl Record {
         }
     }
 
-    /// The request has passed the filters, or was refused by one.
-    pub async fn received(&mut self, acting: &Arc<UserInfo>) {
+    /// Emits `RequestReceived` once. Returns false if a backend in strict mode failed to record it.
+    pub async fn received(&mut self, acting: &Arc<UserInfo>) -> bool {
         if std::mem::replace(&mut self.is_received, true) {
-            return;
+            return true;
         }
-        self.stage(Stage::RequestReceived).await;
+        let line = self.line(Stage::RequestReceived);
         if !Arc::ptr_eq(&self.about.user, acting) {
             self.about.impersonated = Some(acting.clone());
+        }
+        match line {
+            Some(line) => self.backends.write(line).await,
+            None => true,
         }
     }
 
@@ -272,7 +294,7 @@ impl Record {
                 }
                 // Lists that are made as they are sent.
                 Body::Whole(_) | Body::Pieces(_) => {
-                    self.about.annotations.insert(TRUNCATED, "true".to_owned());
+                    self.about.annotations.insert(TRUNCATED.into(), "true".to_owned());
                 }
                 Body::Empty | Body::Stream(_) => {}
             }

@@ -1,7 +1,7 @@
-//! The audit webhook: events go to a server outside, in batches while requests go on, or one by one while each waits.
+//! The audit webhook: sends events in batches, or one by one while each request waits.
 //!
-//! What waits is bounded by its number and its bytes. Unlike the log's file the webhook holds no request up in batch mode: where
-//! it does not keep up events are lost, and counted (`apiserver_audit_error_total{plugin="buffered"}`).
+//! The batch queue is bounded by count and by bytes. If the webhook falls behind, events are dropped and counted in
+//! `apiserver_audit_error_total{plugin="buffered"}`.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -100,15 +100,15 @@ impl Webhook {
         })
     }
 
-    /// Queues an event, or sends it and waits.
-    pub async fn write(&self, line: Bytes) {
+    /// Queues an event, or sends it and waits. Returns false if the event is lost.
+    pub async fn write(&self, line: Bytes) -> bool {
         match &self.queue {
             None => self.sender.send(&[line]).await,
             Some(queue) => self.enqueue(queue, line),
         }
     }
 
-    fn enqueue(&self, queue: &mpsc::Sender<Waiting>, line: Bytes) {
+    fn enqueue(&self, queue: &mpsc::Sender<Waiting>, line: Bytes) -> bool {
         let room = self.room.clone().try_acquire_many_owned(places(&line));
         let is_queued = room.is_ok_and(|room| queue.try_send((line, room)).is_ok());
         let was_dropping = self.is_dropping.swap(!is_queued, Ordering::Relaxed);
@@ -116,11 +116,10 @@ impl Webhook {
             self.dropped.inc();
             // Once, not for every event.
             if !was_dropping {
-                tracing::warn!(
-                    "audit events are lost: the webhook of --audit-webhook-config-file does not keep up"
-                );
+                tracing::warn!("dropping audit events: the audit webhook queue is full");
             }
         }
+        is_queued
     }
 
     /// Returns once everything that was queued is sent, or after a moment.
@@ -128,7 +127,7 @@ impl Webhook {
         self.ending.send_replace(true);
         let all = self.room.acquire_many(AUDIT_QUEUE_BYTES_MAX);
         if tokio::time::timeout(FLUSH_PATIENCE, all).await.is_err() {
-            tracing::warn!("audit events for the webhook were still queued at the end");
+            tracing::warn!("audit events for the webhook were still queued at shutdown");
         }
     }
 }
@@ -219,29 +218,26 @@ struct Sender {
 }
 
 impl Sender {
-    async fn send(&self, lines: &[Bytes]) {
+    async fn send(&self, lines: &[Bytes]) -> bool {
         let list = event::list(lines);
         let mut pause = self.first_pause;
         for attempt in 1..=ATTEMPTS {
             // As upstream, every failure is retried.
             let why = match self.remote.post_json(list.clone(), TIMEOUT).await {
-                Ok(response) if response.status().is_success() => return,
+                Ok(response) if response.status().is_success() => return true,
                 Ok(response) => format!("the webhook returned {}", response.status()),
                 Err(error) => error.to_string(),
             };
             if attempt == ATTEMPTS {
                 self.failed.inc_by(lines.len() as u64);
                 let events = lines.len();
-                tracing::error!(
-                    events,
-                    why,
-                    "audit events were lost: the webhook did not take them"
-                );
-                return;
+                tracing::error!(events, why, "audit events lost: all attempts to send them failed");
+                break;
             }
             tokio::time::sleep(pause.mul_f64(1.0 + 0.2 * rand::random::<f64>())).await;
             pause = pause.mul_f64(GROWTH);
         }
+        false
     }
 }
 

@@ -1,0 +1,77 @@
+//! Posts reviews to an authentication or authorization webhook.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::StatusCode;
+use serde_json::Value;
+use tokio::sync::Semaphore;
+
+use super::limits::REVIEWS_AT_ONCE;
+use crate::outbound;
+use crate::outbound::kubeconfig::Remote;
+
+/// Pauses before each retry of a transient failure.
+const BACKOFF: [Duration; 2] = [Duration::from_millis(100), Duration::from_millis(500)];
+
+#[derive(Debug, thiserror::Error)]
+pub enum ReviewError {
+    #[error(transparent)]
+    Request(#[from] outbound::Error),
+    #[error("the webhook returned {0}")]
+    Status(StatusCode),
+    #[error("the webhook's response is not a valid review")]
+    Malformed,
+}
+
+impl ReviewError {
+    fn is_transient(&self) -> bool {
+        match self {
+            Self::Request(error) => matches!(error, outbound::Error::Transport(_)),
+            Self::Status(code) => code.is_server_error() || *code == StatusCode::TOO_MANY_REQUESTS,
+            Self::Malformed => false,
+        }
+    }
+}
+
+pub struct ReviewClient {
+    remote: Remote,
+    /// Covers the wait for a slot and all retries.
+    timeout: Duration,
+    slots: Semaphore,
+}
+
+impl ReviewClient {
+    pub fn new(remote: Remote, timeout: Duration) -> Self {
+        Self {
+            remote,
+            timeout,
+            slots: Semaphore::new(REVIEWS_AT_ONCE),
+        }
+    }
+
+    pub async fn post(&self, review: Bytes) -> Result<Value, ReviewError> {
+        let attempts = async {
+            let _slot = self.slots.acquire().await;
+            for pause in BACKOFF {
+                match self.attempt(review.clone()).await {
+                    Err(error) if error.is_transient() => tokio::time::sleep(pause).await,
+                    outcome => return outcome,
+                }
+            }
+            self.attempt(review).await
+        };
+        // Boxed so that the futures of requests that call no webhook stay small.
+        tokio::time::timeout(self.timeout, Box::pin(attempts))
+            .await
+            .map_err(|_| outbound::Error::Timeout)?
+    }
+
+    async fn attempt(&self, review: Bytes) -> Result<Value, ReviewError> {
+        let response = self.remote.post_json(review, self.timeout).await?;
+        if !response.status().is_success() {
+            return Err(ReviewError::Status(response.status()));
+        }
+        serde_json::from_slice(response.body()).map_err(|_| ReviewError::Malformed)
+    }
+}
