@@ -200,7 +200,9 @@ const SCHEDULER_RULES: &[Rule] = &[
     on(READ_UPDATE, "resource.k8s.io", "resourceclaims"),
     on(READ_UPDATE, "resource.k8s.io", "resourceclaims/status"),
     on("update patch", "resource.k8s.io", "resourceclaims/binding"),
-    on(READ_UPDATE, "core", "pods/finalizers"),
+    on("create delete", "resource.k8s.io", "resourceclaims"),
+    on(READ_WRITE, "coordination.k8s.io", "leasecandidates"),
+    on("update", "core", "pods/finalizers"),
     on(READ, "resource.k8s.io", "resourceslices"),
     on(READ, "resource.k8s.io", "devicetaintrules"),
 ];
@@ -222,6 +224,7 @@ pub const CLUSTER_ROLES: &[ClusterRole] = &[
                 "get",
                 "/metrics /metrics/slis /livez /readyz /healthz /livez/* /readyz/* /healthz/*",
             ),
+            on("get", "core", "nodes/metrics"),
             urls("get", "/flagz"),
             urls("get", "/statusz"),
         ],

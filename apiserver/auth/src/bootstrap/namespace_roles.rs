@@ -6,11 +6,17 @@ use super::rule::Subject::{ServiceAccount, User};
 use super::rule::{EVENTS, READ, Rule, Subject, binding, named, namespaced_role, on};
 use crate::user::{KUBE_CONTROLLER_MANAGER, KUBE_SCHEDULER};
 
-const LEADER_LOCKING: &[Rule] = &[on(
-    "get watch list create update",
-    "coordination.k8s.io",
-    "leases",
-)];
+const fn leader_locking(component: &'static str) -> [Rule; 3] {
+    [
+        on("watch", "core", "configmaps"),
+        named("get update", "core", "configmaps", component),
+        on(
+            "get watch list create update",
+            "coordination.k8s.io",
+            "leases leasecandidates",
+        ),
+    ]
+}
 
 const ROLES: &[(&str, &str, &[Rule])] = &[
     (
@@ -41,12 +47,12 @@ const ROLES: &[(&str, &str, &[Rule])] = &[
     (
         "kube-system",
         "system::leader-locking-kube-controller-manager",
-        LEADER_LOCKING,
+        &leader_locking("kube-controller-manager"),
     ),
     (
         "kube-system",
         "system::leader-locking-kube-scheduler",
-        LEADER_LOCKING,
+        &leader_locking("kube-scheduler"),
     ),
     (
         "kube-public",
@@ -74,6 +80,7 @@ const BINDINGS: &[(&str, &str, &str, &[Subject])] = &[
         &[
             User(KUBE_CONTROLLER_MANAGER),
             ServiceAccount("kube-controller-manager"),
+            ServiceAccount("leader-election-controller"),
         ],
     ),
     (

@@ -59,8 +59,10 @@ impl Node {
                 related(Target::Pod(Referenced::ConfigMap))
             }
             ("", "persistentvolumeclaims") if sub == "status" => {
-                let verbs = ["get", "update", "patch"];
-                ensure(verbs.contains(&verb), "can only get/update/patch this type")?;
+                ensure(
+                    matches!(verb, "update" | "patch"),
+                    "can only get/update/patch this type",
+                )?;
                 related(Target::Pod(Referenced::PersistentVolumeClaim))
             }
             ("", "persistentvolumeclaims") => {
@@ -133,10 +135,14 @@ impl Node {
     fn pod(&self, node: &str, request: &Attributes) -> Verdict {
         match (request.subresource.as_ref(), request.verb.as_ref()) {
             ("", "get") => self.related(node, Target::OwnPod, request),
-            ("", "list" | "watch") => ensure(
-                selects(request, "spec.nodeName", node),
-                "can only list/watch pods with spec.nodeName field selector",
-            ),
+            ("", "list" | "watch") if selects(request, "spec.nodeName", node) => Ok(()),
+            ("", "list" | "watch") => {
+                ensure(
+                    !request.name.is_empty(),
+                    "can only list/watch pods with spec.nodeName field selector",
+                )?;
+                self.related(node, Target::OwnPod, request)
+            }
             // To which node these belong is checked by NodeRestriction.
             ("", "create" | "delete") | ("status", "update" | "patch") | ("eviction", "create") => Ok(()),
             _ => Err(String::new()),
