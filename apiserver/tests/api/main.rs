@@ -40,6 +40,7 @@ mod replicas;
 mod rights;
 #[path = "../../kinds/tests/samples/mod.rs"]
 mod samples;
+mod security;
 mod services;
 mod takeover;
 mod unreadable;

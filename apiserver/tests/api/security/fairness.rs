@@ -1,0 +1,98 @@
+//! Priority and fairness as clients see it.
+
+use serde_json::json;
+
+use super::auditing::hang_labelled_creates;
+use super::server::{CONFIG_MAPS, Files, Secured, eventually};
+use crate::cluster::Store;
+
+const SCHEMAS: &str = "/apis/flowcontrol.apiserver.k8s.io/v1/flowschemas";
+const LEVELS: &str = "/apis/flowcontrol.apiserver.k8s.io/v1/prioritylevelconfigurations";
+
+#[tokio::test]
+async fn a_full_priority_level_rejects_only_its_own_requests() {
+    let (store, files) = (Store::start().await, Files::new());
+    let server = Secured::start(
+        &store,
+        &files,
+        "--max-requests-inflight=100 --max-mutating-requests-inflight=100",
+    )
+    .await;
+    let (webhook, slow) = hang_labelled_creates(&server, &files).await;
+    let schema = json!({"metadata": {"name": "ann"}, "spec": {"priorityLevelConfiguration": {"name": "tiny"}, "rules": [{
+        "subjects": [{"kind": "User", "user": {"name": "ann"}}],
+        "resourceRules": [{"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"], "namespaces": ["*"]}],
+    }]}});
+    let schema = server.create(SCHEMAS, schema).await;
+    let condition =
+        async || server.get("root", &format!("{SCHEMAS}/ann")).await.json["status"]["conditions"][0].clone();
+    eventually("the schema dangles", async || {
+        condition().await["reason"] == "NotFound"
+    })
+    .await;
+    let message = r#"This FlowSchema references the PriorityLevelConfiguration object named "tiny" but there is no such object"#;
+    assert_eq!(condition().await["message"], message);
+    let limited = json!({"nominalConcurrencyShares": 1, "borrowingLimitPercent": 0, "limitResponse": {"type": "Reject"}});
+    let level = server
+        .create(
+            LEVELS,
+            json!({"metadata": {"name": "tiny"}, "spec": {"type": "Limited", "limited": limited}}),
+        )
+        .await;
+    eventually("the level is found", async || {
+        condition().await["status"] == "False"
+    })
+    .await;
+
+    let while_full = async {
+        eventually("the only seat is taken", async || {
+            !webhook.requests.lock().is_empty()
+        })
+        .await;
+        let rejected = server.get("ann", CONFIG_MAPS).await;
+        let header = |name: &str| rejected.headers[name].to_str().unwrap();
+        assert_eq!((rejected.code, header("retry-after")), (429, "1"));
+        assert_eq!(
+            schema["metadata"]["uid"],
+            header("x-kubernetes-pf-flowschema-uid")
+        );
+        assert_eq!(
+            level["metadata"]["uid"],
+            header("x-kubernetes-pf-prioritylevel-uid")
+        );
+        for other in ["ben", "node"] {
+            assert_eq!(server.get(other, CONFIG_MAPS).await.code, 200);
+        }
+    };
+    tokio::select! {
+        reply = server.post("ann", CONFIG_MAPS, slow) => panic!("{}", reply.text),
+        () = while_full => {}
+    }
+    let metrics = server.get("root", "/metrics").await.text;
+    for line in [
+        r#"nominal_limit_seats{priority_level="tiny"} 1"#,
+        r#"rejected_requests_total{flow_schema="ann",priority_level="tiny",reason="concurrency-limit"} 1"#,
+    ] {
+        assert!(
+            metrics.contains(&format!("\napiserver_flowcontrol_{line}\n")),
+            "{line}"
+        );
+    }
+
+    let (watch, mut open) = (format!("{CONFIG_MAPS}?watch=1"), Vec::new());
+    eventually("open watches hold no seat", async || {
+        let response = server
+            .client
+            .send(http::Method::GET, &watch, &[("authorization", "Bearer ann")], "")
+            .await;
+        open.extend(Some(response).filter(|response| response.status() == 200));
+        open.len() == 3
+    })
+    .await;
+    let default = format!("{LEVELS}/node-high");
+    server.delete(&default).await;
+    eventually("the default level is restored", async || {
+        server.get("root", &default).await.code == 200
+    })
+    .await;
+}

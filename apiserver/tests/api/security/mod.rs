@@ -1,0 +1,12 @@
+//! Authentication, authorization, TLS and fairness, tested against the server's binary.
+//!
+//! With `KEELSON_TEST_UPSTREAM=1` the same tests run against upstream's API server, to check their expectations.
+
+mod auditing;
+mod authorizers;
+mod backend;
+mod fairness;
+mod flags;
+mod permissions;
+mod server;
+mod tokens;
