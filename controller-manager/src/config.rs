@@ -1,12 +1,14 @@
 //! Command-line flags and the validated configuration.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use clap::{ArgAction, Args, Parser};
 use keelson_base::settings::Unused;
 use keelson_client::election;
+use keelson_identity::keys::PrivateKey;
 
 use crate::duration;
 use crate::table;
@@ -281,6 +283,22 @@ pub struct Autoscaling {
     pub tolerance: f64,
 }
 
+/// The key that signs service account tokens.
+#[derive(Clone)]
+pub struct TokenKey(pub Arc<PrivateKey>);
+
+impl std::fmt::Debug for TokenKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("TokenKey")
+    }
+}
+
+fn read_token_key(path: &Path) -> anyhow::Result<TokenKey> {
+    let context = || format!("cannot use --service-account-private-key-file {}", path.display());
+    let key = PrivateKey::from_pem(&std::fs::read(path).with_context(context)?);
+    Ok(TokenKey(Arc::new(key.with_context(context)?)))
+}
+
 /// A CA's files.
 #[derive(Clone, Debug)]
 pub struct SigningFiles {
@@ -350,6 +368,8 @@ pub struct Config {
     pub disable_force_detach_on_timeout: bool,
     /// See flags.
     pub concurrent: Concurrent,
+    /// Content of --service-account-private-key-file.
+    pub token_key: Option<TokenKey>,
     /// See flags.
     pub legacy_token_clean_up_period: Duration,
     /// See flags.
@@ -403,6 +423,11 @@ impl TryFrom<Flags> for Config {
             terminated_pod_gc_threshold: node.terminated_pod_gc_threshold,
             disable_force_detach_on_timeout: flags.disable_force_detach_on_timeout,
             concurrent: flags.concurrent,
+            token_key: flags
+                .service_account_private_key_file
+                .as_deref()
+                .map(read_token_key)
+                .transpose()?,
             legacy_token_clean_up_period: flags.legacy_service_account_token_clean_up_period,
             resource_quota_sync_period: flags.resource_quota_sync_period,
             autoscaling: flags.autoscaling,

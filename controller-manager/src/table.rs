@@ -6,7 +6,7 @@ use anyhow::bail;
 
 use crate::context::Context;
 use crate::controllers as c;
-use crate::credentials::Credentials;
+use crate::credentials::{Credentials, OWN_IDENTITY};
 
 /// One controller.
 pub struct Entry {
@@ -247,6 +247,18 @@ pub static CONTROLLERS: &[Entry] = &[
         c::validatingadmissionpolicy_status::start,
     ),
     entry(
+        "serviceaccount-token-controller",
+        &["serviceaccount-token"],
+        OWN_IDENTITY,
+        c::serviceaccount_token::start,
+    ),
+    entry(
+        "legacy-serviceaccount-token-cleaner-controller",
+        &["legacy-service-account-token-cleaner"],
+        "legacy-service-account-token-cleaner",
+        c::serviceaccount_token::cleaner::start,
+    ),
+    entry(
         "volumeattributesclass-protection-controller",
         &[],
         "volumeattributesclass-protection-controller",
@@ -308,7 +320,6 @@ const ABSENT: &[&str] = &[
     "podgroup-protection-controller",
     "resourcepoolstatusrequest-controller",
     "route",
-    "serviceaccount-token",
     "selinux-warning-controller",
     "service",
     "service-lb-controller",
@@ -395,7 +406,7 @@ mod tests {
     fn every_controller_has_a_row() {
         let modules = include_str!("controllers/mod.rs").matches("pub mod ").count();
         // certificates has three rows, bootstrap and serviceaccount_token two.
-        assert_eq!(CONTROLLERS.len(), modules + 3);
+        assert_eq!(CONTROLLERS.len(), modules + 4);
     }
 
     #[test]

@@ -31,6 +31,7 @@ pub mod resource_quota;
 pub mod root_ca;
 pub mod service_cidr;
 pub mod serviceaccount;
+pub mod serviceaccount_token;
 pub mod statefulset;
 pub mod taint_eviction;
 pub mod ttl;
