@@ -1,4 +1,4 @@
-//! Use and figures, and what follows from them; how a status tells of figures that are missing.
+//! Replica proposals, and the status when metrics are missing.
 
 use serde_json::{Value, json};
 
@@ -144,4 +144,42 @@ fn a_scale_that_was_set_is_told() {
         next.conditions.unwrap()[0].reason.as_deref(),
         Some("SucceededRescale")
     );
+}
+
+#[test]
+fn metrics_without_the_container_are_missing_not_zero() {
+    let containers = json!([{"name": "c", "usage": {"cpu": "5m"}}]);
+    let metrics = json!({"metadata": {"name": "a"}, "timestamp": "2030-01-01T00:00:00Z", "window": "15s", "containers": containers});
+    let metrics: figures::PodMetrics = serde_json::from_value(metrics).unwrap();
+    let milli = |container| {
+        metrics
+            .sample(Subject {
+                resource: "cpu",
+                container: Some(container),
+            })
+            .map(|(_, sample)| sample.milli)
+    };
+    assert_eq!((milli("c"), milli("other")), (Some(5), None));
+}
+
+#[tokio::test]
+async fn target_without_a_selector_is_not_scaled() {
+    let client = crate::testing::client(|_| async { json!({"items": []}) });
+    let spec =
+        crate::testing::object(json!({"metrics": [{"type": "Resource", "resource": {"name": "cpu"}}]}));
+    let look = Look {
+        namespace: "ns",
+        selector: "",
+        pods: vec![pod("a", "Running", true)],
+        replicas: (1, 1),
+        tolerances: (0.1, 0.1),
+        now: Timestamp::UNIX_EPOCH,
+    };
+    let failure = read::all(&client, &spec, &look)
+        .await
+        .remove(0)
+        .result
+        .err()
+        .unwrap();
+    assert!(failure.message.contains("selector is required"));
 }
