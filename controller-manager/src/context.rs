@@ -1,4 +1,4 @@
-//! What a controller is started with, and how it is run.
+//! The clients, caches and configuration that a controller starts with.
 
 use std::future::Future;
 use std::sync::Arc;

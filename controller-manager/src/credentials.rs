@@ -1,8 +1,7 @@
-//! One identity per controller: with --use-service-account-credentials each acts as a service account of kube-system
-//! and so has only the rights of its `system:controller:*` role.
+//! Gives each controller its own service account with --use-service-account-credentials.
 //!
-//! All share one connection without client certificate; tokens are asked for through the process's own identity and
-//! renewed at four fifths of their lifetime.
+//! All share one connection without a client certificate. Tokens are requested with the credentials of the process and
+//! renewed after four fifths of their lifetime.
 
 use std::time::Duration;
 

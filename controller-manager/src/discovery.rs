@@ -1,7 +1,6 @@
-//! Which resources the server serves, read from its discovery endpoints.
+//! Lists the served resources, by aggregated discovery where available.
 //!
-//! Aggregated discovery is used where the server has it, so that one look is two requests. A group whose own server
-//! does not answer is left out and named, so that callers can tell "none" from "not known".
+//! Groups whose server is unavailable are reported separately, so that callers can tell "none" from "unknown".
 
 use std::time::Instant;
 

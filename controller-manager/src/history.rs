@@ -1,7 +1,7 @@
-//! ControllerRevisions: the past templates of a DaemonSet or StatefulSet. Pure.
+//! ControllerRevisions: the template history of a DaemonSet or StatefulSet.
 //!
-//! A revision holds the template as a patch. The one equal to the present template is the current one; when an older
-//! one is equal (a rollback) it gets the highest number again instead of being made anew.
+//! The revision that matches the template is current. After a rollback the matching older revision is renumbered, not
+//! recreated.
 
 use std::collections::HashSet;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Every bound of this component, by name. Queues are bounded by the number of objects (see lib/controller).
+//! Limits of the controller manager. Work queues are bounded by the number of objects.
 
 use std::time::Duration;
 

@@ -1,8 +1,7 @@
-//! Controller references: who owns what, adoption and release. Pure.
+//! Controller references, adoption and release.
 //!
-//! An object without a controller that matches a controller's selector is adopted; one owned but no longer matching
-//! is released. Both are patches bound to the object's uid; an adoption is preceded by a live look at the owner, so
-//! that nothing is given to one that is being deleted.
+//! A matching orphan is adopted, and an owned object that no longer matches is released. Before an adoption the owner
+//! is read live, so that an owner being deleted adopts nothing.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What controllers ask of a Pod: is it active, ready, available; which one goes first. Pure.
+//! Pod state predicates, and the order in which pods are deleted on scale-down.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;

@@ -1,4 +1,4 @@
-//! Finalizers that keep what is in use: set while an object lives, taken away once it is deleted and nobody uses it.
+//! Protection finalizers: added to live objects, removed from deleted objects that are no longer in use.
 
 use keelson_controller::action::Kind;
 use keelson_controller::{Action, Plan};

@@ -1,4 +1,4 @@
-//! Flags of upstream's controller manager that change nothing here.
+//! Upstream flags that are accepted and have no effect.
 
 use keelson_base::settings::{COMMON, Flag, Table, switch, valued};
 

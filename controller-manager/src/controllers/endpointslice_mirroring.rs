@@ -1,8 +1,7 @@
-//! EndpointSlice mirroring: slices for Endpoints that people keep themselves, for Services without a selector.
+//! Mirrors the user-managed Endpoints of Services without a selector into EndpointSlices.
 //!
-//! Each set of ports and address family gets one slice with at most 1000 addresses, ready ones first. Endpoints that
-//! are somebody's lock (the old leader election), that say so by a label, or whose Service has a selector or is gone
-//! are not mirrored, and what was mirrored of them goes.
+//! Each port set and address family gets one slice of at most 1000 addresses, ready ones first. Leader election locks
+//! and Endpoints with the skip-mirror label are not mirrored.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

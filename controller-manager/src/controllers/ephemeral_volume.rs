@@ -1,4 +1,4 @@
-//! Ephemeral volume controller: makes the claims of pods' generic ephemeral volumes. Each is owned by its pod and goes with it.
+//! Ephemeral volume controller: creates a claim, owned by the pod, for each generic ephemeral volume.
 
 use std::sync::Arc;
 

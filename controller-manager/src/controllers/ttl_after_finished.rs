@@ -1,7 +1,6 @@
-//! TTL after finished: deletes a Job, with its pods, once it has been over for `ttlSecondsAfterFinished`.
+//! Deletes a finished Job and its pods after `ttlSecondsAfterFinished`.
 //!
-//! The deletion carries the uid and the version the decision was made on: a Job whose TTL was raised meanwhile is
-//! refused and looked at again.
+//! The deletion has a resourceVersion precondition, so a TTL that was raised in the meantime is respected.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,7 +51,7 @@ fn reconcile(job: &Job, now: Timestamp) -> Plan {
     let left = over.0 + Duration::from_secs(ttl_s.max(0).unsigned_abs().into()) - now;
     match Duration::try_from(left) {
         Ok(left) if !left.is_zero() => {
-            let mut plan = Plan::waiting("the time to live is not over");
+            let mut plan = Plan::waiting("the TTL has not expired");
             plan.again_after(left);
             plan
         }

@@ -1,7 +1,7 @@
-//! One write a plan asks for. A value: nothing here does I/O.
+//! One write of a plan, as a value.
 //!
-//! Each action names the object it was decided on: updates carry its uid and resourceVersion in their body, patches
-//! its uid, deletions its uid as a precondition. The server refuses what no longer fits.
+//! Updates carry the object's uid and resourceVersion; patches and deletions carry its uid. The API server therefore
+//! rejects a write to an object that was replaced.
 
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;

@@ -1,4 +1,4 @@
-//! What the runtime reads of the server's answers: the kind and identity of any object.
+//! The parts of API responses that the runtime reads.
 
 use serde::Deserialize;
 

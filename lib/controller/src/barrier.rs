@@ -1,4 +1,4 @@
-//! Holds a key back until the caches show what it wrote. What counts as shown is decided in `unseen`.
+//! Delays a key until the caches reflect its earlier writes.
 
 use keelson_client::Informers;
 use kube::core::Request;
@@ -45,7 +45,7 @@ fn forget_shown(informers: &Informers, writes: &mut Vec<Written>) {
         let given_up = !shown && write.is_given_up(now);
         if given_up {
             let (kind, key) = (&target.kind, target.key());
-            tracing::warn!(%kind, %key, "an own write never showed in the cache; going on without");
+            tracing::warn!(%kind, %key, "timed out waiting for the cache to reflect a write");
         }
         !shown && !given_up
     });

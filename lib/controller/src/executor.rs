@@ -1,4 +1,4 @@
-//! Carries out plans: requests, batches, Events, and the list of what was written. Decides nothing.
+//! Executes plans: sends the requests, records events and reports the writes.
 
 use futures::StreamExt;
 use futures::stream;

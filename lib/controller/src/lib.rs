@@ -1,9 +1,7 @@
-//! The controller runtime: a work queue, plans, and the executor that carries them out.
+//! The controller runtime: a work queue, plans and their executor.
 //!
-//! A controller is a pure function from what the caches show to a [`Plan`]. This crate does the rest: it keeps a
-//! deduplicating queue of keys, executes the plan's actions (creations in slowly growing batches, deletions side by
-//! side, everything else in order), tells what happened as Events, retries with growing pauses, and holds a key back
-//! until the controller's own writes show in the cache, so that no decision is made on a view that lacks them.
+//! A controller is a pure function from cached objects to a [`Plan`]. This crate queues keys, executes plans, records
+//! events and retries with exponential backoff. A key is not planned again until the caches reflect its earlier writes.
 #![warn(missing_docs)]
 
 pub mod action;

@@ -1,4 +1,4 @@
-//! Every bound of this crate, by name.
+//! Limits and timeouts of the controller runtime.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A server that makes what it is asked for and breaks the connection before it answers: nothing is made twice.
+//! A create whose response is lost must not be repeated.
 
 use std::io;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What a controller decided: writes, a status, when to look again, and why.
+//! The result of a reconcile: writes, a status update, a requeue time and events.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Runs controllers: takes keys from a queue, a bounded number at once, and has each worked on.
+//! Runs a controller's workers on its queue.
 
 use std::collections::HashMap;
 use std::future::Future;

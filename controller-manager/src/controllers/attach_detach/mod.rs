@@ -1,10 +1,7 @@
-//! Attach-detach controller: has the volumes of CSI drivers attached to the nodes whose pods want them, by VolumeAttachments
-//! that the drivers' attachers carry out.
+//! Attach-detach controller: creates and deletes VolumeAttachments for the CSI volumes of scheduled pods.
 //!
-//! Kubelets say what they use (`volumesInUse`), and use only what they are told is attached (`volumesAttached`). A node's
-//! status is written on the version the decision was made on, so that neither side misses the other's last word.
-//!
-//! Left out: in-tree volumes and their migration.
+//! Kubelets report `volumesInUse` and mount only what `volumesAttached` lists. Node status is patched at the
+//! resourceVersion that the decision used, so a detach cannot race with a mount. In-tree volumes are not handled.
 
 mod decide;
 mod names;

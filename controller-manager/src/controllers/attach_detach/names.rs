@@ -1,4 +1,4 @@
-//! Names that kubelets and attachers go by. Pure.
+//! Volume and attachment names, as kubelets and CSI attachers compute them.
 
 use k8s_openapi::api::core::v1::CSIPersistentVolumeSource;
 use sha2::{Digest, Sha256};

@@ -1,4 +1,4 @@
-//! CSR cleaner: removes requests that are settled for an hour, or wait for a day.
+//! CSR cleaner: deletes requests an hour after they were decided, or after a day pending.
 
 use std::sync::Arc;
 use std::time::Duration;

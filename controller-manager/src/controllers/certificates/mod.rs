@@ -1,6 +1,4 @@
-//! Certificate signing requests: approving those of kubelets, signing the approved, cleaning up.
-//!
-//! This file reads requests and judges which of the kubelet's they are; it is pure. `approving` and `signing` use it.
+//! Parses certificate signing requests and recognizes those of kubelets, for `approving` and `signing`.
 
 pub mod approving;
 pub mod cleaner;

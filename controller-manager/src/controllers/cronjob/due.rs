@@ -1,4 +1,4 @@
-//! Which scheduled time counts now. Pure.
+//! Finds the most recent scheduled time that has not run.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::{CronJob, CronJobSpec, CronJobStatus};

@@ -1,8 +1,7 @@
-//! CronJob controller: a Job whenever its schedule says so.
+//! CronJob controller: creates Jobs on a schedule.
 //!
-//! A job's name is made from the minute it is due, so that no minute gets two. What is active, and when a job was last
-//! scheduled, is read from the jobs themselves (each carries the time it was due), not from what this process did: a
-//! restart between a creation and the status loses nothing. `due` finds the time to run.
+//! A Job is named after its scheduled minute, which prevents duplicates. The status is derived from the Jobs, so a
+//! restart between a creation and the status update loses nothing.
 
 mod due;
 

@@ -1,4 +1,4 @@
-//! A CronJob at work: when it makes a Job, and which it keeps.
+//! Job creation and history limits.
 
 use super::*;
 use k8s_openapi::api::batch::v1::{JobCondition, JobStatus, JobTemplateSpec};

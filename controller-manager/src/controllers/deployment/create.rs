@@ -1,4 +1,4 @@
-//! Making the new ReplicaSet, and keeping its annotations and the deployment's revision right.
+//! Creates the new ReplicaSet and keeps the revision annotations current.
 
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, ReplicaSetSpec};

@@ -1,4 +1,4 @@
-//! What becomes of an object, given how its owners stand. Pure.
+//! Decides whether to keep, patch or delete an object from the state of its owners.
 
 use super::graph::{FOREGROUND, ORPHAN};
 

@@ -1,5 +1,4 @@
-//! What is measured, asked of the three metrics APIs: of pods' resources (metrics.k8s.io), of pods and other objects
-//! (custom.metrics.k8s.io) and of what is outside of the cluster (external.metrics.k8s.io).
+//! Clients of the resource, custom and external metrics APIs.
 
 use std::collections::BTreeMap;
 

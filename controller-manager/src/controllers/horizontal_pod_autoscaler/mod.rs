@@ -1,8 +1,7 @@
-//! Horizontal pod autoscaler: as many pods as their use of resources asks for.
+//! Horizontal pod autoscaler: scales a workload to match its metrics.
 //!
-//! Each sync period the target's scale and what is measured (`figures`) are read through the API server. What follows from them is
-//! decided by pure functions: `usage` says how many pods their own use asks for, `totals` how many a value that they share,
-//! `behavior` how many of them may come or go now. Without figures the number stays, and conditions and events say why.
+//! Each sync period it reads the target's scale and metrics. `usage` and `totals` compute the desired replicas, and
+//! `behavior` limits the rate of change. Without metrics the scale stays, and conditions and events give the reason.
 
 mod behavior;
 mod figures;

@@ -1,4 +1,4 @@
-//! Reads each metric of an autoscaler and has it judged.
+//! Fetches each metric of an autoscaler and computes its replica proposal.
 
 use std::sync::Arc;
 

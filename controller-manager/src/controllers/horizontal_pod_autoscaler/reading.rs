@@ -1,4 +1,4 @@
-//! What one metric says, in upstream's words: what it is called in messages, how it is shown, and why it failed. Pure.
+//! The result of one metric: its description, its status entry and its failure reason.
 
 use k8s_openapi::api::autoscaling::v2::{
     ContainerResourceMetricStatus, ExternalMetricStatus, MetricIdentifier, MetricSpec, MetricStatus,

@@ -1,4 +1,4 @@
-//! What an autoscaler's status says of one look at its target. Pure.
+//! Builds an autoscaler's status and conditions.
 
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{

@@ -1,4 +1,4 @@
-//! How many pods a value asks for that they all work on together: the length of a queue, the requests of an Ingress. Pure.
+//! Computes replicas from object and external metrics, such as a queue length.
 
 use k8s_openapi::api::autoscaling::v2::{MetricTarget, MetricValueStatus};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;

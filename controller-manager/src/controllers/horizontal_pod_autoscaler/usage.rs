@@ -1,7 +1,7 @@
-//! How many pods a resource's use asks for. Pure; upstream's replica calculator.
+//! Computes replicas from per-pod metrics.
 //!
-//! Pods that are not measured count so that they can only dampen a change: as fully used when there would be fewer, as idle
-//! when there would be more. A change that vanishes or turns by that is none.
+//! Pods without metrics dampen a change: they count as fully used on scale-down and as idle on scale-up. If that
+//! cancels or reverses the change, the scale stays.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

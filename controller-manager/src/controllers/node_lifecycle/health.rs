@@ -1,4 +1,4 @@
-//! A node's conditions: silence, and the taints and labels that follow. Pure.
+//! Heartbeat timeouts, and the taints and labels derived from a node's conditions.
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeCondition};

@@ -1,12 +1,9 @@
-//! Node lifecycle controller: notices silent nodes and taints nodes by their conditions.
+//! Node lifecycle controller: detects missed heartbeats and taints nodes by their conditions.
 //!
-//! A node speaks by renewing its Lease (kube-node-lease) or posting its status. One silent for the grace period gets
-//! its conditions set to Unknown. From conditions follow NoSchedule taints at once, and NoExecute taints (not-ready,
-//! unreachable) at a limited rate per zone; pods are then evicted by `taint_eviction`. While every node is unhealthy
-//! nobody is tainted NoExecute: the fault is more likely here.
-//!
-//! Times are observed with this process's clock, never taken from the node's. Nothing is polled: each plan says when
-//! a node would be silent for too long, and is remade then. `health` holds conditions, `zones` the eviction rate.
+//! A heartbeat is a Lease renewal or a status update, timed by this process's clock. After the grace period without
+//! one, the node's conditions become Unknown. NoSchedule taints follow at once, and NoExecute taints at a limited rate
+//! per zone. While all nodes are unhealthy none is tainted NoExecute, because the control plane is more likely at
+//! fault.
 
 mod health;
 mod zones;

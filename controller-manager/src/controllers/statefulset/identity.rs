@@ -1,4 +1,4 @@
-//! What makes a pod the one of its ordinal: name, host name, labels, claims. Pure.
+//! Builds the pod and the claims of an ordinal.
 
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::core::v1::{

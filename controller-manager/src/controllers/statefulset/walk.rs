@@ -1,4 +1,4 @@
-//! The walk over the ordinals: what is made, ended, or waited for. Pure.
+//! Visits the ordinals and decides which pods to create, delete or wait for.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
