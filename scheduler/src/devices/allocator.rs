@@ -1,0 +1,271 @@
+//! Resolves a pod's claims once, then computes their allocations node by node.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{NodeSelector, NodeSelectorRequirement, NodeSelectorTerm};
+use k8s_openapi::api::resource::v1::{
+    AllocationResult, DeviceAllocationConfiguration, DeviceAllocationResult, DeviceRequestAllocationResult,
+    ResourceClaim,
+};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use keelson_rules::devices as rules;
+
+use super::inventory::{Inventory, is_reachable};
+use super::search::{self, Pick, Request};
+use super::{ClaimAllocation, ClaimRef, Devices, KINDS, key_of, request};
+use crate::model::class::Requirements;
+use crate::model::node::Node;
+use crate::model::pod::Uid;
+
+/// Why a pod cannot get its devices. The text appears in its `FailedScheduling` event.
+#[derive(Debug, thiserror::Error)]
+pub enum AllocationError {
+    #[error("waiting for the resource.k8s.io/v1 API")]
+    NotSynced,
+    #[error("waiting for a ResourceClaim to be created from its template")]
+    NotGenerated,
+    #[error("resourceclaim.resource.k8s.io {0:?} not found")]
+    NoClaim(Box<str>),
+    #[error("resourceclaim {0:?} is being deleted")]
+    Deleting(Box<str>),
+    #[error("resourceclaim {0:?} was not created for this pod")]
+    NotOwned(Box<str>),
+    #[error("resourceclaim {0:?} is in the process of being allocated")]
+    InFlight(Box<str>),
+    #[error("request {request}: device class {class} does not exist")]
+    NoClass { request: String, class: String },
+    #[error("CEL compile error: {0}")]
+    Compile(String),
+    #[error("CEL runtime error: {0}")]
+    Evaluate(String),
+    #[error("resourceclaim not available on the node")]
+    Unreachable,
+    #[error("cannot allocate all claims")]
+    NoDevices,
+    #[error("too many device combinations to search")]
+    TooComplex,
+}
+
+/// The claims of one pod and the devices that could satisfy them.
+pub struct Allocator<'a> {
+    claims: Vec<&'a Arc<ResourceClaim>>,
+    requests: Vec<Request<'a>>,
+    inventory: Inventory<'a>,
+}
+
+impl<'a> Allocator<'a> {
+    /// # Errors
+    /// A reason that holds for every node.
+    pub fn new(state: &'a Devices, pod: &Requirements) -> Result<Self, AllocationError> {
+        if state.synced_kinds < KINDS {
+            return Err(AllocationError::NotSynced);
+        }
+        let claims = pod
+            .device_claims
+            .iter()
+            .map(|claim| resolve(state, &pod.namespace, claim))
+            .collect::<Result<Vec<_>, _>>()?;
+        let mut requests = Vec::new();
+        for (position, &claim) in claims.iter().enumerate() {
+            let Some(spec) = claim
+                .spec
+                .devices
+                .as_ref()
+                .filter(|_| rules::allocation(claim).is_none())
+            else {
+                continue;
+            };
+            for wanted in spec.requests.iter().flatten() {
+                requests.push(Request {
+                    claim: position,
+                    constraints: spec.constraints.as_deref().unwrap_or_default(),
+                    alternatives: request::alternatives(wanted, state)?,
+                });
+            }
+        }
+        let allocated = state.claims.values().flat_map(|claim| rules::allocated(claim));
+        // A claim may reuse the devices of its own failed attempt.
+        let assumed = state
+            .assumed
+            .iter()
+            .filter(|(key, _)| claims.iter().all(|claim| key_of(claim) != **key));
+        let inventory = Inventory::new(
+            state,
+            allocated.chain(assumed.flat_map(|(_, assumed)| &assumed.devices)),
+        );
+        Ok(Self {
+            claims,
+            requests,
+            inventory,
+        })
+    }
+
+    /// The allocation of each claim if the pod runs on this node.
+    ///
+    /// # Errors
+    /// Why the node does not fit.
+    pub fn allocate(&self, node: &Node) -> Result<Vec<ClaimAllocation>, AllocationError> {
+        let mut existing = self.claims.iter().filter_map(|claim| rules::allocation(claim));
+        if !existing.all(|allocation| is_reachable(allocation.node_selector.as_ref(), node)) {
+            return Err(AllocationError::Unreachable);
+        }
+        let picked = search::find(&self.requests, &self.inventory, node)?;
+        let allocations = self.claims.iter().enumerate().map(|(position, &claim)| {
+            let picks: Vec<_> = picked
+                .iter()
+                .filter(|pick| pick.request.claim == position)
+                .collect();
+            ClaimAllocation {
+                claim: claim.clone(),
+                allocation: rules::allocation(claim)
+                    .cloned()
+                    .unwrap_or_else(|| allocation(claim, &picks, node)),
+            }
+        });
+        Ok(allocations.collect())
+    }
+
+    /// A claim that ties the pod to some nodes although no other pod uses it, in its deallocated form.
+    pub fn deallocation(&self, pod: &Uid) -> Option<ResourceClaim> {
+        self.claims.iter().find_map(|claim| {
+            rules::allocation(claim)?.node_selector.as_ref()?;
+            let mut released = ResourceClaim::clone(claim);
+            rules::unreserve(&mut released, &pod.0);
+            rules::allocation(&released).is_none().then_some(released)
+        })
+    }
+}
+
+fn resolve<'a>(
+    state: &'a Devices,
+    namespace: &str,
+    reference: &ClaimRef,
+) -> Result<&'a Arc<ResourceClaim>, AllocationError> {
+    let ClaimRef::Named { name, owner } = reference else {
+        return Err(AllocationError::NotGenerated);
+    };
+    let key = (namespace.into(), name.clone());
+    let claim = state
+        .claims
+        .get(&key)
+        .ok_or_else(|| AllocationError::NoClaim(name.clone()))?;
+    let controller = claim
+        .metadata
+        .owner_references
+        .iter()
+        .flatten()
+        .find(|owner| owner.controller == Some(true));
+    if claim.metadata.deletion_timestamp.is_some() {
+        Err(AllocationError::Deleting(key.1))
+    } else if owner.is_some() && controller.map(|controller| &controller.uid) != owner.as_ref() {
+        Err(AllocationError::NotOwned(key.1))
+    } else if state
+        .assumed
+        .get(&key)
+        .is_some_and(|assumed| assumed.expires.is_none())
+    {
+        Err(AllocationError::InFlight(key.1))
+    } else {
+        Ok(claim)
+    }
+}
+
+fn non_empty<T>(items: Vec<T>) -> Option<Vec<T>> {
+    (!items.is_empty()).then_some(items)
+}
+
+fn allocation(claim: &ResourceClaim, picks: &[&Pick], node: &Node) -> AllocationResult {
+    let mut chosen: Vec<_> = picks.iter().map(|pick| pick.alternative).collect();
+    chosen.dedup_by(|a, b| a.name == b.name);
+    let mut config = Vec::new();
+    for alternative in &chosen {
+        config.extend(
+            alternative
+                .class
+                .config
+                .iter()
+                .flatten()
+                .map(|entry| DeviceAllocationConfiguration {
+                    source: "FromClass".to_owned(),
+                    requests: Some(vec![alternative.name.clone()]),
+                    opaque: entry.opaque.clone(),
+                }),
+        );
+    }
+    let own = claim
+        .spec
+        .devices
+        .iter()
+        .flat_map(|devices| devices.config.iter().flatten());
+    let own = own.filter(|entry| {
+        chosen
+            .iter()
+            .any(|alternative| alternative.is_among(entry.requests.as_deref()))
+    });
+    config.extend(own.map(|entry| DeviceAllocationConfiguration {
+        source: "FromClaim".to_owned(),
+        requests: entry.requests.clone(),
+        opaque: entry.opaque.clone(),
+    }));
+    AllocationResult {
+        devices: Some(DeviceAllocationResult {
+            results: non_empty(picks.iter().map(|pick| result(pick)).collect()),
+            config: non_empty(config),
+        }),
+        node_selector: node_selector(picks, node),
+        allocation_timestamp: None,
+    }
+}
+
+fn result(pick: &Pick) -> DeviceRequestAllocationResult {
+    let (slice, device) = (pick.offered.slice, pick.offered.device);
+    let consumed = pick
+        .capacity
+        .iter()
+        .map(|(name, amount)| ((*name).to_owned(), Quantity(amount.to_string())));
+    DeviceRequestAllocationResult {
+        request: pick.alternative.name.clone(),
+        driver: slice.driver.clone(),
+        pool: slice.pool.name.clone(),
+        device: device.name.clone(),
+        admin_access: pick.alternative.admin_access.then_some(true),
+        tolerations: pick.alternative.spec.tolerations.clone(),
+        binding_conditions: device.binding_conditions.clone(),
+        binding_failure_conditions: device.binding_failure_conditions.clone(),
+        consumed_capacity: (!pick.capacity.is_empty()).then(|| consumed.collect()),
+        // The random id is filled in when the allocation is written.
+        share_id: pick.offered.is_shareable().then(String::new),
+    }
+}
+
+/// The nodes that reach all the devices. A device's selector has exactly one term.
+fn node_selector(picks: &[&Pick], node: &Node) -> Option<NodeSelector> {
+    let (mut expressions, mut fields) = (Vec::new(), Vec::new());
+    if picks
+        .iter()
+        .any(|pick| pick.offered.node_name().is_some() || pick.offered.device.binds_to_node == Some(true))
+    {
+        fields.push(NodeSelectorRequirement {
+            key: "metadata.name".to_owned(),
+            operator: "In".to_owned(),
+            values: Some(vec![node.name.to_string()]),
+        });
+    } else {
+        let mut terms: Vec<_> = picks
+            .iter()
+            .filter_map(|pick| pick.offered.node_selector()?.node_selector_terms.first())
+            .collect();
+        terms.dedup();
+        for term in terms {
+            expressions.extend(term.match_expressions.iter().flatten().cloned());
+            fields.extend(term.match_fields.iter().flatten().cloned());
+        }
+    }
+    let term = NodeSelectorTerm {
+        match_expressions: non_empty(expressions),
+        match_fields: non_empty(fields),
+    };
+    (term != NodeSelectorTerm::default()).then(|| NodeSelector {
+        node_selector_terms: vec![term],
+    })
+}
