@@ -1,5 +1,8 @@
-//! What the plugins of one profile can be told, with upstream's defaults. Read from the configuration by `config`.
+//! The plugin arguments of one profile, with upstream's defaults.
 
+use std::time::Duration;
+
+use crate::limits::CLAIM_BIND_TIMEOUT;
 use crate::model::class::Weighted;
 use crate::model::labels::NodeTerm;
 use crate::model::terms::SpreadConstraint;
@@ -33,6 +36,9 @@ pub struct Args {
     /// `None` is the system's defaults.
     pub default_constraints: Option<Vec<SpreadConstraint>>,
     pub hard_pod_affinity_weight: i32,
+    pub ignore_preferred_terms_of_existing_pods: bool,
+    pub volume_bind_timeout: Duration,
+    pub device_binding_timeout: Duration,
     /// Nodes preemption tries at least, in percent of those it might help on.
     pub min_candidate_nodes_percentage: usize,
     /// And in number.
@@ -59,6 +65,9 @@ impl Default for Args {
             balanced_resources: cpu_and_memory(),
             default_constraints: None,
             hard_pod_affinity_weight: 1,
+            ignore_preferred_terms_of_existing_pods: false,
+            volume_bind_timeout: CLAIM_BIND_TIMEOUT,
+            device_binding_timeout: CLAIM_BIND_TIMEOUT,
             min_candidate_nodes_percentage: 10,
             min_candidate_nodes_absolute: 100,
         }

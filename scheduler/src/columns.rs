@@ -1,7 +1,6 @@
-//! What is worked out per pod class and node, and kept: verdicts and raw scores of the plugins that look at one node.
+//! Caches the results of node-scoped plugins per pod class and node.
 //!
-//! This is the work that equal pods share. Bringing it up to date costs only the nodes that changed since the last
-//! pod of the class. Memory is bounded by `limits::COLUMNS_MAX` classes.
+//! A refresh recomputes only the nodes that changed. At most `limits::COLUMNS_MAX` classes are kept.
 
 use crate::cluster::{Cluster, NodeIndex};
 use crate::model::class::{Class, ClassId};

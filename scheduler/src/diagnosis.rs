@@ -1,9 +1,9 @@
-//! Why a pod fits no node, and upstream's words for it.
+//! Collects filter failures and formats the `FailedScheduling` message.
 
 use std::collections::BTreeMap;
 
 use crate::cluster::NodeIndex;
-use crate::plugins::{PluginSet, Reason, Verdict};
+use crate::plugins::{EXTENDERS_ROW, PluginSet, Reason, Verdict};
 
 /// A node that will not do.
 #[derive(Clone, Debug)]
@@ -42,7 +42,11 @@ impl Diagnosis {
         if let Some((_, row)) = self.for_all {
             set.insert(row);
         }
-        if set.is_empty() { PluginSet::ALL } else { set }
+        if set.is_empty() || set.contains(EXTENDERS_ROW) {
+            PluginSet::ALL
+        } else {
+            set
+        }
     }
 
     /// Nodes on which taking pods away might help.

@@ -13,14 +13,17 @@ use kube::Client;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::sync::{Semaphore, mpsc};
 
+use crate::extenders::Extenders;
 use crate::limits::{EVENTS_MAX, EVENTS_PER_TURN, WRITES_MAX};
 use crate::metrics::{Attempt, Metrics};
 use crate::model::pod::{Pod, Uid};
-use crate::queue::Millis;
+use crate::prebind;
+use crate::queue::{Failure, Millis};
 use crate::recorder::{Occurrence, Recorder};
+use crate::reservation::Reservation;
 use crate::scheduler::{Decision, Nomination, Scheduler};
 use crate::watches::{self, Message};
-use crate::writes;
+use crate::writes::{self, BindError};
 
 /// What the loop needs besides the scheduler.
 #[derive(Clone)]
@@ -28,6 +31,7 @@ pub struct Surroundings {
     /// Places for pods whose claims wait for their volumes: the others of `WRITES_MAX` are for those that do not.
     pub volume_waits: Arc<Semaphore>,
     pub client: Client,
+    pub extenders: Arc<Extenders>,
     pub recorder: Recorder,
     pub metrics: Metrics,
     /// Set once every kind is synced.
@@ -72,7 +76,7 @@ pub async fn run(
             let Ok(message) = receiver.try_recv() else { break };
             driver.take_in(message);
         }
-        if driver.may_decide() && driver.decide_one() {
+        if driver.may_decide() && !shutdown.is_set() && driver.decide_one().await {
             // Watches and writes of this thread get their turn between decisions.
             tokio::task::yield_now().await;
             continue;
@@ -140,74 +144,131 @@ impl Driver {
         }
     }
 
-    /// Decides about one pod and starts its writes; false when no pod is ready.
-    fn decide_one(&mut self) -> bool {
+    /// Decides on one pod and starts its writes; false when no pod is ready. Events wait while extenders are called.
+    async fn decide_one(&mut self) -> bool {
         let began = Instant::now();
-        let Some(decision) = self.scheduler.decide(self.now()) else {
+        let Some(popped) = self.scheduler.next(self.now()) else {
             return false;
         };
-        self.around
-            .metrics
-            .algorithm
-            .observe(began.elapsed().as_secs_f64());
-        self.writes += 1;
-        let (around, sender) = (self.around.clone(), self.sender.clone());
-        let (ends, ended) = oneshot::channel();
-        let before = self.written.insert(decision.pod().uid.clone(), ended);
-        let turn = async move {
-            if let Some(before) = before {
-                // Nothing is ever sent: the sender goes when the write has ended.
-                _ = before.await;
-            }
-        };
-        match decision {
-            Decision::Bind { pod, node, claims } => {
-                tokio::spawn(async move {
-                    turn.await;
-                    let success = bind(&around, &pod, &node, &claims).await;
-                    drop(ends);
-                    // The loop may be gone at shutdown.
-                    _ = sender
-                        .send(Message::Bound {
-                            uid: pod.uid.clone(),
-                            success,
-                        })
-                        .await;
-                });
-            }
-            Decision::Refuse {
-                pod,
-                message,
-                nomination,
-                victims,
-            } => {
-                tokio::spawn(async move {
-                    turn.await;
-                    refuse(&around, &pod, message, nomination, &victims).await;
-                    drop(ends);
-                    _ = sender.send(Message::Written(pod.uid.clone())).await;
-                });
+        let (around, pod, attempts) = (self.around.clone(), popped.pod.clone(), popped.attempts);
+        let mut advice = None;
+        if around.extenders.are_interested(&pod) {
+            match around
+                .extenders
+                .consult(&pod, self.scheduler.feasible_nodes(&pod))
+                .await
+            {
+                Ok(given) => advice = Some(given),
+                Err(error) => {
+                    let now = self.now();
+                    self.scheduler.queue.requeue(popped, Failure::Error, now);
+                    self.write(pod.uid.clone(), async move {
+                        report_error(&around, &pod, keelson_base::error::chain(&error)).await;
+                        count(&around, &pod, "error", began);
+                        Message::Written(pod.uid.clone())
+                    });
+                    return true;
+                }
             }
         }
+        let decision = self.scheduler.decide_on(popped, advice.as_ref(), self.now());
+        around.metrics.algorithm.observe(began.elapsed().as_secs_f64());
+        self.write(pod.uid.clone(), carry_out(around, decision, began, attempts));
         true
+    }
+
+    /// Runs a pod's write in the background, after its previous one.
+    fn write(&mut self, uid: Uid, write: impl Future<Output = Message> + Send + 'static) {
+        self.writes += 1;
+        let (ends, ended) = oneshot::channel();
+        let (previous, sender) = (self.written.insert(uid, ended), self.sender.clone());
+        tokio::spawn(async move {
+            if let Some(previous) = previous {
+                // Nothing is ever sent: the sender is dropped when the write has ended.
+                _ = previous.await;
+            }
+            let message = write.await;
+            drop(ends);
+            // The loop may be gone at shutdown.
+            _ = sender.send(message).await;
+        });
     }
 }
 
-fn count(around: &Surroundings, pod: &Pod, result: &'static str) {
-    let profile = pod.class.scheduler_name.to_string();
-    around
-        .metrics
-        .attempts
-        .get_or_create(&Attempt { result, profile })
-        .inc();
+async fn carry_out(around: Surroundings, decision: Decision, began: Instant, attempts: u32) -> Message {
+    match decision {
+        Decision::Bind {
+            pod,
+            node,
+            reservation,
+        } => {
+            let success = bind(&around, &pod, &node, reservation.as_deref()).await;
+            count(&around, &pod, if success { "scheduled" } else { "error" }, began);
+            if success {
+                around.metrics.attempts_per_pod.observe(attempts.into());
+            }
+            Message::Bound {
+                uid: pod.uid.clone(),
+                success,
+            }
+        }
+        Decision::Refuse {
+            pod,
+            message,
+            nomination,
+            victims,
+            deallocation,
+        } => {
+            count(&around, &pod, "unschedulable", began);
+            refuse(&around, &pod, message, nomination, &victims).await;
+            if let Some(claim) = deallocation
+                && let Err(error) = writes::deallocate(&around.client, &claim).await
+            {
+                tracing::warn!(
+                    pod = pod.full_name(),
+                    "cannot deallocate a ResourceClaim: {error}"
+                );
+            }
+            Message::Written(pod.uid.clone())
+        }
+    }
 }
 
-async fn bind(around: &Surroundings, pod: &Arc<Pod>, node: &str, claims: &[Box<str>]) -> bool {
-    let waits = (!claims.is_empty()).then(|| around.volume_waits.try_acquire());
+fn count(around: &Surroundings, pod: &Pod, result: &'static str, began: Instant) {
+    let attempt = Attempt {
+        result,
+        profile: pod.class.scheduler_name.to_string(),
+    };
+    around.metrics.attempts.get_or_create(&attempt).inc();
+    around
+        .metrics
+        .attempt_duration
+        .get_or_create(&attempt)
+        .observe(began.elapsed().as_secs_f64());
+}
+
+async fn write_binding(
+    around: &Surroundings,
+    pod: &Pod,
+    node: &str,
+    reservation: Option<&Reservation>,
+) -> Result<(), BindError> {
+    if let Some(reservation) = reservation {
+        // Boxed, so that the task of an ordinary pod stays small.
+        Box::pin(prebind::run(&around.client, pod, reservation)).await?;
+    }
+    match around.extenders.binder(pod) {
+        Some(extender) => Ok(extender.bind(pod, node).await?),
+        None => writes::bind(&around.client, pod, node).await,
+    }
+}
+
+async fn bind(around: &Surroundings, pod: &Arc<Pod>, node: &str, reservation: Option<&Reservation>) -> bool {
+    let waits = reservation.map(|_| around.volume_waits.try_acquire());
     let Ok(_place) = waits.transpose() else {
         return false;
     };
-    match writes::bind(&around.client, pod, node, claims).await {
+    match write_binding(around, pod, node, reservation).await {
         Ok(()) => {
             let note = format!("Successfully assigned {} to {node}", pod.full_name());
             tracing::debug!(pod = pod.full_name(), node, "bound");
@@ -216,32 +277,38 @@ async fn bind(around: &Surroundings, pod: &Arc<Pod>, node: &str, claims: &[Box<s
                 .record(Occurrence::new(pod, "Normal", "Scheduled", "Binding", note));
             let age = jiff::Timestamp::now().as_second() - pod.created_s;
             around.metrics.sli.observe(age.max(0) as f64);
-            count(around, pod, "scheduled");
+
             true
         }
         Err(error) => {
-            let cause = keelson_base::error::chain(&error);
-            tracing::warn!(
-                pod = pod.full_name(),
-                node,
-                error = cause,
-                "cannot bind; will be tried again"
-            );
-            let note = format!("binding rejected: {cause}");
-            around.recorder.record(Occurrence::new(
+            report_error(
+                around,
                 pod,
-                "Warning",
-                "FailedScheduling",
-                "Scheduling",
-                note.clone(),
-            ));
-            count(around, pod, "error");
-            let keep = Nomination::Keep;
-            let patch = writes::refusal_patch(pod, "SchedulerError", &note, &keep, jiff::Timestamp::now());
-            write_status(around, pod, patch).await;
+                format!("binding rejected: {}", keelson_base::error::chain(&error)),
+            )
+            .await;
             false
         }
     }
+}
+
+async fn report_error(around: &Surroundings, pod: &Arc<Pod>, error: String) {
+    tracing::warn!(pod = pod.full_name(), error, "scheduling failed; retrying");
+    let patch = writes::refusal_patch(
+        pod,
+        "SchedulerError",
+        &error,
+        &Nomination::Keep,
+        jiff::Timestamp::now(),
+    );
+    around.recorder.record(Occurrence::new(
+        pod,
+        "Warning",
+        "FailedScheduling",
+        "Scheduling",
+        error,
+    ));
+    write_status(around, pod, patch).await;
 }
 
 async fn refuse(
@@ -252,7 +319,7 @@ async fn refuse(
     victims: &[Arc<Pod>],
 ) {
     tracing::debug!(pod = pod.full_name(), message, "unschedulable");
-    count(around, pod, "unschedulable");
+
     let note = message.clone();
     around.recorder.record(Occurrence::new(
         pod,

@@ -8,11 +8,12 @@ use std::sync::Arc;
 use crate::cluster::{Cluster, NodeIndex};
 use crate::columns::Columns;
 use crate::diagnosis::{Diagnosis, Refusal};
+use crate::extenders::Advice;
 use crate::model::class::Class;
 use crate::model::node::Node;
 use crate::model::pod::Pod;
 use crate::nominations::Nominations;
-use crate::plugins::{Cycle, NodeView, Verdict};
+use crate::plugins::{Cycle, EXTENDERS_ROW, NodeView, Verdict};
 use crate::profile::{EnabledFilter, EnabledScore, Profile};
 
 /// What an evaluation looks at.
@@ -25,6 +26,8 @@ pub struct Input<'a> {
     pub nominations: &'a Nominations,
     /// Chooses among equally good nodes.
     pub tie_break: u64,
+    /// From the extenders, if any handle the pod.
+    pub advice: Option<&'a Advice>,
 }
 
 /// The best node for a pod, or why there is none.
@@ -53,6 +56,27 @@ pub fn evaluate(input: Input, pod: &Pod) -> Result<NodeIndex, Diagnosis> {
         1 => Ok(feasible[0]),
         _ => Ok(best(input, &mut cycle, class, &feasible)),
     }
+}
+
+/// The names of all nodes that pass the filters.
+pub fn feasible_nodes(input: Input, pod: &Pod) -> Vec<Box<str>> {
+    let mut cycle = Cycle::new(input.cluster, input.columns);
+    if input
+        .profile
+        .cluster_filters
+        .iter()
+        .any(|enabled| enabled.filter.prepare(&mut cycle, &pod.class).is_some())
+    {
+        return Vec::new();
+    }
+    let active = active_filters(input.profile, &cycle, &pod.class);
+    let feasible = input
+        .columns
+        .fitting()
+        .filter(|index| check(input, &mut cycle, pod, &active, *index).0.fits());
+    feasible
+        .map(|index| input.cluster.node(index).name.clone())
+        .collect()
 }
 
 fn active_filters<'a>(profile: &'a Profile, cycle: &Cycle, class: &Class) -> Vec<&'a EnabledFilter> {
@@ -126,7 +150,10 @@ fn check(
             return (verdict, enabled.row);
         }
     }
-    (Verdict::Fit, 0)
+    match input.advice.and_then(|advice| advice.rejected.get(&node.name)) {
+        Some(reason) => (Verdict::unresolvable(reason.clone()), EXTENDERS_ROW),
+        None => (Verdict::Fit, 0),
+    }
 }
 
 fn with_pods(node: &Node, pods: &[Arc<Pod>]) -> Node {
@@ -188,6 +215,11 @@ fn best(input: Input, cycle: &mut Cycle, class: &Class, feasible: &[NodeIndex]) 
             *score = enabled.score.score(cycle, class, at);
         }
         add_normalized(enabled, cycle, feasible, &mut scores, &mut totals);
+    }
+    if let Some(advice) = input.advice {
+        for (total, index) in totals.iter_mut().zip(feasible) {
+            *total = total.saturating_add(*advice.scores.get(&input.cluster.node(*index).name).unwrap_or(&0));
+        }
     }
     let max = totals.iter().copied().max().unwrap_or(0);
     let ties = totals.iter().filter(|t| **t == max).count() as u64;

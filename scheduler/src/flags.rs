@@ -3,12 +3,13 @@
 use std::path::PathBuf;
 
 use clap::{ArgAction, Parser};
-use keelson_base::unused_flags::{COMMON, Flag, Table, Unused};
+use keelson_base::settings::{COMMON, Flag, Table, Unused};
 use serde_json::{Value, json};
 
 /// Assigns pods to nodes.
 #[derive(Parser, Clone, Debug)]
 #[command(name = "kube-scheduler", version = keelson_base::version::FULL, args_override_self = true)]
+#[command(after_long_help = crate::config::help())]
 pub struct Flags {
     /// The path to the configuration file.
     #[arg(long)]
@@ -16,7 +17,7 @@ pub struct Flags {
     /// Write the configuration values to this file and exit.
     #[arg(long)]
     pub write_config_to: Option<PathBuf>,
-    /// Path to kubeconfig file with authorization and master location information. In-cluster where absent.
+    /// Path to kubeconfig file with authorization and master location information. Defaults to the in-cluster service account.
     #[arg(long)]
     pub kubeconfig: Option<PathBuf>,
     /// The address of the Kubernetes API server (overrides any value in kubeconfig).
@@ -31,16 +32,16 @@ pub struct Flags {
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true,
           default_missing_value = "true", default_value = "true")]
     pub leader_elect: bool,
-    /// How long a lease holds without renewal.
+    /// Time after which another replica may take over a lease that was not renewed.
     #[arg(long, default_value = "15s")]
     pub leader_elect_lease_duration: String,
-    /// How long the leader tries to renew before it gives up.
+    /// Time after which a leader that cannot renew its lease exits.
     #[arg(long, default_value = "10s")]
     pub leader_elect_renew_deadline: String,
-    /// Pause between tries to acquire or renew.
+    /// Interval between attempts to acquire or renew the lease.
     #[arg(long, default_value = "2s")]
     pub leader_elect_retry_period: String,
-    /// The kind of the lock; only leases exist.
+    /// Lock type.
     #[arg(long, default_value = "leases", value_parser = ["leases"])]
     pub leader_elect_resource_lock: String,
     /// The name of the lease.
@@ -49,7 +50,7 @@ pub struct Flags {
     /// The namespace of the lease.
     #[arg(long, default_value = "kube-system")]
     pub leader_elect_resource_namespace: String,
-    /// How long a pod that fits nowhere waits at most until it is tried again without any change.
+    /// Time after which an unschedulable pod is retried even if the cluster has not changed.
     #[arg(long, default_value = "5m0s")]
     pub pod_max_in_unschedulable_pods_duration: String,
     #[command(flatten)]

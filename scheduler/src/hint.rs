@@ -24,4 +24,17 @@ pub enum Change<'a> {
     NamespaceLabels,
     /// A claim, volume or storage class.
     Storage,
+    /// A ResourceClaim, ResourceSlice or DeviceClass.
+    Devices,
+}
+
+impl Change<'_> {
+    /// Whether a node was added or relabelled.
+    pub fn offers_new_labels(&self) -> bool {
+        match self {
+            Self::NodeAdded(_) => true,
+            Self::NodeUpdated { before, after } => before.labels != after.labels,
+            _ => false,
+        }
+    }
 }

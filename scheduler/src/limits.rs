@@ -1,4 +1,4 @@
-//! Every bound of the scheduler in one place.
+//! Limits and timeouts of the scheduler.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ pub const EVENTS_MAX: usize = 1024;
 pub const EVENTS_PER_TURN: usize = 1024;
 /// API writes under way at once; decisions wait beyond that.
 pub const WRITES_MAX: usize = 64;
-/// Pods that wait for their volumes while they are bound; further ones are tried again later. It is less than `WRITES_MAX`,
+/// Pods that wait for volumes or devices while they are bound; further ones are tried again later. It is less than `WRITES_MAX`,
 /// because what provides volumes may be a pod that has to be scheduled.
 pub const VOLUME_WAITS_MAX: usize = 32;
 /// Events waiting to be written; the newest are dropped beyond that.
@@ -23,3 +23,19 @@ pub const SERIES_AGE: Duration = Duration::from_secs(6 * 60);
 pub const CLAIM_BIND_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a refused pod waits at most before it is tried without a hint, unless a flag says otherwise.
 pub const UNSCHEDULABLE_MAX: Duration = Duration::from_secs(5 * 60);
+
+/// How long devices stay set aside after a write whose result the watch has not shown.
+pub const ASSUMED_DEVICES_HOLD: Duration = Duration::from_secs(120);
+/// Devices tried for one pod on one node.
+pub const DEVICE_SEARCH_STEPS_MAX: usize = 10_000;
+/// The API's limit on the devices of one claim.
+pub const DEVICES_PER_CLAIM_MAX: usize = 32;
+/// Devices allocated for one pod; this bounds the depth of the search.
+pub const DEVICES_PER_POD_MAX: usize = 256;
+/// The default `httpTimeout` of an extender.
+pub const EXTENDER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Bytes of an extender's response, which may hold every Node object.
+pub const EXTENDER_RESPONSE_MAX: usize = 256 << 20;
+
+// Pods that wait for volumes must never take all the writes.
+const _: () = assert!(VOLUME_WAITS_MAX < WRITES_MAX);

@@ -27,6 +27,10 @@ struct QueueLabel {
 #[derive(Clone)]
 pub struct Metrics {
     pub attempts: Family<Attempt, Counter<u64, AtomicU64>>,
+    /// Seconds per attempt, including the binding.
+    pub attempt_duration: Family<Attempt, Histogram>,
+    /// Attempts per scheduled pod.
+    pub attempts_per_pod: Histogram,
     /// Seconds per decision.
     pub algorithm: Histogram,
     /// Seconds from first seen to bound.
@@ -41,6 +45,10 @@ impl Metrics {
     pub fn new(registry: &Registry) -> Self {
         let metrics = Self {
             attempts: Family::default(),
+            attempt_duration: Family::new_with_constructor(|| {
+                Histogram::new(exponential_buckets(0.001, 2.0, 15))
+            }),
+            attempts_per_pod: Histogram::new(exponential_buckets(1.0, 2.0, 5)),
             algorithm: Histogram::new(exponential_buckets(0.00001, 2.0, 15)),
             sli: Histogram::new(exponential_buckets(0.01, 2.0, 20)),
             preemption_victims: Histogram::new(exponential_buckets(1.0, 2.0, 7)),
@@ -49,6 +57,16 @@ impl Metrics {
         };
         let attempts = "Number of attempts to schedule pods, by the result";
         registry.register("scheduler_schedule_attempts", attempts, metrics.attempts.clone());
+        registry.register(
+            "scheduler_scheduling_attempt_duration_seconds",
+            "Scheduling attempt latency in seconds, including binding",
+            metrics.attempt_duration.clone(),
+        );
+        registry.register(
+            "scheduler_pod_scheduling_attempts",
+            "Number of attempts to successfully schedule a pod",
+            metrics.attempts_per_pod.clone(),
+        );
         let algorithm = "Scheduling algorithm latency in seconds";
         registry.register(
             "scheduler_scheduling_algorithm_duration_seconds",

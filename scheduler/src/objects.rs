@@ -1,10 +1,13 @@
-//! The other objects scheduling looks at, by name: what selects pods, namespaces' labels, disruption budgets, storage.
+//! Cached objects other than pods and nodes: selectors, namespaces, disruption budgets, storage and devices.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 
+use crate::devices::Devices;
 use crate::model::labels::{Labels, Selector};
-use crate::model::pod::Pod;
-use crate::model::volume::{BoundVolume, Claim, Class, VolumeLimits};
+use crate::model::pod::{Pod, Uid};
+use crate::model::volume::{BoundVolume, Capacity, Claim, Class, VolumeLimits};
+use crate::reservation::Reservation;
 
 /// Namespace and name; the namespace is empty for cluster-wide objects.
 pub type ObjectKey = (Box<str>, Box<str>);
@@ -34,6 +37,12 @@ pub struct Objects {
     pub storage_classes: HashMap<Box<str>, Class>,
     /// By node, where a driver has limits.
     pub volume_limits: HashMap<Box<str>, VolumeLimits>,
+    /// `storageCapacity` of each CSIDriver.
+    pub reports_capacity: HashMap<Box<str>, bool>,
+    pub capacities: HashMap<ObjectKey, Capacity>,
+    pub devices: Devices,
+    /// Of the pods whose binding is under way.
+    pub reservations: HashMap<Uid, Arc<Reservation>>,
 }
 
 static NO_LABELS: std::sync::LazyLock<Labels> = std::sync::LazyLock::new(Labels::default);

@@ -1,12 +1,13 @@
-//! Events as the scheduler takes them in, and what the objects of lesser kinds become.
+//! Watch events in the scheduler's own types.
 
 use k8s_openapi::api::core::v1 as api;
 
+use crate::devices::DeviceChange;
 use crate::hint::Change;
 use crate::model::labels::{Labels, Selector};
 use crate::model::node::Node;
 use crate::model::pod::Uid;
-use crate::model::volume::{BoundVolume, Claim, Class, VolumeLimits};
+use crate::model::volume::{BoundVolume, Capacity, Claim, Class, VolumeLimits};
 use crate::objects::{Budget, ObjectKey, Objects, SelectorKind};
 
 /// Something the watches saw.
@@ -29,6 +30,9 @@ pub enum ObjectChange {
     Volume(Box<str>, Option<BoundVolume>),
     StorageClass(Box<str>, Option<Class>),
     VolumeLimits(Box<str>, Option<VolumeLimits>),
+    ReportsCapacity(Box<str>, Option<bool>),
+    Capacity(ObjectKey, Option<Capacity>),
+    Devices(DeviceChange),
 }
 
 impl ObjectChange {
@@ -51,6 +55,11 @@ impl ObjectChange {
             Self::StorageClass(name, value) => {
                 set(&mut objects.storage_classes, name, value).then_some(Change::Storage)
             }
+            Self::ReportsCapacity(name, value) => {
+                set(&mut objects.reports_capacity, name, value).then_some(Change::Storage)
+            }
+            Self::Capacity(key, value) => set(&mut objects.capacities, key, value).then_some(Change::Storage),
+            Self::Devices(change) => objects.devices.apply(change).then_some(Change::Devices),
             Self::VolumeLimits(name, value) => {
                 set(&mut objects.volume_limits, name, value).then_some(Change::Storage)
             }
@@ -59,7 +68,7 @@ impl ObjectChange {
 }
 
 /// Sets or removes; whether that changed anything.
-fn set<K, V>(map: &mut std::collections::HashMap<K, V>, key: K, value: Option<V>) -> bool
+pub(crate) fn set<K, V>(map: &mut std::collections::HashMap<K, V>, key: K, value: Option<V>) -> bool
 where
     K: std::hash::Hash + Eq,
     V: PartialEq,

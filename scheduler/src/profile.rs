@@ -100,6 +100,13 @@ impl Profile {
         profile
     }
 
+    /// Whether the filter of this plugin of `Scope::Cluster` is enabled.
+    pub fn has_cluster_filter(&self, name: &str) -> bool {
+        self.cluster_filters
+            .iter()
+            .any(|enabled| PLUGINS[enabled.row].name == name)
+    }
+
     /// The first filter of a list to refuse a node, with its row.
     pub fn first_refusal(
         &self,

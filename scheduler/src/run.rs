@@ -3,19 +3,19 @@
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 use keelson_base::Shutdown;
 use keelson_base::health::Checks;
 use keelson_base::metrics::Registry;
 use keelson_client::election;
-use keelson_machinery::time::parse_duration;
+use keelson_rules::time::parse_std_duration as duration;
 use keelson_serving::Component;
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::config::File;
 use crate::driver::{self, Surroundings};
+use crate::extenders::Extenders;
 use crate::flags::Flags;
 use crate::limits::VOLUME_WAITS_MAX;
 use crate::metrics::Metrics;
@@ -26,12 +26,7 @@ use crate::scheduler::Scheduler;
 /// Runs kube-scheduler until shutdown.
 pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
     flags.unused.warn();
-    let file = flags
-        .config
-        .as_deref()
-        .map(File::read)
-        .transpose()?
-        .unwrap_or_default();
+    let file = read_configuration(&flags)?;
     let profiles = file.profiles()?;
     if let Some(path) = &flags.write_config_to {
         return write_configuration(&flags, path);
@@ -62,6 +57,7 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
     let around = Surroundings {
         client: client.clone(),
         recorder,
+        extenders: Arc::new(Extenders::new(&file.extenders, client.clone()).await?),
         volume_waits: Arc::new(Semaphore::new(VOLUME_WAITS_MAX)),
         metrics,
         synced,
@@ -95,18 +91,26 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
     Ok(())
 }
 
+fn read_configuration(flags: &Flags) -> Result<File> {
+    let file = flags
+        .config
+        .as_deref()
+        .map(File::read)
+        .transpose()?
+        .unwrap_or_default();
+    for warning in &file.warnings {
+        tracing::warn!("{warning}");
+    }
+    Ok(file)
+}
+
 /// Writes what the process would run with; a file that was given stands as it is.
 fn write_configuration(flags: &Flags, path: &Path) -> Result<()> {
     let text = match &flags.config {
         Some(file) => std::fs::read_to_string(file)?,
-        None => serde_yaml::to_string(&flags.configuration())?,
+        None => keelson_rules::yaml::to_string(&flags.configuration()),
     };
     std::fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))
-}
-
-fn duration(text: &str) -> Result<Duration> {
-    let nanos = parse_duration(text).map_err(anyhow::Error::msg)?;
-    Ok(Duration::from_nanos(nanos.max(0) as u64))
 }
 
 fn election_config(flags: &Flags, file: &File) -> Result<election::Config> {

@@ -52,6 +52,11 @@ pub fn placed(uid: &str, node: &str, spec: &str) -> Arc<Pod> {
     Arc::new(pod)
 }
 
+/// Decodes a JSON literal. Missing fields take their default.
+pub fn object<T: serde::de::DeserializeOwned>(value: serde_json::Value) -> T {
+    serde_json::from_value(value).unwrap()
+}
+
 fn merge(into: &mut serde_json::Value, from: serde_json::Value) {
     match (into, from) {
         (serde_json::Value::Object(into), serde_json::Value::Object(from)) => {

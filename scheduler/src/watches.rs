@@ -2,19 +2,22 @@
 //!
 //! Objects are turned into the scheduler's own values here and dropped.
 
+use std::sync::Arc;
+
 use k8s_openapi::api::apps::v1::{ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1 as api;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use k8s_openapi::api::storage::v1::{CSINode, StorageClass};
+use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass};
 use keelson_client::changes::{Change, Changes, changes, namespaced_key};
 use kube::runtime::watcher;
 use kube::{Api, Client, ResourceExt};
 use tokio::sync::mpsc;
 
+use crate::devices::DeviceChange;
 use crate::model::labels::{Labels, Selector};
 use crate::model::node::Node;
 use crate::model::pod::Uid;
-use crate::model::volume::{BoundVolume, Claim, Class, volume_limits};
+use crate::model::volume::{BoundVolume, Capacity, Claim, Class, volume_limits};
 use crate::objects::{Budget, ObjectKey, SelectorKind};
 use crate::observed::{ObjectChange, Observed};
 
@@ -34,7 +37,7 @@ pub enum Message {
 }
 
 /// Kinds watched: the loop decides nothing before each of them is synced.
-pub const KINDS: usize = 12;
+pub const KINDS: usize = 14;
 
 /// Starts all watches.
 pub fn start(client: &Client, sender: &mpsc::Sender<Message>) {
@@ -47,6 +50,7 @@ pub fn start(client: &Client, sender: &mpsc::Sender<Message>) {
         sender,
         |pod| Observed::Pod(Box::new(pod)),
         gone,
+        || Message::Synced,
     );
 
     let nodes = changes(
@@ -55,24 +59,21 @@ pub fn start(client: &Client, sender: &mpsc::Sender<Message>) {
         |n| n.name_any(),
     );
     let gone = |name: String| Observed::NodeGone(name.into());
-    follow(nodes, sender, |n| Observed::Node(Box::new(Node::new(&n))), gone);
+    follow(
+        nodes,
+        sender,
+        |n| Observed::Node(Box::new(Node::new(&n))),
+        gone,
+        || Message::Synced,
+    );
 
     objects::<api::Namespace>(client, sender, |key, object| {
         ObjectChange::Namespace(key.1, object.map(|n| Labels::new(n.metadata.labels.as_ref())))
     });
-    objects::<api::PersistentVolumeClaim>(client, sender, |key, object| {
-        ObjectChange::Claim(key, object.map(Claim::new))
-    });
-    objects::<api::PersistentVolume>(client, sender, |key, object| {
-        ObjectChange::Volume(key.1, object.map(BoundVolume::new))
-    });
-    objects::<StorageClass>(client, sender, |key, object| {
-        ObjectChange::StorageClass(key.1, object.map(Class::new))
-    });
-    objects::<CSINode>(client, sender, |key, object| {
-        let limits = object.map(volume_limits).filter(|limits| !limits.is_empty());
-        ObjectChange::VolumeLimits(key.1, limits)
-    });
+    storage(client, sender);
+    devices(client, sender, DeviceChange::Claim);
+    devices(client, sender, |key, slice| DeviceChange::Slice(key.1, slice));
+    devices(client, sender, |key, class| DeviceChange::Class(key.1, class));
     objects::<PodDisruptionBudget>(client, sender, |key, object| {
         ObjectChange::Budget(key, object.map(budget))
     });
@@ -88,6 +89,57 @@ pub fn start(client: &Client, sender: &mpsc::Sender<Message>) {
     selectors::<StatefulSet>(client, sender, "StatefulSet", |set| {
         Selector::new(set.spec.as_ref().map(|s| &s.selector))
     });
+}
+
+fn storage(client: &Client, sender: &mpsc::Sender<Message>) {
+    objects::<api::PersistentVolumeClaim>(client, sender, |key, object| {
+        ObjectChange::Claim(key, object.map(Claim::new))
+    });
+    objects::<api::PersistentVolume>(client, sender, |key, object| {
+        ObjectChange::Volume(key.1, object.map(BoundVolume::new))
+    });
+    objects::<StorageClass>(client, sender, |key, object| {
+        ObjectChange::StorageClass(key.1, object.map(Class::new))
+    });
+    objects::<CSINode>(client, sender, |key, object| {
+        let limits = object.map(volume_limits).filter(|limits| !limits.is_empty());
+        ObjectChange::VolumeLimits(key.1, limits)
+    });
+    objects::<CSIDriver>(client, sender, |key, object| {
+        ObjectChange::ReportsCapacity(key.1, object.and_then(|driver| driver.spec.storage_capacity))
+    });
+    objects::<CSIStorageCapacity>(client, sender, |key, object| {
+        ObjectChange::Capacity(key, object.map(Capacity::new))
+    });
+}
+
+/// Only pods with ResourceClaims wait for these kinds, because their API group can be disabled.
+fn devices<K: keelson_client::Object>(
+    client: &Client,
+    sender: &mpsc::Sender<Message>,
+    change: fn(ObjectKey, Option<Arc<K>>) -> DeviceChange,
+) {
+    fn observed(change: DeviceChange) -> Observed {
+        Observed::Object(ObjectChange::Devices(change))
+    }
+    let all = changes::<K>(
+        Api::all(client.clone()),
+        watcher::Config::default(),
+        namespaced_key,
+    );
+    let apply = move |mut object: K| {
+        object.meta_mut().managed_fields = None;
+        observed(change(split(&namespaced_key(&object)), Some(Arc::new(object))))
+    };
+    let gone = move |key: String| observed(change(split(&key), None));
+    follow(all, sender, apply, gone, || {
+        Message::Observed(observed(DeviceChange::Synced))
+    });
+}
+
+fn split(key: &str) -> ObjectKey {
+    let (namespace, name) = key.split_once('/').unwrap_or(("", key));
+    (namespace.into(), name.into())
 }
 
 fn budget(budget: &PodDisruptionBudget) -> Budget {
@@ -123,10 +175,6 @@ fn objects<K>(
 ) where
     K: keelson_client::Object,
 {
-    fn split(key: &str) -> ObjectKey {
-        let (namespace, name) = key.split_once('/').unwrap_or(("", key));
-        (namespace.into(), name.into())
-    }
     let all = changes::<K>(
         Api::all(client.clone()),
         watcher::Config::default(),
@@ -134,7 +182,7 @@ fn objects<K>(
     );
     let apply = move |object: K| Observed::Object(change(split(&namespaced_key(&object)), Some(&object)));
     let gone = move |key: String| Observed::Object(change(split(&key), None));
-    follow(all, sender, apply, gone);
+    follow(all, sender, apply, gone, || Message::Synced);
 }
 
 /// Watches one kind until the loop is gone.
@@ -143,6 +191,7 @@ fn follow<K: keelson_client::Object>(
     sender: &mpsc::Sender<Message>,
     apply: impl Fn(K) -> Observed + Send + 'static,
     gone: impl Fn(String) -> Observed + Send + 'static,
+    synced: fn() -> Message,
 ) {
     let sender = sender.clone();
     tokio::spawn(async move {
@@ -150,7 +199,7 @@ fn follow<K: keelson_client::Object>(
             let message = match change {
                 Change::Applied(object) => Message::Observed(apply(object)),
                 Change::Gone(key) => Message::Observed(gone(key)),
-                Change::Synced => Message::Synced,
+                Change::Synced => synced(),
             };
             if sender.send(message).await.is_err() {
                 return;

@@ -4,32 +4,29 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1 as api;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
-use kube::runtime::wait;
-use kube::{Api, Client};
+
+use k8s_openapi::api::resource::v1::ResourceClaim;
+use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
 
-use crate::limits::CLAIM_BIND_TIMEOUT;
+use crate::extenders::ExtenderError;
 use crate::model::pod::Pod;
+use crate::prebind::PrebindError;
 use crate::scheduler::Nomination;
 
 /// Why a pod could not be bound.
 #[derive(Debug, thiserror::Error)]
 pub enum BindError {
-    #[error("cannot choose the node of claim {claim}")]
-    SelectNode { claim: Box<str>, source: kube::Error },
-    #[error("claim {claim} was not bound to a volume in time")]
-    ClaimUnbound { claim: Box<str> },
-    #[error("provisioning failed for PVC {claim:?}")]
-    ClaimRefused { claim: Box<str> },
+    #[error(transparent)]
+    Prebind(#[from] PrebindError),
+    #[error(transparent)]
+    Extender(#[from] ExtenderError),
     #[error("cannot bind")]
     Binding(#[source] kube::Error),
 }
 
-/// Binds a pod to a node, its waiting claims first.
-pub async fn bind(client: &Client, pod: &Pod, node: &str, claims: &[Box<str>]) -> Result<(), BindError> {
-    for claim in claims {
-        bind_claim(client, &pod.class.namespace, claim, node).await?;
-    }
+/// Binds a pod to a node.
+pub async fn bind(client: &Client, pod: &Pod, node: &str) -> Result<(), BindError> {
     let binding = json!({
         "apiVersion": "v1",
         "kind": "Binding",
@@ -43,39 +40,13 @@ pub async fn bind(client: &Client, pod: &Pod, node: &str, claims: &[Box<str>]) -
     created.map(|_: Value| ()).map_err(BindError::Binding)
 }
 
-/// The node chosen for a claim that waits for its consumer; a provisioner that cannot serve it takes it away.
-const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
-
-fn is_bound(claim: &api::PersistentVolumeClaim) -> bool {
-    let phase = claim.status.as_ref().and_then(|s| s.phase.as_deref());
-    phase == Some("Bound")
-}
-
-fn is_given_back(claim: &api::PersistentVolumeClaim) -> bool {
-    let annotations = claim.metadata.annotations.as_ref();
-    !annotations.is_some_and(|a| a.contains_key(SELECTED_NODE))
-}
-
-/// Tells the volume controller the node and waits, by watch, for the volume.
-async fn bind_claim(client: &Client, namespace: &str, claim: &str, node: &str) -> Result<(), BindError> {
-    let claims: Api<api::PersistentVolumeClaim> = Api::namespaced(client.clone(), namespace);
-    let patch = json!({"metadata": {"annotations": {SELECTED_NODE: node}}});
-    let patched = claims
-        .patch(claim, &PatchParams::default(), &Patch::Merge(patch))
-        .await;
-    patched.map_err(|source| BindError::SelectNode {
-        claim: claim.into(),
-        source,
-    })?;
-    let settled = |claim: Option<&api::PersistentVolumeClaim>| {
-        claim.is_some_and(|claim| is_bound(claim) || is_given_back(claim))
-    };
-    let waiting = wait::await_condition(claims, claim, settled);
-    match tokio::time::timeout(CLAIM_BIND_TIMEOUT, waiting).await {
-        Ok(Ok(Some(found))) if !is_bound(&found) => Err(BindError::ClaimRefused { claim: claim.into() }),
-        Ok(Ok(_)) => Ok(()),
-        _ => Err(BindError::ClaimUnbound { claim: claim.into() }),
-    }
+/// Stores a claim's status without its allocation. Fails if the claim has changed.
+pub async fn deallocate(client: &Client, claim: &ResourceClaim) -> Result<(), kube::Error> {
+    let claims: Api<ResourceClaim> = Api::namespaced(client.clone(), &claim.namespace().unwrap_or_default());
+    claims
+        .replace_status(&claim.name_any(), &PostParams::default(), claim)
+        .await
+        .map(drop)
 }
 
 /// What a pod's status becomes when it is refused; `None` when it says so already.

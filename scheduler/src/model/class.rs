@@ -9,11 +9,13 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{self as api, PodSpec};
+use keelson_rules::resources::PodResources;
 
 use super::labels::{Labels, NodeTerm};
 use super::resources::{Resources, pod_requests};
 use super::terms::{AffinityTerm, HostPort, SpreadConstraint, Toleration};
 use super::volume::Volume;
+use crate::devices::ClaimRef;
 
 /// Names a class for as long as a pod of it is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -48,6 +50,9 @@ pub struct Requirements {
     /// Images of all containers, normalised to have a tag.
     pub images: Box<[Box<str>]>,
     pub volumes: Box<[Volume]>,
+    pub device_claims: Box<[ClaimRef]>,
+    /// Features that the node must declare.
+    pub features: Box<[&'static str]>,
     /// Kind and name of the controlling owner.
     pub controller: Option<(Box<str>, Box<str>)>,
 }
@@ -58,7 +63,7 @@ impl Requirements {
         let meta = &pod.metadata;
         let default_spec = PodSpec::default();
         let spec = pod.spec.as_ref().unwrap_or(&default_spec);
-        let (request, scored_request) = pod_requests(spec);
+        let (request, scored_request) = pod_requests(&PodResources::from_pod(pod));
         let owners = meta.owner_references.iter().flatten();
         let controller = owners.into_iter().find(|o| o.controller == Some(true));
         let labels = Labels::new(meta.labels.as_ref());
@@ -85,6 +90,8 @@ impl Requirements {
             host_ports: host_ports(spec),
             spread: spread.map(|c| SpreadConstraint::new(c, &labels)).collect(),
             images: images(spec),
+            device_claims: ClaimRef::of_pod(pod),
+            features: features(spec),
             volumes: spec
                 .volumes
                 .iter()
@@ -170,6 +177,25 @@ fn host_ports(spec: &PodSpec) -> Box<[HostPort]> {
                 port,
             })
         })
+        .collect()
+}
+
+fn features(spec: &PodSpec) -> Box<[&'static str]> {
+    let containers = spec.init_containers.iter().flatten().chain(&spec.containers);
+    let mut rules = containers.flat_map(|container| container.restart_policy_rules.iter().flatten());
+    let needs = [
+        (
+            "RestartAllContainersOnContainerExits",
+            rules.any(|rule| rule.action == "RestartAllContainers"),
+        ),
+        (
+            "UserNamespacesHostNetworkSupport",
+            spec.host_network == Some(true) && spec.host_users == Some(false),
+        ),
+    ];
+    needs
+        .into_iter()
+        .filter_map(|(name, is_needed)| is_needed.then_some(name))
         .collect()
 }
 

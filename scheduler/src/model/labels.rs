@@ -1,12 +1,13 @@
-//! Labels and the selectors over them: label selectors and node selector terms.
+//! Labels and selectors in a compact, hashable form. `keelson_rules` does the matching.
 //!
-//! Both kinds of selector share one requirement type; they differ only in which operators the API lets through.
-//! An empty selector matches everything; a selector that cannot be read matches nothing.
+//! An empty selector matches everything; an invalid one matches nothing.
 
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{NodeSelectorRequirement, NodeSelectorTerm};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use keelson_rules::node_affinity::{self, NodeRequirement};
+pub use keelson_rules::selector::Operator;
 
 /// Labels of one object, sorted by key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -35,31 +36,6 @@ impl Labels {
     }
 }
 
-/// Operators of `matchExpressions`; `Gt` and `Lt` only in node selectors.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Operator {
-    In,
-    NotIn,
-    Exists,
-    DoesNotExist,
-    Gt,
-    Lt,
-}
-
-impl Operator {
-    fn parse(text: &str) -> Option<Self> {
-        Some(match text {
-            "In" => Self::In,
-            "NotIn" => Self::NotIn,
-            "Exists" => Self::Exists,
-            "DoesNotExist" => Self::DoesNotExist,
-            "Gt" => Self::Gt,
-            "Lt" => Self::Lt,
-            _ => return None,
-        })
-    }
-}
-
 /// One expression over one key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Requirement {
@@ -70,7 +46,7 @@ pub struct Requirement {
 
 impl Requirement {
     fn new(key: &str, operator: &str, values: Option<&Vec<String>>) -> Option<Self> {
-        let operator = Operator::parse(operator)?;
+        let operator = keelson_rules::selector::operator(operator)?;
         let values = values.into_iter().flatten().map(|v| v.as_str().into()).collect();
         Some(Self {
             key: key.into(),
@@ -86,19 +62,15 @@ impl Requirement {
             values: [value.into()].into(),
         }
     }
+}
+
+impl NodeRequirement for Requirement {
+    fn key(&self) -> &str {
+        &self.key
+    }
 
     fn matches_value(&self, value: Option<&str>) -> bool {
-        let listed = |v: &str| self.values.iter().any(|x| &**x == v);
-        let number = |v: &str| v.parse::<i64>().ok();
-        let bound = || self.values.first().and_then(|v| number(v));
-        match self.operator {
-            Operator::In => value.is_some_and(listed),
-            Operator::NotIn => !value.is_some_and(listed),
-            Operator::Exists => value.is_some(),
-            Operator::DoesNotExist => value.is_none(),
-            Operator::Gt => value.and_then(number).zip(bound()).is_some_and(|(v, b)| v > b),
-            Operator::Lt => value.and_then(number).zip(bound()).is_some_and(|(v, b)| v < b),
-        }
+        self.operator.matches(&self.values, value)
     }
 }
 
@@ -200,12 +172,7 @@ impl NodeTerm {
         let (Some(expressions), Some(fields)) = (&self.expressions, &self.fields) else {
             return false;
         };
-        if expressions.is_empty() && fields.is_empty() {
-            return false;
-        }
-        let field = |key: &str| (key == "metadata.name").then_some(name);
-        expressions.iter().all(|r| r.matches_value(labels.get(&r.key)))
-            && fields.iter().all(|r| r.matches_value(field(&r.key)))
+        node_affinity::term_matches(expressions, fields, name, |key| labels.get(key))
     }
 }
 

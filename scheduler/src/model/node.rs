@@ -1,4 +1,4 @@
-//! A node as the scheduler keeps it: what it offers, and the sums over the pods on it.
+//! A node's capacity and the totals of its pods.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,6 +19,8 @@ pub struct Node {
     pub unschedulable: bool,
     pub allocatable: Resources,
     pub pods_allowed: i64,
+    /// `status.declaredFeatures`.
+    pub features: Vec<String>,
     /// Bytes of each image by every name it has.
     pub images: HashMap<Box<str>, i64>,
     /// The sums below cover exactly these pods.
@@ -51,6 +53,9 @@ impl Node {
             allocatable: Resources::new(allocatable),
             pods_allowed: pods_allowed(allocatable),
             images: images.collect(),
+            features: status
+                .and_then(|s| s.declared_features.clone())
+                .unwrap_or_default(),
             ..Self::default()
         }
     }
@@ -62,6 +67,7 @@ impl Node {
             && self.unschedulable == other.unschedulable
             && self.allocatable == other.allocatable
             && self.pods_allowed == other.pods_allowed
+            && self.features == other.features
             && self.images == other.images
     }
 
@@ -74,8 +80,10 @@ impl Node {
             allocatable,
             pods_allowed,
             images,
+            features,
             ..
         } = fresh;
+        self.features = features;
         (self.labels, self.taints, self.unschedulable) = (labels, taints, unschedulable);
         (self.allocatable, self.pods_allowed, self.images) = (allocatable, pods_allowed, images);
     }

@@ -1,4 +1,4 @@
-//! A pod as the scheduler keeps it: its class, and the little that is its own.
+//! A pod: its class and its per-pod fields.
 
 use std::sync::Arc;
 

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{Container, PodSpec};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
-use keelson_machinery::quantity::Quantity;
+use keelson_rules::quantity::Quantity;
+use keelson_rules::resources::{self, PodResources};
 
 /// What scoring assumes a container without a cpu request uses, in thousandths of a core.
 pub const DEFAULT_MILLI_CPU: i64 = 100;
@@ -29,11 +29,12 @@ pub type ResourceList = BTreeMap<String, ApiQuantity>;
 impl Resources {
     /// Reads a list; `pods` is left out (see `pods_allowed`), amounts that cannot be read count as zero.
     pub fn new(list: Option<&ResourceList>) -> Self {
+        Self::from_parsed(resources::list_from_typed(list))
+    }
+
+    fn from_parsed(list: resources::ResourceList) -> Self {
         let mut result = Self::default();
-        for (name, quantity) in list.into_iter().flatten() {
-            let Ok(quantity) = Quantity::parse(&quantity.0) else {
-                continue;
-            };
+        for (name, quantity) in list {
             match name.as_str() {
                 "cpu" => result.milli_cpu = quantity.milli_value(),
                 "memory" => result.memory = quantity.value(),
@@ -72,19 +73,6 @@ impl Resources {
             }
         }
     }
-
-    /// The larger of both, per resource.
-    pub fn raise_to(&mut self, other: &Self) {
-        self.milli_cpu = self.milli_cpu.max(other.milli_cpu);
-        self.memory = self.memory.max(other.memory);
-        self.ephemeral_storage = self.ephemeral_storage.max(other.ephemeral_storage);
-        for (name, amount) in &other.scalars {
-            match self.scalars.binary_search_by(|(n, _)| n.cmp(name)) {
-                Ok(at) => self.scalars[at].1 = self.scalars[at].1.max(*amount),
-                Err(at) => self.scalars.insert(at, (name.clone(), *amount)),
-            }
-        }
-    }
 }
 
 /// How many pods a node takes.
@@ -97,64 +85,23 @@ pub fn pods_allowed(list: Option<&ResourceList>) -> i64 {
 
 /// What a pod asks for, twice: as filters count it, and as scores do, with defaults for containers that name no cpu
 /// or memory.
-pub fn pod_requests(spec: &PodSpec) -> (Resources, Resources) {
-    (sum_requests(spec, false), sum_requests(spec, true))
-}
-
-/// Containers run together; init containers one after another beside the sidecars started before them (KEP-753).
-fn sum_requests(spec: &PodSpec, with_defaults: bool) -> Resources {
-    let mut total = Resources::default();
-    for container in &spec.containers {
-        total.add(&container_requests(container, with_defaults), 1);
-    }
-    let mut sidecars = Resources::default();
-    let mut init_peak = Resources::default();
-    for container in spec.init_containers.iter().flatten() {
-        let mut request = container_requests(container, with_defaults);
-        if container.restart_policy.as_deref() == Some("Always") {
-            total.add(&request, 1);
-            sidecars.add(&request, 1);
-            request = sidecars.clone();
-        } else {
-            request.add(&sidecars, 1);
-        }
-        init_peak.raise_to(&request);
-    }
-    total.raise_to(&init_peak);
-    if let Some(pod_level) = spec.resources.as_ref().and_then(|r| r.requests.as_ref()) {
-        let stated = Resources::new(Some(pod_level));
-        for name in pod_level.keys() {
-            match name.as_str() {
-                "cpu" => total.milli_cpu = stated.milli_cpu,
-                "memory" => total.memory = stated.memory,
-                _ => {}
-            }
-        }
-    }
-    total.add(&Resources::new(spec.overhead.as_ref()), 1);
-    total
-}
-
-fn container_requests(container: &Container, with_defaults: bool) -> Resources {
-    let list = container.resources.as_ref().and_then(|r| r.requests.as_ref());
-    let mut request = Resources::new(list);
-    if with_defaults {
-        if !list.is_some_and(|l| l.contains_key("cpu")) {
-            request.milli_cpu = DEFAULT_MILLI_CPU;
-        }
-        if !list.is_some_and(|l| l.contains_key("memory")) {
-            request.memory = DEFAULT_MEMORY;
-        }
-    }
-    request
+pub fn pod_requests(pod: &PodResources) -> (Resources, Resources) {
+    let defaults = [
+        ("cpu", Quantity::from_milli(DEFAULT_MILLI_CPU)),
+        ("memory", Quantity::from_bytes(DEFAULT_MEMORY)),
+    ];
+    (
+        Resources::from_parsed(pod.requests()),
+        Resources::from_parsed(pod.requests_with_defaults(&defaults)),
+    )
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn spec(json: &str) -> PodSpec {
-        serde_json::from_str(json).unwrap()
+    fn spec(json: &str) -> PodResources {
+        PodResources::from_spec(&serde_json::from_str(json).unwrap())
     }
 
     #[test]

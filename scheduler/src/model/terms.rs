@@ -1,6 +1,7 @@
 //! Taints and tolerations, host ports, pod affinity terms, topology spread constraints.
 
 use k8s_openapi::api::core::v1::{self as api, PodAffinityTerm};
+use keelson_rules::taints::{TaintRef, TolerationRef};
 
 use super::labels::{Labels, Selector};
 
@@ -14,12 +15,17 @@ pub enum Effect {
 
 impl Effect {
     fn parse(text: &str) -> Option<Self> {
-        Some(match text {
-            "NoSchedule" => Self::NoSchedule,
-            "PreferNoSchedule" => Self::PreferNoSchedule,
-            "NoExecute" => Self::NoExecute,
-            _ => return None,
-        })
+        [Self::NoSchedule, Self::PreferNoSchedule, Self::NoExecute]
+            .into_iter()
+            .find(|effect| effect.as_str() == text)
+    }
+
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::NoSchedule => "NoSchedule",
+            Self::PreferNoSchedule => "PreferNoSchedule",
+            Self::NoExecute => "NoExecute",
+        }
     }
 
     /// Whether an untolerated taint of this effect keeps a new pod away.
@@ -47,20 +53,11 @@ impl Taint {
     }
 }
 
-/// How a toleration compares values.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum TolerationOperator {
-    Equal,
-    Exists,
-    Gt,
-    Lt,
-}
-
 /// A pod's toleration.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Toleration {
     key: Box<str>,
-    operator: TolerationOperator,
+    operator: Box<str>,
     value: Box<str>,
     /// `None` tolerates every effect.
     pub effect: Option<Effect>,
@@ -69,13 +66,7 @@ pub struct Toleration {
 impl Toleration {
     /// From the API's form; one that cannot be read tolerates nothing and is dropped.
     pub fn new(t: &api::Toleration) -> Option<Self> {
-        let operator = match t.operator.as_deref().unwrap_or_default() {
-            "" | "Equal" => TolerationOperator::Equal,
-            "Exists" => TolerationOperator::Exists,
-            "Gt" => TolerationOperator::Gt,
-            "Lt" => TolerationOperator::Lt,
-            _ => return None,
-        };
+        let operator = t.operator.as_deref().unwrap_or_default().into();
         let effect = match t.effect.as_deref().unwrap_or_default() {
             "" => None,
             text => Some(Effect::parse(text)?),
@@ -90,16 +81,17 @@ impl Toleration {
 
     /// Whether it tolerates the taint.
     pub fn tolerates(&self, taint: &Taint) -> bool {
-        if self.effect.is_some_and(|e| e != taint.effect) || (!self.key.is_empty() && self.key != taint.key) {
-            return false;
-        }
-        let numbers = || Some((taint.value.parse::<i64>().ok()?, self.value.parse::<i64>().ok()?));
-        match self.operator {
-            TolerationOperator::Exists => true,
-            TolerationOperator::Equal => self.value == taint.value,
-            TolerationOperator::Gt => numbers().is_some_and(|(taint, own)| taint > own),
-            TolerationOperator::Lt => numbers().is_some_and(|(taint, own)| taint < own),
-        }
+        let toleration = TolerationRef {
+            key: &self.key,
+            operator: &self.operator,
+            value: &self.value,
+            effect: self.effect.map_or("", Effect::as_str),
+        };
+        toleration.tolerates(TaintRef {
+            key: &taint.key,
+            value: &taint.value,
+            effect: taint.effect.as_str(),
+        })
     }
 }
 

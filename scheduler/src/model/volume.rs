@@ -1,11 +1,14 @@
-//! What scheduling needs of volumes: which claim or disk a pod uses, and what claims and volumes allow.
+//! The parts of claims, volumes and storage classes that scheduling reads.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{self as api, PersistentVolume, PersistentVolumeClaim};
-use k8s_openapi::api::storage::v1::{CSINode, CSINodeDriver, StorageClass};
+use k8s_openapi::api::storage::v1::{CSINode, CSINodeDriver, CSIStorageCapacity, StorageClass};
+use keelson_rules::quantity::Quantity;
+use keelson_rules::{selector, volumes};
 
-use super::labels::NodeTerm;
+use super::labels::{Labels, NodeTerm, Selector};
 
 /// A volume that can decide where a pod runs; all others are left out.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -63,7 +66,7 @@ impl Volume {
 }
 
 /// A PersistentVolumeClaim.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Claim {
     /// Only one pod at a time may use it (`ReadWriteOncePod`).
     pub exclusive: bool,
@@ -73,6 +76,8 @@ pub struct Claim {
     pub storage_class: Option<Box<str>>,
     pub deleting: bool,
     pub lost: bool,
+    /// The whole object, kept while it names no volume.
+    pub unbound: Option<Arc<PersistentVolumeClaim>>,
 }
 
 impl Claim {
@@ -87,12 +92,15 @@ impl Claim {
             .metadata
             .annotations
             .as_ref()
-            .is_some_and(|a| a.contains_key("pv.kubernetes.io/bind-completed"));
+            .is_some_and(|a| a.contains_key(volumes::BIND_COMPLETED));
         Self {
             exclusive: modes.iter().any(|m| m == "ReadWriteOncePod"),
             volume_name: volume.map(Into::into),
             bound: volume.is_some() && bound_by_controller,
-            storage_class: spec.and_then(|s| s.storage_class_name.as_deref()).map(Into::into),
+            storage_class: Some(volumes::claim_class(claim))
+                .filter(|name| !name.is_empty())
+                .map(Into::into),
+            unbound: volume.is_none().then(|| Arc::new(claim.clone())),
             deleting: claim.metadata.deletion_timestamp.is_some(),
             lost: claim.status.as_ref().and_then(|s| s.phase.as_deref()) == Some("Lost"),
         }
@@ -100,12 +108,15 @@ impl Claim {
 }
 
 /// A PersistentVolume.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct BoundVolume {
     /// The nodes that can reach it; `None` is all of them.
     pub node_terms: Option<Box<[NodeTerm]>>,
     /// Its CSI driver, and what that knows it by.
     pub csi: Option<(Box<str>, Box<str>)>,
+    pub labels: Labels,
+    /// The whole object, kept while it is not bound.
+    pub unbound: Option<Arc<PersistentVolume>>,
 }
 
 impl BoundVolume {
@@ -114,20 +125,31 @@ impl BoundVolume {
         let affinity = volume.spec.as_ref().and_then(|s| s.node_affinity.as_ref());
         let required = affinity.and_then(|a| a.required.as_ref());
         let csi = volume.spec.as_ref().and_then(|s| s.csi.as_ref());
+        let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref());
         Self {
+            labels: Labels::new(volume.metadata.labels.as_ref()),
+            unbound: (phase != Some("Bound")).then(|| Arc::new(volume.clone())),
             csi: csi.map(|csi| (csi.driver.as_str().into(), csi.volume_handle.as_str().into())),
             node_terms: required.map(|r| r.node_selector_terms.iter().map(NodeTerm::new).collect()),
         }
     }
+
+    /// Whether a node satisfies the volume's node affinity.
+    pub fn is_reachable(&self, node: &str, labels: &Labels) -> bool {
+        self.node_terms
+            .as_ref()
+            .is_none_or(|terms| terms.iter().any(|term| term.matches(node, labels)))
+    }
 }
 
 /// A StorageClass: whether its volumes wait for a pod's node to be chosen.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Class {
     pub wait_for_consumer: bool,
     /// A provisioner makes volumes (anything but `kubernetes.io/no-provisioner`).
     pub provisions: bool,
     pub provisioner: Box<str>,
+    allowed_topologies: Vec<api::TopologySelectorTerm>,
 }
 
 impl Class {
@@ -137,6 +159,40 @@ impl Class {
             wait_for_consumer: class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer"),
             provisions: class.provisioner != "kubernetes.io/no-provisioner",
             provisioner: class.provisioner.as_str().into(),
+            allowed_topologies: class.allowed_topologies.clone().unwrap_or_default(),
+        }
+    }
+
+    /// Whether `allowedTopologies` permits provisioning for a node with these labels.
+    pub fn allows(&self, labels: &Labels) -> bool {
+        let mut terms = self
+            .allowed_topologies
+            .iter()
+            .filter_map(|term| term.match_label_expressions.as_ref());
+        self.allowed_topologies.is_empty()
+            || terms.any(|term| {
+                term.iter()
+                    .all(|r| selector::holds("In", &r.values, labels.get(&r.key)))
+            })
+    }
+}
+
+/// A CSIStorageCapacity.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Capacity {
+    pub class: Box<str>,
+    pub nodes: Selector,
+    pub largest_volume: Option<Quantity>,
+}
+
+impl Capacity {
+    /// From the API's form.
+    pub fn new(object: &CSIStorageCapacity) -> Self {
+        let largest = object.maximum_volume_size.as_ref().or(object.capacity.as_ref());
+        Self {
+            class: object.storage_class_name.as_str().into(),
+            nodes: Selector::new(object.node_topology.as_ref()),
+            largest_volume: largest.map(|size| Quantity::parse_or_zero(&size.0)),
         }
     }
 }

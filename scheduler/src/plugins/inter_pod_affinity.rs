@@ -12,15 +12,13 @@ pub(super) const ROW: Row = Row {
     weight: 2,
     scope: Scope::Cluster,
     make: |args| {
-        let filter = InterPodAffinity {
+        let plugin = InterPodAffinity {
             hard_weight: args.hard_pod_affinity_weight,
-        };
-        let score = InterPodAffinity {
-            hard_weight: args.hard_pod_affinity_weight,
+            ignores_existing_preferences: args.ignore_preferred_terms_of_existing_pods,
         };
         Made {
-            filter: Some(Box::new(filter)),
-            score: Some(Box::new(score)),
+            filter: Some(Box::new(plugin)),
+            score: Some(Box::new(plugin)),
         }
     },
     hint: |change, pod| match change {
@@ -37,7 +35,10 @@ pub(super) const ROW: Row = Row {
     },
 };
 
+#[derive(Clone, Copy)]
 struct InterPodAffinity {
+    /// Pods without preferences of their own are not scored.
+    ignores_existing_preferences: bool,
     /// What a required affinity term of a placed pod is worth when scoring.
     hard_weight: i32,
 }
@@ -258,6 +259,9 @@ impl Score for InterPodAffinity {
             .iter()
             .map(|(w, t)| (-i64::from(*w), t));
         let own: Vec<_> = near.chain(away).collect();
+        if own.is_empty() && self.ignores_existing_preferences {
+            return;
+        }
         if !own.is_empty() {
             for placement in cluster.placements() {
                 for (weight, term) in own.iter().filter(|(_, t)| means(cluster, t, &placement.class)) {

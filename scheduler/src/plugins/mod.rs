@@ -11,13 +11,17 @@ use smallvec::{SmallVec, smallvec};
 use crate::args::Args;
 use crate::cluster::{Cluster, NodeIndex};
 use crate::columns::Columns;
+use crate::devices::Allocator;
 use crate::hint::Change;
 use crate::model::class::{Class, Requirements};
 use crate::model::node::Node;
+use crate::unbound_claims::UnboundClaims;
 
+pub mod dynamic_resources;
 pub mod image_locality;
 pub mod inter_pod_affinity;
 pub mod node_affinity;
+pub mod node_declared_features;
 pub mod node_name;
 pub mod node_ports;
 pub mod node_resources_balanced_allocation;
@@ -89,6 +93,8 @@ pub struct Cycle<'a> {
     pub spread_score: pod_topology_spread::Scoring<'a>,
     pub affinity_filter: inter_pod_affinity::Counts<'a>,
     pub affinity_score: Vec<inter_pod_affinity::Weights<'a>>,
+    pub unbound_claims: UnboundClaims<'a>,
+    pub devices: Option<Allocator<'a>>,
 }
 
 impl<'a> Cycle<'a> {
@@ -101,6 +107,8 @@ impl<'a> Cycle<'a> {
             spread_score: Default::default(),
             affinity_filter: Default::default(),
             affinity_score: Vec::new(),
+            unbound_claims: UnboundClaims::default(),
+            devices: None,
         }
     }
 }
@@ -184,6 +192,7 @@ pub const PLUGINS: &[Row] = &[
     node_name::ROW,
     taint_toleration::ROW,
     node_affinity::ROW,
+    node_declared_features::ROW,
     node_ports::ROW,
     node_resources_fit::ROW,
     volume_restrictions::ROW,
@@ -192,11 +201,15 @@ pub const PLUGINS: &[Row] = &[
     volume_zone::ROW,
     pod_topology_spread::ROW,
     inter_pod_affinity::ROW,
+    dynamic_resources::ROW,
     queue_row("DefaultPreemption"),
     node_resources_balanced_allocation::ROW,
     image_locality::ROW,
     queue_row("DefaultBinder"),
 ];
+
+/// Stands for the extenders where a row of `PLUGINS` is expected.
+pub const EXTENDERS_ROW: usize = PLUGINS.len();
 
 const fn queue_row(name: &'static str) -> Row {
     Row {

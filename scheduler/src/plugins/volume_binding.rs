@@ -1,16 +1,13 @@
-//! VolumeBinding: the pod's claims are bound to volumes the node can reach.
-//!
-//! Claims of classes that wait for a first consumer are given their node by the driver (annotation
-//! `volume.kubernetes.io/selected-node`); until the volume exists the pod is not bound, so here such a claim fits any
-//! node if its class makes volumes. Choosing among existing unbound volumes is left to the volume controller.
+//! VolumeBinding: the node reaches the volumes of the pod's bound claims, and can serve its unbound ones.
 
 use super::{Cycle, Filter, Made, NodeView, Row, Scope, Verdict};
 use crate::hint::Change;
 use crate::model::class::{Class, Requirements};
 use crate::model::volume::{Claim, Volume};
 use crate::objects::Objects;
+use crate::unbound_claims::UnboundClaims;
 
-pub(super) const ROW: Row = Row {
+pub(crate) const ROW: Row = Row {
     name: "VolumeBinding",
     weight: 0,
     scope: Scope::Cluster,
@@ -18,20 +15,16 @@ pub(super) const ROW: Row = Row {
         filter: Some(Box::new(VolumeBinding)),
         score: None,
     },
-    hint: |change, _| match change {
-        Change::NodeAdded(_) | Change::Storage => true,
-        Change::NodeUpdated { before, after } => before.labels != after.labels,
-        _ => false,
-    },
+    hint: |change, _| matches!(change, Change::Storage) || change.offers_new_labels(),
 };
 
 struct VolumeBinding;
 
 /// The pod's claims as far as they exist.
-fn claims<'a>(
+pub(crate) fn claims<'a, 'p>(
     objects: &'a Objects,
-    pod: &'a Requirements,
-) -> impl Iterator<Item = (&'a str, Option<&'a Claim>)> {
+    pod: &'p Requirements,
+) -> impl Iterator<Item = (&'p str, Option<&'a Claim>)> {
     pod.volumes.iter().filter_map(move |volume| match volume {
         Volume::Claim { name, .. } => Some((
             &**name,
@@ -47,7 +40,7 @@ fn waits(objects: &Objects, claim: &Claim) -> bool {
         .storage_class
         .as_ref()
         .and_then(|name| objects.storage_classes.get(name));
-    class.is_some_and(|class| class.wait_for_consumer)
+    claim.unbound.is_some() && class.is_some_and(|class| class.wait_for_consumer)
 }
 
 impl Filter for VolumeBinding {
@@ -80,6 +73,7 @@ impl Filter for VolumeBinding {
             };
             return Some(Verdict::unresolvable(reason));
         }
+        cycle.unbound_claims = UnboundClaims::new(objects, pod);
         immediate.then(|| Verdict::unresolvable("pod has unbound immediate PersistentVolumeClaims"))
     }
 
@@ -89,30 +83,19 @@ impl Filter for VolumeBinding {
 
     fn filter(&self, cycle: &Cycle, pod: &Requirements, at: NodeView) -> Verdict {
         let objects = &cycle.cluster.objects;
-        for (_, claim) in claims(objects, pod) {
-            let Some(claim) = claim else { continue };
-            let Some(volume_name) = claim.volume_name.as_ref().filter(|_| claim.bound) else {
-                let class = claim
-                    .storage_class
-                    .as_ref()
-                    .and_then(|name| objects.storage_classes.get(name));
-                if !class.is_some_and(|class| class.provisions) {
-                    return Verdict::unresolvable("node(s) didn't find available persistent volumes to bind");
-                }
-                continue;
-            };
+        for volume_name in claims(objects, pod).filter_map(|(_, claim)| claim?.volume_name.as_ref()) {
             let Some(volume) = objects.volumes.get(volume_name) else {
                 return Verdict::unresolvable(
                     "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)",
                 );
             };
-            let reaches = |terms: &[crate::model::labels::NodeTerm]| {
-                terms.iter().any(|t| t.matches(&at.node.name, &at.node.labels))
-            };
-            if !volume.node_terms.as_deref().is_none_or(reaches) {
+            if !volume.is_reachable(&at.node.name, &at.node.labels) {
                 return Verdict::unresolvable("node(s) didn't match PersistentVolume's node affinity");
             }
         }
-        Verdict::Fit
+        match cycle.unbound_claims.choose(at.node) {
+            Ok(_) => Verdict::Fit,
+            Err(reason) => Verdict::unresolvable(reason.to_string()),
+        }
     }
 }

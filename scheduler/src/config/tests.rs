@@ -1,0 +1,106 @@
+//! Parsing and validation of the configuration file.
+
+use clap::Parser;
+
+use super::*;
+use crate::args::ScoringStrategy;
+
+const HEAD: &str = "apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration\n";
+
+fn profiles(rest: &str) -> Result<Vec<Profile>, String> {
+    File::parse(&format!("{HEAD}{rest}"))?
+        .profiles()
+        .map_err(|e| e.to_string())
+}
+
+fn weight(profile: &Profile, name: &str) -> Option<i64> {
+    let scores = profile
+        .fixed_scores
+        .iter()
+        .chain(&profile.normalized_scores)
+        .chain(&profile.cluster_scores);
+    scores
+        .into_iter()
+        .find(|s| PLUGINS[s.row].name == name)
+        .map(|s| s.weight)
+}
+
+#[test]
+fn plugins_are_enabled_disabled_and_weighed() {
+    let rest = "profiles:\n- schedulerName: mine\n  plugins:\n    score:\n      disabled: [{name: ImageLocality}]\n      \
+                    enabled: [{name: NodeAffinity, weight: 7}]\n    multiPoint:\n      disabled: [{name: DefaultPreemption}, \
+                    {name: TaintToleration}]\n";
+    let mine = &profiles(rest).unwrap()[0];
+    assert_eq!(&*mine.name, "mine");
+    assert_eq!(weight(mine, "NodeAffinity"), Some(7));
+    assert_eq!(weight(mine, "ImageLocality"), None);
+    assert_eq!(weight(mine, "TaintToleration"), None);
+    assert_eq!(weight(mine, "PodTopologySpread"), Some(2));
+    assert!(!mine.preempts && mine.gates);
+    assert!(
+        mine.node_filters
+            .iter()
+            .all(|f| PLUGINS[f.row].name != "TaintToleration")
+    );
+}
+
+#[test]
+fn arguments_reach_their_plugins() {
+    let rest = "profiles:\n- pluginConfig:\n  - name: NodeResourcesFit\n    args:\n      scoringStrategy:\n        \
+                    type: RequestedToCapacityRatio\n        requestedToCapacityRatio: {shape: [{utilization: 0, score: 0}, \
+                    {utilization: 100, score: 10}]}\n  - name: InterPodAffinity\n    args: {hardPodAffinityWeight: 5}\n";
+    let args = &profiles(rest).unwrap()[0].args;
+    let expected = ScoringStrategy::RequestedToCapacityRatio(vec![(0, 0), (100, 100)]);
+    assert_eq!(
+        (&args.scoring_strategy, args.hard_pod_affinity_weight),
+        (&expected, 5)
+    );
+}
+
+#[test]
+fn written_flags_are_a_configuration() {
+    let flags = [
+        "kube-scheduler",
+        "--kubeconfig=/c",
+        "--leader-elect-retry-period=3s",
+    ];
+    let written = crate::flags::Flags::parse_from(flags).configuration();
+    let file = File::parse(&yaml::to_string(&written)).unwrap();
+    assert_eq!(file.client_connection.kubeconfig, "/c");
+    assert_eq!(file.leader_election.retry_period.as_deref(), Some("3s"));
+}
+
+#[test]
+fn mistakes_are_refused() {
+    for (rest, expected) in [
+        ("nonsense: 1\n", "unknown field `nonsense`"),
+        (
+            "profiles:\n- plugins: {filter: {enabled: [{name: Foo}]}}\n",
+            "Foo does not exist",
+        ),
+        (
+            "profiles: [{schedulerName: a}, {schedulerName: a}]\n",
+            "Duplicate value: \"a\"",
+        ),
+        (
+            "extenders: [{urlPrefix: http://x, prioritizeVerb: p}]\n",
+            "extenders[0].weight",
+        ),
+    ] {
+        let error = profiles(rest).err().unwrap();
+        assert!(error.contains(expected), "{error}");
+    }
+    assert!(File::parse("apiVersion: v1\nkind: Pod\n").is_err());
+}
+
+#[test]
+fn misspelt_and_unimplemented_fields_warn() {
+    let rest = "parallelism: 4\nprofiles: [{pluginConfig: [{name: VolumeBinding, args: {bindTimeout: 5}}]}]";
+    assert_eq!(
+        File::parse(&format!("{HEAD}{rest}")).unwrap().warnings,
+        [
+            "parallelism has no effect here: nodes are evaluated on one thread",
+            "unknown field \"bindTimeout\" in VolumeBinding is ignored"
+        ]
+    );
+}
