@@ -19,6 +19,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         &[
             "proto/cri/api.proto",
             "proto/csi/csi.proto",
+            "proto/deviceplugin/api.proto",
+            "proto/dra/api.proto",
+            "proto/podresources/api.proto",
             "proto/pluginregistration/api.proto",
         ],
         &["proto"],

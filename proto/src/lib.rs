@@ -4,6 +4,8 @@
 
 #![allow(clippy::all, clippy::too_many_lines, missing_docs)]
 
+pub mod unix;
+
 /// etcd v3.
 pub mod etcd {
     /// The definitions themselves, as an encoded `FileDescriptorSet`.
@@ -53,4 +55,19 @@ pub mod pluginregistration {
     pub mod v1 {
         tonic::include_proto!("pluginregistration");
     }
+}
+
+/// The device plugin API, v1beta1.
+pub mod deviceplugin {
+    tonic::include_proto!("v1beta1");
+}
+
+/// The node side of dynamic resource allocation, v1.
+pub mod dra {
+    tonic::include_proto!("k8s.io.kubelet.pkg.apis.dra.v1");
+}
+
+/// The pod resources API, v1.
+pub mod podresources {
+    tonic::include_proto!("v1");
 }

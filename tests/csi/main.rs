@@ -17,7 +17,6 @@ use clap::Parser;
 use keelson_proto::csi::v1::node_server::NodeServer;
 use keelson_proto::pluginregistration::v1::registration_server::RegistrationServer;
 use tokio::net::UnixListener;
-use tokio_stream::wrappers::UnixListenerStream;
 use tonic::transport::Server;
 use tonic::transport::server::Router;
 
@@ -79,7 +78,7 @@ async fn serve(socket: &Path, router: Router) -> anyhow::Result<()> {
     let listener = UnixListener::bind(socket).with_context(|| format!("listen at {}", socket.display()))?;
     std::fs::set_permissions(socket, std::fs::Permissions::from_mode(0o600))?;
     router
-        .serve_with_incoming(UnixListenerStream::new(listener))
+        .serve_with_incoming(keelson_proto::unix::incoming(listener))
         .await?;
     Ok(())
 }
