@@ -30,3 +30,18 @@ pub fn write(path: &Path, value: &impl Serialize) -> io::Result<()> {
     fs::rename(temporary, path)?;
     File::open(directory)?.sync_all()
 }
+
+/// Reads the checkpoint `name` in every pod's directory, by pod uid.
+pub fn read_all_pods<T: DeserializeOwned + Default>(root: &Path, name: &str) -> io::Result<Vec<(String, T)>> {
+    let mut all = Vec::new();
+    for entry in fs::read_dir(root.join("pods"))? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            let path = entry.path().join(name);
+            let value =
+                read(&path).map_err(|error| io::Error::other(format!("{}: {error}", path.display())))?;
+            all.push((entry.file_name().to_string_lossy().into_owned(), value));
+        }
+    }
+    Ok(all)
+}

@@ -1,4 +1,4 @@
-//! Removes what is dead: sandboxes, containers and logs of gone pods, older attempts, orphaned directories and cgroups.
+//! Garbage collection of sandboxes, containers, logs, directories and cgroups.
 
 use crate::host::Host;
 use crate::pods::Pods;
@@ -20,13 +20,13 @@ pub async fn remove_pod(host: &Host, uid: &str) {
     let sandboxes = match host.cri.list_pod_sandbox(filter).await {
         Ok(sandboxes) => sandboxes,
         Err(status) => {
-            return tracing::warn!(uid, error = %cri::describe(&status), "sandboxes not listed; left to collection");
+            return tracing::warn!(uid, error = %cri::describe(&status), "failed to list sandboxes; will retry");
         }
     };
     for sandbox in sandboxes {
         // Removes its containers with it.
         if let Err(status) = host.cri.remove_pod_sandbox(&sandbox.id).await {
-            tracing::debug!(uid, error = %cri::describe(&status), "sandbox not removed; left to collection");
+            tracing::debug!(uid, error = %cri::describe(&status), "failed to remove a sandbox; will retry");
         }
     }
     let logs = log_directories(&host.settings.pod_logs_dir);
@@ -38,7 +38,7 @@ pub async fn collect(host: Arc<Host>, pods: Arc<Pods>) {
     loop {
         tokio::time::sleep(limits::GC_PERIOD).await;
         if let Err(status) = collect_once(&host, &pods).await {
-            tracing::warn!(error = %cri::describe(&status), "garbage not collected");
+            tracing::warn!(error = %cri::describe(&status), "container garbage collection failed");
         }
     }
 }
@@ -74,8 +74,8 @@ async fn collect_once(host: &Arc<Host>, pods: &Arc<Pods>) -> Result<(), tonic::S
     let directories = || host.volumes.pods().into_iter().map(|uid| (uid, ())).collect();
     // Together: a driver that does not answer holds up no other pod's.
     let remove = |(uid, ()): (String, ())| async move {
-        if let Err(error) = host.volumes.remove(&uid).await {
-            tracing::warn!(uid, error, "orphaned pod directory not removed");
+        if let Err(error) = host.release(&uid).await {
+            tracing::warn!(uid, %error, "failed to remove an orphaned pod directory");
         }
     };
     let orphaned = orphans(directories, || pods.uids());
@@ -150,7 +150,7 @@ fn log_directories(root: &str) -> Vec<(String, PathBuf)> {
 fn remove_logs(directories: impl Iterator<Item = (String, PathBuf)>) {
     for (_, directory) in directories {
         if let Err(error) = std::fs::remove_dir_all(&directory) {
-            tracing::debug!(directory = %directory.display(), %error, "pod logs not removed");
+            tracing::debug!(directory = %directory.display(), %error, "failed to remove pod logs");
         }
     }
     remove_dead_links(Path::new("/var/log/containers"));

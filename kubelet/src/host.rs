@@ -2,6 +2,7 @@
 
 use crate::cgroups::Cgroups;
 use crate::cri::Cri;
+use crate::devices::{self, claims::Claims, plugins::DevicePlugins};
 use crate::eviction::pressure::Conditions;
 use crate::images::Images;
 use crate::metrics::Metrics;
@@ -56,6 +57,8 @@ pub struct Host {
     pub recorder: Recorder,
     pub images: Images,
     pub volumes: Volumes,
+    pub devices: Arc<DevicePlugins>,
+    pub claims: Claims,
     pub objects: Arc<Objects>,
     pub sender: StatusSender,
     pub cgroups: Cgroups,
@@ -68,7 +71,22 @@ pub struct Host {
     pub turns: Turns,
 }
 
+/// A stopped pod still holds something.
+#[derive(Debug, thiserror::Error)]
+pub enum ReleaseError {
+    #[error(transparent)]
+    Claims(#[from] devices::Error),
+    #[error("{0}")]
+    Volumes(String),
+}
+
 impl Host {
+    /// Releases a stopped pod's claims and volumes. Removing its directory frees its devices and user ids.
+    pub async fn release(&self, pod_uid: &str) -> Result<(), ReleaseError> {
+        self.claims.unprepare(pod_uid).await?;
+        self.volumes.remove(pod_uid).await.map_err(ReleaseError::Volumes)
+    }
+
     /// An event about something on this node.
     pub fn event(&self, on: ObjectReference, type_: EventType, reason: &str, message: impl Into<String>) {
         self.recorder.event_on(on, type_, reason, message);

@@ -1,8 +1,9 @@
-//! Puts the kubelet together and runs it until shutdown.
+//! Starts the kubelet's components and runs until shutdown.
 
 use crate::certificates;
 use crate::config::Config;
 use crate::cri::Cri;
+use crate::devices::{self, claims::Claims, plugins::DevicePlugins};
 use crate::eviction::{self, pressure::Pressure, usage};
 use crate::host::{Host, Settings};
 use crate::images::{Images, providers::Providers};
@@ -62,7 +63,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     let (host, pods_slot) = assemble(&config, &facts, cri, client.clone(), metrics, described)?;
     let found = runtime_events::list(&host.cri)
         .await
-        .context("cannot list what the container runtime has")?;
+        .context("cannot list sandboxes and containers")?;
     let pods = Pods::new(host.clone(), &found);
     // Set once, right here; the slot only breaks the cycle between volumes and workers.
     let _ = pods_slot.set(pods.clone());
@@ -100,7 +101,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     }
     start_chores(&config, &host, &pods);
     keelson_base::notify::ready();
-    tracing::info!(node = %name, runtime = %runtime.runtime_name, version = %runtime.runtime_version, "kubelet runs");
+    tracing::info!(node = %name, runtime = %runtime.runtime_name, version = %runtime.runtime_version, "kubelet started");
     shutdown.wait().await;
     Ok(())
 }
@@ -111,7 +112,7 @@ fn make_directories(config: &Config) -> anyhow::Result<()> {
         let path = config.root_dir.join(directory);
         std::fs::create_dir_all(&path)
             .and_then(|()| std::fs::set_permissions(&path, Permissions::from_mode(0o750)))
-            .with_context(|| format!("cannot make {}", path.display()))?;
+            .with_context(|| format!("cannot create {}", path.display()))?;
     }
     Ok(())
 }
@@ -147,7 +148,14 @@ fn start_chores(config: &Config, host: &Arc<Host>, pods: &Arc<Pods>) {
     tokio::spawn(log_rotation::run(host.clone()));
     tokio::spawn(images::collect::run(host.clone(), pods.clone()));
     let registry = config.root_dir.join(PLUGINS_REGISTRY);
-    tokio::spawn(plugins::follow(registry, host.volumes.csi.drivers.clone()));
+    tokio::spawn(plugins::follow(registry, host.clone()));
+    if let Err(error) = host
+        .devices
+        .serve()
+        .and_then(|()| devices::pod_resources::serve(host.clone(), pods.clone()))
+    {
+        tracing::error!(%error, "cannot serve the device plugin and pod resources sockets");
+    }
     if config.rotate_certificates {
         let (dir, node) = (config.cert_dir.clone(), config.node_name.clone());
         tokio::spawn(certificates::client::renew(host.client.clone(), dir, node));
@@ -161,7 +169,7 @@ async fn connect_runtime(cri: &Cri, shutdown: &Shutdown) -> Option<keelson_proto
         match cri.status().await.and(cri.version().await) {
             Ok(version) => return Some(version),
             Err(status) => {
-                tracing::warn!(error = %crate::cri::describe(&status), "container runtime not reachable; retrying")
+                tracing::warn!(error = %crate::cri::describe(&status), "cannot connect to the container runtime; retrying")
             }
         }
         tokio::select! {
@@ -256,6 +264,8 @@ fn assemble(
         Pressure::default().look(&settings.thresholds, &usage::left(&settings), Timestamp::now());
     let host = Host {
         config: config.clone(),
+        devices: DevicePlugins::load(config.root_dir.clone()),
+        claims: Claims::new(config.root_dir.clone(), client.clone()),
         settings,
         images: Images::new(
             config,

@@ -1,8 +1,6 @@
-//! Registers the node and keeps its status: looks every ten seconds, when the node was given up for silent, when it comes
-//! under pressure and when a volume comes or goes; writes on change and every five minutes.
+//! Registers the node and posts its status on every change and at `nodeStatusReportFrequency`.
 //!
-//! While the runtime or its network is not ready the runtime is asked for its status several times a second (CRI has
-//! no event for it), and a change is written at once; after a minute of that, at the usual pace.
+//! CRI has no readiness event, so a runtime that is not ready is polled quickly for the first minute.
 
 use super::conditions::Health;
 use super::object;
@@ -10,6 +8,7 @@ use super::posted::{self, Posted};
 use crate::host::Host;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeStatus, ObjectReference};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use keelson_base::error::chain;
 use keelson_client::{Event, EventType};
 use keelson_proto::cri::v1::StatusResponse;
@@ -61,13 +60,13 @@ pub async fn register(client: &kube::Client, facts: &object::Facts) {
                     .patch(&facts.name, &PatchParams::default(), &Patch::Strategic(labels))
                     .await
                 {
-                    Ok(_) => return tracing::info!(node = %facts.name, "node was registered before"),
+                    Ok(_) => return tracing::info!(node = %facts.name, "node is already registered"),
                     Err(error) => {
-                        tracing::warn!(error = %chain(&error), "labels of the node not updated; retrying")
+                        tracing::warn!(error = %chain(&error), "failed to update node labels; retrying")
                     }
                 }
             }
-            Err(error) => tracing::warn!(error = %chain(&error), "node not registered; retrying"),
+            Err(error) => tracing::warn!(error = %chain(&error), "failed to register the node; retrying"),
         }
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(Duration::from_secs(7));
@@ -92,6 +91,7 @@ pub async fn keep(host: Arc<Host>, facts: object::Facts, schedule: Schedule) {
     });
     let mut pressure = host.pressure.subscribe();
     let mut in_use = host.volumes.csi.held.in_use();
+    let mut devices = host.devices.subscribe();
     let mut last: Option<Posted> = None;
     let mut cidr = facts.pod_cidr.clone();
     let mut not_ready_since: Option<Instant> = None;
@@ -107,6 +107,7 @@ pub async fn keep(host: Arc<Host>, facts: object::Facts, schedule: Schedule) {
                     // The sender lives in the host.
                     _ = pressure.changed() => {}
                     _ = in_use.changed() => {}
+                    _ = devices.changed() => {}
                 }
             }
             Ok(not_ready) => {
@@ -115,7 +116,7 @@ pub async fn keep(host: Arc<Host>, facts: object::Facts, schedule: Schedule) {
                 runtime_changed(&host, &facts.name, &not_ready, &cidr, since, schedule.look_every).await;
             }
             Err(error) => {
-                tracing::warn!(error = %chain(&error), "node status not updated; retrying");
+                tracing::warn!(error = %chain(&error), "failed to update the node status; retrying");
                 last = None;
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(RETRY_MAX);
@@ -198,6 +199,16 @@ async fn update(
         .allocatable
         .get_or_insert_default()
         .extend(object::extended(&stored.capacity));
+    for (name, (total, healthy)) in host.devices.counts() {
+        status
+            .capacity
+            .get_or_insert_default()
+            .insert(name.clone(), Quantity(total.to_string()));
+        status
+            .allocatable
+            .get_or_insert_default()
+            .insert(name, Quantity(healthy.to_string()));
+    }
     let in_use = host.volumes.csi.held.in_use().borrow().clone();
     status.volumes_in_use = (!in_use.is_empty()).then_some(in_use);
     let due = last

@@ -1,11 +1,9 @@
-//! Plugins that register themselves: each serves the Registration service on a socket in `<root-dir>/plugins_registry`.
-//!
-//! The directory is followed by inotify. A socket that is made anew is another plugin, also at the same path.
+//! Discovers plugin sockets in `<root-dir>/plugins_registry` with inotify. A recreated socket is a new plugin.
 
 mod registration;
 
-use crate::csi::Drivers;
 use crate::csi::drivers::Registration;
+use crate::host::Host;
 use crate::{directories, limits};
 use nix::sys::inotify::AddWatchFlags;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,14 +24,17 @@ type Socket = (PathBuf, u64, i64, i64);
 struct Plugin {
     registration: Registration,
     task: AbortHandle,
-    /// Set once the plugin said who it is.
+    /// The name of a CSI driver, once it is known.
     name: Arc<OnceLock<String>>,
 }
 
 /// Follows the plugins for ever.
-pub async fn follow(registry: PathBuf, drivers: Arc<Drivers>) {
-    if let Err(error) = drivers.initialize().await {
-        tracing::warn!(error, "no CSINode made; the first CSI driver will try again");
+pub async fn follow(registry: PathBuf, host: Arc<Host>) {
+    if let Err(error) = host.volumes.csi.drivers.initialize().await {
+        tracing::warn!(
+            error,
+            "failed to create the CSINode; retrying when a driver registers"
+        );
     }
     let mut plugins: BTreeMap<Socket, Plugin> = BTreeMap::new();
     let mut last: Registration = 0;
@@ -48,27 +49,27 @@ pub async fn follow(registry: PathBuf, drivers: Arc<Drivers>) {
         plugins.retain(|socket, plugin| {
             let stays = found.contains(socket);
             if !stays {
-                end(plugin, &drivers);
+                end(plugin, &host);
             }
             stays
         });
         for socket in found {
             plugins.entry(socket).or_insert_with_key(|socket| {
                 last += 1;
-                begin(last, socket.0.clone(), &drivers)
+                begin(last, socket.0.clone(), &host)
             });
         }
         directories::changed(watch).await;
     }
 }
 
-fn begin(registration: Registration, socket: PathBuf, drivers: &Arc<Drivers>) -> Plugin {
-    let (name, drivers) = (Arc::<OnceLock<String>>::default(), drivers.clone());
+fn begin(registration: Registration, socket: PathBuf, host: &Arc<Host>) -> Plugin {
+    let (name, host) = (Arc::<OnceLock<String>>::default(), host.clone());
     let told = name.clone();
     let task = tokio::spawn(async move {
         let mut pause = RETRY_MIN;
-        while let Err(error) = registration::register(registration, &socket, &told, &drivers).await {
-            tracing::warn!(socket = %socket.display(), error, "plugin not registered; retrying");
+        while let Err(error) = registration::register(registration, &socket, &told, &host).await {
+            tracing::warn!(socket = %socket.display(), error, "plugin registration failed; retrying");
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(RETRY_MAX);
         }
@@ -80,10 +81,11 @@ fn begin(registration: Registration, socket: PathBuf, drivers: &Arc<Drivers>) ->
     }
 }
 
-fn end(plugin: &Plugin, drivers: &Arc<Drivers>) {
+fn end(plugin: &Plugin, host: &Arc<Host>) {
     plugin.task.abort();
+    host.claims.unregister(plugin.registration);
     if let Some(name) = plugin.name.get().cloned() {
-        let (registration, drivers) = (plugin.registration, drivers.clone());
+        let (registration, drivers) = (plugin.registration, host.volumes.csi.drivers.clone());
         tokio::spawn(async move { drivers.unregister(registration, &name).await });
     }
 }

@@ -1,7 +1,7 @@
-//! Asks a plugin who it is, hands it to who uses its kind, and tells it what came of that.
+//! The registration handshake with CSI, DRA and device plugins.
 
-use crate::csi::Drivers;
 use crate::csi::drivers::Registration;
+use crate::host::Host;
 use crate::{cri, socket};
 use keelson_proto::pluginregistration::v1::{
     InfoRequest, PluginInfo, RegistrationStatus, registration_client::RegistrationClient,
@@ -9,7 +9,6 @@ use keelson_proto::pluginregistration::v1::{
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
-use tonic::Request;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -18,13 +17,13 @@ pub async fn register(
     registration: Registration,
     socket: &Path,
     name: &OnceLock<String>,
-    drivers: &Drivers,
+    host: &Host,
 ) -> Result<(), String> {
     let mut client = RegistrationClient::new(socket::channel(socket.to_owned()));
     let failed = |what: &str, status: &tonic::Status| {
         format!("{what} at socket {}: {}", socket.display(), cri::describe(status))
     };
-    let info = (client.get_info(limited(InfoRequest {})).await)
+    let info = (client.get_info(socket::request(InfoRequest {}, TIMEOUT)).await)
         .map_err(|status| failed("failed to get plugin info using RPC GetInfo", &status))?
         .into_inner();
     let outcome = match info.r#type.as_str() {
@@ -32,10 +31,26 @@ pub async fn register(
             // A plugin that answers another name the next time is not the one of this socket any more.
             let name = name.get_or_init(|| info.name.clone());
             let endpoint = endpoint(&info, socket);
-            drivers
+            host.volumes
+                .csi
+                .drivers
                 .register(registration, name, &endpoint, &info.supported_versions)
                 .await
         }
+        "DRAPlugin" => host
+            .claims
+            .register(
+                registration,
+                &info.name,
+                endpoint(&info, socket),
+                &info.supported_versions,
+            )
+            .map_err(|e| e.to_string()),
+        "DevicePlugin" => host
+            .devices
+            .connect(&info.name, endpoint(&info, socket), &info.supported_versions)
+            .await
+            .map_err(|e| e.to_string()),
         other => Err(format!("no handler registered for plugin type: {other}")),
     };
     let error = outcome.as_ref().err().cloned().unwrap_or_default();
@@ -46,7 +61,9 @@ pub async fn register(
             false => format!("RegisterPlugin error -- {error}"),
         },
     };
-    let told = client.notify_registration_status(limited(status)).await;
+    let told = client
+        .notify_registration_status(socket::request(status, TIMEOUT))
+        .await;
     outcome?;
     told.map(drop)
         .map_err(|status| failed("failed to send registration status", &status))
@@ -57,10 +74,4 @@ fn endpoint(info: &PluginInfo, socket: &Path) -> PathBuf {
         "" => socket.to_owned(),
         endpoint => PathBuf::from(endpoint.strip_prefix("unix://").unwrap_or(endpoint)),
     }
-}
-
-fn limited<T>(message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    request.set_timeout(TIMEOUT);
-    request
 }

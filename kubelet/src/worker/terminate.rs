@@ -55,8 +55,8 @@ impl Worker {
             tokio::time::sleep(RETRY).await;
             return Next::Again;
         }
-        if let Err(error) = self.host.volumes.remove(uid).await {
-            tracing::warn!(pod = %pod::full_name(&self.pod), error, "failed to remove volumes; retrying");
+        if let Err(error) = self.host.release(uid).await {
+            tracing::warn!(pod = %pod::full_name(&self.pod), %error, "failed to release the pod's resources; retrying");
             tokio::time::sleep(VOLUME_RETRY).await;
             return Next::Again;
         }
