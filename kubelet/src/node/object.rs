@@ -259,8 +259,7 @@ fn render_handlers(handlers: &[RuntimeHandler]) -> Option<Vec<NodeRuntimeHandler
             name: Some(h.name.clone()),
             features: h.features.as_ref().map(|f| NodeRuntimeHandlerFeatures {
                 recursive_read_only_mounts: Some(f.recursive_read_only_mounts),
-                // Whatever the runtime can: see `hostUsers` in the worker.
-                user_namespaces: Some(false),
+                user_namespaces: Some(f.user_namespaces),
             }),
         })
         .collect();

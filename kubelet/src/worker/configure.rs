@@ -30,6 +30,17 @@ impl Worker {
         image: &Ensured,
     ) -> Result<ContainerConfig, String> {
         security::verify_non_root(&self.pod, container, &image.user)?;
+        let devices = self
+            .host
+            .devices
+            .prepare(&self.pod, container)
+            .await
+            .map_err(|e| e.to_string())?;
+        let claimed = self
+            .host
+            .claims
+            .cdi_devices(&self.pod, container)
+            .map_err(|e| e.to_string())?;
         let mut sources = self.env_sources(container).await?;
         let (host, pod, container, image) = (
             self.host.clone(),
@@ -71,10 +82,19 @@ impl Worker {
                 container_mounts::block_devices(root, &pod, &container).map_err(|e| e.to_string())?;
             Ok(config)
         };
-        self.in_flight
+        let mut config = self
+            .in_flight
             .spawn_blocking(build)
             .await
-            .map_err(|error| error.to_string())?
+            .map_err(|error| error.to_string())??;
+        config.cdi_devices = claimed;
+        for response in devices {
+            crate::devices::assignment::apply(response, &mut config);
+        }
+        if let Some(mapping) = self.user_namespace {
+            mapping.apply_to_container(&mut config);
+        }
+        Ok(config)
     }
 
     /// Everything the container's environment names, fetched.
@@ -135,7 +155,9 @@ impl Worker {
         }
         let (hostname, domain) =
             sandbox_config::hostname_and_domain(&self.pod, &self.host.settings.dns.domain);
-        Some(hosts_file::render(&self.pod_ips(), &hostname, &domain, aliases))
+        // With setHostnameAsFQDN the host name already ends in the domain.
+        let short = hostname.strip_suffix(&format!(".{domain}")).unwrap_or(&hostname);
+        Some(hosts_file::render(&self.pod_ips(), short, &domain, aliases))
     }
 
     /// The running container an ephemeral one looks into.

@@ -5,12 +5,14 @@ use crate::cri;
 use crate::plan::actions::{KillReason, PodAction, Superseded};
 use crate::pod;
 use crate::runtime::{dns, sandbox_config};
+use crate::user_namespaces;
 use crate::volumes::{Volumes, setup::Context};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::node::v1::RuntimeClass;
 use keelson_client::EventType;
 use keelson_proto::cri::v1::PodSandboxConfig;
 use kube::Api;
+use std::io;
 use std::time::Instant;
 
 const VOLUME_RETRY_FIRST_MS: i64 = 500;
@@ -45,6 +47,12 @@ impl Worker {
                 if Volumes::wait_for_others(&self.pod) && !self.volumes.ready && !self.ensure_volumes().await
                 {
                     return false;
+                }
+                if let Err(error) = self.host.claims.prepare(&self.pod).await {
+                    return self.hold_back(
+                        "FailedPrepareDynamicResources",
+                        format!("Failed to prepare dynamic resources: {error}"),
+                    );
                 }
                 let host = self.host.clone();
                 let _turn = host.turns.start().await;
@@ -92,11 +100,7 @@ impl Worker {
     /// Sandbox and volumes do not need each other: they are made at the same time.
     async fn create_sandbox_and_volumes(&mut self, attempt: u32) -> bool {
         let started = Instant::now();
-        if pod::spec(&self.pod).host_users == Some(false) {
-            // What is allowed to such pods would be root's on this machine.
-            return self
-                .sandbox_failed("user namespaces (hostUsers: false) are not supported by this kubelet");
-        }
+
         if let Err(error) = self.update_cgroup().await {
             return self.sandbox_failed(&format!("failed to ensure that the pod's cgroup exists: {error}"));
         }
@@ -104,6 +108,9 @@ impl Worker {
             Ok(handler) => handler,
             Err(why) => return self.sandbox_failed(&why),
         };
+        if let Err(error) = self.ensure_user_namespace(&handler) {
+            return self.sandbox_failed(&error.to_string());
+        }
         let config = self.render_sandbox(attempt);
         if let Err(error) = std::fs::create_dir_all(&config.log_directory) {
             return self.sandbox_failed(&format!(
@@ -155,10 +162,36 @@ impl Worker {
         }
     }
 
+    /// Allocates the id range of a pod with `hostUsers: false`. Such a pod never runs without one.
+    pub(super) fn ensure_user_namespace(&mut self, handler: &str) -> io::Result<()> {
+        if pod::spec(&self.pod).host_users != Some(false) || self.user_namespace.is_some() {
+            return Ok(());
+        }
+        if !self.host.cri.features().handler(handler).user_namespaces {
+            return Err(io::Error::other(format!(
+                "RuntimeClass handler {handler:?} does not support user namespaces"
+            )));
+        }
+        let pool = user_namespaces::pool(&std::fs::read_to_string("/etc/subuid").unwrap_or_default());
+        self.user_namespace = Some(user_namespaces::allocate(
+            &self.host.settings.root_dir,
+            pod::uid(&self.pod),
+            pool,
+        )?);
+        Ok(())
+    }
+
     fn sandbox_failed(&mut self, why: &str) -> bool {
-        let message = format!("Failed to create pod sandbox: {why}");
+        self.hold_back(
+            "FailedCreatePodSandBox",
+            format!("Failed to create pod sandbox: {why}"),
+        )
+    }
+
+    /// Reports why the sandbox cannot be created and schedules a retry. Always returns false.
+    fn hold_back(&mut self, reason: &str, message: String) -> bool {
         self.host
-            .pod_event(&self.pod, EventType::Warning, "FailedCreatePodSandBox", message);
+            .pod_event(&self.pod, EventType::Warning, reason, message);
         self.sandbox_failures += 1;
         let delay = (1i64 << self.sandbox_failures.min(6)).min(SANDBOX_RETRY_MAX_S);
         self.seen.sandbox_retry_at = Timestamp::now()
@@ -188,7 +221,11 @@ impl Worker {
             cluster_domain: settings.dns.domain.clone(),
             node_hostname: settings.hostname.clone(),
         };
-        sandbox_config::render(&self.pod, attempt, &inputs)
+        let mut config = sandbox_config::render(&self.pod, attempt, &inputs);
+        if let Some(mapping) = self.user_namespace {
+            mapping.apply_to_sandbox(&mut config);
+        }
+        config
     }
 
     /// The sandbox's configuration, made again after a restart of the kubelet.

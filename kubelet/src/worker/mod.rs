@@ -54,6 +54,7 @@ pub struct Worker {
     sandbox_config: Option<PodSandboxConfig>,
     volumes: VolumeState,
     sandbox_failures: u32,
+    user_namespace: Option<crate::user_namespaces::Mapping>,
     /// The runtime was asked once for what an earlier kubelet left, or an interrupted step of this one.
     adopted: bool,
     /// A plan is being executed: if it is interrupted, what it did is not known.
@@ -115,6 +116,7 @@ impl Worker {
             adopted: fresh,
             executing: false,
             in_flight: TaskTracker::new(),
+            user_namespace: None,
             resize_announced: false,
             cgroup_removal_attempts: 0,
             created: Instant::now(),

@@ -70,6 +70,14 @@ impl Worker {
 
     async fn try_start(&mut self, start: &Start, container: &Container) -> Result<(), Failure> {
         let host = self.host.clone();
+        let handler = self
+            .seen
+            .runtime
+            .sandbox()
+            .map(|s| s.runtime_handler.clone())
+            .unwrap_or_default();
+        self.ensure_user_namespace(&handler)
+            .map_err(|error| self.creation_failed(start, CONFIG_ERROR, &error.to_string()))?;
         let image = self.ensure_image(start, container).await?;
         let configured = self.configure(start, container, &image).await;
         let mut config = configured.map_err(|message| self.creation_failed(start, CONFIG_ERROR, &message))?;
