@@ -4,6 +4,7 @@
 
 mod driver;
 pub mod systemd;
+pub mod usage;
 
 pub use driver::Driver;
 
@@ -290,7 +291,7 @@ impl Cgroups {
         let Some(tree) = self.tree(controller) else { return };
         let target = tree.join(path.trim_start_matches('/')).join(file);
         if let Err(error) = std::fs::write(&target, value) {
-            tracing::debug!(file = %target.display(), %error, "cgroup value not set");
+            tracing::debug!(file = %target.display(), %error, "failed to write a cgroup file");
         }
     }
 }
@@ -364,7 +365,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_runtime_made_elsewhere_goes_with_the_pod() {
+    fn removes_the_pod_from_all_v1_hierarchies() {
         let root = tempfile::tempdir().unwrap();
         let pod = "kubepods/besteffort/podu1";
         let (own, named) = (root.path().join("cpu"), root.path().join("systemd"));

@@ -1,4 +1,4 @@
-//! What the node has left and what its pods use: from /proc, the disk, the runtime and the cgroups.
+//! Measures the node's available resources and its pods' usage for eviction.
 
 use super::rank::{Candidate, ContainerUse, Disk};
 use crate::host::{Host, Settings};
@@ -92,13 +92,13 @@ fn amount(value: Option<&UInt64Value>) -> u64 {
     value.map_or(0, |value| value.value)
 }
 
-fn is_on_disk(volume: &Volume) -> bool {
+pub fn is_on_disk(volume: &Volume) -> bool {
     let source = volume.empty_dir.as_ref();
-    source.is_some_and(|source| source.medium.as_deref() != Some("Memory"))
+    source.is_some_and(|source| source.medium.as_deref().unwrap_or_default().is_empty())
 }
 
 /// Everything at and below a path that lies on its file system. What vanishes meanwhile does not count.
-fn below(root: &Path) -> Disk {
+pub fn below(root: &Path) -> Disk {
     let mut total = Disk::default();
     let mut device = None;
     let mut waiting = vec![root.to_owned()];

@@ -1,8 +1,4 @@
-//! Liveness, readiness and startup probes of one pod's containers.
-//!
-//! `verdict` counts successes and failures purely; `run` performs one probe; here tasks run them on time and tell the
-//! worker when the verdict changes. A probe's task ends with the container instance it belongs to. `remembered` is what
-//! counts after a restart of the kubelet until a probe has spoken.
+//! Runs the liveness, readiness and startup probes of a pod, one task per probe and container instance.
 
 pub mod remembered;
 mod run;
@@ -187,6 +183,13 @@ async fn watch(host: Arc<Host>, mailbox: Arc<Mailbox>, target: Target) {
     let mut ticks = tokio::time::interval(period);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut counter = Counter::new(&probe);
+    let results = host.metrics.probe(vec![
+        ("container", target.container.name.clone()),
+        ("namespace", pod::namespace(&target.pod).into()),
+        ("pod", pod::name(&target.pod).into()),
+        ("pod_uid", pod::uid(&target.pod).into()),
+        ("probe_type", target.type_.title().into()),
+    ]);
     loop {
         ticks.tick().await;
         let outcome = run::once(
@@ -199,7 +202,9 @@ async fn watch(host: Arc<Host>, mailbox: Arc<Mailbox>, target: Target) {
         .await;
         tell(&host, &target, &outcome);
         let success = matches!(outcome, Outcome::Success | Outcome::Warning(_));
-        if let Some(verdict) = counter.count(success, matches!(outcome, Outcome::Unknown(_))) {
+        let is_unknown = matches!(outcome, Outcome::Unknown(_));
+        results.count((!is_unknown).then_some(success));
+        if let Some(verdict) = counter.count(success, is_unknown) {
             let verdict = Verdict {
                 container_id: target.container_id.clone(),
                 probe: target.type_,

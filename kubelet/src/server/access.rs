@@ -1,4 +1,4 @@
-//! Who asks, and whether they may: client certificates, TokenReview, SubjectAccessReview.
+//! Authentication and authorization: client certificates, TokenReview and SubjectAccessReview.
 
 use crate::config::ServerConfig;
 use http::{Method, Request, StatusCode};

@@ -12,7 +12,7 @@ pub fn self_signed(dir: &Path, name: &str, ips: &[String]) -> anyhow::Result<(Pa
     if cert.exists() && key.exists() {
         return Ok((cert, key));
     }
-    fs::create_dir_all(dir).with_context(|| format!("cannot make {}", dir.display()))?;
+    fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
     let mut names = vec![name.to_owned()];
     names.extend(ips.iter().cloned());
     let mut params = rcgen::CertificateParams::new(names)?;

@@ -1,5 +1,4 @@
-//! TLS handshakes. Without a certificate yet they end with the alert that Go's servers give for it, "internal error": what
-//! clients print, and what operators look for, is the same.
+//! TLS handshakes. Until there is a serving certificate they fail with "internal error", as upstream's do.
 
 use crate::certificates::serving::Serving;
 use rustls::ServerConfig;
@@ -29,6 +28,15 @@ impl Handshake {
         Self { tls, signed }
     }
 
+    /// Gives up after `limit`, so that silent clients cannot use up the server's connections.
+    pub async fn accept_within(
+        &self,
+        stream: TcpStream,
+        limit: std::time::Duration,
+    ) -> io::Result<TlsStream<TcpStream>> {
+        tokio::time::timeout(limit, self.accept(stream)).await?
+    }
+
     pub async fn accept(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         match &self.signed {
             Some(signed) if signed.current().is_none() => refuse(stream).await,
@@ -48,4 +56,25 @@ async fn refuse(mut stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
     Err(io::Error::other(
         "no serving certificate available for the kubelet",
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn silent_client_is_disconnected() {
+        keelson_base::tls::install_provider();
+        let tls = ServerConfig::builder()
+            .with_no_client_auth()
+            .with_cert_resolver(Arc::new(rustls::server::ResolvesServerCertUsingSni::new()));
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (stream, _) = listener.accept().await.unwrap();
+        let result = Handshake::new(Arc::new(tls), None)
+            .accept_within(stream, std::time::Duration::from_millis(10))
+            .await;
+        assert_eq!(result.unwrap_err().kind(), io::ErrorKind::TimedOut);
+        assert_eq!(client.read(&mut [0]).await.unwrap(), 0);
+    }
 }

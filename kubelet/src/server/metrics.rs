@@ -1,65 +1,88 @@
-//! `/metrics/cadvisor`: the basic series of cAdvisor, with its names and labels, from the runtime's figures.
+//! The handlers of `/metrics`, `/metrics/resource`, `/metrics/cadvisor` and `/stats/summary`.
 
-use super::figures::{containers, label, node_cpu_seconds, node_working_set};
-use super::resources::TEXT;
-use super::{Answer, Server, with_type};
-use crate::runtime::labels;
+use super::{Answer, Server, json, text, with_type};
+use crate::cgroups::usage::Usage;
+use crate::stats::exposition::{CONTENT_TYPE, Exposition};
+use crate::stats::{self, PodStats, procfs};
+use crate::{cri, pod};
 use http::StatusCode;
-use keelson_proto::cri::v1::ContainerStats;
-use std::fmt::Write;
+use std::sync::Arc;
 
-type Value = fn(&ContainerStats) -> Option<f64>;
+/// The kubelet's own metrics, with the gauges that are computed on request.
+pub(super) async fn own(server: &Server) -> Answer {
+    let (settings, pods) = (&server.host.settings, server.pods.list());
+    let mut gauges = Exposition::default();
+    gauges.volumes(&server.volumes.get(&settings.root_dir, &pods).await);
+    gauges.add("kubelet_node_name", &[("node", &settings.node_name)], 1.0, None);
+    gauges.add(
+        "kubernetes_build_info",
+        &[("git_version", keelson_base::version::FULL)],
+        1.0,
+        None,
+    );
+    let statuses = pods
+        .iter()
+        .filter_map(|pod| server.host.sender.latest(pod::uid(pod)));
+    let running: Vec<usize> = statuses
+        .map(|status| {
+            let containers = status
+                .init_container_statuses
+                .into_iter()
+                .chain(status.container_statuses)
+                .flatten();
+            containers
+                .filter_map(|container| container.state?.running)
+                .count()
+        })
+        .filter(|count| *count > 0)
+        .collect();
+    gauges.add("kubelet_running_pods", &[], running.len() as f64, None);
+    gauges.add(
+        "kubelet_running_containers",
+        &[("container_state", "running")],
+        running.iter().sum::<usize>() as f64,
+        None,
+    );
+    with_type(
+        StatusCode::OK,
+        keelson_base::metrics::CONTENT_TYPE,
+        gauges.render() + &server.host.metrics.render(),
+    )
+}
 
-/// Series, type, where the value is.
-const SERIES: [(&str, &str, Value); 5] = [
-    ("container_cpu_usage_seconds_total", "counter", |s| {
-        Some(s.cpu.as_ref()?.usage_core_nano_seconds.as_ref()?.value as f64 / 1e9)
-    }),
-    ("container_memory_working_set_bytes", "gauge", |s| {
-        Some(s.memory.as_ref()?.working_set_bytes.as_ref()?.value as f64)
-    }),
-    ("container_memory_usage_bytes", "gauge", |s| {
-        Some(s.memory.as_ref()?.usage_bytes.as_ref()?.value as f64)
-    }),
-    ("container_memory_rss", "gauge", |s| {
-        Some(s.memory.as_ref()?.rss_bytes.as_ref()?.value as f64)
-    }),
-    ("container_fs_usage_bytes", "gauge", |s| {
-        Some(s.writable_layer.as_ref()?.used_bytes.as_ref()?.value as f64)
-    }),
-];
-
-pub(super) async fn cadvisor(server: &Server) -> Answer {
-    let stats = match containers(server).await {
-        Ok(stats) => stats,
-        Err(answer) => return answer,
-    };
-    let mut text = String::new();
-    for (name, type_, value) in SERIES {
-        // Writing to a String cannot fail.
-        let _ = writeln!(text, "# TYPE {name} {type_}");
-        let root = match name {
-            "container_cpu_usage_seconds_total" => Some(node_cpu_seconds()),
-            "container_memory_working_set_bytes" => Some(node_working_set() as f64),
-            _ => None,
-        };
-        if let Some(root) = root {
-            let _ = writeln!(
-                text,
-                "{name}{{container=\"\",id=\"/\",image=\"\",name=\"\",namespace=\"\",pod=\"\"}} {root}"
-            );
-        }
-        for one in &stats {
-            let Some(value) = value(one) else { continue };
-            let id = one.attributes.as_ref().map_or("", |a| a.id.as_str());
-            let _ = writeln!(
-                text,
-                "{name}{{container=\"{}\",id=\"{id}\",image=\"\",name=\"{id}\",namespace=\"{}\",pod=\"{}\"}} {value}",
-                label(one, labels::CONTAINER_NAME),
-                label(one, labels::POD_NAMESPACE),
-                label(one, labels::POD_NAME),
-            );
-        }
+pub(super) async fn usage(server: &Server, format: fn(Usage, &[PodStats]) -> Exposition) -> Answer {
+    match stats::collect(&server.host, &server.pods).await {
+        Ok(pods) => with_type(
+            StatusCode::OK,
+            CONTENT_TYPE,
+            format(procfs::node(), &pods).render(),
+        ),
+        Err(status) => text(StatusCode::INTERNAL_SERVER_ERROR, cri::describe(&status)),
     }
-    with_type(StatusCode::OK, TEXT, text)
+}
+
+pub(super) async fn summary(server: Arc<Server>) -> Answer {
+    let pods = match stats::collect(&server.host, &server.pods).await {
+        Ok(pods) => pods,
+        Err(status) => return text(StatusCode::INTERNAL_SERVER_ERROR, cri::describe(&status)),
+    };
+    let volumes = server
+        .volumes
+        .get(&server.host.settings.root_dir, &server.pods.list())
+        .await;
+    let runtime = tokio::net::UnixStream::connect(&server.host.config.runtime.socket).await;
+    let runtime_pid = runtime
+        .ok()
+        .and_then(|socket| socket.peer_cred().ok()?.pid()?.try_into().ok());
+    let render = move || {
+        json(
+            &server
+                .summary
+                .lock()
+                .render(&server.host, &pods, &volumes, runtime_pid),
+        )
+    };
+    tokio::task::spawn_blocking(render)
+        .await
+        .unwrap_or_else(|error| text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
 }

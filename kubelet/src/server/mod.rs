@@ -5,19 +5,19 @@
 
 mod access;
 pub mod certificate;
-mod figures;
 pub mod handshake;
 mod logs;
 mod metrics;
-mod resources;
 mod routes;
 mod streams;
+mod system_logs;
 
 use crate::certificates::serving::Serving;
 use crate::config::{Config, ServerConfig};
 use crate::host::Host;
 use crate::limits;
 use crate::pods::Pods;
+use crate::stats;
 use access::Access;
 use anyhow::Context;
 use bytes::Bytes;
@@ -28,6 +28,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use keelson_base::health::Checks;
 use keelson_base::tls::{self, ClientAuth};
 use keelson_base::{Shutdown, accept};
 use rustls_pki_types::CertificateDer;
@@ -47,6 +48,9 @@ pub(crate) struct Server {
     pub host: Arc<Host>,
     pub pods: Arc<Pods>,
     access: Access,
+    checks: Checks,
+    volumes: stats::volumes::Cache,
+    summary: parking_lot::Mutex<stats::summary::Summary>,
 }
 
 /// Binds and serves until shutdown.
@@ -57,14 +61,22 @@ pub async fn start(
     shutdown: Shutdown,
 ) -> anyhow::Result<()> {
     let settings = &config.server;
-    serve_healthz(settings, &host, shutdown.clone()).await?;
+    let checks = Checks::default();
+    serve_healthz(settings, &host, checks.clone(), shutdown.clone()).await?;
     if !settings.enabled {
         return Ok(());
     }
     let handshake = handshake(config, &host).context("cannot serve TLS")?;
     let listener = bind(&settings.address, settings.port).await?;
     let access = Access::new(host.client.clone(), settings, config.node_name.clone());
-    let server = Arc::new(Server { host, pods, access });
+    let server = Arc::new(Server {
+        checks,
+        volumes: Default::default(),
+        summary: Default::default(),
+        host,
+        pods,
+        access,
+    });
 
     tracing::info!(address = %settings.address, port = settings.port, "serving");
     tokio::spawn(serve(listener, handshake, server, shutdown));
@@ -94,7 +106,7 @@ fn handshake(config: &Config, host: &Arc<Host>) -> anyhow::Result<Handshake> {
     let (cert, key) = match &settings.cert {
         Some(pair) => pair.clone(),
         None => certificate::self_signed(dir, node, &config.node_ips)
-            .context("cannot make the server's certificate")?,
+            .context("cannot create the self-signed serving certificate")?,
     };
     Ok(Handshake::new(
         offered(tls::following_certificate(&cert, &key)?)?,
@@ -110,12 +122,16 @@ async fn bind(address: &str, port: u16) -> anyhow::Result<TcpListener> {
 }
 
 /// `/healthz` and the metrics without TLS, for the node's own supervisor.
-async fn serve_healthz(settings: &ServerConfig, host: &Host, shutdown: Shutdown) -> anyhow::Result<()> {
+async fn serve_healthz(
+    settings: &ServerConfig,
+    host: &Host,
+    checks: Checks,
+    shutdown: Shutdown,
+) -> anyhow::Result<()> {
     if settings.healthz_port == 0 {
         return Ok(());
     }
     let listener = bind(&settings.healthz_address, settings.healthz_port).await?;
-    let checks = keelson_base::health::Checks::default();
     tokio::spawn(keelson_base::health::serve(
         listener,
         checks,
@@ -130,8 +146,7 @@ async fn serve(listener: TcpListener, handshake: Handshake, server: Arc<Server>,
         let (handshake, server) = (handshake.clone(), server.clone());
         async move {
             keelson_base::socket::long_lived(&stream);
-            let shaken = tokio::time::timeout(HANDSHAKE_PATIENCE, handshake.accept(stream)).await;
-            match shaken.unwrap_or_else(|late| Err(late.into())) {
+            match handshake.accept_within(stream, HANDSHAKE_PATIENCE).await {
                 Ok(stream) => {
                     let certs = stream.get_ref().1.peer_certificates();
                     let certs = certs.map(<[_]>::to_vec).unwrap_or_default();

@@ -1,8 +1,10 @@
 //! The server's paths.
 
-use super::{Answer, Server, figures, json, logs, metrics, resources, streams, text, with_type};
+use super::{Answer, Server, json, logs, metrics, streams, system_logs, text, with_type};
 use crate::pod;
+use crate::stats::exposition;
 use http::{Method, Request, StatusCode};
+use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::json as object;
@@ -29,21 +31,32 @@ pub(super) async fn route(server: Arc<Server>, request: Request<Incoming>) -> An
         [first, ..] if DEBUGGING.contains(first) && !server.host.config.server.debugging_handlers => {
             text(StatusCode::METHOD_NOT_ALLOWED, "Debug endpoints are disabled.\n")
         }
+        ["healthz"] | ["metrics", "slis"] if reads => {
+            let answer = keelson_base::health::answer(
+                &format!("/{}", parts.join("/")),
+                request.uri().query(),
+                &server.checks,
+                &server.host.metrics.registry(),
+            );
+            answer.map(|body| body.map_err(|never| match never {}).boxed())
+        }
         ["healthz", ..] if reads => text(StatusCode::OK, "ok"),
         ["pods"] if reads => pods(&server),
         ["runningpods"] if reads => pods(&server),
         ["configz"] if reads => configz(&server),
-        ["metrics"] if reads => with_type(
+        ["metrics"] if reads => metrics::own(&server).await,
+        ["metrics", "resource"] if reads => metrics::usage(&server, exposition::resource).await,
+        ["metrics", "cadvisor"] if reads => metrics::usage(&server, exposition::cadvisor).await,
+        ["metrics", "probes"] if reads => with_type(
             StatusCode::OK,
             keelson_base::metrics::CONTENT_TYPE,
-            server.host.metrics.render(),
+            server.host.metrics.render_probes(),
         ),
-        ["metrics", "resource"] if reads => resources::render(&server).await,
-        ["metrics", "cadvisor"] if reads => metrics::cadvisor(&server).await,
-        ["metrics", "probes"] if reads => {
-            with_type(StatusCode::OK, "text/plain; version=0.0.4", String::new())
+        ["stats", "summary"] if reads => metrics::summary(server).await,
+        ["logs", ..] if !server.host.config.server.system_logs => {
+            text(StatusCode::METHOD_NOT_ALLOWED, "logs endpoint is disabled.\n")
         }
-        ["stats", "summary"] if reads => figures::summary(&server).await,
+        ["logs", rest @ ..] if reads => system_logs::serve("/var/log".as_ref(), &rest.join("/")),
         ["containerLogs", namespace, name, container] if reads => {
             logs::serve(
                 server.clone(),
@@ -70,8 +83,15 @@ impl Server {
 }
 
 fn pods(server: &Server) -> Answer {
-    let items: Vec<Arc<Pod>> = server.pods.list();
-    let items: Vec<&Pod> = items.iter().map(Arc::as_ref).collect();
+    let with_status = |pod: Arc<Pod>| Pod {
+        status: server
+            .host
+            .sender
+            .latest(pod::uid(&pod))
+            .or_else(|| pod.status.clone()),
+        ..Pod::clone(&pod)
+    };
+    let items: Vec<Pod> = server.pods.list().into_iter().map(with_status).collect();
     json(&object!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items}))
 }
 

@@ -1,6 +1,4 @@
-//! exec, attach, port-forward: the request is passed to the runtime's streaming server and both sides are piped.
-//!
-//! Nothing of the stream is understood here, so SPDY and WebSocket pass alike. `run` executes without a stream.
+//! Proxies exec, attach and port-forward to the runtime's streaming server. SPDY and WebSocket pass through unparsed.
 
 use super::{Answer, Server, text};
 use crate::{cri, pod};
@@ -282,7 +280,7 @@ impl Query {
     }
 }
 
-fn decode(text: &str) -> String {
+pub(super) fn decode(text: &str) -> String {
     let mut out = Vec::with_capacity(text.len());
     let bytes = text.as_bytes();
     let mut i = 0;

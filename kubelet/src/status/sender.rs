@@ -1,8 +1,6 @@
-//! Sends pod statuses: one task per pod while there is something to send, always the latest, never two at once.
+//! Sends the latest status of each pod as a patch, one request at a time per pod.
 //!
-//! Holds the server's newest copy, from its answers and from the watch, so that a patch carries only differences, and
-//! so that what others write over the kubelet's own fields (the controller manager, while the node is silent) is set
-//! right again. After the last status of a deleted pod it removes the object itself, with the uid as precondition.
+//! Fields of the kubelet that another writer changes are restored. After a deleted pod's final status, the pod is removed.
 
 use super::patch;
 use crate::{limits, pod, version};
@@ -164,6 +162,11 @@ impl StatusSender {
         });
     }
 
+    /// The status last generated for a pod.
+    pub fn latest(&self, uid: &str) -> Option<PodStatus> {
+        self.slots.lock().get(uid)?.wanted.clone()
+    }
+
     /// Forgets a pod whose object is gone.
     pub fn forget(&self, uid: &str) {
         self.slots.lock().remove(uid);
@@ -187,11 +190,11 @@ impl StatusSender {
             match self.send(&uid, &step).await {
                 Ok(()) => retry = RETRY_FIRST,
                 Err(error) if self.is_gone(&step, &error).await => {
-                    tracing::debug!(%uid, %error, "pod is no longer the API server's");
+                    tracing::debug!(%uid, %error, "pod no longer exists");
                     self.lost(&uid, &step);
                 }
                 Err(error) => {
-                    tracing::warn!(%uid, error = %keelson_base::error::chain(&error), "pod status not sent; retrying");
+                    tracing::warn!(%uid, error = %keelson_base::error::chain(&error), "failed to update the pod status; retrying");
                     self.drop_rejected_final_status(&uid, &error);
                     tokio::time::sleep(retry).await;
                     retry = (retry * 2).min(RETRY_MAX);

@@ -1,5 +1,4 @@
-//! Paths inside a volume, whose containers may change it at any moment: a link never leads out of the volume, not even
-//! one that is made between a look and the next step. The kernel resolves every path (`openat2`, Linux 5.6).
+//! Resolves paths inside a volume with `openat2` (Linux 5.6), so that no symbolic link can lead outside, even in a race.
 
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, open, openat2};
@@ -20,16 +19,20 @@ pub fn open_or_make(base: &Path, relative: &Path, mode: u32) -> io::Result<Owned
         found => found,
     };
     found.map_err(|errno| match errno {
-        Errno::EXDEV => io::Error::other("it leads outside of its volume"),
+        Errno::EXDEV => io::Error::other("the path resolves outside the volume"),
         other => other.into(),
     })
 }
 
+/// An `O_PATH` handle of `relative` below `base`. Really opening a FIFO or a device could block or have side effects.
+pub fn locate(base: &Path, relative: &Path) -> io::Result<File> {
+    let base = open(base, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())?;
+    Ok(resolve(&base, relative, OFlag::O_PATH)?.into())
+}
+
 /// Reads the regular file `relative` below `base`.
 pub fn read(base: &Path, relative: &Path, bytes_max: u64) -> io::Result<String> {
-    let base = open(base, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())?;
-    // O_PATH first: opening a FIFO or a device could block or have side effects.
-    let handle = File::from(resolve(&base, relative, OFlag::O_PATH)?);
+    let handle = locate(base, relative)?;
     let metadata = handle.metadata()?;
     if !metadata.is_file() || metadata.len() > bytes_max {
         return Err(io::Error::other(format!(
@@ -94,7 +97,7 @@ mod tests {
         symlink("../..", base.join("up")).unwrap();
         for path in ["out", "out/new", "up/new", "up"] {
             let error = opened(&base, path).unwrap_err().to_string();
-            assert_eq!(error, "it leads outside of its volume", "{path}");
+            assert_eq!(error, "the path resolves outside the volume", "{path}");
         }
         assert_eq!(fs::read_dir(host).unwrap().count(), 0);
     }

@@ -1,4 +1,4 @@
-//! What the worker tells: statuses and the events of waiting containers.
+//! Reports the pod's status and container events.
 
 use super::Worker;
 use crate::plan::actions::Waiting;
@@ -19,6 +19,9 @@ impl Worker {
             self.running_noted = true;
             self.host.metrics.step("total", self.created.elapsed());
         }
+        self.host
+            .metrics
+            .terminations(&basis.status.unwrap_or_default(), &status);
         self.reported = Some(status.clone());
         self.host.sender.set(&self.pod, status);
     }

@@ -1,0 +1,115 @@
+//! Reads the CPU and memory usage of a cgroup.
+
+use super::Cgroups;
+use jiff::Timestamp;
+
+/// One sample. Memory is in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Usage {
+    pub time: Timestamp,
+    pub cpu_ns: u64,
+    pub memory: u64,
+    pub working_set: u64,
+    pub rss: u64,
+    pub cache: u64,
+    pub page_faults: u64,
+    pub major_page_faults: u64,
+    /// CFS periods; zero without a CPU limit.
+    pub periods: u64,
+    pub throttled_periods: u64,
+}
+
+/// The value of `key` in a file of `key value` lines.
+pub fn field(text: &str, key: &str) -> Option<u64> {
+    text.lines()
+        .find_map(|line| line.strip_prefix(key)?.strip_prefix(' ')?.parse().ok())
+}
+
+impl Cgroups {
+    /// The usage of a cgroup and its descendants.
+    pub fn usage(&self, path: &str) -> Option<Usage> {
+        let cpu = self.read("cpu", path, "cpu.stat").unwrap_or_default();
+        let stat = self.read("memory", path, "memory.stat")?;
+        let memory = self.number(
+            "memory",
+            path,
+            if self.v2 {
+                "memory.current"
+            } else {
+                "memory.usage_in_bytes"
+            },
+        )?;
+        let of_memory = |v1, v2| field(&stat, if self.v2 { v2 } else { v1 }).unwrap_or(0);
+        Some(Usage {
+            time: Timestamp::now(),
+            cpu_ns: match self.v2 {
+                true => field(&cpu, "usage_usec")? * 1000,
+                false => self.number("cpuacct", path, "cpuacct.usage")?,
+            },
+            memory,
+            working_set: memory.saturating_sub(of_memory("total_inactive_file", "inactive_file")),
+            rss: of_memory("total_rss", "anon"),
+            cache: of_memory("total_cache", "file"),
+            page_faults: of_memory("total_pgfault", "pgfault"),
+            major_page_faults: of_memory("total_pgmajfault", "pgmajfault"),
+            periods: field(&cpu, "nr_periods").unwrap_or(0),
+            throttled_periods: field(&cpu, "nr_throttled").unwrap_or(0),
+        })
+    }
+
+    /// The cgroup that the runtime created for a container below its pod's.
+    pub fn container(&self, pod_parent: &str, id: &str) -> Option<String> {
+        // containerd and CRI-O, each with the cgroupfs and the systemd driver.
+        let names = [
+            id.to_owned(),
+            format!("cri-containerd-{id}.scope"),
+            format!("crio-{id}"),
+            format!("crio-{id}.scope"),
+        ];
+        names
+            .map(|name| format!("{pod_parent}/{name}"))
+            .into_iter()
+            .find(|path| self.read("memory", path, "cgroup.procs").is_some())
+    }
+
+    /// A process of a container. Under systemd, crun keeps them in a child cgroup.
+    pub fn any_process(&self, container: &str) -> Option<u32> {
+        ["cgroup.procs", "container/cgroup.procs"]
+            .iter()
+            .find_map(|file| self.read("memory", container, file)?.lines().next()?.parse().ok())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_cgroup_v2_usage() {
+        let root = tempfile::tempdir().unwrap();
+        for (file, text) in [
+            ("cpu.stat", "usage_usec 7\nnr_throttled 2\n"),
+            ("memory.current", "100\n"),
+            ("memory.stat", "anon_thp 1\nanon 40\nfile 50\ninactive_file 30\n"),
+        ] {
+            std::fs::write(root.path().join(file), text).unwrap();
+        }
+        let usage = Cgroups {
+            v2: true,
+            trees: vec![root.path().into()],
+            ..Cgroups::default()
+        }
+        .usage("/")
+        .unwrap();
+        assert_eq!(
+            [
+                usage.cpu_ns,
+                usage.working_set,
+                usage.rss,
+                usage.cache,
+                usage.throttled_periods
+            ],
+            [7000, 70, 40, 50, 2]
+        );
+    }
+}
