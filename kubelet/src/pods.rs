@@ -114,10 +114,8 @@ impl Pods {
         }
         // The successor may have the same uid, so it starts only when nothing of this pod is left.
         crate::garbage::remove_pod(&self.host, uid).await;
-        if let Some(successor) = self.remove(uid)
-            && let Some(mirror) = static_pods::ensure_mirror(&self.host, &successor).await
-        {
-            self.put_mirror(&mirror);
+        if let Some(successor) = self.remove(uid) {
+            static_pods::publish(self.host.clone(), self.clone(), successor).await;
         }
     }
 
@@ -134,7 +132,12 @@ impl Pods {
 
     /// The mirror of a static pod came or changed. One that is being deleted is let go: a new one follows.
     fn put_mirror(&self, mirror: &Pod) {
-        let Some(pod) = self.mirrored(mirror) else { return };
+        let Some(pod) = self.mirrored(mirror) else {
+            // Its manifest was removed while the kubelet was down.
+            let (host, orphan) = (self.host.clone(), mirror.clone());
+            tokio::spawn(async move { static_pods::delete_mirror(&host, &orphan).await });
+            return;
+        };
         if pod::deletion_time(mirror).is_some() {
             self.host.sender.set_mirror(&pod, None);
             let host = self.host.clone();
@@ -155,12 +158,11 @@ impl Pods {
     }
 
     /// A pod's object is gone.
-    pub fn gone(&self, pod: &Pod) {
+    pub fn gone(self: &Arc<Self>, pod: &Pod) {
         if pod::is_mirror(pod) {
             if let Some(pod) = self.mirrored(pod) {
                 self.host.sender.set_mirror(&pod, None);
-                let host = self.host.clone();
-                tokio::spawn(async move { static_pods::ensure_mirror(&host, &pod).await });
+                tokio::spawn(static_pods::publish(self.host.clone(), self.clone(), pod));
             }
             return;
         }
@@ -280,6 +282,9 @@ impl Pods {
                 .iter()
                 .flat_map(|status| object::extended(&status.capacity)),
         );
+        // A pod whose device plugin is restarting waits for it instead of being rejected.
+        let plugins = self.host.devices.counts();
+        allocatable.retain(|name, _| plugins.get(name).is_none_or(|(total, _)| *total > 0));
         let view = NodeView {
             name: &settings.node_name,
             taints: keelson_rules::taints::of_node(&node),

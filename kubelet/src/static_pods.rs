@@ -20,35 +20,47 @@ use tokio::net::unix::pipe::Receiver;
 
 const RETRY: std::time::Duration = std::time::Duration::from_secs(2);
 
-/// Follows the manifests for ever.
+/// Runs the manifests at `path` and follows their changes.
 pub async fn follow(path: PathBuf, host: Arc<Host>, pods: Arc<Pods>) {
     let mut known: BTreeMap<String, Arc<Pod>> = BTreeMap::new();
     loop {
         let watch = watch(&path);
-        let mut mirrored = true;
         let found = read(&path, &host.settings.node_name);
         for (uid, gone) in known.iter().filter(|(uid, _)| !found.contains_key(*uid)) {
             tracing::info!(uid, pod = %pod::full_name(gone), "static pod removed");
             pods.gone(gone);
-            delete_mirror(&host, gone).await;
+            let (host, gone) = (host.clone(), gone.clone());
+            tokio::spawn(async move { delete_mirror(&host, &gone).await });
         }
-        // All of them before any mirror: the API server may be among them.
         for (_, new) in found.iter().filter(|(uid, _)| !known.contains_key(*uid)) {
             pods.put(new);
         }
-        for new in found.values() {
-            match ensure_mirror(&host, new).await {
-                // One that was there before has no event to come.
-                Some(mirror) if pod::is_mirror(&mirror) => pods.put(&Arc::new(mirror)),
-                other => mirrored &= other.is_some(),
-            }
-        }
         known = found;
-        if mirrored {
-            directories::changed(watch).await;
-        } else {
-            // Before the node is registered the API server takes no mirror.
-            let _ = tokio::time::timeout(RETRY, directories::changed(watch)).await;
+        // Nothing here waits for the API server, which may be one of these pods.
+        let start = |pod: &Arc<Pod>| {
+            tokio_util::task::AbortOnDropHandle::new(tokio::spawn(publish(
+                host.clone(),
+                pods.clone(),
+                pod.clone(),
+            )))
+        };
+        let _publishing: Vec<_> = known.values().map(start).collect();
+        directories::changed(watch).await;
+    }
+}
+
+/// Retries until the pod has a mirror, or no longer runs.
+pub async fn publish(host: Arc<Host>, pods: Arc<Pods>, pod: Arc<Pod>) {
+    while pods
+        .staying()
+        .iter()
+        .any(|running| pod::uid(running) == pod::uid(&pod))
+    {
+        match ensure_mirror(&host, &pod).await {
+            // No watch event announces a mirror that existed before.
+            Some(mirror) if pod::is_mirror(&mirror) => return pods.put(&Arc::new(mirror)),
+            Some(_) => return,
+            None => tokio::time::sleep(RETRY).await,
         }
     }
 }
@@ -75,30 +87,43 @@ pub async fn ensure_mirror(host: &Host, pod: &Pod) -> Option<Pod> {
             Some(old)
         }
         Err(error) => {
-            tracing::warn!(pod = %pod::full_name(pod), error = %chain(&error), "mirror pod not made; retrying");
+            tracing::warn!(pod = %pod::full_name(pod), error = %chain(&error), "failed to create a mirror pod; retrying");
             None
         }
     }
 }
 
+/// Deletes the mirror of this version of a static pod, retrying while the API server is unavailable.
 pub async fn delete_mirror(host: &Host, pod: &Pod) {
     let api: Api<Pod> = Api::namespaced(host.client.clone(), pod::namespace(pod));
-    let Ok(Some(mirror)) = api.get_opt(pod::name(pod)).await else {
-        return;
-    };
-    let params = DeleteParams {
-        grace_period_seconds: Some(0),
-        preconditions: Some(Preconditions {
-            uid: mirror.metadata.uid.clone(),
-            resource_version: None,
-        }),
-        ..DeleteParams::default()
-    };
-    if pod::is_mirror(&mirror)
-        && let Err(error) = api.delete(pod::name(pod), &params).await
-    {
-        tracing::warn!(pod = %pod::full_name(pod), error = %chain(&error), "mirror pod not deleted");
+    while let Err(error) = try_delete_mirror(&api, pod).await {
+        if matches!(&error, kube::Error::Api(status) if matches!(status.code, 404 | 409)) {
+            return;
+        }
+        tracing::warn!(pod = %pod::full_name(pod), error = %chain(&error), "failed to delete a mirror pod");
+        if matches!(&error, kube::Error::Api(status) if status.code == 403) {
+            return;
+        }
+        tokio::time::sleep(RETRY).await;
     }
+}
+
+async fn try_delete_mirror(api: &Api<Pod>, pod: &Pod) -> kube::Result<()> {
+    let mirror = api.get(pod::name(pod)).await?;
+    if pod::is_mirror(&mirror)
+        && pod::annotation(&mirror, pod::CONFIG_HASH) == pod::annotation(pod, pod::CONFIG_HASH)
+    {
+        let same_object = Preconditions {
+            uid: mirror.metadata.uid,
+            resource_version: None,
+        };
+        api.delete(
+            pod::name(pod),
+            &DeleteParams::default().grace_period(0).preconditions(same_object),
+        )
+        .await?;
+    }
+    Ok(())
 }
 
 /// The API object that stands for a static pod.
@@ -155,7 +180,7 @@ fn read(path: &Path, node: &str) -> BTreeMap<String, Arc<Pod>> {
             .and_then(|text| parse(&text, node));
         match parsed {
             Ok(pod) => drop(found.insert(pod::uid(&pod).to_owned(), Arc::new(pod))),
-            Err(error) => tracing::warn!(file = %file.display(), error, "static pod manifest not usable"),
+            Err(error) => tracing::warn!(file = %file.display(), error, "invalid static pod manifest"),
         }
     }
     found
@@ -178,14 +203,14 @@ fn parse(text: &str, node: &str) -> Result<Pod, String> {
         .name
         .take()
         .filter(|n| !n.is_empty())
-        .ok_or("has no name")?;
+        .ok_or("metadata.name is required")?;
     pod.metadata.name = Some(format!("{name}-{node}"));
     pod.metadata.namespace.get_or_insert_with(|| "default".into());
     pod.metadata.uid = Some(hash.clone());
     let annotations = pod.metadata.annotations.get_or_insert_default();
     annotations.insert(pod::CONFIG_SOURCE.into(), "file".into());
     annotations.insert(pod::CONFIG_HASH.into(), hash);
-    let spec = pod.spec.as_mut().ok_or("has no spec")?;
+    let spec = pod.spec.as_mut().ok_or("spec is required")?;
     spec.node_name = Some(node.to_owned());
     spec.enable_service_links.get_or_insert(true);
     // A static pod stays whatever befalls the node.
