@@ -7,14 +7,12 @@ pub fn with_default_tag(image: &str) -> Result<String, String> {
     if digest.is_some_and(|d| !is_digest(d)) || tag.is_some_and(|t| !is_tag(t)) {
         return Err(invalid());
     }
-    if name.bytes().any(|b| b.is_ascii_uppercase())
-        && is_name(&name.to_ascii_lowercase())
-        && !domain_only_upper(name)
-    {
+    let repository = repository(image);
+    let (_, path) = repository.split_once('/').unwrap_or_default();
+    if path.bytes().any(|b| b.is_ascii_uppercase()) {
         return Err(format!(
-            "couldn't parse image name \"{image}\": invalid reference format: repository name ({}) must be lowercase",
-            name.rsplit_once('/')
-                .map_or(format!("library/{name}"), |_| name.to_owned())
+            "{}: repository name ({path}) must be lowercase",
+            invalid()
         ));
     }
     if !is_name(name) {
@@ -37,11 +35,6 @@ fn split(image: &str) -> (&str, Option<&str>, Option<&str>) {
         Some(colon) => (&rest[..slash + colon], Some(&rest[slash + colon + 1..]), digest),
         None => (rest, None, digest),
     }
-}
-
-/// Upper case is allowed in the registry's host name.
-fn domain_only_upper(name: &str) -> bool {
-    split_domain(name).is_some_and(|(_, path)| !path.bytes().any(|b| b.is_ascii_uppercase()))
 }
 
 fn split_domain(name: &str) -> Option<(&str, &str)> {
