@@ -1,6 +1,4 @@
-//! Runs what lifecycle hooks and probes run: commands, HTTP requests, TCP connections, gRPC health checks.
-//!
-//! Each gives success or a text; deadlines are the caller's.
+//! Exec, HTTP, TCP and gRPC handlers for lifecycle hooks and probes. Callers set the deadlines.
 
 use crate::cri::{self, Cri};
 use crate::limits;
@@ -48,6 +46,9 @@ pub async fn run_hook(
             ));
         }
         return Ok(());
+    }
+    if hook.tcp_socket.is_some() {
+        return Err("invalid handler: tcpSocket is not supported in lifecycle hooks".into());
     }
     if let Some(sleep) = &hook.sleep {
         tokio::time::sleep(Duration::from_secs(sleep.seconds.max(0).unsigned_abs())).await;

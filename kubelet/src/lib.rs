@@ -1,9 +1,7 @@
-//! kubelet: the node agent. Runs the pods bound to its node through CRI and reports what became of them.
+//! The kubelet: runs the pods bound to its node through CRI and reports their status.
 //!
-//! Pure core: `plan` (what to do), `status` (what to report), `runtime` (CRI messages), `volumes::payload` (files),
-//! `admission`. Thin driver: `worker` (one task per pod), `pods` (all workers), `cri` (calls, timed), `images`,
-//! `volumes`, `csi` (storage drivers), `plugins` (which register themselves), `probes`, `server`, `node`. `eviction` ends pods
-//! for the node's sake. What is left out: in-tree volumes of the network, device plugins, checkpoints.
+//! `plan`, `status`, `runtime` and `admission` are pure. `pods` keeps one `worker` task per pod, which executes the plan
+//! using `cri`, `images`, `volumes`, `csi` and `devices`. `node`, `eviction`, `stats` and `server` serve the node as a whole.
 
 pub mod admission;
 pub mod allocation;
@@ -14,6 +12,7 @@ pub mod config;
 pub mod configuration;
 pub mod cri;
 pub mod csi;
+pub mod devices;
 pub mod directories;
 pub mod eviction;
 pub mod field_flags;
@@ -40,9 +39,13 @@ pub mod runtime_events;
 pub mod server;
 pub mod socket;
 pub mod static_pods;
+pub mod stats;
 pub mod status;
+#[cfg(test)]
+mod support_tests;
 pub mod sysctls;
 pub mod turns;
+pub mod user_namespaces;
 pub mod version;
 pub mod volumes;
 pub mod worker;
