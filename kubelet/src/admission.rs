@@ -16,7 +16,7 @@ pub struct Refusal {
     pub message: String,
 }
 
-/// What the node has.
+/// The node as admission sees it.
 pub struct NodeView<'a> {
     pub name: &'a str,
     pub taints: &'a [Taint],
@@ -137,7 +137,7 @@ pub fn check_resources(pod: &Pod, others: &[&Pod], node: &NodeView<'_>) -> Resul
     Ok(())
 }
 
-/// A node under pressure takes only what it cannot do without; one short of memory alone also takes who asked for some.
+/// Under pressure only critical pods are admitted. Memory pressure alone rejects only best-effort pods.
 fn pressed(pod: &Pod, pressure: Conditions) -> Option<Refusal> {
     let conditions = [
         (pressure.memory, "MemoryPressure"),

@@ -1,7 +1,6 @@
-//! In-place resizes: what a pod has been given, while its spec may already ask for something else. Pure.
+//! Decides which resources a pod is allocated during an in-place resize. Pure.
 //!
-//! The workers only ever see a pod with the resources it was given. A resize that the node has no room for is left out of
-//! that and told as the condition `PodResizePending`; texts are upstream's.
+//! Workers see only the allocated resources. A resize that does not fit is reported as `PodResizePending`.
 
 use crate::pod;
 use crate::quantity;
@@ -55,7 +54,7 @@ pub fn keep(given: &Pod, new: &Pod) -> Pod {
     })
 }
 
-/// What the API server says an earlier kubelet gave to the pod's running containers; the rest is as the spec has it.
+/// The pod with the resources that its status reports, which an earlier kubelet allocated.
 pub fn remembered(pod: &Pod) -> Pod {
     let statuses = pod.status.as_ref().into_iter().flat_map(|status| {
         let lists = [&status.init_container_statuses, &status.container_statuses];
@@ -94,7 +93,7 @@ fn replace(
     out
 }
 
-/// Whether the node has room for what the new version asks for, beside the others and what they were given.
+/// Checks that the requested resources fit beside the other pods' allocations.
 pub fn check(
     given: &Pod,
     new: &Pod,
@@ -135,7 +134,7 @@ pub fn check(
     Ok(())
 }
 
-/// Whether a container has to start anew for its resize (`resizePolicy`).
+/// Whether `resizePolicy` requires a restart for this resize.
 pub fn needs_restart(container: &Container, applied: &ResourceRequirements) -> bool {
     let wanted = container.resources.clone().unwrap_or_default();
     let mut policies = container.resize_policy.iter().flatten();
@@ -179,7 +178,7 @@ mod tests {
             (pending.reason, pending.message.as_str()),
             ("Infeasible", message)
         );
-        // Who gives something back is never held up.
+        // A decrease is never deferred.
         let full = pod("2", "1Mi");
         assert_eq!(
             check(&given, &pod("900m", "1Mi"), &[&full], &allocatable.into()),

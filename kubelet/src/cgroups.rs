@@ -51,7 +51,7 @@ pub struct Cgroups {
 }
 
 impl Cgroups {
-    /// Looks at what is mounted.
+    /// Detects the mounted hierarchies.
     pub fn detect(config: &Config, driver: Driver) -> Self {
         let v2 = Path::new(ROOT).join("cgroup.controllers").exists();
         let trees = if v2 {

@@ -1,4 +1,4 @@
-//! The kubelet's settings: flags over configuration files over upstream's defaults, checked once.
+//! The validated settings. Flags override configuration files, which override the defaults.
 
 mod sections;
 
@@ -65,7 +65,7 @@ pub struct Config {
     pub pod_pids_max: Option<i64>,
     pub pod_cidr: String,
     pub reserved: BTreeMap<String, Quantity>,
-    /// What is reserved is kept from pods by the kernel too.
+    /// Whether cgroup limits enforce the reservations.
     pub enforce_allocatable: bool,
     pub status_look_every: Duration,
     pub status_report_every: Duration,
@@ -248,7 +248,7 @@ fn max_pods(file: &KubeletConfiguration, cpus: usize) -> usize {
     }
 }
 
-/// What pods may not count on, for the system and for Kubernetes together.
+/// The sum of `systemReserved` and `kubeReserved`.
 fn reserved(file: &KubeletConfiguration) -> Result<BTreeMap<String, Quantity>, Error> {
     let mut milli: BTreeMap<String, i64> = BTreeMap::new();
     for (field, list) in [

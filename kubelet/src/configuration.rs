@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn what_changes_nothing_is_named_if_it_asks_for_something() {
+    fn warns_about_unimplemented_fields_that_are_set() {
         let written_by_tools = "logging: {flushFrequency: 0, options: {json: {infoBufferSize: \"0\"}}}\nmemorySwap: {}\n\
                                 evictionPressureTransitionPeriod: 0s\nimageMaximumGCAge: 0s";
         assert!(parse(written_by_tools).unwrap().1.is_empty());

@@ -1,7 +1,4 @@
-//! Calls to the container runtime over its unix socket, each timed and counted.
-//!
-//! Nothing is decided here. Answers come back as CRI messages; `NotFound` on stops and removals counts as success,
-//! because what was to go is gone.
+//! Calls to the container runtime, with timeouts and metrics. Stopping or removing something absent succeeds.
 
 use crate::limits;
 use crate::metrics::Metrics;
@@ -39,8 +36,8 @@ macro_rules! call {
         request.set_timeout($timeout);
         let started = Instant::now();
         let result = tokio::time::timeout($timeout + GRACE, client.$method(request)).await;
-        let result = result
-            .unwrap_or_else(|_| Err(Status::deadline_exceeded("the container runtime does not answer")));
+        let result =
+            result.unwrap_or_else(|_| Err(Status::deadline_exceeded("container runtime request timed out")));
         let failed = result.as_ref().is_err_and(|e| e.code() != Code::NotFound);
         $self.metrics.cri(stringify!($method), started.elapsed(), failed);
         result.map(|r| r.into_inner())

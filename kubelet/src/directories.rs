@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::net::unix::pipe::Receiver;
 
-/// How soon to look again at what cannot be watched; upstream's 20 s.
+/// The polling interval for a directory that cannot be watched; upstream's 20 s.
 const LOOK_AGAIN: Duration = Duration::from_secs(20);
 
 /// Changes from now on; none where a directory cannot be watched (it may not exist yet).
@@ -18,7 +18,7 @@ pub fn watch<P: AsRef<Path>>(directories: &[P], flags: AddWatchFlags) -> Option<
     Receiver::from_owned_fd_unchecked(OwnedFd::from(inotify)).ok()
 }
 
-/// Waits for a change; without a watch, until it is time to look again.
+/// Waits for a change, or for the polling interval if there is no watch.
 pub async fn changed(watch: Option<Receiver>) {
     match watch {
         Some(watch) if watch.readable().await.is_ok() => {}

@@ -130,7 +130,7 @@ const TABLE: &[Row] = &[
     ("volume-stats-agg-period", Text, "volumeStatsAggPeriod"),
 ];
 
-/// What was given: rows of the table with their texts, in the table's order.
+/// The flags that were given, with their values, in table order.
 #[derive(Clone, Debug, Default)]
 pub struct FieldFlags(Vec<(&'static Row, Vec<String>)>);
 
@@ -232,7 +232,7 @@ fn parse(form: Form, texts: &[String]) -> Result<Value, String> {
     })
 }
 
-/// What Go takes for a truth value.
+/// Parses a boolean as Go does.
 fn switch(text: &str) -> Result<bool, String> {
     match text {
         "1" | "t" | "T" | "true" | "True" | "TRUE" => Ok(true),
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_meant_is_refused() {
+    fn rejects_invalid_values() {
         for (flag, why) in [
             ("--max-pods=many", "--max-pods: \"many\" is not a number"),
             (

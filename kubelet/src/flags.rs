@@ -14,13 +14,13 @@ pub struct Flags {
     /// File with the configuration (KubeletConfiguration, kubelet.config.k8s.io/v1beta1).
     #[arg(long)]
     pub config: Option<PathBuf>,
-    /// Directory of more such files (*.conf), each written over the ones before.
+    /// Directory of drop-in configuration files (*.conf), merged in name order.
     #[arg(long)]
     pub config_dir: Option<PathBuf>,
-    /// Kubeconfig that says how to reach the API server.
+    /// Kubeconfig for connecting to the API server.
     #[arg(long)]
     pub kubeconfig: Option<PathBuf>,
-    /// Kubeconfig used to ask for a client certificate when --kubeconfig does not exist.
+    /// Kubeconfig used to request a client certificate when --kubeconfig does not exist.
     #[arg(long)]
     pub bootstrap_kubeconfig: Option<PathBuf>,
     /// Name of the node instead of the host name.
@@ -32,19 +32,19 @@ pub struct Flags {
     /// Directory of the kubelet's files.
     #[arg(long, default_value = "/var/lib/kubelet")]
     pub root_dir: PathBuf,
-    /// Directory of certificates the kubelet obtains or makes.
+    /// Directory for the kubelet's client and serving certificates.
     #[arg(long, default_value = "/var/lib/kubelet/pki")]
     pub cert_dir: PathBuf,
-    /// File or directory that says which programs give credentials for images (CredentialProviderConfig).
+    /// CredentialProviderConfig file, or a directory of them.
     #[arg(long, requires = "image_credential_provider_bin_dir")]
     pub image_credential_provider_config: Option<PathBuf>,
-    /// Directory of these programs.
+    /// Directory of the credential provider plugins.
     #[arg(long, requires = "image_credential_provider_config")]
     pub image_credential_provider_bin_dir: Option<PathBuf>,
     /// Labels the node registers with, key=value, comma separated.
     #[arg(long)]
     pub node_labels: Option<String>,
-    /// external: the node waits for the cloud's controller before it takes pods.
+    /// Set to external if a cloud controller manager initializes the node.
     #[arg(long, value_parser = ["", "external"])]
     pub cloud_provider: Option<String>,
     #[command(flatten)]

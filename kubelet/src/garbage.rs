@@ -33,7 +33,7 @@ pub async fn remove_pod(host: &Host, uid: &str) {
     remove_logs(logs.into_iter().filter(|(owner, _)| owner == uid));
 }
 
-/// Looks for garbage at a steady pace for ever.
+/// Collects garbage periodically.
 pub async fn collect(host: Arc<Host>, pods: Arc<Pods>) {
     loop {
         tokio::time::sleep(limits::GC_PERIOD).await;

@@ -221,7 +221,7 @@ fn os_text(error: &std::io::Error) -> String {
     }
 }
 
-/// Probes check that something answers, not who: upstream does not verify their certificates either.
+/// As upstream, probes do not verify server certificates.
 fn unverified() -> Arc<rustls::ClientConfig> {
     static CONFIG: std::sync::LazyLock<Arc<rustls::ClientConfig>> = std::sync::LazyLock::new(|| {
         let config = keelson_base::any_server_config(None);

@@ -65,7 +65,7 @@ pub struct Host {
     pub metrics: Metrics,
     pub services: Informer<Service>,
     pub node: Informer<Node>,
-    /// What the node is short of; kept by `eviction`.
+    /// The pressure conditions, maintained by `eviction`.
     pub pressure: watch::Sender<Conditions>,
     /// Bounds how many pods create sandboxes and containers at once, and holds removals back meanwhile.
     pub turns: Turns,

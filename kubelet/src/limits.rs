@@ -33,7 +33,7 @@ pub const SERVER_CONNECTIONS_MAX: usize = 512;
 pub const WATCHED_OBJECTS_MAX: usize = 2048;
 /// Sizes of emptyDirs and static manifests.
 pub const MANIFEST_BYTES_MAX: u64 = 10 << 20;
-/// Images named in the node's status, where the configuration does not say.
+/// The default of `nodeStatusMaxImages`.
 pub const NODE_STATUS_IMAGES_MAX: usize = 50;
 /// How often everything is compared with the runtime, where the runtime sends events, and where it does not.
 pub const RELIST_WITH_EVENTS: Duration = Duration::from_secs(60);

@@ -10,7 +10,7 @@ use std::time::Duration;
 /// `containerLogMonitorInterval`.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 
-/// Looks at every running container's log for ever.
+/// Rotates the logs of running containers periodically.
 pub async fn run(host: Arc<Host>) {
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
@@ -48,7 +48,7 @@ pub async fn run(host: Arc<Host>) {
                 continue;
             }
             if let Err(error) = rotate(&host, &container.id, &path).await {
-                tracing::warn!(log = %path.display(), error, "container log not rotated");
+                tracing::warn!(log = %path.display(), error, "failed to rotate a container log");
             }
         }
     }
@@ -86,7 +86,7 @@ fn surplus(path: &Path, files_max: usize) -> Vec<PathBuf> {
     old
 }
 
-/// A look at the files alone, so that a quiet node asks the runtime nothing.
+/// Checks only the files, so that an idle node makes no runtime calls.
 fn any_too_long(dir: &Path, bytes_max: i64) -> bool {
     let entries = |dir: &Path| {
         std::fs::read_dir(dir)

@@ -1,7 +1,6 @@
-//! Config maps and secrets that pods on this node refer to: one watch per object, as the Node authorizer allows.
+//! Caches the ConfigMaps and Secrets that pods refer to, with one watch per object, as the Node authorizer requires.
 //!
-//! A watch starts with the first reference and ends with the last. Every change is told to `changed`, so that volumes
-//! follow. Nothing is ever listed that no pod names.
+//! A watch lasts from the first reference to the last. Changes trigger volume refreshes.
 
 use crate::limits;
 use futures::StreamExt;

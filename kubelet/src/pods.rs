@@ -192,7 +192,7 @@ impl Pods {
         self.tell(uid, |mailbox| mailbox.put_eviction(eviction));
     }
 
-    /// The pods that nobody has told to end.
+    /// The pods that are not terminating.
     pub fn staying(&self) -> Vec<Arc<Pod>> {
         let workers = self.workers.lock();
         let staying = workers.values().filter(|h| !h.mailbox.is_terminating());
@@ -204,7 +204,7 @@ impl Pods {
         self.workers.lock().keys().cloned().collect()
     }
 
-    /// All pods, as the API server last told.
+    /// All pods, with their allocated resources.
     pub fn list(&self) -> Vec<Arc<Pod>> {
         self.workers.lock().values().map(|h| h.mailbox.pod()).collect()
     }
@@ -235,7 +235,7 @@ impl Pods {
         }
     }
 
-    /// The pod as its worker may have it: resized as asked if the node has room, else as it was, and why.
+    /// The pod with its requested resources if they fit; otherwise with its old ones, and the reason.
     fn give(
         &self,
         given: &Pod,
@@ -345,7 +345,7 @@ async fn apply_burstable_weight(host: Arc<Host>, mut changes: watch::Receiver<i6
     }
 }
 
-/// The pods that take room on the node, but one.
+/// The pods that consume node resources, except `but`.
 fn active(workers: &HashMap<String, Handle>, but: &str) -> Vec<Arc<Pod>> {
     let taken = workers
         .iter()

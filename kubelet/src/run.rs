@@ -106,7 +106,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Plugins mount these from the host, and expect them to be there. Pods' Secrets and volumes are nobody else's.
+/// Creates the directories that plugins mount. They hold Secrets and volumes, so other users get no access.
 fn make_directories(config: &Config) -> anyhow::Result<()> {
     for directory in ["pods", "plugins", PLUGINS_REGISTRY] {
         let path = config.root_dir.join(directory);
@@ -141,7 +141,7 @@ async fn feed(host: &Arc<Host>, pods: &Arc<Pods>) {
     watched.synced().await;
 }
 
-/// What goes on beside the pods.
+/// Starts the background tasks.
 fn start_chores(config: &Config, host: &Arc<Host>, pods: &Arc<Pods>) {
     tokio::spawn(garbage::collect(host.clone(), pods.clone()));
     tokio::spawn(eviction::run(host.clone(), pods.clone()));
@@ -206,7 +206,7 @@ fn facts(config: &Config, runtime: &keelson_proto::cri::v1::VersionResponse) -> 
 
 type PodsSlot = Arc<OnceLock<Arc<Pods>>>;
 
-/// What was learnt of the container runtime.
+/// Facts about the container runtime.
 struct Runtime {
     name: String,
     image_root: PathBuf,

@@ -1,7 +1,6 @@
-//! News of containers from the runtime: CRI events where the runtime has them, containerd's own event service otherwise,
-//! and a comparison with everything it runs as the last resort.
+//! Detects container exits: through CRI events, else containerd's event service, else periodic listing.
 //!
-//! Only ends matter: starts are the kubelet's own doing and are read where they happen.
+//! Starts need no events, because the kubelet causes them.
 
 use crate::cri::Cri;
 use crate::limits;
@@ -18,7 +17,7 @@ const CONTAINERD_NAMESPACE: &str = "k8s.io";
 /// that is very busy this takes seconds.
 const DIGEST: [u64; 10] = [5, 15, 50, 100, 200, 500, 1_000, 2_000, 5_000, 10_000];
 
-/// What a listener is told.
+/// A change in the runtime.
 pub enum News {
     /// This container, or this sandbox, of this pod changed.
     Changed { pod_uid: String, id: String },
@@ -26,18 +25,18 @@ pub enum News {
     Listed(HashMap<String, Vec<(String, i32)>>),
 }
 
-/// Who is told.
+/// The receiver of runtime changes.
 pub trait Listener: Send + Sync + 'static {
     fn hear(&self, news: News);
     /// Whose container or sandbox this is, as far as is known without asking the runtime.
     fn owner(&self, id: &str) -> Owner;
 }
 
-/// What a listener knows of a container or sandbox.
+/// The pod that a container or sandbox belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Owner {
     Unknown,
-    /// Of a pod that is being deleted: who stops it sees its end.
+    /// A terminating pod, whose worker observes the exit itself.
     Deleted,
     /// Of the pod with this uid.
     Pod(String),
@@ -52,7 +51,7 @@ enum Source {
     Relist,
 }
 
-/// Follows the runtime for ever.
+/// Follows the runtime's events, reconnecting as needed.
 pub async fn follow(cri: Cri, listener: Told) {
     let mut source = Source::Cri;
     let relist = tokio::sync::watch::Sender::new(limits::RELIST_WITHOUT_EVENTS);
@@ -72,13 +71,10 @@ pub async fn follow(cri: Cri, listener: Told) {
                 } else {
                     Source::Relist
                 };
-                tracing::info!(
-                    ?source,
-                    "the container runtime has no such events; using another source"
-                );
+                tracing::info!(?source, "container event API is not implemented; falling back");
             }
             Err(status) => {
-                tracing::warn!(error = %crate::cri::describe(&status), "container events ended; following them again");
+                tracing::warn!(error = %crate::cri::describe(&status), "container event stream failed; reconnecting");
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
             Ok(()) => tokio::time::sleep(Duration::from_secs(1)).await,
@@ -142,7 +138,7 @@ async fn containerd_events(
     Ok(())
 }
 
-/// Tells of an end once CRI shows it.
+/// Reports an exit once CRI shows it.
 async fn digested(cri: Cri, listener: Told, id: String) {
     let mut pod_uid = match listener.owner(&id) {
         Owner::Deleted => return,
@@ -169,7 +165,7 @@ async fn digested(cri: Cri, listener: Told, id: String) {
     }
 }
 
-/// Compares on time, and at once when the source of events changes: what happened before it is not told by it.
+/// Lists periodically, and whenever the event source changes, because events may have been missed.
 async fn relist_on_time(cri: Cri, listener: Told, mut period: tokio::sync::watch::Receiver<Duration>) {
     loop {
         let wait = *period.borrow_and_update();
@@ -179,7 +175,9 @@ async fn relist_on_time(cri: Cri, listener: Told, mut period: tokio::sync::watch
         }
         match list(&cri).await {
             Ok(all) => listener.hear(News::Listed(all)),
-            Err(status) => tracing::warn!(error = %crate::cri::describe(&status), "containers not listed"),
+            Err(status) => {
+                tracing::warn!(error = %crate::cri::describe(&status), "failed to list containers")
+            }
         }
     }
 }

@@ -7,7 +7,7 @@ use tokio::net::UnixStream;
 use tonic::transport::server::Router;
 use tonic::transport::{Channel, Endpoint};
 
-/// A lazy connection: the first call connects, a broken connection is made anew.
+/// Connects on the first call and reconnects after a failure.
 pub fn channel(path: PathBuf) -> Channel {
     // The URI is never resolved: the connector goes to the socket.
     Endpoint::from_static("http://localhost").connect_with_connector_lazy(tower::service_fn(move |_| {

@@ -1,5 +1,4 @@
-//! Which kernel settings a pod may bring along: those of its own namespaces that harm nobody else, and what
-//! `allowedUnsafeSysctls` adds. Pure; texts are upstream's.
+//! Checks a pod's sysctls against the safe list and `allowedUnsafeSysctls`. Pure; messages are upstream's.
 
 use crate::configuration::{Error, invalid};
 use crate::pod;

@@ -1,15 +1,13 @@
-//! Whose turn it is at the runtime: a bounded number of starts at once, and the removal of what is dead only while
-//! nothing is being started or stopped, which somebody may be waiting for.
+//! Limits concurrent starts, and delays removals while pods start or stop.
 //!
-//! A removal is held back no longer than `REMOVALS_HELD_LONGEST`, and not at all while more than `REMOVALS_HELD_MAX` wait.
-//! Removals go in the order they came. What happens in a turn is not known here.
+//! A removal waits at most `REMOVALS_HELD_LONGEST`, and not at all when more than `REMOVALS_HELD_MAX` are queued.
 
 use crate::limits;
 use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::time::Instant;
 
-/// What goes on at the moment.
+/// The operations in progress.
 #[derive(Clone, Copy, Debug, Default)]
 struct Load {
     /// Starts that run or wait for their turn, and pods being stopped.
@@ -58,7 +56,7 @@ impl Turns {
         }
     }
 
-    /// Stopping a pod waits for nobody, but goes before removals.
+    /// Stopping a pod never waits, but delays removals.
     pub fn stop(&self) -> Wanted<'_> {
         self.load.send_modify(|load| load.wanted += 1);
         Wanted(&self.load)
@@ -74,7 +72,7 @@ impl Turns {
         let _waiting = Waiting::new(&self.load);
         let permit = self.removals.acquire().await.ok();
         let mut load = self.load.subscribe();
-        // Either way it is this removal's turn now.
+        // The removal also proceeds after a timeout.
         let _ = tokio::time::timeout_at(deadline, load.wait_for(|load| load.lets_remove())).await;
         permit
     }

@@ -1,4 +1,4 @@
-//! Which of two copies of one object is newer.
+//! Compares resource versions.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 

@@ -1,7 +1,6 @@
-//! The kubelet's client certificate: obtained with a bootstrap token on first start, renewed before it ends.
+//! The client certificate: obtained through TLS bootstrapping and renewed before it expires.
 //!
-//! The protocol is upstream's TLS bootstrap. The kubeconfig names the link to the newest certificate, so that every client
-//! follows a renewal.
+//! The kubeconfig names a link to the newest certificate, so every client picks up a renewal.
 
 use super::{Life, Purpose, wait_until};
 use crate::config::Config;
@@ -35,7 +34,7 @@ pub async fn ensure(config: &Config) -> anyhow::Result<()> {
             bootstrap.display()
         );
     }
-    tracing::info!(node = %config.node_name, "asking for a client certificate with the bootstrap kubeconfig");
+    tracing::info!(node = %config.node_name, "requesting a client certificate with the bootstrap kubeconfig");
     loop {
         let attempt = async {
             let client = keelson_client::connect(Some(bootstrap), "kubelet-bootstrap").await?;
@@ -45,14 +44,14 @@ pub async fn ensure(config: &Config) -> anyhow::Result<()> {
         match attempt.await {
             Ok(current) => return write_kubeconfig(bootstrap, kubeconfig, &current),
             Err(error) => {
-                tracing::warn!(error = %chain(error.as_ref()), "no client certificate yet; retrying");
+                tracing::warn!(error = %chain(error.as_ref()), "failed to obtain a client certificate; retrying");
             }
         }
         tokio::time::sleep(RETRY).await;
     }
 }
 
-/// Renews the certificate before it ends, for ever.
+/// Renews the certificate before each expiry.
 pub async fn renew(client: kube::Client, cert_dir: PathBuf, node: String) {
     let current = CLIENT.current(&cert_dir);
     loop {
@@ -67,11 +66,11 @@ pub async fn renew(client: kube::Client, cert_dir: PathBuf, node: String) {
         match renewed.await {
             Ok(_) => {
                 tracing::info!("client certificate renewed");
-                // One that is due again already would be asked for without end.
+                // A certificate that is already due for renewal would cause a request loop.
                 tokio::time::sleep(RETRY).await;
             }
             Err(error) => {
-                tracing::warn!(error = %chain(error.as_ref()), "client certificate not renewed; retrying");
+                tracing::warn!(error = %chain(error.as_ref()), "failed to renew the client certificate; retrying");
                 tokio::time::sleep(Duration::from_secs(60)).await;
             }
         }
@@ -90,7 +89,7 @@ fn write_kubeconfig(bootstrap: &Path, target: &Path, current: &Path) -> anyhow::
         "contexts": [{"name": "default-context", "context": {"cluster": "default-cluster", "user": "default-auth"}}],
     });
     if let Some(dir) = target.parent() {
-        std::fs::create_dir_all(dir).with_context(|| format!("cannot make {}", dir.display()))?;
+        std::fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
     }
     write_private(target, &keelson_machinery::yaml::to_string(&config))
 }

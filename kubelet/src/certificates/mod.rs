@@ -1,8 +1,6 @@
-//! Certificates the control plane signs for this kubelet: the one it shows to the API server (`client`) and the one it
-//! serves with (`serving`).
+//! Requests and stores the kubelet's client and serving certificates.
 //!
-//! Here is what both share: a CertificateSigningRequest is made and followed until it is signed, certificate and key are
-//! written into one dated PEM file below `--cert-dir`, and a link, switched by rename, names the newest.
+//! Each certificate is written with its key to a dated PEM file in `--cert-dir`; a link names the newest one.
 
 pub mod client;
 pub mod serving;
@@ -27,12 +25,12 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 /// How long the control plane may take to approve and sign.
 const SIGNED_WITHIN: Duration = Duration::from_secs(15 * 60);
 
-/// What kind of certificate is asked for, and where it is kept.
+/// The kind of a certificate and its storage location.
 struct Purpose {
     signer: &'static str,
     /// The usage beside signatures.
     usage: &'static str,
-    /// What its files' names begin with.
+    /// The file name prefix.
     files: &'static str,
 }
 
@@ -44,7 +42,7 @@ impl Purpose {
 
     /// Writes a dated PEM file and points the link at it.
     fn store(&self, dir: &Path, pem: &str, now: Timestamp) -> anyhow::Result<PathBuf> {
-        std::fs::create_dir_all(dir).with_context(|| format!("cannot make {}", dir.display()))?;
+        std::fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
         let name = format!("{}-{}.pem", self.files, now.strftime("%Y-%m-%d-%H-%M-%S"));
         write_private(&dir.join(&name), pem)?;
         let staged = dir.join(format!("{}-updated.pem", self.files));
@@ -110,7 +108,7 @@ async fn signed(api: Api<CertificateSigningRequest>, name: &str) -> anyhow::Resu
             Ok(watcher::Event::Apply(request) | watcher::Event::InitApply(request)) => request,
             Ok(_) => continue,
             Err(error) => {
-                tracing::warn!(error = %chain(&error), "cannot follow the certificate signing request; retrying");
+                tracing::warn!(error = %chain(&error), "cannot watch the certificate signing request; retrying");
                 tokio::time::sleep(Duration::from_secs(1)).await;
                 continue;
             }

@@ -1,8 +1,6 @@
-//! The kubelet's serving certificate, signed by the control plane (`serverTLSBootstrap`).
+//! The serving certificate under `serverTLSBootstrap`, requested again before it expires or when the node's addresses change.
 //!
-//! It names the addresses of the Node object. It is asked for as soon as the node has an IP address, again before it ends,
-//! and when the addresses are others than those it names; what is signed serves from the next handshake on. Somebody has to
-//! approve the requests: the control plane does not do it by itself, and until then no handshake succeeds.
+//! The control plane does not approve these requests by itself. Until one is approved, TLS handshakes fail.
 
 use super::{Life, Purpose, common_name, wait_until};
 use anyhow::{Context, ensure};
@@ -35,7 +33,7 @@ const SERVING: Purpose = Purpose {
 const RETRY_MIN: Duration = Duration::from_secs(2);
 const RETRY_MAX: Duration = Duration::from_secs(32);
 
-/// What a certificate is good for.
+/// The names that a certificate is valid for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Names {
     hosts: BTreeSet<String>,
@@ -101,7 +99,7 @@ impl Held {
     fn read(cert: &Path, key: &Path) -> anyhow::Result<Self> {
         let (certs, key) = (tls::load_certs(cert)?, tls::load_key(key)?);
         let first = certs.first().context("no certificate")?.clone();
-        let life = Life::of(&first).context("no certificate that can be read")?;
+        let life = Life::of(&first).context("no valid certificate found")?;
         let (_, parsed) = X509Certificate::from_der(&first)?;
         let name = parsed.subject().iter_common_name().next();
         Ok(Self {
@@ -161,12 +159,12 @@ impl Serving {
         };
         registry.register(
             "kubelet_certificate_manager_server_ttl_seconds",
-            "Seconds until the serving certificate ends, negative if it has ended, +Inf without one",
+            "Seconds until the serving certificate expires, negative if expired, +Inf without one",
             Remaining(serving.held.clone()),
         );
         registry.register(
             "kubelet_server_expiration_renew_errors",
-            "Serving certificates that were asked for and not obtained",
+            "Failed serving certificate requests",
             serving.failures.clone(),
         );
         serving
@@ -179,7 +177,7 @@ impl Serving {
         good.map(|held| held.pair.clone())
     }
 
-    /// Keeps a certificate for the node's addresses, for ever.
+    /// Keeps the certificate valid for the node's addresses.
     pub async fn keep(self: Arc<Self>, client: kube::Client, node: &Informer<Node>) {
         let wanted = watch::Sender::new(Names::default());
         let mut changes = wanted.subscribe();
@@ -209,7 +207,7 @@ impl Serving {
                         }
                         Err(error) => {
                             self.failures.inc();
-                            tracing::warn!(error = %chain(error.as_ref()), "no serving certificate; retrying");
+                            tracing::warn!(error = %chain(error.as_ref()), "failed to obtain a serving certificate; retrying");
                             tokio::time::sleep(pause).await;
                             pause = (pause * 2).min(RETRY_MAX);
                         }
@@ -240,7 +238,7 @@ impl Serving {
         // Asking again at once would give the same.
         ensure!(
             !is_due,
-            "the signed certificate is for other names than {:?}, or nearly over: look at the signer",
+            "the signed certificate does not match {:?} or is about to expire: check the signer",
             names.texts()
         );
         Ok(())
@@ -253,7 +251,7 @@ impl ResolvesServerCert for Serving {
     }
 }
 
-/// Seconds until the certificate ends, told when asked.
+/// Seconds until the certificate expires, computed at each scrape.
 struct Remaining(Arc<RwLock<Option<Held>>>);
 
 impl std::fmt::Debug for Remaining {
@@ -325,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_is_asked_for_when_none_does() {
+    fn requests_a_certificate_when_none_is_valid() {
         let dir = tempfile::tempdir().unwrap();
         let now = Timestamp::now();
         let one = names(&[("InternalIP", "10.0.0.1"), ("Hostname", "n1")]);
@@ -345,7 +343,7 @@ mod tests {
         assert_eq!(ask_at(Some(&large), "n2", &one, now), Some(now));
     }
 
-    /// What a client that trusts the authority gets from the server, by the address it asks for.
+    /// Connects to the server under a name, trusting the test CA.
     async fn answer(
         server: &TcpListener,
         handshake: &Handshake,
@@ -380,7 +378,7 @@ mod tests {
         let wanted = names(&[("InternalIP", "10.0.0.1")]);
         let signer = Signer::new(Duration::ZERO, false);
         let failed = serving.obtain(&signer.client(), &wanted).await.unwrap_err();
-        assert!(failed.to_string().contains("nearly over"), "{failed}");
+        assert!(failed.to_string().contains("about to expire"), "{failed}");
     }
 
     #[tokio::test]
@@ -417,7 +415,7 @@ mod tests {
             assert_eq!(requests[count].1["spec"]["signerName"], SERVING.signer);
         }
         following.abort();
-        // Who starts again has it at once.
+        // A restarted kubelet loads it from disk.
         let again = Serving::new(dir.path(), "n1", None, &Registry::default());
         assert!(again.current().is_some());
     }

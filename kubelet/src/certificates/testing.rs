@@ -1,4 +1,4 @@
-//! A control plane for tests: an API that signs what it is asked.
+//! A fake API server that signs certificate requests.
 
 use super::Purpose;
 use http::{Method, Request, Response};
@@ -14,7 +14,7 @@ use std::time::Duration;
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
 
-/// A control plane that approves and signs at once, for `life` from now; it remembers what it was asked.
+/// A fake signer that issues certificates valid for `life` and records the requests.
 pub(super) struct Signer {
     ca: Issuer<'static, KeyPair>,
     /// The authority's own certificate.
@@ -63,7 +63,7 @@ impl Signer {
             self.requests.lock().push((Timestamp::now(), made.clone()));
             made
         } else if query.contains("watch=true") {
-            // The list has told everything.
+            // The watch has nothing to add to the list.
             return Response::new(Body::from(Vec::new()));
         } else {
             assert!(query.contains("fieldSelector=metadata.name%3Dcsr-1"), "{query}");

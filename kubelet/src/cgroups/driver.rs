@@ -4,7 +4,7 @@ use crate::cri::Cri;
 use keelson_proto::cri::v1::CgroupDriver;
 use serde_json::Value;
 
-/// Who creates cgroups.
+/// The manager of cgroups.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Driver {
     #[default]

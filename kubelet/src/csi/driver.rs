@@ -1,6 +1,4 @@
-//! One registered CSI driver: what it can do, and the calls of its Node service.
-//!
-//! Requests hold secrets: none is ever logged.
+//! The capabilities and Node service of one CSI driver. Requests contain secrets and are never logged.
 
 use crate::{cri, socket};
 use keelson_proto::csi::v1::{
@@ -17,12 +15,12 @@ use tonic::{Code, Request, Response, Status};
 /// How long a driver may take for one call; upstream's `csiTimeout`.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What a driver says it can do.
+/// A driver's node capabilities.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Capabilities {
     /// Volumes are staged once per node, then published to pods.
     pub stages: bool,
-    /// Knows the access modes that tell one writer on a node from many.
+    /// Supports the single-writer and multi-writer access modes.
     pub single_node_multi_writer: bool,
     /// Gives the volume to the pod's group itself.
     pub mount_group: bool,
@@ -55,7 +53,7 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// Asks the driver at `endpoint` who it is on this node, and what it can do.
+    /// Reads the node info and capabilities of the driver at `endpoint`.
     pub async fn connect(endpoint: &Path) -> Result<(Self, NodeGetInfoResponse), String> {
         let mut driver = Driver {
             node: NodeClient::new(socket::channel(PathBuf::from(endpoint))),

@@ -22,7 +22,7 @@ struct Entry {
 /// By name.
 pub struct Drivers {
     known: watch::Sender<BTreeMap<String, Entry>>,
-    /// Held while a driver comes or goes, so that the cluster hears of it in order.
+    /// Serializes updates of the CSINode.
     record: Mutex<Record>,
 }
 
@@ -68,7 +68,7 @@ impl Drivers {
         Ok(())
     }
 
-    /// Its plugin is gone; nothing happens where the driver has registered anew.
+    /// Unregisters a driver unless a newer registration has replaced it.
     pub async fn unregister(&self, registration: Registration, name: &str) {
         let record = self.record.lock().await;
         let is_other = |entry: &Entry| entry.registration != registration;
@@ -77,12 +77,8 @@ impl Drivers {
         }
         self.known.send_modify(|known| drop(known.remove(name)));
         match record.uninstall(name).await {
-            Ok(()) => tracing::info!(driver = name, "CSI driver gone"),
-            Err(error) => tracing::warn!(
-                driver = name,
-                error,
-                "the cluster was not told that a CSI driver is gone"
-            ),
+            Ok(()) => tracing::info!(driver = name, "CSI driver unregistered"),
+            Err(error) => tracing::warn!(driver = name, error, "failed to remove a driver from the CSINode"),
         }
     }
 

@@ -1,7 +1,6 @@
-//! Volumes that have become larger than their claims say: the driver makes the file system as large, and the claim is told.
+//! Expands the file system of a resized volume and updates its claim.
 //!
-//! That happens when a pod begins to use the volume. A pod that uses it already keeps the size it knows: claims are not
-//! watched by kubelets, and the claim's condition says that a pod has to be started.
+//! This happens when a pod mounts the volume, because kubelets cannot watch claims.
 
 use super::driver::Driver;
 use super::mounter::{Csi, text};
@@ -15,7 +14,7 @@ use kube::api::{Api, Patch, PatchParams};
 use serde_json::{Value, json};
 use std::path::Path;
 
-/// What is left to do for a claim that asked for more.
+/// A pending expansion of a claim.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Growth {
     pub namespace: String,
@@ -24,7 +23,7 @@ pub struct Growth {
 }
 
 impl Growth {
-    /// None where the claim says what the volume has.
+    /// `None` if the claim already reports the volume's capacity.
     pub fn new(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<Self> {
         let capacity = quantity::get(&volume.spec.as_ref()?.capacity, "storage")?;
         let known = quantity::get(&claim.status.as_ref()?.capacity, "storage")?;
@@ -36,7 +35,7 @@ impl Growth {
     }
 }
 
-/// The claim's status once that is done. What resizers say of it meanwhile is over.
+/// The status patch for a completed expansion.
 fn status(growth: &Growth) -> Value {
     let over =
         ["Resizing", "FileSystemResizePending"].map(|type_| json!({"type": type_, "$patch": "delete"}));

@@ -1,7 +1,6 @@
-//! Which CSI volumes are on this node, and for which pods: those are the node's `volumesInUse`.
+//! Tracks which pods use which CSI volumes, for the node's `volumesInUse`.
 //!
-//! A volume is in use from the moment a pod wants it until it is unstaged; what an earlier kubelet left counts from the
-//! start. While it is in use nobody detaches it.
+//! A volume is in use, and is not detached, from the first request until it is unstaged. This survives restarts.
 
 use super::names;
 use super::saved::{self, Saved};
@@ -53,13 +52,13 @@ pub struct Held {
 }
 
 impl Held {
-    /// What is there already, by the files beside it.
+    /// Restores the state from the `vol_data.json` files.
     pub fn load(root: &Path) -> Self {
         let held = Held::default();
         for pod in fs::read_dir(root.join("pods")).into_iter().flatten().flatten() {
             let uid = pod.file_name().to_string_lossy().into_owned();
             for (_, saved) in saved::list(&names::pod_volumes(root, &uid)) {
-                // Whether its driver attaches is not known yet; to say so does no harm.
+                // The driver may not need attaching, but reporting the volume is harmless.
                 held.hold(&Id::of(&saved), &uid, saved.lifecycle != "Ephemeral");
             }
         }
@@ -105,7 +104,7 @@ impl Held {
         self.change(id, |volume| volume.pods.remove(pod_uid));
     }
 
-    /// The turn of a volume, whoever holds that.
+    /// The lock that serializes a volume's operations.
     pub fn turn(&self, id: &Id) -> Turn {
         let volumes = self.volumes.lock();
         volumes

@@ -1,7 +1,4 @@
-//! Volumes of CSI drivers: which drivers are there, what the cluster is told of them, and what they do for pods.
-//!
-//! Attaching is for others: the attach-detach controller and the driver's own attacher. Left out: block devices, SELinux
-//! mounts, statistics.
+//! CSI volumes: driver registration, staging and publishing. The attach/detach controller does the attaching.
 
 pub mod driver;
 pub mod drivers;

@@ -1,7 +1,6 @@
-//! Has drivers stage and publish volumes for pods, and take them back.
+//! Stages, publishes, unpublishes and unstages CSI volumes.
 //!
-//! What a call needs to be undone is on disk before the call is made. Drivers do the same work twice without harm: after
-//! a restart of the kubelet they are asked again.
+//! The data needed to undo a call is on disk before the call. Calls are idempotent and are repeated after a restart.
 
 use super::driver::Driver;
 use super::held::{Held, Id};
@@ -27,9 +26,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How long the node may lack a volume that is being attached before the pod is told.
+/// How long to wait for an attachment before reporting an event.
 const ATTACH_WAIT: Duration = Duration::from_secs(120);
-/// How often drivers with `requiresRepublish` are asked again.
+/// The interval of `requiresRepublish`.
 const REPUBLISH_S: i64 = 60;
 /// The place of a staged volume in its directory, and of a published one.
 const STAGED: &str = "globalmount";
@@ -37,7 +36,7 @@ const PUBLISHED: &str = "mount";
 
 type Texts = HashMap<String, String>;
 
-/// What a volume is published with, besides what it is.
+/// The parameters of one publish call.
 struct Publish {
     /// Empty where the driver stages nothing.
     staging: PathBuf,
@@ -91,7 +90,7 @@ impl Csi {
         }
     }
 
-    /// Makes a volume ready for a pod; answers where it is, and when the driver is to be asked again.
+    /// Mounts a volume for a pod. Returns its path and when to republish it.
     pub async fn mount(
         &self,
         pod: &Pod,
@@ -284,7 +283,7 @@ impl Csi {
                     driver = id.driver,
                     volume = id.handle,
                     error,
-                    "volume not unstaged; retrying"
+                    "failed to unstage a volume; retrying"
                 );
             }
         }
@@ -293,7 +292,7 @@ impl Csi {
     async fn unstage(&self, id: &Id) -> Result<(), String> {
         let driver = self.drivers.get(&id.driver).await?;
         let turn = self.held.turn(id);
-        // Somebody is at it. What fails there is tried again when garbage is collected.
+        // Another operation is in progress; garbage collection retries later.
         let Ok(_turn) = turn.try_lock() else { return Ok(()) };
         if !self.held.idle().contains(id) {
             return Ok(());
@@ -311,7 +310,7 @@ impl Csi {
         Ok(())
     }
 
-    /// Waits until the volume is attached; answers what the attacher has to say to the driver.
+    /// Waits until the volume is attached, and returns its publish context.
     async fn attachment(&self, id: &Id) -> Result<Texts, String> {
         let name = names::volume(&id.driver, &id.handle);
         let mut attached = self.attached.clone();
@@ -334,7 +333,7 @@ impl Csi {
         }
     }
 
-    /// What the driver says of itself in the cluster, if it has such volumes.
+    /// The CSIDriver's spec, after checking that it supports the volume's lifecycle.
     async fn driver_spec(&self, source: &Source) -> Result<CSIDriverSpec, String> {
         let drivers: Api<CSIDriver> = Api::all(self.client.clone());
         let driver = drivers
@@ -361,7 +360,7 @@ impl Csi {
         let data = secret.data.into_iter().flatten();
         data.map(|(key, value)| match String::from_utf8(value.0) {
             Ok(value) => Ok((key, value)),
-            Err(_) => Err(failed(format!("the value of {key} is no text"))),
+            Err(_) => Err(failed(format!("the value of {key} is not valid UTF-8"))),
         })
         .collect()
     }
@@ -394,7 +393,7 @@ impl Csi {
     }
 }
 
-/// Volumes that are attached and stay so: what the node does not say it uses may be detached at any moment.
+/// Volumes that are both attached and reported in use. Others may be detached at any moment.
 fn safely_attached(node: &Node) -> BTreeSet<String> {
     let Some(status) = &node.status else {
         return BTreeSet::new();

@@ -17,7 +17,7 @@ pub fn attachment(driver: &str, handle: &str, node: &str) -> String {
     format!("csi-{}", hash(&[handle, driver, node]))
 }
 
-/// What a driver knows an inline volume by.
+/// The volume handle of an inline volume.
 pub fn inline_handle(pod_uid: &str, volume: &str) -> String {
     format!("csi-{}", hash(&[pod_uid, volume]))
 }

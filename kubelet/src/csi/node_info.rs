@@ -1,6 +1,4 @@
-//! What the cluster is told of a node's CSI drivers: the CSINode object, and the node's labels and annotation.
-//!
-//! The first half decides over objects; `Record` writes. Only one writes at a time: the caller sees to it.
+//! Publishes CSI drivers in the CSINode object and the node's labels and annotation. Callers serialize writes.
 
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::storage::v1::{CSINode, CSINodeDriver, CSINodeSpec, VolumeNodeResources};
@@ -19,7 +17,7 @@ const NODE_ID: &str = "csi.volume.kubernetes.io/nodeid";
 const TRIES: u32 = 4;
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// What a driver calls this node, and where it is to it.
+/// A driver's node id and topology.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeInfo {
     pub driver: String,
@@ -55,7 +53,7 @@ impl NodeInfo {
     }
 }
 
-/// The drivers of a node with one more, or with another word of it; none where nothing changes.
+/// The driver list with this driver added or updated; `None` if nothing changes.
 fn with_driver(drivers: &[CSINodeDriver], info: &NodeInfo) -> Option<Vec<CSINodeDriver>> {
     let entry = info.entry();
     if drivers.contains(&entry) {
@@ -72,7 +70,7 @@ fn without_driver(drivers: &[CSINodeDriver], name: &str) -> Option<Vec<CSINodeDr
     (others.len() < drivers.len()).then_some(others)
 }
 
-/// The annotation with a driver's name of the node, or without that driver. An unreadable one is written anew.
+/// The node id annotation with a driver added or removed. An invalid annotation is replaced.
 fn node_ids(node: &Node, driver: &str, id: Option<&str>) -> Value {
     let old = node.metadata.annotations.as_ref().and_then(|a| a.get(NODE_ID));
     let mut ids: BTreeMap<String, String> = old
@@ -88,7 +86,7 @@ fn node_ids(node: &Node, driver: &str, id: Option<&str>) -> Value {
     }
 }
 
-/// What the node must say once the driver is there. Labels that others set to something else are not overruled.
+/// The node's labels and annotation for a driver. Conflicting labels are not overwritten.
 fn node_patch(node: &Node, info: &NodeInfo) -> Result<Value, String> {
     let labels = node.metadata.labels.as_ref();
     for (key, value) in &info.topology {
@@ -147,7 +145,7 @@ impl Record {
         self.change(|_| None).await
     }
 
-    /// Tells of a driver.
+    /// Publishes a driver.
     pub async fn install(&self, info: &NodeInfo) -> Result<(), String> {
         let nodes: Api<Node> = Api::all(self.client.clone());
         let node = nodes.get(&self.name).await.map_err(|error| chain(&error))?;
@@ -155,7 +153,7 @@ impl Record {
         self.change(|drivers| with_driver(drivers, info)).await
     }
 
-    /// Takes back what was told of a driver; where the node is to it stays true.
+    /// Unpublishes a driver. Its topology labels stay.
     pub async fn uninstall(&self, driver: &str) -> Result<(), String> {
         self.change(|drivers| without_driver(drivers, driver)).await?;
         let nodes: Api<Node> = Api::all(self.client.clone());
@@ -172,7 +170,7 @@ impl Record {
         patched.map(drop).map_err(|error| chain(&error))
     }
 
-    /// Changes the list of drivers, again where somebody else wrote meanwhile.
+    /// Updates the driver list, retrying on conflicts.
     async fn change(
         &self,
         change: impl Fn(&[CSINodeDriver]) -> Option<Vec<CSINodeDriver>>,

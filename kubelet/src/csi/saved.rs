@@ -1,11 +1,11 @@
-//! `vol_data.json`: what a volume's end needs to know, kept beside the volume for a kubelet that starts later.
+//! `vol_data.json`: the data needed to unmount a volume after a kubelet restart.
 
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::io;
 use std::path::Path;
 
-/// What `FILE` is written as before it has its name.
+/// The temporary name of `FILE`.
 const FRESH: &str = ".vol_data.json";
 const FILE: &str = "vol_data.json";
 
@@ -28,7 +28,7 @@ pub struct Saved {
 }
 
 impl Saved {
-    /// What stands in a volume's directory, if that can be read.
+    /// Reads the data in a volume's directory.
     pub fn read(directory: &Path) -> Option<Self> {
         let text = fs::read(directory.join(FILE)).ok()?;
         let saved: Saved = serde_json::from_slice(&text).ok()?;
@@ -63,7 +63,7 @@ fn ignore_missing(error: io::Error) -> io::Result<()> {
     }
 }
 
-/// The directories in `directory` that say what volume they are.
+/// The subdirectories that contain valid volume data.
 pub fn list(directory: &Path) -> Vec<(std::path::PathBuf, Saved)> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let saved = entries.filter_map(|entry| Some((entry.path(), Saved::read(&entry.path())?)));

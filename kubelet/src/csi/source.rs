@@ -1,4 +1,4 @@
-//! What a pod and the cluster say of a CSI volume, and what the driver is asked for it. Pure.
+//! Builds the parameters of CSI requests from a pod, its claim and its volume. Pure.
 
 use super::driver::Capabilities;
 use super::growth::Growth;
@@ -26,7 +26,7 @@ pub struct Source {
     pub stage_secret: Option<SecretReference>,
     pub publish_secret: Option<SecretReference>,
     pub expand_secret: Option<SecretReference>,
-    /// It has become larger than its claim says.
+    /// A pending file system expansion.
     pub growth: Option<Growth>,
     is_block: bool,
     fs_type: String,
@@ -94,7 +94,7 @@ impl Source {
         }
     }
 
-    /// Whether the driver says it has volumes that live so long. One without a word has persistent ones.
+    /// Checks `volumeLifecycleModes`. A driver without a CSIDriver object supports only persistent volumes.
     pub fn check_lifecycle(&self, driver: Option<&CSIDriver>) -> Result<(), String> {
         let (mode, name) = (self.lifecycle(), &self.driver);
         let Some(driver) = driver else {
@@ -159,7 +159,7 @@ impl Source {
         }
     }
 
-    /// What the driver is told of the volume when it is staged.
+    /// The volume context for staging.
     pub fn attributes(&self) -> HashMap<String, String> {
         self.attributes.clone()
     }

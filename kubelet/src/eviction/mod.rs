@@ -1,7 +1,6 @@
-//! Ends pods when the node runs short of memory, disk or process ids, and pods that pass a storage limit of their own.
+//! Evicts pods under memory, disk or PID pressure, and pods that exceed their storage limits.
 //!
-//! `pressure` says whether somebody has to go and `rank` who and why; both are pure. Here they are asked at a steady pace,
-//! and one pod goes at a time: the next look shows whether that was enough. For the disk, images nobody uses go first.
+//! One pod is evicted at a time. Under disk pressure unused images are removed first.
 
 pub mod pressure;
 pub mod rank;
@@ -19,7 +18,7 @@ use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::oneshot;
 
-/// What a pod's worker is told when the kubelet itself ends the pod.
+/// A request to a worker to evict its pod.
 pub struct Eviction {
     /// The reason and message of the pod's final status.
     pub reason: &'static str,
@@ -27,11 +26,11 @@ pub struct Eviction {
     pub grace_s: i64,
     /// The node was the reason, not the pod: Jobs may forgive that.
     pub disrupted: bool,
-    /// Dropped when nothing of the pod is left that takes room.
+    /// Dropped once the pod's resources are released.
     pub held: oneshot::Sender<()>,
 }
 
-/// Looks after the node for ever.
+/// Runs the eviction loop.
 pub async fn run(host: Arc<Host>, pods: Arc<Pods>) {
     let mut guard = Guard {
         own_image_fs: usage::has_own_image_fs(&host.settings),
@@ -46,7 +45,7 @@ pub async fn run(host: Arc<Host>, pods: Arc<Pods>) {
             Ok(true) => {}
             Ok(false) => tokio::time::sleep(limits::EVICTION_LOOK_EVERY).await,
             Err(status) => {
-                tracing::warn!(error = %cri::describe(&status), "use of resources not known; nobody is evicted");
+                tracing::warn!(error = %cri::describe(&status), "cannot read resource usage; skipping eviction");
                 tokio::time::sleep(limits::EVICTION_LOOK_EVERY).await;
             }
         }
@@ -88,7 +87,7 @@ impl Guard {
         }
         let candidates = usage::measure(&self.host, self.candidates(), starved.signal.is_disk()).await?;
         let Some(victim) = rank::first(candidates, starved.signal, self.own_image_fs) else {
-            tracing::warn!(resource, "the node is short and has no pod that may be evicted");
+            tracing::warn!(resource, "eviction threshold met, but no pod can be evicted");
             return Ok(false);
         };
         let message = rank::message(&victim, &starved);
@@ -97,7 +96,7 @@ impl Guard {
         Ok(true)
     }
 
-    /// Looks at what is left, and tells everybody of the conditions that follow.
+    /// Evaluates the thresholds and publishes the pressure conditions.
     fn look(&mut self) -> Option<Starved> {
         let settings = &self.host.settings;
         let left = usage::left(settings);
@@ -146,7 +145,7 @@ impl Guard {
         }
     }
 
-    /// Ends a pod and waits until it takes no room any more, or has had its time.
+    /// Evicts a pod and waits, with a timeout, until its resources are released.
     async fn evict(&self, pod: &Pod, message: String, grace_s: i64, disrupted: bool) {
         tracing::warn!(pod = %pod::full_name(pod), why = message, "evicting pod");
         self.host
@@ -161,7 +160,7 @@ impl Guard {
         };
         self.pods.evict(pod::uid(pod), eviction);
         if tokio::time::timeout(limits::EVICTION_WAIT, gone).await.is_err() {
-            tracing::warn!(pod = %pod::full_name(pod), "evicted pod is still there");
+            tracing::warn!(pod = %pod::full_name(pod), "timed out waiting for an evicted pod to stop");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Whether the node is under pressure, and what for pods have to go: thresholds, observations and their history. Pure.
+//! Derives pressure conditions and the need to evict from thresholds and observations. Pure.
 
 use crate::node::thresholds::{Left, Signal, Threshold, Thresholds};
 use jiff::{SignedDuration, Timestamp};
@@ -12,7 +12,7 @@ pub struct Conditions {
     pub pids: bool,
 }
 
-/// What pods have to go for.
+/// A crossed threshold that requires an eviction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Starved {
     pub signal: Signal,
@@ -23,7 +23,7 @@ pub struct Starved {
     pub hard: bool,
 }
 
-/// What is remembered from one look to the next.
+/// The history of crossed thresholds.
 #[derive(Debug, Default)]
 pub struct Pressure {
     /// Since when there is less than a threshold, by its place among all.
@@ -33,7 +33,7 @@ pub struct Pressure {
 }
 
 impl Pressure {
-    /// One look at what the node has left.
+    /// Evaluates one observation.
     pub fn look(
         &mut self,
         thresholds: &Thresholds,
@@ -115,7 +115,7 @@ mod tests {
         let mut pressure = Pressure::default();
         for (second, megabytes, memory, expected) in [
             (0, 500, false, None),
-            // Less than the soft threshold: pressure at once, but nobody has to go for a minute.
+            // Below the soft threshold: pressure at once, but no eviction for a minute.
             (10, 299, true, None),
             (69, 299, true, None),
             (70, 299, true, Some((300, false))),

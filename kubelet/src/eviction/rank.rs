@@ -1,5 +1,4 @@
-//! Which pod goes first when the node is short of something, and what its users are told. Pure; order and texts are
-//! upstream's.
+//! Ranks pods for eviction and words the eviction messages, as upstream does. Pure.
 
 use super::pressure::Starved;
 use crate::node::thresholds::Signal;
@@ -40,7 +39,7 @@ impl std::iter::Sum for Disk {
 pub struct ContainerUse {
     pub name: String,
     pub memory: u64,
-    /// What it wrote over its image.
+    /// The writable layer.
     pub layer: Disk,
     pub logs: Disk,
 }
@@ -57,7 +56,7 @@ pub struct Candidate {
 }
 
 impl Candidate {
-    /// What counts against the pod; images and what containers wrote may lie on a file system of their own.
+    /// The pod's usage for a signal. Writable layers may be on a separate image file system.
     fn used(&self, signal: Signal, own_image_fs: bool) -> u64 {
         let layers: Disk = self.containers.iter().map(|c| c.layer).sum();
         let others: Disk = (self.containers.iter().map(|c| c.logs))
@@ -77,7 +76,7 @@ impl Candidate {
     }
 }
 
-/// Whether the kubelet may end a pod for the node's sake. Static pods would not come back.
+/// Whether the pod can be evicted. Static pods are exempt because nothing would recreate them.
 pub fn may_go(pod: &Pod) -> bool {
     !pod::is_critical(pod)
 }
@@ -91,7 +90,7 @@ pub fn first(candidates: Vec<Candidate>, signal: Signal, own_image_fs: bool) -> 
         let used = i64::try_from(candidate.used(signal, own_image_fs)).unwrap_or(i64::MAX);
         let over = used.saturating_sub(asked);
         let priority = pod::spec(&candidate.pod).priority.unwrap_or(0);
-        // Nobody asks for process ids.
+        // PIDs have no requests.
         let within = signal != Signal::Pids && over <= 0;
         let known = signal != Signal::Pids && !candidate.containers.is_empty();
         (known, within, priority, Reverse(over))
@@ -230,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn who_uses_more_than_asked_goes_first() {
+    fn evicts_pods_above_their_requests_first() {
         let asks = |memory: &str| json!({"requests": {"memory": memory}});
         let mut all = vec![
             candidate("within", 0, asks("1Gi"), 1000),
@@ -282,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn who_passes_its_own_limit_goes() {
+    fn evicts_pods_above_their_storage_limit() {
         let mut pod = candidate("p", 0, json!({"limits": {"ephemeral-storage": "1Mi"}}), 0);
         assert!(has_limit(&pod.pod) && !has_limit(&candidate("p", 0, json!({}), 0).pod));
         assert_eq!(beyond_limit(&pod, false), None);
@@ -304,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn what_holds_the_node_together_stays() {
+    fn never_evicts_critical_pods() {
         let mut pod = candidate("p", 2_000_000_000, json!({}), 0);
         assert!(!may_go(&pod.pod));
         pod = candidate("p", 2_000_000_000 - 1, json!({}), 0);

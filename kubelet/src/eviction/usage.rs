@@ -12,7 +12,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// What the node has left.
+/// Reads the node's available resources.
 pub fn left(settings: &Settings) -> Left {
     let (threads, threads_max) = machine::threads();
     Left {

@@ -24,12 +24,12 @@ pub struct Marks {
     pub low_percent: u64,
 }
 
-/// Looks for ever.
+/// Collects images periodically.
 pub async fn run(host: Arc<Host>, pods: Arc<Pods>) {
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
         if let Err(status) = once(&host, &pods).await {
-            tracing::warn!(error = %crate::cri::describe(&status), "images not collected");
+            tracing::warn!(error = %crate::cri::describe(&status), "image garbage collection failed");
         }
     }
 }

@@ -1,8 +1,8 @@
-//! Which credentials fit an image: places such as `registry.io:5000/team`, whose host may have globs. Pure.
+//! Matches registry credentials to images by patterns such as `*.registry.io:5000/team`. Pure.
 
 use keelson_proto::cri::v1::AuthConfig;
 
-/// What Docker Hub is called where nothing else fits its images.
+/// The fallback key for Docker Hub credentials.
 const HUB: &str = "index.docker.io";
 
 /// A user and a password, and the place they are for.

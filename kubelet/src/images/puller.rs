@@ -24,7 +24,7 @@ use tokio::sync::Semaphore;
 /// An image on the node.
 #[derive(Clone, Debug, Default)]
 pub struct Ensured {
-    /// What the runtime calls it.
+    /// The image id.
     pub id: String,
     pub user: ImageUser,
 }
@@ -38,7 +38,7 @@ pub struct ImageError {
     pub retry_at: Option<Timestamp>,
 }
 
-/// Tells of an event about the container.
+/// Records an event about the container.
 pub type Tell<'a> = &'a (dyn Fn(EventType, &str, String) + Send + Sync);
 
 /// The node's images.

@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::NodeCondition;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-/// What the conditions say.
+/// The inputs of the node's conditions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Health {
     pub memory_pressure: bool,

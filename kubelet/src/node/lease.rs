@@ -14,7 +14,7 @@ const NAMESPACE: &str = "kube-node-lease";
 const RETRY_MIN: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(7);
 
-/// Renews for ever at a quarter of the duration.
+/// Renews the lease at a quarter of its duration.
 pub async fn keep(client: kube::Client, node: Informer<Node>, name: String, duration_s: i32) {
     let api: Api<Lease> = Api::namespaced(client, NAMESPACE);
     let period = Duration::from_secs(u64::from(duration_s.max(4).unsigned_abs()) / 4);
@@ -31,9 +31,9 @@ pub async fn keep(client: kube::Client, node: Informer<Node>, name: String, dura
             Err(error) => {
                 // A lease cannot be made before its namespace; that is the start of a cluster, not a fault.
                 if pause == RETRY_MIN {
-                    tracing::warn!(error = %chain(&error), "lease not renewed; retrying");
+                    tracing::warn!(error = %chain(&error), "failed to renew the node lease; retrying");
                 } else {
-                    tracing::debug!(error = %chain(&error), "lease not renewed; retrying");
+                    tracing::debug!(error = %chain(&error), "failed to renew the node lease; retrying");
                 }
                 tokio::time::sleep(pause.min(period)).await;
                 pause = (pause * 2).min(RETRY_MAX);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::net::{IpAddr, UdpSocket};
 
-/// What does not change while the machine is up.
+/// Static facts about the machine.
 #[derive(Clone, Debug, Default)]
 pub struct Machine {
     pub cpus: usize,

@@ -123,7 +123,7 @@ pub fn extended(list: &Option<BTreeMap<String, Quantity>>) -> BTreeMap<String, Q
         .collect()
 }
 
-/// What all pods together may use: everything that is not reserved. What eviction would keep free is theirs to pass.
+/// The limits of `kubepods`: capacity minus reservations. Eviction thresholds are not subtracted.
 pub fn limits_of_all(facts: &Facts, enforced: bool) -> PodLimits {
     let reserved = |name: &str, read: fn(&Quantity) -> i64| facts.reserved.get(name).map_or(0, read);
     let milli_cpu = facts.machine.cpus as i64 * 1000 - reserved("cpu", crate::quantity::milli);

@@ -1,7 +1,6 @@
-//! What the kubelet last told of its node, beside what the API server has now. Pure.
+//! Compares the last posted node status with the API server's copy. Pure.
 //!
-//! While a node is silent the controller manager writes that its conditions are Unknown. The kubelet's own memory does not
-//! show that: without the server's copy it would find nothing to tell until the next report on time, minutes later.
+//! The controller manager marks an unresponsive node Unknown; the kubelet must notice that and post again at once.
 
 use crate::version;
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
@@ -29,7 +28,7 @@ impl Posted {
         self.at.elapsed()
     }
 
-    /// What a new status is compared with: the one posted, with the conditions others made of it since.
+    /// The last posted status, with later changes to its conditions by other writers.
     pub fn basis(&self, seen: Option<&Node>) -> NodeStatus {
         let mut basis = self.status.clone();
         // The watch lags behind the answer to a post.
@@ -41,7 +40,7 @@ impl Posted {
     }
 }
 
-/// Whether somebody gave the node up for silent.
+/// Whether the node was marked unresponsive.
 pub fn is_given_up(node: &Node) -> bool {
     let conditions = node.status.as_ref().and_then(|status| status.conditions.as_ref());
     conditions
@@ -77,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_given_up_for_silent_has_something_to_tell() {
+    fn reposts_status_after_being_marked_unknown() {
         let (status, _) = render(&NodeStatus::default());
         let own = node("7", status.clone());
         let posted = Posted::new(status.clone(), &own);
@@ -95,7 +94,7 @@ mod tests {
         let given_up = node("10", silent.clone());
         let (differs, events) = tells(&given_up);
         assert!(differs && events.contains(&"NodeReady") && is_given_up(&given_up));
-        // What was so before the last post is no news.
+        // A version older than the last post is ignored.
         assert_eq!(tells(&node("6", silent)), (false, vec![]));
     }
 }

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
-/// Pause between looks at a runtime that is not ready, and for how long it is looked at so often.
+/// The interval and duration of fast polling while the runtime is not ready.
 const CLOSE_LOOK_EVERY: Duration = Duration::from_millis(150);
 const CLOSE_LOOKS_FOR: Duration = Duration::from_secs(60);
 
@@ -73,7 +73,7 @@ pub async fn register(client: &kube::Client, facts: &object::Facts) {
     }
 }
 
-/// Keeps the status for ever.
+/// Keeps the node's status up to date.
 pub async fn keep(host: Arc<Host>, facts: object::Facts, schedule: Schedule) {
     let api: Api<Node> = Api::all(host.client.clone());
     let given_up = Arc::new(Notify::new());
@@ -158,7 +158,7 @@ fn pod_cidr(host: &Host, name: &str) -> Option<String> {
     host.node.get("", name)?.spec.as_ref()?.pod_cidr.clone()
 }
 
-/// Looks, and writes what is due; tells why the node is not ready.
+/// Computes the status and posts it if needed. Returns the reasons why the node is not ready.
 async fn update(
     host: &Host,
     api: &Api<Node>,

@@ -1,5 +1,4 @@
-//! Eviction thresholds: how little the node may have left of its own resources before it is under pressure, new pods are
-//! kept away and running ones are ended for it (`evictionHard`, and after a while `evictionSoft`). Pure.
+//! Parses and evaluates the hard and soft eviction thresholds. Pure.
 
 use super::machine::FsFigures;
 use crate::configuration::{self, Error, KubeletConfiguration, invalid};
@@ -7,7 +6,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// What the node can run short of, most urgent first.
+/// Eviction signals, most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Signal {
     Memory,
@@ -64,7 +63,7 @@ impl Signal {
     }
 }
 
-/// What the node has: available and in all.
+/// The node's available and total resources.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Left {
     pub memory_bytes: (u64, u64),
@@ -147,7 +146,7 @@ impl Threshold {
     }
 }
 
-/// Everything the configuration says of pressure.
+/// The eviction settings.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Thresholds {
     pub all: Vec<Threshold>,
@@ -295,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_acted_on_has_to_be_more_again() {
+    fn minimum_reclaim_raises_a_crossed_threshold() {
         let file = json!({"evictionHard": {"memory.available": "1Gi"}, "evictionMinimumReclaim": {"memory.available": "1Gi"}});
         let memory = &thresholds(file).unwrap().all[0];
         let enough = left(1 << 30, 50);
@@ -310,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_meant_is_refused() {
+    fn rejects_invalid_values() {
         for (field, signal, least) in [
             ("evictionHard", "nodefs", "10%"),
             ("evictionHard", "nodefs.available", "ten"),

@@ -13,7 +13,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use std::collections::BTreeMap;
 
-/// Latest probe verdicts of one container instance; `None` until a probe has said something.
+/// The latest probe results of a container instance; `None` before the first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Verdicts {
     pub started: Option<bool>,

@@ -299,7 +299,7 @@ fn a_running_container_gets_the_resources_of_its_definition() {
     seen.applied.insert("c-0".into(), applied("1"));
     check(&spec("1Gi"), seen.clone(), "resize:c");
     check(&spec("2Gi"), seen.clone(), "kill:c:Changed");
-    // What failed is tried again after a while.
+    // A failed resize is retried later.
     seen.retry_at.insert("c".into(), at(111));
     let plan = pod_actions(&spec("1Gi"), &seen, at(101));
     assert_eq!(

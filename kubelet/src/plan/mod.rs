@@ -1,7 +1,4 @@
-//! Decides what to do next for one pod. Pure: no clock, no I/O, no logging.
-//!
-//! `phase` says where the pod is in its life, `actions` what to do there; `restart` and `backoff` hold the rules both
-//! the planner and the status generator ask. A worker (crate::worker) executes and comes back with what it saw.
+//! Plans the next actions for one pod. Pure: no clock, no I/O, no logging. `crate::worker` executes them.
 
 pub mod actions;
 pub mod backoff;

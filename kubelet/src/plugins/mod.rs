@@ -28,7 +28,7 @@ struct Plugin {
     name: Arc<OnceLock<String>>,
 }
 
-/// Follows the plugins for ever.
+/// Registers and unregisters plugins as their sockets come and go.
 pub async fn follow(registry: PathBuf, host: Arc<Host>) {
     if let Err(error) = host.volumes.csi.drivers.initialize().await {
         tracing::warn!(

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Registers the plugin at a socket. `name` is told as soon as it is known.
+/// Registers the plugin at a socket. For a CSI driver, sets `name` as soon as it is known.
 pub async fn register(
     registration: Registration,
     socket: &Path,

@@ -1,17 +1,14 @@
-//! What the API server still says of containers that ran before this kubelet did. Pure.
+//! Restores probe results and resources from the pod's status after a kubelet restart. Pure.
 //!
-//! A kubelet that starts has no verdicts yet. Did it take "not probed" for "not ready", every pod of the node would lose
-//! its traffic until the first probe, and startup probes would run again on containers that started long ago. So the
-//! last word counts until a probe has spoken, for the very instance it was said of. As upstream since 1.35 (KEP-4781)
-//! the pod has to be Ready as a whole: the node lifecycle controller takes that away from a node it has lost, without
-//! touching containers. Liveness is not remembered: it is assumed anyway.
+//! Otherwise every pod would lose its traffic until its first probe. Readiness is restored only if the whole pod is Ready
+//! (KEP-4781), because the node lifecycle controller clears that condition without touching container statuses.
 
 use crate::plan::actions::{Superseded, Verdicts};
 use crate::pod::{self, Kind};
 use crate::runtime::state::{ContainerState, PodSeen};
 use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
 
-/// Verdicts by id of the running containers whose status tells one. `runtime_name` is the prefix of ids in statuses.
+/// The reported probe results of running containers, by id. `runtime_name` prefixes the ids in statuses.
 pub fn verdicts(pod: &Pod, runtime: &PodSeen, runtime_name: &str) -> Vec<(String, Verdicts)> {
     let pod_ready = is_ready(pod);
     let one = |member: pod::Member<'_>| {
@@ -34,7 +31,7 @@ pub fn verdicts(pod: &Pod, runtime: &PodSeen, runtime_name: &str) -> Vec<(String
         .collect()
 }
 
-/// Resources by id of the running containers, as they were last told; as defined where nothing was.
+/// The last reported resources by container id, or the spec's if none were reported.
 pub fn resources(pod: &Pod, runtime: &PodSeen) -> Vec<(String, ResourceRequirements)> {
     let one = |member: pod::Member<'_>| {
         let latest = runtime.latest(&member.container.name)?;
@@ -109,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_word_counts_for_the_very_instance() {
+    fn restores_probe_results_of_the_same_instance() {
         use cri::ContainerState::{ContainerExited as Exited, ContainerRunning as Running};
         let cases = [
             (

@@ -92,14 +92,14 @@ async fn http_once(
             answer.body
         )),
         Ok(answer) => {
-            tracing::debug!(status = answer.status, body = %answer.body, "HTTP probe refused");
+            tracing::debug!(status = answer.status, body = %answer.body, "HTTP probe failed");
             Outcome::Failure(format!("HTTP probe failed with statuscode: {}", answer.status))
         }
         Err(why) => Outcome::Failure(why),
     }
 }
 
-/// What Go's clients say when the deadline passes.
+/// The timeout message of Go's clients.
 fn timed_out(container: &Container, ip: &str, probe: &Probe) -> String {
     if let Some(get) = &probe.http_get {
         let host = get.host.as_deref().filter(|h| !h.is_empty()).unwrap_or(ip);

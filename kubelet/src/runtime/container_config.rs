@@ -12,7 +12,7 @@ use keelson_proto::cri::v1::{
 pub struct ContainerInputs<'a> {
     pub kind: Kind,
     pub restart_count: u32,
-    /// What the runtime calls the image.
+    /// The image id.
     pub image_ref: &'a str,
     pub env: &'a [(String, String)],
     pub mounts: Vec<Mount>,

@@ -9,7 +9,7 @@ const MAX_SEARCHES: usize = 32;
 const MAX_SEARCH_CHARS: usize = 2048;
 const MAX_NAMESERVERS: usize = 3;
 
-/// What the kubelet was told about DNS.
+/// The node's DNS settings.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterDns {
     pub servers: Vec<String>,

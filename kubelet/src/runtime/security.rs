@@ -39,7 +39,7 @@ pub struct Defaults {
     pub seccomp_root: String,
 }
 
-/// The user of a container as spec and image say it.
+/// The user that an image declares.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct ImageUser {
     pub uid: Option<i64>,

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use keelson_proto::cri::v1 as cri;
 use std::collections::HashMap;
 
-/// What the runtime is doing with a container.
+/// The CRI state of a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ContainerState {
     Created,

@@ -27,7 +27,7 @@ impl Access {
         }
     }
 
-    /// Lets a request through, or says why not.
+    /// Authenticates and authorizes a request.
     pub(super) async fn check<B>(
         &self,
         certs: &[CertificateDer<'static>],

@@ -14,7 +14,7 @@ const INTERNAL_ERROR: [u8; 7] = [21, 3, 3, 0, 2, 2, 80];
 /// Longest record of a client's first message.
 const RECORD_BYTES_MAX: u16 = 1 << 14;
 
-/// What connections are opened with.
+/// The server's TLS acceptor.
 #[derive(Clone)]
 pub struct Handshake {
     tls: TlsAcceptor,
@@ -45,7 +45,7 @@ impl Handshake {
     }
 }
 
-/// Hears the client out first: closing on unread bytes would lose the alert.
+/// Reads the ClientHello first: closing with unread bytes would lose the alert.
 async fn refuse(mut stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
     let mut head = [0; 5];
     stream.read_exact(&mut head).await?;

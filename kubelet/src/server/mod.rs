@@ -43,7 +43,7 @@ const HANDSHAKE_PATIENCE: Duration = Duration::from_secs(10);
 pub(crate) type Body = BoxBody<Bytes, std::io::Error>;
 pub(crate) type Answer = Response<Body>;
 
-/// What routes need.
+/// The state shared by the handlers.
 pub(crate) struct Server {
     pub host: Arc<Host>,
     pub pods: Arc<Pods>,

@@ -206,7 +206,7 @@ async fn proxy(url: &str, mut request: Request<Incoming>) -> Result<Answer, Refu
         .await
         .map_err(|e| broken(e.to_string()))?;
     tokio::spawn(async move {
-        // Its end is seen by whoever waits for the answer or the upgrade.
+        // Errors surface in the response or the upgrade.
         let _ = connection.with_upgrades().await;
     });
     let mut onward = Request::new(Empty::<Bytes>::new());

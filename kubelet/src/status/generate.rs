@@ -17,7 +17,7 @@ pub struct Known {
     pub waiting: BTreeMap<String, Waiting>,
     /// The pod was refused, evicted or ran out of time: reason and message of the Failed status.
     pub failed: Option<(String, String)>,
-    /// Why the pod was ended for the node's sake, if it was.
+    /// The message of the `DisruptionTarget` condition.
     pub disrupted: Option<String>,
     /// Why the pod is not resized as its spec asks, and why the last try failed.
     pub resize_pending: Option<Pending>,
@@ -35,7 +35,7 @@ pub struct Known {
 /// The status of `pod` at `now`. Conditions keep their transition times where the state did not change.
 pub fn generate(pod: &Pod, seen: &Seen, known: &Known, now: Timestamp) -> PodStatus {
     let old = pod.status.clone().unwrap_or_default();
-    // A pod that was refused before anything of it ran, by this kubelet or an earlier one, has no containers to tell of.
+    // A pod that was rejected before anything ran has no container statuses.
     let refused = (known.failed.is_some() || pod::is_terminal_phase(pod::phase(pod)))
         && seen.runtime.containers.is_empty()
         && old.container_statuses.is_none();

@@ -1,5 +1,4 @@
-//! The pod status the API server gets: generated purely from spec, runtime and the worker's own knowledge; patched by
-//! one task per pod that always sends the latest.
+//! Generates pod statuses and sends them to the API server.
 
 mod conditions;
 mod containers;

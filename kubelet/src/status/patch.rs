@@ -22,7 +22,7 @@ pub const PASSING: [&str; 2] = ["PodResizePending", "PodResizeInProgress"];
 /// Reason of the condition `DisruptionTarget` where the kubelet wrote it; others write it too.
 pub const TERMINATION_BY_KUBELET: &str = "TerminationByKubelet";
 
-/// Whether the kubelet is the one who writes a condition.
+/// Whether the kubelet owns a condition.
 pub fn is_owned(type_: &str, reason: Option<&str>) -> bool {
     OWNED.contains(&type_)
         || PASSING.contains(&type_)
@@ -59,7 +59,7 @@ pub fn render(uid: &str, old: &PodStatus, new: &PodStatus) -> Option<Value> {
     (!status.is_empty()).then(|| json!({"metadata": {"uid": uid}, "status": status}))
 }
 
-/// Whether two values say the same: servers write out fields that hold nothing (`lastState: {}`).
+/// Equality that ignores empty objects, which servers write out (`lastState: {}`).
 fn same(a: Option<&Value>, b: Option<&Value>) -> bool {
     match (a, b) {
         (Some(Value::Object(a)), Some(Value::Object(b))) => {
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_over_is_taken_away() {
+    fn removes_finished_resize_conditions() {
         let status = |v: Value| -> PodStatus { serde_json::from_value(v).unwrap() };
         let pending = json!({"type": "PodResizePending", "status": "True", "reason": "Deferred"});
         let old = status(json!({"conditions": [pending, {"type": "Mine", "status": "True"}]}));

@@ -25,7 +25,7 @@ struct Slot {
     stored: PodStatus,
     /// The resourceVersion of that copy; 0 while a patch is under way, whose answer is newer than what came before.
     version: u64,
-    /// What the server is to have.
+    /// The status to send.
     wanted: Option<PodStatus>,
     /// The patch that last changed nothing, because the server keeps another form of it: it is not sent again.
     unkept: Option<Value>,
@@ -80,7 +80,7 @@ impl Slot {
         }
     }
 
-    /// What the server's copy lacks. A pod that somebody else ended stays ended: its worker reports anew.
+    /// The patch to send. A terminal phase set by another component is kept; the worker reports again.
     fn patch(&self, own: &str) -> Option<Value> {
         let wanted = self.wanted.as_ref()?;
         if self.target == Target::Own && ended(&self.stored) && !ended(wanted) {
@@ -133,11 +133,11 @@ impl StatusSender {
         self.update(pod, |slot| slot.wanted = Some(status));
     }
 
-    /// The watch showed the pod: where somebody else changed what is the kubelet's to say, it is said again.
+    /// Takes a version from the watch, and restores fields of the kubelet that another writer changed.
     pub fn observed(&self, pod: &Pod) {
         let uid = pod::uid(pod);
         let mut slots = self.slots.lock();
-        // Nothing was said of it yet, or its end is being dealt with.
+        // No status was generated yet, or the pod is already removed.
         let Some(slot) = slots.get_mut(uid) else { return };
         slot.learn(pod);
         if !slot.busy && slot.patch(uid).is_some() {

@@ -1,4 +1,4 @@
-//! The sender against an API server of one pod, which others write to as well.
+//! Tests of the status sender against a fake API server with concurrent writers.
 
 use super::*;
 use http::{Method, Request, Response, StatusCode};
@@ -11,13 +11,13 @@ use tokio::sync::watch;
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// What the server has and was asked.
+/// The stored pod and the recorded requests.
 #[derive(Clone, Default)]
 struct State {
     /// Null once it is deleted.
     pod: Value,
     patches: usize,
-    /// Written by somebody else right before the next patch.
+    /// A concurrent write, applied just before the next patch.
     meddling: Option<Value>,
     /// A field of the status that this server does not keep.
     dropped: Option<&'static str>,
@@ -62,7 +62,7 @@ impl Server {
         response
     }
 
-    /// Somebody else writes; the pod as the watch shows it then.
+    /// Applies another component's write and returns the pod as a watch would deliver it.
     fn write(&self, status: &Value) -> Pod {
         self.0.send_modify(|state| state.write(status));
         self.pod()
@@ -208,7 +208,7 @@ async fn a_pod_that_somebody_ended_is_not_brought_back() {
 }
 
 #[tokio::test]
-async fn a_conflict_is_no_end() {
+async fn retries_status_patch_on_conflict() {
     let server = Server::new(State {
         refusals: [409, 500].into(),
         ..State::default()

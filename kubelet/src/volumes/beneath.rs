@@ -8,7 +8,7 @@ use std::io::{self, Read};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
-/// How often a path is resolved anew that somebody keeps renaming.
+/// Attempts to resolve a path during concurrent renames.
 const TRIES_MAX: usize = 32;
 
 /// Opens `relative` below `base`, as a place to mount from. Directories that are missing are made, with `mode`.

@@ -1,4 +1,4 @@
-//! Volumes of claims: what a bound claim stands for on this node. Pure.
+//! Resolves a PersistentVolumeClaim to the source of its volume. Pure.
 
 use super::nfs::Export;
 use crate::csi::source::Source;
@@ -36,7 +36,7 @@ pub fn bound_to<'a>(pod: &Pod, volume: &Volume, claim: &'a PersistentVolumeClaim
         .ok_or_else(|| "PVC is not bound".into())
 }
 
-/// What a volume is on a node.
+/// The source of a persistent volume.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Place {
     /// A directory that is there anyway.

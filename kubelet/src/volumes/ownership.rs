@@ -1,7 +1,6 @@
-//! `fsGroup`: gives the files of a volume that outlives its pods to the pod's group.
+//! Applies `fsGroup` to a persistent volume.
 //!
-//! Other pods may write to the volume meanwhile. So every file is opened first, never by a link, and what is done is done
-//! to what is open.
+//! Other pods may write meanwhile, so each file is opened without following links and changed through its descriptor.
 
 use crate::pod;
 use k8s_openapi::api::core::v1::Pod;
@@ -11,7 +10,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
-/// What the group's members may do, with files and with directories; the latter also pass their group on.
+/// Permission bits added to files and to directories, which also get setgid.
 const FILE: u32 = 0o660;
 const DIRECTORY: u32 = 0o2770;
 /// Directories within each other; each takes a file descriptor.
@@ -34,7 +33,7 @@ pub fn give(root: &Path, group: u32, on_mismatch: bool) -> io::Result<()> {
     if on_mismatch && is_given(&meta, group) {
         return Ok(());
     }
-    // The root comes last: it says that the rest is done.
+    // The root is changed last, so `OnRootMismatch` never skips an unfinished volume.
     give_below(&root, group, DEPTH_MAX)?;
     give_one(&root, &meta, group)
 }
@@ -42,12 +41,12 @@ pub fn give(root: &Path, group: u32, on_mismatch: bool) -> io::Result<()> {
 fn give_below(directory: &File, group: u32, depth: usize) -> io::Result<()> {
     if depth == 0 {
         return Err(io::Error::other(format!(
-            "directories lie more than {DEPTH_MAX} deep"
+            "directories are nested more than {DEPTH_MAX} levels deep"
         )));
     }
     for entry in fs::read_dir(place(directory))? {
         let file = match open(&place(directory).join(entry?.file_name())) {
-            // Somebody removed it meanwhile.
+            // It was removed concurrently.
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             opened => opened?,
         };

@@ -1,4 +1,4 @@
-//! Makes a pod's volumes, brings their contents up to date, and takes them away again.
+//! Sets up, refreshes and removes a pod's volumes.
 
 use super::atomic_writer::{self, Owner};
 use super::claims::{self, Place};
@@ -34,7 +34,7 @@ pub struct MountError {
     pub why: String,
 }
 
-/// What contents depend on beside the API's objects.
+/// Node and sandbox data for the downward API.
 #[derive(Clone, Debug, Default)]
 pub struct Context {
     pub host_ips: Vec<String>,
@@ -160,7 +160,7 @@ impl Volumes {
             }
             Place::Driver(source) => self.csi.mount(pod, &source, group(pod)).await?,
         };
-        // What removes the pod's own never follows this link.
+        // Removing the pod's directory does not follow this link.
         let link = host_path(&self.root, pod, volume).ok_or_else(|| failed(unsupported(volume)))?;
         let placed = place_link(&link, &place);
         placed.map_err(|error| failed(format!("{}: {error}", link.display())))?;

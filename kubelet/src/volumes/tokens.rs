@@ -10,7 +10,7 @@ use std::collections::HashMap;
 
 const DAY_S: i64 = 24 * 3600;
 
-/// What one token is asked for: pod uid, service account, audience, lifetime.
+/// The cache key: pod uid, service account, audience and lifetime.
 type Key = (String, String, String, i64);
 
 /// A token in its life.
@@ -18,7 +18,7 @@ type Key = (String, String, String, i64);
 pub struct Held {
     pub token: String,
     pub expires: Timestamp,
-    /// When it should be asked for again.
+    /// When to renew it.
     pub renew_at: Timestamp,
 }
 
@@ -70,7 +70,7 @@ impl Tokens {
                     let soon = now
                         .checked_add(jiff::SignedDuration::from_secs(60))
                         .unwrap_or(now);
-                    tracing::warn!(pod = %pod::full_name(pod), %error, "service account token not renewed; retrying");
+                    tracing::warn!(pod = %pod::full_name(pod), %error, "failed to renew a service account token; retrying");
                     Ok(Held {
                         renew_at: soon,
                         ..held

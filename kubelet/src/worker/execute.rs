@@ -146,7 +146,7 @@ impl Worker {
         }
     }
 
-    /// What the pod's RuntimeClass calls its runtime in the runtime's configuration; empty for the default.
+    /// The handler of the pod's RuntimeClass; empty for the default.
     async fn runtime_handler(&self) -> Result<String, String> {
         let Some(name) = pod::runtime_class(&self.pod) else {
             return Ok(String::new());

@@ -1,4 +1,4 @@
-//! A worker's mailbox: the newest of everything, never a queue.
+//! The inputs of a pod worker. Only the latest value of each is kept.
 
 use crate::allocation::Pending;
 use crate::eviction::Eviction;
@@ -18,7 +18,7 @@ pub struct Verdict {
     pub success: bool,
 }
 
-/// What a worker takes out.
+/// The pending inputs of a worker.
 pub(super) struct Mail {
     pub pod: Arc<Pod>,
     pub dirty: HashSet<String>,
@@ -40,9 +40,9 @@ struct Inbox {
     pending: Option<Pending>,
 }
 
-/// Shared by the worker and everyone who has news for it.
+/// Shared by a worker and the sources of its inputs.
 pub struct Mailbox {
-    /// Guards the news; held for moves only.
+    /// Held only briefly.
     inbox: Mutex<Inbox>,
     news: Notify,
     /// What the worker knows of the runtime, to be compared with listings.
@@ -81,7 +81,7 @@ impl Mailbox {
         self.inbox.lock().gone
     }
 
-    /// A new version of the pod. Its own status coming back wakes nobody.
+    /// A new version of the pod. The echo of its own status does not wake the worker.
     pub fn put_pod(&self, pod: Arc<Pod>) {
         let grace_s = pod::deletion_time(&pod).map(|_| pod::grace_period_s(&pod));
         let mut inbox = self.inbox.lock();
@@ -242,7 +242,7 @@ fn gates(pod: &Pod) -> Vec<(&str, &str)> {
 mod tests {
     use super::*;
 
-    /// What news of an end are decided by without asking the runtime: whose it is, and whether somebody stops it.
+    /// Exit events are routed without a runtime call.
     #[test]
     fn a_mailbox_tells_what_its_worker_knows() {
         let pod: Pod = serde_json::from_value(serde_json::json!({

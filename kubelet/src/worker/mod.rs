@@ -32,7 +32,7 @@ use tokio_util::task::TaskTracker;
 
 /// What the loop does after a step.
 enum Next {
-    /// Look again at once.
+    /// Run the next step at once.
     Again,
     /// Wait for mail, at most until then.
     Wait(Option<Timestamp>),
@@ -55,7 +55,7 @@ pub struct Worker {
     volumes: VolumeState,
     sandbox_failures: u32,
     user_namespace: Option<crate::user_namespaces::Mapping>,
-    /// The runtime was asked once for what an earlier kubelet left, or an interrupted step of this one.
+    /// Whether `seen` is complete. It is not after a restart or an interrupted step, until the runtime is listed.
     adopted: bool,
     /// A plan is being executed: if it is interrupted, what it did is not known.
     executing: bool,
@@ -66,7 +66,7 @@ pub struct Worker {
     cgroup_removal_attempts: u32,
     created: Instant,
     running_noted: bool,
-    /// Somebody waits for the room this pod takes.
+    /// Dropped to signal that an evicted pod's resources are released.
     evicted: Option<oneshot::Sender<()>>,
 }
 
@@ -190,7 +190,7 @@ impl Worker {
             self.note_verdict(&verdict);
         }
         if matches!(self.phase, Phase::Terminated | Phase::Released) {
-            // Nothing the runtime says changes anything any more.
+            // The status is final.
             return;
         }
         if mail.relist || !self.adopted {
@@ -226,7 +226,7 @@ impl Worker {
         };
         let left = until.duration_since(Timestamp::now()).max(SignedDuration::ZERO);
         let left = Duration::try_from(left).unwrap_or_default();
-        // Either way the loop looks again.
+        // A timeout and new mail are handled alike.
         let _ = tokio::time::timeout(left, self.mailbox.arrived()).await;
     }
 

@@ -1,4 +1,4 @@
-//! Reads from the runtime what it has for the pod.
+//! Reads the pod's sandboxes and containers from the runtime.
 
 use super::{Worker, termination_message};
 use crate::cri;
@@ -35,7 +35,7 @@ impl Worker {
                 self.adopted = true;
             }
             Err(status) => {
-                tracing::warn!(pod = %pod::full_name(&self.pod), error = %cri::describe(&status), "runtime not readable");
+                tracing::warn!(pod = %pod::full_name(&self.pod), error = %cri::describe(&status), "failed to read the pod's runtime state");
                 tokio::time::sleep(std::time::Duration::from_secs(1)).await;
                 self.mailbox.put_relist();
             }

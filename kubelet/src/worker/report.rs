@@ -91,7 +91,7 @@ fn merge(api: PodStatus, mut reported: PodStatus) -> PodStatus {
         }
     }
     if api.phase.as_deref().is_some_and(pod::is_terminal_phase) {
-        // Whoever ended the pod, that is final, and so is the reason.
+        // A terminal phase and its reason are final, also if another component set them.
         (reported.phase, reported.reason, reported.message) = (api.phase, api.reason, api.message);
     }
     reported.start_time = api.start_time.or(reported.start_time);

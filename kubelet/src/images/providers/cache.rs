@@ -1,5 +1,4 @@
-//! What providers answered, for as long as they said and as far as they said. Pure, and bounded: when it is full, what ends
-//! first goes.
+//! A bounded cache of credential provider responses. When it is full, the entry that expires first is dropped. Pure.
 
 use super::super::keyring::Credential;
 use crate::limits;
@@ -27,7 +26,7 @@ impl Reach {
     }
 }
 
-/// What of an image counts, and whom the answer was made for.
+/// The cache key: the relevant part of the image name, and the identity.
 type Key = (String, String);
 
 struct Kept {
@@ -40,7 +39,7 @@ struct Kept {
 pub struct Cache(HashMap<Key, Kept>);
 
 impl Cache {
-    /// What is known for a repository; `who` is empty where answers are the same for everybody.
+    /// The cached credentials for a repository; `who` is empty if they do not depend on a service account.
     pub fn get(&self, repository: &str, who: &str, now: Timestamp) -> Option<Arc<Vec<Credential>>> {
         let reaches = [Reach::Image, Reach::Registry, Reach::Global];
         reaches.into_iter().find_map(|reach| {
@@ -79,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_reach_as_far_as_they_say() {
+    fn cache_honours_key_type_and_duration() {
         for (reach, expected) in [
             (Reach::Image, [true, false, false]),
             (Reach::Registry, [true, true, false]),
@@ -95,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn what_ends_first_makes_room() {
+    fn full_cache_drops_the_earliest_expiry() {
         let mut cache = Cache::default();
         let most = i64::try_from(limits::CREDENTIALS_CACHED_MAX).unwrap();
         for n in 0..=most {

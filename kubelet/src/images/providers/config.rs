@@ -1,4 +1,4 @@
-//! CredentialProviderConfig (kubelet.config.k8s.io): which programs give credentials for which images.
+//! Parses and validates CredentialProviderConfig (kubelet.config.k8s.io).
 
 use crate::configuration;
 use serde::Deserialize;
@@ -23,14 +23,14 @@ pub struct Provider {
     pub protocol: String,
     pub args: Vec<String>,
     pub env: Vec<(String, String)>,
-    /// Places of the images it is asked for.
+    /// `matchImages`.
     pub places: Vec<String>,
-    /// How long its answers are kept if they do not say.
+    /// `defaultCacheDuration`.
     pub kept_for: Duration,
     pub token: Option<TokenAttributes>,
 }
 
-/// What a program is told of the pod's service account.
+/// `tokenAttributes`: the service account data that a plugin receives.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct TokenAttributes {
@@ -43,12 +43,12 @@ pub struct TokenAttributes {
     pub optional_service_account_annotation_keys: Vec<String>,
 }
 
-/// Whom an answer that was made for a token may serve.
+/// The scope in which a response to a token is reused.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
 pub enum CacheType {
     /// Every pod of the service account.
     ServiceAccount,
-    /// Who shows the same token.
+    /// Requests with the same token.
     Token,
 }
 

@@ -1,6 +1,4 @@
-//! One question to a provider's program: the request on its standard input, the answer on its standard output.
-//!
-//! Neither is ever logged: both may hold secrets.
+//! Runs a credential provider plugin. Its input and output may contain secrets and are never logged.
 
 use super::super::keyring::Credential;
 use super::cache::Reach;
@@ -29,7 +27,7 @@ pub struct Request<'a> {
     pub service_account_annotations: &'a BTreeMap<String, String>,
 }
 
-/// What a program answered.
+/// A plugin's response.
 pub struct Answer {
     pub reach: Reach,
     /// None where the configuration decides.
@@ -57,7 +55,7 @@ struct Login {
     password: String,
 }
 
-/// Asks for credentials. An error says nothing of what the program wrote to its standard output.
+/// Requests credentials. Errors never quote the plugin's standard output.
 pub async fn ask(
     provider: &Provider,
     image: &str,
@@ -73,7 +71,7 @@ pub async fn ask(
     };
     let request = serde_json::to_vec(&request).map_err(|e| e.to_string())?;
     let run = tokio::time::timeout(ANSWER_WITHIN, run(provider, request)).await;
-    let output = run.unwrap_or_else(|_| Err("no answer within a minute".into()));
+    let output = run.unwrap_or_else(|_| Err("timed out after one minute".into()));
     let output = output.map_err(|why| {
         format!(
             "error execing credential provider plugin {} for image {image}: {why}",
@@ -96,7 +94,7 @@ async fn run(provider: &Provider, request: Vec<u8>) -> Result<Vec<u8>, String> {
     let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
     let write = async {
         if let Some(mut stdin) = stdin {
-            // Who does not read its input may still answer.
+            // A plugin may respond without reading its input.
             let _ = stdin.write_all(&request).await;
         }
     };
@@ -120,7 +118,7 @@ async fn all_of(pipe: Option<impl AsyncRead + Unpin>) -> Result<Vec<u8>, String>
         let mut pipe = pipe.take(most + 1);
         pipe.read_to_end(&mut bytes).await.map_err(|e| e.to_string())?;
         if bytes.len() as u64 > most {
-            return Err(format!("it wrote more than {most} bytes"));
+            return Err(format!("output exceeds {most} bytes"));
         }
     }
     Ok(bytes)

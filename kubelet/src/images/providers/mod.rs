@@ -1,7 +1,6 @@
-//! Credentials from programs on the node (`--image-credential-provider-config`): those whose places an image lies at are
-//! asked, unless what they answered before still holds. One that fails gives nothing, and the pull goes on without it.
+//! Registry credentials from exec plugins. If a plugin fails, the pull continues without it.
 //!
-//! Programs run during pulls only, so no more at once than pulls.
+//! Plugins run only during pulls, so the pull limit bounds them too.
 
 mod cache;
 pub mod config;
@@ -21,7 +20,7 @@ use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Life of the tokens that programs are given: what the API gives who does not say.
+/// The lifetime of the tokens passed to plugins; the API's default.
 const TOKEN_S: i64 = 3600;
 
 /// All programs, in the order of the configuration.
@@ -31,12 +30,12 @@ pub struct Providers {
     tokens: Tokens,
 }
 
-/// On whose behalf a program is asked.
+/// The service account on whose behalf a plugin runs.
 #[derive(Default)]
 struct Account {
     token: String,
     annotations: BTreeMap<String, String>,
-    /// Whom the answer may serve again.
+    /// The identity part of the cache key.
     who: String,
 }
 
@@ -61,7 +60,7 @@ impl Providers {
             .any(|place| keyring::matches(place, repository))
     }
 
-    /// What the programs give for a repository.
+    /// The credentials of all plugins that match a repository.
     pub async fn credentials(&self, pod: &Pod, repository: &str) -> Vec<Credential> {
         let mut found = Vec::new();
         for (provider, cache) in &self.providers {
@@ -78,7 +77,7 @@ impl Providers {
                     provider = provider.name,
                     image = repository,
                     why,
-                    "no credentials from this provider"
+                    "credential provider failed"
                 ),
             }
         }
@@ -119,7 +118,7 @@ impl Providers {
         Ok(credentials)
     }
 
-    /// The pod's service account as the program wants to know it; none if it is not to be asked for this pod.
+    /// The service account data for a plugin; `None` if the plugin is skipped for this pod.
     async fn account(&self, wanted: &TokenAttributes, pod: &Pod) -> Result<Option<Account>, String> {
         let name = pod::spec(pod).service_account_name.as_deref().unwrap_or_default();
         if name.is_empty() {
@@ -158,7 +157,7 @@ fn annotations(wanted: &TokenAttributes, account: &ServiceAccount) -> Option<BTr
     Some(found)
 }
 
-/// A name for those who may share an answer, without the token itself.
+/// The identity part of a cache key. It never contains the token.
 fn who(
     cache_type: CacheType,
     account: &ServiceAccount,
@@ -206,7 +205,7 @@ mod tests {
         kube::Client::new(tower::service_fn(answer), "default")
     }
 
-    /// Programs that note what they are asked, beside themselves, and answer with their first argument as the user.
+    /// Fake plugins that record their requests and return their first argument as the user name.
     fn providers(dir: &Path, rows: &str) -> Providers {
         let script = "#!/bin/sh\ncat >> \"$0.asked\"\necho >> \"$0.asked\"\n\
             echo \"{\\\"kind\\\":\\\"CredentialProviderResponse\\\",\\\"apiVersion\\\":\\\"credentialprovider.kubelet.k8s.io/v1\\\",\
