@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
-use keelson_client::{Event, Informer, Key};
+use keelson_client::{Informer, Key};
 use keelson_controller::{Plan, Queue};
 use serde_json::json;
 
@@ -15,11 +15,11 @@ pub(super) fn start(context: &Context, jobs: &Informer<Job>, pods: &Informer<Pod
     let queue = Queue::default();
     triggers::on_self_if(pods, &queue, is_tracked);
     let all = pods.clone();
-    triggers::on_change(jobs, &queue, move |event| match event {
-        Event::Deleted(job) => {
-            triggers::keys(&all.by_index(owner::INDEX, job.metadata.uid.as_deref().unwrap_or_default()))
-        }
-        _ => Vec::new(),
+    triggers::on_change(jobs, &queue, move |event| {
+        let (before, after) = triggers::before_and_after(event);
+        let gone = before.filter(|old| after.is_none_or(|new| new.metadata.uid != old.metadata.uid));
+        let uid = gone.and_then(|job| job.metadata.uid.as_ref());
+        uid.map_or_else(Vec::new, |uid| triggers::keys(&all.by_index(owner::INDEX, uid)))
     });
     let jobs = jobs.clone();
     let plan = move |pod: &Pod, _: Timestamp| {
