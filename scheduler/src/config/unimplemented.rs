@@ -19,9 +19,7 @@ const TOP_LEVEL: &[Setting] = &[
     valued("clientConnection.burst", RATE),
     valued("clientConnection.contentType", JSON).harmless(&["application/json"]),
     valued("clientConnection.acceptContentTypes", JSON).harmless(&["application/json"]),
-    valued("leaderElection.resourceLock", "the lock must be a lease")
-        .harmless(&["leases"])
-        .refused(),
+    valued("leaderElection.resourceLock", "the lock is always a lease").harmless(&["leases"]),
 ];
 const PLUGIN_CONFIG: &[Setting] = &[
     valued("args.shape", "nodes are not scored by storage capacity"),
