@@ -73,10 +73,14 @@ pub fn start(context: &Context) {
             };
             let objects = counter.objects(&quota).await?;
             let plan = reconcile(&quota, &objects, Timestamp::now());
-            let again = if plan.actions.is_empty() {
-                resync
-            } else {
+            let was_enforced = quota
+                .status
+                .as_ref()
+                .is_some_and(|status| status.hard == Some(hard(&quota)));
+            let again = if was_enforced && !plan.actions.is_empty() {
                 CONFIRM_AFTER
+            } else {
+                resync
             };
             executor.execute(plan).await?;
             Ok(Some(again))
