@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn the_least_useful_goes_first() {
+    fn deletion_order() {
         let mut costly = pod("costly", "n1", "Running", Some(0));
         costly.metadata.annotations = Some([(DELETION_COST.to_owned(), "10".to_owned())].into());
         let mut pods: Vec<Arc<Pod>> = [

@@ -26,7 +26,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_finalizer_comes_with_life_and_goes_with_use() {
+    fn finalizer_is_removed_once_deleted_and_unused() {
         let deleted = json!("2030-01-01T00:00:00Z");
         let table = [
             (Value::Null, json!(["x"]), false, Some(json!(["x", "keep"]))),

@@ -25,7 +25,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentages_round_as_told() {
+    fn percentages_round_up_or_down() {
         let quarter = IntOrString::String("25%".into());
         assert_eq!(absolute(Some(&quarter), 10, true), 3);
         assert_eq!(absolute(Some(&quarter), 10, false), 2);

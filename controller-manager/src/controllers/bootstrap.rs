@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn expired_tokens_go() {
+    fn deletes_expired_tokens() {
         let token = token("abcdef", "2026-01-01T00:01:00Z");
         let plan = clean(&token, at("2026-01-01T00:00:00Z"));
         assert_eq!(plan.retry_after, Some(Duration::from_secs(60)));

@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn endpoints_go_with_their_service_and_strangers_stay() {
+    fn deletes_only_the_endpoints_of_a_deleted_service() {
         let by_hand = Endpoints {
             metadata: ObjectMeta {
                 name: Some("e".into()),

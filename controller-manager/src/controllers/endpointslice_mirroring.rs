@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_nobody_else_keeps_is_mirrored() {
+    fn mirrors_only_user_managed_endpoints() {
         let service = |selector: Value| -> Service {
             serde_json::from_value(json!({"spec": {"selector": selector}})).unwrap()
         };

@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lowest_free_part_is_given() {
+    fn allocates_the_lowest_free_cidr() {
         let net = |text: &str| text.parse::<IpNet>().unwrap();
         let ranges = [(net("10.244.0.0/22"), 24)];
         let table: [(&[&str], &[&str], Option<&str>); 6] = [

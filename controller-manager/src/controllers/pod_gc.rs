@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_ended() {
+    fn force_deletes_abandoned_pods() {
         let table = [
             (pod("n", "Running", false), None, false, vec![]),
             (pod("n", "Running", false), Some(10), false, vec![]),

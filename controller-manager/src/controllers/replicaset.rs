@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_becomes_a_condition_and_leaves() {
+    fn failure_condition_is_set_and_cleared() {
         let failure = Failure {
             verb: Verb::Create,
             kind: "Pod".into(),

@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_status_survives_both_readings() {
+    fn status_round_trips() {
         let status = ReplicationControllerStatus {
             replicas: 3,
             ready_replicas: Some(2),

@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_over_for_long_enough_goes() {
+    fn deletes_only_after_the_ttl() {
         let now = Timestamp::from_second(100).unwrap();
         let table = [
             (job(None, Some(1)), 0, None),

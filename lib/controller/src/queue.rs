@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_in_work_waits_for_its_end() {
+    fn key_is_not_processed_concurrently() {
         let mut state = State::new();
         assert!(state.add('a'));
         assert!(!state.add('a'), "already waiting");

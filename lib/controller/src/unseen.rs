@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn the_server_tells_what_became_of_a_lost_creation() {
+    fn unanswered_create_is_resolved_by_a_list() {
         let now = Instant::now();
         let mut write = Written::unanswered(&Action::create(&pod("")), at(5, 1, 1), now).unwrap();
         assert_eq!(write.question().unwrap().label_selector.unwrap(), "app=web");
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn the_server_tells_what_became_of_a_lost_deletion() {
+    fn unanswered_delete_is_resolved_by_a_list() {
         let now = Instant::now();
         let table = [
             (vec![], false),

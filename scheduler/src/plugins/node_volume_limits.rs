@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_driver_has_so_many_volumes_on_a_node() {
+    fn enforces_the_limit_per_driver() {
         let cluster = cluster();
         let columns = Columns::default();
         let cycle = Cycle::new(&cluster, &columns);

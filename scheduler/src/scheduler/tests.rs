@@ -81,7 +81,7 @@ fn affinity(kind: &str, selector: Value, key: &str) -> Value {
 }
 
 #[test]
-fn every_refusal_is_told_in_upstreams_words() {
+fn failure_messages_match_upstream() {
     let tainted = json!({"spec": {"taints": [{"key": "a", "effect": "NoSchedule"}]}});
     let cordoned = json!({"spec": {"unschedulable": true}});
     let mut world = World::new(&[
@@ -119,7 +119,7 @@ fn every_refusal_is_told_in_upstreams_words() {
 }
 
 #[test]
-fn no_node_at_all_is_told_and_the_first_node_wakes_the_pod() {
+fn first_node_wakes_a_pending_pod() {
     let mut world = World::new(&[]);
     world.pod("a", json!({}), cpu("1"));
     assert_eq!(world.decide().unwrap(), "no nodes available to schedule pods");
@@ -129,7 +129,7 @@ fn no_node_at_all_is_told_and_the_first_node_wakes_the_pod() {
 }
 
 #[test]
-fn what_is_assumed_counts_until_the_binding_fails() {
+fn assumed_pod_counts_until_its_binding_fails() {
     let mut world = World::new(&[node("n1", "{}")]);
     world.pod("a", json!({}), cpu("3"));
     world.pod("b", json!({}), cpu("3"));
@@ -335,7 +335,7 @@ fn gated_deleted_and_foreign_pods_are_left_alone() {
 }
 
 #[test]
-fn claims_are_asked_after() {
+fn missing_or_unbound_claim_blocks_the_pod() {
     let mut world = World::new(&[node("n1", "{}")]);
     let spec = json!({"containers": [], "volumes": [
             {"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]});

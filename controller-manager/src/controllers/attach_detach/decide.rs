@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_is_attached_and_the_node_told() {
+    fn attaches_then_updates_node_status() {
         let bare = node("a", "True", &[], &[]);
         let created = plan("ReadWriteOnce", vec![wanted(&bare)], vec![], 0);
         assert_eq!(told(&created), ["Create a"]);
@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_is_detached_once_the_node_lets_go() {
+    fn detaches_after_unmount() {
         let gone =
             |node: &Arc<Node>, seconds| plan("ReadWriteOnce", vec![], vec![attachment(node, true)], seconds);
         assert!(told(&gone(&node("a", "True", &[VOLUME], &[VOLUME]), 9999)).is_empty());

@@ -88,7 +88,7 @@ mod tests {
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
     #[test]
-    fn settled_requests_go_after_an_hour() {
+    fn decided_requests_are_deleted_after_an_hour() {
         let at = |s| Timestamp::from_second(s).unwrap();
         let csr = |type_: Option<&str>, issued: bool| {
             let mut csr = CertificateSigningRequest::default();

@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_asked_is_certified() {
+    fn certificate_matches_the_request() {
         let signed = result(&csr(
             "system:node:n1",
             &[],
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_signer_forbids_fails() {
+    fn invalid_request_gets_the_failed_condition() {
         let failed = result(&csr("somebody", &[], &["digital signature", "client auth"], None));
         let condition = failed.status.unwrap().conditions.unwrap().remove(0);
         assert_eq!(condition.type_, "Failed");

@@ -112,7 +112,7 @@ fn the_policy_decides_about_a_second_job() {
 }
 
 #[test]
-fn what_is_suspended_late_or_not_to_be_read_starts_nothing() {
+fn suspended_late_or_invalid_schedule_starts_no_job() {
     let now = at("2026-01-01T00:02:30Z");
     let mut late = cron("Allow");
     late.spec.starting_deadline_seconds = Some(10);
@@ -126,7 +126,7 @@ fn what_is_suspended_late_or_not_to_be_read_starts_nothing() {
 }
 
 #[test]
-fn the_oldest_finished_jobs_go() {
+fn deletes_the_oldest_finished_jobs() {
     let cron = cron("Allow");
     let jobs = [
         job_at(&cron, "2026-01-01T00:03:00Z", Some("Complete")),

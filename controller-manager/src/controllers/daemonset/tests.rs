@@ -131,7 +131,7 @@ fn each_fitting_node_gets_one() {
 }
 
 #[test]
-fn wrong_surplus_and_failed_pods_go() {
+fn deletes_misplaced_surplus_and_failed_pods() {
     let set = set(0);
     let revision = revision(&set);
     let hash = history::hash(&revision).to_owned();

@@ -131,7 +131,7 @@ fn recorded(mut deployment: Deployment) -> Deployment {
 }
 
 #[test]
-fn the_first_set_is_made_whole() {
+fn first_replica_set_starts_at_full_size() {
     let plan = decide(&deployment(3, "new", "RollingUpdate"), &[], false);
     assert_eq!(told(&plan), ["Create web-hash 3"]);
     let create = &plan.actions[0];
@@ -156,7 +156,7 @@ fn the_first_set_is_made_whole() {
 }
 
 #[test]
-fn a_rolling_update_moves_within_its_fences() {
+fn rolling_update_respects_surge_and_unavailability() {
     let wanted = recorded(deployment(10, "new", "RollingUpdate"));
     // Surge 3 (25 % up), unavailable 2 (25 % down).
     let table: [(i32, i32, i32, i32, &[&str]); 6] = [

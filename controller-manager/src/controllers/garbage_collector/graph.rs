@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn dependents_of_the_gone_are_tried() {
+    fn dependents_of_a_deleted_owner_are_checked() {
         let mut graph = Graph::default();
         assert_eq!(graph.apply(seen("r", &[])), Work::default());
         graph.apply(seen("p", &["r"]));

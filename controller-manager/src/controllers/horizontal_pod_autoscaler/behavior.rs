@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn policies_of_ones_own_count() {
+    fn custom_policies_apply() {
         let one = serde_json::json!({"stabilizationWindowSeconds": 0,
             "policies": [{"type": "Pods", "value": 1, "periodSeconds": 60}]});
         let spec = spec(serde_json::json!({"scaleDown": one, "scaleUp": {"selectPolicy": "Disabled"}}));
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn the_past_is_bounded() {
+    fn history_is_bounded() {
         let mut list = Vec::new();
         (0..1000).for_each(|value| remember(&mut list, value, 0));
         assert_eq!((list.len(), list[0].1), (HISTORY_MAX, 1000 - HISTORY_MAX as i32));

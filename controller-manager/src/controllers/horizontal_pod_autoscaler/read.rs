@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_not_measured_is_told_in_upstreams_words() {
+    async fn metric_errors_match_upstream() {
         let value = || json!({"type": "Value", "value": "1"});
         let found = readings(json!([
             {"type": "External", "external": {"metric": {"name": "none"}, "target": value()}},

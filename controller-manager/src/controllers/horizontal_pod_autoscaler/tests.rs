@@ -85,7 +85,7 @@ fn scaler() -> HorizontalPodAutoscaler {
 }
 
 #[test]
-fn missing_figures_are_told_and_change_nothing() {
+fn missing_metrics_are_reported_without_scaling() {
     let scaler = scaler();
     let metric = &scaler.spec.metrics.as_ref().unwrap()[0];
     let error = "failed to get cpu utilization: no metrics returned from resource metrics API";
@@ -132,7 +132,7 @@ fn bounds_hold_without_figures() {
 }
 
 #[test]
-fn a_scale_that_was_set_is_told() {
+fn rescale_is_reported() {
     let scaler = scaler();
     let mut outcome = Outcome::new(2, 2);
     outcome.allowed = Some(History::default().allow(&scaler.spec, 2, 4, Timestamp::UNIX_EPOCH));

@@ -171,7 +171,7 @@ fn suspension_resets_the_start_time() {
 }
 
 #[test]
-fn what_ends_while_suspended_is_complete() {
+fn job_can_complete_while_suspended() {
     let mut job = job(1, 1, "NonIndexed");
     settle(&mut job, &[pod("a", "Running", true, None)]);
     job.spec.as_mut().unwrap().suspend = Some(true);
@@ -183,7 +183,7 @@ fn what_ends_while_suspended_is_complete() {
 }
 
 #[test]
-fn a_job_that_shrank_forgets_what_lies_beyond_its_end() {
+fn shrinking_drops_indexes_out_of_range() {
     let mut job = job(2, 2, "Indexed");
     job.status = Some(JobStatus {
         completed_indexes: Some("0,2-3".into()),

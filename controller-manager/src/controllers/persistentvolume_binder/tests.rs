@@ -64,7 +64,7 @@ fn told(plan: &Plan) -> String {
 }
 
 #[test]
-fn the_smallest_volume_that_does_is_taken() {
+fn binds_the_smallest_matching_volume() {
     let volumes = [
         volume("small", "1Gi", json!({})),
         volume("large", "100Gi", json!({})),
@@ -169,7 +169,7 @@ fn a_claim_without_a_volume_says_why() {
 }
 
 #[test]
-fn a_requested_volume_must_do_and_be_free() {
+fn requested_volume_must_match_and_be_available() {
     let asked = claim(json!({"spec": {"volumeName": "v"}}));
     let table = [
         (volume("v", "5Gi", json!({})), "Update v"),
@@ -183,7 +183,7 @@ fn a_requested_volume_must_do_and_be_free() {
 }
 
 #[test]
-fn a_claim_that_loses_its_volume_is_told_once() {
+fn lost_claim_gets_one_event() {
     let bound = json!({"metadata": {"annotations": {BIND_COMPLETED: "yes"}}, "spec": {"volumeName": "v"}});
     let mut one = claim(bound);
     assert_eq!(told(&reconcile_claim(&one, &[], None)), "data is Lost, ClaimLost");

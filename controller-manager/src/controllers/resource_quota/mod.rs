@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_there_is_summed() {
+    fn sums_usage() {
         let deployment = (
             GroupResource::new("apps", "deployments"),
             json!({"metadata": {"name": "d"}}),
