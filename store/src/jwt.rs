@@ -361,7 +361,7 @@ mod tests {
                 "ttl=long",
             ),
             ("sign-method=HS256,sign-method=HS256".to_owned(), "at most once"),
-            ("key=/k".to_owned(), "key=/k is no option"),
+            ("key=/k".to_owned(), "invalid jwt option key=/k"),
         ] {
             let refused = jwt(&options).map(drop).unwrap_err().to_string();
             assert!(refused.contains(part), "{options}: {refused}");

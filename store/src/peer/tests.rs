@@ -368,6 +368,6 @@ async fn a_snapshot_without_room_is_refused_and_leaves_nothing() {
         std::fs::write(part, "part").unwrap();
     }
     let (_, welcome) = end.offer(5, u64::MAX).await;
-    assert!(welcome.refused.contains("no room"), "{}", welcome.refused);
+    assert!(welcome.refused.contains("disk space"), "{}", welcome.refused);
     assert_eq!(std::fs::read_dir(end.dir.path()).unwrap().count(), 0);
 }
