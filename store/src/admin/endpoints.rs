@@ -29,7 +29,7 @@ pub struct Endpoints {
     #[arg(long, global = true, requires = "cert")]
     key: Option<PathBuf>,
     /// Timeout of each request, and the period for which temporary failures are retried.
-    #[arg(long, global = true, default_value = "5s", value_parser = |text: &str| crate::config::go_duration(text).ok_or("expected a duration such as 5s"))]
+    #[arg(long, global = true, default_value = "5s", value_parser = keelson_machinery::time::parse_std_duration)]
     pub command_timeout: Duration,
 }
 
