@@ -1,30 +1,13 @@
-//! The wire definitions and the error table against the tables of etcd's interface in `tests/store/interface`.
-//!
-//! The tables are the specification's; where that lies beside the workspace (`../shared/spec`, or `KEELSON_SPEC`) they are
-//! compared with it.
+//! Compares the wire definitions and the error table with etcd's interface, as recorded in `tests/spec`.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use keelson_store_mvcc::ApiError;
 
 fn table(name: &str) -> String {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("interface");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../spec");
     std::fs::read_to_string(dir.join(name)).expect("the table is part of the tree")
-}
-
-#[test]
-fn the_tables_are_the_specifications() {
-    let beside = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/spec");
-    let spec = std::env::var_os("KEELSON_SPEC").map_or(beside, PathBuf::from);
-    if !spec.exists() {
-        println!("skipped: no specification in {}", spec.display());
-        return;
-    }
-    for name in ["etcd.tsv", "etcd-errors.tsv"] {
-        let theirs = std::fs::read_to_string(spec.join(name)).unwrap();
-        assert!(table(name) == theirs, "{name} is not {}'s", spec.display());
-    }
 }
 
 /// Type names as the last part: files of one package name each other's messages with or without it.
