@@ -6,7 +6,7 @@
 //!
 //! Two steps: `text` reads JSON into a value and notes second keys, `walk` fits the value to the definition in place.
 
-mod bytes;
+pub(crate) mod bytes;
 mod prune;
 mod syntax;
 mod text;

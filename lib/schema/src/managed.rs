@@ -88,14 +88,15 @@ fn took(
     mut writer: Entry,
     now: &str,
 ) -> Vec<Entry> {
-    let changes = Changes::between(live, new, known, &owners);
+    let mut changes = Changes::between(live, new, known, &owners);
+    changes.ignore(|fields| unreset(fields, known.def, &writer.subresource));
     for owner in &mut owners {
         changes.take_from(owner);
         strip(&mut owner.fields);
     }
     writer.fields = changes.own.taken;
     strip(&mut writer.fields);
-    unreset(&mut writer.fields, known.def, &writer.subresource);
+
     if !writer.fields.is_empty() {
         now.clone_into(&mut writer.time);
         match owners.iter_mut().find(|owner| owner.is_same(&writer)) {
@@ -135,6 +136,24 @@ fn unreset(fields: &mut Set, def: &TypeDef, subresource: &str) {
         "status" => fields.remove_tree(&["f:spec"]),
         _ => {}
     }
+    let more: &[&[&str]] = match (def.go_name(), subresource) {
+        _ if def.custom.is_some() => &[],
+        ("CertificateSigningRequest", "") => &[&["f:spec"]],
+        ("CertificateSigningRequest", "status") => &[&["f:status", "f:conditions"]],
+        ("CertificateSigningRequest", "approval") => &[&["f:spec"], &["f:status", "f:certificate"]],
+        ("Deployment", "status") => &[&["f:metadata", "f:labels"]],
+        ("Pod", "status") => &[
+            &["f:metadata", "f:ownerReferences"],
+            &["f:metadata", "f:deletionTimestamp"],
+        ],
+        ("Pod", "resize" | "ephemeralcontainers") | ("Namespace", "finalize") => &[&["f:status"]],
+        (
+            "FlowSchema" | "PriorityLevelConfiguration" | "ValidatingAdmissionPolicy" | "VolumeAttachment",
+            "status",
+        ) => &[&["f:metadata"]],
+        _ => &[],
+    };
+    more.iter().for_each(|path| fields.remove_tree(path));
 }
 
 /// What server-side apply is asked to do.
@@ -288,7 +307,8 @@ fn merged(
         _ => whole,
     };
 
-    let changes = Changes::between(live, &result, known, &owners);
+    let mut changes = Changes::between(live, &result, known, &owners);
+    changes.ignore(|fields| unreset(fields, def, request.subresource));
     let conflicts = conflicts(&owners, &changes);
     if !request.force && !conflicts.is_empty() && !excused(&conflicts, live, def, request.manager) {
         return Err(refusal(&conflicts));

@@ -68,7 +68,18 @@ pub fn merge_patch(original: &Value, patch: &Value) -> Result<Value, Status> {
 
 fn merge(target: &mut Value, patch: &Value) {
     let Value::Object(patch) = patch else {
-        *target = patch.clone();
+        // Unlike RFC 7386, upstream also drops the null fields of objects in lists.
+        *target = match patch {
+            Value::Array(items) => items
+                .iter()
+                .map(|item| {
+                    let mut copy = Value::Null;
+                    merge(&mut copy, item);
+                    copy
+                })
+                .collect(),
+            scalar => scalar.clone(),
+        };
         return;
     };
     if !target.is_object() {

@@ -8,10 +8,10 @@ const LENIENT: GeneralPurpose =
 
 #[derive(Debug, thiserror::Error)]
 #[error("illegal base64 data at input byte {0}")]
-pub(super) struct InvalidBase64(usize);
+pub(crate) struct InvalidBase64(usize);
 
 /// Rewrites `text` in the form that every decoder accepts.
-pub(super) fn canonicalize(text: &mut String) -> Result<(), InvalidBase64> {
+pub(crate) fn canonicalize(text: &mut String) -> Result<(), InvalidBase64> {
     if STANDARD.decode(&*text).is_err() {
         let bytes = LENIENT
             .decode(text.replace(['\r', '\n'], ""))

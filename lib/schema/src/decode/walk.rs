@@ -142,7 +142,7 @@ impl Walk<'_> {
             }
             // An empty `managedFields` asks to forget all owners: no other list tells empty from absent.
             let asked = field.name == "managedFields";
-            field.pointer || !field.omitempty || asked || !is_empty(value, &field.shape)
+            field.pointer || keeps_empty(def, field) || asked || !is_empty(value, &field.shape)
         });
         self.depth -= 1;
         wrong.map_or(Ok(()), Err)?;
@@ -337,4 +337,14 @@ pub(crate) fn zero(shape: &Shape) -> Value {
         }
         _ => Value::Null,
     }
+}
+
+/// Whether an empty value stays as it is. Upstream stores objects as protobuf, from which an empty list returns as null.
+fn keeps_empty(def: &TypeDef, field: &FieldDef) -> bool {
+    let is_stored = || {
+        def.name.starts_with("io.k8s.api.")
+            && !def.name.starts_with("io.k8s.api.auth")
+            && field.name != "items"
+    };
+    !(field.omitempty || matches!(field.shape, Shape::List(_)) && is_stored())
 }

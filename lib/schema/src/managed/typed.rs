@@ -57,6 +57,9 @@ impl<'a> Type<'a> {
     fn child(self, name: &str) -> Option<(Type<'a>, bool)> {
         match self {
             Self::Struct(def) => match def.field(name) {
+                Some(FieldDef {
+                    shape: Shape::Any, ..
+                }) if is_built_in(def) => Some((Self::Leaf, true)),
                 Some(field) => Some((Self::of_field(field), true)),
                 None if def.preserve_unknown => Some((Self::Untyped, false)),
                 None => None,
@@ -104,6 +107,15 @@ impl<'a> Type<'a> {
 /// # Errors
 /// The missing key, where it has no default.
 fn item_element(item: &Value, list: Type<'_>) -> Result<String, String> {
+    match list {
+        Type::Set if item.is_null() => {
+            return Err("associative list without keys has an element that's an explicit null".to_owned());
+        }
+        _ if item.is_null() => {
+            return Err("associative list with keys may not have a null element".to_owned());
+        }
+        _ => {}
+    }
     let Type::Keyed(shape, field) = list else {
         return Ok(value_element(item));
     };
@@ -113,7 +125,9 @@ fn item_element(item: &Value, list: Type<'_>) -> Result<String, String> {
             let def = shape.object()?;
             let key = def.field(key)?;
             // In built-in kinds, a key that is always written defaults to its zero value.
-            let always_written = !def.wire.is_empty() && !key.pointer && !key.omitempty;
+            let always_written = is_built_in(def)
+                && !key.pointer
+                && (!key.omitempty || def.go_name() == "LocalObjectReference");
             key.default
                 .clone()
                 .or_else(|| always_written.then(|| crate::decode::zero(&key.shape)))
@@ -187,6 +201,13 @@ fn collect_fields(value: &Value, of: Type<'_>, errors: &mut Vec<String>) -> Set 
                         .and_then(|shape| type_error(value, shape))
                         .map(|why| format!(".{name}: {why}")),
                 );
+                if let (Type::Struct(def), Type::Leaf) = (of, child_type)
+                    && is_built_in(def)
+                    && (value.is_object() || value.is_array())
+                    && let Some(shape) = of.child_shape(name)
+                {
+                    check_atomic(&format!(".{name}"), value, shape, errors);
+                }
                 let element = field_element(name);
                 let mut child = collect_below(&element, value, child_type, errors);
                 child.member |= !declared || value.is_null() || value.as_object().is_some_and(Map::is_empty);
@@ -224,6 +245,25 @@ fn collect_below(element: &str, value: &Value, of: Type<'_>, errors: &mut Vec<St
         error.insert_str(0, &printed(element));
     }
     set
+}
+
+fn is_built_in(def: &TypeDef) -> bool {
+    !def.wire.is_empty()
+}
+
+/// Checks the inside of a list, map or struct that is owned as a whole.
+fn check_atomic(path: &str, value: &Value, shape: &Shape, errors: &mut Vec<String>) {
+    let Shape::List(inner) = shape else {
+        let mut inside = Vec::new();
+        collect_fields(value, Type::of_shape(shape), &mut inside);
+        return errors.extend(inside.iter().map(|error| format!("{path}{error}")));
+    };
+    for (index, item) in items(value).iter().enumerate() {
+        let path = format!("{path}[{index}]");
+        errors.extend(type_error(item, inner).map(|why| format!("{path}: {why}")));
+        check_atomic(&path, item, inner, errors);
+        errors.truncate(ERRORS_MAX);
+    }
 }
 
 fn type_error(value: &Value, shape: &Shape) -> Option<String> {

@@ -119,6 +119,14 @@ impl Changes {
         }
     }
 
+    /// Removes the same fields from every version's change.
+    pub fn ignore(&mut self, remove: impl Fn(&mut Set)) {
+        for change in self.others.values_mut().chain([&mut self.own]) {
+            remove(&mut change.taken);
+            remove(&mut change.removed);
+        }
+    }
+
     /// What it means to an owner.
     pub fn of(&self, owner: &Entry) -> &Change {
         self.others.get(&owner.api_version).unwrap_or(&self.own)

@@ -41,7 +41,7 @@ pub(super) fn arrange(items: Vec<Value>, patch: &Positions, server: &Positions) 
     let (mut patched, mut others): (Vec<_>, Vec<_>) =
         items.into_iter().partition(|item| patch.of(item).is_some());
     patched.sort_by_cached_key(|item| patch.of(item));
-    others.sort_by_cached_key(|item| server.of(item));
+    others.sort_by_cached_key(|item| server.of(item).unwrap_or(usize::MAX));
     let mut others = others.into_iter().map(|item| (server.of(&item), item)).peekable();
     for item in patched {
         let position = server.of(&item);

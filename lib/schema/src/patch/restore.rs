@@ -2,6 +2,7 @@
 
 use serde_json::{Map, Value};
 
+use crate::decode::bytes;
 use crate::types::{Shape, TypeDef};
 
 #[derive(Debug, thiserror::Error)]
@@ -16,6 +17,8 @@ pub(super) enum Mismatch {
     Number(&'static str, String),
     #[error("unrecognized type: {0}")]
     Scalar(String),
+    #[error("error decoding from json: {0}")]
+    Bytes(#[from] bytes::InvalidBase64),
 }
 
 pub(super) fn check(patch: &Map<String, Value>, def: &TypeDef) -> Result<(), Mismatch> {
@@ -44,6 +47,7 @@ fn check_value(value: &Value, shape: &Shape) -> Result<(), Mismatch> {
         (Shape::List(item), Value::Array(items)) => {
             items.iter().try_for_each(|value| check_value(value, item))
         }
+        (Shape::Bytes, Value::String(text)) => Ok(bytes::canonicalize(&mut text.clone())?),
         (Shape::Object(_), _) => Err(Mismatch::Struct(found)),
         (Shape::Map(_), _) => Err(Mismatch::Map(found)),
         (Shape::List(_), _) => Err(Mismatch::List(found)),
