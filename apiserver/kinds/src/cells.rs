@@ -46,6 +46,17 @@ pub const IMAGES: Column = Column::new(
 /// Kinds without columns of their own.
 pub const NAME_AND_AGE: &[Column] = &[NAME, AGE];
 
+/// The columns of kinds without a printer of their own.
+pub const NAME_AND_CREATION: &[Column] = &[
+    NAME,
+    Column::new(
+        "Created At",
+        "date",
+        "CreationTimestamp is a timestamp representing the server time when this object was created.",
+        0,
+    ),
+];
+
 /// A column of strings that is always shown.
 pub const fn text(name: &'static str, description: &'static str) -> Column {
     Column::new(name, "string", description, 0)

@@ -228,24 +228,8 @@ pub fn label_selector(e: &mut FieldErrors, c: &Cursor) {
     labels(e, &c.child("matchLabels"));
     for expression in c.child("matchExpressions").items() {
         let values = expression.child("values");
-        match expression.child("operator").str() {
-            "In" | "NotIn" => {
-                if values.is_empty() {
-                    e.required(
-                        values.path(),
-                        "must be specified when `operator` is 'In' or 'NotIn'",
-                    );
-                }
-            }
-            "Exists" | "DoesNotExist" => {
-                if !values.is_empty() {
-                    e.forbidden(
-                        values.path(),
-                        "may not be specified when `operator` is 'Exists' or 'DoesNotExist'",
-                    );
-                }
-            }
-            _ => invalid_str(e, &expression.child("operator"), "not a valid selector operator"),
+        if !selector_operator(e, &expression) {
+            invalid_str(e, &expression.child("operator"), "not a valid selector operator");
         }
         label_name(e, &expression.child("key"));
         for value in values.items() {
@@ -303,11 +287,11 @@ fn condition(e: &mut FieldErrors, c: &Cursor) {
         invalid_int(e, &observed, "must be greater than or equal to zero");
     }
     if c.child("lastTransitionTime").is_zero() {
-        e.required(c.child("lastTransitionTime").path(), "must be set");
+        e.required(c.child("lastTransitionTime").path(), "");
     }
     let reason = c.child("reason");
     if reason.str().is_empty() {
-        e.required(reason.path(), "must be set");
+        e.required(reason.path(), "");
     } else {
         if !is_condition_reason(reason.str()) {
             invalid_str(e, &reason, CONDITION_REASON);
@@ -335,17 +319,53 @@ fn is_condition_reason(text: &str) -> bool {
 
 /// Items whose `key` repeats are duplicates.
 pub fn unique(e: &mut FieldErrors, list: &Cursor, key: &str) {
-    let mut seen: Vec<&str> = Vec::new();
-    for item in list.items() {
-        let field = item.child(key);
-        if field.str().is_empty() {
-            continue;
-        }
-        match seen.contains(&field.str()) {
-            true => e.duplicate(field.path(), field.str()),
-            false => seen.push(field.str()),
+    let mut seen = std::collections::HashSet::new();
+    for field in list.items().map(|item| item.child(key)) {
+        if !field.str().is_empty() && !seen.insert(field.str()) {
+            e.duplicate(field.path(), field.str());
         }
     }
+}
+
+/// A path below a domain, such as `example.com/controller`.
+pub fn domain_prefixed_path(e: &mut FieldErrors, c: &Cursor) {
+    if !required(e, c) {
+        return;
+    }
+    let Err((_, problem)) = names::is_domain_prefixed_path(c.str()) else {
+        return;
+    };
+    let Some((host, path)) = c
+        .str()
+        .split_once('/')
+        .filter(|(host, path)| !host.is_empty() && !path.is_empty())
+    else {
+        return invalid_str(e, c, problem);
+    };
+    for message in names::is_dns1123_subdomain(host) {
+        e.invalid(c.path(), host, message);
+    }
+    if let Err((_, message)) = names::is_domain_prefixed_path(&format!("example.com/{path}")) {
+        e.invalid(c.path(), path, message);
+    }
+}
+
+/// Checks that a requirement's values suit its operator. Returns false for an unknown operator.
+pub fn selector_operator(e: &mut FieldErrors, requirement: &Cursor) -> bool {
+    let values = requirement.child("values");
+    match requirement.child("operator").str() {
+        "In" | "NotIn" if values.is_empty() => e.required(
+            values.path(),
+            "must be specified when `operator` is 'In' or 'NotIn'",
+        ),
+        "Exists" | "DoesNotExist" if !values.is_empty() => e.forbidden(
+            values.path(),
+            "may not be specified when `operator` is 'Exists' or 'DoesNotExist'",
+        ),
+        "In" | "NotIn" | "Exists" | "DoesNotExist" => {}
+        _ => return false,
+    }
+    true
 }
 
 #[cfg(test)]

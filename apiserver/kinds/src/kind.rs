@@ -80,6 +80,9 @@ pub trait Kind: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Fills in defaults that need the current time, after `prepare_create` or `prepare_update`.
+    fn stamp(&self, _obj: &mut Value, _now: Timestamp) {}
+
     /// Last changes before the object is stored, after validation.
     fn canonicalize(&self, _obj: &mut Value) {}
 

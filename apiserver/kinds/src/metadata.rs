@@ -13,7 +13,11 @@ use crate::equal;
 pub fn validate(new: &Value, old: Option<&Value>, namespaced: bool, rule: NameRule) -> FieldErrors {
     match old {
         None => validate_create(new, namespaced, rule),
-        Some(old) => validate_update(new, old),
+        Some(old) => {
+            let mut e = validate_update(new, old);
+            changed_prefix(&mut e, new, old, rule);
+            e
+        }
     }
 }
 
@@ -27,14 +31,7 @@ pub fn validate_create(obj: &Value, namespaced: bool, rule: NameRule) -> FieldEr
 
 /// A name that is one segment of a URL path: the rule of RBAC kinds, and the least every name must satisfy.
 pub fn path_segment_name(name: &str) -> Vec<String> {
-    if name == "." || name == ".." {
-        return vec![format!("may not be '{name}'")];
-    }
-    ["/", "%"]
-        .iter()
-        .filter(|bad| name.contains(**bad))
-        .map(|bad| format!("may not contain '{bad}'"))
-        .collect()
+    names::is_valid_path_segment_name(name)
 }
 
 /// Metadata anywhere; `namespaced` is `None` where the namespace is not judged (templates).
@@ -85,7 +82,9 @@ fn owner_references(e: &mut FieldErrors, list: &Cursor) {
     for item in list.items() {
         let owner = Cursor::at(item.value(), list.path().clone());
         let api_version = owner.child("apiVersion");
-        if api_version.str().rsplit('/').next().is_none_or(str::is_empty) {
+        if api_version.str().matches('/').count() > 1
+            || api_version.str().rsplit('/').next().is_none_or(str::is_empty)
+        {
             check::invalid_str(e, &api_version, "version must not be empty");
         }
         for key in ["kind", "name", "uid"] {
@@ -157,6 +156,7 @@ fn managed_fields(e: &mut FieldErrors, list: &Cursor) {
 /// The metadata of an update.
 pub fn validate_update(new: &Value, old: &Value) -> FieldErrors {
     let mut e = FieldErrors::default();
+    changed_prefix(&mut e, new, old, path_segment_name);
     let meta = Cursor::root(new).child("metadata");
     let old = Cursor::root(old).child("metadata");
     if !old.child("deletionTimestamp").is_absent() {
@@ -223,6 +223,61 @@ pub fn known_finalizer(e: &mut FieldErrors, at: &Path, name: &str) {
 /// The path `metadata`.
 pub fn path() -> Path {
     Path::new("metadata")
+}
+
+/// Checks `generateName` if an update changes it.
+pub(crate) fn changed_prefix(e: &mut FieldErrors, new: &Value, old: &Value, rule: NameRule) {
+    if let Some(prefix) = new["metadata"]["generateName"].as_str()
+        && old["metadata"]["generateName"] != prefix
+    {
+        for message in rule(&mask_trailing_dash(prefix)) {
+            e.invalid(&path().child("generateName"), prefix, message);
+        }
+    }
+}
+
+/// Added finalizers must be standard or qualified by a domain. Upstream exempts some groups.
+pub(crate) fn added_finalizers(e: &mut FieldErrors, new: &Value, old: Option<&Value>) {
+    const EXEMPT: &[&str] = &[
+        "admissionregistration.",
+        "apiextensions.",
+        "apiregistration.",
+        "coordination.",
+        "node.",
+        "policy/",
+    ];
+    if EXEMPT
+        .iter()
+        .any(|group| keelson_machinery::meta::api_version(new).starts_with(group))
+    {
+        return;
+    }
+    let stored = old
+        .map(|old| crate::cells::list(&old["metadata"]["finalizers"]))
+        .unwrap_or_default();
+    for finalizer in Cursor::root(new).child("metadata").child("finalizers").items() {
+        if !finalizer.str().contains('/') && !stored.contains(finalizer.value()) {
+            known_finalizer(e, finalizer.path(), finalizer.str());
+        }
+    }
+}
+
+/// Removes repeated owner references, and returns a warning if there were any.
+pub fn dedup_owner_references(object: &mut Value) -> Option<String> {
+    let owners = object
+        .pointer_mut("/metadata/ownerReferences")?
+        .as_array_mut()
+        .filter(|owners| owners.len() > 1)?;
+    let (mut seen, mut repeated) = (std::collections::HashSet::new(), Vec::new());
+    owners.retain(|owner| {
+        let first = seen.insert(owner.clone());
+        if !first {
+            repeated.push(owner["uid"].as_str().unwrap_or("").to_owned());
+        }
+        first
+    });
+    (!repeated.is_empty()).then(|| format!(".metadata.ownerReferences contains duplicate entries; API server dedups owner references in 1.20+, and may \
+             reject such requests as early as 1.24; please fix your requests; duplicate UID(s) observed: {}", repeated.join(", ")))
 }
 
 #[cfg(test)]

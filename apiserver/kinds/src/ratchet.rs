@@ -67,6 +67,7 @@ const EASED: &[(&str, Before)] = &[
     ("rules.host", HOST_RULE),
     ("webhooks.sideEffects", SIDE_EFFECTS),
     ("webhooks.admissionReviewVersions", REVIEWS),
+    ("clientConfig.service.path", Same),
     ("spec.timeZone", Same),
     ("spec.schedule", Same),
     ("spec.serviceName", Same),

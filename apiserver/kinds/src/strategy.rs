@@ -9,9 +9,7 @@ use crate::{equal, metadata, set};
 /// Metadata of a create or an update of a built-in kind, by its scope and its rule of names.
 pub fn metadata_errors(kind: &dyn Kind, new: &Value, old: Option<&Value>, rule: NameRule) -> FieldErrors {
     let mut e = metadata::validate(new, old, kind.info().namespaced, rule);
-    for finalizer in Cursor::root(new).child("metadata").child("finalizers").items() {
-        metadata::known_finalizer(&mut e, finalizer.path(), finalizer.str());
-    }
+    metadata::added_finalizers(&mut e, new, old);
     e
 }
 
@@ -70,6 +68,9 @@ pub const STATUS: Status = Status {
     validate: |_, _, _| {},
 };
 
+/// For a status that cannot change metadata.
+pub const USER_METADATA: &[&str] = &["labels", "annotations", "finalizers", "ownerReferences"];
+
 impl Subresource for Status {
     fn prepare_update(&self, new: &mut Value, old: &Value) {
         for field in self.kept {
@@ -85,6 +86,9 @@ impl Subresource for Status {
 
     fn validate(&self, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = metadata::validate_update(new, old);
+        if new["kind"] != "CronJob" {
+            metadata::added_finalizers(&mut errors, new, Some(old));
+        }
         (self.validate)(new, old, &mut errors);
         errors
     }

@@ -100,6 +100,10 @@ impl Kind for ValidatingAdmissionPolicy {
         (name == "status").then_some(&STATUS)
     }
 
+    fn unconditional_update(&self) -> bool {
+        false
+    }
+
     fn columns(&self) -> &[Column] {
         POLICY_COLUMNS
     }
@@ -142,6 +146,10 @@ impl Kind for MutatingAdmissionPolicy {
         e
     }
 
+    fn unconditional_update(&self) -> bool {
+        false
+    }
+
     fn columns(&self) -> &[Column] {
         MUTATING_COLUMNS
     }
@@ -181,6 +189,10 @@ macro_rules! policy_binding {
                     mutable(&mut e, &spec.child("matchResources"));
                 }
                 e
+            }
+
+            fn unconditional_update(&self) -> bool {
+                false
             }
 
             fn columns(&self) -> &[Column] {
@@ -383,8 +395,12 @@ fn audits(e: &mut FieldErrors, list: &Cursor, policy: &str, environment: &Enviro
     for audit in list.items() {
         let (key, value) = (audit.child("key"), audit.child("valueExpression"));
         let whole = format!("{policy}/{}", key.str());
-        for message in names::is_qualified_name(&whole) {
-            e.invalid(key.path(), whole.as_str(), message);
+        if policy.is_empty() {
+            check::invalid_str(e, &key, "requires metadata.name be non-empty");
+        } else {
+            for message in names::is_qualified_name(&whole) {
+                e.invalid(key.path(), whole.as_str(), message);
+            }
         }
         if value.str().trim().len() > AUDIT_EXPRESSION_BYTES_MAX {
             let detail = format!("must not exceed {AUDIT_EXPRESSION_BYTES_MAX} bytes in length");
@@ -520,7 +536,7 @@ fn actions(e: &mut FieldErrors, list: &Cursor) {
 
 const STATUS: Status = Status {
     kept: &["spec"],
-    kept_metadata: &[],
+    kept_metadata: strategy::USER_METADATA,
     validate: |new, _, e| {
         let status = Cursor::root(new).child("status");
         for warning in status.child("typeChecking").child("expressionWarnings").items() {

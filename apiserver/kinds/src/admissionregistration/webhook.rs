@@ -49,6 +49,10 @@ macro_rules! configuration {
                 e
             }
 
+            fn unconditional_update(&self) -> bool {
+                false
+            }
+
             fn columns(&self) -> &[Column] {
                 COLUMNS
             }
@@ -112,7 +116,10 @@ fn webhook(e: &mut FieldErrors, c: &Cursor) {
 
 fn fully_qualified_name(name: &str) -> Vec<String> {
     let messages = names::is_dns1123_subdomain(name);
-    if messages.is_empty() && name.split('.').count() < 3 {
+    if !messages.is_empty() {
+        return vec![messages.join(",")];
+    }
+    if name.split('.').count() < 3 {
         return vec!["should be a domain with at least three segments separated by dots".to_owned()];
     }
     messages
@@ -154,16 +161,13 @@ pub fn client_config(e: &mut FieldErrors, c: &Cursor) {
         web_url(e, &url);
     }
     if !service.is_absent() {
-        for key in ["name", "namespace"] {
-            let field = service.child(key);
-            if field.str().is_empty() {
-                e.required(field.path(), format!("service {key} is required"));
+        // Upstream swaps the two paths.
+        for (key, reported) in [("name", "namespace"), ("namespace", "name")] {
+            if service.child(key).is_zero() {
+                e.required(service.child(reported).path(), "");
             }
         }
-        let path = service.child("path");
-        if !path.str().is_empty() && !path.str().starts_with('/') {
-            check::invalid_str(e, &path, "must start with a '/'");
-        }
+        service_path(e, &service.child("path"));
         let port = service.child("port");
         if !port.is_absent() {
             for message in names::is_valid_port_num(port.i64().unwrap_or(0)) {
@@ -175,24 +179,55 @@ pub fn client_config(e: &mut FieldErrors, c: &Cursor) {
 
 fn web_url(e: &mut FieldErrors, c: &Cursor) {
     const FORM: &str = "; desired format: https://host[/path]";
-    let (scheme, rest) = c.str().split_once("://").unwrap_or(("", c.str()));
+    let (rest, fragment) = c.str().split_once('#').unwrap_or((c.str(), ""));
+    let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
+    let mut escapes = rest
+        .match_indices('%')
+        .map(|(at, _)| rest[at..].chars().take(3).collect::<String>());
+    if let Some(escape) = escapes.find(|escape| escape.chars().filter(char::is_ascii_hexdigit).count() != 2) {
+        let why = format!("parse {:?}: invalid URL escape {escape:?}", c.str());
+        return e.required(c.path(), format!("url must be a valid URL: {why}{FORM}"));
+    }
+    let (scheme, rest) = rest.split_once("://").unwrap_or_default();
+    let authority = rest.split('/').next().unwrap_or("");
+    let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
     if scheme != "https" {
-        check::invalid_str(e, c, format!("'https' is the only allowed URL scheme{FORM}"));
+        e.invalid(
+            c.path(),
+            scheme,
+            format!("'https' is the only allowed URL scheme{FORM}"),
+        );
     }
-    let host = rest.split(['/', '?', '#']).next().unwrap_or("");
     if host.is_empty() {
-        check::invalid_str(e, c, format!("host must be specified{FORM}"));
+        e.invalid(c.path(), "", format!("host must be specified{FORM}"));
     }
-    for (bad, what) in [
-        (host.contains('@'), "user information is not permitted in the URL"),
-        (rest.contains('#'), "fragments are not permitted in the URL"),
-        (
-            rest.contains('?'),
-            "query parameters are not permitted in the URL",
-        ),
+    for (part, what) in [
+        (user, "user information is"),
+        (fragment, "fragments are"),
+        (query, "query parameters are"),
     ] {
-        if bad {
-            check::invalid_str(e, c, what);
+        if !part.is_empty() {
+            e.invalid(c.path(), part, format!("{what} not permitted in the URL"));
+        }
+    }
+}
+
+fn service_path(e: &mut FieldErrors, c: &Cursor) {
+    if ["", "/"].contains(&c.str()) {
+        return;
+    }
+    let mut letters = c.str().chars();
+    if letters.next() != Some('/') {
+        check::invalid_str(e, c, "must start with a '/'");
+    }
+    let segments = letters.as_str().strip_suffix('/').unwrap_or(letters.as_str());
+    for (index, segment) in segments.split('/').enumerate() {
+        if segment.is_empty() {
+            check::invalid_str(e, c, format!("segment[{index}] may not be empty"));
+            continue;
+        }
+        for message in names::is_dns1123_subdomain(segment) {
+            check::invalid_str(e, c, format!("segment[{index}]: {message}"));
         }
     }
 }

@@ -60,9 +60,13 @@ impl Kind for DaemonSet {
             let rolling = set::object(strategy, "rollingUpdate");
             set::absent(rolling, "maxUnavailable", 1);
             set::absent(rolling, "maxSurge", 0);
+        } else if let Some(rolling) = set::some(strategy, "rollingUpdate") {
+            set::absent(rolling, "maxUnavailable", 0);
+            set::absent(rolling, "maxSurge", 0);
         }
         set::absent(spec, "revisionHistoryLimit", 10);
         pod::set_template_defaults_unrounded(set::object(spec, "template"));
+        set_template_generation(obj, template_generation(obj));
     }
 
     fn prepare_create(&self, obj: &mut Value) {
@@ -77,22 +81,19 @@ impl Kind for DaemonSet {
         ] {
             set::put(status, key, 0);
         }
-        meta::set_annotation(obj, TEMPLATE_GENERATION, "1");
+        set_template_generation(obj, template_generation(obj).max(1));
     }
 
     fn prepare_update(&self, new: &mut Value, old: &Value) {
         quantities::round_changed_template(new, old);
         strategy::keep_status_and_count(new, old);
-        let before: i64 = meta::annotation(old, TEMPLATE_GENERATION)
-            .and_then(|text| text.parse().ok())
-            .unwrap_or(0);
+
         let changed = !equal::same_as(
             "core.v1.PodTemplateSpec",
             &new["spec"]["template"],
             &old["spec"]["template"],
         );
-        let generation = before + i64::from(changed);
-        meta::set_annotation(new, TEMPLATE_GENERATION, &generation.to_string());
+        set_template_generation(new, template_generation(old).saturating_add(changed.into()));
     }
 
     fn validate(&self, new: &Value, old: Option<&Value>) -> FieldErrors {
@@ -110,7 +111,7 @@ impl Kind for DaemonSet {
     }
 
     fn subresource(&self, name: &str) -> Option<&dyn Subresource> {
-        (name == "status").then_some(&STATUS)
+        (name == "status").then_some(&DaemonSetStatus)
     }
 
     fn columns(&self) -> &[Column] {
@@ -201,3 +202,27 @@ const STATUS: Status = Status {
         rolling::collision_count(e, &status, old);
     },
 };
+
+fn template_generation(obj: &Value) -> i64 {
+    meta::annotation(obj, TEMPLATE_GENERATION)
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(0)
+}
+
+fn set_template_generation(obj: &mut Value, generation: i64) {
+    meta::set_annotation(obj, TEMPLATE_GENERATION, &generation.to_string());
+}
+
+/// The template generation counts as part of the spec, which a status update cannot change.
+struct DaemonSetStatus;
+
+impl Subresource for DaemonSetStatus {
+    fn prepare_update(&self, new: &mut Value, old: &Value) {
+        STATUS.prepare_update(new, old);
+        set_template_generation(new, template_generation(old));
+    }
+
+    fn validate(&self, new: &Value, old: &Value) -> FieldErrors {
+        Subresource::validate(&STATUS, new, old)
+    }
+}

@@ -130,7 +130,11 @@ fn rollout(e: &mut FieldErrors, spec: &Cursor) {
                 rolling::update(e, &rolling_update);
             }
         }
-        other => e.not_supported(strategy.path(), other, &["Recreate", "RollingUpdate"]),
+        _ => e.not_supported(
+            strategy.path(),
+            strategy.value().clone(),
+            &["Recreate", "RollingUpdate"],
+        ),
     }
     check::non_negative(e, &spec.child("minReadySeconds"));
     check::non_negative(e, &spec.child("revisionHistoryLimit"));

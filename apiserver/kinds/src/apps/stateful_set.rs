@@ -78,20 +78,22 @@ impl Kind for StatefulSet {
         let mut e = strategy::metadata_errors(self, new, old, names::is_dns1123_label);
         let spec = Cursor::root(new).child("spec");
         self::spec(&mut e, &spec);
-        // Until 1.34 nobody looked at these, so what is wrong already may stay so.
-        let faults = |judge: Rule, obj: &Value| {
+        let template_errors = |obj: &Value| {
             let mut e = FieldErrors::default();
-            judge(&mut e, &Cursor::root(obj).child("spec"));
+            pods(&mut e, &Cursor::root(obj).child("spec"));
             e
         };
-        for judge in [service_name as Rule, claims, pods] {
-            let own = faults(judge, new);
-            if !own.is_empty() && old.is_none_or(|old| faults(judge, old).is_empty()) {
-                e.extend(own);
-            }
+        // Templates were not validated before 1.34, so one that is already invalid may stay so.
+        let found = template_errors(new);
+        if !found.is_empty() && old.is_none_or(|old| template_errors(old).is_empty()) {
+            e.extend(found);
         }
-        if let Some(old) = old {
-            only_mutable(&mut e, &spec, &old["spec"]);
+        match old {
+            Some(old) => only_mutable(&mut e, &spec, &old["spec"]),
+            None => {
+                service_name(&mut e, &spec);
+                claims(&mut e, &spec);
+            }
         }
         e
     }
@@ -205,20 +207,15 @@ fn update_strategy(e: &mut FieldErrors, c: &Cursor) {
 fn template(e: &mut FieldErrors, spec: &Cursor, selector: &Cursor) {
     let template = spec.child("template");
     let labels = template.child("metadata").child("labels");
-    if !check::selects_everything(selector) {
-        match Selector::from_label_selector(selector.value()) {
-            Err(_) => check::invalid(e, selector, ""),
-            Ok(parsed) if !parsed.matches(labels.value()) => {
-                check::invalid(e, &labels, "`selector` does not match template `labels`");
-            }
-            Ok(_) => {}
+    match Selector::from_label_selector(selector.value()) {
+        Err(_) => check::invalid(e, selector, ""),
+        Ok(parsed) if !parsed.matches(labels.value()) => {
+            check::invalid(e, &labels, "`selector` does not match template `labels`");
         }
+        Ok(_) => {}
     }
     replicas::always_running(e, &template, "StatefulSet");
 }
-
-/// What judges a spec.
-type Rule = fn(&mut FieldErrors, &Cursor);
 
 fn service_name(e: &mut FieldErrors, spec: &Cursor) {
     let name = spec.child("serviceName");
@@ -240,7 +237,11 @@ fn pods(e: &mut FieldErrors, spec: &Cursor) {
     set::remove(pod, "hostname");
     set::remove(pod, "subdomain");
     let names = cells::list(&spec.value()["volumeClaimTemplates"]).iter();
-    let names: Vec<Value> = names.map(|claim| claim["metadata"]["name"].clone()).collect();
+    let mut seen = std::collections::HashSet::new();
+    let names: Vec<Value> = names
+        .map(|claim| claim["metadata"]["name"].clone())
+        .filter(|name| seen.insert(name.clone()))
+        .collect();
     if !names.is_empty() {
         let claimed = |name: &Value| json!({"name": name, "persistentVolumeClaim": {"claimName": name}});
         let mut volumes: Vec<Value> = names.iter().map(claimed).collect();

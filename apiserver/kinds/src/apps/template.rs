@@ -3,7 +3,7 @@
 use keelson_machinery::labels::Selector;
 use keelson_machinery::{Cursor, FieldErrors};
 
-use crate::{check, equal, pod};
+use crate::{check, pod};
 
 /// `selector`: there, valid, and not empty.
 pub fn selector(e: &mut FieldErrors, c: &Cursor, kind: &str) {
@@ -20,41 +20,19 @@ pub fn selector(e: &mut FieldErrors, c: &Cursor, kind: &str) {
 
 /// The template, whose labels the selector must match and whose pods restart always.
 pub fn template(e: &mut FieldErrors, spec: &Cursor, kind: &str) {
-    let template = spec.child("template");
-    matches(e, spec, &template);
+    let (selector, template) = (spec.child("selector"), spec.child("template"));
+    let Ok(parsed) = Selector::from_label_selector(selector.value()) else {
+        return check::invalid(e, &selector, "invalid label selector");
+    };
+    let labels = template.child("metadata").child("labels");
+    if !parsed.matches(labels.value()) {
+        check::invalid(e, &labels, "`selector` does not match template `labels`");
+    }
     pod::validate_template(e, &template);
-    let pod = template.child("spec");
-    let policy = pod.child("restartPolicy");
-    if policy.str() != "Always" {
-        e.not_supported(policy.path(), policy.str(), &["Always"]);
-    }
-    let deadline = pod.child("activeDeadlineSeconds");
-    if !deadline.is_absent() {
-        e.forbidden(
-            deadline.path(),
-            format!("activeDeadlineSeconds in {kind} is not Supported"),
-        );
-    }
-}
-
-fn matches(e: &mut FieldErrors, spec: &Cursor, template: &Cursor) {
-    let c = spec.child("selector");
-    match Selector::from_label_selector(c.value()) {
-        Err(_) => check::invalid(e, &c, "invalid label selector"),
-        Ok(selector) if !check::selects_everything(&c) => {
-            let labels = template.child("metadata").child("labels");
-            if !selector.matches(labels.value()) {
-                check::invalid(e, &labels, "`selector` does not match template `labels`");
-            }
-        }
-        Ok(_) => {}
-    }
+    super::replicas::always_running(e, &template, kind);
 }
 
 /// `apps/v1` never lets a selector change.
 pub fn immutable_selector(e: &mut FieldErrors, new: &Cursor, old: &Cursor) {
-    let (selector, before) = (new.child("selector"), old.child("selector"));
-    if !equal::same_map(selector.value(), before.value()) {
-        check::invalid(e, &selector, check::IMMUTABLE);
-    }
+    check::immutable_option(e, &new.child("selector"), &old.child("selector"));
 }

@@ -4,6 +4,7 @@
 //! taken out of them again on the way back. The JSON in the annotations is v1's own: its field names differ.
 
 use keelson_machinery::{Value, meta};
+use keelson_schema::{decode, types};
 use serde_json::{Map, json};
 
 use crate::{cells, set};
@@ -104,9 +105,31 @@ fn is_cpu(metric: &Value) -> bool {
 }
 
 fn annotate(obj: &mut Value, key: &str, value: &Value) {
-    if !set::is_zero(value) {
-        meta::set_annotation(obj, key, &value.to_string());
+    if set::is_zero(value) {
+        return;
     }
+    let item = match key {
+        METRICS => "MetricSpec",
+        CURRENT_METRICS => "MetricStatus",
+        _ => "HorizontalPodAutoscalerCondition",
+    };
+    let text = match (
+        value,
+        types::by_name(&format!("io.k8s.api.autoscaling.v1.{item}")),
+    ) {
+        (Value::Array(items), Some(def)) => {
+            let typed = |item: &Value| {
+                let mut copy = item.clone();
+                match decode::normalize(&mut copy, def) {
+                    Ok(()) => String::from_utf8_lossy(&keelson_schema::json::to_vec(&copy, def)).into_owned(),
+                    Err(_) => item.to_string(),
+                }
+            };
+            format!("[{}]", items.iter().map(typed).collect::<Vec<_>>().join(","))
+        }
+        _ => value.to_string(),
+    };
+    meta::set_annotation(obj, key, &text);
 }
 
 fn drop_annotations(obj: &mut Value) {

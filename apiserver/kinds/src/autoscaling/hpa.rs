@@ -84,7 +84,20 @@ impl Kind for HorizontalPodAutoscaler {
         if min.i64().is_some_and(|count| max.i64().unwrap_or(0) < count) {
             check::invalid_int(&mut e, &max, "must be greater than or equal to `minReplicas`");
         }
-        target(&mut e, &spec.child("scaleTargetRef"));
+        let reference = spec.child("scaleTargetRef");
+        target(&mut e, &reference);
+        let stored = old.is_some_and(|old| {
+            ["apiVersion", "kind"]
+                .iter()
+                .all(|key| old["spec"]["scaleTargetRef"][key] == reference.value()[key])
+        });
+        let version = reference.child("apiVersion");
+        if !stored
+            && reference.child("kind").str() != "ReplicationController"
+            && version.str().find('/').unwrap_or(0) == 0
+        {
+            check::invalid_str(&mut e, &version, "apiVersion must specify API group");
+        }
         metrics::specs(&mut e, &spec.child("metrics"), min.i64());
         behavior(&mut e, &spec.child("behavior"));
         e
@@ -177,7 +190,7 @@ fn behavior_defaults(behavior: &mut Value) {
     }
 }
 
-fn target(e: &mut FieldErrors, c: &Cursor) {
+pub(super) fn target(e: &mut FieldErrors, c: &Cursor) {
     for key in ["kind", "name"] {
         check::required_name(e, &c.child(key), metadata::path_segment_name);
     }

@@ -84,10 +84,7 @@ fn source(e: &mut FieldErrors, c: &Cursor, kind: &str) {
         }
         _ => {
             if kind == "Object" {
-                let about = c.child("describedObject");
-                for key in ["kind", "name"] {
-                    check::required_name(e, &about.child(key), metadata::path_segment_name);
-                }
+                super::hpa::target(e, &c.child("describedObject"));
             }
             let name = c.child("metric").child("name");
             match name.str() {

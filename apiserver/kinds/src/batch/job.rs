@@ -58,17 +58,14 @@ impl Kind for Job {
         set::absent(spec, "podReplacementPolicy", replacement);
         set::absent(spec, "manualSelector", false);
         job_spec::set_defaults(spec);
-        inherit_labels(obj);
+        // Without a selector, the template has yet to get its generated labels.
+        if !spec["selector"].is_null() {
+            inherit_labels(obj);
+        }
     }
 
     fn prepare_create(&self, obj: &mut Value) {
-        // Inherited labels include the generated ones.
-        let inherited = equal::same_map(meta::labels(obj), meta::labels(&obj["spec"]["template"]));
         generate_selector(obj);
-        if inherited {
-            meta::set(obj, "labels", Value::Null);
-            inherit_labels(obj);
-        }
         strategy::start(obj);
     }
 
@@ -79,7 +76,13 @@ impl Kind for Job {
     fn validate(&self, new: &Value, old: Option<&Value>) -> FieldErrors {
         let mut e = strategy::metadata_errors(self, new, old, names::is_dns1123_subdomain);
         let spec = Cursor::root(new).child("spec");
-        if old.is_none() {
+        if old.is_none_or(|old| {
+            ["manualSelector", "selector"]
+                .iter()
+                .any(|key| new["spec"][key] != old["spec"][key])
+                || meta::labels(&new["spec"]["template"]) != meta::labels(&old["spec"]["template"])
+        }) && !spec.child("selector").is_absent()
+        {
             generated_selector(&mut e, new);
         }
         job_spec::rules(&mut e, &spec);
@@ -114,6 +117,10 @@ impl Kind for Job {
         let succeeded = obj["status"]["succeeded"].as_i64().unwrap_or(0);
         fields.push((FIELDS[0].clone(), succeeded.to_string()));
         fields
+    }
+
+    fn canonicalize(&self, obj: &mut Value) {
+        inherit_labels(obj);
     }
 
     fn columns(&self) -> &[Column] {

@@ -1,6 +1,6 @@
 //! The spec of a Job, which CronJobs hold too: how many pods, what fails the whole, what is enough.
 
-use keelson_machinery::{Cursor, FieldErrors, Value, names};
+use keelson_machinery::{Cursor, FieldErrors, Value};
 
 use super::indexes;
 use crate::{check, pod, set};
@@ -61,9 +61,7 @@ fn manager(e: &mut FieldErrors, c: &Cursor) {
     if c.is_absent() {
         return;
     }
-    if let Err((_, detail)) = names::is_domain_prefixed_path(c.str()) {
-        check::invalid_str(e, c, detail);
-    }
+    check::domain_prefixed_path(e, c);
     if c.str().len() > MANAGER_BYTES_MAX {
         e.too_long(c.path(), MANAGER_BYTES_MAX);
     }

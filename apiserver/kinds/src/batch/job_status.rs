@@ -142,7 +142,7 @@ fn finished(e: &mut FieldErrors, update: &Update, status: &Cursor) {
         }
     }
     let (ready, active) = (status.child("ready"), status.child("active"));
-    if update.changes(&["ready", "active"]) && ready.i64().unwrap_or(0) > active.i64().unwrap_or(0) {
+    if update.changes(&["ready", "active"]) && ready.i64() > Some(active.i64().unwrap_or(0)) {
         check::invalid_int(e, &ready, "cannot set more ready pods than active");
     }
 }

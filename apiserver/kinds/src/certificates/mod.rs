@@ -69,12 +69,6 @@ pub struct CertificateSigningRequest;
 impl Kind for CertificateSigningRequest {
     resource!("certificates.k8s.io", "v1", "certificatesigningrequests");
 
-    fn set_defaults(&self, obj: &mut Value) {
-        for condition in set::items(set::object(obj, "status"), "conditions") {
-            set::zero(condition, "status", "True");
-        }
-    }
-
     fn prepare_create(&self, obj: &mut Value) {
         set::put(obj, "status", serde_json::Map::new());
     }
@@ -201,18 +195,22 @@ pub fn signer_name(e: &mut FieldErrors, c: &Cursor) {
         );
         return;
     };
-    for message in names::is_dns1123_subdomain(domain) {
-        check::invalid_str(e, c, format!("validating label {domain:?}: {message}"));
+    for (text, rule) in [
+        (*domain, names::is_dns1123_label as check::NameRule),
+        (*path, names::is_dns1123_subdomain),
+    ] {
+        if let Some(label) = text.split('.').find(|label| !rule(label).is_empty()) {
+            for message in rule(label) {
+                e.invalid(c.path(), text, format!("validating label {label:?}: {message}"));
+            }
+        }
     }
-    if domain.split('.').count() < 2 {
-        check::invalid_str(
-            e,
-            c,
+    if !domain.contains('.') {
+        e.invalid(
+            c.path(),
+            *domain,
             "should be a domain with at least two segments separated by dots",
         );
-    }
-    for message in names::is_dns1123_subdomain(path) {
-        check::invalid_str(e, c, format!("validating label {path:?}: {message}"));
     }
     if c.str().len() > SIGNER_BYTES_MAX {
         e.too_long(c.path(), SIGNER_BYTES_MAX);
@@ -253,9 +251,7 @@ impl Subresource for Part {
                 }
             }
         }
-        for condition in set::items(set::object(new, "status"), "conditions") {
-            set::zero(condition, "status", "True");
-        }
+        set::remove_if_zero(set::object(new, "status"), "conditions");
     }
 
     /// A condition of the same status keeps the time it came.
@@ -276,6 +272,7 @@ impl Subresource for Part {
 
     fn validate(&self, new: &Value, old: &Value) -> FieldErrors {
         let mut e = metadata::validate_update(new, old);
+        metadata::added_finalizers(&mut e, new, Some(old));
         let status = Cursor::root(new).child("status");
         let list = status.child("conditions");
         conditions(&mut e, &list);

@@ -35,7 +35,7 @@ impl Kind for Endpoints {
     fn validate(&self, new: &Value, old: Option<&Value>) -> FieldErrors {
         let mut e = strategy::metadata_errors(self, new, old, names::is_dns1123_subdomain);
         // What old versions took may stay as it is.
-        if old.is_some_and(|old| equal::same(&new["subsets"], &old["subsets"])) {
+        if old.is_some_and(|old| equal::same_field(new, old, "subsets")) {
             return e;
         }
         for subset in Cursor::root(new).child("subsets").items() {

@@ -65,11 +65,7 @@ impl Kind for Event {
     resource!("", "v1", "events");
 
     fn validate(&self, new: &Value, old: Option<&Value>) -> FieldErrors {
-        let mut e = match old {
-            None => strategy::metadata_errors(self, new, old, metadata::path_segment_name),
-            // Recorders patch events without a version: upstream checks no metadata here.
-            Some(_) => FieldErrors::default(),
-        };
+        let mut e = metadata::validate(new, old, true, metadata::path_segment_name);
         sensible(&mut e, &Cursor::root(new), "reportingComponent");
         e
     }
@@ -288,7 +284,7 @@ fn new_only(e: &mut FieldErrors, event: &Cursor) {
 
 /// An event of events.k8s.io changes by being counted, and in nothing else.
 fn counted_only(e: &mut FieldErrors, event: &Cursor, old: &Cursor) {
-    if !equal::unchanged(event.child("series").value(), old.child("series").value()) {
+    if event.child("series").value() != old.child("series").value() {
         series(e, event);
     }
     for key in [
@@ -303,14 +299,14 @@ fn counted_only(e: &mut FieldErrors, event: &Cursor, old: &Cursor) {
         "type",
         "eventTime",
         "action",
-        "related",
     ] {
         check::immutable(e, &event.child(key), &old.child(key));
     }
+    check::immutable_option(e, &event.child("related"), &old.child("related"));
     let reporter = event.child("reportingComponent");
     if !equal::unchanged(reporter.value(), old.child("reportingComponent").value()) {
         let path = Path::new("reportingController");
-        e.invalid(&path, reporter.value().clone(), check::IMMUTABLE);
+        e.invalid(&path, reporter.str(), check::IMMUTABLE);
     }
     let instance = "reportingInstance";
     check::immutable(e, &event.child(instance), &old.child(instance));

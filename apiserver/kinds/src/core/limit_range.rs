@@ -8,16 +8,6 @@ use crate::kind::{Column, Kind, resource};
 use crate::pod::resources;
 use crate::{cells, check, quantities, set, strategy};
 
-const COLUMNS: &[Column] = &[
-    cells::NAME,
-    Column::new(
-        "Created At",
-        "date",
-        "CreationTimestamp is a timestamp representing the server time when this object was created.",
-        0,
-    ),
-];
-
 pub struct LimitRange;
 
 impl Kind for LimitRange {
@@ -46,6 +36,12 @@ impl Kind for LimitRange {
         }
     }
 
+    /// A LimitRange without a name is named after its UID.
+    fn prepare_create(&self, obj: &mut Value) {
+        let uid = obj["metadata"]["uid"].clone();
+        set::zero(set::object(obj, "metadata"), "name", uid);
+    }
+
     fn validate(&self, new: &Value, old: Option<&Value>) -> FieldErrors {
         let mut e = strategy::metadata_errors(self, new, old, names::is_dns1123_subdomain);
         let mut seen: Vec<&str> = Vec::new();
@@ -61,8 +57,12 @@ impl Kind for LimitRange {
         e
     }
 
+    fn create_on_update(&self) -> bool {
+        true
+    }
+
     fn columns(&self) -> &[Column] {
-        COLUMNS
+        cells::NAME_AND_CREATION
     }
 
     fn cells(&self, obj: &Value, _now: Timestamp) -> Vec<Value> {

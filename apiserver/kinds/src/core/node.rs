@@ -43,8 +43,13 @@ impl Kind for Node {
         }
     }
 
+    fn prepare_create(&self, obj: &mut Value) {
+        drop_dynamic_config(obj, &Value::Null);
+    }
+
     fn prepare_update(&self, new: &mut Value, old: &Value) {
         set::copy(new, old, "status");
+        drop_dynamic_config(new, old);
     }
 
     fn validate(&self, new: &Value, old: Option<&Value>) -> FieldErrors {
@@ -60,7 +65,7 @@ impl Kind for Node {
     }
 
     fn subresource(&self, name: &str) -> Option<&dyn Subresource> {
-        (name == "status").then_some(&STATUS)
+        (name == "status").then_some(&NodeStatus)
     }
 
     fn selectable_field_names(&self) -> &[Name] {
@@ -315,6 +320,28 @@ const STATUS: Status = Status {
         unchanged(e, &node, old);
     },
 };
+
+/// Dynamic kubelet configuration was removed; only nodes that have its fields keep them.
+fn drop_dynamic_config(new: &mut Value, old: &Value) {
+    for (part, field) in [("spec", "configSource"), ("status", "config")] {
+        if old[part][field].is_null() {
+            set::remove(set::object(new, part), field);
+        }
+    }
+}
+
+struct NodeStatus;
+
+impl Subresource for NodeStatus {
+    fn prepare_update(&self, new: &mut Value, old: &Value) {
+        STATUS.prepare_update(new, old);
+        drop_dynamic_config(new, old);
+    }
+
+    fn validate(&self, new: &Value, old: &Value) -> FieldErrors {
+        Subresource::validate(&STATUS, new, old)
+    }
+}
 
 #[cfg(test)]
 mod tests {

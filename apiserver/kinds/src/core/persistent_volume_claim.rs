@@ -66,17 +66,12 @@ impl Kind for PersistentVolumeClaim {
     /// The two forms of the data source follow each other.
     fn prepare_create(&self, obj: &mut Value) {
         set::put(obj, "status", json!({"phase": "Pending"}));
-        let spec = set::object(obj, "spec");
-        let (source, reference) = (spec["dataSource"].clone(), spec["dataSourceRef"].clone());
-        match (source.is_null(), reference.is_null()) {
-            (false, true) => set::put(spec, "dataSourceRef", source),
-            (true, false) if reference["namespace"].is_null() => set::put(spec, "dataSource", reference),
-            _ => {}
-        }
+        sync_data_sources(set::object(obj, "spec"), &Value::Null);
     }
 
     fn prepare_update(&self, new: &mut Value, old: &Value) {
         set::copy(new, old, "status");
+        sync_data_sources(set::object(new, "spec"), &old["spec"]);
     }
 
     fn validate(&self, new: &Value, old: Option<&Value>) -> FieldErrors {
@@ -154,7 +149,7 @@ fn unchanged(e: &mut FieldErrors, spec: &Cursor, new: &Value, old: &Value) {
     if class_may_come(e, new, old) {
         set::copy(&mut before, &new["spec"], "storageClassName");
     }
-    if bound {
+    if bound && !now["resources"]["requests"].is_null() {
         set::copy(
             set::object(set::object(&mut now, "resources"), "requests"),
             &old["spec"]["resources"]["requests"],
@@ -171,10 +166,8 @@ fn unchanged(e: &mut FieldErrors, spec: &Cursor, new: &Value, old: &Value) {
     }
     let size = |obj: &Value| check::parse_quantity(&obj["spec"]["resources"]["requests"]["storage"]);
     let has = check::parse_quantity(&old["status"]["capacity"]["storage"]).unwrap_or(Quantity::ZERO);
-    if let (Some(asked), Some(previous)) = (size(new), size(old))
-        && asked < previous
-        && asked <= has
-    {
+    let (asked, previous) = (size(new).unwrap_or_default(), size(old).unwrap_or_default());
+    if asked < previous && asked <= has {
         let at = spec.path().child("resources").child("requests").child("storage");
         e.forbidden(&at, "field can not be less than status.capacity");
     }
@@ -253,6 +246,26 @@ fn resource_name(e: &mut FieldErrors, at: &Cursor, name: &str) -> bool {
         false
     } else {
         true
+    }
+}
+
+/// Copies whichever of `dataSource` and `dataSourceRef` is set to the other.
+///
+/// On its own, a new `dataSource` can only name a claim or a snapshot; upstream drops any other.
+fn sync_data_sources(spec: &mut Value, old: &Value) {
+    let (source, mut reference) = (spec["dataSource"].clone(), spec["dataSourceRef"].clone());
+    let supported = matches!(
+        (source["apiGroup"].as_str().unwrap_or(""), source["kind"].as_str()),
+        ("", Some("PersistentVolumeClaim")) | ("snapshot.storage.k8s.io", Some("VolumeSnapshot"))
+    );
+    match (source.is_null(), reference.is_null()) {
+        (false, true) if supported || !old["dataSource"].is_null() => set::put(spec, "dataSourceRef", source),
+        (false, true) => drop(set::remove(spec, "dataSource")),
+        (true, false) if set::is_zero(&reference["namespace"]) => {
+            set::remove(&mut reference, "namespace");
+            set::put(spec, "dataSource", reference);
+        }
+        _ => {}
     }
 }
 

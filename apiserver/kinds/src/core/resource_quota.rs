@@ -122,8 +122,8 @@ impl Kind for ResourceQuota {
 
 fn amounts(e: &mut FieldErrors, list: &Cursor) {
     for (name, amount) in list.entries() {
-        let known = resources::name(e, &amount, name);
-        if known && !name.contains('/') && !is_counted(name) {
+        resources::name(e, &amount, name);
+        if !name.contains('/') && !is_counted(name) {
             e.invalid(amount.path(), name, "must be a standard resource for quota");
         }
         resources::amount(e, &amount, name);

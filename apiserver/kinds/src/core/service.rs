@@ -97,6 +97,17 @@ impl Kind for Service {
     fn validate(&self, new: &Value, old: Option<&Value>) -> FieldErrors {
         let mut e = strategy::metadata_errors(self, new, old, names::is_dns1123_label);
         let service = Cursor::root(new);
+        // Upstream checks addresses first, when it allocates them, and stops if they are invalid.
+        let mut addresses = FieldErrors::default();
+        ips::fields(&mut addresses, &service.child("spec"));
+        let stored = old.is_some_and(|old| {
+            ["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"]
+                .iter()
+                .all(|key| old["spec"][key] == new["spec"][key])
+        });
+        if !addresses.is_empty() && !stored {
+            return addresses;
+        }
         if let Some(old) = old {
             ips::update(&mut e, &service.child("spec"), &old["spec"]);
         }
@@ -234,7 +245,7 @@ fn spec(e: &mut FieldErrors, c: &Cursor) {
     check::unique(e, &ports, "name");
     check::labels(e, &c.child("selector"));
     session_affinity(e, c);
-    ips::fields(e, c);
+
     for ip in c.child("externalIPs").items() {
         if check::ip(e, &ip) {
             non_special_ip(e, &ip);
@@ -289,7 +300,7 @@ fn by_type(e: &mut FieldErrors, c: &Cursor) {
         }
         "ExternalName" => {
             for key in ["clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
-                if !c.child(key).is_zero() {
+                if !c.child(key).is_absent() {
                     e.forbidden(c.child(key).path(), "may not be set for ExternalName services");
                 }
             }

@@ -62,7 +62,7 @@ pub fn keep_allocated(spec: &mut Value, old: &Value) {
         for key in ["ipFamilies", "ipFamilyPolicy"] {
             let before = old[key].clone();
             if !set::is_zero(&before) {
-                set::zero(spec, key, before);
+                set::absent(spec, key, before);
             }
         }
     }
@@ -152,11 +152,11 @@ pub fn set_families(spec: &mut Value) {
     }
     let has_selector = !set::is_zero(&spec["selector"]);
     if is_headless(spec) && !has_selector {
-        set::zero(spec, "ipFamilyPolicy", "RequireDualStack");
+        set::absent(spec, "ipFamilyPolicy", "RequireDualStack");
         set::zero(spec, "ipFamilies", json!(["IPv4", "IPv6"]));
         return;
     }
-    set::zero(spec, "ipFamilyPolicy", "SingleStack");
+    set::absent(spec, "ipFamilyPolicy", "SingleStack");
     let family = match spec["clusterIP"].as_str() {
         Some(ip) if ip.contains(':') => "IPv6",
         _ => "IPv4",
@@ -194,7 +194,7 @@ pub fn fields(e: &mut FieldErrors, c: &Cursor) {
     );
     if addresses(e, &list) && !is_headless(c.value()) {
         for (index, (ip, family)) in list.items().zip(&seen).enumerate() {
-            if (*family == "IPv6") != ip.str().contains(':') {
+            if ["IPv4", "IPv6"].contains(family) && (*family == "IPv6") != ip.str().contains(':') {
                 let detail = format!("expected an {family} value as indicated by `ipFamilies[{index}]`");
                 check::invalid_str(e, &ip, detail);
             }

@@ -69,7 +69,7 @@ pub fn spec(e: &mut FieldErrors, c: &Cursor) {
 pub fn inline(e: &mut FieldErrors, c: &Cursor) {
     const NOT_INLINE: &str = "may not be specified in the context of inline volumes";
     for key in ["claimRef", "capacity", "nodeAffinity", "storageClassName"] {
-        if !c.child(key).is_zero() {
+        if !c.child(key).is_absent() {
             e.forbidden(c.child(key).path(), NOT_INLINE);
         }
     }
@@ -87,11 +87,10 @@ pub fn inline(e: &mut FieldErrors, c: &Cursor) {
     }
     sources(e, c);
     let mode = c.child("volumeMode");
-    if !["", "Filesystem"].contains(&mode.str()) {
+    if !mode.is_absent() && mode.str() != "Filesystem" {
         let detail = "may not specify volumeMode other than Filesystem in the context of inline volumes";
         e.forbidden(mode.path(), detail);
     }
-    attributes_class(e, c);
 }
 
 fn capacity(e: &mut FieldErrors, c: &Cursor) {

@@ -9,7 +9,6 @@ use crate::{cells, check, equal, set, strategy, warnings};
 const ENDPOINTS_MAX: usize = 1000;
 const ADDRESSES_MAX: usize = 100;
 const PORTS_MAX: usize = 20_000;
-const TOPOLOGY_MAX: usize = 16;
 const HINTS_MAX: usize = 8;
 const SHOWN_MAX: usize = 3;
 
@@ -44,11 +43,18 @@ impl Kind for EndpointSlice {
     }
 
     fn prepare_create(&self, obj: &mut Value) {
+        drop_topology(obj);
         strategy::first_generation(obj);
     }
 
     fn prepare_update(&self, new: &mut Value, old: &Value) {
-        strategy::count_generation(new, old, &["addressType", "endpoints", "ports"]);
+        let same = |field: &&str| equal::same_field(new, old, field);
+        let changed = !["addressType", "endpoints", "ports"].iter().all(same)
+            || new["metadata"]["labels"] != old["metadata"]["labels"];
+        if !same(&"endpoints") {
+            drop_topology(new);
+        }
+        strategy::set_generation(new, old, changed);
     }
 
     fn validate(&self, new: &Value, old: Option<&Value>) -> FieldErrors {
@@ -61,7 +67,7 @@ impl Kind for EndpointSlice {
         }
         ports(&mut e, &slice.child("ports"));
         // What old versions took may stay as it is.
-        if old.is_none_or(|old| !equal::same(&new["endpoints"], &old["endpoints"])) {
+        if old.is_none_or(|old| !equal::same_field(new, old, "endpoints")) {
             endpoints(&mut e, &slice.child("endpoints"), kind.str());
         }
         e
@@ -133,18 +139,7 @@ fn endpoints(e: &mut FieldErrors, list: &Cursor, kind: &str) {
         if !node.is_absent() {
             check::named(e, &node, names::is_dns1123_subdomain);
         }
-        let topology = endpoint.child("deprecatedTopology");
-        if topology.len() > TOPOLOGY_MAX {
-            e.too_many(topology.path(), topology.len(), TOPOLOGY_MAX);
-        }
-        check::labels(e, &topology);
-        if topology.value().get("topology.kubernetes.io/zone").is_some() {
-            e.invalid(
-                &topology.path().key("topology.kubernetes.io/zone"),
-                topology.value()["topology.kubernetes.io/zone"].clone(),
-                "reserved key cannot be set in `deprecatedTopology`",
-            );
-        }
+
         if !endpoint.child("hostname").is_absent() {
             check::named(e, &endpoint.child("hostname"), names::is_dns1123_label);
         }
@@ -163,7 +158,7 @@ fn address(e: &mut FieldErrors, c: &Cursor, list: &Cursor, kind: &str) {
             }
             crate::core::non_special_ip(e, c);
         }
-        "FQDN" => check::named(e, c, names::is_fully_qualified_domain_name),
+        "FQDN" => check::required_name(e, c, names::is_fully_qualified_domain_name),
         _ => {}
     }
 }
@@ -194,10 +189,17 @@ fn ports(e: &mut FieldErrors, list: &Cursor) {
             true => e.duplicate(name.path(), name.str()),
             false => seen.push(name.str()),
         }
-        check::one_of(e, &port.child("protocol"), &["SCTP", "TCP", "UDP"]);
+        check::supported(e, &port.child("protocol"), &["SCTP", "TCP", "UDP"]);
         if !port.child("appProtocol").is_absent() {
             check::label_name(e, &port.child("appProtocol"));
         }
+    }
+}
+
+/// `deprecatedTopology` cannot be written in v1.
+fn drop_topology(slice: &mut Value) {
+    for endpoint in set::items(slice, "endpoints") {
+        set::remove(endpoint, "deprecatedTopology");
     }
 }
 

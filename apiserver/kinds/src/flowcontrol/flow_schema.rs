@@ -81,8 +81,9 @@ impl Kind for FlowSchema {
             );
         }
         let method = spec.child("distinguisherMethod");
-        if !method.is_absent() {
-            check::supported(&mut e, &method.child("type"), &["ByNamespace", "ByUser"]);
+        let methods = ["ByNamespace", "ByUser"];
+        if !method.is_absent() && !methods.contains(&method.child("type").str()) {
+            e.not_supported(method.child("type").path(), method.value().clone(), &methods);
         }
         let level = spec.child("priorityLevelConfiguration").child("name");
         match level.str() {
@@ -256,7 +257,7 @@ fn subject(e: &mut FieldErrors, c: &Cursor) {
 
 const STATUS: Status = Status {
     kept: &["spec"],
-    kept_metadata: &[],
+    kept_metadata: strategy::USER_METADATA,
     validate: |new, _, e| {
         let list = Cursor::root(new).child("status").child("conditions");
         check::unique(e, &list, "type");

@@ -101,7 +101,7 @@ impl Kind for PriorityLevelConfiguration {
                     false => self::limited(&mut e, &limited),
                 }
             }
-            _ => check::one_of(&mut e, &kind, &["Exempt", "Limited"]),
+            _ => check::supported(&mut e, &kind, &["Exempt", "Limited"]),
         }
         mandatory::priority_level(&mut e, &level);
         e
@@ -118,16 +118,8 @@ impl Kind for PriorityLevelConfiguration {
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
         let spec = &obj["spec"];
         let queuing = &spec["limited"]["limitResponse"]["queuing"];
-        let number = |value: &Value| -> Value {
-            value
-                .as_i64()
-                .map_or("<none>".to_owned(), |number| number.to_string())
-                .into()
-        };
-        let shares = match spec["limited"].is_object() {
-            true => &spec["limited"]["nominalConcurrencyShares"],
-            false => &spec["exempt"]["nominalConcurrencyShares"],
-        };
+        let number = |value: &Value| value.as_i64().map_or("<none>".into(), Value::from);
+        let shares = &spec["limited"]["nominalConcurrencyShares"];
         vec![
             cells::name(obj),
             spec["type"].as_str().unwrap_or("").into(),
@@ -173,7 +165,7 @@ fn limited(e: &mut FieldErrors, c: &Cursor) {
             "must not be empty if limited.limitResponse.type is Limited",
         ),
         "Queue" => self::queuing(e, &queuing),
-        _ => check::one_of(e, &response.child("type"), &["Queue", "Reject"]),
+        _ => check::supported(e, &response.child("type"), &["Queue", "Reject"]),
     }
 }
 
@@ -209,7 +201,7 @@ fn queuing(e: &mut FieldErrors, c: &Cursor) {
 
 const STATUS: Status = Status {
     kept: &["spec"],
-    kept_metadata: &[],
+    kept_metadata: strategy::USER_METADATA,
     validate: |new, _, e| {
         let list = Cursor::root(new).child("status").child("conditions");
         check::unique(e, &list, "type");

@@ -33,17 +33,12 @@ pub struct ServiceCIDR;
 impl Kind for IPAddress {
     resource!("networking.k8s.io", "v1", "ipaddresses");
 
-    fn prepare_create(&self, obj: &mut Value) {
-        strategy::first_generation(obj);
-    }
-
     fn validate(&self, new: &Value, old: Option<&Value>) -> FieldErrors {
         let mut e = strategy::metadata_errors(self, new, old, canonical_ip);
         let parent = Cursor::root(new).child("spec").child("parentRef");
         if let Some(old) = old {
             let before = Cursor::root(old).child("spec").child("parentRef");
             check::immutable(&mut e, &parent, &before);
-            return e;
         }
         if parent.is_absent() {
             e.required(parent.path(), "");
@@ -154,11 +149,11 @@ impl Kind for ServiceCIDR {
     resource!("networking.k8s.io", "v1", "servicecidrs");
 
     fn prepare_create(&self, obj: &mut Value) {
-        strategy::start(obj);
+        crate::set::remove(obj, "status");
     }
 
     fn prepare_update(&self, new: &mut Value, old: &Value) {
-        strategy::keep_status_and_count(new, old);
+        crate::set::copy(new, old, "status");
     }
 
     fn validate(&self, new: &Value, old: Option<&Value>) -> FieldErrors {
@@ -172,7 +167,10 @@ impl Kind for ServiceCIDR {
     }
 
     fn subresource(&self, name: &str) -> Option<&dyn Subresource> {
-        (name == "status").then_some(&strategy::STATUS)
+        (name == "status").then_some(&strategy::Status {
+            kept_metadata: strategy::USER_METADATA,
+            ..strategy::STATUS
+        })
     }
 
     fn columns(&self) -> &[Column] {

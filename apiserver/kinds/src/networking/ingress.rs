@@ -128,7 +128,7 @@ fn spec(e: &mut FieldErrors, spec: &Cursor) {
     let (rules, backend) = (spec.child("rules"), spec.child("defaultBackend"));
     if rules.is_empty() && backend.is_absent() {
         let detail = "either `defaultBackend` or `rules` must be specified";
-        e.invalid(spec.path(), json!([]), detail);
+        e.invalid(spec.path(), Value::Null, detail);
     }
     if !backend.is_absent() {
         self::backend(e, &backend);

@@ -45,17 +45,12 @@ impl Kind for IngressClass {
         let mut e = strategy::metadata_errors(self, new, old, names::is_dns1123_subdomain);
         let spec = Cursor::root(new).child("spec");
         let controller = spec.child("controller");
-        match old {
-            Some(old) => {
-                let before = Cursor::root(old).child("spec").child("controller");
-                check::immutable(&mut e, &controller, &before);
-            }
-            None => {
-                if controller.str().len() > CONTROLLER_BYTES_MAX {
-                    e.too_long(controller.path(), CONTROLLER_BYTES_MAX);
-                }
-                domain_prefixed_path(&mut e, &controller);
-            }
+        if controller.str().len() > CONTROLLER_BYTES_MAX {
+            e.too_long(controller.path(), CONTROLLER_BYTES_MAX);
+        }
+        check::domain_prefixed_path(&mut e, &controller);
+        if let Some(old) = old {
+            check::immutable(&mut e, &controller, &Cursor::root(&old["spec"]["controller"]));
         }
         parameters(&mut e, &spec.child("parameters"));
         e
@@ -83,21 +78,13 @@ impl Kind for IngressClass {
     }
 }
 
-fn domain_prefixed_path(e: &mut FieldErrors, c: &Cursor) {
-    if c.str().is_empty() {
-        e.required(c.path(), "");
-    } else if let Err((_, message)) = names::is_domain_prefixed_path(c.str()) {
-        check::invalid_str(e, c, message);
-    }
-}
-
 fn parameters(e: &mut FieldErrors, c: &Cursor) {
     if c.is_absent() {
         return;
     }
     reference(e, c);
     let (scope, namespace) = (c.child("scope"), c.child("namespace"));
-    check::one_of(e, &scope, &["Cluster", "Namespace"]);
+    check::supported(e, &scope, &["Cluster", "Namespace"]);
     if scope.str() == "Namespace" {
         match namespace.is_absent() {
             true => e.required(namespace.path(), "`parameters.scope` is set to 'Namespace'"),

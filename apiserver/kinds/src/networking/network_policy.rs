@@ -123,7 +123,7 @@ fn port(e: &mut FieldErrors, c: &Cursor) {
     check::port_or_name(e, &port);
     if let (Some(first), Some(last)) = (first, end.i64()) {
         if last < first {
-            check::invalid_int(e, &end, "must be greater than or equal to `port`");
+            e.invalid(end.path(), first, "must be greater than or equal to `port`");
         }
         check::port(e, &end);
     }

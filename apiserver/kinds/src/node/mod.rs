@@ -5,7 +5,7 @@ use keelson_machinery::{Cursor, FieldErrors, Value, names};
 
 use crate::kind::{Column, Kind, resource};
 use crate::pod::{resources, tolerations};
-use crate::{cells, check, strategy, warnings};
+use crate::{cells, check, set, strategy, warnings};
 
 const COLUMNS: &[Column] = &[
     cells::NAME,
@@ -26,9 +26,9 @@ impl Kind for RuntimeClass {
         let mut e = strategy::metadata_errors(self, new, old, names::is_dns1123_subdomain);
         let class = Cursor::root(new);
         let handler = class.child("handler");
-        match old {
-            Some(old) => check::immutable(&mut e, &handler, &Cursor::root(old).child("handler")),
-            None => check::named(&mut e, &handler, names::is_dns1123_label),
+        check::named(&mut e, &handler, names::is_dns1123_label);
+        if let Some(old) = old {
+            check::immutable(&mut e, &handler, &Cursor::root(&old["handler"]));
         }
         let overhead = class.child("overhead");
         resources::overhead(
@@ -37,7 +37,21 @@ impl Kind for RuntimeClass {
         );
         let scheduling = class.child("scheduling");
         check::labels(&mut e, &scheduling.child("nodeSelector"));
-        tolerations::list(&mut e, &scheduling.child("tolerations"));
+        let list = scheduling.child("tolerations");
+        // Upstream's path repeats the name.
+        tolerations::list(
+            &mut e,
+            &Cursor::at(list.value(), list.path().child("tolerations")),
+        );
+        let stored = old.is_some_and(|old| old["scheduling"]["tolerations"] == *list.value());
+        let mut seen = std::collections::HashSet::new();
+        for toleration in list.items().filter(|_| !stored) {
+            let mut identity = toleration.value().clone();
+            set::remove(&mut identity, "tolerationSeconds");
+            if !seen.insert(identity) {
+                e.duplicate(toleration.path(), toleration.value().clone());
+            }
+        }
         e
     }
 
@@ -48,6 +62,14 @@ impl Kind for RuntimeClass {
             .filter_map(|(key, _)| warnings::node_label_advice(key))
             .map(|text| format!("{}: {text}", labels.path()))
             .collect()
+    }
+
+    fn unconditional_update(&self) -> bool {
+        false
+    }
+
+    fn create_on_update(&self) -> bool {
+        true
     }
 
     fn columns(&self) -> &[Column] {

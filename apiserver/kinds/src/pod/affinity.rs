@@ -149,7 +149,9 @@ fn match_label_keys(e: &mut FieldErrors, c: &Cursor) {
     for expression in selector.child("matchExpressions").items() {
         let key = expression.child("key").str();
         if selected.contains(&key)
-            && let Some(index) = keys.items().position(|one| one.str() == key)
+            && let Some(index) = crate::cells::list(keys.value())
+                .iter()
+                .rposition(|one| one == key)
         {
             let detail = "exists in both matchLabelKeys and labelSelector";
             e.invalid(&c.path().index(index), key, detail);

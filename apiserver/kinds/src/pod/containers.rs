@@ -218,7 +218,7 @@ fn restart_rules(e: &mut FieldErrors, c: &Cursor) {
         );
     }
     if rules.len() > RULES_MAX {
-        e.too_many(rules.path(), rules.len(), RULES_MAX);
+        e.too_long(rules.path(), RULES_MAX);
     }
     for rule in rules.items() {
         let (action, codes) = (rule.child("action"), rule.child("exitCodes"));
@@ -233,7 +233,7 @@ fn restart_rules(e: &mut FieldErrors, c: &Cursor) {
         check::supported(e, &codes.child("operator"), &["In", "NotIn"]);
         let values = codes.child("values");
         if values.len() > CODES_MAX {
-            e.too_many(values.path(), values.len(), CODES_MAX);
+            e.too_long(values.path(), CODES_MAX);
         }
     }
 }

@@ -75,8 +75,10 @@ fn requests_from_limits(container: &mut Value) {
 }
 
 fn container(container: &mut Value) {
-    let policy = image::default_pull_policy(container["image"].as_str().unwrap_or(""));
-    set::zero(container, "imagePullPolicy", policy);
+    if set::is_zero(&container["imagePullPolicy"]) {
+        let policy = image::default_pull_policy(container["image"].as_str().unwrap_or(""));
+        set::zero(container, "imagePullPolicy", policy);
+    }
     set::zero(container, "terminationMessagePath", "/dev/termination-log");
     set::zero(container, "terminationMessagePolicy", "File");
     set::absent(container, "resources", Map::new());

@@ -63,9 +63,14 @@ fn secret(e: &mut FieldErrors, c: &Cursor, persistent: bool) {
 }
 
 fn iscsi(e: &mut FieldErrors, c: &Cursor, persistent: bool) {
+    let format = |text: &str| match text.get(..3) {
+        Some("iqn" | "eui" | "naa") => "must be valid format",
+        _ if persistent => "must be valid format",
+        _ => "must be valid format starting with iqn, eui, or naa",
+    };
     let (name, initiator) = (c.child("iqn"), c.child("initiatorName"));
     if !name.str().is_empty() && !is_iscsi_name(name.str()) {
-        check::invalid_str(e, &name, "must be valid format");
+        check::invalid_str(e, &name, format(name.str()));
     }
     in_a_byte(e, &c.child("lun"), IN_A_BYTE);
     let chap = ["chapAuthDiscovery", "chapAuthSession"]
@@ -82,7 +87,7 @@ fn iscsi(e: &mut FieldErrors, c: &Cursor, persistent: bool) {
         e.invalid(
             &c.path().child("initiatorname"),
             initiator.str(),
-            "must be valid format",
+            format(initiator.str()),
         );
     }
 }

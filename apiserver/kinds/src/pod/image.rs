@@ -1,5 +1,11 @@
 //! Image references, as far as the API looks into them: the tag decides the default pull policy.
 
+use std::sync::LazyLock;
+
+use regex::Regex;
+
+const NAME_BYTES_MAX: usize = 255;
+
 /// `Always` for an image without tag and digest or tagged `latest`, else `IfNotPresent`.
 pub fn default_pull_policy(image: &str) -> &'static str {
     if is_latest(image) {
@@ -9,25 +15,21 @@ pub fn default_pull_policy(image: &str) -> &'static str {
     }
 }
 
+/// An invalid reference has no tag; a valid one without tag and digest means `latest`.
 fn is_latest(image: &str) -> bool {
-    let (name, digest) = match image.split_once('@') {
-        Some((name, _)) => (name, true),
-        None => (image, false),
-    };
-    // The registry's port is no tag: only a colon after the last slash counts.
-    let last = name.rsplit('/').next().unwrap_or(name);
-    match last.split_once(':') {
-        Some((_, tag)) => tag == "latest",
-        None => !digest && is_reference(name),
-    }
-}
-
-/// A name that cannot be parsed has no tag, so it gets no `latest` either.
-fn is_reference(name: &str) -> bool {
-    !name.is_empty()
-        && name
-            .chars()
-            .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || "._-/:".contains(c))
+    static REFERENCE: LazyLock<Regex> = LazyLock::new(|| {
+        let host = r"(?:[a-zA-Z0-9]+(?:(?:\.|-+)[a-zA-Z0-9]+)*|\[[a-fA-F0-9:]+\])(?::[0-9]+)?";
+        let part = "[a-z0-9]+(?:(?:[._]|__|-+)[a-z0-9]+)*";
+        Regex::new(&format!(
+            "^(?:{host}/)?{part}(?:/{part})*(?::latest(?:@[a-z0-9]+:[a-f0-9]+)?)?$"
+        ))
+        .expect("a valid expression")
+    });
+    image
+        .split('@')
+        .next()
+        .is_some_and(|name| name.len() <= NAME_BYTES_MAX)
+        && REFERENCE.is_match(image)
 }
 
 #[cfg(test)]

@@ -48,6 +48,7 @@ impl Kind for Pod {
             status["conditions"] = json!([{
                 "type": "PodScheduled", "status": "False", "reason": "SchedulingGated",
                 "message": "Scheduling is blocked due to non-empty scheduling gates",
+                "lastProbeTime": null, "lastTransitionTime": pod["metadata"]["creationTimestamp"],
             }]);
         }
         set::put(pod, "status", status);
@@ -63,6 +64,7 @@ impl Kind for Pod {
         let mut e = FieldErrors::default();
         let pod = Cursor::root(new);
         let spec = pod.child("spec");
+        metadata::added_finalizers(&mut e, new, old);
         match old {
             None => {
                 super::validate_pod(&mut e, &pod);
@@ -81,7 +83,12 @@ impl Kind for Pod {
                 annotations::match_fields(&mut e, &pod.child("metadata").child("annotations"), &spec);
             }
             Some(old) => {
-                e.extend(metadata::validate_update(new, old));
+                e.extend(metadata::validate(
+                    new,
+                    Some(old),
+                    true,
+                    keelson_machinery::names::is_dns1123_subdomain,
+                ));
                 super::pod_rules(&mut e, &pod);
                 annotations::unchanged(&mut e, new, old);
                 update::validate(&mut e, &spec, &Cursor::root(old).child("spec"));

@@ -42,7 +42,7 @@ pub fn rules(e: &mut FieldErrors, spec: &Cursor) {
     match os.child("name").str() {
         "linux" => linux(e, spec),
         "windows" => windows(e, spec),
-        "" => e.required(os.child("name").path(), "cannot be empty"),
+        "" => e.required(os.child("name").path(), ""),
         other => e.not_supported(os.path(), other, &["linux", "windows"]),
     }
 }

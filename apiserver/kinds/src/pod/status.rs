@@ -24,6 +24,7 @@ impl Subresource for PodStatus {
 
     fn validate(&self, new: &Value, old: &Value) -> FieldErrors {
         let mut e = metadata::validate_update(new, old);
+        metadata::added_finalizers(&mut e, new, Some(old));
         annotations::unchanged(&mut e, new, old);
         let (status, before) = (
             Cursor::root(new).child("status"),
@@ -121,22 +122,22 @@ fn claim_statuses(e: &mut FieldErrors, status: &Cursor, spec: &Value) {
         }
         let made = claim.child("resourceClaimName");
         if !made.is_absent() {
-            check::named(e, &made, names::is_dns1123_subdomain);
+            check::named(
+                e,
+                &Cursor::at(made.value(), name.path().clone()),
+                names::is_dns1123_subdomain,
+            );
         }
     }
 }
 
 /// At most one address of each family.
 fn ips(e: &mut FieldErrors, list: &Cursor) {
-    let mut seen: Vec<&str> = Vec::new();
     let mut families: Vec<bool> = Vec::new();
     for item in list.items() {
         let ip = item.child("ip").str();
         check::ip(e, &Cursor::at(item.child("ip").value(), item.path().clone()));
-        match seen.contains(&ip) {
-            true => e.duplicate(item.path(), item.value().clone()),
-            false => seen.push(ip),
-        }
+
         families.extend(ip.parse::<IpAddr>().ok().map(|ip| ip.is_ipv6()));
     }
     if list.len() > 1 && (list.len() > 2 || families.len() != 2 || families[0] == families[1]) {

@@ -35,10 +35,10 @@ const SOURCES: &[(&str, &[&str])] = &[
     ("photonPersistentDisk", &["pdID"]),
     ("portworxVolume", &["volumeID"]),
     ("azureDisk", &["diskName", "diskURI"]),
+    ("storageos", &["volumeName"]),
     ("projected", &[]),
     ("scaleIO", &["gateway", "system", "volumeName"]),
     ("local", &["path"]),
-    ("storageos", &["volumeName"]),
     ("csi", &[]),
     ("ephemeral", &[]),
     ("image", &[]),
@@ -89,7 +89,8 @@ fn one(e: &mut FieldErrors, volume: &Cursor, pod: Option<&Value>) {
         e.required(volume.path(), "must specify a volume type");
     }
     let image = volume.child("image");
-    if !image.is_absent() {
+    // A second source is only reported as one too many.
+    if !image.is_absent() && volume.entries().all(|(key, _)| key == "name" || key == "image") {
         if pod.is_some() {
             check::required(e, &image.child("reference"));
         }

@@ -48,7 +48,7 @@ impl Kind for PodDisruptionBudget {
     }
 
     fn validate(&self, new: &Value, old: Option<&Value>) -> FieldErrors {
-        let mut e = strategy::metadata_errors(self, new, old, names::is_dns1123_subdomain);
+        let mut e = strategy::metadata_errors(self, new, old, names::is_valid_path_segment_name);
         let spec = Cursor::root(new).child("spec");
         let (min, max) = (spec.child("minAvailable"), spec.child("maxUnavailable"));
         if !min.is_absent() && !max.is_absent() {

@@ -35,7 +35,7 @@ impl Kind for RoleBinding {
 
     fn validate(&self, new: &Value, old: Option<&Value>) -> FieldErrors {
         let mut e = strategy::metadata_errors(self, new, old, metadata::path_segment_name);
-        binding(&mut e, new, old, &["ClusterRole", "Role"]);
+        binding(&mut e, new, old, &["Role", "ClusterRole"]);
         e
     }
 
@@ -132,7 +132,7 @@ fn subject(e: &mut FieldErrors, c: &Cursor, everywhere: bool) {
                 e.not_supported(group.path(), group.str(), &[GROUP]);
             }
         }
-        other => e.not_supported(kind.path(), other, &["Group", "ServiceAccount", "User"]),
+        other => e.not_supported(kind.path(), other, &["ServiceAccount", "User", "Group"]),
     }
 }
 

@@ -10,16 +10,6 @@ pub use binding::{ClusterRoleBinding, RoleBinding};
 use crate::kind::{Column, Kind, resource};
 use crate::{cells, check, metadata, strategy};
 
-const COLUMNS: &[Column] = &[
-    cells::NAME,
-    Column::new(
-        "Created At",
-        "date",
-        "CreationTimestamp is a timestamp representing the server time when this object was created.",
-        0,
-    ),
-];
-
 /// Role: rules within a namespace.
 pub struct Role;
 /// ClusterRole: rules everywhere, on cluster-scoped resources and on paths.
@@ -39,7 +29,7 @@ impl Kind for Role {
     }
 
     fn columns(&self) -> &[Column] {
-        COLUMNS
+        cells::NAME_AND_CREATION
     }
 
     fn cells(&self, obj: &Value, _now: Timestamp) -> Vec<Value> {
@@ -65,6 +55,9 @@ impl Kind for ClusterRole {
             }
             for selector in selectors.items() {
                 check::label_selector(&mut e, &selector);
+                if keelson_machinery::labels::Selector::from_label_selector(selector.value()).is_err() {
+                    e.invalid(selector.path(), Value::Null, "invalid label selector.");
+                }
             }
         }
         e
@@ -75,7 +68,7 @@ impl Kind for ClusterRole {
     }
 
     fn columns(&self) -> &[Column] {
-        COLUMNS
+        cells::NAME_AND_CREATION
     }
 
     fn cells(&self, obj: &Value, _now: Timestamp) -> Vec<Value> {

@@ -18,7 +18,7 @@ const HARDWARE_ADDRESS_BYTES_MAX: usize = 128;
 
 pub const STATUS: Status = Status {
     kept: &["spec"],
-    kept_metadata: &[],
+    kept_metadata: crate::strategy::USER_METADATA,
     validate: |new, old, e| {
         let status = Cursor::root(new).child("status");
         let allocation = status.child("allocation");

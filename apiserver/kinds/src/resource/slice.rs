@@ -6,7 +6,7 @@ use keelson_machinery::{Cursor, FieldErrors, Value, names};
 use super::{device, rules};
 use crate::kind::{Column, Kind, Name, resource};
 use crate::pod::{affinity, drivers};
-use crate::{cells, check, strategy};
+use crate::{cells, check, set, strategy};
 
 const DEVICES_MAX: usize = 128;
 /// Of devices with taints or counters.
@@ -74,17 +74,21 @@ impl Kind for ResourceSlice {
         fields
     }
 
+    fn stamp(&self, obj: &mut Value, now: Timestamp) {
+        for taint in
+            set::items(set::object(obj, "spec"), "devices").flat_map(|device| set::items(device, "taints"))
+        {
+            set::absent(taint, "timeAdded", keelson_machinery::time::format_rfc3339(now));
+        }
+    }
+
     fn columns(&self) -> &[Column] {
         COLUMNS
     }
 
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
         let spec = &obj["spec"];
-        let node = match (spec["nodeName"].as_str(), spec["allNodes"].as_bool()) {
-            (Some(node), _) if !node.is_empty() => node,
-            (_, Some(true)) => "<all>",
-            _ => "<unset>",
-        };
+        let node = spec["nodeName"].as_str().unwrap_or("");
         vec![
             cells::name(obj),
             node.into(),

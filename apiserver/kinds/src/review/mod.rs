@@ -107,16 +107,8 @@ fn attributes(e: &mut FieldErrors, spec: &Cursor) {
         ),
         _ => {}
     }
-    for selector in ["fieldSelector", "labelSelector"] {
-        let c = resource.child(selector);
-        if !c.child("rawSelector").str().is_empty() && !c.child("requirements").is_empty() {
-            check::invalid_str(
-                e,
-                &c.child("rawSelector"),
-                "may not specified at the same time as requirements",
-            );
-        }
-    }
+    selector(e, &resource.child("fieldSelector"), false);
+    selector(e, &resource.child("labelSelector"), true);
 }
 
 fn subject(e: &mut FieldErrors, spec: &Cursor) {
@@ -166,6 +158,35 @@ pub fn validate_token_request(request: &Value) -> FieldErrors {
         );
     }
     e
+}
+
+/// Unknown operators are allowed, since a newer client may send them.
+fn selector(e: &mut FieldErrors, c: &Cursor, of_labels: bool) {
+    let (raw, requirements) = (c.child("rawSelector"), c.child("requirements"));
+    match (raw.is_zero(), requirements.is_empty()) {
+        _ if c.is_absent() => {}
+        (false, false) => check::invalid_str(e, &raw, "may not specified at the same time as requirements"),
+        (true, true) => e.required(
+            requirements.path(),
+            format!(
+                "when {} is specified, requirements or rawSelector is required",
+                c.path()
+            ),
+        ),
+        _ => {}
+    }
+    for requirement in requirements.items() {
+        check::selector_operator(e, &requirement);
+        let key = requirement.child("key");
+        if of_labels {
+            check::label_name(e, &key);
+            for value in requirement.child("values").items() {
+                check::named(e, &value, keelson_machinery::names::is_valid_label_value);
+            }
+        } else if key.is_zero() {
+            e.required(key.path(), "must be specified");
+        }
+    }
 }
 
 #[cfg(test)]

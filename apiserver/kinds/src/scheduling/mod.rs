@@ -59,7 +59,7 @@ impl Kind for PriorityClass {
             return e;
         }
         self::value(&mut e, &class);
-        check::one_of_or_absent(
+        check::one_of(
             &mut e,
             &class.child("preemptionPolicy"),
             &["PreemptLowerPriority", "Never"],

@@ -7,7 +7,7 @@ use crate::kind::{Column, Kind, resource};
 use crate::pod::drivers;
 use crate::{cells, check, equal, set, strategy, warnings};
 
-const NODE_ID_BYTES_MAX: usize = 192;
+const NODE_ID_BYTES_MAX: usize = 256;
 /// Drivers asked more often would load every node.
 const UPDATE_PERIOD_MIN_S: i64 = 10;
 
@@ -55,17 +55,6 @@ const NODE_COLUMNS: &[Column] = &[
     ),
     cells::AGE,
 ];
-const CAPACITY_COLUMNS: &[Column] = &[
-    cells::NAME,
-    cells::text(
-        "StorageClassName",
-        "storageClassName represents the name of the StorageClass that the reported capacity applies to.",
-    ),
-    cells::text(
-        "Capacity",
-        "capacity is the value reported by the CSI driver in its GetCapacityResponse.",
-    ),
-];
 
 pub struct CSIDriver;
 pub struct CSINode;
@@ -91,10 +80,6 @@ impl Kind for CSIDriver {
         }
     }
 
-    fn prepare_create(&self, obj: &mut Value) {
-        strategy::first_generation(obj);
-    }
-
     fn prepare_update(&self, new: &mut Value, old: &Value) {
         strategy::count_generation(new, old, &["spec"]);
     }
@@ -113,6 +98,10 @@ impl Kind for CSIDriver {
             }
         }
         e
+    }
+
+    fn unconditional_update(&self) -> bool {
+        false
     }
 
     fn columns(&self) -> &[Column] {
@@ -172,6 +161,10 @@ impl Kind for CSINode {
             }
         }
         e
+    }
+
+    fn unconditional_update(&self) -> bool {
+        false
     }
 
     fn columns(&self) -> &[Column] {
@@ -274,10 +267,10 @@ impl Kind for CSIStorageCapacity {
             check::invalid_str(&mut e, &capacity.child("storageClassName"), message);
         }
         check::quantity(&mut e, &capacity.child("capacity"));
-        check::quantity(&mut e, &capacity.child("maximumVolumeSize"));
+
         if let Some(old) = old {
             for key in ["nodeTopology", "storageClassName"] {
-                check::immutable(&mut e, &capacity.child(key), &Cursor::root(old).child(key));
+                check::immutable_option(&mut e, &capacity.child(key), &Cursor::root(old).child(key));
             }
         }
         e
@@ -295,19 +288,15 @@ impl Kind for CSIStorageCapacity {
         out
     }
 
+    fn unconditional_update(&self) -> bool {
+        false
+    }
+
     fn columns(&self) -> &[Column] {
-        CAPACITY_COLUMNS
+        cells::NAME_AND_CREATION
     }
 
     fn cells(&self, obj: &Value, _now: Timestamp) -> Vec<Value> {
-        let amount = match obj["capacity"].is_null() {
-            true => "<unset>".to_owned(),
-            false => check::amount_text(&obj["capacity"]),
-        };
-        vec![
-            cells::name(obj),
-            obj["storageClassName"].as_str().unwrap_or("").into(),
-            amount.into(),
-        ]
+        vec![cells::name(obj), obj["metadata"]["creationTimestamp"].clone()]
     }
 }

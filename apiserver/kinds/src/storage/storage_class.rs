@@ -149,7 +149,7 @@ pub fn provisioner(e: &mut FieldErrors, c: &Cursor) {
     check::required(e, c);
     if !c.str().is_empty() {
         for message in names::is_qualified_name(&c.str().to_lowercase()) {
-            check::invalid_str(e, c, message);
+            e.invalid(c.path(), c.str().to_lowercase(), message);
         }
     }
 }

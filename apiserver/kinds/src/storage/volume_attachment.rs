@@ -5,7 +5,7 @@ use keelson_machinery::{Cursor, FieldErrors, Value, names};
 use serde_json::json;
 
 use crate::core::volume;
-use crate::kind::{Column, Kind, Subresource, resource};
+use crate::kind::{Column, Kind, Name, Subresource, resource};
 use crate::pod::{defaults, drivers};
 use crate::strategy::{self, Status};
 use crate::{cells, check, set};
@@ -15,12 +15,13 @@ const METADATA_BYTES_MAX: usize = 256 * 1024;
 
 const COLUMNS: &[Column] = &[
     cells::NAME,
-    Column::new(
-        "Attacher",
-        "string",
-        "attacher indicates the name of the volume driver that MUST handle this request.",
-        0,
-    ),
+    Column {
+        name: Name::Borrowed("Attacher"),
+        type_: Name::Borrowed("string"),
+        format: Name::Borrowed("name"),
+        description: Name::Borrowed("The volume driver that handles this request."),
+        priority: 0,
+    },
     cells::text(
         "PV",
         "persistentVolumeName represents the name of the persistent volume to attach.",
@@ -81,6 +82,10 @@ impl Kind for VolumeAttachment {
         (name == "status").then_some(&STATUS)
     }
 
+    fn unconditional_update(&self) -> bool {
+        false
+    }
+
     fn columns(&self) -> &[Column] {
         COLUMNS
     }
@@ -138,6 +143,6 @@ fn status(e: &mut FieldErrors, c: &Cursor) {
 
 const STATUS: Status = Status {
     kept: &["spec"],
-    kept_metadata: &[],
+    kept_metadata: strategy::USER_METADATA,
     validate: |new, _, e| status(e, &Cursor::root(new).child("status")),
 };

@@ -60,7 +60,7 @@ fn workload(info: &ResourceInfo) -> Value {
 fn other(info: &ResourceInfo) -> Value {
     match info.resource.as_ref() {
         "horizontalpodautoscalers" => json!({"spec": {"maxReplicas": 2,
-            "scaleTargetRef": {"kind": "Deployment", "name": "a"}}}),
+            "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "a"}}}),
         "certificatesigningrequests" => json!({"spec": {"signerName": "kubernetes.io/kubelet-serving",
             "usages": ["client auth"],
             "request": REQUEST}}),

@@ -57,7 +57,16 @@ pub fn workload(new: &Value, old: Option<&Value>) -> Vec<String> {
 }
 
 pub fn template(template: &Cursor) -> Vec<String> {
-    let (spec, mut out) = (template.child("spec"), pod(template));
+    [common(template), app_armor(template, false)].concat()
+}
+
+pub fn pod(pod: &Cursor) -> Vec<String> {
+    [app_armor(pod, true), common(pod)].concat()
+}
+
+/// In a pod, the annotations have already been `converted` to fields.
+fn app_armor(template: &Cursor, converted: bool) -> Vec<String> {
+    let (spec, mut out) = (template.child("spec"), Vec::new());
     let of_pod = &spec.value()["securityContext"]["appArmorProfile"];
     for container in all_containers(&spec) {
         let key = format!("{APP_ARMOR}{}", container.child("name").str());
@@ -65,7 +74,7 @@ pub fn template(template: &Cursor) -> Vec<String> {
             .and_then(app_armor_field)
             .as_ref()
             == Some(of_pod);
-        if !repeats_pod && container.value()["securityContext"]["appArmorProfile"].is_null() {
+        if !repeats_pod && (converted != container.value()["securityContext"]["appArmorProfile"].is_null()) {
             warnings::annotations(
                 &mut out,
                 template,
@@ -79,7 +88,7 @@ pub fn template(template: &Cursor) -> Vec<String> {
     out
 }
 
-pub fn pod(pod: &Cursor) -> Vec<String> {
+fn common(pod: &Cursor) -> Vec<String> {
     let (spec, mut found) = (pod.child("spec"), Vec::new());
     let out = &mut found;
     scheduling(out, &spec);
