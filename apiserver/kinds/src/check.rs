@@ -1,4 +1,4 @@
-//! The checks that validation is made of, each with upstream's text.
+//! Common field checks, with upstream's error texts.
 
 use std::net::IpAddr;
 

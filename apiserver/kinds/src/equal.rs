@@ -1,4 +1,4 @@
-//! Equality as Go's semantic comparison of typed objects sees it, on untyped values.
+//! Semantic equality of API values, as upstream compares its typed objects.
 
 use keelson_machinery::{Quantity, meta};
 use keelson_schema::types::{self, Shape, TypeDef};

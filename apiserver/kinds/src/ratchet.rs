@@ -1,9 +1,7 @@
-//! Rules that came later than the objects they forbid: an update may keep what was wrong before.
+//! Validation ratcheting: an update may keep a value that a newer rule forbids.
 //!
-//! Upstream looks at the stored object before it applies such a rule: some rules are off where the object breaks them
-//! already (an option for the whole object), others let pass the values it has already, wherever they stand. Here the
-//! rules are always applied, and of a refused update those errors are let go that the stored object excuses in the same
-//! way; updates of a subresource too. Only refusals pay for it.
+//! Upstream disables some rules if the stored object already breaks them, and exempts stored values from others. Here
+//! all rules run, and the errors that the stored object excuses are then removed. Valid updates cost nothing extra.
 
 use keelson_machinery::{FieldError, FieldErrors, Value};
 

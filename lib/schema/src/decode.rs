@@ -1,10 +1,8 @@
-//! From bytes of JSON or YAML to a value of a definition, as Go's typed decoding would leave it.
+//! Decodes JSON or YAML into the value that upstream would store.
 //!
-//! Unknown fields and second keys are refused, told as warnings, or dropped, by the request's `fieldValidation`; types are checked with Go's
-//! texts; quantities and times become canonical; empty `omitempty` fields are dropped and fields Go always writes
-//! are filled in, so that what is stored, compared and tracked is what upstream would store.
-//!
-//! Two steps: `text` reads JSON into a value and notes second keys, `walk` fits the value to the definition in place.
+//! `text` parses JSON. `walk` then checks types, makes quantities and times canonical, drops empty optional fields
+//! and adds those that Go always writes. `fieldValidation` decides whether unknown and duplicate fields are errors,
+//! warnings or ignored.
 
 pub(crate) mod bytes;
 mod prune;

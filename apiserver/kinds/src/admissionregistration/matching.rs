@@ -1,4 +1,4 @@
-//! What webhooks and policies are called for: rules, selectors, match conditions.
+//! Request matching of webhooks and policies: rules, selectors and match conditions.
 
 use keelson_cel::admission::{self, Extras};
 use keelson_cel::{Environment, Program, Type};

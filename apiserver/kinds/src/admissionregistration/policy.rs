@@ -1,4 +1,4 @@
-//! Admission policies and their bindings. Expressions must compile and have the type their place asks for.
+//! Admission policies and their bindings. Expressions must compile to the expected type.
 
 use jiff::Timestamp;
 use keelson_cel::admission::{self, Extras};

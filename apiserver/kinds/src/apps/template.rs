@@ -1,4 +1,4 @@
-//! What every kind with a selector and a pod template checks.
+//! Validation shared by kinds with a selector and a pod template.
 
 use keelson_machinery::labels::Selector;
 use keelson_machinery::{Cursor, FieldErrors};

@@ -1,7 +1,6 @@
-//! autoscaling/v1 to v2 and back (`pkg/apis/autoscaling/v1/conversion.go`).
+//! Conversion between autoscaling/v1 and v2.
 //!
-//! v1 knows one number, the CPU percentage. What v2 has beyond it is kept as JSON in annotations of the v1 form and
-//! taken out of them again on the way back. The JSON in the annotations is v1's own: its field names differ.
+//! v1 has only a CPU percentage. The other v2 fields round-trip through annotations, as JSON with v1's field names.
 
 use keelson_machinery::{Value, meta};
 use keelson_schema::{decode, types};

@@ -1,4 +1,4 @@
-//! The spec of a Job, which CronJobs hold too: how many pods, what fails the whole, what is enough.
+//! The Job spec, also used by CronJobs: counts, failure policy and success policy.
 
 use keelson_machinery::{Cursor, FieldErrors, Value};
 

@@ -1,6 +1,6 @@
-//! The status of a Job. Controllers other than ours may write it, so it is held to what clients rely on: an end stays an
-//! end, and says when and why. A rule counts only where the update touches what it looks at: a change of the spec may have
-//! made the rest wrong.
+//! Validation of a Job's status, which external controllers may write.
+//!
+//! A rule applies only if the update changes the fields it covers, since a spec change can invalidate the others.
 
 use jiff::Timestamp;
 use keelson_machinery::{Cursor, FieldErrors, Value};

@@ -1,4 +1,4 @@
-//! What requests and certificates hold, and the first thing wrong with it.
+//! Validation of PEM certificate requests and certificates.
 
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::error::X509Error;

@@ -1,4 +1,4 @@
-//! ResourceQuota: how much a namespace may use together.
+//! ResourceQuota: limits on a namespace's total usage.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The objects the server cannot do without: their specs stay as they are.
+//! The mandatory `exempt` and `catch-all` objects, whose specs are fixed.
 
 use keelson_machinery::{Cursor, FieldErrors, Value};
 use serde_json::json;

@@ -1,4 +1,4 @@
-//! PriorityLevelConfiguration: how many requests of a level run at once, and how the rest waits.
+//! PriorityLevelConfiguration: the concurrency share and queuing of a priority level.
 
 use jiff::Timestamp;
 use keelson_machinery::{Cursor, FieldErrors, Value, names};

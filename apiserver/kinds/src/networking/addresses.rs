@@ -1,4 +1,4 @@
-//! IPAddress and ServiceCIDR: the ranges of cluster IPs and what is taken from them.
+//! ServiceCIDR and IPAddress: cluster IP ranges and allocations.
 
 use std::net::IpAddr;
 

@@ -1,4 +1,4 @@
-//! Annotations that once were fields, or still say what no field does.
+//! Pod annotations with API meaning: seccomp, AppArmor, mirror pods and deletion cost.
 
 use keelson_machinery::{Cursor, FieldErrors, Value, meta};
 

@@ -1,4 +1,4 @@
-//! Statuses of containers: which may run again, as whom they run, the health of what they got.
+//! Validation of container statuses: state transitions, users and resource health.
 
 use keelson_machinery::{Cursor, FieldErrors, Value, names};
 

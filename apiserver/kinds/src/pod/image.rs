@@ -1,4 +1,4 @@
-//! Image references, as far as the API looks into them: the tag decides the default pull policy.
+//! The default pull policy of an image reference.
 
 use std::sync::LazyLock;
 

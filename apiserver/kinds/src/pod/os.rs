@@ -1,4 +1,4 @@
-//! Which fields a pod may have by the operating system it says it is for.
+//! Fields that `spec.os` forbids.
 
 use keelson_machinery::{Cursor, FieldErrors};
 

@@ -1,4 +1,4 @@
-//! Resources of a pod as a whole (KEP-2837): they hold what its containers ask for.
+//! Pod-level resources (KEP-2837): defaults, and consistency with the containers' resources.
 
 use keelson_machinery::{Cursor, FieldErrors, Quantity, Value};
 use keelson_rules::resources::{PodResources, ResourceList};

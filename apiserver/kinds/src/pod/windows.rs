@@ -1,4 +1,4 @@
-//! `windowsOptions` of security contexts: credentials, users, and containers that are processes of the host.
+//! `windowsOptions` of security contexts: GMSA credentials, user names and HostProcess containers.
 
 use keelson_machinery::{Cursor, FieldErrors, names};
 

@@ -1,4 +1,4 @@
-//! The status of a claim: which devices it got, who uses them, how they are.
+//! The status of a ResourceClaim: allocation, reservations and device status.
 
 use keelson_machinery::{Cursor, FieldErrors, Value, names};
 

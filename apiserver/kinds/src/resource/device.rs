@@ -1,4 +1,4 @@
-//! One device of a slice: what it is, what it holds, where it can be used.
+//! A device in a ResourceSlice: attributes, capacity and node selection.
 
 use keelson_machinery::{Cursor, FieldErrors, Quantity, names};
 

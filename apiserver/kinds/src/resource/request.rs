@@ -1,4 +1,4 @@
-//! What a claim asks for: devices, how they belong together, and how drivers set them up.
+//! The spec of a ResourceClaim: requests, constraints and configuration.
 
 use std::collections::BTreeMap;
 

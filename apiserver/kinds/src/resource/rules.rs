@@ -1,4 +1,4 @@
-//! What several kinds of the group ask of names, lists and settings.
+//! Validation shared by the kinds of `resource.k8s.io`.
 
 use keelson_machinery::{Cursor, FieldErrors, Path, Value, names};
 

@@ -1,4 +1,4 @@
-//! Selectors of devices: expressions over one device that say yes or no.
+//! CEL device selectors.
 
 use std::sync::LazyLock;
 

@@ -1,5 +1,4 @@
-//! Review kinds: asked, answered, never stored. The answers are made by authentication and authorization; here is
-//! what a question must look like.
+//! Validation of review requests. Reviews are not stored; authentication and authorization answer them.
 
 use keelson_machinery::{Cursor, FieldErrors, Value};
 

@@ -1,4 +1,4 @@
-//! CSIDriver, CSINode and CSIStorageCapacity: what storage drivers say of themselves.
+//! CSIDriver, CSINode and CSIStorageCapacity.
 
 use jiff::Timestamp;
 use keelson_machinery::{Cursor, FieldErrors, Path, Value, names};

@@ -1,4 +1,4 @@
-//! VolumeAttachment: the wish that a volume be attached to a node, and what came of it.
+//! VolumeAttachment: a request to attach a volume to a node, and its result.
 
 use jiff::Timestamp;
 use keelson_machinery::{Cursor, FieldErrors, Value, names};

@@ -1,7 +1,7 @@
-//! Owners that wrote in other versions of a kind than the one that is written now.
+//! Field ownership across API versions with different fields.
 //!
-//! Example: `hostPort` of `v1` is `host` and `port` of `v2`. Who applied the one loses it to who changes one of the others,
-//! which only shows once both states of the object are seen in `v1`.
+//! If `hostPort` in `v1` is `host` and `port` in `v2`, a change to `port` takes `hostPort` from its owner. Detecting
+//! that requires comparing the old and new object in `v1`.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Strategic merge (`k8s.io/apimachinery/pkg/util/strategicpatch`): what merges is said by the definition.
+//! Strategic merge patch, driven by the definition's merge keys and strategies.
 
 use std::collections::HashSet;
 
