@@ -1,4 +1,4 @@
-//! The variables of webhooks' match conditions and of admission policies, and what their expressions must give.
+//! The variables and result types of match conditions and admission policies.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};

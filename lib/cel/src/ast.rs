@@ -1,8 +1,9 @@
-//! An expression as a tree. Macros have nodes of their own: they run as loops, not as what upstream expands them to.
+//! The syntax tree. Macros have their own nodes and run as loops instead of being expanded.
 
 use std::sync::Arc;
 
 use crate::functions::Function;
+use crate::types::Type;
 use crate::value::Value;
 
 /// A node and where it stands in the text.
@@ -13,6 +14,8 @@ pub struct Expr {
     /// Nodes on the longest way down, this one included: what runs through a tree recurses that deep.
     pub height: usize,
     pub node: Node,
+    /// Set by the type checker.
+    pub checked: Type,
 }
 
 impl Expr {
@@ -22,6 +25,14 @@ impl Expr {
             at,
             height: below.unwrap_or(0) + 1,
             node,
+            checked: Type::Dyn,
+        }
+    }
+
+    pub fn refers_to(&self, variable: &str) -> bool {
+        match &self.node {
+            Node::Ident(name) => &**name == variable,
+            node => node.children().iter().any(|child| child.refers_to(variable)),
         }
     }
 }
@@ -124,6 +135,8 @@ pub enum LoopKind {
     Map,
     /// A map of the entries the body gives: `transformMapEntry`.
     Entries,
+    /// The items ordered by the value of the body.
+    SortBy,
 }
 
 #[derive(Debug)]

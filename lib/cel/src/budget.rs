@@ -1,4 +1,4 @@
-//! What an evaluation may cost, in upstream's units: about one for a step, a tenth for a byte of text.
+//! The runtime cost budget, in upstream's units: about one per step and a tenth per byte of text.
 
 use crate::DEPTH_MAX;
 

@@ -1,6 +1,4 @@
-//! Types of a whole expression, bottom up; finds the functions that calls mean, and names with dots.
-//!
-//! As upstream, `dyn` goes everywhere: what is not known now fails when it runs.
+//! The type checker. It also resolves overloads and qualified names. `dyn` defers a check to run time.
 
 use std::sync::Arc;
 
@@ -10,6 +8,7 @@ use crate::ast::{Expr, Item, Loop, LoopKind, Node};
 use crate::environment::Environment;
 use crate::functions;
 use crate::issue::Issue;
+use crate::parser::RESERVED;
 use crate::types::{Bindings, Type};
 use crate::value::Value;
 
@@ -19,6 +18,7 @@ pub(crate) fn check(root: &mut Expr, environment: &Environment) -> Result<Type, 
         environment,
         locals: Vec::new(),
         issues: Vec::new(),
+        in_format: false,
     };
     let output = checker.type_of(root);
     match checker.issues.is_empty() {
@@ -32,6 +32,8 @@ struct Checker<'a> {
     /// Names that loops and bindings bring, the innermost last.
     locals: Vec<(Arc<str>, Type)>,
     issues: Vec<Issue>,
+    /// Inside a call of `format`, where list and map literals may mix types.
+    in_format: bool,
 }
 
 /// Names of types, for comparisons with `type(x)`.
@@ -68,6 +70,11 @@ impl Checker<'_> {
     }
 
     fn type_of(&mut self, expr: &mut Expr) -> Type {
+        expr.checked = self.infer(expr);
+        expr.checked.clone()
+    }
+
+    fn infer(&mut self, expr: &mut Expr) -> Type {
         if let Some(known) = self.dotted(expr) {
             return known;
         }
@@ -96,8 +103,7 @@ impl Checker<'_> {
                 self.index(at, &of, &index, *optional)
             }
             Node::Call { .. } => self.call(expr),
-            Node::All(parts) => self.logic("_&&_", parts),
-            Node::Any(parts) => self.logic("_||_", parts),
+            Node::All(parts) | Node::Any(parts) => self.logic(parts),
             Node::Conditional(parts) => {
                 let [condition, yes, no] = &mut **parts;
                 let types = [self.type_of(condition), self.type_of(yes), self.type_of(no)];
@@ -181,14 +187,14 @@ impl Checker<'_> {
                 found => Type::optional(found),
             },
             Type::Object(object) => {
-                let plain = unescaped(field);
-                match (object.fields.get(&**field), object.fields.get(&plain)) {
-                    (Some(found), _) => found.clone(),
-                    (None, Some(found)) => {
-                        *field = plain.into();
+                let reserved = RESERVED.contains(&&**field).then(|| format!("__{field}__"));
+                let mut names = [field.to_string(), unescaped(field)].into_iter().chain(reserved);
+                match names.find_map(|name| object.fields.get_key_value(&name)) {
+                    Some((name, found)) => {
+                        *field = name.as_str().into();
                         found.clone()
                     }
-                    (None, None) => self.refuse(at, format!("undefined field '{field}'")),
+                    None => self.refuse(at, format!("undefined field '{field}'")),
                 }
             }
             // Structs that are written out have the fields they are given.
@@ -229,16 +235,21 @@ impl Checker<'_> {
         )
     }
 
-    fn logic(&mut self, name: &str, parts: &mut [Expr]) -> Type {
-        let types: Vec<Type> = parts.iter_mut().map(|part| self.type_of(part)).collect();
-        if let Some(wrong) = types.iter().position(|part| !is_bool(part)) {
-            let pair = match wrong {
-                0 => [types[0].clone(), types[1].clone()],
-                _ => [Type::Bool, types[wrong].clone()],
-            };
-            self.no_overload(parts[wrong].at, name, false, &pair);
+    fn logic(&mut self, parts: &mut [Expr]) -> Type {
+        for part in parts {
+            self.type_of(part);
+            self.expect_bool(part);
         }
         Type::Bool
+    }
+
+    fn expect_bool(&mut self, expr: &Expr) {
+        if !is_bool(&expr.checked) {
+            self.refuse(
+                expr.at,
+                format!("expected type 'bool' but found '{}'", expr.checked),
+            );
+        }
     }
 
     fn call(&mut self, expr: &mut Expr) -> Type {
@@ -267,7 +278,10 @@ impl Checker<'_> {
             args.remove(0);
             *member = false;
         }
+        let outer = self.in_format;
+        self.in_format |= &**name == "format";
         let types: Vec<Type> = args.iter_mut().map(|arg| self.type_of(arg)).collect();
+        self.in_format = outer;
         if !functions::exists(name) {
             let name = name.clone();
             return self.undeclared(at, &name);
@@ -289,6 +303,8 @@ impl Checker<'_> {
         }
         let name = name.clone();
         match results.split_first() {
+            // The overload for lists of lists is the more precise one.
+            Some((first, _)) if &*name == "flatten" => first.clone(),
             None => self.no_overload(at, &name, *member, &types),
             Some((first, rest)) if rest.iter().all(|one| one == first) => first.taken(),
             Some(_) => Type::Dyn,
@@ -313,6 +329,7 @@ impl Checker<'_> {
                 None => own,
                 Some(before) => match before.join(&own) {
                     Some(joined) => joined,
+                    None if self.in_format => Type::Dyn,
                     None => self.refuse(at, format!("expected type '{before}' but found '{own}'")),
                 },
             });
@@ -366,17 +383,22 @@ impl Checker<'_> {
             }
         }
         let made = self.within(names, &mut of.body);
-        let decides = matches!(
-            of.kind,
-            LoopKind::All | LoopKind::Exists | LoopKind::ExistsOne | LoopKind::Filter
-        );
-        if decides && !is_bool(&made) {
-            let name = if of.kind == LoopKind::All { "_&&_" } else { "_||_" };
-            return self.no_overload(of.body.at, name, false, &[Type::Bool, made]);
-        }
         match of.kind {
-            LoopKind::All | LoopKind::Exists | LoopKind::ExistsOne => Type::Bool,
-            LoopKind::Filter => Type::list(step),
+            LoopKind::All | LoopKind::Exists => {
+                self.expect_bool(&of.body);
+                Type::Bool
+            }
+            LoopKind::ExistsOne if !is_bool(&made) => {
+                self.no_overload(at, "_?_:_", false, &[made, Type::Int, Type::Int])
+            }
+            LoopKind::Filter if !is_bool(&made) => self.no_overload(
+                at,
+                "_?_:_",
+                false,
+                &[made, Type::list(step.clone()), Type::list(step)],
+            ),
+            LoopKind::ExistsOne => Type::Bool,
+            LoopKind::Filter | LoopKind::SortBy => Type::list(step),
             LoopKind::List => Type::list(made),
             LoopKind::Map => Type::map(key, made),
             LoopKind::Entries => made,
@@ -440,19 +462,17 @@ fn unescaped(field: &str) -> String {
     }
 }
 
-/// Literals that cannot mean anything; patterns are made ready on the way.
-fn wrong_literal(name: &str, args: &mut [Expr]) -> Option<&'static str> {
-    let last = args.last_mut()?;
-    let Node::Literal(value @ Value::String(_)) = &mut last.node else {
+/// Checks literal durations, timestamps and patterns. A pattern is compiled and appended to the arguments.
+fn wrong_literal(name: &str, args: &mut Vec<Expr>) -> Option<&'static str> {
+    let Node::Literal(Value::String(text)) = &args.get(1).or(args.first())?.node else {
         return None;
     };
-    let text = value.as_str()?;
     match name {
         "duration" if time::parse_duration(text).is_err() => Some("invalid duration argument"),
         "timestamp" if time::parse(text).is_err() => Some("invalid timestamp argument"),
         "matches" | "find" | "findAll" => match crate::pattern::go_regex(text) {
             Ok(pattern) => {
-                *value = Value::Pattern(Arc::new(pattern));
+                args.push(Expr::new(0, Node::Literal(Value::Pattern(Arc::new(pattern)))));
                 None
             }
             Err(_) => Some("invalid matches argument"),

@@ -1,4 +1,4 @@
-//! What an expression may speak of, beside the functions, which are the same everywhere.
+//! The variables and struct types available to an expression.
 
 use std::collections::BTreeMap;
 

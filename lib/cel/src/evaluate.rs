@@ -1,11 +1,11 @@
-//! Runs a checked expression. Every step is paid for from the budget before it is done.
+//! The evaluator. Every step is charged to the budget before it runs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::ast::{Expr, Item, Loop, LoopKind, Node};
 use crate::budget::{Budget, EvaluateError};
-use crate::functions::{self, Function};
+use crate::functions::{self, Function, lists};
 use crate::value::{Key, Struct, Value};
 
 type Outcome = Result<Value, EvaluateError>;
@@ -55,7 +55,7 @@ impl Evaluation<'_> {
             }
             Node::Has { of, field } => {
                 let of = self.value(of)?;
-                has(&of, field)
+                Ok(Value::Bool(has(&of, field)))
             }
             Node::Index { of, index, optional } => {
                 let of = self.value(of)?;
@@ -105,7 +105,7 @@ impl Evaluation<'_> {
         found(&of, optional, |of| match of {
             Value::Map(entries) => Ok(entries.get(&key).cloned()),
             Value::Struct(object) => Ok(object.fields.get(field).cloned()),
-            _ => Err(no_overload()),
+            _ => Ok(None),
         })?
         .ok_or_else(|| EvaluateError::new(format!("no such key: {field}")))
     }
@@ -113,9 +113,9 @@ impl Evaluation<'_> {
     fn index(&mut self, of: Value, index: &Value, optional: bool) -> Outcome {
         self.budget.spend(1)?;
         let shown = || functions::convert::text(index).unwrap_or_default();
-        let is_list = matches!(of, Value::List(_));
+        let is_list = matches!(of, Value::List(_) | Value::Unordered(..));
         found(&of, optional, |of| match of {
-            Value::List(items) => match Key::of(index) {
+            Value::List(items) | Value::Unordered(items, _) => match Key::of(index) {
                 Some(Key::Int(at)) => Ok(usize::try_from(at).ok().and_then(|at| items.get(at).cloned())),
                 _ => Err(EvaluateError::new(format!(
                     "unsupported index type '{}' in list",
@@ -126,7 +126,7 @@ impl Evaluation<'_> {
                 Some(key) => Ok(entries.get(&key).cloned()),
                 None => Err(no_overload()),
             },
-            _ => Err(no_overload()),
+            _ => Ok(None),
         })?
         .ok_or_else(|| match is_list {
             true => EvaluateError::new(format!("index out of bounds: {}", shown())),
@@ -135,13 +135,23 @@ impl Evaluation<'_> {
     }
 
     fn call(&mut self, candidates: &[&'static Function], args: &[Expr]) -> Outcome {
-        let args = args.iter().map(|arg| self.value(arg));
-        let args = args.collect::<Result<Vec<Value>, EvaluateError>>()?;
+        let mut values: Vec<Value> = Vec::with_capacity(args.len());
+        for arg in args {
+            values.push(self.value(arg)?);
+            // The alternative of an optional is evaluated only when it is needed.
+            if let ([present @ Value::Optional(Some(value))], [function]) = (&values[..], candidates) {
+                match function.signature.name {
+                    "or" => return Ok(present.clone()),
+                    "orValue" => return Ok(Value::clone(value)),
+                    _ => {}
+                }
+            }
+        }
         let function = candidates.iter().find(|function| {
             let wanted = function.signature.args.iter();
-            wanted.zip(&args).all(|(wanted, given)| wanted.accepts(given))
+            wanted.zip(&values).all(|(wanted, given)| wanted.accepts(given))
         });
-        functions::call(function.ok_or_else(no_overload)?, &args, self.budget)
+        functions::call(function.ok_or_else(no_overload)?, &values, self.budget)
     }
 
     /// `||` (`decisive` is true) and `&&`: one decisive part decides, whatever the others do.
@@ -219,7 +229,7 @@ impl Evaluation<'_> {
         let range = self.value(&of.range)?;
         let mut gathered = Gathered::new(of.kind);
         match &range {
-            Value::List(items) => {
+            Value::List(items) | Value::Unordered(items, _) => {
                 for (index, item) in items.iter().enumerate() {
                     let key = Value::Int(index as i64);
                     if self.step(of, key, item.clone(), item, &mut gathered)? {
@@ -237,7 +247,10 @@ impl Evaluation<'_> {
             }
             _ => return Err(no_overload()),
         }
-        gathered.end()
+        match of.kind {
+            LoopKind::SortBy => lists::sort_by_keys(lists::items(&range)?, &gathered.items, self.budget),
+            _ => gathered.end(),
+        }
     }
 
     /// One round; `single` is what the only name of a loop stands for. `true`: the rest cannot matter.
@@ -310,7 +323,7 @@ impl Gathered {
             (LoopKind::ExistsOne, Ok(Value::Bool(value))) => self.count += usize::from(value),
             (LoopKind::Filter, Ok(Value::Bool(true))) => self.items.push(single.clone()),
             (LoopKind::Filter, Ok(Value::Bool(false))) => {}
-            (LoopKind::List, Ok(value)) => self.items.push(value),
+            (LoopKind::List | LoopKind::SortBy, Ok(value)) => self.items.push(value),
             (LoopKind::Map, Ok(value)) => insert(&mut self.entries, key_of(key)?, value)?,
             (LoopKind::Entries, Ok(Value::Map(made))) => {
                 for (key, value) in made.iter() {
@@ -329,7 +342,7 @@ impl Gathered {
             (LoopKind::All | LoopKind::Exists, Some(error)) => Err(error),
             (LoopKind::All | LoopKind::Exists, None) => Ok(Value::Bool(all)),
             (LoopKind::ExistsOne, _) => Ok(Value::Bool(self.count == 1)),
-            (LoopKind::Filter | LoopKind::List, _) => Ok(Value::list(self.items)),
+            (LoopKind::Filter | LoopKind::List | LoopKind::SortBy, _) => Ok(Value::list(self.items)),
             (LoopKind::Map | LoopKind::Entries, _) => Ok(Value::Map(Arc::new(self.entries))),
         }
     }
@@ -371,13 +384,11 @@ fn found(
     }
 }
 
-fn has(of: &Value, field: &Arc<str>) -> Outcome {
-    let is_there = match of {
+fn has(of: &Value, field: &Arc<str>) -> bool {
+    match of {
         Value::Map(entries) => entries.contains_key(&Key::String(field.clone())),
         Value::Struct(object) => object.fields.contains_key(field),
-        Value::Optional(None) => false,
-        Value::Optional(Some(inner)) => return has(inner, field),
-        _ => return Err(no_overload()),
-    };
-    Ok(Value::Bool(is_there))
+        Value::Optional(Some(inner)) => has(inner, field),
+        _ => false,
+    }
 }

@@ -1,4 +1,4 @@
-//! Mistakes found before an expression runs, shown as upstream shows them: the message, the line, a caret.
+//! Compile errors in upstream's layout: the message, the source line and a caret.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Between values and JSON, as API objects are.
+//! Conversion between CEL values and JSON.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -82,7 +82,7 @@ impl Value {
             }
             Self::Duration(nanos) => time::format_duration(*nanos).into(),
             Self::Timestamp(at) => time::format_rfc3339(*at).into(),
-            Self::List(items) => {
+            Self::List(items) | Self::Unordered(items, _) => {
                 let items = items.iter().map(|item| item.json_within(left));
                 Json::Array(items.collect::<Option<_>>()?)
             }

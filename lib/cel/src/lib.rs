@@ -1,19 +1,16 @@
-//! The Common Expression Language as Kubernetes has it: expressions in webhooks, policies and custom resources.
+//! The Common Expression Language (CEL) with the Kubernetes libraries, for webhooks, policies and CRDs.
 //!
-//! [`compile`] parses and type-checks an expression for an [`Environment`], once; [`Program::evaluate`] runs it many
-//! times, each time within a [`Budget`]. Pure: no clock, no I/O.
-//!
-//! Every step costs, as upstream counts, and what works through texts, lists or objects costs by their size: an
-//! expression ends, in bounded time and memory, whoever wrote it.
-//!
-//! Left out: protobuf messages, which nothing in the API hands to an expression.
+//! [`compile`] parses and type-checks an expression once for an [`Environment`]; [`Program::evaluate`] runs it within
+//! a [`Budget`], which bounds its time and memory. The crate does no I/O. Protobuf messages are not supported.
 
 pub mod admission;
 mod ast;
 mod budget;
 mod check;
 mod environment;
+mod estimate;
 mod evaluate;
+pub mod formats;
 mod functions;
 mod issue;
 mod json;
@@ -22,8 +19,10 @@ mod literal;
 mod macros;
 mod parser;
 mod pattern;
+pub mod schema;
 mod signature;
 mod types;
+mod unordered;
 mod value;
 
 pub use budget::{Budget, EvaluateError, PER_CALL_UNITS};
@@ -32,7 +31,7 @@ pub use evaluate::Variables;
 pub use functions::authorizer::{Authorize, Question};
 pub use issue::{CompileError, Issue};
 pub use parser::RESERVED;
-pub use pattern::go_regex;
+pub use pattern::{Pattern, PatternError, go_regex};
 pub use types::{ObjectType, Type};
 pub use value::{Key, Struct, Value};
 
@@ -63,6 +62,16 @@ impl Program {
     /// The type the expression has; `Dyn` where only running it tells.
     pub fn output(&self) -> &Type {
         &self.output
+    }
+
+    /// The worst-case cost when every variable conforms to `schema`.
+    pub fn estimate_cost(&self, schema: &schema::Declaration) -> u64 {
+        estimate::max_cost(&self.root, schema)
+    }
+
+    /// Whether the expression refers to a variable of this name.
+    pub fn refers_to(&self, variable: &str) -> bool {
+        self.root.refers_to(variable)
     }
 
     /// Runs the expression.

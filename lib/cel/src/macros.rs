@@ -1,4 +1,4 @@
-//! Calls that are no functions: their arguments are names and expressions, not values.
+//! Macros: calls whose arguments are variable names and unevaluated expressions.
 
 use std::sync::Arc;
 
@@ -38,6 +38,8 @@ const LOOPS: &[(&str, usize, usize, LoopKind)] = &[
     ("all", 3, 2, LoopKind::All),
     ("exists", 3, 2, LoopKind::Exists),
     ("existsOne", 3, 2, LoopKind::ExistsOne),
+    ("exists_one", 3, 2, LoopKind::ExistsOne),
+    ("sortBy", 2, 1, LoopKind::SortBy),
     ("transformList", 3, 2, LoopKind::List),
     ("transformList", 4, 2, LoopKind::List),
     ("transformMap", 3, 2, LoopKind::Map),

@@ -1,104 +1,118 @@
-//! Regular expressions as Go reads them, told to an engine that reads some signs otherwise.
-//!
-//! Example: `[\w-.]` is a class with a minus in Go, and no expression at all here.
+//! Regular expressions with Go's syntax and meaning, run by the `regex` crate.
 
-use regex::Regex;
+mod translate;
 
-/// A pattern that is written down, as Go reads it.
+use std::sync::OnceLock;
+
+use regex::{Regex, RegexBuilder};
+
+use translate::translate;
+
+/// The size limit of a compiled pattern. It fits a Unicode class repeated as often as Go allows.
+const COMPILED_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// A syntax error, in Go's words.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("error parsing regexp: {problem}: `{fragment}`")]
+pub struct PatternError {
+    problem: &'static str,
+    fragment: String,
+}
+
+impl PatternError {
+    fn new(problem: &'static str, fragment: &str) -> Self {
+        Self {
+            problem,
+            fragment: fragment.to_owned(),
+        }
+    }
+}
+
+/// Compiles a pattern in Go's syntax.
 ///
 /// # Errors
-/// It is none, or much too large.
+/// The pattern is invalid or too large.
 pub fn go_regex(pattern: &str) -> Result<Regex, regex::Error> {
-    Regex::new(&translated(pattern))
+    build(pattern, false, COMPILED_BYTES_MAX)
 }
 
-/// The same pattern for [`regex`].
-pub(crate) fn translated(pattern: &str) -> String {
-    let mut out = String::with_capacity(pattern.len());
-    let (mut rest, mut in_class) = (pattern, false);
-    while let Some(letter) = rest.chars().next() {
-        let mut taken = &rest[..letter.len_utf8()];
-        match (in_class, letter) {
-            (_, '\\') => {
-                taken = escape(rest);
-                out.push_str(perl_class(taken, in_class));
-            }
-            (false, '[') => {
-                in_class = true;
-                // A bracket that closes right after the start is a letter.
-                let mut starts = ["[^]", "[^", "[]"].into_iter();
-                taken = starts.find(|start| rest.starts_with(start)).unwrap_or("[");
-                out.push_str(taken);
-            }
-            (true, ']') => {
-                in_class = false;
-                out.push(']');
-            }
-            (true, '[') => match named_class(rest) {
-                Some(class) => {
-                    taken = class;
-                    out.push_str(class);
-                }
-                None => out.push_str(r"\["),
-            },
-            // Twice they stand between classes here.
-            (true, '&' | '~') => out.extend(['\\', letter]),
-            (false, '{') if !is_repetition(rest) => out.push_str(r"\{"),
-            _ => out.push(letter),
+pub(crate) fn build(pattern: &str, ascii_only: bool, bytes_max: usize) -> Result<Regex, regex::Error> {
+    let compile = |source: &str| RegexBuilder::new(source).size_limit(bytes_max).build();
+    match translate(pattern, ascii_only) {
+        Ok(translated) => compile(&translated),
+        // Stored CRDs and policies may use syntax that only the `regex` crate accepts.
+        Err(error) => compile(pattern).map_err(|_| regex::Error::Syntax(error.to_string())),
+    }
+}
+
+/// A pattern that is compiled on first use, since a large CRD has hundreds and uses few.
+#[derive(Debug)]
+pub struct Pattern {
+    source: String,
+    /// Repeated Unicode classes compile to megabytes, so ASCII input gets a smaller program.
+    for_ascii: OnceLock<Result<Regex, regex::Error>>,
+    for_unicode: OnceLock<Result<Regex, regex::Error>>,
+}
+
+impl Pattern {
+    pub fn new(source: &str) -> Self {
+        Self {
+            source: source.to_owned(),
+            for_ascii: OnceLock::new(),
+            for_unicode: OnceLock::new(),
         }
-        rest = &rest[taken.len()..];
     }
-    out
-}
 
-/// The `[:alpha:]` a text starts with.
-fn named_class(text: &str) -> Option<&str> {
-    let inside = text.strip_prefix("[:")?;
-    let end = inside.find(":]")?;
-    Some(&text[..end + 4])
-}
-
-/// The escape a text starts with: `\.`, `\x{41}`, `\p{Greek}`.
-fn escape(text: &str) -> &str {
-    let Some(letter) = text.chars().nth(1) else {
-        return text;
-    };
-    let end = 1 + letter.len_utf8();
-    match (letter, text[end..].starts_with('{'), text[end..].find('}')) {
-        ('x' | 'p' | 'P', true, Some(close)) => &text[..=end + close],
-        _ => &text[..end],
+    /// Checks the syntax without compiling.
+    ///
+    /// # Errors
+    /// The first syntax error.
+    pub fn validate(source: &str) -> Result<(), PatternError> {
+        let parsed = regex_syntax::ast::parse::Parser::new().parse(&translate(source, true)?);
+        parsed
+            .map(drop)
+            .map_err(|_| PatternError::new("expression nests too deeply", source))
     }
-}
 
-/// Go's digits, words and spaces are ASCII. Within a class they end in a range, so that a minus after them is a letter.
-fn perl_class(escape: &str, in_class: bool) -> &str {
-    match (escape, in_class) {
-        (r"\d", false) => "[0-9]",
-        (r"\D", false) => "[^0-9]",
-        (r"\w", false) => "[_0-9A-Za-z]",
-        (r"\W", false) => "[^_0-9A-Za-z]",
-        (r"\s", false) => r"[ \t\n\f-\r]",
-        (r"\S", false) => r"[^ \t\n\f-\r]",
-        (r"\d", true) => "0-9",
-        (r"\w", true) => "_0-9A-Za-z",
-        (r"\s", true) => r" \t\n\f-\r",
-        (other, _) => other,
+    pub fn as_str(&self) -> &str {
+        &self.source
     }
-}
 
-/// `{2}`, `{2,}`, `{2,3}`; other braces are letters.
-fn is_repetition(text: &str) -> bool {
-    let Some((inside, _)) = text[1..].split_once('}') else {
-        return false;
-    };
-    let (min, max) = inside.split_once(',').unwrap_or((inside, ""));
-    let is_number = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
-    !min.is_empty() && is_number(min) && is_number(max)
+    /// # Errors
+    /// The pattern is invalid or too large.
+    pub fn is_match(&self, text: &str) -> Result<bool, &regex::Error> {
+        let slot = if text.is_ascii() {
+            &self.for_ascii
+        } else {
+            &self.for_unicode
+        };
+        let compiled = slot.get_or_init(|| build(&self.source, text.is_ascii(), COMPILED_BYTES_MAX));
+        compiled.as_ref().map(|regex| regex.is_match(text))
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn repeats_unicode_classes() {
+        let pattern = Pattern::new(r"^[\p{L}\p{N}]{1,256}$");
+        assert_eq!(
+            ["abc", "a-c", "äß1"].map(|text| pattern.is_match(text).unwrap()),
+            [true, false, true]
+        );
+    }
+
+    #[test]
+    fn stored_patterns_outside_go_syntax_still_match() {
+        let error = Pattern::validate(r"\u00e9").unwrap_err();
+        assert_eq!(
+            error.to_string(),
+            r"error parsing regexp: invalid escape sequence: `\u`"
+        );
+        assert_eq!(Pattern::new(r"\u00e9").is_match("é"), Ok(true));
+    }
 
     #[test]
     fn patterns_mean_what_they_mean_in_go() {
@@ -115,6 +129,10 @@ mod tests {
             (r"^[[:]+$", "[:", "a"),
             (r"^[]a&&b]+$", "]a&b", "c"),
             (r"^\x{41}\p{L}\.$", "AB.", "AB"),
+            (r"^\Qv1.0\E$", "v1.0", "v1x0"),
+            (r"^\<[a-z]+\>$", "<b>", "b"),
+            (r"^[+--]\101\p{^L}$", ",A1", ",Aé"),
+            (r"a\b", "aé", "ab"),
         ] {
             let compiled = go_regex(pattern).unwrap();
             assert!(compiled.is_match(fits), "{pattern} {fits}");

@@ -1,4 +1,4 @@
-//! Types, as far as they are known before an expression runs.
+//! Static types and their unification.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -124,7 +124,7 @@ impl Type {
             Self::Duration => matches!(value, Value::Duration(_)),
             Self::Timestamp => matches!(value, Value::Timestamp(_)),
             Self::Type => matches!(value, Value::Type(_)),
-            Self::List(_) => matches!(value, Value::List(_)),
+            Self::List(_) => matches!(value, Value::List(_) | Value::Unordered(..)),
             Self::Map(..) => matches!(value, Value::Map(_)),
             Self::Optional(_) => matches!(value, Value::Optional(_)),
             Self::Object(_) => matches!(value, Value::Map(_)),
@@ -136,7 +136,12 @@ impl Type {
     fn is_nullable(&self) -> bool {
         matches!(
             self,
-            Self::Null | Self::Duration | Self::Timestamp | Self::Object(_) | Self::Named(_)
+            Self::Null
+                | Self::Duration
+                | Self::Timestamp
+                | Self::Object(_)
+                | Self::Named(_)
+                | Self::Optional(_)
         )
     }
 }

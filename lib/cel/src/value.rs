@@ -1,4 +1,4 @@
-//! Values of expressions. Cloning one is cheap: what is large is shared.
+//! Runtime values. Large values are shared, so cloning is cheap.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -45,6 +45,8 @@ pub enum Value {
     Authorizer(Arc<Request>),
     /// A literal that is used as a pattern; a string otherwise.
     Pattern(Arc<Regex>),
+    /// A list of type `map` with its key fields, or of type `set` with none. Equality ignores its order.
+    Unordered(Arc<Vec<Value>>, Arc<[String]>),
 }
 
 /// A struct that was written out.
@@ -128,7 +130,7 @@ impl Value {
             Self::Bytes(_) => "bytes",
             Self::Duration(_) => "google.protobuf.Duration",
             Self::Timestamp(_) => "google.protobuf.Timestamp",
-            Self::List(_) => "list",
+            Self::List(_) | Self::Unordered(..) => "list",
             Self::Map(_) => "map",
             Self::Type(_) => "type",
             Self::Optional(_) => "optional_type",
@@ -152,7 +154,7 @@ impl Value {
             Self::Uint(value) => *value == 0,
             Self::Double(value) => *value == 0.0,
             Self::Bytes(value) => value.is_empty(),
-            Self::List(value) => value.is_empty(),
+            Self::List(value) | Self::Unordered(value, _) => value.is_empty(),
             Self::Map(value) => value.is_empty(),
             Self::Optional(value) => value.is_none(),
             _ => self.as_str() == Some(""),
@@ -176,16 +178,9 @@ pub(crate) fn equal(a: &Value, b: &Value, budget: &mut Budget) -> Result<bool, E
         }
         (Value::Duration(a), Value::Duration(b)) => a == b,
         (Value::Timestamp(a), Value::Timestamp(b)) => a == b,
-        (Value::List(a), Value::List(b)) => {
-            if a.len() != b.len() {
-                return Ok(false);
-            }
-            for (a, b) in a.iter().zip(b.iter()) {
-                if !equal(a, b, budget)? {
-                    return Ok(false);
-                }
-            }
-            true
+        (Value::List(a), Value::List(b) | Value::Unordered(b, _)) => equal_in_order(a, b, budget)?,
+        (Value::Unordered(a, keys), Value::List(b) | Value::Unordered(b, _)) => {
+            equal_in_order(a, b, budget)? || crate::unordered::equal(a, b, keys, budget)?
         }
         (Value::Map(a), Value::Map(b)) => {
             if a.len() != b.len() {
@@ -218,7 +213,7 @@ pub(crate) fn equal(a: &Value, b: &Value, budget: &mut Budget) -> Result<bool, E
         (Value::Ip(a), Value::Ip(b)) => a == b,
         (Value::Cidr(a), Value::Cidr(b)) => a == b,
         (Value::Url(a), Value::Url(b)) => a == b,
-        (Value::Semver(a), Value::Semver(b)) => a == b,
+        (Value::Semver(a), Value::Semver(b)) => a.cmp_precedence(b).is_eq(),
         (Value::Format(a), Value::Format(b)) => std::ptr::eq(*a, *b),
         _ => match (a.as_str(), b.as_str()) {
             (Some(a), Some(b)) => {
@@ -228,6 +223,18 @@ pub(crate) fn equal(a: &Value, b: &Value, budget: &mut Budget) -> Result<bool, E
             _ => false,
         },
     })
+}
+
+fn equal_in_order(a: &[Value], b: &[Value], budget: &mut Budget) -> Result<bool, EvaluateError> {
+    if a.len() != b.len() {
+        return Ok(false);
+    }
+    for (a, b) in a.iter().zip(b) {
+        if !equal(a, b, budget)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// The order of two values, where there is one. Numbers of different types compare by their value.

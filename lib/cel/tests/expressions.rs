@@ -107,6 +107,18 @@ const LANGUAGE: &[Row] = &[
     ("['x'].transformMapEntry(i, v, {v: i})", || json!({"x": 0})),
     ("[5, 6].transformList(i, v, i + v)", || json!([5, 7])),
     ("[1, 2].exists(i, v, i == 1 && v == 2)", || json!(true)),
+    ("'%s-%d %s'.format(['a', 1, ['b', 2]])", || {
+        json!(r#"a-1 ["b", 2]"#)
+    }),
+    (
+        "['bb', 'a'].sortBy(x, size(x)).first().orValue(object.absent)",
+        || json!("a"),
+    ),
+    ("[[[1]], [[2, 3]]].flatten(2)", || json!([1, 2, 3])),
+    (
+        "has(object.spec.none.x) || object.spec.none.?x.hasValue()",
+        || json!(false),
+    ),
     ("cel.bind(x, object.spec.replicas, x * x)", || json!(9)),
     (
         "object.?spec.?nope.orValue(4) + object.?spec.?replicas.orValue(0)",
@@ -261,7 +273,7 @@ fn failures_are_upstreams() {
         ("1 / (object.spec.replicas - 3)", "division by zero"),
         ("9223372036854775807 + object.spec.replicas", "integer overflow"),
         ("object.metadata.name + object.spec.replicas", "no such overload"),
-        ("object.metadata.name.x", "no such overload"),
+        ("object.metadata.name.x", "no such key: x"),
         ("optional.none().value()", "optional.none() dereference"),
         ("object.nope == 1 || false", "no such key: nope"),
     ] {

@@ -1,4 +1,4 @@
-//! Between types: `int(x)`, `string(x)`, ...; and sizes.
+//! Type conversions and `size`.
 
 use jiff::Timestamp;
 use keelson_machinery::time;
@@ -54,7 +54,7 @@ pub(crate) const FUNCTIONS: &[Row] = &[
 fn size(args: &[Value], budget: &mut Budget) -> Outcome {
     let size = match &args[0] {
         Value::Bytes(bytes) => bytes.len(),
-        Value::List(items) => items.len(),
+        Value::List(items) | Value::Unordered(items, _) => items.len(),
         Value::Map(entries) => entries.len(),
         value => {
             let text = value.as_str().ok_or_else(no_overload)?;
@@ -136,7 +136,7 @@ pub(crate) fn text(value: &Value) -> Option<String> {
         Value::Double(value) => number(*value),
         Value::Bytes(bytes) => String::from_utf8(bytes.to_vec()).ok()?,
         Value::Timestamp(at) => at.to_string(),
-        Value::Duration(nanos) => format!("{}s", number(*nanos as f64 / 1e9)),
+        Value::Duration(nanos) => format!("{}s", *nanos as f64 / 1e9),
         Value::Ip(address) => address.to_string(),
         Value::Cidr(network) => network.to_string(),
         other => other.as_str()?.to_owned(),
@@ -148,7 +148,7 @@ fn number(value: f64) -> String {
     match value {
         _ if value.is_nan() => "NaN".to_owned(),
         _ if value.is_infinite() => if value > 0.0 { "+Inf" } else { "-Inf" }.to_owned(),
-        _ if value != 0.0 && !(1e-4..1e21).contains(&value.abs()) => {
+        _ if value != 0.0 && !(1e-4..1e6).contains(&value.abs()) => {
             let text = format!("{value:e}");
             let (digits, exponent) = text.split_once('e').unwrap_or((&text, "0"));
             let (sign, power) = exponent

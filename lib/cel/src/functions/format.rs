@@ -1,12 +1,11 @@
 //! Named formats of texts: `format.dns1123Label().validate(x)`.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use keelson_machinery::{names, time};
+use keelson_machinery::names;
 
 use super::{Cost, Row, text, url};
 use crate::budget::EvaluateError;
 use crate::evaluate::no_overload;
+use crate::formats;
 use crate::value::Value;
 
 /// A format and what is wrong with a text that should have it.
@@ -76,33 +75,21 @@ const FORMATS: &[Format] = &[
     },
     Format {
         name: "uuid",
-        validate: |text| unless(is_uuid(text), "does not match the UUID format"),
+        validate: |text| unless(formats::is_uuid(text), "does not match the UUID format"),
     },
     Format {
         name: "byte",
-        validate: |text| unless(STANDARD.decode(text).is_ok(), "invalid base64"),
+        validate: |text| unless(formats::is_base64(text), "invalid base64"),
     },
     Format {
         name: "date",
-        validate: |text| {
-            unless(
-                text.len() == 10 && text.parse::<jiff::civil::Date>().is_ok(),
-                "invalid date",
-            )
-        },
+        validate: |text| unless(formats::parse_date(text).is_some(), "invalid date"),
     },
     Format {
         name: "datetime",
-        validate: |text| unless(time::parse(text).is_ok(), "invalid datetime"),
+        validate: |text| unless(formats::is_date_time(text), "invalid datetime"),
     },
 ];
-
-fn is_uuid(text: &str) -> bool {
-    let digits = text.bytes().filter(u8::is_ascii_hexdigit).count();
-    let dashes = text.bytes().enumerate().filter(|(_, byte)| *byte == b'-');
-    let places: Vec<usize> = dashes.map(|(at, _)| at).collect();
-    digits == 32 && digits + places.len() == text.len() && (places.is_empty() || places == [8, 13, 18, 23])
-}
 
 fn find(name: &str) -> Option<Value> {
     FORMATS

@@ -1,4 +1,4 @@
-//! Lists: order, sums, places, and what `ext.Lists` adds.
+//! List functions: sorting, sums, searching, slicing and flattening.
 
 use std::cmp::Ordering;
 
@@ -29,14 +29,18 @@ pub(crate) const FUNCTIONS: &[Row] = &[
         Ok(Value::list(items(&args[0])?.iter().rev().cloned().collect()))
     }),
     (".distinct(list(A)) list(A)", Cost::Items, distinct),
-    (".sort(list(A)) list(A)", Cost::Items, sort),
+    (".sort(list(A)) list(A)", Cost::Items, |args, budget| {
+        sort_by_keys(items(&args[0])?, items(&args[0])?, budget)
+    }),
+    (".flatten(list(list(A))) list(A)", Cost::Items, flatten),
+    (".flatten(list(A), int) list(dyn)", Cost::Items, flatten),
     (".flatten(list(A)) list(dyn)", Cost::Items, flatten),
     ("lists.range(int) list(int)", Cost::Step, range),
 ];
 
-pub(super) fn items(value: &Value) -> Result<&[Value], EvaluateError> {
+pub(crate) fn items(value: &Value) -> Result<&[Value], EvaluateError> {
     match value {
-        Value::List(items) => Ok(items),
+        Value::List(items) | Value::Unordered(items, _) => Ok(items),
         _ => Err(no_overload()),
     }
 }
@@ -132,29 +136,36 @@ fn distinct(args: &[Value], budget: &mut Budget) -> Outcome {
     Ok(Value::list(kept))
 }
 
-fn sort(args: &[Value], budget: &mut Budget) -> Outcome {
-    let mut sorted = items(&args[0])?.to_vec();
-    let rounds = sorted.len().checked_ilog2().unwrap_or(0) as usize;
-    budget.spend(sorted.len() * rounds)?;
-    budget.traverse(text_bytes(&sorted).saturating_mul(rounds + 1))?;
-    if let Some(first) = sorted.first() {
-        for item in &sorted {
-            order(first, item)?;
-        }
+/// Orders `list` by the key at the same index.
+pub(crate) fn sort_by_keys(list: &[Value], keys: &[Value], budget: &mut Budget) -> Outcome {
+    let rounds = keys.len().checked_ilog2().unwrap_or(0) as usize;
+    budget.spend(keys.len() * rounds)?;
+    budget.traverse(text_bytes(keys).saturating_mul(rounds + 1))?;
+    for key in keys {
+        order(&keys[0], key)?;
     }
-    sorted.sort_by(|a, b| compare(a, b).unwrap_or(Ordering::Equal));
-    Ok(Value::list(sorted))
+    let mut sorted: Vec<(&Value, &Value)> = keys.iter().zip(list).collect();
+    sorted.sort_by(|a, b| compare(a.0, b.0).unwrap_or(Ordering::Equal));
+    Ok(Value::list(
+        sorted.into_iter().map(|(_, item)| item.clone()).collect(),
+    ))
 }
 
 fn flatten(args: &[Value], budget: &mut Budget) -> Outcome {
-    let mut flat = Vec::new();
-    for item in items(&args[0])? {
-        match item {
-            Value::List(inner) => {
-                budget.spend(inner.len())?;
-                flat.extend(inner.iter().cloned());
-            }
-            other => flat.push(other.clone()),
+    let depth = match args.get(1) {
+        Some(Value::Int(..0)) => return Err(EvaluateError::new("level must be non-negative")),
+        Some(Value::Int(depth)) => *depth,
+        _ => 1,
+    };
+    let mut flat = items(&args[0])?.to_vec();
+    for _ in 0..depth {
+        if flat.iter().all(|item| items(item).is_err()) {
+            break;
+        }
+        for item in std::mem::take(&mut flat) {
+            let inner = items(&item).unwrap_or(std::slice::from_ref(&item));
+            budget.spend(inner.len())?;
+            flat.extend_from_slice(inner);
         }
     }
     Ok(Value::list(flat))

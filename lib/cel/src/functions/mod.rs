@@ -3,10 +3,11 @@
 pub mod authorizer;
 pub(crate) mod convert;
 pub(crate) mod format;
-mod lists;
+pub(crate) mod lists;
 mod network;
 mod operators;
 mod optional;
+mod printf;
 mod quantity;
 pub(crate) mod regex;
 mod semver;
@@ -103,12 +104,10 @@ pub(crate) fn call(function: &Function, args: &[Value], budget: &mut Budget) -> 
     budget.spend(1)?;
     match function.cost {
         Cost::Step => {}
-        Cost::Text => {
-            budget.traverse(2 * args.iter().filter_map(Value::as_str).map(str::len).sum::<usize>())?
-        }
+        Cost::Text => budget.traverse(2 * args.iter().map(byte_length).sum::<usize>())?,
         Cost::Items => {
             for arg in args {
-                if let Value::List(items) = arg {
+                if let Value::List(items) | Value::Unordered(items, _) = arg {
                     budget.spend(items.len())?;
                 }
             }
@@ -129,7 +128,15 @@ macro_rules! arguments {
 }
 pub(crate) use arguments;
 
-/// Text of an argument.
+/// The length of a string or bytes value; 0 for any other.
+fn byte_length(value: &Value) -> usize {
+    match value {
+        Value::Bytes(bytes) => bytes.len(),
+        other => other.as_str().map_or(0, str::len),
+    }
+}
+
+/// The value of a string argument.
 pub(crate) fn text(value: &Value) -> Result<&str, EvaluateError> {
     value.as_str().ok_or_else(crate::evaluate::no_overload)
 }

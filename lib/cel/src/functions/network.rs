@@ -125,9 +125,15 @@ fn parse_ip(text: &str) -> Result<IpAddr, EvaluateError> {
 }
 
 fn parse_cidr(text: &str) -> Result<IpNet, EvaluateError> {
-    text.parse().map_err(|_| {
+    let failed = |why: &str| {
         EvaluateError::new(format!(
-            "network address parse error during conversion from string: netip.ParsePrefix({text:?}): no '/'"
+            "network address parse error during conversion from string: {why}"
         ))
-    })
+    };
+    let malformed = |why: &str| failed(&format!("netip.ParsePrefix({text:?}): {why}"));
+    let (address, length) = text.rsplit_once('/').ok_or_else(|| malformed("no '/'"))?;
+    let address = parse_ip(address).map_err(|error| failed(&error.to_string()))?;
+    let bits = length.parse().ok().filter(|bits: &u8| bits.to_string() == length);
+    let bits = bits.ok_or_else(|| malformed(&format!("bad bits after slash: {length:?}")))?;
+    IpNet::new(address, bits).map_err(|_| malformed("prefix length out of range"))
 }

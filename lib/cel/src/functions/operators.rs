@@ -1,4 +1,4 @@
-//! Operators, by upstream's names for them. Integers do not wrap: what does not fit is an error.
+//! Operators, under upstream's names. Integer overflow is an error.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -77,6 +77,18 @@ pub(crate) const FUNCTIONS: &[Row] = &[
         ordered(args, Ordering::is_gt)
     }),
     ("_>=_(bool, bool) bool", Cost::Step, |args, _| {
+        ordered(args, Ordering::is_ge)
+    }),
+    ("_<_(bytes, bytes) bool", Cost::Text, |args, _| {
+        ordered(args, Ordering::is_lt)
+    }),
+    ("_<=_(bytes, bytes) bool", Cost::Text, |args, _| {
+        ordered(args, Ordering::is_le)
+    }),
+    ("_>_(bytes, bytes) bool", Cost::Text, |args, _| {
+        ordered(args, Ordering::is_gt)
+    }),
+    ("_>=_(bytes, bytes) bool", Cost::Text, |args, _| {
         ordered(args, Ordering::is_ge)
     }),
     ("_+_(int, int) int", Cost::Step, add),
@@ -158,7 +170,11 @@ fn shift(args: &[Value], _: &mut Budget) -> Outcome {
 
 fn concatenate(args: &[Value], budget: &mut Budget) -> Outcome {
     match args {
-        [Value::List(a), Value::List(b)] => {
+        [Value::Unordered(a, keys), Value::List(b) | Value::Unordered(b, _)] => {
+            let merged = crate::unordered::merge(a, b, keys, budget)?;
+            Ok(Value::Unordered(Arc::new(merged), keys.clone()))
+        }
+        [Value::List(a), Value::List(b) | Value::Unordered(b, _)] => {
             Ok(Value::List(Arc::new(a.iter().chain(b.iter()).cloned().collect())))
         }
         [Value::Bytes(a), Value::Bytes(b)] => {
@@ -238,7 +254,7 @@ fn not(args: &[Value], _: &mut Budget) -> Outcome {
 
 fn contains(args: &[Value], budget: &mut Budget) -> Outcome {
     let found = match args {
-        [value, Value::List(items)] => {
+        [value, Value::List(items) | Value::Unordered(items, _)] => {
             let mut found = false;
             for item in items.iter() {
                 budget.spend(1)?;

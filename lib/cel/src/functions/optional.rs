@@ -1,7 +1,8 @@
 //! Values that may be absent.
 
+use super::lists::items;
 use super::{Cost, Row};
-use crate::budget::EvaluateError;
+use crate::budget::{Budget, EvaluateError};
 use crate::evaluate::no_overload;
 use crate::value::Value;
 
@@ -42,4 +43,32 @@ pub(crate) const FUNCTIONS: &[Row] = &[
             value => Ok(value.clone()),
         },
     ),
+    (".first(list(A)) optional(A)", Cost::Step, |args, _| {
+        Ok(optional(items(&args[0])?.first()))
+    }),
+    (".last(list(A)) optional(A)", Cost::Step, |args, _| {
+        Ok(optional(items(&args[0])?.last()))
+    }),
+    (
+        "optional.unwrap(list(optional(A))) list(A)",
+        Cost::Items,
+        present_values,
+    ),
+    (
+        ".unwrapOpt(list(optional(A))) list(A)",
+        Cost::Items,
+        present_values,
+    ),
 ];
+
+fn optional(value: Option<&Value>) -> Value {
+    value.cloned().map_or(Value::Optional(None), Value::some)
+}
+
+fn present_values(args: &[Value], _: &mut Budget) -> Result<Value, EvaluateError> {
+    let values = items(&args[0])?.iter().filter_map(|item| match item {
+        Value::Optional(value) => value.as_deref().cloned().map(Ok),
+        _ => Some(Err(no_overload())),
+    });
+    values.collect::<Result<_, _>>().map(Value::list)
+}

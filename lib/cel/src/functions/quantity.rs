@@ -20,6 +20,9 @@ pub(crate) const FUNCTIONS: &[Row] = &[
     ("isQuantity(string) bool", Cost::Text, |args, _| {
         Ok(Value::Bool(Quantity::parse(text(&args[0])?).is_ok()))
     }),
+    ("sign(kubernetes.Quantity) int", Cost::Step, |args, _| {
+        Ok(Value::Int(quantity(&args[0])?.sign().into()))
+    }),
     (".sign(kubernetes.Quantity) int", Cost::Step, |args, _| {
         Ok(Value::Int(quantity(&args[0])?.sign().into()))
     }),

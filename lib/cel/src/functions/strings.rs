@@ -1,4 +1,4 @@
-//! Texts. Positions count code points, as upstream.
+//! String functions. Positions count code points.
 
 use super::{Cost, Row, arguments, convert, text};
 use crate::budget::{Budget, EvaluateError};
@@ -54,7 +54,11 @@ pub(crate) const FUNCTIONS: &[Row] = &[
     (".substring(string, int, int) string", Cost::Text, substring),
     (".join(list(string)) string", Cost::Items, join),
     (".join(list(string), string) string", Cost::Items, join),
-    (".format(string, list(dyn)) string", Cost::Text, format),
+    (
+        ".format(string, list(dyn)) string",
+        Cost::Text,
+        super::printf::format,
+    ),
     ("strings.quote(string) string", Cost::Text, |args, _| {
         Ok(Value::string(format!("{:?}", text(&args[0])?)))
     }),
@@ -169,9 +173,7 @@ fn substring(args: &[Value], _: &mut Budget) -> Outcome {
 }
 
 fn join(args: &[Value], budget: &mut Budget) -> Outcome {
-    let Value::List(items) = &args[0] else {
-        return Err(no_overload());
-    };
+    let items = super::lists::items(&args[0])?;
     let separator = args.get(1).map_or(Ok(""), text)?;
     let parts = items
         .iter()
@@ -180,101 +182,4 @@ fn join(args: &[Value], budget: &mut Budget) -> Outcome {
     let size: usize = parts.iter().map(|part| part.len() + separator.len()).sum();
     budget.traverse(2 * size)?;
     Ok(Value::string(parts.join(separator)))
-}
-
-/// `%s`, `%d`, `%f`, `%e`, `%x`, `%X`, `%o`, `%b`, with `.2` for places; `%%`.
-fn format(args: &[Value], budget: &mut Budget) -> Outcome {
-    let Value::List(values) = &args[1] else {
-        return Err(no_overload());
-    };
-    let mut values = values.iter();
-    let mut out = String::new();
-    let mut rest = text(&args[0])?;
-    while let Some((plain, after)) = rest.split_once('%') {
-        out.push_str(plain);
-        if let Some(after) = after.strip_prefix('%') {
-            out.push('%');
-            rest = after;
-            continue;
-        }
-        let digits = after.strip_prefix('.').map_or(0, |places| {
-            1 + places.len() - places.trim_start_matches(|c: char| c.is_ascii_digit()).len()
-        });
-        let places: usize = after[..digits].trim_start_matches('.').parse().unwrap_or(6);
-        let verb = after[digits..].chars().next();
-        let verb = verb.ok_or_else(|| EvaluateError::new("unexpected end of string"))?;
-        let count = out.len();
-        let value = values
-            .next()
-            .ok_or_else(|| EvaluateError::new("index out of range for format arguments"))?;
-        out.push_str(&formatted(verb, places.min(PLACES_MAX), value, budget)?);
-        budget.traverse(out.len() - count)?;
-        rest = &after[digits + verb.len_utf8()..];
-    }
-    out.push_str(rest);
-    Ok(Value::string(out))
-}
-
-/// Places a number is written with at most.
-const PLACES_MAX: usize = 100;
-
-fn not_formatted(value: &Value, verb: char) -> EvaluateError {
-    EvaluateError::new(format!(
-        "error during formatting: could not format {} with %{verb}",
-        value.type_name()
-    ))
-}
-
-fn formatted(verb: char, places: usize, value: &Value, budget: &mut Budget) -> Result<String, EvaluateError> {
-    let refused = || not_formatted(value, verb);
-    Ok(match (verb, value) {
-        ('s', value) => shown(value, budget)?,
-        ('d', Value::Int(_) | Value::Uint(_)) => convert::text(value).ok_or_else(refused)?,
-        ('f', Value::Double(number)) => format!("{number:.places$}"),
-        ('f', Value::Int(number)) => format!("{:.places$}", *number as f64),
-        ('e', Value::Double(number)) => format!("{number:.places$e}"),
-        ('x', Value::Int(number)) => format!("{number:x}"),
-        ('x', Value::Uint(number)) => format!("{number:x}"),
-        ('X', Value::Int(number)) => format!("{number:X}"),
-        ('X', Value::Uint(number)) => format!("{number:X}"),
-        ('o', Value::Int(number)) => format!("{number:o}"),
-        ('o', Value::Uint(number)) => format!("{number:o}"),
-        ('b', Value::Int(number)) => format!("{number:b}"),
-        ('b', Value::Uint(number)) => format!("{number:b}"),
-        ('b', Value::Bool(value)) => u8::from(*value).to_string(),
-        ('x', text) if text.as_str().is_some() => {
-            let bytes = text.as_str().unwrap_or_default().bytes();
-            bytes.map(|byte| format!("{byte:02x}")).collect()
-        }
-        _ => return Err(refused()),
-    })
-}
-
-/// As `%s` shows it: lists and maps with their parts. Each is paid for before it is written: a small value may hold another
-/// any number of times.
-fn shown(value: &Value, budget: &mut Budget) -> Result<String, EvaluateError> {
-    budget.spend(1)?;
-    budget.traverse(match value {
-        Value::Bytes(bytes) => bytes.len(),
-        other => other.as_str().map_or(0, str::len),
-    })?;
-    Ok(match value {
-        Value::Null => "null".to_owned(),
-        Value::Type(name) => name.to_string(),
-        Value::List(items) => {
-            let parts = items.iter().map(|item| shown(item, budget));
-            let parts = parts.collect::<Result<Vec<String>, EvaluateError>>()?;
-            format!("[{}]", parts.join(", "))
-        }
-        Value::Map(entries) => {
-            let mut parts = Vec::new();
-            for (key, value) in entries.iter() {
-                let key = shown(&key.to_value(), budget)?;
-                parts.push(format!("{key}: {}", shown(value, budget)?));
-            }
-            format!("{{{}}}", parts.join(", "))
-        }
-        Value::Quantity(quantity) => quantity.to_string(),
-        other => convert::text(other).ok_or_else(|| not_formatted(other, 's'))?,
-    })
 }

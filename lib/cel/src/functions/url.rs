@@ -22,9 +22,10 @@ pub struct Url {
 pub(crate) const FUNCTIONS: &[Row] = &[
     ("url(string) kubernetes.URL", Cost::Text, |args, _| {
         let given = text(&args[0])?;
-        let url = parse(given).ok_or_else(|| {
+        let without_fragment = given.split('#').next().unwrap_or(given);
+        let url = parse(given).and(parse(without_fragment)).ok_or_else(|| {
             EvaluateError::new(format!(
-                "URL parse error during conversion from string: parse {given:?}"
+                "URL parse error during conversion from string: parse {given:?}: invalid URI for request"
             ))
         })?;
         Ok(Value::Url(Arc::new(url)))
@@ -60,8 +61,8 @@ pub(crate) const FUNCTIONS: &[Row] = &[
     ),
 ];
 
-/// Whether the text is a URL.
-pub(super) fn is_url(text: &str) -> bool {
+/// Whether the text is an absolute URI or an absolute path.
+pub fn is_url(text: &str) -> bool {
     parse(text).is_some()
 }
 
@@ -73,30 +74,55 @@ fn part(args: &[Value], of: fn(&Url) -> &str) -> Outcome {
 }
 
 fn parse(text: &str) -> Option<Url> {
-    if text.chars().any(|c| c.is_control() || c == ' ') || !well_escaped(text) {
-        return None;
-    }
-    let text = text.split('#').next().unwrap_or(text);
     let (head, query) = text.split_once('?').unwrap_or((text, ""));
-    let (scheme, host, path) = match head.split_once("://") {
-        Some((scheme, rest)) if is_scheme(scheme) => {
+    let (scheme, rest) = head
+        .split_once(':')
+        .filter(|(scheme, _)| is_scheme(scheme))
+        .unwrap_or(("", head));
+    let (host, path) = match rest.strip_prefix("//") {
+        Some(rest) if !scheme.is_empty() => {
             let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-            let host = authority.rsplit('@').next().unwrap_or(authority);
-            let port = host_and_port(host).1;
-            if !port.chars().all(|c| c.is_ascii_digit()) {
-                return None;
-            }
-            (scheme, host, path)
+            (host_of(authority)?, path)
         }
-        _ if head.starts_with('/') => ("", "", head),
-        _ => return None,
+        _ if rest.starts_with('/') || text == "*" => ("", rest),
+        _ if scheme.is_empty() => return None,
+        // An opaque URI such as `mailto:a@example.com`.
+        _ => ("", ""),
     };
-    Some(Url {
+    (well_escaped(path) && !text.contains(|c: char| c.is_ascii_control())).then(|| Url {
         scheme: scheme.to_ascii_lowercase(),
         host: host.to_owned(),
-        path: path.to_owned(),
+        path: escape_path(path),
         query: query.to_owned(),
     })
+}
+
+/// Whether a character may appear unescaped in every part of a URL.
+fn is_plain(letter: char) -> bool {
+    letter.is_ascii_alphanumeric() || "-._~!$&'()*+,;=:%".contains(letter)
+}
+
+/// The host and port of a valid authority.
+fn host_of(authority: &str) -> Option<&str> {
+    let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
+    let (name, port) = host_and_port(host);
+    let valid_name = match host.starts_with('[') {
+        true => name.split("%25").next()?.parse::<std::net::Ipv6Addr>().is_ok(),
+        false => name
+            .chars()
+            .all(|c| is_plain(c) || !c.is_ascii() || "]<>\"".contains(c)),
+    };
+    let valid_user = user.chars().all(|c| is_plain(c) || c == '@');
+    (valid_name && valid_user && well_escaped(authority) && port.chars().all(|c| c.is_ascii_digit()))
+        .then_some(host)
+}
+
+fn escape_path(path: &str) -> String {
+    let escape = |byte: u8| match char::from(byte) {
+        letter if is_plain(letter) || "/@[]".contains(letter) => letter.to_string(),
+        _ => format!("%{byte:02X}"),
+    };
+    path.bytes().map(escape).collect()
 }
 
 fn is_scheme(text: &str) -> bool {

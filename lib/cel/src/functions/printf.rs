@@ -1,0 +1,123 @@
+//! The `format` function on strings, with the output of version 2 of CEL's string extension.
+
+use super::{byte_length, convert, lists, text};
+use crate::budget::{Budget, EvaluateError};
+use crate::value::Value;
+
+/// `%s`, `%d`, `%f`, `%e`, `%x`, `%X`, `%o`, `%b`, with `.2` for places; `%%`.
+pub(super) fn format(args: &[Value], budget: &mut Budget) -> Result<Value, EvaluateError> {
+    let mut values = lists::items(&args[1])?.iter();
+    let mut out = String::new();
+    let mut rest = text(&args[0])?;
+    while let Some((plain, after)) = rest.split_once('%') {
+        out.push_str(plain);
+        if let Some(after) = after.strip_prefix('%') {
+            out.push('%');
+            rest = after;
+            continue;
+        }
+        let digits = after.strip_prefix('.').map_or(0, |places| {
+            1 + places.len() - places.trim_start_matches(|c: char| c.is_ascii_digit()).len()
+        });
+        let places: usize = after[..digits].trim_start_matches('.').parse().unwrap_or(6);
+        let verb = after[digits..].chars().next();
+        let verb = verb.ok_or_else(|| EvaluateError::new("unexpected end of string"))?;
+        let count = out.len();
+        let value = values
+            .next()
+            .ok_or_else(|| EvaluateError::new("index out of range for format arguments"))?;
+        out.push_str(&formatted(verb, places.min(PLACES_MAX), value, budget)?);
+        budget.traverse(out.len() - count)?;
+        rest = &after[digits + verb.len_utf8()..];
+    }
+    out.push_str(rest);
+    Ok(Value::string(out))
+}
+
+/// Places a number is written with at most.
+const PLACES_MAX: usize = 100;
+
+fn not_formatted(value: &Value, verb: char) -> EvaluateError {
+    EvaluateError::new(format!(
+        "error during formatting: could not format {} with %{verb}",
+        value.type_name()
+    ))
+}
+
+fn formatted(verb: char, places: usize, value: &Value, budget: &mut Budget) -> Result<String, EvaluateError> {
+    let refused = || not_formatted(value, verb);
+    Ok(match (verb, value) {
+        ('s', value) => shown(value, budget)?,
+        ('d', Value::Int(_) | Value::Uint(_)) => convert::text(value).ok_or_else(refused)?,
+        ('f', Value::Double(number)) => fixed_point(*number, places),
+        ('f', Value::Int(number)) => fixed_point(*number as f64, places),
+        ('e', Value::Double(number)) => format!("{number:.places$e}"),
+        ('X', value) => formatted('x', places, value, budget)?.to_ascii_uppercase(),
+        ('x' | 'o' | 'b', Value::Int(number)) => {
+            let sign = if *number < 0 { "-" } else { "" };
+            sign.to_owned() + &formatted(verb, places, &Value::Uint(number.unsigned_abs()), budget)?
+        }
+        ('x', Value::Uint(number)) => format!("{number:x}"),
+        ('o', Value::Uint(number)) => format!("{number:o}"),
+        ('b', Value::Uint(number)) => format!("{number:b}"),
+        ('b', Value::Bool(value)) => u8::from(*value).to_string(),
+        ('x', Value::String(text)) => hexadecimal(text.as_bytes()),
+        ('x', Value::Bytes(bytes)) => hexadecimal(bytes),
+        _ => return Err(refused()),
+    })
+}
+
+fn hexadecimal(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// With commas between thousands.
+fn fixed_point(number: f64, places: usize) -> String {
+    let mut text = format!("{number:.places$}");
+    let first_digit = usize::from(text.starts_with('-'));
+    let point = text.find('.').unwrap_or(text.len());
+    for at in (first_digit + 1..=point).rev().step_by(3).skip(1) {
+        text.insert(at, ',');
+    }
+    text
+}
+
+/// The output of `%s`. Each part is charged before it is written, because a small value can share another many times.
+fn shown(value: &Value, budget: &mut Budget) -> Result<String, EvaluateError> {
+    budget.spend(1)?;
+    budget.traverse(byte_length(value))?;
+    Ok(match value {
+        Value::Null => "null".to_owned(),
+        Value::Type(name) => name.to_string(),
+        Value::List(items) | Value::Unordered(items, _) => {
+            let parts = items.iter().map(|item| literal(item, budget));
+            format!("[{}]", parts.collect::<Result<Vec<_>, _>>()?.join(", "))
+        }
+        Value::Map(entries) => {
+            let mut parts = Vec::new();
+            for (key, value) in entries.iter() {
+                parts.push(format!(
+                    "{}:{}",
+                    literal(&key.to_value(), budget)?,
+                    literal(value, budget)?
+                ));
+            }
+            format!("{{{}}}", parts.join(", "))
+        }
+        Value::Quantity(quantity) => quantity.to_string(),
+        other => convert::text(other).ok_or_else(|| not_formatted(other, 's'))?,
+    })
+}
+
+/// A member of a list or map, written as a CEL literal.
+fn literal(value: &Value, budget: &mut Budget) -> Result<String, EvaluateError> {
+    let text = shown(value, budget)?;
+    Ok(match value {
+        Value::String(_) => format!("{text:?}"),
+        Value::Bytes(_) => format!("b{text:?}"),
+        Value::Duration(_) => format!("duration({text:?})"),
+        Value::Timestamp(_) => format!("timestamp({text:?})"),
+        Value::Double(number) => format!("{number:.6}"),
+        _ => text,
+    })
+}
