@@ -63,7 +63,7 @@ fn definition() -> Value {
     let text = json!({"type": "string", "pattern": "^[a-z]+$", "maxLength": 5, "format": "hostname"});
     let items = json!({"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["name"], "maxItems": 9,
         "items": {"type": "object", "required": ["name"], "properties": {"name": text, "port": {"x-kubernetes-int-or-string": true}}}});
-    let spec = json!({"type": "object", "required": ["size"], "default": {"size": 1},
+    let spec = json!({"type": "object", "required": ["size"], "default": {"size": 1, "items": []},
         "x-kubernetes-validations": [{"rule": "self.size < 10 && self.items.all(i, i.name != 'x')", "messageExpression": "string(self.size)"}],
         "properties": {"size": {"type": "integer", "minimum": 0, "multipleOf": 1, "default": 3}, "items": items,
             "kind": {"type": "string", "enum": ["a", "b"]}, "free": {"type": "object", "x-kubernetes-preserve-unknown-fields": true},

@@ -246,7 +246,7 @@ async fn a_schema_judges_what_is_written() {
     assert_eq!(code, StatusCode::UNPROCESSABLE_ENTITY);
     let message = refused["message"].as_str().unwrap();
     assert!(
-        message.ends_with("spec: Invalid value: \"object\": replicas may not shrink"),
+        message.ends_with("spec: Invalid value: replicas may not shrink"),
         "{message}"
     );
     // Unknown fields: refused, or dropped with a warning.
@@ -421,7 +421,7 @@ async fn versions_share_their_objects_and_have_parts_of_their_own() {
     let warning = warned.headers()["warning"].to_str().unwrap();
     assert_eq!(
         warning,
-        r#"299 - "stable.example.com/v1beta1 CronTab is deprecated""#
+        r#"299 - "stable.example.com/v1beta1 CronTab is deprecated; use stable.example.com/v1 CronTab""#
     );
     let blue = crontab("blue", json!({"color": "blue", "replicas": 1}));
     assert_eq!(client.post(CRONTABS, &blue).await.0, StatusCode::CREATED);

@@ -1,4 +1,4 @@
-//! Words of an expression, each with its place in code points.
+//! The lexer. Token positions count code points.
 
 use crate::issue::Issue;
 use crate::literal;

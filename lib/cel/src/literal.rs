@@ -1,4 +1,4 @@
-//! Numbers and quoted texts as expressions write them.
+//! Parses number, string and bytes literals.
 
 use crate::issue::Issue;
 use crate::value::Value;

@@ -1,4 +1,4 @@
-//! From words to a tree, by recursive descent. Depth is bounded, so that no expression overflows a stack.
+//! A recursive-descent parser. Nesting is limited, so no expression can overflow the stack.
 
 use std::sync::Arc;
 

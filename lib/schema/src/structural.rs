@@ -1,11 +1,6 @@
-//! Schemas of custom resources: what of their values is kept, what is filled in, and how they are taken apart.
+//! The part of a CRD schema that changes values: pruning, defaulting and how lists and maps merge.
 //!
-//! A structural schema (`apiextensions-apiserver/pkg/apiserver/schema`) says the type of every field. Here is its part
-//! that changes values: unknown fields are dropped, defaults are filled in, lists and maps are merged by their type.
-//! Whether a value is valid is judged elsewhere.
-//!
-//! Reading a schema never fails: a CustomResourceDefinition that says nonsense was refused before, and what of it cannot
-//! be understood here counts as not said.
+//! Reading a schema never fails. Validation has checked it before, and anything unreadable counts as unset.
 
 mod definition;
 
@@ -90,8 +85,11 @@ impl Structural {
         let flag = |name: &str| schema[name] == true;
         let below = |name: &str| match &schema[name] {
             Value::Object(_) => Some(Box::new(Self::of(&schema[name]))),
-            // Anything goes, but nothing below it is known.
-            Value::Bool(true) => Some(Box::default()),
+            // Every key is kept, but nothing below it. With `false`, validation then rejects the key.
+            Value::Bool(_) => Some(Box::new(Self {
+                nullable: true,
+                ..Self::default()
+            })),
             _ => None,
         };
         let properties = schema["properties"].as_object().into_iter().flatten();
@@ -105,7 +103,12 @@ impl Structural {
                 .map(|(name, schema)| (name.clone(), Self::of(schema)))
                 .collect(),
             additional: below("additionalProperties"),
-            items: below("items"),
+            items: below("items").map(|mut items| {
+                if flag("x-kubernetes-preserve-unknown-fields") {
+                    items.preserve_through_lists();
+                }
+                items
+            }),
             preserve_unknown: flag("x-kubernetes-preserve-unknown-fields"),
             embedded: flag("x-kubernetes-embedded-resource"),
             int_or_string: flag("x-kubernetes-int-or-string"),
@@ -127,6 +130,14 @@ impl Structural {
                 _ => None,
             },
             status_apart: false,
+        }
+    }
+
+    /// A list that preserves unknown fields preserves those of its items.
+    fn preserve_through_lists(&mut self) {
+        self.preserve_unknown = true;
+        if let Some(items) = &mut self.items {
+            items.preserve_through_lists();
         }
     }
 

@@ -1,21 +1,21 @@
-//! The rules of `x-kubernetes-validations`: expressions over a value and what it was before an update.
+//! Evaluates `x-kubernetes-validations` rules against a custom resource.
 //!
-//! Rules are compiled when they are first needed, and run within one budget for the whole object. One that looks at the
-//! value alone is not asked about what an update leaves as it was.
-//!
-//! Left out: the estimate of what a rule will cost, by which upstream refuses definitions; only what it does cost counts.
-
-mod shape;
+//! Rules are compiled on first use and share one cost budget per object. A rule that does not use `oldSelf` is skipped
+//! for a value that an update leaves unchanged.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
+use keelson_cel::schema::{Declaration, Untyped};
 use keelson_cel::{Budget, Environment, EvaluateError, Program, Type, Value as Cel, Variables, compile};
 use keelson_machinery::field::ErrorType;
-use keelson_machinery::{Cursor, FieldErrors, Path, Value};
+use keelson_machinery::{FieldErrors, Path, Value};
 
+use super::field_path;
 use crate::cells::list;
 
+/// The longest result of a `messageExpression` that is used.
+const MESSAGE_BYTES_MAX: usize = 5 * 1024;
 /// What all rules of one object may cost together, in upstream's units.
 const BUDGET_UNITS: u64 = 10_000_000;
 
@@ -25,7 +25,7 @@ pub(super) struct Expressions {
     rules: Vec<Rule>,
     /// The type as errors name it.
     kind: String,
-    of: Type,
+    declared: Arc<Declaration>,
     properties: BTreeMap<String, Expressions>,
     additional: Option<Box<Expressions>>,
     items: Option<Box<Expressions>>,
@@ -40,7 +40,7 @@ struct Rule {
     message: String,
     message_expression: String,
     reason: String,
-    /// `.spec.x`, below the value.
+    /// The field that a failure is reported on, relative to the value: `spec.x`.
     field_path: String,
     /// `oldSelf` may be absent, also when an object is created.
     optional_old: bool,
@@ -54,39 +54,49 @@ struct Compiled {
     message: Option<Program>,
 }
 
+/// The variables of a rule on a value with this declaration.
+pub(crate) fn rule_environment(declared: &Declaration, optional_old: bool) -> Environment {
+    let of = declared.cel_type().clone();
+    let old = if optional_old {
+        Type::optional(of.clone())
+    } else {
+        of.clone()
+    };
+    Environment::default().with("self", of).with("oldSelf", old)
+}
+
 impl Expressions {
-    /// The rules of a resource's schema; `None` where it has none.
-    pub(super) fn of(schema: &Value) -> Option<Self> {
-        Self::below(schema, schema, &shape::of_resource(schema))
+    /// The rules in a schema, or `None` if it has none.
+    pub(super) fn new(schema: &Value, is_resource: bool) -> Option<Self> {
+        Self::below(
+            schema,
+            schema,
+            &Declaration::new(schema, "selfType", is_resource, Untyped::Dynamic)?,
+        )
     }
 
-    /// Of a schema whose values have the type of `spine`, which is the schema itself but within `allOf`.
-    fn below(schema: &Value, spine: &Value, of: &Type) -> Option<Self> {
-        let below = |name: &str| {
-            let (schema, spine) = (&schema[name], &spine[name]);
-            let of = match of {
-                Type::List(of) | Type::Map(_, of) => &**of,
-                _ => &Type::Dyn,
-            };
-            let found = schema.is_object().then(|| Self::below(schema, spine, of));
-            found.flatten().map(Box::new)
+    /// `spine` gives the types. It differs from `schema` only inside `allOf`.
+    fn below(schema: &Value, spine: &Value, of: &Arc<Declaration>) -> Option<Self> {
+        let child = |schema: &Value, spine: &Value, declared: Option<&Arc<Declaration>>| match declared {
+            Some(declared) => Self::below(schema, spine, declared),
+            None => Self::new(schema, false),
         };
+        let below = |name: &str| child(schema.get(name)?, &spine[name], of.element()).map(Box::new);
         let properties = schema["properties"].as_object().into_iter().flatten();
         let properties = properties.filter_map(|(name, schema)| {
-            let field = shape::field(of, name)?;
             Some((
                 name.clone(),
-                Self::below(schema, &spine["properties"][name], field)?,
+                child(schema, &spine["properties"][name], of.property(name))?,
             ))
         });
         let text = |value: &Value| value.as_str().unwrap_or("").to_owned();
         let found = Self {
             rules: list(&schema["x-kubernetes-validations"])
                 .iter()
-                .map(Rule::of)
+                .map(|rule| Rule::of(rule, spine))
                 .collect(),
             kind: text(&spine["type"]),
-            of: of.clone(),
+            declared: of.clone(),
             properties: properties.collect(),
             additional: below("additionalProperties"),
             items: below("items"),
@@ -148,60 +158,35 @@ impl Expressions {
         // What ended it is among the errors.
         let _ = judge.value(self, "", new, old, false);
     }
-
-    /// Adds what is wrong with the rules themselves, which stand in the schema at `c`.
-    pub(crate) fn refuse(&self, c: &Cursor, e: &mut FieldErrors) {
-        for (rule, place) in self.rules.iter().zip(c.child("x-kubernetes-validations").items()) {
-            if let Err(why) = &rule.compiled(&self.of).program {
-                let place = place.child("rule");
-                e.invalid(place.path(), place.str(), format!("compilation failed: {why}"));
-            }
-        }
-        for (name, below) in &self.properties {
-            let place = c.child("properties");
-            let path = place.path().key(name);
-            below.refuse(&Cursor::at(&place.value()[name], path), e);
-        }
-        for (name, below) in [("additionalProperties", &self.additional), ("items", &self.items)] {
-            if let Some(below) = below {
-                below.refuse(&c.child(name), e);
-            }
-        }
-    }
 }
 
 impl Rule {
-    fn of(declared: &Value) -> Self {
+    fn of(declared: &Value, schema: &Value) -> Self {
         let text = |name: &str| declared[name].as_str().unwrap_or("").trim().to_owned();
         Self {
             text: text("rule"),
             message: text("message"),
             message_expression: text("messageExpression"),
             reason: text("reason"),
-            field_path: text("fieldPath"),
+            field_path: field_path::resolve(&text("fieldPath"), schema, true)
+                .map(|(path, _)| path.to_string())
+                .unwrap_or_default(),
             optional_old: declared["optionalOldSelf"] == true,
             compiled: OnceLock::new(),
         }
     }
 
-    fn compiled(&self, of: &Type) -> &Compiled {
+    fn compiled(&self, declared: &Declaration) -> &Compiled {
         self.compiled.get_or_init(|| {
-            let alone = Environment::default().with("self", of.clone());
-            let old = match self.optional_old {
-                true => Type::optional(of.clone()),
-                false => of.clone(),
-            };
-            let both = alone.clone().with("oldSelf", old);
-            // What compiles without the old value does not ask for it.
-            let first = compile(&self.text, &alone);
-            let uses_old = first.is_err();
-            let program = first.or_else(|_| compile(&self.text, &both));
+            let environment = rule_environment(declared, self.optional_old);
+            let program = compile(&self.text, &environment);
+            let uses_old = program.as_ref().is_ok_and(|program| program.refers_to("oldSelf"));
             Compiled {
                 program: program.map_err(|why| why.to_string()),
                 uses_old,
                 message: Some(&self.message_expression)
                     .filter(|text| !text.is_empty())
-                    .and_then(|text| compile(text, &both).ok()),
+                    .and_then(|text| compile(text, &environment).ok()),
             }
         })
     }
@@ -280,7 +265,7 @@ impl Judge<'_> {
     ) -> Result<(), Ended> {
         let mut values: Option<(Cel, Option<Cel>)> = None;
         for rule in &of.rules {
-            let compiled = rule.compiled(&of.of);
+            let compiled = rule.compiled(&of.declared);
             let skipped = match compiled.uses_old {
                 true => old.is_none() && !rule.optional_old,
                 false => unchanged,
@@ -291,16 +276,12 @@ impl Judge<'_> {
             let program = match &compiled.program {
                 Ok(program) => program,
                 Err(why) => {
-                    self.refuse(of, path, format!("rule compile error: {why}"));
+                    self.refuse(of, path, format!("rule compile error: compilation failed: {why}"));
                     continue;
                 }
             };
-            let (new, before) = values.get_or_insert_with(|| {
-                (
-                    shape::read(value, &of.of),
-                    old.map(|old| shape::read(old, &of.of)),
-                )
-            });
+            let (new, before) =
+                values.get_or_insert_with(|| (of.declared.read(value), old.map(|old| of.declared.read(old))));
             let mut variables = vec![("self", new.clone())];
             match (rule.optional_old, before) {
                 (true, before) => variables.push(("oldSelf", Cel::Optional(before.clone().map(Arc::new)))),
@@ -309,7 +290,7 @@ impl Judge<'_> {
             }
             match program.evaluate(&variables, &mut self.budget) {
                 Ok(Cel::Bool(true)) => {}
-                Ok(_) => self.broken(of, rule, compiled, path, &variables),
+                Ok(_) => self.broken(value, rule, compiled, path, &variables),
                 Err(error) => self.failed(of, rule, path, &error)?,
             }
         }
@@ -323,7 +304,7 @@ impl Judge<'_> {
     /// A rule that does not hold.
     fn broken(
         &mut self,
-        of: &Expressions,
+        value: &Value,
         rule: &Rule,
         compiled: &Compiled,
         path: &str,
@@ -332,19 +313,22 @@ impl Judge<'_> {
         let made = compiled.message.as_ref().and_then(|message| {
             let made = message.evaluate(variables, &mut self.budget).ok()?;
             let made = made.as_str()?.trim();
-            (!made.is_empty() && !made.contains('\n')).then(|| made.to_owned())
+            ((1..=MESSAGE_BYTES_MAX).contains(&made.len()) && !made.contains('\n')).then(|| made.to_owned())
         });
         let detail = made.unwrap_or_else(|| match rule.message.as_str() {
             "" => format!("failed rule: {}", rule.text),
             message => message.to_owned(),
         });
-        let path = format!("{path}{}", rule.field_path);
-        let path = place(path.trim_start_matches('.'));
+        let path = match (path, rule.field_path.as_str()) {
+            ("", only) | (only, "") => place(only),
+            (path, field) => place(path).child(field),
+        };
+        let shown = (!value.is_object() && !value.is_array()).then(|| value.clone());
         match rule.reason.as_str() {
             "FieldValueForbidden" => self.errors.forbidden(&path, detail),
             "FieldValueRequired" => self.errors.required(&path, detail),
-            "FieldValueDuplicate" => self.errors.duplicate(&path, of.kind.as_str()),
-            _ => self.errors.invalid(&path, of.kind.as_str(), detail),
+            "FieldValueDuplicate" => self.errors.push(ErrorType::Duplicate, &path, shown, ""),
+            _ => self.errors.push(ErrorType::Invalid, &path, shown, detail),
         }
     }
 

@@ -1,7 +1,6 @@
-//! The JSON paths of columns, scales and selectable fields: `.status.conditions[?(@.type=="Ready")].status`.
+//! JSONPath for printer columns, the scale subresource and selectable fields: `.status.conditions[?(@.type=="Ready")]`.
 //!
-//! Upstream's `client-go/util/jsonpath` without ranges, unions and recursive descent, which a path to one value has no use
-//! for. Keys that are absent give nothing.
+//! Only the first match is ever needed. A missing key or an index out of range gives no match.
 
 use std::cmp::Ordering;
 
@@ -9,6 +8,11 @@ use keelson_machinery::Value;
 
 /// How deep conditions may stand within conditions: each is read by a call of its own.
 const CONDITIONS_MAX: usize = 16;
+
+/// The most steps in one path, which bounds recursion.
+const STEPS_MAX: usize = 64;
+/// How many values one search may visit: unions and recursive descent multiply the work.
+const VISITS_MAX: usize = 100_000;
 
 /// A path from the root of an object.
 #[derive(Clone, Debug, PartialEq)]
@@ -20,6 +24,12 @@ enum Step {
     /// From the end where negative.
     Index(i64),
     All,
+    /// `[start:end:stride]`
+    Slice(Option<i64>, Option<i64>, usize),
+    /// `[0,2]`, `['a','b']`
+    Union(Vec<Step>),
+    /// `..`
+    Descend,
     Filter(Filter),
 }
 
@@ -27,7 +37,13 @@ enum Step {
 #[derive(Clone, Debug, PartialEq)]
 struct Filter {
     left: JsonPath,
-    compared: Option<(Operator, Value)>,
+    compared: Option<(Operator, Operand)>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+enum Operand {
+    Literal(Value),
+    Path(JsonPath),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -53,7 +69,7 @@ const OPERATORS: &[(&str, Operator)] = &[
 impl JsonPath {
     /// `None`: the text is no such path.
     pub fn parse(text: &str) -> Option<Self> {
-        Self::parse_within(text, CONDITIONS_MAX)
+        Self::parse_within(text, CONDITIONS_MAX).filter(|path| !path.0.is_empty())
     }
 
     /// `deeper`: conditions that may stand within each other here.
@@ -67,16 +83,22 @@ impl JsonPath {
                     let end = closing(inside)?;
                     (bracket(inside[..end].trim(), deeper)?, &inside[end + 1..])
                 }
+                None if rest.starts_with("..[") => (Step::Descend, &rest[2..]),
+                None if rest.starts_with("..") => (Step::Descend, &rest[1..]),
                 None => field(rest.strip_prefix('.')?)?,
             };
             steps.push(step);
+            rest = rest.trim_start();
         }
-        (!steps.is_empty()).then_some(Self(steps))
+        (steps.len() <= STEPS_MAX).then_some(Self(steps))
     }
 
     /// The first value at the path.
     pub fn first<'a>(&self, value: &'a Value) -> Option<&'a Value> {
-        find(&self.0, value)
+        Search {
+            visits_left: VISITS_MAX,
+        }
+        .find(&self.0, value)
     }
 
     /// Puts a value there, with the objects above it; a path through lists changes nothing.
@@ -111,16 +133,39 @@ fn closing(text: &str) -> Option<usize> {
 }
 
 fn bracket(inside: &str, deeper: usize) -> Option<Step> {
-    if inside == "*" {
-        return Some(Step::All);
-    }
-    if let Some(name) = quoted(inside) {
-        return Some(Step::Field(name.to_owned()));
-    }
     match inside.strip_prefix("?(").and_then(|rest| rest.strip_suffix(')')) {
         Some(condition) => filter(condition.trim(), deeper.checked_sub(1)?).map(Step::Filter),
-        None => inside.parse().ok().map(Step::Index),
+        None if inside.contains(',') => inside
+            .split(',')
+            .map(subscript)
+            .collect::<Option<_>>()
+            .map(Step::Union),
+        None => subscript(inside),
     }
+}
+
+fn subscript(text: &str) -> Option<Step> {
+    if let Some(name) = quoted(text.trim()) {
+        return Some(Step::Field(name.replace('\\', "")));
+    }
+    let bound = |text: &str| {
+        if text.is_empty() {
+            Some(None)
+        } else {
+            text.parse().ok().map(Some)
+        }
+    };
+    Some(match text.trim().split(':').collect::<Vec<_>>()[..] {
+        ["*"] => Step::All,
+        [index] => Step::Index(bound(index)?.unwrap_or(0)),
+        [start, end] | [start, end, ""] => Step::Slice(bound(start)?, bound(end)?, 1),
+        [start, end, stride] => Step::Slice(
+            bound(start)?,
+            bound(end)?,
+            stride.parse().ok().filter(|stride| *stride > 0)?,
+        ),
+        _ => return None,
+    })
 }
 
 fn quoted(text: &str) -> Option<&str> {
@@ -136,7 +181,7 @@ fn field(text: &str) -> Option<(Step, &str)> {
     let end = loop {
         match letters.next() {
             None => break text.len(),
-            Some((at, '.' | '[')) => break at,
+            Some((at, '.' | '[' | ' ')) => break at,
             Some((_, '\\')) => name.push(letters.next()?.1),
             Some((_, letter)) => name.push(letter),
         }
@@ -163,8 +208,9 @@ fn filter(text: &str, deeper: usize) -> Option<Filter> {
     };
     let right = text[at + sign.len()..].trim();
     let right = match quoted(right) {
-        Some(text) => Value::from(text),
-        None => serde_json::from_str(right).ok()?,
+        Some(text) => Operand::Literal(text.into()),
+        None if right.starts_with('@') => Operand::Path(path(right)?),
+        None => Operand::Literal(serde_json::from_str(right).ok()?),
     };
     Some(Filter {
         left: path(&text[..at])?,
@@ -172,42 +218,69 @@ fn filter(text: &str, deeper: usize) -> Option<Filter> {
     })
 }
 
-fn find<'a>(steps: &[Step], value: &'a Value) -> Option<&'a Value> {
-    let Some((step, rest)) = steps.split_first() else {
-        return Some(value);
-    };
-    match step {
-        Step::Field(name) => find(rest, value.get(name)?),
-        Step::Index(index) => {
-            let items = value.as_array()?;
-            let index = match usize::try_from(*index) {
-                Ok(index) => index,
-                Err(_) => items
-                    .len()
-                    .checked_sub(usize::try_from(index.unsigned_abs()).ok()?)?,
-            };
-            find(rest, items.get(index)?)
+/// A negative index counts from the end.
+fn position(index: i64, length: usize) -> Option<usize> {
+    usize::try_from(index)
+        .ok()
+        .or_else(|| length.checked_add_signed(index.try_into().ok()?))
+}
+
+fn children(value: &Value) -> impl Iterator<Item = &Value> {
+    let fields = value.as_object().into_iter().flat_map(|map| map.values());
+    fields.chain(crate::cells::list(value))
+}
+
+struct Search {
+    visits_left: usize,
+}
+
+impl Search {
+    fn find<'a>(&mut self, steps: &[Step], value: &'a Value) -> Option<&'a Value> {
+        match steps.split_first() {
+            Some((step, rest)) => self.apply(step, rest, value),
+            None => Some(value),
         }
-        Step::All => match value {
-            Value::Array(items) => items.iter().find_map(|item| find(rest, item)),
-            Value::Object(map) => map.values().find_map(|item| find(rest, item)),
-            _ => None,
-        },
-        Step::Filter(filter) => {
-            let mut items = value.as_array()?.iter().filter(|item| filter.takes(item));
-            items.find_map(|item| find(rest, item))
+    }
+
+    fn apply<'a>(&mut self, step: &Step, rest: &[Step], value: &'a Value) -> Option<&'a Value> {
+        self.visits_left = self.visits_left.checked_sub(1)?;
+        let items = crate::cells::list(value);
+        let at = |index: i64| position(index, items.len());
+        match step {
+            Step::Field(name) => self.find(rest, value.get(name)?),
+            Step::Index(index) => self.find(rest, items.get(at(*index)?)?),
+            Step::All => children(value).find_map(|child| self.find(rest, child)),
+            Step::Slice(start, end, stride) => {
+                let range = start.map_or(Some(0), at)?..end.map_or(Some(items.len()), at)?;
+                items
+                    .get(range)?
+                    .iter()
+                    .step_by(*stride)
+                    .find_map(|item| self.find(rest, item))
+            }
+            Step::Union(members) => members.iter().find_map(|member| self.apply(member, rest, value)),
+            Step::Descend => self
+                .find(rest, value)
+                .or_else(|| children(value).find_map(|child| self.apply(step, rest, child))),
+            Step::Filter(filter) => items
+                .iter()
+                .find_map(|item| self.test(filter, item)?.then(|| self.find(rest, item))?),
         }
+    }
+
+    /// `None` if the item lacks an operand.
+    fn test(&mut self, filter: &Filter, item: &Value) -> Option<bool> {
+        let left = self.find(&filter.left.0, item)?;
+        Some(match &filter.compared {
+            None => true,
+            Some((operator, Operand::Literal(right))) => operator.holds(left, right),
+            Some((operator, Operand::Path(right))) => operator.holds(left, self.find(&right.0, item)?),
+        })
     }
 }
 
-impl Filter {
-    fn takes(&self, item: &Value) -> bool {
-        let Some(left) = self.left.first(item) else {
-            return false;
-        };
-        let Some((operator, right)) = &self.compared else {
-            return true;
-        };
+impl Operator {
+    fn holds(self, left: &Value, right: &Value) -> bool {
         let order = match (left, right) {
             (Value::String(left), Value::String(right)) => Some(left.cmp(right)),
             (Value::Number(left), Value::Number(right)) => left
@@ -216,7 +289,7 @@ impl Filter {
                 .and_then(|(l, r)| l.partial_cmp(&r)),
             (left, right) => (left == right).then_some(Ordering::Equal),
         };
-        match operator {
+        match self {
             Operator::Equal => order == Some(Ordering::Equal),
             Operator::NotEqual => order != Some(Ordering::Equal),
             Operator::LessOrEqual => order.is_some_and(Ordering::is_le),
@@ -251,6 +324,10 @@ mod tests {
             (".spec.list[?(@.n>1)].t", json!("b]")),
             (".spec.list[?(@.t=='b]')].n", json!(2)),
             (".spec.list[?(@.n)].n", json!(1)),
+            (".spec.list[-1:].n", json!(2)),
+            (".spec.list[1,0].n", json!(2)),
+            (".spec..t", json!("a")),
+            (".status.conditions[?(@.type>@.status)].type", json!("Other")),
             (".spec.none.x", json!(null)),
             (".spec.list[7]", json!(null)),
             (".spec.list[-3]", json!(null)),
@@ -261,7 +338,7 @@ mod tests {
         let nested = |depth: usize| format!(".a{}{}", "[?(@".repeat(depth), ".b)]".repeat(depth));
         assert!(JsonPath::parse(&nested(CONDITIONS_MAX)).is_some());
         assert_eq!(JsonPath::parse(&nested(100_000)), None);
-        for odd in ["", "spec", ".", ".a..b", ".a[", ".a[x]", ".a\\"] {
+        for odd in ["", "spec", ".", ".a[::0]", ".a[", ".a[x]", ".a\\"] {
             assert_eq!(JsonPath::parse(odd), None, "{odd}");
         }
     }

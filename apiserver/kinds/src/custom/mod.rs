@@ -1,11 +1,10 @@
-//! Custom resources: one version of what a CustomResourceDefinition defines, as a kind like all others.
+//! One version of a CRD as a [`Kind`]: validation, subresources, columns and selectable fields.
 //!
-//! Strategy and texts are upstream's (`apiextensions-apiserver/pkg/registry/customresource`). What of a value is kept and
-//! filled in says the schema's structural part ([`keelson_schema::structural`]); here it is judged and shown.
+//! Pruning and defaulting are in [`keelson_schema::structural`].
 
 mod columns;
 mod expressions;
-mod formats;
+pub(crate) mod field_path;
 mod json_path;
 mod rules;
 mod scaling;
@@ -17,6 +16,7 @@ use keelson_machinery::{Cursor, FieldErrors, Value, meta, names};
 use keelson_schema::resources::{ResourceInfo, SubresourceInfo};
 use keelson_schema::structural::Structural;
 
+use crate::extensions::version_order;
 use crate::kind::{Column, Kind, Name, Subresource};
 use crate::{cells, metadata, set, strategy};
 use columns::Columns;
@@ -24,6 +24,10 @@ use expressions::Expressions;
 use json_path::JsonPath;
 use rules::Rules;
 use scaling::Scaling;
+
+pub(crate) use expressions::rule_environment;
+pub(crate) use rules::embedded::validate_kind;
+pub(crate) use rules::recognized_format;
 
 /// One served version of a custom resource.
 pub struct CustomResource {
@@ -59,7 +63,7 @@ impl CustomResource {
         let subresources = &version["subresources"];
         let has_status = subresources["status"].is_object();
         let rules = Arc::new(Rules::of(schema));
-        let expressions = Expressions::of(schema).map(Arc::new);
+        let expressions = Expressions::new(schema, true).map(Arc::new);
         let selectable: Vec<&str> = cells::list(&version["selectableFields"])
             .iter()
             .filter_map(|field| field["jsonPath"].as_str())
@@ -72,11 +76,15 @@ impl CustomResource {
         let deprecation =
             (version["deprecated"] == true).then(|| match version["deprecationWarning"].as_str() {
                 Some(own) => own.to_owned(),
-                None => format!("{} {} is deprecated", info.api_version(), info.kind),
+                None => default_deprecation(definition, &info),
             });
         Self {
             schema: Arc::new(Structural::of_resource(kept, has_status)),
-            status: has_status.then(|| Status(rules.clone(), expressions.clone())),
+            status: has_status.then(|| Status {
+                rules: rules.clone(),
+                expressions: expressions.clone(),
+                scaling: Scaling::of(&subresources["scale"]),
+            }),
             rules,
             expressions,
             scaling: Scaling::of(&subresources["scale"]),
@@ -117,10 +125,46 @@ impl CustomResource {
     }
 }
 
-/// Adds what is wrong with the expressions of a schema that stands at `c`.
-pub(crate) fn refuse_expressions(e: &mut FieldErrors, c: &Cursor) {
-    if let Some(expressions) = Expressions::of(c.value()) {
-        expressions.refuse(c, e);
+/// Validates a default value against the schema that declares it.
+pub(crate) fn validate_default(schema: &Value, default: &Cursor, is_resource: bool) -> FieldErrors {
+    let (mut e, value) = (FieldErrors::default(), default.value());
+    if is_resource && value.is_object() {
+        rules::embedded::validate(&mut e, &Cursor::root(value));
+    }
+    if e.is_empty() {
+        Rules::of(schema).check("", value, None, &mut e);
+    }
+    if e.is_empty()
+        && let Some(expressions) = Expressions::new(schema, is_resource)
+    {
+        expressions.judge(value, None, &mut e);
+        if e.is_empty() {
+            expressions.judge(value, Some(value), &mut e);
+        }
+    }
+    for error in &mut e.0 {
+        error.field = match error.field.as_str() {
+            "" | "<nil>" => default.path().to_string(),
+            field => format!("{}.{field}", default.path()),
+        };
+    }
+    e
+}
+
+/// The warning for a deprecated version without one of its own. It suggests the newest served version.
+fn default_deprecation(definition: &Value, info: &ResourceInfo) -> String {
+    let versions = cells::list(&definition["spec"]["versions"]).iter();
+    let current = versions.filter(|version| version["served"] == true && version["deprecated"] != true);
+    let names = current
+        .filter_map(|version| version["name"].as_str())
+        .chain([&*info.version]);
+    let warning = format!("{} {} is deprecated", info.api_version(), info.kind);
+    match names
+        .min_by(|a, b| version_order::best_first(a, b))
+        .filter(|newest| *newest != info.version)
+    {
+        Some(newest) => format!("{warning}; use {}/{newest} {}", info.group, info.kind),
+        None => warning,
     }
 }
 
@@ -283,7 +327,11 @@ impl Kind for CustomResource {
 }
 
 /// The status subresource: of what is written there only the status is taken.
-struct Status(Arc<Rules>, Option<Arc<Expressions>>);
+struct Status {
+    rules: Arc<Rules>,
+    expressions: Option<Arc<Expressions>>,
+    scaling: Option<Scaling>,
+}
 
 impl Subresource for Status {
     fn prepare_update(&self, new: &mut Value, old: &Value) {
@@ -299,10 +347,13 @@ impl Subresource for Status {
 
     fn validate(&self, new: &Value, old: &Value) -> FieldErrors {
         let mut e = metadata::validate_update(new, old);
-        if let (Some(rules), Some(status)) = (self.0.property("status"), new.get("status")) {
+        if let (Some(rules), Some(status)) = (self.rules.property("status"), new.get("status")) {
             rules.check("status", status, old.get("status"), &mut e);
         }
-        if let Some(expressions) = &self.1 {
+        if let Some(scaling) = &self.scaling {
+            scaling.check(new, &mut e);
+        }
+        if let Some(expressions) = &self.expressions {
             expressions.judge(new, Some(old), &mut e);
         }
         e

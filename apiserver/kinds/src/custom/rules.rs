@@ -1,27 +1,28 @@
-//! Values of custom resources against their schema, with upstream's texts (`kube-openapi/pkg/validation`).
+//! Validates a custom resource against its OpenAPI schema, with upstream's messages.
 //!
-//! What an update leaves as it was is not judged again, so that a schema may become stricter than what is stored.
+//! Values that an update leaves unchanged are not validated again, so a schema can become stricter than stored objects.
 
+pub(super) mod embedded;
 mod junctors;
 mod numbers;
 
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
 
-use keelson_cel::go_regex;
+use keelson_cel::{Pattern, formats};
 use keelson_machinery::field::ErrorType;
-use keelson_machinery::{FieldErrors, Path, Value};
+use keelson_machinery::{Cursor, FieldErrors, Path, Value};
 use keelson_schema::structural::Kind;
 use keelson_schema::types::ListType;
-use regex::Regex;
 
-use super::formats;
 use crate::cells::list;
 use junctors::Junctors;
 use numbers::Range;
 
 /// About as many errors of one object are told: a list of a million wrong items is refused by its first.
 const ERRORS_MAX: usize = 1_000;
+
+/// 2^53: beyond it a floating-point number does not identify an integer.
+const EXACT_INTEGER_MAX: f64 = 9_007_199_254_740_992.0;
 
 /// The rules of one value.
 #[derive(Debug, Default)]
@@ -30,7 +31,7 @@ pub(super) struct Rules {
     kinds: Vec<Kind>,
     nullable: bool,
     format: Option<String>,
-    pattern: Option<Pattern>,
+    pattern: Option<Box<Pattern>>,
     allowed: Vec<Value>,
     range: Range,
     length: Bounds,
@@ -43,14 +44,21 @@ pub(super) struct Rules {
     list_type: Option<ListType>,
     map_keys: Vec<String>,
     embedded: bool,
+    /// `additionalProperties: false`.
+    closed: bool,
     junctors: Option<Box<Junctors>>,
 }
 
-/// A regular expression, compiled when it is first asked for: a large definition has hundreds, most of them never used.
-#[derive(Debug)]
-struct Pattern {
-    text: String,
-    compiled: OnceLock<Result<Regex, String>>,
+/// The schema's format, if it is one that is validated for its type.
+pub(crate) fn recognized_format(schema: &Value) -> Option<&str> {
+    schema["format"]
+        .as_str()
+        .filter(|format| match schema["type"].as_str().unwrap_or("") {
+            "" | "string" => formats::validator(format).is_some(),
+            "integer" => matches!(*format, "int32" | "int64"),
+            "number" => matches!(*format, "float" | "double"),
+            _ => false,
+        })
 }
 
 #[derive(Debug, Default)]
@@ -106,14 +114,11 @@ impl Rules {
         Self {
             kinds,
             nullable: flag("nullable"),
-            format: schema["format"].as_str().map(str::to_owned),
+            format: recognized_format(schema).map(str::to_owned),
             pattern: schema["pattern"]
                 .as_str()
                 .filter(|text| !text.is_empty())
-                .map(|text| Pattern {
-                    text: text.to_owned(),
-                    compiled: OnceLock::new(),
-                }),
+                .map(|text| Box::new(Pattern::new(text))),
             allowed: list(&schema["enum"]).to_vec(),
             range: Range::of(schema),
             length: Bounds::of(schema, "minLength", "maxLength"),
@@ -131,6 +136,7 @@ impl Rules {
                 _ => None,
             },
             map_keys: texts("x-kubernetes-list-map-keys"),
+            closed: schema["additionalProperties"] == false,
             embedded: flag("x-kubernetes-embedded-resource"),
             junctors: Junctors::of(schema).map(Box::new),
         }
@@ -146,10 +152,10 @@ impl Rules {
         if old == Some(value) || e.0.len() >= ERRORS_MAX {
             return;
         }
-        if !self.check_kind(path, value, e) {
-            return;
-        }
-        if let Some(junctors) = &self.junctors {
+        self.check_kind(path, value, e);
+        if let Some(junctors) = &self.junctors
+            && !value.is_null()
+        {
             junctors.check(path, value, e);
         }
         match value {
@@ -158,7 +164,7 @@ impl Rules {
             Value::Array(items) => self.check_items(path, items, old, e),
             _ => {}
         }
-        if !self.allowed.is_empty() && !value.is_null() && !self.allowed.contains(value) {
+        if !self.allowed.is_empty() && !self.allowed.iter().any(|allowed| is_same(allowed, value)) {
             let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
             let supported: Vec<String> = self.allowed.iter().map(text).collect();
             let supported: Vec<&str> = supported.iter().map(String::as_str).collect();
@@ -166,11 +172,13 @@ impl Rules {
         }
         if let Value::Object(map) = value {
             self.check_map(path, map, old, e);
+            if self.embedded {
+                embedded::validate(e, &Cursor::at(value, Path::new(path)));
+            }
         }
     }
 
-    /// Whether the value is of a type the schema takes.
-    fn check_kind(&self, path: &str, value: &Value, e: &mut FieldErrors) -> bool {
+    fn check_kind(&self, path: &str, value: &Value, e: &mut FieldErrors) {
         let found = match value {
             Value::Null => "null",
             Value::Bool(_) => "boolean",
@@ -180,40 +188,47 @@ impl Rules {
             Value::Array(_) => "array",
             Value::Object(_) => "object",
         };
-        let is_whole = value.as_f64().is_some_and(|number| number.fract() == 0.0);
+        let is_whole = value
+            .as_f64()
+            .is_some_and(|number| number.fract() == 0.0 && number.abs() < EXACT_INTEGER_MAX);
         let fits = |kind: &Kind| match kind {
             Kind::Integer => found == "integer" || found == "number" && is_whole,
             Kind::Number => found == "integer" || found == "number",
             kind => found == kind.as_str(),
         };
         if self.kinds.is_empty() || value.is_null() && self.nullable || self.kinds.iter().any(fits) {
-            return true;
+            return;
         }
         let wanted: Vec<&str> = self.kinds.iter().map(|kind| kind.as_str()).collect();
-        wrong_type(e, path, &wanted.join(","), found);
-        false
+        match (&self.format, found) {
+            (Some(format), "integer") => wrong_type(e, path, format, "int64"),
+            (Some(format), "number") => wrong_type(e, path, format, "float64"),
+            (Some(format), "boolean" | "object") => wrong_type(e, path, format, ""),
+            _ => wrong_type(e, path, &wanted.join(","), found),
+        }
     }
 
     fn check_text(&self, path: &str, text: &str, e: &mut FieldErrors) {
         let length = text.chars().count();
         if let Some(max) = self.length.above(length) {
             e.too_long(&Path::new(path), max);
-        }
-        if let Some(min) = self.length.below(length) {
+        } else if let Some(min) = self.length.below(length) {
             invalid(e, path, text, &format!("should be at least {min} chars long"));
-        }
-        if let Some(pattern) = &self.pattern {
-            match pattern.compiled() {
-                Ok(compiled) if compiled.is_match(text) => {}
-                Ok(_) => invalid(e, path, text, &format!("should match '{}'", pattern.text)),
+        } else if let Some(pattern) = &self.pattern {
+            match pattern.is_match(text) {
+                Ok(true) => {}
+                Ok(false) => invalid(e, path, text, &format!("should match '{}'", pattern.as_str())),
                 Err(why) => {
-                    let detail = format!("should match '{}, but pattern is invalid: {why}'", pattern.text);
+                    let detail = format!(
+                        "should match '{}, but pattern is invalid: {why}'",
+                        pattern.as_str()
+                    );
                     invalid(e, path, text, &detail);
                 }
             }
         }
         if let Some(format) = &self.format
-            && !formats::fits(format, text)
+            && formats::validator(format).is_some_and(|fits| !fits(text))
         {
             wrong_type(e, path, format, text);
         }
@@ -292,26 +307,23 @@ impl Rules {
             let rules = self.properties.get(name).or(self.additional.as_deref());
             if let Some(rules) = rules {
                 rules.check(&place(name), value, old.and_then(|old| old.get(name)), e);
+            } else if self.closed && e.0.len() < ERRORS_MAX {
+                e.invalid(
+                    &Path::new(path),
+                    name.as_str(),
+                    format!("{path}.{name} in body is a forbidden property"),
+                );
             }
         }
         for name in self.required.iter().filter(|name| !map.contains_key(*name)) {
             e.required(&Path::new(&place(name)), "");
         }
-        if self.embedded {
-            for name in ["apiVersion", "kind"] {
-                if map.get(name).and_then(Value::as_str).is_none_or(str::is_empty) {
-                    e.required(&Path::new(&place(name)), "must not be empty");
-                }
-            }
-        }
     }
 }
 
-impl Pattern {
-    fn compiled(&self) -> &Result<Regex, String> {
-        self.compiled
-            .get_or_init(|| go_regex(&self.text).map_err(|error| error.to_string()))
-    }
+/// Whether a value is this member of an `enum`. Numbers compare by value.
+fn is_same(allowed: &Value, value: &Value) -> bool {
+    allowed == value || (allowed.is_f64() || value.is_f64()) && allowed.as_f64() == value.as_f64()
 }
 
 fn wrong_type(e: &mut FieldErrors, path: &str, wanted: &str, found: &str) {

@@ -1,4 +1,4 @@
-//! The scale subresource of a custom resource: where its replicas and selector stand.
+//! The scale subresource of a custom resource.
 
 use keelson_machinery::{FieldErrors, Path, Value};
 use serde_json::json;

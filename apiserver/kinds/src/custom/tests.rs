@@ -1,4 +1,4 @@
-//! One version of a definition: its names, what is written apart, how it is scaled and selected.
+//! Tests of a custom resource's names, subresources and selectable fields.
 
 use super::*;
 use keelson_machinery::GroupKind;
@@ -43,7 +43,7 @@ fn a_definition_is_a_resource_in_each_served_version() {
     assert_eq!(beta.info().storage_version, "stable.example.com/v1");
     assert_eq!(
         beta.deprecation(),
-        Some("stable.example.com/v1beta1 CronTab is deprecated")
+        Some("stable.example.com/v1beta1 CronTab is deprecated; use stable.example.com/v1 CronTab")
     );
 }
 

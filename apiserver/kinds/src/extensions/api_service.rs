@@ -1,4 +1,4 @@
-//! APIService: who serves a group and version.
+//! APIService: registers the server for an API group and version.
 
 use jiff::Timestamp;
 use keelson_machinery::{Cursor, FieldErrors, Value, names};

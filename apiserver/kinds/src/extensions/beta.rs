@@ -1,7 +1,7 @@
-//! CustomResourceDefinitions as upstream stores them: `apiextensions.k8s.io/v1beta1`, also where `v1` is served.
+//! Converts CRDs to and from their storage version, `apiextensions.k8s.io/v1beta1`.
 //!
-//! The older version says once, beside the versions, what is the same in all of them; calls the printer columns' path
-//! `JSONPath`; and has the conversion webhook's fields beside its strategy. Nothing else differs.
+//! That version keeps settings common to all versions under `spec`, names a column's path `JSONPath`, and has the
+//! conversion webhook's fields next to the strategy.
 
 use keelson_machinery::Value;
 use serde_json::Map;

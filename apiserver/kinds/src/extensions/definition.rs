@@ -1,10 +1,16 @@
 //! CustomResourceDefinition.
 
+mod versions;
+
+use std::collections::{BTreeSet, HashSet};
+
 use jiff::Timestamp;
+use keelson_machinery::field::FieldError;
 use keelson_machinery::{Cursor, FieldErrors, Value, names};
 use serde_json::json;
 
-use super::{lifecycle, schema};
+use super::approval::Approval;
+use super::{beta, lifecycle, schema};
 use crate::admissionregistration::{client_config, review_versions};
 use crate::kind::{Column, Kind, Subresource, resource};
 use crate::strategy::{self, Status};
@@ -77,12 +83,23 @@ impl Kind for CustomResourceDefinition {
         if name.str() != format!("{plural}.{}", spec.child("group").str()) {
             check::invalid_str(&mut e, &name, "must be spec.names.plural+\".\"+spec.group");
         }
-        self::spec(&mut e, &spec);
-        if let Some(old) = old {
-            unchanged(&mut e, &spec, old);
+        match old {
+            None => e.extend(spec_errors(new)),
+            Some(old) => {
+                e.extend(introduced_errors(new, old));
+                unchanged(&mut e, &spec, old);
+            }
         }
         stored_versions(&mut e, new);
         e
+    }
+
+    fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
+        let known = old.map(unrecognized_formats).unwrap_or_default();
+        unrecognized_formats(new)
+            .difference(&known)
+            .map(|format| format!("unrecognized format {format:?}"))
+            .collect()
     }
 
     fn subresource(&self, name: &str) -> Option<&dyn Subresource> {
@@ -109,11 +126,50 @@ fn storage_versions(obj: &Value) -> impl Iterator<Item = Value> {
         .map(|version| version["name"].clone())
 }
 
+fn unrecognized_formats(definition: &Value) -> BTreeSet<&str> {
+    let versions = cells::list(&definition["spec"]["versions"]).iter();
+    versions
+        .flat_map(|version| schema::unrecognized_formats(&version["schema"]["openAPIV3Schema"]))
+        .collect()
+}
+
+/// Validates the stored form, because upstream's error paths refer to it.
+fn spec_errors(definition: &Value) -> FieldErrors {
+    let mut e = FieldErrors::default();
+    let mut stored = json!({"spec": definition["spec"]});
+    beta::to_beta(&mut stored);
+    spec(&mut e, &Cursor::root(&stored).child("spec"));
+    if let Some(approval) = Approval::of(definition) {
+        approval.validate(&mut e);
+    }
+    e
+}
+
+/// The errors that the stored CRD does not have already. A CRD accepted under earlier rules stays updatable.
+fn introduced_errors(new: &Value, old: &Value) -> FieldErrors {
+    // A schema's path changes when versions are added or reordered.
+    let identity = |error: &FieldError| {
+        let path = error
+            .field
+            .split_once("openAPIV3Schema")
+            .map_or("", |(prefix, _)| prefix);
+        error.to_string().replace(path, "")
+    };
+    let mut e = spec_errors(new);
+    if !e.is_empty() {
+        let existing: HashSet<String> = spec_errors(old).0.iter().map(identity).collect();
+        e.0.retain(|error| !existing.contains(&identity(error)));
+    }
+    e
+}
+
 fn spec(e: &mut FieldErrors, spec: &Cursor) {
     let group = spec.child("group");
     if check::required(e, &group) {
-        check::named(e, &group, names::is_dns1123_subdomain);
-        if !group.str().contains('.') {
+        let problems = names::is_dns1123_subdomain(group.str());
+        if !problems.is_empty() {
+            check::invalid_str(e, &group, problems.join(","));
+        } else if !group.str().contains('.') {
             check::invalid_str(e, &group, "should be a domain with at least one dot");
         }
     }
@@ -126,148 +182,44 @@ fn spec(e: &mut FieldErrors, spec: &Cursor) {
             "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead",
         );
     }
-    versions(e, &spec.child("versions"));
+    versions::validate(e, spec);
     resource_names(e, &spec.child("names"));
     conversion(e, &spec.child("conversion"));
 }
 
-fn versions(e: &mut FieldErrors, list: &Cursor) {
-    let mut seen: Vec<&str> = Vec::new();
-    let mut repeated = false;
-    for version in list.items() {
-        let name = version.child("name");
-        repeated |= seen.contains(&name.str());
-        seen.push(name.str());
-        check::named(e, &name, names::is_dns1035_label);
-        let warning = version.child("deprecationWarning");
-        if !warning.is_absent() && version.child("deprecated").bool() != Some(true) {
-            check::invalid_str(e, &warning, "can only be set for deprecated versions");
-        }
-        let root = version.child("schema").child("openAPIV3Schema");
-        match root.is_absent() {
-            true => e.required(root.path(), "schemas are required"),
-            false => {
-                schema::root(e, &root);
-                custom::refuse_expressions(e, &root);
-            }
-        }
-        subresources(e, &version.child("subresources"));
-        printer_columns(e, &version.child("additionalPrinterColumns"));
-    }
-    if repeated {
-        check::invalid(e, list, "must contain unique version names");
-    }
-    let stored = list
-        .items()
-        .filter(|v| v.child("storage").bool() == Some(true))
-        .count();
-    if stored != 1 {
-        check::invalid(e, list, "must have exactly one version marked as storage version");
-    }
-}
-
-fn subresources(e: &mut FieldErrors, c: &Cursor) {
-    let scale = c.child("scale");
-    if scale.is_absent() {
-        return;
-    }
-    for (key, prefix) in [("specReplicasPath", ".spec"), ("statusReplicasPath", ".status")] {
-        let path = scale.child(key);
-        if check::required(e, &path) && !path.str().starts_with(&format!("{prefix}.")) {
-            check::invalid_str(e, &path, format!("should be a json path under {prefix}"));
-        }
-    }
-    let selector = scale.child("labelSelectorPath");
-    if !selector.str().is_empty()
-        && ![".spec.", ".status."]
-            .iter()
-            .any(|p| selector.str().starts_with(p))
-    {
-        check::invalid_str(
-            e,
-            &selector,
-            "should be a json path under either .status or .spec",
-        );
-    }
-}
-
-fn printer_columns(e: &mut FieldErrors, list: &Cursor) {
-    const FORMATS: &[&str] = &[
-        "byte",
-        "date",
-        "date-time",
-        "double",
-        "float",
-        "int32",
-        "int64",
-        "password",
-    ];
-    for column in list.items() {
-        check::required(e, &column.child("name"));
-        check::one_of(
-            e,
-            &column.child("type"),
-            &["boolean", "date", "integer", "number", "string"],
-        );
-        let format = column.child("format");
-        if !format.str().is_empty() {
-            check::supported(e, &format, FORMATS);
-        }
-        let path = column.child("jsonPath");
-        if check::required(e, &path) && !path.str().starts_with('.') {
-            check::invalid_str(e, &path, "must be a simple json path starting with .");
-        }
+fn dns_label(e: &mut FieldErrors, name: &Cursor) {
+    let problems = names::is_dns1035_label(name.str());
+    if !problems.is_empty() {
+        check::invalid_str(e, name, problems.join(","));
     }
 }
 
 fn resource_names(e: &mut FieldErrors, c: &Cursor) {
-    for key in ["plural", "singular", "kind", "listKind"] {
-        let name = c.child(key);
-        if name.str().is_empty() {
-            if key != "singular" && key != "listKind" {
-                e.required(name.path(), "");
-            }
-            continue;
-        }
-        let is_kind = key.ends_with("ind");
-        let text = if is_kind {
-            name.str().to_lowercase()
-        } else {
-            name.str().to_owned()
-        };
-        let messages = names::is_dns1035_label(&text);
-        if !messages.is_empty() {
-            let detail = match is_kind {
-                true => format!(
-                    "may have mixed case, but should otherwise match: {}",
-                    messages.join(",")
-                ),
-                false => messages.join(","),
-            };
-            check::invalid_str(e, &name, detail);
-        }
-    }
-    for list in ["shortNames", "categories"] {
-        for name in c.child(list).items() {
-            let messages = names::is_dns1035_label(name.str());
-            if !messages.is_empty() {
-                check::invalid_str(e, &name, messages.join(","));
-            }
+    for name in [c.child("plural"), c.child("singular")] {
+        if check::required(e, &name) {
+            dns_label(e, &name);
         }
     }
     let (kind, list_kind) = (c.child("kind"), c.child("listKind"));
+    for name in [&kind, &list_kind] {
+        check::required(e, name);
+        custom::validate_kind(e, name);
+    }
+    for name in c.child("shortNames").items().chain(c.child("categories").items()) {
+        dns_label(e, &name);
+    }
     if !kind.str().is_empty() && kind.str() == list_kind.str() {
         check::invalid_str(e, &list_kind, "kind and listKind may not be the same");
     }
 }
 
 fn conversion(e: &mut FieldErrors, c: &Cursor) {
-    let (strategy, webhook) = (c.child("strategy"), c.child("webhook"));
+    let strategy = c.child("strategy");
     check::one_of(e, &strategy, &["None", "Webhook"]);
-    // Told where upstream's own type has them.
-    let told_at = |field: &str, name: &str| Cursor::at(webhook.child(field).value(), c.path().child(name));
-    let config = told_at("clientConfig", "webhookClientConfig");
-    let versions = told_at("conversionReviewVersions", "conversionReviewVersions");
+    let (config, versions) = (
+        c.child("webhookClientConfig"),
+        c.child("conversionReviewVersions"),
+    );
     if strategy.str() == "Webhook" {
         match config.is_absent() {
             true => e.required(config.path(), "required when strategy is set to Webhook"),
@@ -313,6 +265,9 @@ fn stored_versions(e: &mut FieldErrors, obj: &Value) {
         .map(|v| &v["name"])
         .collect();
     let list = definition.child("status").child("storedVersions");
+    if list.value().is_array() && list.is_empty() {
+        e.invalid(list.path(), Value::Null, "must have at least one stored version");
+    }
     for version in list.items() {
         if !served.contains(&version.value()) {
             let detail = format!(
@@ -371,20 +326,45 @@ mod tests {
         obj["spec"]["versions"][0]["storage"] = false.into();
         obj["spec"]["versions"][0]["schema"] = json!({"openAPIV3Schema": {"properties": {"a": {}}}});
         let errors = create(&CustomResourceDefinition, obj);
-        let heads: Vec<&str> = errors
-            .iter()
-            .map(|error| error.split(": Invalid value: {").next().unwrap())
-            .collect();
+        assert!(errors[0].ends_with("must be spec.names.plural+\".\"+spec.group"));
+        assert!(errors[1].ends_with("must have exactly one version marked as storage version"));
         assert_eq!(
-            heads[..3],
+            errors[2..4],
             [
-                "metadata.name: Invalid value: \"other.stable.example.com\": must be spec.names.plural+\".\"+spec.group",
-                "spec.versions[0].schema.openAPIV3Schema.properties[a].type: Required value: must not be empty for \
+                "spec.validation.openAPIV3Schema.properties[a].type: Required value: must not be empty for \
                  specified object fields",
-                "spec.versions[0].schema.openAPIV3Schema.type: Required value: must not be empty at the root",
+                "spec.validation.openAPIV3Schema.type: Required value: must not be empty at the root",
             ]
         );
-        assert!(errors[3].ends_with("must have exactly one version marked as storage version"));
+    }
+
+    #[test]
+    fn stored_crd_with_an_unsound_schema_stays_updatable() {
+        let schema =
+            |properties: Value| json!({"openAPIV3Schema": {"type": "object", "properties": properties}});
+        let unsound = json!({"type": "integer", "default": "many"});
+        let mut old = crontabs();
+        CustomResourceDefinition.set_defaults(&mut old);
+        old["spec"]["versions"][0]["schema"] = schema(json!({"a": unsound}));
+        assert_eq!(spec_errors(&old).0.len(), 1);
+        for (added, errors) in [(json!({"type": "string"}), 0), (unsound.clone(), 1)] {
+            let mut new = old.clone();
+            let version = json!({"name": "v2", "schema": schema(json!({"a": unsound, "b": added}))});
+            new["spec"]["versions"].as_array_mut().unwrap().insert(0, version);
+            assert_eq!(introduced_errors(&new, &old).0.len(), errors);
+        }
+    }
+
+    #[test]
+    fn warns_once_about_an_unrecognized_format() {
+        let mut crd = crontabs();
+        crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"] =
+            json!({"a": {"type": "string", "format": "url"}, "b": {"type": "integer", "format": "int32"}});
+        assert_eq!(
+            CustomResourceDefinition.warnings(&crd, None),
+            ["unrecognized format \"url\""]
+        );
+        assert!(CustomResourceDefinition.warnings(&crd, Some(&crd)).is_empty());
     }
 
     #[test]

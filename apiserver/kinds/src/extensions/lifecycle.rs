@@ -1,7 +1,6 @@
-//! The life of a CustomResourceDefinition: its names are accepted, it is established, its instances go before it does.
+//! The status transitions of a CRD: names accepted, established, terminating.
 //!
-//! Each function is a step of upstream's controllers (`pkg/controller/{status,establish,finalizer}`): from the definition
-//! as it is to the definition as it shall be, or `None` where there is nothing to do.
+//! Each function returns the updated CRD, or `None` if nothing needs to change.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -10,6 +9,7 @@ use jiff::Timestamp;
 use keelson_machinery::{Value, meta, time};
 use serde_json::json;
 
+use super::approval::Approval;
 use crate::cells::list;
 use crate::set;
 
@@ -58,6 +58,17 @@ pub fn named(definition: &Value, all: &[Arc<Value>], now: Timestamp) -> Option<V
     let mut new = definition.clone();
     let status = set::object(&mut new, "status");
     set::put(status, "acceptedNames", names);
+    if let Some(approval) = Approval::of(definition) {
+        let (state, reason, message) = approval.condition();
+        put(
+            status,
+            "KubernetesAPIApprovalPolicyConformant",
+            state,
+            reason,
+            &message,
+            now,
+        );
+    }
     match &refusal {
         Some((reason, message)) => put(status, "NamesAccepted", "False", reason, message, now),
         None => put(

@@ -1,156 +1,193 @@
-//! Structural schemas: every field has a type, logic stands beside structure, metadata is the server's.
+//! Validates the OpenAPI schema of a CRD version.
 //!
-//! Rules are upstream's (`apiextensions-apiserver/pkg/apiserver/schema`). Values against the schema, defaults within
-//! it and CEL rules belong to who serves the custom resources.
+//! As upstream, there are three stages, and each runs only if the one before found nothing: structural rules, default
+//! values, CEL rules. The checks of individual keywords always run.
 
-use keelson_machinery::{Cursor, FieldErrors};
+mod cel_rules;
+mod defaults;
+mod keywords;
+mod list_types;
+mod structure;
+#[cfg(test)]
+mod tests;
 
-use crate::check;
+use keelson_cel::schema::{Declaration, Untyped};
+use keelson_machinery::{Cursor, FieldErrors, Value};
 
-const TYPES: &[&str] = &["array", "boolean", "integer", "number", "object", "string"];
-/// How deep a schema may nest.
+use crate::{check, custom};
+
+/// How deeply schemas may nest.
 const DEPTH_MAX: usize = 64;
 const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
 const INT_OR_STRING: &str = "x-kubernetes-int-or-string";
+const EMBEDDED: &str = "x-kubernetes-embedded-resource";
+const LIST_TYPE: &str = "x-kubernetes-list-type";
+const LIST_KEYS: &str = "x-kubernetes-list-map-keys";
+const MAP_TYPE: &str = "x-kubernetes-map-type";
+const VALIDATIONS: &str = "x-kubernetes-validations";
+const UNSUPPORTED: &[&str] = &[
+    "id",
+    "additionalItems",
+    "patternProperties",
+    "definitions",
+    "dependencies",
+    "$ref",
+];
+/// The properties that every resource has.
+const RESOURCE_FIELDS: &[&str] = &["apiVersion", "kind", "metadata"];
 
-/// The schema of a version.
-pub fn root(e: &mut FieldErrors, c: &Cursor) {
-    structure(e, c, 0);
-    let kind = c.child("type");
-    match kind.str() {
-        "" => e.required(kind.path(), "must not be empty at the root"),
-        "object" => {}
-        _ => check::invalid_str(e, &kind, "must be object at the root"),
+/// Validates an `openAPIV3Schema`.
+pub fn validate(root: &Cursor, has_status: bool) -> FieldErrors {
+    let mut e = FieldErrors::default();
+    let Some(nodes) = all_nodes(root) else {
+        e.forbidden(root.path(), "schema is nested too deeply");
+        return e;
+    };
+    if has_status {
+        root_with_status(&mut e, root);
     }
-    if c.child("nullable").bool() == Some(true) {
-        e.forbidden(c.child("nullable").path(), "nullable cannot be true at the root");
-    }
-    let metadata = c.child("properties").child("metadata");
-    for (key, _) in metadata.child("properties").entries() {
-        if !["name", "generateName"].contains(&key) {
-            e.forbidden(
-                &metadata.path().child("properties"),
-                "must not specify anything other than name and generateName, but metadata is implicitly specified",
-            );
-            break;
-        }
-    }
-}
-
-fn structure(e: &mut FieldErrors, c: &Cursor, depth: usize) {
-    if depth > DEPTH_MAX {
-        e.forbidden(c.path(), "schema is nested too deeply");
-        return;
-    }
-    node(e, c);
-    let (items, additional) = (c.child("items"), c.child("additionalProperties"));
-    for (_, property) in c.child("properties").entries() {
-        typed(
-            e,
-            &property,
-            "must not be empty for specified object fields",
-            depth,
+    if is_set(root.value(), "nullable") {
+        e.forbidden(
+            root.child("nullable").path(),
+            "nullable cannot be true at the root",
         );
     }
-    if additional.value().is_object() {
-        typed(
-            e,
-            &additional,
-            "must not be empty for specified object fields",
-            depth,
-        );
-        if !c.child("properties").is_empty() {
-            e.forbidden(
-                additional.path(),
-                "additionalProperties and properties are mutual exclusive",
-            );
+    let uses = |keyword: &str| nodes.iter().any(|node| is_set(node, keyword));
+    let readable = !uses("$schema")
+        && !UNSUPPORTED.iter().any(|keyword| uses(keyword))
+        && !nodes
+            .iter()
+            .any(|node| node["items"].is_array() || node[PRESERVE] == false);
+    let before = e.0.len();
+    if readable {
+        e.extend(structure::validate(root));
+    }
+    if readable && e.0.len() == before {
+        defaults::validate(&mut e, root);
+    }
+    let compile_rules = readable && e.0.len() == before && uses(VALIDATIONS);
+    let declared = compile_rules.then(|| Declaration::new(root.value(), "selfType", true, Untyped::Hidden));
+    e.extend(keywords::validate(
+        root,
+        compile_rules,
+        declared.flatten().as_deref(),
+    ));
+    if e.is_empty() && uses("$schema") {
+        e.invalid(root.path(), "", "OpenAPIV3Schema 'schema' is not supported");
+    }
+    e
+}
+
+/// The formats in a schema that validation ignores.
+pub fn unrecognized_formats(root: &Value) -> Vec<&str> {
+    let nodes = all_nodes(&Cursor::root(root)).unwrap_or_default().into_iter();
+    let ignored = nodes.filter(|node| is_set(node, "format") && custom::recognized_format(node).is_none());
+    ignored.filter_map(|node| node["format"].as_str()).collect()
+}
+
+/// The schema and all its subschemas, or `None` if they nest too deeply.
+fn all_nodes<'a>(root: &Cursor<'a>) -> Option<Vec<&'a Value>> {
+    let (mut nodes, mut pending) = (Vec::new(), vec![(root.clone(), DEPTH_MAX)]);
+    while let Some((node, levels_left)) = pending.pop() {
+        nodes.push(node.value());
+        let properties = node.child("properties").entries().map(|(_, property)| property);
+        let elements = ["items", "additionalProperties"]
+            .into_iter()
+            .filter_map(|keyword| subschema(&node, keyword));
+        for child in properties.chain(elements).chain(alternatives(&node)) {
+            pending.push((child, levels_left.checked_sub(1)?));
         }
     }
-    if items.value().is_object() {
-        typed(e, &items, "must not be empty for specified array items", depth);
-    }
+    Some(nodes)
 }
 
-fn typed(e: &mut FieldErrors, c: &Cursor, missing: &str, depth: usize) {
-    structure(e, c, depth + 1);
-    let free = [PRESERVE, INT_OR_STRING]
-        .iter()
-        .any(|extension| c.child(extension).bool() == Some(true));
-    if c.child("type").str().is_empty() && !free {
-        e.required(c.child("type").path(), missing);
-    }
+fn subschema<'a>(c: &Cursor<'a>, keyword: &str) -> Option<Cursor<'a>> {
+    c.value()[keyword].is_object().then(|| c.child(keyword))
 }
 
-fn node(e: &mut FieldErrors, c: &Cursor) {
-    let kind = c.child("type");
-    if !kind.str().is_empty() {
-        check::supported(e, &kind, TYPES);
-    }
-    for key in [
+/// The subschemas under `not`, `allOf`, `oneOf` and `anyOf`.
+fn alternatives<'a>(c: &Cursor<'a>) -> Vec<Cursor<'a>> {
+    let lists = ["allOf", "oneOf", "anyOf"]
+        .into_iter()
+        .filter(|keyword| is_set(c.value(), keyword));
+    subschema(c, "not")
+        .into_iter()
+        .chain(lists.flat_map(|keyword| c.child(keyword).items()))
+        .collect()
+}
+
+fn property<'a>(c: &Cursor<'a>, name: &str) -> Cursor<'a> {
+    Cursor::at(
+        &c.value()["properties"][name],
+        c.path().child("properties").key(name),
+    )
+}
+
+/// Whether a keyword is given. For most keywords an empty or false value is the same as none.
+fn is_set(schema: &Value, keyword: &str) -> bool {
+    const SET_WHEN_EMPTY: &[&str] = &[
         "$ref",
-        "definitions",
-        "dependencies",
-        "deprecated",
-        "discriminator",
-        "id",
-        "patternProperties",
-        "readOnly",
-        "writeOnly",
-        "xml",
-    ] {
-        let field = c.child(key);
-        if !field.is_zero() {
-            let detail = match key {
-                "$ref" => "$ref is not supported".to_owned(),
-                key => format!("{key} is not supported"),
-            };
-            e.forbidden(field.path(), detail);
-        }
-    }
-    if c.child("uniqueItems").bool() == Some(true) {
-        e.forbidden(
-            c.child("uniqueItems").path(),
-            "uniqueItems cannot be set to true since the runtime complexity becomes quadratic",
-        );
-    }
-    if c.child("additionalProperties").bool() == Some(false) {
-        e.forbidden(
-            c.child("additionalProperties").path(),
-            "additionalProperties cannot be set to false",
-        );
-    }
-    if kind.str() == "array" && c.child("items").is_absent() {
-        e.required(c.child("items").path(), "must be specified");
-    }
-    if c.child(INT_OR_STRING).bool() == Some(true) && !kind.str().is_empty() {
-        e.forbidden(kind.path(), format!("must be empty if {INT_OR_STRING} is true"));
-    }
-    list_and_map_types(e, c);
+        "additionalItems",
+        "additionalProperties",
+        "default",
+        "items",
+        "not",
+        LIST_TYPE,
+        MAP_TYPE,
+    ];
+    let value = &schema[keyword];
+    !value.is_null()
+        && (value.is_number() || SET_WHEN_EMPTY.contains(&keyword) || !Cursor::root(value).is_zero())
 }
 
-fn list_and_map_types(e: &mut FieldErrors, c: &Cursor) {
-    let (list, keys, map) = (
-        c.child("x-kubernetes-list-type"),
-        c.child("x-kubernetes-list-map-keys"),
-        c.child("x-kubernetes-map-type"),
-    );
-    if !list.is_absent() {
-        check::supported(e, &list, &["atomic", "map", "set"]);
-        if c.child("type").str() != "array" {
-            check::invalid_str(
-                e,
-                &c.child("type"),
-                "must be array if x-kubernetes-list-type is specified",
-            );
-        }
+/// Reports a keyword that does not have the value another keyword requires.
+fn expect(e: &mut FieldErrors, keyword: &Cursor, wanted: &str, condition: &str) {
+    let detail = format!("must be {wanted} if {condition}");
+    match keyword.str() {
+        "" => e.required(keyword.path(), detail),
+        found if found != wanted => check::invalid_str(e, keyword, detail),
+        _ => {}
     }
-    if list.str() == "map" && keys.is_empty() {
-        e.required(keys.path(), "must not be empty if x-kubernetes-list-type is map");
-    }
-    if list.str() != "map" && !keys.is_empty() {
-        e.forbidden(keys.path(), "must be empty unless x-kubernetes-list-type is map");
-    }
-    if !map.is_absent() {
-        check::supported(e, &map, &["atomic", "granular"]);
+}
+
+/// Status updates are validated against `properties[status]` alone, so the root may not constrain the status.
+fn root_with_status(e: &mut FieldErrors, root: &Cursor) {
+    const REFUSED: &[&str] = &[
+        "$schema",
+        "additionalProperties",
+        "allOf",
+        "anyOf",
+        "default",
+        "enum",
+        "maxProperties",
+        "minProperties",
+        "not",
+        "nullable",
+        "oneOf",
+        EMBEDDED,
+        INT_OR_STRING,
+        LIST_KEYS,
+        LIST_TYPE,
+        MAP_TYPE,
+    ];
+    const WHERE: &str = "at the root of the schema if the status subresource is enabled";
+    let kind = root.child("type");
+    if !matches!(kind.str(), "" | "object") {
+        check::invalid_str(
+            e,
+            &kind,
+            format!("only \"object\" is allowed as the type {WHERE}"),
+        );
+    } else if REFUSED
+        .iter()
+        .chain(UNSUPPORTED)
+        .any(|keyword| is_set(root.value(), keyword))
+    {
+        let detail = format!(
+            "only [Description Type Format Title Maximum ExclusiveMaximum Minimum ExclusiveMinimum MaxLength MinLength \
+             Pattern MaxItems MinItems UniqueItems MultipleOf Required Items Properties ExternalDocs Example \
+             XPreserveUnknownFields XValidations] fields are allowed {WHERE}"
+        );
+        check::invalid_unshown(e, root, detail);
     }
 }

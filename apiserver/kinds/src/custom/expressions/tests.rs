@@ -1,11 +1,13 @@
-//! Rules that hold, break, fail, cost too much, or do not compile.
+//! Rules that pass, fail, raise an error or exceed the budget.
 
 use super::*;
 use serde_json::json;
 
 fn errors(schema: &Value, new: Value, old: Option<Value>) -> Vec<String> {
     let mut e = FieldErrors::default();
-    Expressions::of(schema).unwrap().judge(&new, old.as_ref(), &mut e);
+    Expressions::new(schema, true)
+        .unwrap()
+        .judge(&new, old.as_ref(), &mut e);
     e.0.iter().map(ToString::to_string).collect()
 }
 
@@ -23,7 +25,7 @@ fn broken_rules_say_so_with_upstreams_texts() {
         (json!({"rule": "self.min <= self.max || self.min == 5"}), None),
         (
             json!({"rule": "self.min <= self.max"}),
-            Some(r#"spec: Invalid value: "object": failed rule: self.min <= self.max"#),
+            Some(r#"spec: Invalid value: failed rule: self.min <= self.max"#),
         ),
         (
             json!({"rule": "self.min <= self.max", "message": "min is too large", "fieldPath": ".min", "reason": "FieldValueForbidden"}),
@@ -31,7 +33,7 @@ fn broken_rules_say_so_with_upstreams_texts() {
         ),
         (
             json!({"rule": "self.min <= self.max", "messageExpression": "'at most ' + string(self.max)"}),
-            Some(r#"spec: Invalid value: "object": at most 3"#),
+            Some(r#"spec: Invalid value: at most 3"#),
         ),
         (
             json!({"rule": "self.name == 'x'"}),
@@ -88,19 +90,4 @@ fn a_rule_that_costs_too_much_ends_them_all() {
         found.len() == 1 && found[0].contains("cost exceeds limit"),
         "{found:?}"
     );
-}
-
-#[test]
-fn rules_that_do_not_compile_are_refused_with_their_place() {
-    let schema = with_rule(json!({"rule": "self.nosuch == 1"}));
-    let mut e = FieldErrors::default();
-    Expressions::of(&schema)
-        .unwrap()
-        .refuse(&Cursor::root(&schema), &mut e);
-    let text = e.to_string();
-    assert!(
-        text.starts_with("properties[spec].x-kubernetes-validations[0].rule: Invalid value: "),
-        "{text}"
-    );
-    assert!(text.contains("undefined field 'nosuch'"), "{text}");
 }

@@ -65,8 +65,13 @@ impl Junctors {
             .filter(|errors| !errors.is_empty())
             .collect();
         if !failed.is_empty() {
+            let none = if failed.len() == self.all.len() {
+                ". None validated"
+            } else {
+                ""
+            };
             failed.into_iter().for_each(|errors| e.extend(errors));
-            broken(e, path, "must validate all the schemas (allOf)");
+            broken(e, path, &format!("must validate all the schemas (allOf){none}"));
         }
         if self.not.as_ref().is_some_and(|not| errors(not).is_empty()) {
             broken(e, path, "must not validate the schema (not)");

@@ -1,9 +1,11 @@
 //! Bounds of numbers.
 
-use keelson_machinery::{FieldErrors, Value};
+use std::ops::RangeInclusive;
+
+use keelson_machinery::{FieldErrors, Path, Value};
 use serde_json::Number;
 
-use super::invalid;
+use super::{invalid, recognized_format};
 
 #[derive(Debug, Default)]
 pub(super) struct Range {
@@ -13,6 +15,8 @@ pub(super) struct Range {
     max: Option<f64>,
     below_max: bool,
     step: Option<f64>,
+    /// The type and format, and the values that the format can represent.
+    format: Option<(&'static str, RangeInclusive<f64>)>,
 }
 
 impl Range {
@@ -22,12 +26,26 @@ impl Range {
             above_min: schema["exclusiveMinimum"] == true,
             max: schema["maximum"].as_f64(),
             below_max: schema["exclusiveMaximum"] == true,
+            format: match recognized_format(schema) {
+                Some("int32") => Some(("integer with format int32", i32::MIN.into()..=i32::MAX.into())),
+                Some("float") => Some(("number with format float", f32::MIN.into()..=f32::MAX.into())),
+                _ => None,
+            },
             step: schema["multipleOf"].as_f64().filter(|step| *step > 0.0),
         }
     }
 
     pub(super) fn check(&self, path: &str, number: &Number, e: &mut FieldErrors) {
         let Some(value) = number.as_f64() else { return };
+        if let Some((name, range)) = &self.format
+            && !range.contains(&value)
+        {
+            e.invalid(
+                &Path::new("<nil>"),
+                "",
+                format!("Checked value must be of type {name} in {path}"),
+            );
+        }
         let mut refuse = |what: String| invalid(e, path, Value::Number(number.clone()), &what);
         if let Some(step) = self.step {
             let steps = value / step;

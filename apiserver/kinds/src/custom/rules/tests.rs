@@ -1,4 +1,4 @@
-//! Every rule with its text, and what an update may keep.
+//! Tests of schema validation and ratcheting.
 
 use super::*;
 use serde_json::json;
@@ -57,7 +57,7 @@ fn texts_are_upstreams() {
         (
             json!({"type": "string", "maxLength": 1}),
             json!("ab"),
-            vec!["f: Too long: may not be more than 1 bytes"],
+            vec!["f: Too long: may not be more than 1 byte"],
         ),
         (
             json!({"type": "integer", "maximum": 10}),
@@ -133,8 +133,18 @@ fn objects_and_lists_name_the_place() {
     let embedded = json!({"type": "object", "x-kubernetes-embedded-resource": true});
     assert_eq!(
         errors(of_field(embedded), json!({"f": {"kind": "Pod"}}), None),
-        ["f.apiVersion: Required value: must not be empty"]
+        ["f.apiVersion: Required value"]
     );
+}
+
+#[test]
+fn int32_has_a_range() {
+    let int32 = json!({"type": "integer", "format": "int32"});
+    let refused = r#"<nil>: Invalid value: "": Checked value must be of type integer with format int32 in f"#;
+    are_told(&[
+        (int32.clone(), json!(i32::MAX), vec![]),
+        (int32, json!(1_i64 << 31), vec![refused]),
+    ]);
 }
 
 #[test]

@@ -1,0 +1,190 @@
+//! Validates the versions of a CRD, in the stored form: settings common to all versions are directly under `spec`.
+
+use std::collections::HashSet;
+
+use keelson_machinery::{Cursor, FieldErrors, Value};
+
+use super::dns_label;
+use crate::check;
+use crate::custom::field_path;
+use crate::extensions::schema;
+
+const SELECTABLE_FIELDS_MAX: usize = 8;
+const WARNING_BYTES_MAX: usize = 256;
+const COLUMN_TYPES: &[&str] = &["boolean", "date", "integer", "number", "string"];
+const COLUMN_FORMATS: &[&str] = &[
+    "byte",
+    "date",
+    "date-time",
+    "double",
+    "float",
+    "int32",
+    "int64",
+    "password",
+];
+
+pub(super) fn validate(e: &mut FieldErrors, spec: &Cursor) {
+    let versions = spec.child("versions");
+    let shared_schema = spec.child("validation").child("openAPIV3Schema");
+    for version in versions.items() {
+        let own_schema = version.child("schema").child("openAPIV3Schema");
+        if own_schema.is_absent() && shared_schema.is_absent() {
+            e.required(own_schema.path(), "");
+        }
+        dns_label(e, &version.child("name"));
+        deprecation_warning(e, &version);
+        settings(e, &version, &own_schema, has_status(&version) || has_status(spec));
+        let schema = if own_schema.is_absent() {
+            &shared_schema
+        } else {
+            &own_schema
+        };
+        selectable_fields(e, &version.child("selectableFields"), schema.value());
+        if shared_schema.is_absent() {
+            selectable_fields(e, &spec.child("selectableFields"), own_schema.value());
+        }
+    }
+    let names: HashSet<&str> = versions
+        .items()
+        .map(|version| version.child("name").str())
+        .collect();
+    if names.len() < versions.len() {
+        check::invalid(e, &versions, "must contain unique version names");
+    }
+    if versions
+        .items()
+        .filter(|version| version.value()["storage"] == true)
+        .count()
+        != 1
+    {
+        check::invalid(
+            e,
+            &versions,
+            "must have exactly one version marked as storage version",
+        );
+    }
+    if !spec.child("version").is_zero() {
+        dns_label(e, &spec.child("version"));
+    }
+    settings(
+        e,
+        spec,
+        &shared_schema,
+        has_status(spec) || versions.items().any(|version| has_status(&version)),
+    );
+    selectable_fields(e, &spec.child("selectableFields"), shared_schema.value());
+}
+
+fn has_status(owner: &Cursor) -> bool {
+    owner.value()["subresources"]["status"].is_object()
+}
+
+/// The settings that either a version or the whole spec holds.
+fn settings(e: &mut FieldErrors, owner: &Cursor, schema: &Cursor, has_status: bool) {
+    if !schema.is_absent() {
+        e.extend(schema::validate(schema, has_status));
+    }
+    scale(e, &owner.child("subresources").child("scale"));
+    for column in owner.child("additionalPrinterColumns").items() {
+        printer_column(e, &column);
+    }
+}
+
+fn deprecation_warning(e: &mut FieldErrors, version: &Cursor) {
+    let warning = version.child("deprecationWarning");
+    let Some(text) = warning.value().as_str() else {
+        return;
+    };
+    if version.value()["deprecated"] != true {
+        check::invalid_str(e, &warning, "can only be set for deprecated versions");
+        return;
+    }
+    if text.len() > WARNING_BYTES_MAX {
+        check::invalid_str(
+            e,
+            &warning,
+            format!("must be <= {WARNING_BYTES_MAX} characters long"),
+        );
+    } else if text.is_empty() {
+        check::invalid_str(e, &warning, "must not be an empty string");
+    }
+    if let Some(index) = text.find(|c: char| c.is_control() || c.is_whitespace() && c != ' ') {
+        let detail = format!(
+            "must only contain printable UTF-8 characters; non-printable character found at index {index}"
+        );
+        check::invalid_str(e, &warning, detail);
+    }
+}
+
+/// Returns whether the path is present and well formed.
+fn json_path(e: &mut FieldErrors, path: &Cursor) -> bool {
+    let valid = path.str().starts_with('.');
+    if check::required(e, path) && !valid {
+        check::invalid_str(e, path, "must be a simple json path starting with .");
+    }
+    valid
+}
+
+fn scale(e: &mut FieldErrors, scale: &Cursor) {
+    if scale.is_absent() {
+        return;
+    }
+    let is_under = |path: &Cursor, parent: &str| path.str().starts_with(&format!("{parent}."));
+    for (key, parent) in [("specReplicasPath", ".spec"), ("statusReplicasPath", ".status")] {
+        let path = scale.child(key);
+        if json_path(e, &path) && !is_under(&path, parent) {
+            check::invalid_str(e, &path, format!("should be a json path under {parent}"));
+        }
+    }
+    let path = scale.child("labelSelectorPath");
+    if !path.is_zero() && json_path(e, &path) && !is_under(&path, ".spec") && !is_under(&path, ".status") {
+        check::invalid_str(e, &path, "should be a json path under either .spec or .status");
+    }
+}
+
+fn printer_column(e: &mut FieldErrors, column: &Cursor) {
+    let one_of = |allowed: &[&str]| format!("must be one of {}", allowed.join(","));
+    check::required(e, &column.child("name"));
+    if column.child("type").is_zero() {
+        e.required(column.child("type").path(), one_of(COLUMN_TYPES));
+    }
+    for (field, allowed) in [
+        (column.child("type"), COLUMN_TYPES),
+        (column.child("format"), COLUMN_FORMATS),
+    ] {
+        if !field.is_zero() && !allowed.contains(&field.str()) {
+            check::invalid_str(e, &field, one_of(allowed));
+        }
+    }
+    json_path(e, &column.child("JSONPath"));
+}
+
+fn selectable_fields(e: &mut FieldErrors, fields: &Cursor, schema: &Value) {
+    let mut seen = HashSet::new();
+    for path in fields.items().map(|field| field.child("jsonPath")) {
+        if schema.is_null() || !check::required(e, &path) {
+            continue;
+        }
+        let target = match field_path::resolve(path.str(), schema, false) {
+            Ok((_, target)) => target,
+            Err(error) => {
+                check::invalid_str(e, &path, format!("is an invalid path: {error}"));
+                continue;
+            }
+        };
+        if path.str().split('.').nth(1) == Some("metadata") {
+            check::invalid_str(e, &path, "must not point to fields in metadata");
+        }
+        if !matches!(target["type"].as_str(), Some("string" | "boolean" | "integer")) {
+            let detail = "must point to a field of type string, boolean or integer. Enum string fields and strings \
+                          with formats are allowed.";
+            check::invalid_str(e, &path, detail);
+        }
+        if !seen.insert(path.str()) {
+            e.duplicate(path.path(), path.str());
+        }
+    }
+    if seen.len() > SELECTABLE_FIELDS_MAX {
+        e.too_many(fields.path(), seen.len(), SELECTABLE_FIELDS_MAX);
+    }
+}

@@ -1,0 +1,92 @@
+//! Schemas that are accepted and refused. The differential tests compare many more with upstream.
+
+use serde_json::json;
+
+use super::*;
+
+fn errors(field: &Value) -> String {
+    let root = json!({"type": "object", "properties": {"f": field}});
+    validate(&Cursor::root(&root), false).to_string()
+}
+
+#[test]
+fn accepts_unusual_but_valid_schemas() {
+    for field in [
+        json!({"type": "string", INT_OR_STRING: true}),
+        json!({"anyOf": [{"type": "integer"}, {"type": "string"}], INT_OR_STRING: true, "default": 1}),
+        json!({"type": "object", "additionalProperties": false}),
+        json!({"type": "object", PRESERVE: true, "default": {"any": 1}}),
+    ] {
+        assert_eq!(errors(&field), "[]", "{field}");
+    }
+}
+
+#[test]
+fn refuses_unsound_schemas() {
+    let keyed = json!({"type": "object", "properties": {"k": {"type": "string"}}});
+    let rule = |rule: Value| json!({"type": "string", "maxLength": 9, VALIDATIONS: [rule]});
+    for (field, expected) in [
+        (
+            json!({"type": "string", "pattern": "a(?=b)"}),
+            "unsupported Perl syntax: `(?=`",
+        ),
+        (
+            json!({"type": "boolean", "default": 1}),
+            "properties[f].default: Invalid value: \"integer\"",
+        ),
+        (
+            json!({"type": "object", "default": {"x": 1}}),
+            "must not have unknown fields",
+        ),
+        (
+            json!({"type": "array", LIST_TYPE: "map", LIST_KEYS: ["k"], "items": keyed}),
+            "must have a default",
+        ),
+        (
+            json!({"type": "array", LIST_TYPE: "set", "items": keyed}),
+            "must be atomic",
+        ),
+        (
+            json!({"type": "string", "not": {"type": "string"}}),
+            "must be empty to be structural",
+        ),
+        (
+            json!({"type": "array", "items": rule(json!({"rule": "self >= oldSelf"}))}),
+            "uncorrelatable",
+        ),
+        (
+            rule(json!({"rule": "nosuch"})),
+            "compilation failed: ERROR: <input>:1:1: undeclared",
+        ),
+        (
+            rule(json!({"rule": "true", "messageExpression": "1"})),
+            "must evaluate to a string",
+        ),
+        (
+            rule(json!({"rule": "true", "fieldPath": ".x"})),
+            "must be a valid path",
+        ),
+    ] {
+        assert!(errors(&field).contains(expected), "{field}: {}", errors(&field));
+    }
+}
+
+#[test]
+fn bounds_bring_a_rule_within_the_cost_budget() {
+    let mut list = json!({"type": "array", "items": {"type": "string"}, VALIDATIONS: [{"rule": "self.all(x, x.contains('a'))"}]});
+    assert!(errors(&list).contains("estimated rule cost exceeds budget by factor of more than 100x"));
+    list["maxItems"] = 25.into();
+    assert_eq!(errors(&list), "[]");
+}
+
+#[test]
+fn limits_nesting() {
+    let nested = |depth| {
+        (1..depth).fold(
+            json!({"type": "string"}),
+            |items, _| json!({"type": "array", "items": items}),
+        )
+    };
+    assert_eq!(errors(&nested(DEPTH_MAX)), "[]");
+    assert!(errors(&nested(DEPTH_MAX + 1)).contains("nested too deeply"));
+}
