@@ -1,4 +1,4 @@
-//! What a write is, as far as admission is concerned.
+//! The attributes of a request under admission.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The subject of a certificate request, as it stands in `spec.request`.
+//! Reads the subject from a CertificateSigningRequest's `spec.request`.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

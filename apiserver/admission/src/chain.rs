@@ -1,7 +1,7 @@
-//! The enabled plugins, and the stages in which the server asks them.
+//! The enabled plugins and the stages in which they run.
 //!
-//! A write goes: [`Chain::early_effects`] and their execution, [`Chain::mutate`], mutating policies and webhooks, the
-//! kind's own validation, [`Chain::validate`], validating policies and webhooks, [`Chain::charge`] and its execution, then the store.
+//! The order for a write is [`Chain::early_effects`], [`Chain::mutate`], mutating policies and webhooks, object
+//! validation, [`Chain::validate`], validating policies and webhooks, [`Chain::charge`], storage.
 
 use std::sync::Arc;
 
@@ -12,6 +12,7 @@ use serde_json::Value;
 use crate::plugins::event_rate_limit::Limit;
 use crate::plugins::owner_references::ResourceOf;
 use crate::plugins::{ELSEWHERE, PLUGINS, Stage};
+use crate::settings::Settings;
 use crate::{Admission, AdmissionAttributes, Effect};
 
 /// What the flags say.
@@ -25,6 +26,18 @@ pub struct Config {
     pub event_rate_limits: Vec<Limit>,
     /// Finds the group and plural of `apiVersion` and `kind`; the built-in resources by default.
     pub resource_of: Arc<ResourceOf>,
+    pub settings: Settings,
+}
+
+impl Config {
+    /// Whether a plugin is on by default or enabled, and not disabled.
+    pub fn is_enabled(&self, name: &str) -> bool {
+        let listed = |names: &[String]| names.iter().any(|listed| listed == name);
+        let default_on = PLUGINS
+            .iter()
+            .any(|plugin| plugin.name == name && plugin.default_on);
+        (default_on || listed(&self.enable)) && !listed(&self.disable)
+    }
 }
 
 impl Default for Config {
@@ -34,6 +47,7 @@ impl Default for Config {
             disable: Vec::new(),
             event_rate_limits: Vec::new(),
             resource_of: Arc::new(built_in),
+            settings: Settings::default(),
         }
     }
 }
@@ -83,18 +97,12 @@ pub fn chain(config: &Config) -> Result<Chain, ConfigError> {
     if let Some(both) = config.enable.iter().find(|name| config.disable.contains(name)) {
         return Err(ConfigError::Both(both.clone()));
     }
-    let has = |names: &[String], name: &str| names.iter().any(|own| own == name);
     let mut chain = Chain {
         early: Vec::new(),
         dynamic: Vec::new(),
         late: Vec::new(),
     };
-    for plugin in PLUGINS {
-        let wanted =
-            (plugin.default_on || has(&config.enable, plugin.name)) && !has(&config.disable, plugin.name);
-        if !wanted {
-            continue;
-        }
+    for plugin in PLUGINS.iter().filter(|plugin| config.is_enabled(plugin.name)) {
         match (plugin.make, plugin.stage) {
             (None, _) | (_, Stage::Dynamic) => chain.dynamic.push(plugin.name),
             (Some(make), Stage::Early) => chain.early.push(make(config)),
@@ -190,7 +198,19 @@ impl Chain {
         Ok(warnings)
     }
 
-    /// The last word, after webhooks: refusals, and writes (quota usage) to be done before the object is stored. Where such a
+    /// The plugins' annotations for the request's audit event.
+    pub fn audit_annotations(
+        &self,
+        attributes: &AdmissionAttributes<'_>,
+        object: &Value,
+        reader: &dyn ObjectReader,
+    ) -> Vec<(String, String)> {
+        Self::asked(&self.early, attributes)
+            .flat_map(|plugin| plugin.audit_annotations(attributes, object, reader))
+            .collect()
+    }
+
+    /// Runs the plugins that follow the webhooks. Returns writes (quota usage) to be done before the object is stored. Where such a
     /// write meets a conflict, the server calls again.
     ///
     /// # Errors
@@ -244,6 +264,8 @@ mod tests {
             "CertificateSubjectRestriction",
             "DefaultIngressClass",
             "PodTopologyLabels",
+            "NodeDeclaredFeatureValidator",
+            "PodResizeValidator",
             "MutatingAdmissionPolicy",
             "MutatingAdmissionWebhook",
             "ValidatingAdmissionPolicy",

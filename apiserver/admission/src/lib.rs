@@ -1,16 +1,16 @@
-//! Admission: what is added to an object before it is stored, and what is refused although its author may write it.
+//! Admission control: changes or rejects authorized writes before they are stored.
 //!
-//! One file per plugin, one table with upstream's order and default set ([`plugins`]). Plugins are synchronous functions over values and the
-//! server's watch cache; what needs a write elsewhere (a quota's usage) is returned as an [`Effect`] for the server
-//! to carry out.
+//! [`plugins`] lists the plugins in upstream's order. A plugin is a synchronous function of the request and the watch
+//! cache. A write that it needs, such as quota usage, is returned as an [`Effect`] for the server to execute.
 
 pub mod attributes;
 mod certificate_request;
 pub mod chain;
 pub mod dynamic;
 pub mod plugins;
-mod pod_resources;
 pub mod quota;
+pub mod resource_claims;
+pub mod settings;
 #[cfg(test)]
 mod testing;
 mod value;
@@ -89,6 +89,16 @@ pub trait Admission: Send + Sync {
         _reader: &dyn ObjectReader,
     ) -> Result<Vec<Effect>, Status> {
         Ok(Vec::new())
+    }
+
+    /// Annotations for the request's audit event, whether or not the request is admitted.
+    fn audit_annotations(
+        &self,
+        _attributes: &AdmissionAttributes<'_>,
+        _object: &Value,
+        _reader: &dyn ObjectReader,
+    ) -> Vec<(String, String)> {
+        Vec::new()
     }
 
     /// Texts for `Warning` headers.

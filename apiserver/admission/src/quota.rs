@@ -1,4 +1,3 @@
-//! What a quota counts, for the controller that counts it too: one rule for charging and for putting right.
+//! Quota evaluation, re-exported from `keelson-rules`.
 
-pub use crate::plugins::resource_quota::scopes::match_all as in_scopes;
-pub use crate::plugins::resource_quota::usage::{of as usage, tracks};
+pub use keelson_rules::quota::{in_scopes, tracks, usage};

@@ -1,4 +1,4 @@
-//! One request through one plugin, as a value: mutate, then validate.
+//! Test support: runs one request through one plugin.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Short ways to read and extend JSON.
+//! Accessors for JSON values.
 
 use serde_json::Value;
 

@@ -163,6 +163,15 @@ impl Plugin for Observed {
         })
     }
 
+    fn audit_annotations(
+        &self,
+        attributes: &AdmissionAttributes<'_>,
+        object: &Value,
+        reader: &dyn ObjectReader,
+    ) -> Vec<(String, String)> {
+        self.plugin.audit_annotations(attributes, object, reader)
+    }
+
     fn warnings(
         &self,
         attributes: &AdmissionAttributes<'_>,

@@ -1,4 +1,4 @@
-//! How webhooks converted custom resources, by upstream's names.
+//! Metrics of conversion webhooks.
 
 use std::time::Duration;
 

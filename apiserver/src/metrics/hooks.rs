@@ -1,4 +1,4 @@
-//! What webhooks and policies did to writes, by upstream's names.
+//! Metrics of admission webhooks and policies.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `matchConditions`: expressions that must all say yes for a webhook or policy to take part.
+//! `matchConditions`: expressions that must all be true for a webhook or policy to apply.
 
 use keelson_cel::admission::{Extras, compile_to, environment};
 use keelson_cel::{Budget, Program, Type, Value as Cel, Variables};

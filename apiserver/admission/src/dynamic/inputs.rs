@@ -1,4 +1,4 @@
-//! What the expressions of match conditions and policies may speak of.
+//! The variables of match conditions and policies.
 
 use std::cell::RefCell;
 use std::collections::HashMap;

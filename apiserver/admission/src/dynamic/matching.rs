@@ -1,4 +1,4 @@
-//! Which writes a webhook or policy is for: rules and selectors.
+//! Matches requests against the rules and selectors of a webhook or policy.
 
 use keelson_machinery::labels::Selector;
 use keelson_machinery::{GroupResource, GroupVersionResource, ObjectReader, Status, meta};

@@ -1,10 +1,6 @@
-//! What operators add to admission: webhooks and policies.
+//! Admission webhooks and policies, without I/O: matching, reviews, responses and policy evaluation.
 //!
-//! Everything here decides and nothing waits: which webhooks and policies a write matches, what a webhook is asked, what
-//! its answer means, what a policy says. The server compiles configurations when they change, calls webhooks, and
-//! converts objects between the versions of their resource ([`Versions`]).
-//!
-//! Left out: audit annotations. The server writes no audit log, and they may hold what the object held.
+//! The server compiles configurations when they change, calls webhooks and converts objects ([`Versions`]).
 
 pub mod conditions;
 pub mod inputs;
@@ -18,4 +14,5 @@ pub mod webhook;
 #[cfg(test)]
 mod tests;
 
+use request::is_exempt_from_policies;
 pub use request::{Form, Seen, Versions, is_exempt};

@@ -1,4 +1,4 @@
-//! The objects that parameterize a policy: `paramKind` says of what kind, a binding's `paramRef` which.
+//! Resolves a policy's parameters from its `paramKind` and a binding's `paramRef`.
 
 use std::sync::Arc;
 

@@ -1,7 +1,6 @@
-//! Policies and their bindings, compiled; which of them a write meets, and with which parameters.
+//! Compiles policies with their bindings, and selects those that apply to a request.
 
 mod mutating;
-mod type_check;
 mod validating;
 
 use std::sync::Arc;
@@ -17,8 +16,8 @@ use super::matching::Matching;
 use super::{Seen, params};
 use crate::value::{items, str_of};
 
+pub use keelson_policy_check::{Warning, type_check};
 pub use mutating::{Mutated, mutate};
-pub use type_check::{Warning, type_check};
 pub use validating::{Check, Verdict, validate};
 
 /// What the expressions of one policy may cost together for one write and parameter, as upstream.
@@ -74,6 +73,8 @@ pub struct Policy {
     conditions: Conditions,
     variables: Vec<Variable>,
     validations: Vec<Validation>,
+    /// By key.
+    audit_annotations: Vec<(String, Expression)>,
     mutations: Vec<Mutation>,
     ignores_failure: bool,
     reinvoked: bool,
@@ -141,6 +142,14 @@ impl Policy {
                 .then(|| Expression::new(&validation["messageExpression"], &environment, &[Type::String])),
             reason: str_of(&validation["reason"]).to_owned(),
         };
+        let annotation = |annotation: &Value| {
+            let value = Expression::new(
+                &annotation["valueExpression"],
+                &environment,
+                &[Type::String, Type::Null],
+            );
+            (str_of(&annotation["key"]).to_owned(), value)
+        };
         let patches = environment.clone().with_patches();
         let mutation = |mutation: &Value| {
             let is_patch = mutation["patchType"] == "JSONPatch";
@@ -159,6 +168,7 @@ impl Policy {
             parameter_kind: spec["paramKind"].clone(),
             conditions: Conditions::new(&spec["matchConditions"], has_params),
             validations: items(&spec["validations"]).map(validation).collect(),
+            audit_annotations: items(&spec["auditAnnotations"]).map(annotation).collect(),
             mutations: items(&spec["mutations"]).map(mutation).collect(),
             ignores_failure: spec["failurePolicy"] == "Ignore",
             reinvoked: spec["reinvocationPolicy"] == "IfNeeded",

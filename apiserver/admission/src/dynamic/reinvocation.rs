@@ -1,4 +1,4 @@
-//! Which mutating webhooks and policies are asked once more after others changed the object.
+//! Tracks which mutating webhooks and policies run again after a later one changed the object.
 
 use std::collections::HashSet;
 

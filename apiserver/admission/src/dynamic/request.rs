@@ -1,4 +1,4 @@
-//! A write as webhooks and policies are told of it: in a version they know.
+//! The `AdmissionRequest`, in the API version that a webhook or policy matched.
 
 use keelson_machinery::{GroupVersionKind, GroupVersionResource, Status};
 use keelson_schema::types::TypeDef;
@@ -91,7 +91,16 @@ fn user(a: &AdmissionAttributes<'_>) -> Value {
     user
 }
 
-/// Configurations of webhooks and policies are subject to neither: a wrong one can always be mended.
+/// Policies also skip token and access reviews, so that a policy cannot break delegated authentication.
+pub(super) fn is_exempt_from_policies(a: &AdmissionAttributes<'_>) -> bool {
+    is_exempt(a)
+        || matches!(
+            &*a.resource.group,
+            "authentication.k8s.io" | "authorization.k8s.io"
+        )
+}
+
+/// Webhook and policy configurations skip dynamic admission, so that a broken one can always be fixed.
 pub fn is_exempt(a: &AdmissionAttributes<'_>) -> bool {
     const CONFIGURATIONS: &[&str] = &[
         "mutatingadmissionpolicies",

@@ -1,4 +1,4 @@
-//! Writes against webhooks and policies, as values.
+//! Tests of webhook and policy evaluation.
 
 use std::sync::Arc;
 

@@ -1,10 +1,10 @@
-//! Webhooks: their configurations read, what they are asked (`AdmissionReview`), and what their answer means.
+//! Parses webhook configurations, builds `AdmissionReview`s and interprets the responses.
 
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use keelson_machinery::{Status, meta};
+use keelson_machinery::{Status, meta, names};
 use keelson_schema::patch;
 use serde_json::{Value, json};
 
@@ -107,7 +107,12 @@ impl Webhook {
         }
     }
 
-    /// What it is asked. The objects are as the form shows them; null is what there is not.
+    /// The name of the configuration that lists this webhook.
+    pub fn configuration(&self) -> &str {
+        self.key.split('/').next().unwrap_or_default()
+    }
+
+    /// The `AdmissionReview` to send. The objects are as the form shows them; null is what there is not.
     ///
     /// # Errors
     /// It must not be asked about dry runs.
@@ -156,11 +161,17 @@ impl Webhook {
                     .decode(encoded)
                     .map_err(|error| format!("illegal base64 data: {error}"))?;
                 serde_json::from_slice(&bytes)
-                    .map_err(|error| format!("response.patch is no JSON: {error}"))?
+                    .map_err(|error| format!("response.patch is not valid JSON: {error}"))?
             }
         };
         let warnings = items(&response["warnings"]).map(|text| str_of(text).to_owned());
+        let annotations = response["auditAnnotations"].as_object().into_iter().flatten();
+        let annotations =
+            annotations.map(|(key, value)| (format!("{}/{key}", self.name), str_of(value).to_owned()));
         Ok(Answer {
+            audit_annotations: annotations
+                .filter(|(key, _)| names::is_qualified_name(key).is_empty())
+                .collect(),
             refusal: (response["allowed"] != true).then(|| self.refusal(&response["status"])),
             patch: Some(operations).filter(|operations| items(operations).len() > 0),
             warnings: warnings.collect(),
@@ -232,4 +243,6 @@ pub struct Answer {
     /// The operations of a JSON patch.
     pub patch: Option<Value>,
     pub warnings: Vec<String>,
+    /// Keys have the webhook's name as their prefix.
+    pub audit_annotations: Vec<(String, String)>,
 }

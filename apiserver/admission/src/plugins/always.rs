@@ -1,6 +1,7 @@
-//! The plugins that look at nothing: AlwaysAdmit, AlwaysDeny (both deprecated upstream), AlwaysPullImages. All off by default.
+//! AlwaysAdmit, AlwaysDeny and AlwaysPullImages, all off by default.
 
-use keelson_machinery::{ObjectReader, Status};
+use keelson_auth::pod_references::containers;
+use keelson_machinery::{Cursor, FieldErrors, ObjectReader, Status};
 use serde_json::Value;
 
 use crate::value::items_mut;
@@ -57,17 +58,50 @@ impl Admission for AlwaysPullImages {
 
     fn mutate(
         &self,
-        _: &AdmissionAttributes<'_>,
+        a: &AdmissionAttributes<'_>,
         pod: &mut Value,
         _: &dyn ObjectReader,
     ) -> Result<(), Status> {
-        for field in ["initContainers", "containers", "ephemeralContainers"] {
-            for container in items_mut(&mut pod["spec"], field) {
+        for list in lists_to_enforce(a, pod) {
+            for container in items_mut(&mut pod["spec"], list) {
                 container["imagePullPolicy"] = "Always".into();
             }
         }
         Ok(())
     }
+
+    /// A webhook may have changed the policy again.
+    fn validate(&self, a: &AdmissionAttributes<'_>, pod: &Value, _: &dyn ObjectReader) -> Result<(), Status> {
+        let (mut e, spec) = (FieldErrors::default(), Cursor::root(pod).child("spec"));
+        for container in lists_to_enforce(a, pod)
+            .iter()
+            .flat_map(|list| spec.child(list).items())
+        {
+            let policy = container.child("imagePullPolicy");
+            if policy.str() != "Always" {
+                e.not_supported(policy.path(), policy.str(), &["Always"]);
+            }
+        }
+        if e.is_empty() {
+            Ok(())
+        } else {
+            Err(a.forbidden(pod, &e.to_string()))
+        }
+    }
+}
+
+/// None for an update without a new image: the policy is immutable, and older pods must stay updatable.
+fn lists_to_enforce(a: &AdmissionAttributes<'_>, pod: &Value) -> &'static [&'static str] {
+    let lists: &[&str] = if a.subresource.is_empty() {
+        &["initContainers", "containers"]
+    } else {
+        &["ephemeralContainers"]
+    };
+    let unchanged = a.old.is_some_and(|old| {
+        containers(&pod["spec"])
+            .all(|new| containers(&old["spec"]).any(|known| known["image"] == new["image"]))
+    });
+    if unchanged { &[] } else { lists }
 }
 
 #[cfg(test)]
@@ -75,6 +109,16 @@ mod tests {
     use super::*;
     use crate::testing::Case;
     use serde_json::json;
+
+    #[test]
+    fn update_without_a_new_image_keeps_the_pull_policy() {
+        let pod = json!({"spec": {"containers": [{"image": "a", "imagePullPolicy": "Never"}]}});
+        let case = Case {
+            old: Some(pod.clone()),
+            ..Case::pod(Operation::Update, pod.clone())
+        };
+        assert_eq!(case.run(&AlwaysPullImages, &[]).object(), Some(pod));
+    }
 
     #[test]
     fn images_are_always_pulled_and_all_is_denied() {

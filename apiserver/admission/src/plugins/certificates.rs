@@ -1,5 +1,4 @@
-//! CertificateApproval, CertificateSigning, CertificateSubjectRestriction: who may approve and sign for which signer,
-//! and whom certificates may not be asked for.
+//! CertificateApproval, CertificateSigning and CertificateSubjectRestriction: per-signer permissions and forbidden subjects.
 
 use keelson_auth::user::MASTERS;
 use keelson_auth::{Attributes, Decision};
@@ -63,7 +62,7 @@ impl Admission for CertificateApproval {
     }
 }
 
-/// Putting a certificate, or a failure, into a request takes the verb `sign` on its signer.
+/// Changing the certificate or the conditions of a request requires the verb `sign` on its signer.
 pub struct CertificateSigning;
 
 impl Admission for CertificateSigning {
@@ -82,15 +81,8 @@ impl Admission for CertificateSigning {
         _: &dyn ObjectReader,
     ) -> Result<(), Status> {
         let old = a.old.unwrap_or(&Value::Null);
-        let failures = |request: &Value| -> Vec<Value> {
-            let conditions = items(&request["status"]["conditions"]);
-            conditions
-                .filter(|condition| condition["type"] == "Failed")
-                .cloned()
-                .collect()
-        };
         let same = old["status"]["certificate"] == request["status"]["certificate"]
-            && failures(old) == failures(request);
+            && items(&old["status"]["conditions"]).eq(items(&request["status"]["conditions"]));
         let signer = str_of(&old["spec"]["signerName"]);
         if same || may(a, "sign", signer) {
             return Ok(());

@@ -1,12 +1,14 @@
 //! DefaultTolerationSeconds: a pod stays five minutes on a node that is not ready or not reachable, unless it says otherwise.
 
 use keelson_machinery::{ObjectReader, Status};
+use keelson_rules::taints;
 use serde_json::{Value, json};
 
 use crate::value::{items, push, str_of};
 use crate::{Admission, AdmissionAttributes, Operation};
 
 /// Both in seconds: `--default-not-ready-toleration-seconds` and `--default-unreachable-toleration-seconds`.
+#[derive(Clone)]
 pub struct DefaultTolerationSeconds {
     pub not_ready_s: i64,
     pub unreachable_s: i64,
@@ -37,8 +39,8 @@ impl Admission for DefaultTolerationSeconds {
         _: &dyn ObjectReader,
     ) -> Result<(), Status> {
         let both = [
-            ("node.kubernetes.io/not-ready", self.not_ready_s),
-            ("node.kubernetes.io/unreachable", self.unreachable_s),
+            (taints::NOT_READY, self.not_ready_s),
+            (taints::UNREACHABLE, self.unreachable_s),
         ];
         for (key, seconds) in both {
             let tolerations = &mut pod["spec"]["tolerations"];

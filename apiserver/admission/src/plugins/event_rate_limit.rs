@@ -5,16 +5,18 @@ use std::collections::HashMap;
 use jiff::Timestamp;
 use keelson_machinery::{ObjectReader, Status};
 use parking_lot::Mutex;
+use serde::Deserialize;
 use serde_json::Value;
 
+use crate::settings::{Error, require, versioned};
 use crate::value::str_of;
 use crate::{Admission, AdmissionAttributes, Operation};
 
-/// How many buckets one limit may keep; when full, all start anew.
+/// The default `cacheSize`. Beyond it the least recently used bucket is dropped.
 const BUCKETS_MAX: usize = 4096;
 
 /// What the bucket of an event is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 pub enum LimitType {
     Server,
     Namespace,
@@ -32,20 +34,78 @@ pub struct Limit {
     pub burst: f64,
 }
 
+/// One entry of `limits` in the configuration file.
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct LimitSettings {
+    #[serde(rename = "type")]
+    kind: LimitType,
+    qps: u32,
+    burst: u32,
+    #[serde(default)]
+    cache_size: usize,
+}
+
+impl LimitSettings {
+    pub(crate) fn from_section(section: Value) -> Result<Vec<Self>, Error> {
+        #[derive(Deserialize)]
+        #[serde(deny_unknown_fields)]
+        struct Section {
+            limits: Vec<LimitSettings>,
+        }
+        let Section { limits } = versioned(
+            section,
+            &[("eventratelimit.admission.k8s.io/v1alpha1", "Configuration")],
+        )?;
+        require(!limits.is_empty(), "limits", "must not be empty")?;
+        for (index, limit) in limits.iter().enumerate() {
+            require(limit.qps > 0, &format!("limits[{index}].qps"), "must be positive")?;
+            require(
+                limit.burst > 0,
+                &format!("limits[{index}].burst"),
+                "must be positive",
+            )?;
+        }
+        Ok(limits)
+    }
+}
+
 /// Tokens left, and when they were counted.
 type Buckets = HashMap<String, (f64, Timestamp)>;
 
 /// Token buckets per limit; the time is the request's.
 pub struct EventRateLimit {
-    limits: Vec<(Limit, Mutex<Buckets>)>,
+    /// Each with its cache size.
+    limits: Vec<(Limit, usize, Mutex<Buckets>)>,
 }
 
 impl EventRateLimit {
     pub fn new(limits: Vec<Limit>) -> Self {
-        let limits = limits.into_iter().map(|limit| (limit, Mutex::default()));
+        let limits = limits
+            .into_iter()
+            .map(|limit| (limit, BUCKETS_MAX, Mutex::default()));
         Self {
             limits: limits.collect(),
         }
+    }
+
+    pub(crate) fn with(mut self, settings: &[LimitSettings]) -> Self {
+        for &LimitSettings {
+            kind,
+            qps,
+            burst,
+            cache_size,
+        } in settings
+        {
+            let limit = Limit {
+                kind,
+                qps: qps.into(),
+                burst: burst.into(),
+            };
+            let cache_size = if cache_size == 0 { BUCKETS_MAX } else { cache_size };
+            self.limits.push((limit, cache_size, Mutex::default()));
+        }
+        self
     }
 }
 
@@ -73,19 +133,26 @@ fn key(limit: &Limit, a: &AdmissionAttributes<'_>, event: &Value) -> String {
                 &object["apiVersion"],
             ];
             let parts: Vec<&str> = parts.into_iter().chain(more).map(str_of).collect();
-            parts.join("\n")
+            parts.concat()
         }
     }
 }
 
-fn take(limit: &Limit, buckets: &mut Buckets, key: String, now: Timestamp) -> bool {
-    if buckets.len() >= BUCKETS_MAX && !buckets.contains_key(&key) {
-        buckets.clear();
+fn make_room(buckets: &mut Buckets, cache_size: usize, key: &str) {
+    if buckets.len() >= cache_size && !buckets.contains_key(key) {
+        let oldest = buckets
+            .iter()
+            .min_by_key(|(_, (_, used))| *used)
+            .map(|(key, _)| key.clone());
+        buckets.remove(&oldest.unwrap_or_default());
     }
+}
+
+fn take(limit: &Limit, buckets: &mut Buckets, key: String, now: Timestamp) -> bool {
     let (tokens, since) = buckets.entry(key).or_insert((limit.burst, now));
     let elapsed_s = now.duration_since(*since).as_secs_f64().max(0.0);
     *tokens = (*tokens + elapsed_s * limit.qps).min(limit.burst);
-    *since = now;
+    *since = now.max(*since);
     let granted = *tokens >= 1.0;
     if granted {
         *tokens -= 1.0;
@@ -109,21 +176,42 @@ impl Admission for EventRateLimit {
         event: &Value,
         _: &dyn ObjectReader,
     ) -> Result<(), Status> {
-        for (limit, buckets) in &self.limits {
-            if !take(limit, &mut buckets.lock(), key(limit, a, event), a.now) {
-                return Err(Status::too_many_requests(
-                    format!("limit reached on type {:?}", limit.kind),
-                    1,
-                ));
+        let mut reached = Vec::new();
+        for (limit, cache_size, buckets) in &self.limits {
+            let (key, mut buckets) = (key(limit, a, event), buckets.lock());
+            make_room(&mut buckets, *cache_size, &key);
+            if !take(limit, &mut buckets, key.clone(), a.now) {
+                reached.push(format!("limit reached on type {:?} for key {key}", limit.kind));
             }
         }
-        Ok(())
+        let message = match &reached[..] {
+            [] => return Ok(()),
+            [one] => one.clone(),
+            many => format!("[{}]", many.join(", ")),
+        };
+        // No Retry-After: clients should drop the event, not send it again.
+        Err(Status::new(
+            429,
+            "TooManyRequests",
+            format!("Too many requests: {message}"),
+            Value::Null,
+        ))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_full_cache_drops_only_the_oldest_bucket() {
+        let mut buckets = Buckets::from([
+            ("old".to_owned(), (0.0, Timestamp::MIN)),
+            ("recent".to_owned(), (0.0, Timestamp::MAX)),
+        ]);
+        make_room(&mut buckets, 2, "new");
+        assert_eq!(Vec::from_iter(buckets.keys()), ["recent"]);
+    }
 
     #[test]
     fn buckets_fill_with_time() {

@@ -1,4 +1,4 @@
-//! DenyServiceExternalIPs (off by default): nobody takes over an address by naming it in a Service.
+//! DenyServiceExternalIPs (off by default): rejects new `externalIPs` in Services.
 
 use keelson_machinery::{ObjectReader, Status};
 use serde_json::Value;

@@ -2,9 +2,9 @@
 
 use keelson_machinery::quantity::Quantity;
 use keelson_machinery::{GroupResource, ObjectReader, Status, meta};
+use keelson_rules::resources::{PodResources, ResourceList, list_from_json};
 use serde_json::Value;
 
-use crate::pod_resources::{self, ResourceList};
 use crate::value::{items, items_mut, str_of};
 use crate::{Admission, AdmissionAttributes, Operation};
 
@@ -116,26 +116,21 @@ fn check_pod(limit: &Value, pod: &Value, errors: &mut Vec<String>) {
             for field in ["containers", "initContainers"] {
                 for container in items(&pod["spec"][field]) {
                     let resources = &container["resources"];
-                    let requests = pod_resources::list(&resources["requests"]);
+                    let requests = list_from_json(&resources["requests"]);
                     check(
                         "Container",
                         limit,
                         &requests,
-                        &pod_resources::list(&resources["limits"]),
+                        &list_from_json(&resources["limits"]),
                         errors,
                     );
                 }
             }
         }
         "Pod" => {
-            let requests = pod_resources::of_pod(&pod["spec"], "requests");
-            check(
-                "Pod",
-                limit,
-                &requests,
-                &pod_resources::of_pod(&pod["spec"], "limits"),
-                errors,
-            );
+            let resources = PodResources::from_json_spec(&pod["spec"]).without_overhead();
+            let requests = resources.requests();
+            check("Pod", limit, &requests, &resources.limits(), errors);
         }
         _ => {}
     }
@@ -149,13 +144,13 @@ fn check(
     errors: &mut Vec<String>,
 ) {
     let mut found = |result: Result<(), String>| errors.extend(result.err());
-    for (name, bound) in pod_resources::list(&limit["min"]) {
+    for (name, bound) in list_from_json(&limit["min"]) {
         found(min(kind, &name, &bound, requests.get(&name), limits.get(&name)));
     }
-    for (name, bound) in pod_resources::list(&limit["max"]) {
+    for (name, bound) in list_from_json(&limit["max"]) {
         found(max(kind, &name, &bound, requests.get(&name), limits.get(&name)));
     }
-    for (name, bound) in pod_resources::list(&limit["maxLimitRequestRatio"]) {
+    for (name, bound) in list_from_json(&limit["maxLimitRequestRatio"]) {
         found(ratio(kind, &name, &bound, requests.get(&name), limits.get(&name)));
     }
 }
@@ -218,11 +213,11 @@ fn check_claim(limit: &Value, claim: &Value, errors: &mut Vec<String>) {
         return;
     }
     let kind = "PersistentVolumeClaim";
-    let requests = pod_resources::list(&claim["spec"]["resources"]["requests"]);
-    for (name, bound) in pod_resources::list(&limit["min"]) {
+    let requests = list_from_json(&claim["spec"]["resources"]["requests"]);
+    for (name, bound) in list_from_json(&limit["min"]) {
         errors.extend(min(kind, &name, &bound, requests.get(&name), None).err());
     }
-    for (name, bound) in pod_resources::list(&limit["max"]) {
+    for (name, bound) in list_from_json(&limit["max"]) {
         let head = format!("maximum {name} usage per {kind} is {bound}");
         match requests.get(&name) {
             None => errors.push(format!("{head}.  No request is specified")),

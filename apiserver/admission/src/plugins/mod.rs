@@ -1,20 +1,24 @@
-//! One file per plugin, and the table of all of them in upstream's order.
+//! The table of all plugins, in upstream's order.
 //!
-//! Webhooks and policies stand in the table without a plugin: they wait on the network or run expressions, so the server
-//! runs them itself between the stages of the [`Chain`](crate::Chain), by what [`dynamic`](crate::dynamic) decides.
+//! Rows without a constructor call the network or evaluate CEL. The server runs those between the stages of the
+//! [`Chain`](crate::Chain).
 
 pub mod always;
+pub mod anti_affinity;
 pub mod certificates;
 pub mod default_toleration_seconds;
 pub mod event_rate_limit;
 pub mod external_ips;
+pub mod image_policy;
 pub mod limit_ranger;
 pub mod namespace_auto_provision;
+pub mod namespace_exists;
 pub mod namespace_lifecycle;
 pub mod node_restriction;
 pub mod node_taint;
 pub mod owner_references;
 pub mod pod_node_selector;
+pub mod pod_resize;
 pub mod pod_security;
 pub mod pod_topology_labels;
 pub mod priority;
@@ -83,6 +87,7 @@ const fn late(plugin: Plugin) -> Plugin {
     }
 }
 
+pub const IMAGE_POLICY_WEBHOOK: &str = "ImagePolicyWebhook";
 pub const MUTATING_POLICY: &str = "MutatingAdmissionPolicy";
 pub const MUTATING_WEBHOOK: &str = "MutatingAdmissionWebhook";
 pub const VALIDATING_POLICY: &str = "ValidatingAdmissionPolicy";
@@ -97,6 +102,10 @@ pub const PLUGINS: &[Plugin] = &[
     on("NamespaceLifecycle", |_| {
         Box::new(namespace_lifecycle::NamespaceLifecycle)
     }),
+    off("NamespaceExists", |_| Box::new(namespace_exists::NamespaceExists)),
+    off("LimitPodHardAntiAffinityTopology", |_| {
+        Box::new(anti_affinity::LimitPodHardAntiAffinityTopology)
+    }),
     on("LimitRanger", |_| Box::new(limit_ranger::LimitRanger)),
     on("ServiceAccount", |_| Box::new(service_account::ServiceAccount)),
     off("NodeRestriction", |_| Box::new(node_restriction::NodeRestriction)),
@@ -104,21 +113,24 @@ pub const PLUGINS: &[Plugin] = &[
         Box::new(node_taint::TaintNodesByCondition)
     }),
     off("AlwaysPullImages", |_| Box::new(always::AlwaysPullImages)),
-    on("PodSecurity", |_| Box::new(pod_security::PodSecurity)),
-    off("PodNodeSelector", |_| {
-        Box::new(pod_node_selector::PodNodeSelector::default())
+    on("PodSecurity", |config| {
+        Box::new(config.settings.pod_security.clone())
+    }),
+    off("PodNodeSelector", |config| {
+        Box::new(config.settings.pod_node_selector.clone())
     }),
     on("Priority", |_| Box::new(priority::Priority)),
-    on("DefaultTolerationSeconds", |_| {
-        Box::new(default_toleration_seconds::DefaultTolerationSeconds::default())
+    on("DefaultTolerationSeconds", |config| {
+        Box::new(config.settings.default_toleration_seconds.clone())
     }),
-    off("PodTolerationRestriction", |_| {
-        Box::new(tolerations::PodTolerationRestriction)
+    off("PodTolerationRestriction", |config| {
+        Box::new(config.settings.pod_toleration_restriction.clone())
     }),
     off("EventRateLimit", |config| {
-        Box::new(event_rate_limit::EventRateLimit::new(
-            config.event_rate_limits.clone(),
-        ))
+        Box::new(
+            event_rate_limit::EventRateLimit::new(config.event_rate_limits.clone())
+                .with(&config.settings.event_rate_limits),
+        )
     }),
     off("ExtendedResourceToleration", |_| {
         Box::new(tolerations::ExtendedResourceToleration)
@@ -152,22 +164,26 @@ pub const PLUGINS: &[Plugin] = &[
     on("PodTopologyLabels", |_| {
         Box::new(pod_topology_labels::PodTopologyLabels)
     }),
+    on("NodeDeclaredFeatureValidator", |_| {
+        Box::new(pod_resize::NodeDeclaredFeatureValidator)
+    }),
+    on("PodResizeValidator", |_| Box::new(pod_resize::PodResizeValidator)),
+    Plugin {
+        default_on: false,
+        ..dynamic(IMAGE_POLICY_WEBHOOK)
+    },
     dynamic(MUTATING_POLICY),
     dynamic(MUTATING_WEBHOOK),
     dynamic(VALIDATING_POLICY),
     dynamic(VALIDATING_WEBHOOK),
-    late(on("ResourceQuota", |_| Box::new(resource_quota::ResourceQuota))),
+    late(on("ResourceQuota", |config| {
+        Box::new(config.settings.resource_quota.clone())
+    })),
     late(off("AlwaysDeny", |_| Box::new(always::AlwaysDeny))),
 ];
 
-/// Upstream's plugins that are not in the table; their names are accepted on the command line, and what they would do is not
-/// done here.
-pub const ELSEWHERE: &[&str] = &[
-    "ClusterTrustBundleAttest",
-    "ImagePolicyWebhook",
-    "NamespaceExists",
-    "NodeDeclaredFeatureValidator",
-];
+/// Plugins that only guard APIs this server does not serve. Their names are accepted on the command line.
+pub const ELSEWHERE: &[&str] = &["ClusterTrustBundleAttest"];
 
 #[cfg(test)]
 mod tests {

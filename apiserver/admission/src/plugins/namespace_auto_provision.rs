@@ -1,4 +1,4 @@
-//! NamespaceAutoProvision (off by default): a namespace that is written to comes into being.
+//! NamespaceAutoProvision (off by default): creates a missing namespace on first use.
 
 use keelson_machinery::{GroupResource, ObjectReader, Status};
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! NamespaceLifecycle: nothing is made in a namespace that does not exist or is being deleted, and the system's namespaces stay.
+//! NamespaceLifecycle: rejects creates in missing or terminating namespaces, and the deletion of system namespaces.
 
 use keelson_machinery::{GroupResource, ObjectReader, Status};
 use serde_json::{Value, json};

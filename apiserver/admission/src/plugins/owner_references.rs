@@ -1,14 +1,17 @@
-//! OwnerReferencesPermissionEnforcement (off by default): only who may delete an object may change its owners, and only who may set an
-//! owner's finalizers may block its deletion.
+//! OwnerReferencesPermissionEnforcement (off by default): changing an object's owners needs permission to delete it,
+//! and `blockOwnerDeletion` needs permission to update the owner's finalizers.
 
 use keelson_auth::{Attributes, Decision};
-use keelson_machinery::{ObjectReader, Status, meta};
+use keelson_machinery::{GroupResource, GroupVersion, ObjectReader, Status, meta};
+use keelson_schema::resources;
 use serde_json::Value;
 
-use crate::value::str_of;
+use crate::value::{items, str_of};
 use crate::{Admission, AdmissionAttributes, Operation};
 
-/// Finds the resource (group, plural) of an owner's `apiVersion` and `kind`; CRDs count, so the server provides it.
+const DEFINITIONS: GroupResource = GroupResource::new("apiextensions.k8s.io", "customresourcedefinitions");
+
+/// Maps an owner's `apiVersion` and `kind` to its group and plural. CRDs are searched for a kind it does not know.
 pub type ResourceOf = dyn Fn(&str, &str) -> Option<(String, String)> + Send + Sync;
 
 pub struct OwnerReferencesPermissionEnforcement {
@@ -28,41 +31,57 @@ impl Admission for OwnerReferencesPermissionEnforcement {
         &self,
         a: &AdmissionAttributes<'_>,
         object: &Value,
-        _: &dyn ObjectReader,
+        reader: &dyn ObjectReader,
     ) -> Result<(), Status> {
         let old = a.old.map_or(&[][..], meta::owner_references);
         let new = meta::owner_references(object);
         if old == new {
             return Ok(());
         }
-        if a.operation == Operation::Update
-            && !self.may(a, "delete", &a.resource.group, &a.resource.resource, a.name, "")
-        {
-            let why = "cannot set an ownerRef on a resource you can't delete: ";
-            return Err(a.forbidden(object, why.trim_end_matches(": ")));
+        let own = Attributes {
+            user: a.user.clone(),
+            verb: "delete".into(),
+            namespace: a.namespace.to_owned(),
+            group: a.resource.group.clone(),
+            version: a.resource.version.clone(),
+            resource: a.resource.resource.clone(),
+            name: a.name.to_owned(),
+            is_resource: true,
+            ..Attributes::default()
+        };
+        let allowed = |request: &Attributes| a.authorizer.authorize(request).0 == Decision::Allow;
+        if a.operation == Operation::Update && !allowed(&own) {
+            return Err(a.forbidden(object, "cannot set an ownerRef on a resource you can't delete"));
         }
-        let blocking = |reference: &&Value| reference["blockOwnerDeletion"] == true;
-        for reference in new
-            .iter()
-            .filter(blocking)
-            .filter(|reference| !old.contains(reference))
-        {
+        let any_owner = Attributes {
+            user: a.user.clone(),
+            verb: "update".into(),
+            group: "*".into(),
+            version: "*".into(),
+            resource: "*".into(),
+            subresource: "finalizers".into(),
+            is_resource: true,
+            ..Attributes::default()
+        };
+        let newly_blocking =
+            |reference: &&Value| reference["blockOwnerDeletion"] == true && !old.contains(reference);
+        for reference in new.iter().filter(newly_blocking).filter(|_| !allowed(&any_owner)) {
             let (api_version, kind) = (str_of(&reference["apiVersion"]), str_of(&reference["kind"]));
-            let Some((group, resource)) = (self.resource_of)(api_version, kind) else {
+            let Some((resource, namespaced)) = self.owner_resource(api_version, kind, reader) else {
                 let why = format!(
                     "cannot set blockOwnerDeletion in this case because cannot find RESTMapping for APIVersion \
                      {api_version} Kind {kind}"
                 );
                 return Err(a.forbidden(object, &why));
             };
-            if !self.may(
-                a,
-                "update",
-                &group,
-                &resource,
-                str_of(&reference["name"]),
-                "finalizers",
-            ) {
+            let owner = Attributes {
+                namespace: if namespaced { a.namespace } else { "" }.to_owned(),
+                group: resource.group,
+                resource: resource.resource,
+                name: str_of(&reference["name"]).to_owned(),
+                ..any_owner.clone()
+            };
+            if !allowed(&owner) {
                 let why = "cannot set blockOwnerDeletion if an ownerReference refers to a resource you can't set \
                            finalizers on";
                 return Err(a.forbidden(object, why));
@@ -73,27 +92,84 @@ impl Admission for OwnerReferencesPermissionEnforcement {
 }
 
 impl OwnerReferencesPermissionEnforcement {
-    fn may(
+    /// The owner's resource, and whether it is namespaced.
+    fn owner_resource(
         &self,
-        a: &AdmissionAttributes<'_>,
-        verb: &'static str,
-        group: &str,
-        resource: &str,
-        name: &str,
-        subresource: &'static str,
-    ) -> bool {
-        let request = Attributes {
-            user: a.user.clone(),
-            verb: verb.into(),
-            namespace: a.namespace.to_owned(),
-            group: group.to_owned().into(),
-            version: "*".into(),
-            resource: resource.to_owned().into(),
-            subresource: subresource.into(),
-            name: name.to_owned(),
-            is_resource: true,
-            ..Attributes::default()
+        api_version: &str,
+        kind: &str,
+        reader: &dyn ObjectReader,
+    ) -> Option<(GroupResource, bool)> {
+        let GroupVersion { group, version } = GroupVersion::parse(api_version)?;
+        if let Some((group, resource)) = (self.resource_of)(api_version, kind) {
+            let namespaced = resources::find(&group, &version, &resource).is_none_or(|info| info.namespaced);
+            return Some((
+                GroupResource {
+                    group: group.into(),
+                    resource: resource.into(),
+                },
+                namespaced,
+            ));
+        }
+        let definitions = reader.list(&DEFINITIONS, None);
+        let spec = &definitions.iter().find(|crd| {
+            crd["spec"]["group"] == *group
+                && crd["status"]["acceptedNames"]["kind"] == kind
+                && items(&crd["spec"]["versions"]).any(|served| served["name"] == *version)
+        })?["spec"];
+        let resource = str_of(&spec["names"]["plural"]).to_owned().into();
+        Some((GroupResource { group, resource }, spec["scope"] == "Namespaced"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use keelson_auth::Authorizer;
+    use serde_json::json;
+
+    use super::*;
+    use crate::testing::{Case, reader};
+
+    /// May set finalizers on databases in `dev`.
+    struct Operator;
+
+    impl Authorizer for Operator {
+        fn authorize(&self, request: &Attributes) -> (Decision, String) {
+            let allowed = request.combined_resource() == "databases/finalizers" && request.namespace == "dev";
+            (
+                if allowed {
+                    Decision::Allow
+                } else {
+                    Decision::NoOpinion
+                },
+                String::new(),
+            )
+        }
+    }
+
+    #[test]
+    fn custom_resource_owners_are_authorized_in_their_scope() {
+        let plugin = OwnerReferencesPermissionEnforcement {
+            resource_of: crate::Config::default().resource_of,
         };
-        a.authorizer.authorize(&request).0 == Decision::Allow
+        let owner = json!({"apiVersion": "example.com/v1", "kind": "Database", "name": "d", "blockOwnerDeletion": true});
+        let case = Case::pod(
+            Operation::Create,
+            json!({"metadata": {"ownerReferences": [owner]}}),
+        );
+        let attributes = AdmissionAttributes {
+            authorizer: &Operator,
+            ..case.attributes()
+        };
+        for (scope, allowed) in [("Namespaced", true), ("Cluster", false)] {
+            let crd = json!({"kind": DEFINITIONS.to_string(), "metadata": {"name": "databases.example.com"},
+                "spec": {"group": "example.com", "scope": scope, "names": {"plural": "databases"}, "versions": [{"name": "v1"}]},
+                "status": {"acceptedNames": {"kind": "Database"}}});
+            assert_eq!(
+                plugin
+                    .validate(&attributes, &case.object, &reader(&[crd]))
+                    .is_ok(),
+                allowed
+            );
+        }
     }
 }

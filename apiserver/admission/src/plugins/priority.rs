@@ -1,4 +1,4 @@
-//! Priority: the number behind a pod's priority class, and at most one default class.
+//! Priority: resolves a pod's priority class, and allows only one default class.
 
 use keelson_machinery::{GroupResource, ObjectReader, Status, meta};
 use serde_json::Value;

@@ -1,13 +1,16 @@
 //! RuntimeClass: a pod takes overhead, node selector and tolerations of its runtime class.
 
+use std::sync::Arc;
+
 use keelson_machinery::{GroupResource, ObjectReader, Status};
+use keelson_rules::resources::list_from_json;
 use serde_json::Value;
 
-use crate::pod_resources;
 use crate::value::{items, push, str_of};
 use crate::{Admission, AdmissionAttributes, Operation};
 
 const CLASSES: GroupResource = GroupResource::new("node.k8s.io", "runtimeclasses");
+const OVERHEAD_DIFFERS: &str = "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead";
 
 pub struct RuntimeClass;
 
@@ -26,33 +29,44 @@ impl Admission for RuntimeClass {
         pod: &mut Value,
         reader: &dyn ObjectReader,
     ) -> Result<(), Status> {
-        let name = str_of(&pod["spec"]["runtimeClassName"]).to_owned();
-        if name.is_empty() {
+        let Some(class) = class_of(a, pod, reader)? else {
             return Ok(());
-        }
-        let class = reader
-            .get(&CLASSES, None, &name)
-            .ok_or_else(|| a.forbidden(pod, &format!("pod rejected: RuntimeClass {name:?} not found")))?;
+        };
         let spec = &mut pod["spec"];
         let done = set_overhead(spec, &class["overhead"]["podFixed"])
             .and_then(|()| set_scheduling(spec, &class["scheduling"]));
         done.map_err(|why| a.forbidden(pod, &why))
     }
 
-    fn validate(&self, a: &AdmissionAttributes<'_>, pod: &Value, _: &dyn ObjectReader) -> Result<(), Status> {
-        let spec = &pod["spec"];
-        let overhead = spec["overhead"]
-            .as_object()
-            .is_some_and(|overhead| !overhead.is_empty());
-        match overhead && str_of(&spec["runtimeClassName"]).is_empty() {
-            true => {
-                let why =
-                    "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead";
-                Err(a.forbidden(pod, why))
-            }
-            false => Ok(()),
+    fn validate(
+        &self,
+        a: &AdmissionAttributes<'_>,
+        pod: &Value,
+        reader: &dyn ObjectReader,
+    ) -> Result<(), Status> {
+        let class = class_of(a, pod, reader)?.unwrap_or_default();
+        if list_from_json(&pod["spec"]["overhead"]) == list_from_json(&class["overhead"]["podFixed"]) {
+            return Ok(());
         }
+        let why = match class["overhead"].is_object() {
+            true => OVERHEAD_DIFFERS,
+            false => "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead",
+        };
+        Err(a.forbidden(pod, why))
     }
+}
+
+fn class_of(
+    a: &AdmissionAttributes<'_>,
+    pod: &Value,
+    reader: &dyn ObjectReader,
+) -> Result<Option<Arc<Value>>, Status> {
+    let name = str_of(&pod["spec"]["runtimeClassName"]);
+    if name.is_empty() {
+        return Ok(None);
+    }
+    let missing = || a.forbidden(pod, &format!("pod rejected: RuntimeClass {name:?} not found"));
+    reader.get(&CLASSES, None, name).map(Some).ok_or_else(missing)
 }
 
 fn set_overhead(spec: &mut Value, overhead: &Value) -> Result<(), String> {
@@ -62,8 +76,8 @@ fn set_overhead(spec: &mut Value, overhead: &Value) -> Result<(), String> {
     let given = spec["overhead"]
         .as_object()
         .is_some_and(|given| !given.is_empty());
-    if given && pod_resources::list(&spec["overhead"]) != pod_resources::list(overhead) {
-        return Err("pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead".to_owned());
+    if given && list_from_json(&spec["overhead"]) != list_from_json(overhead) {
+        return Err(OVERHEAD_DIFFERS.to_owned());
     }
     spec["overhead"] = overhead.clone();
     Ok(())
@@ -103,6 +117,14 @@ mod tests {
         });
         let pod = json!({"metadata": {"name": "web"}, "spec": spec});
         Case::pod(Operation::Create, pod).run(&RuntimeClass, &[class])
+    }
+
+    #[test]
+    fn overhead_needs_a_class_that_defines_it() {
+        let class = json!({"kind": "runtimeclasses.node.k8s.io", "metadata": {"name": "plain"}});
+        let pod = json!({"spec": {"runtimeClassName": "plain", "overhead": {"cpu": "1"}}});
+        let done = Case::pod(Operation::Create, pod).run(&RuntimeClass, &[class]);
+        assert!(done.message().contains("Overhead set without"));
     }
 
     #[test]

@@ -70,7 +70,9 @@ impl Admission for ServiceAccount {
         }
         let account = account(a, pod, reader)?;
         match meta::annotation(&account, ENFORCE_ANNOTATION) {
-            Some("true") => limit_secrets(&account, pod).map_err(|why| a.forbidden(pod, &why)),
+            Some("true" | "True" | "TRUE" | "t" | "T" | "1") => {
+                limit_secrets(&account, pod).map_err(|why| a.forbidden(pod, &why))
+            }
             _ => Ok(()),
         }
     }

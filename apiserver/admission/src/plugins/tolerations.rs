@@ -2,28 +2,55 @@
 //! for the extended resources a pod asks for.
 
 use keelson_machinery::{GroupResource, ObjectReader, Status, meta};
+use keelson_rules::resources::{PodResources, Qos};
+use keelson_rules::taints::{self, TaintRef, TolerationRef};
+use keelson_schema::{decode, types};
+use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::value::{items, push, str_of};
+use crate::settings::{Error, require, versioned};
+use crate::value::{items, push};
 use crate::{Admission, AdmissionAttributes, Operation};
 
 const NAMESPACES: GroupResource = GroupResource::new("", "namespaces");
 const DEFAULTS: &str = "scheduler.alpha.kubernetes.io/defaultTolerations";
 const WHITELIST: &str = "scheduler.alpha.kubernetes.io/tolerationsWhitelist";
 
-fn annotated(namespace: Option<&Value>, key: &str) -> Option<Vec<Value>> {
-    let text = meta::annotation(namespace?, key)?;
-    serde_json::from_str(text).ok()
+/// The tolerations in an annotation of the request's namespace. An unreadable one must not lift a restriction.
+fn annotated(
+    a: &AdmissionAttributes<'_>,
+    reader: &dyn ObjectReader,
+    key: &str,
+) -> Result<Option<Vec<Value>>, Status> {
+    let namespace = reader.get(&NAMESPACES, None, a.namespace).unwrap_or_default();
+    let parsed = meta::annotation(&namespace, key)
+        .map(|text| serde_json::from_str(if text.is_empty() { "[]" } else { text }));
+    parsed
+        .transpose()
+        .map_err(|error| Status::internal(format!("invalid namespace annotation {key}: {error}")))
 }
 
-/// Whether everything `other` tolerates is tolerated by `own`.
+/// Adds a toleration unless the pod has a broader one.
+fn tolerate(pod: &mut Value, toleration: Value) {
+    if !items(&pod["spec"]["tolerations"]).any(|own| covers(own, &toleration)) {
+        push(&mut pod["spec"]["tolerations"], toleration);
+    }
+}
+
+fn no_schedule(key: &str) -> Value {
+    json!({"key": key, "operator": "Exists", "effect": taints::NO_SCHEDULE})
+}
+
+/// Whether `own` tolerates everything that `other` does.
 fn covers(own: &Value, other: &Value) -> bool {
-    let text = |toleration: &Value, field: &str| str_of(&toleration[field]).to_owned();
-    let (key, effect) = (text(own, "key"), text(own, "effect"));
-    let exists = own["operator"] == "Exists";
-    (key.is_empty() || key == text(other, "key"))
-        && (effect.is_empty() || effect == text(other, "effect"))
-        && (exists || (other["operator"] != "Exists" && text(own, "value") == text(other, "value")))
+    let TolerationRef {
+        key,
+        operator,
+        value,
+        effect,
+    } = other.into();
+    TolerationRef::from(own).tolerates(TaintRef { key, value, effect })
+        && (own["operator"] == "Exists" || operator != "Exists")
         && match (
             own["tolerationSeconds"].as_i64(),
             other["tolerationSeconds"].as_i64(),
@@ -35,7 +62,46 @@ fn covers(own: &Value, other: &Value) -> bool {
 }
 
 /// Adds the namespace's default tolerations and refuses what its whitelist does not cover.
-pub struct PodTolerationRestriction;
+/// The fields apply to namespaces without the annotations.
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct PodTolerationRestriction {
+    default: Vec<Value>,
+    whitelist: Vec<Value>,
+}
+
+/// The plugin without configuration.
+#[expect(
+    non_upper_case_globals,
+    reason = "used like the plugins that are unit structs"
+)]
+pub const PodTolerationRestriction: PodTolerationRestriction = PodTolerationRestriction {
+    default: Vec::new(),
+    whitelist: Vec::new(),
+};
+
+impl PodTolerationRestriction {
+    pub(crate) fn from_section(section: Value) -> Result<Self, Error> {
+        let plugin: Self = versioned(
+            section,
+            &[(
+                "podtolerationrestriction.admission.k8s.io/v1alpha1",
+                "Configuration",
+            )],
+        )?;
+        for (field, tolerations) in [("default", &plugin.default), ("whitelist", &plugin.whitelist)] {
+            let mut pod = json!({"spec": {"tolerations": tolerations}});
+            let unknown =
+                types::of("", "v1", "Pod").and_then(|def| decode::fit_noting_unknown(&mut pod, def).ok());
+            require(
+                unknown.is_some_and(|fields| fields.is_empty()),
+                field,
+                "must be a list of tolerations",
+            )?;
+        }
+        Ok(plugin)
+    }
+}
 
 impl Admission for PodTolerationRestriction {
     fn name(&self) -> &'static str {
@@ -55,11 +121,11 @@ impl Admission for PodTolerationRestriction {
         if a.operation != Operation::Create {
             return Ok(());
         }
-        let namespace = reader.get(&NAMESPACES, None, a.namespace);
-        for toleration in annotated(namespace.as_deref(), DEFAULTS).unwrap_or_default() {
-            if !items(&pod["spec"]["tolerations"]).any(|own| own == &toleration) {
-                push(&mut pod["spec"]["tolerations"], toleration);
-            }
+        for toleration in annotated(a, reader, DEFAULTS)?.unwrap_or_else(|| self.default.clone()) {
+            tolerate(pod, toleration);
+        }
+        if PodResources::from_json_spec(&pod["spec"]).qos() != Qos::BestEffort {
+            tolerate(pod, no_schedule(taints::MEMORY_PRESSURE));
         }
         Ok(())
     }
@@ -70,20 +136,19 @@ impl Admission for PodTolerationRestriction {
         pod: &Value,
         reader: &dyn ObjectReader,
     ) -> Result<(), Status> {
-        let namespace = reader.get(&NAMESPACES, None, a.namespace);
-        let Some(whitelist) = annotated(namespace.as_deref(), WHITELIST).filter(|list| !list.is_empty())
-        else {
-            return Ok(());
+        let own = annotated(a, reader, WHITELIST)?;
+        let (scope, whitelist) = own
+            .as_ref()
+            .map_or(("cluster", &self.whitelist), |own| ("namespace", own));
+        let allowed = |toleration: &Value| {
+            *toleration == no_schedule(taints::MEMORY_PRESSURE)
+                || whitelist.iter().any(|listed| covers(listed, toleration))
         };
-        let mut given = items(&pod["spec"]["tolerations"]);
-        match given.all(|toleration| whitelist.iter().any(|own| covers(own, toleration))) {
-            true => Ok(()),
-            false => {
-                let why = "pod tolerations (possibly merged with namespace default tolerations) conflict with its \
-                           namespace whitelist";
-                Err(a.forbidden(pod, why))
-            }
+        if whitelist.is_empty() || items(&pod["spec"]["tolerations"]).all(allowed) {
+            return Ok(());
         }
+        let subject = "pod tolerations (possibly merged with namespace default tolerations)";
+        Err(a.forbidden(pod, &format!("{subject} conflict with its {scope} whitelist")))
     }
 }
 
@@ -120,10 +185,7 @@ impl Admission for ExtendedResourceToleration {
         names.sort_unstable();
         names.dedup();
         for name in names {
-            let toleration = json!({"key": name, "operator": "Exists"});
-            if !items(&pod["spec"]["tolerations"]).any(|own| covers(own, &toleration)) {
-                push(&mut pod["spec"]["tolerations"], toleration);
-            }
+            tolerate(pod, no_schedule(&name));
         }
         Ok(())
     }
@@ -172,7 +234,7 @@ mod tests {
             .unwrap();
         assert_eq!(
             done["spec"]["tolerations"],
-            json!([{"key": "example.com/gpu", "operator": "Exists"}])
+            json!([{"key": "example.com/gpu", "operator": "Exists", "effect": "NoSchedule"}])
         );
     }
 }

@@ -1,19 +1,23 @@
-//! ValidatingAdmissionPolicy: expressions that must hold, and what is done where one does not.
+//! Evaluates ValidatingAdmissionPolicies and applies their bindings' actions.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use keelson_cel::{Authorize, Budget, Value as Cel};
 use keelson_machinery::{ObjectReader, Status};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{BUDGET_UNITS, Binding, Invocation, Policy, Refusal, Validation, denied, invocations};
 use crate::dynamic::conditions::run;
 use crate::dynamic::inputs::{Composed, Inputs};
-use crate::dynamic::{Seen, is_exempt};
+use crate::dynamic::{Seen, is_exempt_from_policies};
 
 /// Bytes a computed message may have, as upstream.
 const MESSAGE_BYTES_MAX: usize = 5 * 1024;
+/// Longer values of audit annotations are truncated.
+const ANNOTATION_BYTES_MAX: usize = 10 * 1024;
+/// How many failed validations one audit event lists.
+const AUDITED_FAILURES_MAX: usize = 50;
 
 /// What came of one validation that did not hold, for the metrics.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -33,10 +37,30 @@ pub struct Verdict {
     pub refusal: Option<Status>,
     pub warnings: Vec<String>,
     pub checks: Vec<Check>,
+    /// Failed validations whose binding has the `Audit` action.
+    pub audited_failures: Vec<Value>,
+    /// The distinct values of each `auditAnnotations` key, across bindings and parameters.
+    pub annotation_values: BTreeMap<String, Vec<String>>,
+}
+
+impl Verdict {
+    /// The annotations for the request's audit event.
+    pub fn audit_annotations(&self) -> impl Iterator<Item = (String, String)> {
+        let key = "validation.policy.admission.k8s.io/validation_failure";
+        let failures = (!self.audited_failures.is_empty())
+            .then(|| (key.to_owned(), json!(self.audited_failures).to_string()));
+        failures.into_iter().chain(
+            self.annotation_values
+                .iter()
+                .map(|(key, values)| (key.clone(), values.join(", "))),
+        )
+    }
 }
 
 /// A validation that did not hold, or could not be run.
 struct Violation<'a> {
+    /// The position in `spec.validations`.
+    index: usize,
     message: String,
     reason: &'a str,
     failed: bool,
@@ -51,7 +75,7 @@ pub fn validate(
     authorizer: &Arc<dyn Authorize>,
 ) -> Verdict {
     let mut verdict = Verdict::default();
-    if policies.is_empty() || is_exempt(seen.attributes) {
+    if policies.is_empty() || is_exempt_from_policies(seen.attributes) {
         return verdict;
     }
     let mut inputs: HashMap<usize, Inputs> = HashMap::new();
@@ -73,38 +97,86 @@ pub fn validate(
             let old = seen.attributes.old.map_or(Value::Null, shown);
             Inputs::new(seen, form, &shown(object), &old, reader, authorizer)
         });
-        for violation in violations(&invocation, inputs) {
-            act(&mut verdict, seen, object, &invocation, violation);
+        let policy = invocation.policy;
+        let variables = Composed::new(inputs, invocation.parameter.as_deref(), &policy.variables);
+        match policy.conditions.hold(&variables) {
+            Ok(false) => {}
+            Err(why) => act(&mut verdict, seen, object, &invocation, failed(0, why)),
+            Ok(true) => {
+                for violation in violations(policy, &variables) {
+                    act(&mut verdict, seen, object, &invocation, violation);
+                }
+                annotate(&mut verdict, seen, object, &invocation, &variables);
+            }
         }
     }
     verdict
 }
 
-fn violations<'a>(invocation: &Invocation<'a>, inputs: &Inputs) -> Vec<Violation<'a>> {
-    let policy = invocation.policy;
-    let variables = Composed::new(inputs, invocation.parameter.as_deref(), &policy.variables);
-    let failed = |message: String| Violation {
+fn failed(index: usize, message: String) -> Violation<'static> {
+    Violation {
+        index,
         message,
         reason: "",
         failed: true,
-    };
-    match policy.conditions.hold(&variables) {
-        Ok(true) => {}
-        Ok(false) => return Vec::new(),
-        Err(why) => return vec![failed(why)],
     }
+}
+
+/// Evaluates `spec.auditAnnotations`. An error denies the request unless the policy ignores failures.
+fn annotate(
+    verdict: &mut Verdict,
+    seen: &Seen<'_>,
+    object: &Value,
+    invocation: &Invocation<'_>,
+    variables: &Composed<'_>,
+) {
+    let (policy, mut budget) = (invocation.policy, Budget::new(BUDGET_UNITS));
+    for (key, expression) in &policy.audit_annotations {
+        match run(&expression.program, &expression.text, variables, &mut budget) {
+            Ok(Cel::String(text)) if !text.trim().is_empty() => {
+                let text = text[..text.floor_char_boundary(ANNOTATION_BYTES_MAX)]
+                    .trim()
+                    .to_owned();
+                let values = verdict
+                    .annotation_values
+                    .entry(format!("{}/{key}", policy.name))
+                    .or_default();
+                if !values.contains(&text) {
+                    values.push(text);
+                }
+            }
+            Err(message) if !policy.ignores_failure => {
+                refuse(
+                    verdict,
+                    seen,
+                    object,
+                    &Refusal {
+                        policy,
+                        binding: Some(invocation.binding),
+                        message,
+                        reason: "",
+                    },
+                );
+            }
+            _ => {}
+        }
+    }
+}
+
+fn violations<'a>(policy: &'a Policy, variables: &Composed<'_>) -> Vec<Violation<'a>> {
     let mut budget = Budget::new(BUDGET_UNITS);
     let mut found = Vec::new();
-    for validation in &policy.validations {
+    for (index, validation) in policy.validations.iter().enumerate() {
         let (program, text) = (&validation.expression.program, &validation.expression.text);
-        match run(program, text, &variables, &mut budget) {
+        match run(program, text, variables, &mut budget) {
             Ok(Cel::Bool(true)) => {}
             Ok(_) => found.push(Violation {
-                message: message(validation, &variables, &mut budget),
+                index,
+                message: message(validation, variables, &mut budget),
                 reason: &validation.reason,
                 failed: false,
             }),
-            Err(why) => found.push(failed(why)),
+            Err(why) => found.push(failed(index, why)),
         }
     }
     found
@@ -162,7 +234,14 @@ fn act(
                     policy.name, binding.name, violation.message
                 ));
             }
-            _ => verdict.checks.push(check("audit")),
+            _ => {
+                verdict.checks.push(check("audit"));
+                verdict.audited_failures.push(json!({
+                    "message": violation.message, "policy": policy.name, "binding": binding.name,
+                    "expressionIndex": violation.index, "validationActions": binding.actions,
+                }));
+                verdict.audited_failures.truncate(AUDITED_FAILURES_MAX);
+            }
         }
     }
 }

@@ -133,7 +133,12 @@ impl Request<'_> {
     }
 
     fn check_slice(&self) -> Verdict {
-        // Later the node's name cannot change.
+        if self.a.operation == Operation::Delete {
+            return ensure(self.a.old.is_none_or(|slice| on_node(slice, self.own)), || {
+                "can only delete ResourceSlice with the same NodeName as the requesting node".to_owned()
+            });
+        }
+        // Updates need no check: the node name is immutable.
         let own = self.a.operation != Operation::Create || self.object["spec"]["nodeName"] == self.own;
         ensure(own, || {
             "can only create ResourceSlice with the same NodeName as the requesting node".to_owned()
@@ -147,18 +152,24 @@ impl Request<'_> {
         ensure(self.a.operation == Operation::Update, || {
             format!("unexpected operation {:?}", self.a.operation.as_str())
         })?;
-        let without_status = |claim: &Value| {
+        let protected = |claim: &Value| {
             let mut claim = claim.clone();
-            if let Some(fields) = claim.as_object_mut() {
-                fields.remove("status");
+            for field in [
+                "capacity",
+                "conditions",
+                "allocatedResources",
+                "allocatedResourceStatuses",
+            ] {
+                claim["status"][field] = Value::Null;
             }
             if let Some(metadata) = claim["metadata"].as_object_mut() {
                 metadata.remove("managedFields");
+                metadata.remove("resourceVersion");
             }
             claim
         };
         let old = self.a.old.unwrap_or(&Value::Null);
-        ensure(without_status(old) == without_status(self.object), || {
+        ensure(protected(old) == protected(self.object), || {
             format!(
                 "node {:?} is not allowed to update fields other than status.quantity and status.conditions",
                 self.own

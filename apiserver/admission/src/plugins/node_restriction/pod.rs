@@ -107,6 +107,11 @@ fn status(request: &Request<'_>) -> Verdict {
     ensure(meta::labels(old) == meta::labels(request.object), || {
         format!("node {own:?} cannot update labels through pod status")
     })?;
+    let extended = "extendedResourceClaimStatus";
+    ensure(
+        old["status"][extended] == request.object["status"][extended],
+        || format!("node {own:?} cannot update extended resource claim status"),
+    )?;
     let claims = |pod: &Value| pod["status"]["resourceClaimStatuses"].clone();
     ensure(claims(old) == claims(request.object), || {
         format!("node {own:?} cannot update resource claim statuses")

@@ -10,12 +10,33 @@ fn objects() -> Vec<Value> {
         json!({
             "kind": "pods", "metadata": {"namespace": "dev", "name": name, "uid": format!("{name}-uid")},
             "spec": {"nodeName": node, "volumes": [
+                {"persistentVolumeClaim": {"claimName": "data"}},
                 {"projected": {"sources": [{"serviceAccountToken": {}}, {"serviceAccountToken": {"audience": "vault"}}]}},
             ]},
         })
     };
     let node = json!({"kind": "nodes", "metadata": {"name": "n1", "uid": "n1-uid"}});
-    vec![pod("own", "n1"), pod("other", "n2"), node]
+    let driver = |name: &str| {
+        json!({
+            "kind": "csidrivers.storage.k8s.io", "metadata": {"name": name},
+            "spec": {"tokenRequests": [{"audience": name}]},
+        })
+    };
+    let claim = json!({
+        "kind": "persistentvolumeclaims", "metadata": {"namespace": "dev", "name": "data"},
+        "spec": {"volumeName": "v"},
+    });
+    let volume =
+        json!({"kind": "persistentvolumes", "metadata": {"name": "v"}, "spec": {"csi": {"driver": "disk"}}});
+    vec![
+        pod("own", "n1"),
+        pod("other", "n2"),
+        node,
+        driver("disk"),
+        driver("other"),
+        claim,
+        volume,
+    ]
 }
 
 fn case(operation: Operation, resource: (&'static str, &'static str, &'static str), object: Value) -> Case {
@@ -179,6 +200,7 @@ fn tokens_are_for_pods_of_the_node() {
     for (done, why) in [
         (ask("own", "own-uid", json!([])), ""),
         (ask("own", "own-uid", json!(["vault"])), ""),
+        (ask("own", "own-uid", json!(["disk"])), ""),
         (
             ask("own", "own-uid", json!(["other"])),
             "audience \"other\" not found in pod spec volume",
@@ -228,5 +250,32 @@ fn certificates_are_for_its_own_name() {
                        CN=system:node:n1";
         let done = run(case(Operation::Create, resource, request));
         assert_eq!(done.message(), if allowed { "" } else { refused });
+    }
+}
+
+#[test]
+fn claim_status_is_limited_to_resize_fields() {
+    for (status, allowed) in [
+        (json!({"capacity": {"storage": "2Gi"}}), true),
+        (json!({"phase": "Lost"}), false),
+    ] {
+        let claims = ("", "PersistentVolumeClaim", "persistentvolumeclaims");
+        let mut case = case(Operation::Update, claims, json!({"status": status}));
+        case.subresource = "status";
+        case.old = Some(json!({}));
+        assert_eq!(run(case).message().is_empty(), allowed);
+    }
+}
+
+#[test]
+fn only_its_own_resource_slices_can_be_deleted() {
+    for node in ["n1", "n2"] {
+        let mut case = case(
+            Operation::Delete,
+            ("resource.k8s.io", "ResourceSlice", "resourceslices"),
+            Value::Null,
+        );
+        case.old = Some(json!({"spec": {"nodeName": node}}));
+        assert_eq!(run(case).message().is_empty(), node == "n1");
     }
 }

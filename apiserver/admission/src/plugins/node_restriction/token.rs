@@ -9,6 +9,8 @@ use crate::Operation;
 use crate::value::{items, str_of};
 
 const PODS: GroupResource = GroupResource::new("", "pods");
+const CLAIMS: GroupResource = GroupResource::new("", "persistentvolumeclaims");
+const VOLUMES: GroupResource = GroupResource::new("", "persistentvolumes");
 const DRIVERS: GroupResource = GroupResource::new("storage.k8s.io", "csidrivers");
 
 pub(super) fn check(request: &Request<'_>) -> Verdict {
@@ -62,17 +64,30 @@ fn in_volumes(pod: &Value, audience: &str) -> bool {
 
 /// CSI drivers name the audiences of the tokens they want; the pod must use one through a volume or a claim.
 fn in_drivers(request: &Request<'_>, pod: &Value, audience: &str) -> bool {
-    let uses = |driver: &str| {
-        items(&pod["spec"]["volumes"]).any(|volume| {
-            volume["csi"]["driver"] == driver
-                || volume["persistentVolumeClaim"].is_object()
-                || volume["ephemeral"].is_object()
+    items(&pod["spec"]["volumes"])
+        .filter_map(|volume| {
+            request
+                .reader
+                .get(&DRIVERS, None, &driver_of(request, pod, volume)?)
         })
+        .any(|driver| {
+            items(&driver["spec"]["tokenRequests"]).any(|wanted| str_of(&wanted["audience"]) == audience)
+        })
+}
+
+fn driver_of(request: &Request<'_>, pod: &Value, volume: &Value) -> Option<String> {
+    if let Some(driver) = volume["csi"]["driver"].as_str() {
+        return Some(driver.to_owned());
+    }
+    let claim = match volume["ephemeral"].is_object() {
+        true => format!("{}-{}", meta::name(pod), str_of(&volume["name"])),
+        false => volume["persistentVolumeClaim"]["claimName"].as_str()?.to_owned(),
     };
-    request.reader.list(&DRIVERS, None).iter().any(|driver| {
-        let mut wanted = items(&driver["spec"]["tokenRequests"]);
-        wanted.any(|wanted| str_of(&wanted["audience"]) == audience) && uses(meta::name(driver))
-    })
+    let claim = request.reader.get(&CLAIMS, Some(request.a.namespace), &claim)?;
+    let bound = request
+        .reader
+        .get(&VOLUMES, None, claim["spec"]["volumeName"].as_str()?)?;
+    bound["spec"]["csi"]["driver"].as_str().map(str::to_owned)
 }
 
 fn authorized(request: &Request<'_>, audience: &str) -> bool {

@@ -1,70 +1,79 @@
-//! The baseline level: nothing that reaches out of the pod.
+//! The checks of the baseline level, which prevents known privilege escalations.
 
 use keelson_auth::pod_references::containers;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
-use super::names::{containers_named, containers_where, is_windows, plural, quoted, setters, unique};
-use super::{Check, Violation, violation};
+use super::checks::{Violation, violation};
+use super::names::{containers_named, containers_where, plural, quoted, setters, unique};
 use crate::value::{items, str_of};
-
-/// In upstream's order.
-pub const CHECKS: &[Check] = &[
-    app_armor,
-    host_namespaces,
-    host_path_volumes,
-    host_ports,
-    host_probes,
-    privileged,
-    proc_mount,
-    se_linux,
-    sysctls,
-    host_process,
-];
-
-/// What the restricted level has stricter checks for.
-pub const OVERRIDDEN: &[Check] = &[capabilities, seccomp];
 
 const APP_ARMOR_PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
 
-pub fn app_armor_annotations(pod: &Value) -> Map<String, Value> {
-    let annotations = pod["metadata"]["annotations"].as_object().into_iter().flatten();
-    let ours = annotations.filter(|(key, _)| key.starts_with(APP_ARMOR_PREFIX));
-    ours.map(|(key, value)| (key.clone(), value.clone())).collect()
-}
-
-fn app_armor(metadata: &Value, spec: &Value) -> Option<Violation> {
+pub fn app_armor(metadata: &Value, spec: &Value) -> Option<Violation> {
     let field = |holder: &Value| str_of(&holder["securityContext"]["appArmorProfile"]["type"]).to_owned();
     let bad = |profile: &str| !matches!(profile, "" | "RuntimeDefault" | "Localhost");
     let pod = bad(&field(spec));
     let names = containers_where(spec, |container| bad(&field(container)));
-    let mut details = Vec::new();
-    let mut count = names.len() + usize::from(pod);
-    if count > 0 {
-        let mut values: Vec<String> = containers(spec).map(field).collect();
-        values.push(field(spec));
-        values.retain(|value| bad(value));
-        let values = quoted(&unique(values));
-        details.push(format!(
-            "{} must not set AppArmor profile type to {values}",
-            setters(pod, &names)
-        ));
+    let mut values = unique(
+        containers(spec)
+            .chain([spec])
+            .map(field)
+            .filter(|value| bad(value))
+            .collect(),
+    );
+    let annotations = forbidden_annotations(metadata, |key| key.starts_with(APP_ARMOR_PREFIX), "");
+    let mut who = vec![setters(pod, &names)];
+    if !annotations.is_empty() {
+        who.push(plural("annotation", "annotations", annotations.len()).to_owned());
     }
-    for (key, value) in metadata["annotations"].as_object().into_iter().flatten() {
-        let value = str_of(value);
-        let allowed = value.is_empty() || value == "runtime/default" || value.starts_with("localhost/");
-        if key.starts_with(APP_ARMOR_PREFIX) && !allowed {
-            details.push(format!("{key}={value:?}"));
-            count += 1;
-        }
-    }
-    if count == 0 {
+    who.retain(|setter| !setter.is_empty());
+    values.extend(annotations);
+    if values.is_empty() {
         return None;
     }
-    let reason = plural("forbidden AppArmor profile", "forbidden AppArmor profiles", count);
-    violation(reason, details.join(", "))
+    let reason = plural(
+        "forbidden AppArmor profile",
+        "forbidden AppArmor profiles",
+        values.len(),
+    );
+    violation(
+        reason,
+        format!(
+            "{} must not set AppArmor profile type to {}",
+            who.join(" and "),
+            quoted(&values)
+        ),
+    )
 }
 
-fn host_namespaces(_: &Value, spec: &Value) -> Option<Violation> {
+/// `key="value"` for each selected annotation that names neither the default profile nor a local one.
+fn forbidden_annotations(
+    metadata: &Value,
+    selects: impl Fn(&str) -> bool,
+    default_alias: &str,
+) -> Vec<String> {
+    let allowed =
+        |value: &str| value == default_alias || value == "runtime/default" || value.starts_with("localhost/");
+    let annotations = metadata["annotations"].as_object().into_iter().flatten();
+    let forbidden = annotations.filter(|(key, value)| selects(key) && !allowed(str_of(value)));
+    unique(forbidden.map(|(key, value)| format!("{key}={value}")).collect())
+}
+
+/// Before v1.19 seccomp profiles were set by annotation.
+pub fn seccomp_annotations(metadata: &Value, spec: &Value) -> Option<Violation> {
+    let selects = |key: &str| match key.strip_prefix("container.seccomp.security.alpha.kubernetes.io/") {
+        Some(name) => containers(spec).any(|container| container["name"] == name),
+        None => key == "seccomp.security.alpha.kubernetes.io/pod",
+    };
+    let found = forbidden_annotations(metadata, selects, "docker/default");
+    if found.is_empty() {
+        return None;
+    }
+    let noun = plural("annotation", "annotations", found.len());
+    violation("seccompProfile", format!("forbidden {noun} {}", found.join(", ")))
+}
+
+pub fn host_namespaces(spec: &Value) -> Option<Violation> {
     let fields = ["hostNetwork", "hostPID", "hostIPC"].into_iter();
     let set: Vec<String> = fields
         .filter(|field| spec[field] == true)
@@ -77,7 +86,7 @@ fn host_namespaces(_: &Value, spec: &Value) -> Option<Violation> {
     }
 }
 
-fn host_path_volumes(_: &Value, spec: &Value) -> Option<Violation> {
+pub fn host_path_volumes(spec: &Value) -> Option<Violation> {
     let volumes = items(&spec["volumes"]).filter(|volume| volume["hostPath"].is_object());
     let names: Vec<String> = volumes.map(|volume| str_of(&volume["name"]).to_owned()).collect();
     if names.is_empty() {
@@ -87,7 +96,7 @@ fn host_path_volumes(_: &Value, spec: &Value) -> Option<Violation> {
     violation("hostPath volumes", format!("{noun} {}", quoted(&names)))
 }
 
-fn host_ports(_: &Value, spec: &Value) -> Option<Violation> {
+pub fn host_ports(spec: &Value) -> Option<Violation> {
     let of = |container: &Value| -> Vec<i64> {
         let ports = items(&container["ports"]).filter_map(|port| port["hostPort"].as_i64());
         ports.filter(|port| *port != 0).collect()
@@ -96,10 +105,12 @@ fn host_ports(_: &Value, spec: &Value) -> Option<Violation> {
     if names.is_empty() {
         return None;
     }
-    let mut ports: Vec<i64> = containers(spec).flat_map(of).collect();
-    ports.sort_unstable();
-    ports.dedup();
-    let shown: Vec<String> = ports.iter().map(i64::to_string).collect();
+    let shown = unique(
+        containers(spec)
+            .flat_map(of)
+            .map(|port| port.to_string())
+            .collect(),
+    );
     let verb = plural("uses", "use", names.len());
     let noun = plural("hostPort", "hostPorts", shown.len());
     violation(
@@ -108,7 +119,7 @@ fn host_ports(_: &Value, spec: &Value) -> Option<Violation> {
     )
 }
 
-fn host_probes(_: &Value, spec: &Value) -> Option<Violation> {
+pub fn host_probes(spec: &Value) -> Option<Violation> {
     let of = |container: &Value| -> Vec<String> {
         let probes = ["livenessProbe", "readinessProbe", "startupProbe"].map(|probe| &container[probe]);
         let hooks = ["postStart", "preStop"].map(|hook| &container["lifecycle"][hook]);
@@ -134,7 +145,7 @@ fn host_probes(_: &Value, spec: &Value) -> Option<Violation> {
     )
 }
 
-fn privileged(_: &Value, spec: &Value) -> Option<Violation> {
+pub fn privileged(spec: &Value) -> Option<Violation> {
     let names = containers_where(spec, |container| {
         container["securityContext"]["privileged"] == true
     });
@@ -148,11 +159,7 @@ fn privileged(_: &Value, spec: &Value) -> Option<Violation> {
     )
 }
 
-fn proc_mount(_: &Value, spec: &Value) -> Option<Violation> {
-    // A pod with its own user namespace may unmask /proc.
-    if spec["hostUsers"] == false {
-        return None;
-    }
+pub fn proc_mount(spec: &Value) -> Option<Violation> {
     let of = |container: &Value| str_of(&container["securityContext"]["procMount"]).to_owned();
     let bad = |mount: &String| !matches!(mount.as_str(), "" | "Default");
     let names = containers_where(spec, |container| bad(&of(container)));
@@ -167,18 +174,15 @@ fn proc_mount(_: &Value, spec: &Value) -> Option<Violation> {
     )
 }
 
-const SE_LINUX_TYPES: [&str; 5] = [
-    "",
-    "container_t",
-    "container_init_t",
-    "container_kvm_t",
-    "container_engine_t",
-];
-
-fn se_linux(_: &Value, spec: &Value) -> Option<Violation> {
+pub fn se_linux(spec: &Value, minor: u32) -> Option<Violation> {
+    let allowed = |name: &str| match name {
+        "" | "container_t" | "container_init_t" | "container_kvm_t" => true,
+        "container_engine_t" => minor >= 31,
+        _ => false,
+    };
     let options = |holder: &Value| holder["securityContext"]["seLinuxOptions"].clone();
     let bad = |options: &Value| {
-        !SE_LINUX_TYPES.contains(&str_of(&options["type"]))
+        !allowed(str_of(&options["type"]))
             || !str_of(&options["user"]).is_empty()
             || !str_of(&options["role"]).is_empty()
     };
@@ -194,7 +198,7 @@ fn se_linux(_: &Value, spec: &Value) -> Option<Violation> {
     let types = all
         .iter()
         .map(|options| str_of(&options["type"]))
-        .filter(|own| !SE_LINUX_TYPES.contains(own));
+        .filter(|own| !allowed(own));
     let types = unique(types.map(str::to_owned).collect());
     let mut data = Vec::new();
     if !types.is_empty() {
@@ -219,24 +223,30 @@ fn se_linux(_: &Value, spec: &Value) -> Option<Violation> {
     )
 }
 
-const SAFE_SYSCTLS: [&str; 10] = [
-    "kernel.shm_rmid_forced",
-    "net.ipv4.ip_local_port_range",
-    "net.ipv4.tcp_syncookies",
-    "net.ipv4.ping_group_range",
-    "net.ipv4.ip_unprivileged_port_start",
-    "net.ipv4.ip_local_reserved_ports",
-    "net.ipv4.tcp_keepalive_time",
-    "net.ipv4.tcp_fin_timeout",
-    "net.ipv4.tcp_keepalive_intvl",
-    "net.ipv4.tcp_keepalive_probes",
+/// With the minor version since which each is allowed.
+const SAFE_SYSCTLS: &[(&str, u32)] = &[
+    ("kernel.shm_rmid_forced", 0),
+    ("net.ipv4.ip_local_port_range", 0),
+    ("net.ipv4.tcp_syncookies", 0),
+    ("net.ipv4.ping_group_range", 0),
+    ("net.ipv4.ip_unprivileged_port_start", 0),
+    ("net.ipv4.ip_local_reserved_ports", 27),
+    ("net.ipv4.tcp_keepalive_time", 29),
+    ("net.ipv4.tcp_fin_timeout", 29),
+    ("net.ipv4.tcp_keepalive_intvl", 29),
+    ("net.ipv4.tcp_keepalive_probes", 29),
+    ("net.ipv4.tcp_rmem", 32),
+    ("net.ipv4.tcp_wmem", 32),
 ];
-const MORE_SAFE_SYSCTLS: [&str; 2] = ["net.ipv4.tcp_rmem", "net.ipv4.tcp_wmem"];
 
-fn sysctls(_: &Value, spec: &Value) -> Option<Violation> {
+pub fn sysctls(spec: &Value, minor: u32) -> Option<Violation> {
     let named = items(&spec["securityContext"]["sysctls"]).map(|sysctl| str_of(&sysctl["name"]));
     let bad: Vec<&str> = named
-        .filter(|name| !SAFE_SYSCTLS.contains(name) && !MORE_SAFE_SYSCTLS.contains(name))
+        .filter(|name| {
+            !SAFE_SYSCTLS
+                .iter()
+                .any(|(safe, since)| safe == name && minor >= *since)
+        })
         .collect();
     if bad.is_empty() {
         None
@@ -245,7 +255,7 @@ fn sysctls(_: &Value, spec: &Value) -> Option<Violation> {
     }
 }
 
-fn host_process(_: &Value, spec: &Value) -> Option<Violation> {
+pub fn host_process(spec: &Value) -> Option<Violation> {
     let bad = |holder: &Value| holder["securityContext"]["windowsOptions"]["hostProcess"] == true;
     let names = containers_where(spec, bad);
     let who = setters(bad(spec), &names);
@@ -274,7 +284,7 @@ const DEFAULT_CAPABILITIES: [&str; 13] = [
     "SYS_CHROOT",
 ];
 
-fn capabilities(_: &Value, spec: &Value) -> Option<Violation> {
+pub fn capabilities(spec: &Value) -> Option<Violation> {
     let bad = |container: &Value| -> Vec<String> {
         let added = items(&container["securityContext"]["capabilities"]["add"]).map(str_of);
         let bad = added.filter(|name| !DEFAULT_CAPABILITIES.contains(name));
@@ -292,11 +302,11 @@ fn capabilities(_: &Value, spec: &Value) -> Option<Violation> {
     )
 }
 
-fn seccomp(_: &Value, spec: &Value) -> Option<Violation> {
+pub fn seccomp(spec: &Value) -> Option<Violation> {
     let bad = |holder: &Value| holder["securityContext"]["seccompProfile"]["type"] == "Unconfined";
     let names = containers_where(spec, bad);
     let who = setters(bad(spec), &names);
-    if who.is_empty() || is_windows(spec) {
+    if who.is_empty() {
         return None;
     }
     violation(

@@ -1,89 +1,158 @@
-//! PodSecurity: the Pod Security Standards, as a namespace's labels ask for them (KEP-2579).
+//! PodSecurity: applies the Pod Security Standards that a namespace's labels or the cluster defaults select.
 //!
-//! `enforce` refuses pods, `warn` tells the author (also of workloads with pod templates), `audit` is for the audit log. Without labels
-//! everything is privileged. Versions are read and shown; the checks are those of this release.
+//! `enforce` rejects pods. `warn` and `audit` report violations, also for workloads with a pod template.
 
 mod baseline;
+mod checks;
 mod names;
+mod namespaces;
+mod policy;
 mod restricted;
 
-use keelson_machinery::{GroupResource, ObjectReader, Status, meta};
+use std::collections::{BTreeMap, BTreeSet};
+
+use keelson_machinery::names::{is_dns1123_label, is_dns1123_subdomain};
+use keelson_machinery::{FieldErrors, GroupResource, ObjectReader, Status};
+use serde::Deserialize;
 use serde_json::Value;
 
+use crate::settings::{Error, Format, require, versioned};
 use crate::value::{items, str_of};
 use crate::{Admission, AdmissionAttributes, Operation};
+use policy::Policy;
 
 const NAMESPACES: GroupResource = GroupResource::new("", "namespaces");
-const LABEL_PREFIX: &str = "pod-security.kubernetes.io/";
+/// The prefix of namespace labels and audit annotations.
+const PREFIX: &str = "pod-security.kubernetes.io/";
+const KIND: &str = "PodSecurityConfiguration";
+const FORMATS: &[Format] = &[
+    ("pod-security.admission.config.k8s.io/v1", KIND),
+    ("pod-security.admission.config.k8s.io/v1beta1", KIND),
+    ("pod-security.admission.config.k8s.io/v1alpha1", KIND),
+];
 
-pub struct PodSecurity;
-
-/// What a pod does that a level forbids.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Violation {
-    reason: String,
-    detail: String,
+#[derive(Clone)]
+pub struct PodSecurity {
+    defaults: Policy,
+    exemptions: Exemptions,
 }
 
-fn violation(reason: &str, detail: String) -> Option<Violation> {
-    let reason = reason.to_owned();
-    Some(Violation { reason, detail })
+/// The plugin without configuration: namespaces are privileged unless labelled, and nothing is exempt.
+#[expect(
+    non_upper_case_globals,
+    reason = "used like the plugins that are unit structs"
+)]
+pub const PodSecurity: PodSecurity = PodSecurity {
+    defaults: Policy::PRIVILEGED,
+    exemptions: Exemptions {
+        usernames: BTreeSet::new(),
+        namespaces: BTreeSet::new(),
+        runtime_classes: BTreeSet::new(),
+    },
+};
+
+impl Default for PodSecurity {
+    fn default() -> Self {
+        PodSecurity
+    }
 }
 
-type Check = fn(&Value, &Value) -> Option<Violation>;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd)]
-enum Level {
-    Privileged,
-    Baseline,
-    Restricted,
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Section {
+    defaults: BTreeMap<String, String>,
+    exemptions: Exemptions,
 }
 
-/// A level with the version it is asked for in, as `baseline:latest`.
-struct Policy {
-    level: Level,
-    shown: String,
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+struct Exemptions {
+    usernames: BTreeSet<String>,
+    namespaces: BTreeSet<String>,
+    runtime_classes: BTreeSet<String>,
 }
 
-fn policy(namespace: &Value, mode: &str) -> Policy {
-    let label = |key: String| meta::label(namespace, &key).map(str::to_owned);
-    let level = label(format!("{LABEL_PREFIX}{mode}"));
-    let version = label(format!("{LABEL_PREFIX}{mode}-version")).unwrap_or_else(|| "latest".to_owned());
-    let (level, name) = match level.as_deref() {
-        None | Some("privileged") => (Level::Privileged, "privileged"),
-        Some("baseline") => (Level::Baseline, "baseline"),
-        // A level that cannot be read must not open the namespace; warnings and audit can wait for a good label.
-        Some("restricted") => (Level::Restricted, "restricted"),
-        Some(_) if mode == "enforce" => (Level::Restricted, "restricted"),
-        Some(_) => (Level::Privileged, "privileged"),
-    };
-    let shown = format!("{name}:{version}");
-    Policy { level, shown }
+impl Exemptions {
+    fn has_runtime_class_of(&self, pod: &Value) -> bool {
+        self.runtime_classes
+            .contains(str_of(&pod["spec"]["runtimeClassName"]))
+    }
 }
 
-/// Each violation as `reason (detail)`, joined; "" where the pod is within the level.
-fn violations(level: Level, metadata: &Value, spec: &Value) -> String {
-    let checks: Vec<Check> = match level {
-        Level::Privileged => Vec::new(),
-        Level::Baseline => baseline::CHECKS
-            .iter()
-            .chain(baseline::OVERRIDDEN)
-            .copied()
-            .collect(),
-        Level::Restricted => baseline::CHECKS
-            .iter()
-            .chain(restricted::CHECKS)
-            .copied()
-            .collect(),
-    };
-    let found = checks.iter().filter_map(|check| check(metadata, spec));
-    let texts: Vec<String> = found
-        .map(|violation| match violation.detail.is_empty() {
-            true => violation.reason,
-            false => format!("{} ({})", violation.reason, violation.detail),
-        })
-        .collect();
-    texts.join(", ")
+/// How a write of a pod or workload is treated.
+enum Treatment<'a> {
+    /// With the kind of exemption.
+    Exempt(&'static str),
+    Unaffected,
+    Checked {
+        pod: &'a Value,
+        policy: Policy,
+        label_errors: FieldErrors,
+    },
+}
+
+impl PodSecurity {
+    pub(crate) fn from_section(section: Value) -> Result<Self, Error> {
+        let Section {
+            defaults: given,
+            exemptions,
+        } = versioned(section, FORMATS)?;
+        let mut defaults = Policy::PRIVILEGED;
+        for (key, value) in given.iter().filter(|(_, value)| !value.is_empty()) {
+            if let Some(problem) = defaults.set(key, value) {
+                return Err(Error::Invalid {
+                    field: format!("defaults.{key}"),
+                    problem,
+                });
+            }
+        }
+        let all = |names: &BTreeSet<String>, rule: fn(&str) -> Vec<String>| {
+            names.iter().all(|name| rule(name).is_empty())
+        };
+        require(
+            all(&exemptions.namespaces, is_dns1123_label),
+            "exemptions.namespaces",
+            "must be namespace names",
+        )?;
+        require(
+            all(&exemptions.runtime_classes, is_dns1123_subdomain),
+            "exemptions.runtimeClasses",
+            "must be RuntimeClass names",
+        )?;
+        require(
+            !exemptions.usernames.contains(""),
+            "exemptions.usernames",
+            "must not be empty",
+        )?;
+        Ok(Self { defaults, exemptions })
+    }
+
+    fn treatment<'a>(
+        &self,
+        a: &AdmissionAttributes<'_>,
+        object: &'a Value,
+        reader: &dyn ObjectReader,
+    ) -> Treatment<'a> {
+        let pod = template(a, object).unwrap_or(object);
+        if self.exemptions.namespaces.contains(a.namespace) {
+            Treatment::Exempt("namespace")
+        } else if self.exemptions.usernames.contains(&a.user.name) {
+            Treatment::Exempt("user")
+        } else if pod.is_null() || a.is_any("", "pods") && a.old.is_some_and(|old| !is_significant(pod, old))
+        {
+            Treatment::Unaffected
+        } else if self.exemptions.has_runtime_class_of(pod) {
+            Treatment::Exempt("runtimeClass")
+        } else {
+            let namespace = reader.get(&NAMESPACES, None, a.namespace).unwrap_or_default();
+            let (policy, label_errors) = self.defaults.with_labels(&namespace);
+            Treatment::Checked {
+                pod,
+                policy,
+                label_errors,
+            }
+        }
+    }
 }
 
 /// The pod template of a workload: its metadata and spec.
@@ -98,17 +167,14 @@ fn template<'a>(a: &AdmissionAttributes<'_>, object: &'a Value) -> Option<&'a Va
     }
 }
 
-/// An update matters only if it changes what the checks look at and may change at all.
+/// An existing pod is checked again only if it starts a new image or container.
 fn is_significant(pod: &Value, old: &Value) -> bool {
     let images = |pod: &Value| -> Vec<Value> {
-        let fields = ["containers", "initContainers"].into_iter();
+        let fields = ["containers", "initContainers", "ephemeralContainers"].into_iter();
         let containers = fields.flat_map(|field| items(&pod["spec"][field]));
         containers.map(|container| container["image"].clone()).collect()
     };
     images(pod) != images(old)
-        || items(&pod["spec"]["ephemeralContainers"]).len()
-            != items(&old["spec"]["ephemeralContainers"]).len()
-        || baseline::app_armor_annotations(pod) != baseline::app_armor_annotations(old)
 }
 
 impl Admission for PodSecurity {
@@ -119,25 +185,28 @@ impl Admission for PodSecurity {
     fn handles(&self, a: &AdmissionAttributes<'_>) -> bool {
         let write = matches!(a.operation, Operation::Create | Operation::Update);
         let pods = a.is_any("", "pods") && matches!(a.subresource, "" | "ephemeralcontainers");
-        write && (pods || (a.subresource.is_empty() && template(a, &Value::Null).is_some()))
+        write
+            && (pods
+                || a.is("", "namespaces")
+                || a.subresource.is_empty() && template(a, &Value::Null).is_some())
     }
 
     fn validate(
         &self,
         a: &AdmissionAttributes<'_>,
-        pod: &Value,
+        object: &Value,
         reader: &dyn ObjectReader,
     ) -> Result<(), Status> {
-        if a.resource.resource != "pods" || a.old.is_some_and(|old| !is_significant(pod, old)) {
-            return Ok(());
+        if a.is("", "namespaces") {
+            return self.validate_namespace(a, object);
         }
-        let namespace = reader.get(&NAMESPACES, None, a.namespace);
-        let policy = policy(namespace.as_deref().unwrap_or(&Value::Null), "enforce");
-        let found = violations(policy.level, &pod["metadata"], &pod["spec"]);
-        match found.is_empty() {
-            true => Ok(()),
-            false => Err(a.forbidden(pod, &format!("violates PodSecurity {:?}: {found}", policy.shown))),
+        if a.is_any("", "pods")
+            && let Treatment::Checked { pod, policy, .. } = self.treatment(a, object, reader)
+            && let Some(report) = checks::report(policy.enforce, pod)
+        {
+            return Err(a.forbidden(pod, &format!("violates {report}")));
         }
+        Ok(())
     }
 
     fn warnings(
@@ -146,21 +215,50 @@ impl Admission for PodSecurity {
         object: &Value,
         reader: &dyn ObjectReader,
     ) -> Vec<String> {
-        let is_pod = a.resource.resource == "pods";
-        if is_pod && a.old.is_some_and(|old| !is_significant(object, old)) {
+        if a.is("", "namespaces") {
+            return self.namespace_warnings(object, a.old, reader);
+        }
+        let Treatment::Checked { pod, policy, .. } = self.treatment(a, object, reader) else {
+            return Vec::new();
+        };
+        Vec::from_iter(checks::report(policy.warn, pod).map(|report| format!("would violate {report}")))
+    }
+
+    fn audit_annotations(
+        &self,
+        a: &AdmissionAttributes<'_>,
+        object: &Value,
+        reader: &dyn ObjectReader,
+    ) -> Vec<(String, String)> {
+        if a.is("", "namespaces") {
             return Vec::new();
         }
-        let pod = template(a, object).unwrap_or(object);
-        if str_of(&pod["metadata"]["name"]).is_empty() && !pod["spec"].is_object() {
-            return Vec::new();
-        }
-        let namespace = reader.get(&NAMESPACES, None, a.namespace);
-        let policy = policy(namespace.as_deref().unwrap_or(&Value::Null), "warn");
-        let found = violations(policy.level, &pod["metadata"], &pod["spec"]);
-        match found.is_empty() {
-            true => Vec::new(),
-            false => vec![format!("would violate PodSecurity {:?}: {found}", policy.shown)],
-        }
+        let candidates = match self.treatment(a, object, reader) {
+            Treatment::Unaffected => Vec::new(),
+            Treatment::Exempt(kind) => vec![("exempt", Some(kind.to_owned()))],
+            Treatment::Checked {
+                pod,
+                policy,
+                label_errors,
+            } => vec![
+                (
+                    "enforce-policy",
+                    a.is_any("", "pods").then(|| policy.enforce.to_string()),
+                ),
+                (
+                    "audit-violations",
+                    checks::report(policy.audit, pod).map(|report| format!("would violate {report}")),
+                ),
+                (
+                    "error",
+                    (!label_errors.is_empty()).then(|| format!("Failed to parse policy: {label_errors}")),
+                ),
+            ],
+        };
+        candidates
+            .into_iter()
+            .filter_map(|(key, value)| Some((format!("{PREFIX}{key}"), value?)))
+            .collect()
     }
 }
 

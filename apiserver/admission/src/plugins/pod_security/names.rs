@@ -1,4 +1,4 @@
-//! How violations name containers and values, and who set what.
+//! Formats the containers and values that a violation names.
 
 use keelson_auth::pod_references::containers;
 use serde_json::Value;
@@ -7,7 +7,7 @@ use crate::value::str_of;
 
 /// `"a", "b"`.
 pub fn quoted(names: &[String]) -> String {
-    let quoted: Vec<String> = names.iter().map(|name| format!("{name:?}")).collect();
+    let quoted: Vec<String> = names.iter().map(|name| format!("\"{name}\"")).collect();
     quoted.join(", ")
 }
 

@@ -1,26 +1,16 @@
-//! The restricted level: what hardened pods set.
+//! The checks of the restricted level, which requires pods to be hardened.
 
 use keelson_auth::pod_references::containers;
 use serde_json::Value;
 
-use super::names::{containers_named, containers_where, is_windows, plural, quoted, setters, unique};
-use super::{Check, Violation, violation};
+use super::checks::{Violation, violation};
+use super::names::{containers_named, containers_where, plural, quoted, setters, unique};
 use crate::value::{items, str_of};
 
-/// In upstream's order; asked after those of baseline.
-pub const CHECKS: &[Check] = &[
-    allow_privilege_escalation,
-    capabilities,
-    volumes,
-    run_as_non_root,
-    run_as_user,
-    seccomp,
-];
-
-fn allow_privilege_escalation(_: &Value, spec: &Value) -> Option<Violation> {
+pub fn allow_privilege_escalation(spec: &Value) -> Option<Violation> {
     let bad = |container: &Value| container["securityContext"]["allowPrivilegeEscalation"] != false;
     let names = containers_where(spec, bad);
-    if names.is_empty() || is_windows(spec) {
+    if names.is_empty() {
         return None;
     }
     let who = containers_named(&names);
@@ -30,10 +20,7 @@ fn allow_privilege_escalation(_: &Value, spec: &Value) -> Option<Violation> {
     )
 }
 
-fn capabilities(_: &Value, spec: &Value) -> Option<Violation> {
-    if is_windows(spec) {
-        return None;
-    }
+pub fn capabilities(spec: &Value) -> Option<Violation> {
     let list = |container: &Value, field: &str| -> Vec<String> {
         let names = items(&container["securityContext"]["capabilities"][field]);
         names.map(str_of).map(str::to_owned).collect()
@@ -80,7 +67,7 @@ const VOLUME_TYPES: [&str; 9] = [
     "secret",
 ];
 
-fn volumes(_: &Value, spec: &Value) -> Option<Violation> {
+pub fn volumes(spec: &Value) -> Option<Violation> {
     let bad_type = |volume: &Value| -> Option<String> {
         let fields = volume.as_object()?;
         let source = fields.keys().find(|key| *key != "name")?;
@@ -110,19 +97,13 @@ fn volumes(_: &Value, spec: &Value) -> Option<Violation> {
     )
 }
 
-fn run_as_non_root(_: &Value, spec: &Value) -> Option<Violation> {
+pub fn run_as_non_root(spec: &Value) -> Option<Violation> {
     let reason = "runAsNonRoot != true";
     let of = |holder: &Value| holder["securityContext"]["runAsNonRoot"].as_bool();
-    // A pod with its own user namespace may be root in it.
-    if spec["hostUsers"] == false {
-        return None;
-    }
     let explicit = containers_where(spec, |container| of(container) == Some(false));
     let silent = containers_where(spec, |container| of(container).is_none());
     let pod = of(spec);
-    // The pod's word only counts for containers that say nothing.
-    let pod_bad = pod == Some(false) && !silent.is_empty();
-    let who = setters(pod_bad || (pod == Some(false) && explicit.is_empty()), &explicit);
+    let who = setters(pod == Some(false), &explicit);
     if !who.is_empty() {
         return violation(
             reason,
@@ -139,10 +120,7 @@ fn run_as_non_root(_: &Value, spec: &Value) -> Option<Violation> {
     )
 }
 
-fn run_as_user(_: &Value, spec: &Value) -> Option<Violation> {
-    if spec["hostUsers"] == false {
-        return None;
-    }
+pub fn run_as_user(spec: &Value) -> Option<Violation> {
     let bad = |holder: &Value| holder["securityContext"]["runAsUser"] == 0;
     let names = containers_where(spec, bad);
     let who = setters(bad(spec), &names);
@@ -153,10 +131,7 @@ fn run_as_user(_: &Value, spec: &Value) -> Option<Violation> {
     }
 }
 
-fn seccomp(_: &Value, spec: &Value) -> Option<Violation> {
-    if is_windows(spec) {
-        return None;
-    }
+pub fn seccomp(spec: &Value) -> Option<Violation> {
     let of = |holder: &Value| str_of(&holder["securityContext"]["seccompProfile"]["type"]).to_owned();
     let good = |profile: &str| matches!(profile, "RuntimeDefault" | "Localhost");
     let bad = |profile: &str| !profile.is_empty() && !good(profile);

@@ -1,7 +1,7 @@
 //! Upstream's texts, as a table.
 
 use super::*;
-use crate::testing::Case;
+use crate::testing::{Case, reader};
 use serde_json::json;
 
 fn namespace(labels: Value) -> Value {
@@ -43,7 +43,7 @@ fn baseline_texts() {
         ),
         (
             json!({"containers": [{"name": "c", "ports": [{"hostPort": 80}, {"hostPort": 443}, {"hostPort": 0}]}]}),
-            "hostPort (container \"c\" uses hostPorts 80, 443)",
+            "hostPort (container \"c\" uses hostPorts 443, 80)",
         ),
         (
             json!({"securityContext": {"sysctls": [{"name": "kernel.x"}]}}),
@@ -122,4 +122,53 @@ fn updates_count_only_when_they_matter() {
         let done = case.run(&PodSecurity, std::slice::from_ref(&namespace));
         assert_eq!(done.message().is_empty(), !refused);
     }
+}
+
+#[test]
+fn user_namespaces_relax_proc_mount_in_baseline_only() {
+    let spec = json!({"hostUsers": false, "containers": [{"name": "c", "securityContext": {"procMount": "Unmasked"}}]});
+    assert_eq!(refused("baseline", spec.clone()), "");
+    assert!(refused("restricted", spec).contains("procMount"));
+}
+
+#[test]
+fn enforce_implies_warn_at_the_same_version() {
+    let template = json!({"spec": {"securityContext": {"sysctls": [{"name": "net.ipv4.tcp_rmem"}]}}});
+    let case = Case::new(
+        Operation::Create,
+        ("batch", "Job", "jobs"),
+        json!({"spec": {"template": template}}),
+    );
+    for (version, count) in [("v1.31", 1), ("v1.32", 0)] {
+        let labels =
+            json!({format!("{PREFIX}enforce"): "baseline", format!("{PREFIX}enforce-version"): version});
+        assert_eq!(
+            PodSecurity
+                .warnings(&case.attributes(), &case.object, &reader(&[namespace(labels)]))
+                .len(),
+            count
+        );
+    }
+}
+
+#[test]
+fn labelling_a_namespace_checks_the_label_and_its_pods() {
+    let relabel = |from: &str, to: &str| {
+        let with = |level: &str| namespace(json!({format!("{PREFIX}enforce"): level}));
+        Case {
+            old: Some(with(from)),
+            ..Case::new(Operation::Update, ("", "Namespace", "namespaces"), with(to))
+        }
+    };
+    assert!(
+        relabel("baseline", "strict")
+            .run(&PodSecurity, &[])
+            .message()
+            .contains("must be one of")
+    );
+    assert_eq!(relabel("strict", "strict").run(&PodSecurity, &[]).message(), "");
+    let pods = ["b", "a"].map(|name| json!({"kind": "pods", "metadata": {"namespace": "dev", "name": name}, "spec": {"hostPID": true}}));
+    let case = relabel("privileged", "baseline");
+    let warnings = PodSecurity.warnings(&case.attributes(), &case.object, &reader(&pods));
+    assert_eq!(warnings[1..], ["a (and 1 other pod): host namespaces"]);
 }

@@ -125,3 +125,16 @@ fn objects_are_counted_by_both_names() {
          count/deployments.apps=0, limited: count/deployments.apps=0"
     );
 }
+
+#[test]
+fn update_into_the_terminating_scope_is_charged() {
+    let full = quota(
+        json!({"scopes": ["Terminating"]}),
+        json!({"pods": "1"}),
+        json!({"pods": "1"}),
+    );
+    let mut case = Case::pod(Operation::Update, pod(json!({})));
+    case.old = Some(case.object.clone());
+    case.object["spec"]["activeDeadlineSeconds"] = 60.into();
+    assert!(case.effects(&ResourceQuota, &[full]).1.contains("exceeded quota"));
+}

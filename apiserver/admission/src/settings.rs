@@ -1,0 +1,234 @@
+//! The `AdmissionConfiguration` file of `--admission-control-config-file`.
+//!
+//! Each plugin defines its own section. Unknown fields are refused, since a misspelt restriction would otherwise be lost.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use keelson_machinery::yaml;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::plugins::default_toleration_seconds::DefaultTolerationSeconds;
+use crate::plugins::pod_node_selector::PodNodeSelector;
+use crate::plugins::pod_security::PodSecurity;
+use crate::plugins::resource_quota::ResourceQuota;
+use crate::plugins::tolerations::PodTolerationRestriction;
+use crate::plugins::{
+    IMAGE_POLICY_WEBHOOK, MUTATING_WEBHOOK, VALIDATING_WEBHOOK, event_rate_limit, image_policy,
+};
+use crate::value::str_of;
+
+/// An accepted `apiVersion` and `kind`.
+pub(crate) type Format = (&'static str, &'static str);
+
+pub(crate) const API_VERSION: &str = "apiserver.config.k8s.io/v1";
+const FORMATS: &[Format] = &[
+    (API_VERSION, "AdmissionConfiguration"),
+    ("apiserver.k8s.io/v1alpha1", "AdmissionConfiguration"),
+];
+const WEBHOOK_FORMATS: &[Format] = &[
+    (API_VERSION, "WebhookAdmissionConfiguration"),
+    ("apiserver.config.k8s.io/v1alpha1", "WebhookAdmission"),
+];
+
+/// Why the configuration cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("cannot read {0}: {1}")]
+    Read(PathBuf, std::io::Error),
+    #[error(transparent)]
+    Syntax(#[from] yaml::Error),
+    #[error("expected one YAML document that is a mapping")]
+    NotOneMapping,
+    #[error("expected apiVersion {} and kind {}", .0.0, .0.1)]
+    Format(Format),
+    #[error("{field}: {problem}")]
+    Invalid { field: String, problem: &'static str },
+    #[error("plugin {0}: {1}")]
+    Plugin(String, Box<Error>),
+    #[error("the {0} admission plugin is enabled but has no configuration")]
+    Missing(&'static str),
+}
+
+pub(crate) fn require(holds: bool, field: &str, problem: &'static str) -> Result<(), Error> {
+    holds.then_some(()).ok_or_else(|| Error::Invalid {
+        field: field.to_owned(),
+        problem,
+    })
+}
+
+/// The settings of every configurable plugin.
+#[derive(Clone, Default)]
+pub struct Settings {
+    pub default_toleration_seconds: DefaultTolerationSeconds,
+    pub event_rate_limits: Vec<event_rate_limit::LimitSettings>,
+    pub image_policy: Option<image_policy::ImagePolicy>,
+    pub pod_node_selector: PodNodeSelector,
+    pub pod_security: PodSecurity,
+    pub pod_toleration_restriction: PodTolerationRestriction,
+    pub resource_quota: ResourceQuota,
+    /// By plugin name: the kubeconfig with the credentials that its webhooks receive.
+    pub webhook_kubeconfigs: BTreeMap<String, PathBuf>,
+    /// Sections without effect: the plugin is disabled, unknown, not configurable or listed twice.
+    pub unused: Vec<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct File {
+    plugins: Vec<Section>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Section {
+    name: String,
+    path: String,
+    configuration: Value,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+struct WebhookSection {
+    kube_config_file: String,
+}
+
+impl Settings {
+    /// Reads the sections of the enabled plugins. `read` returns a file's content.
+    ///
+    /// # Errors
+    /// A file is unreadable or invalid.
+    pub fn load(
+        path: &Path,
+        read: impl Fn(&Path) -> std::io::Result<Vec<u8>>,
+        is_enabled: impl Fn(&str) -> bool,
+    ) -> Result<Self, Error> {
+        let document = |path: &Path| parse(&read(path).map_err(|error| Error::Read(path.to_owned(), error))?);
+        let (mut settings, mut seen) = (Self::default(), Vec::new());
+        for Section {
+            name,
+            path: own_file,
+            configuration,
+        } in sections(document(path)?)?
+        {
+            if !is_enabled(&name) || seen.contains(&name) || configuration.is_null() && own_file.is_empty() {
+                settings.unused.push(name);
+                continue;
+            }
+            let content = match configuration {
+                Value::Null => document(&path.with_file_name("").join(own_file)),
+                inline => Ok(inline),
+            };
+            let applied = content.and_then(|content| settings.apply(&name, content));
+            applied.map_err(|error| Error::Plugin(name.clone(), Box::new(error)))?;
+            seen.push(name);
+        }
+        Ok(settings)
+    }
+
+    /// # Errors
+    /// A plugin is enabled that would restrict nothing without its configuration.
+    pub fn check_complete(&self, is_enabled: impl Fn(&str) -> bool) -> Result<(), Error> {
+        let needed = [
+            ("EventRateLimit", self.event_rate_limits.is_empty()),
+            (IMAGE_POLICY_WEBHOOK, self.image_policy.is_none()),
+        ];
+        let missing = needed
+            .into_iter()
+            .find(|(name, absent)| *absent && is_enabled(name));
+        missing.map_or(Ok(()), |(name, _)| Err(Error::Missing(name)))
+    }
+
+    fn apply(&mut self, plugin: &str, section: Value) -> Result<(), Error> {
+        match plugin {
+            "EventRateLimit" => {
+                self.event_rate_limits = event_rate_limit::LimitSettings::from_section(section)?
+            }
+            "PodNodeSelector" => self.pod_node_selector = PodNodeSelector::from_section(section)?,
+            "PodSecurity" => self.pod_security = PodSecurity::from_section(section)?,
+            "PodTolerationRestriction" => {
+                self.pod_toleration_restriction = PodTolerationRestriction::from_section(section)?
+            }
+            "ResourceQuota" => self.resource_quota = ResourceQuota::from_section(section)?,
+            IMAGE_POLICY_WEBHOOK => {
+                self.image_policy = Some(image_policy::ImagePolicy::from_section(section)?)
+            }
+            MUTATING_WEBHOOK | VALIDATING_WEBHOOK => {
+                let path =
+                    PathBuf::from(versioned::<WebhookSection>(section, WEBHOOK_FORMATS)?.kube_config_file);
+                require(
+                    path.is_absolute(),
+                    "kubeConfigFile",
+                    "must be an absolute file path",
+                )?;
+                self.webhook_kubeconfigs.insert(plugin.to_owned(), path);
+            }
+            _ => {
+                require(
+                    section["staticManifestsDir"].is_null(),
+                    "staticManifestsDir",
+                    "is not supported",
+                )?;
+                self.unused.push(plugin.to_owned());
+            }
+        }
+        Ok(())
+    }
+}
+
+fn parse(bytes: &[u8]) -> Result<Value, Error> {
+    let documents = <[Value; 1]>::try_from(yaml::documents(bytes)?);
+    if let Some(key) = yaml::repeated_keys(bytes).first() {
+        require(false, key, "each key may appear only once")?;
+    }
+    documents
+        .ok()
+        .map(|[only]| only)
+        .filter(Value::is_object)
+        .ok_or(Error::NotOneMapping)
+}
+
+/// A file without a `kind` is the older form, which holds the settings of two plugins directly.
+fn sections(file: Value) -> Result<Vec<Section>, Error> {
+    let older = [
+        (IMAGE_POLICY_WEBHOOK, "imagePolicy"),
+        ("PodNodeSelector", "podNodeSelectorPluginConfig"),
+    ];
+    let present = older
+        .iter()
+        .filter(|(_, key)| file["kind"].is_null() && !file[key].is_null());
+    let found: Vec<Section> = present
+        .map(|(name, _)| Section {
+            name: (*name).to_owned(),
+            path: String::new(),
+            configuration: file.clone(),
+        })
+        .collect();
+    match found.is_empty() {
+        true => Ok(versioned::<File>(file, FORMATS)?.plugins),
+        false => Ok(found),
+    }
+}
+
+/// Decodes a document that starts with `apiVersion` and `kind`.
+pub(crate) fn versioned<T: DeserializeOwned>(mut document: Value, formats: &[Format]) -> Result<T, Error> {
+    let found = (str_of(&document["apiVersion"]), str_of(&document["kind"]));
+    if !formats.contains(&found) {
+        return Err(Error::Format(formats[0]));
+    }
+    if let Some(fields) = document.as_object_mut() {
+        fields.retain(|name, _| name != "apiVersion" && name != "kind");
+    }
+    Ok(yaml::from_value(document)?)
+}
+
+/// Decodes a section whose settings are under one key.
+pub(crate) fn under_key<T: DeserializeOwned>(mut section: Value, key: &str) -> Result<T, Error> {
+    require(section[key].is_object(), key, "is required")?;
+    Ok(yaml::from_value(section[key].take())?)
+}
