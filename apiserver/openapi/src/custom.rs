@@ -1,7 +1,7 @@
-//! Custom resources: schemas as their definitions give them, with the type and metadata every resource has.
+//! Publishes the schemas of custom resources, with the type and metadata fields that every resource has.
 //!
-//! v2 cannot say all a structural schema does, and kubectl takes a schema with fields for all there is. So, as upstream,
-//! junctors are left out there, and of what may be null or may hold unknown fields only that it is something.
+//! v2 cannot express everything in a structural schema. As upstream, it omits whatever would make a client reject a
+//! valid object.
 
 use std::collections::HashMap;
 
@@ -128,7 +128,7 @@ fn add_type(schema: &mut Value, form: Form, descriptions: &Descriptions) {
     }
 }
 
-/// Adds to resources within the resource what they are required to have.
+/// Spells out what the embedded-resource and int-or-string extensions imply.
 fn embed(schema: &mut Value, form: Form, descriptions: &Descriptions) {
     let Some(map) = schema.as_object_mut() else { return };
     for (key, below) in map.iter_mut() {
@@ -141,6 +141,10 @@ fn embed(schema: &mut Value, form: Form, descriptions: &Descriptions) {
             ("items" | "additionalProperties", below) => embed(below, form, descriptions),
             _ => {}
         }
+    }
+    let has_union = !schema["anyOf"].is_null() || !schema["allOf"].is_null();
+    if form == Form::V3 && schema["x-kubernetes-int-or-string"] == true && !has_union {
+        schema["anyOf"] = json!([{"type": "integer"}, {"type": "string"}]);
     }
     let is_open = form == Form::V2 && schema[PRESERVE] == true;
     if schema["x-kubernetes-embedded-resource"] != true || is_open {
@@ -166,8 +170,26 @@ fn simplified(schema: &Value) -> Value {
     let mut kept = Map::new();
     for (key, value) in map {
         let value = match key.as_str() {
-            "allOf" | "anyOf" | "oneOf" | "not" | "nullable" => continue,
-            "type" if nullable => continue,
+            "allOf" | "anyOf" | "oneOf" | "not" | "nullable" | "default" => continue,
+            // kubectl cannot load a document that has an array without items.
+            "type" if nullable || open && (value == "array" || value == "object") => continue,
+            "required" => {
+                let is_nullable = |name: &Value| {
+                    let field = schema["properties"].get(name.as_str().unwrap_or(""));
+                    field.unwrap_or(&schema["additionalProperties"])["nullable"] == true
+                };
+                let names: Vec<Value> = value
+                    .as_array()
+                    .into_iter()
+                    .flatten()
+                    .filter(|name| !is_nullable(name))
+                    .cloned()
+                    .collect();
+                if names.is_empty() {
+                    continue;
+                }
+                names.into()
+            }
             "properties" | "items" if open => continue,
             "properties" => {
                 let fields = value.as_object().into_iter().flatten();
@@ -259,6 +281,16 @@ mod tests {
         assert_eq!(
             list["properties"]["items"]["items"]["$ref"],
             format!("#/definitions/{name}")
+        );
+    }
+
+    #[test]
+    fn v2_omits_what_clients_would_misread() {
+        let schema = json!({"required": ["a", "b"], "properties": {
+            "a": {"type": "string", "nullable": true}, "b": {"type": "array", "items": {}, PRESERVE: true}}});
+        assert_eq!(
+            simplified(&schema),
+            json!({"required": ["b"], "properties": {"a": {}, "b": {PRESERVE: true}}})
         );
     }
 

@@ -1,4 +1,4 @@
-//! Descriptions of definitions and fields, unpacked for the making of one document.
+//! Descriptions of definitions and fields, decompressed while a document is built.
 
 use std::collections::HashMap;
 use std::io::Read as _;

@@ -1,17 +1,12 @@
-//! The OpenAPI documents of all kinds: `/openapi/v2` and `/openapi/v3/...`.
+//! Builds `/openapi/v2` and `/openapi/v3/...` from the schema tables and the CRDs.
 //!
-//! Shapes, required fields, list types, patch strategies and defaults come from the schema tables, verbs from the resources
-//! table, descriptions from k8s-openapi (a compressed table). A document is made when asked for and not kept; its hash
-//! is of what it is made from, so asking for the index makes none of them.
-//!
-//! v2 comes in JSON and in protobuf, v3 in JSON.
-//!
-//! What aggregated API servers say is part of v2 as they say it ([`Other`]); in v3 they have documents of their own.
-//!
-//! Left out: the deprecated `/watch/` paths, the protobuf form of v3.
+//! Documents are built on request and not cached. Their hash is computed from their inputs, so the index is cheap.
+//! Aggregated API servers are merged into v2 ([`Other`]) and have their own v3 documents. The deprecated `/watch/`
+//! paths are not published.
 
 mod custom;
 mod descriptions;
+mod enums;
 mod others;
 mod paths;
 mod protobuf;
@@ -146,6 +141,7 @@ static MADE_FROM: LazyLock<[u8; 64]> = LazyLock::new(|| {
     for part in [
         descriptions::BLOB,
         schema::FACTS,
+        enums::TABLE.as_bytes(),
         env!("CARGO_PKG_VERSION").as_bytes(),
     ] {
         hasher.update((part.len() as u64).to_be_bytes());

@@ -1,7 +1,7 @@
-//! What other servers say in OpenAPI v2, as part of the whole document: upstream's merge.
+//! Merges the OpenAPI v2 documents of aggregated API servers into this server's.
 //!
-//! Of two that have a path the first keeps it, and this server is the first of all. Definitions that several have alike are one,
-//! for the kinds of all; one that is different gets another name (`_v2`). Shared parameters are written where they are used.
+//! The first document with a path keeps it. Equal definitions are merged, conflicting ones get a suffix (`_v2`), and
+//! shared parameters are inlined.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 

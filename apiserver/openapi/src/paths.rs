@@ -67,7 +67,7 @@ pub(crate) fn items(resources: &[&ResourceInfo], form: Form) -> Vec<(String, Val
 /// A document that only tells what is below it: `api`, `apis`, `apis/apps`, `version`.
 pub(crate) fn root_item(path: &str) -> (String, Value) {
     let get = json!({"get": {
-        "description": "get what is served here",
+        "description": "get available API versions",
         "responses": {"200": {"description": "OK", "content": {"application/json": {"schema": {"type": "object"}}}}},
     }});
     (format!("/{path}/"), get)

@@ -7,8 +7,8 @@ use keelson_schema::resources;
 use keelson_schema::types::{self, FieldDef, ListType, MapType, Shape, TypeDef};
 use serde_json::{Map, Value, json};
 
-use crate::custom;
 use crate::descriptions::Descriptions;
+use crate::{custom, enums};
 
 /// The tables the schemas are made from, for hashes.
 pub(crate) const FACTS: &[u8] = include_bytes!("../../../lib/schema/tables/types.tsv");
@@ -138,13 +138,21 @@ fn implied(name: &str) -> Option<String> {
     }
 }
 
-/// What is said of a field that k8s-openapi does not have: those every kind and every list has.
-fn implied_field<'a>(def: &TypeDef, field: &str, descriptions: &'a Descriptions) -> Option<&'a str> {
+/// Describes the fields that k8s-openapi does not: those common to all kinds and all lists.
+fn implied_field(def: &TypeDef, field: &str, descriptions: &Descriptions) -> Option<String> {
     const EXAMPLE: &str = "io.k8s.api.core.v1.Pod";
     match field {
-        "apiVersion" | "kind" if def.has_kind => descriptions.field(EXAMPLE, field),
-        "items" => Some("items is the list of objects."),
-        "metadata" => Some("Standard list metadata."),
+        "apiVersion" | "kind" if def.has_kind => descriptions.field(EXAMPLE, field).map(str::to_owned),
+        "items" => {
+            let listed = resources::all()
+                .iter()
+                .find(|info| def.go_name().strip_suffix("List") == Some(&info.kind));
+            Some(format!(
+                "List of {}",
+                listed.map_or("objects", |info| &info.resource)
+            ))
+        }
+        "metadata" => Some("Standard list metadata.".to_owned()),
         _ => None,
     }
 }
@@ -179,7 +187,7 @@ fn object(def: &TypeDef, descriptions: &Descriptions, form: Form) -> Value {
     let mut properties = Map::new();
     for field in &def.fields {
         let mut schema = property(def, field, form);
-        let text = descriptions.field(&def.name, &field.name);
+        let text = descriptions.field(&def.name, &field.name).map(str::to_owned);
         let text = text.or_else(|| implied_field(def, &field.name, descriptions));
         if let (Some(text), Some(map)) = (text, schema.as_object_mut()) {
             map.insert("description".to_owned(), text.into());
@@ -289,7 +297,10 @@ fn item(shape_of: &Shape, def: &TypeDef, field: &FieldDef, form: Form) -> Value 
 
 fn shape(shape_of: &Shape, def: &TypeDef, field: &FieldDef, form: Form) -> Value {
     match shape_of {
-        Shape::String => json!({"type": "string"}),
+        Shape::String => match enums::of(&def.name, &field.name) {
+            Some(values) => json!({"type": "string", "enum": values}),
+            None => json!({"type": "string"}),
+        },
         Shape::Bool => json!({"type": "boolean"}),
         Shape::Int32 => json!({"type": "integer", "format": "int32"}),
         Shape::Int64 => json!({"type": "integer", "format": "int64"}),

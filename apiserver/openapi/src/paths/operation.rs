@@ -1,4 +1,4 @@
-//! One operation: parameters, bodies, answers.
+//! One operation: its parameters, request body and responses.
 
 use keelson_schema::resources::{ResourceInfo, SubresourceInfo};
 use keelson_schema::types::{self, Shape};
@@ -6,11 +6,10 @@ use serde_json::{Map, Value, json};
 
 use crate::schema::{self, Form, META, PATCH};
 
-const PATCH_TYPES: [&str; 5] = [
+const PATCH_TYPES: [&str; 4] = [
     "application/apply-patch+yaml",
     "application/json-patch+json",
     "application/merge-patch+json",
-    "application/apply-patch+cbor",
     "application/strategic-merge-patch+json",
 ];
 const TYPES: [&str; 3] = [
@@ -69,29 +68,44 @@ fn known(name: &str) -> (&'static str, &'static str) {
         ),
         "path" => ("string", "path to the resource"),
         "pretty" => ("string", "If 'true', then the output is pretty printed."),
-        "allowWatchBookmarks" => ("boolean", "requests watch events with type \"BOOKMARK\""),
-        "continue" => ("string", "continues a paged list where its token says"),
-        "fieldSelector" => ("string", "restricts the objects by their fields; all by default"),
-        "labelSelector" => ("string", "restricts the objects by their labels; all by default"),
-        "limit" => ("integer", "most objects of one page of a list"),
-        "resourceVersion" => ("string", "what resource versions a request may be served from"),
-        "resourceVersionMatch" => ("string", "how resourceVersion is applied to lists"),
-        "sendInitialEvents" => (
-            "boolean",
-            "begins a watch with synthetic events of the present state",
+        "allowWatchBookmarks" => ("boolean", "Ask a watch to send BOOKMARK events."),
+        "continue" => ("string", "The token from the previous page of a list."),
+        "fieldSelector" => (
+            "string",
+            "Restricts the list of returned objects by their fields.",
         ),
-        "timeoutSeconds" => ("integer", "how long a list or watch may last"),
-        "watch" => ("boolean", "streams changes instead of listing"),
+        "labelSelector" => (
+            "string",
+            "Restricts the list of returned objects by their labels.",
+        ),
+        "limit" => ("integer", "The maximum number of objects in one page of a list."),
+        "resourceVersion" => (
+            "string",
+            "Constrains the resource versions that may serve the request.",
+        ),
+        "resourceVersionMatch" => (
+            "string",
+            "How a list applies resourceVersion: Exact or NotOlderThan.",
+        ),
+        "sendInitialEvents" => ("boolean", "Start a watch with an event for each existing object."),
+        "timeoutSeconds" => ("integer", "Timeout for the list or watch."),
+        "watch" => (
+            "boolean",
+            "Watch for changes to the described resources instead of listing them.",
+        ),
         "dryRun" => (
             "string",
             "\"All\" runs every stage of the request without persisting it",
         ),
-        "fieldManager" => ("string", "the actor who makes these changes"),
+        "fieldManager" => ("string", "The name recorded in managedFields for this change."),
         "fieldValidation" => (
             "string",
-            "what to do about unknown or duplicate fields: Ignore, Warn or Strict",
+            "How to handle unknown or duplicate fields: Ignore, Warn or Strict.",
         ),
-        "force" => ("boolean", "takes fields owned by others; apply patches only"),
+        "force" => (
+            "boolean",
+            "Take over conflicting fields. Only for server-side apply.",
+        ),
         "gracePeriodSeconds" => (
             "integer",
             "seconds before the object is deleted; zero deletes at once",
@@ -381,7 +395,7 @@ impl<'a> Operation<'a> {
         let name = self.definition("");
         // kubectl sends what is said to be taken: custom resources take no strategic merge patches.
         let types = match schema::is_custom(&self.resource.group) {
-            true => &PATCH_TYPES[..4],
+            true => &PATCH_TYPES[..3],
             false => &PATCH_TYPES,
         };
         self.made(
