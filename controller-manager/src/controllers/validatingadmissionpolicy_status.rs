@@ -1,15 +1,15 @@
-//! ValidatingAdmissionPolicy status: tells the author of a policy what its expressions get wrong about the types of objects.
+//! Writes the type-check warnings of each ValidatingAdmissionPolicy to its status, once per generation.
 
-use std::sync::Arc;
-
-use jiff::Timestamp;
 use k8s_openapi::api::admissionregistration::v1::{
     ExpressionWarning, TypeChecking, ValidatingAdmissionPolicy, ValidatingAdmissionPolicyStatus,
 };
-use keelson_admission::dynamic::policy::type_check;
-use keelson_client::{Informer, Key};
-use keelson_controller::{Action, Controller, Failure, Plan, Queue};
-use serde_json::Value;
+use keelson_client::Key;
+use keelson_controller::Queue;
+use keelson_controller::runtime::WorkError;
+use keelson_policy_check::{Documents, needed_documents, type_check_with};
+use kube::api::PostParams;
+use kube::{Api, Client, ResourceExt};
+use serde_json::json;
 
 use crate::context::Context;
 
@@ -24,24 +24,32 @@ pub fn start(context: &Context) {
         let unseen = all.list().into_iter().filter(|policy| !is_checked(policy));
         unseen.for_each(|policy| changed.add(Key::of(policy.as_ref())));
     });
-    context.run(Arc::new(Status { policies }), queue, NAME, 1);
+    let client = context.client.clone();
+    context.drive(NAME, queue, 1, move |key: Key| {
+        let (policy, client) = (policies.get_key(&key), client.clone());
+        async move {
+            if let Some(policy) = policy.filter(|policy| !is_checked(policy)) {
+                let updated = with_warnings(&policy, &fetch_documents(&client, &policy).await?);
+                let api: Api<ValidatingAdmissionPolicy> = Api::all(client);
+                api.replace_status(&policy.name_any(), &PostParams::default(), &updated)
+                    .await?;
+            }
+            Ok::<_, WorkError>(None)
+        }
+    });
 }
 
-struct Status {
-    policies: Informer<ValidatingAdmissionPolicy>,
-}
-
-impl Controller for Status {
-    fn name(&self) -> &'static str {
-        NAME
-    }
-
-    fn plan(&self, key: &Key, _: Timestamp, _: Option<&Failure>) -> Plan {
-        match self.policies.get_key(key) {
-            Some(policy) => reconcile(&policy),
-            None => Plan::nothing(),
+/// The OpenAPI documents of the custom resources that the policy names. An API that is not served is not checked.
+async fn fetch_documents(client: &Client, policy: &ValidatingAdmissionPolicy) -> kube::Result<Documents> {
+    let mut documents = Documents::new();
+    for group_version in needed_documents(&json!(policy)) {
+        let request = http::Request::get(format!("/openapi/v3/apis/{group_version}")).body(Vec::new());
+        match client.request(request.map_err(kube::Error::HttpError)?).await {
+            Err(kube::Error::Api(status)) if status.code == 404 => {}
+            document => drop(documents.insert(group_version, document?)),
         }
     }
+    Ok(documents)
 }
 
 fn is_checked(policy: &ValidatingAdmissionPolicy) -> bool {
@@ -52,16 +60,13 @@ fn is_checked(policy: &ValidatingAdmissionPolicy) -> bool {
     observed >= policy.metadata.generation
 }
 
-fn reconcile(policy: &ValidatingAdmissionPolicy) -> Plan {
-    if is_checked(policy) {
-        return Plan::nothing();
-    }
-    // An object that came as JSON is JSON again.
-    let value = serde_json::to_value(policy).unwrap_or(Value::Null);
-    let warnings = type_check(&value).into_iter().map(|warning| ExpressionWarning {
-        field_ref: warning.field,
-        warning: warning.text,
-    });
+fn with_warnings(policy: &ValidatingAdmissionPolicy, documents: &Documents) -> ValidatingAdmissionPolicy {
+    let warnings = type_check_with(&json!(policy), documents)
+        .into_iter()
+        .map(|warning| ExpressionWarning {
+            field_ref: warning.field,
+            warning: warning.text,
+        });
     let warnings: Vec<ExpressionWarning> = warnings.collect();
     let mut updated = policy.clone();
     updated.status = Some(ValidatingAdmissionPolicyStatus {
@@ -69,15 +74,14 @@ fn reconcile(policy: &ValidatingAdmissionPolicy) -> Plan {
         type_checking: Some(TypeChecking {
             expression_warnings: Some(warnings).filter(|warnings| !warnings.is_empty()),
         }),
-        ..ValidatingAdmissionPolicyStatus::default()
+        ..policy.status.clone().unwrap_or_default()
     });
-    Plan::of(vec![Action::update_status(&updated)])
+    updated
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     #[test]
     fn a_policy_is_checked_once_for_each_generation() {
@@ -85,12 +89,12 @@ mod tests {
             "matchConstraints": {"resourceRules": [{"apiGroups": ["apps"], "apiVersions": ["v1"],
                 "operations": ["CREATE"], "resources": ["deployments"]}]},
             "validations": [{"expression": "object.spec.replicas > '1'"}]}});
-        let plan = reconcile(&serde_json::from_value(policy).unwrap());
-        let written = &plan.actions[0].body["status"];
+        let policy = serde_json::from_value(policy).unwrap();
+        let updated = with_warnings(&policy, &Documents::new());
+        let written = json!(updated.status);
         assert_eq!(written["observedGeneration"], 2);
         let warning = &written["typeChecking"]["expressionWarnings"][0];
         assert_eq!(warning["fieldRef"], "spec.validations[0].expression");
-        let updated = serde_json::from_value(plan.actions[0].body.clone()).unwrap();
-        assert!(reconcile(&updated).actions.is_empty());
+        assert!(!is_checked(&policy) && is_checked(&updated));
     }
 }
