@@ -1,6 +1,4 @@
-//! Deletes the instances of a definition that is being deleted, and then lets it go.
-//!
-//! Instances are deleted as by a client that says nothing of dependents: those with finalizers stay until these are gone.
+//! Deletes the custom resources of a terminating CRD, waits for their finalizers, then removes the CRD's finalizer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +24,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 pub(super) async fn run(backend: Arc<Backend>, name: String) {
     let cleaned = async {
         while let Err(error) = clean(&backend, &name).await {
-            tracing::warn!(%error, name, "custom resources cannot be deleted with their definition; trying again");
+            tracing::warn!(%error, name, "failed to delete the custom resources of a CRD; retrying");
             tokio::time::sleep(PAUSE).await;
         }
     };

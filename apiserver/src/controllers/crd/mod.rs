@@ -1,7 +1,6 @@
-//! Follows the definitions: accepts their names, serves what they define, says so, and empties them before they go.
+//! Watches CRDs, serves their resources and writes their status, as [`lifecycle`] decides.
 //!
-//! The thin driver around [`lifecycle`], which decides. Several servers may do the same at once: each step is a change of
-//! the definition as it is in the store, and one that another server took is none any more.
+//! Every API server runs this. Each step updates the stored CRD and does nothing if another server has already taken it.
 
 mod cleanup;
 
@@ -57,10 +56,10 @@ impl Follower {
         let all = backend.reader.list(&DEFINITIONS, None);
         self.serve(&all).await?;
         backend.followed.reached(generation.max(1));
-        self.looked_at
-            .retain(|name, _| all.iter().any(|definition| meta::name(definition) == name));
-        self.emptied
-            .retain(|uid| all.iter().any(|definition| meta::uid(definition) == uid));
+        let names: HashSet<&str> = all.iter().map(|definition| meta::name(definition)).collect();
+        let uids: HashSet<&str> = all.iter().map(|definition| meta::uid(definition)).collect();
+        self.looked_at.retain(|name, _| names.contains(name.as_str()));
+        self.emptied.retain(|uid| uids.contains(uid.as_str()));
         // One that cannot be written does not hold up the others.
         let mut outcome = Ok(());
         for definition in &all {

@@ -1,4 +1,4 @@
-//! The server's authorizer, as expressions ask it.
+//! Exposes the server's authorizer to CEL expressions.
 
 use std::sync::Arc;
 

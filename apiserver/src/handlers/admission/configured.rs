@@ -1,4 +1,4 @@
-//! Configurations, compiled anew when they change, and not before they are needed.
+//! Compiled webhook configurations and policies, rebuilt on first use after a change.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
-//! Webhooks and policies, run: the drivers of `keelson_admission::dynamic`, between the stages of the admission chain.
+//! Runs admission webhooks and policies between the stages of the admission chain.
 //!
-//! Order, as upstream: mutating policies, mutating webhooks one after the other, and both once more where something
-//! changed; after the kind's own validation, validating policies, then all validating webhooks at once.
+//! Mutating policies and webhooks run in sequence, and once more if the object changed. After object validation,
+//! validating policies run, then all validating webhooks concurrently.
 
 mod authorizer;
 mod call;

@@ -1,4 +1,4 @@
-//! What changes an object: mutating policies and webhooks, in two rounds where it takes them.
+//! Runs mutating policies and webhooks, including reinvocation.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What refuses an object: validating policies, then validating webhooks, all at once.
+//! Runs the image policy, validating policies and validating webhooks.
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};

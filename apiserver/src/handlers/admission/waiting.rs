@@ -1,7 +1,5 @@
-//! Who waits for which webhook.
-//!
-//! Writes wait within the places that all writes share. One webhook that does not answer would take them all: it gets half
-//! of them, and who comes then is told to come again, before others are.
+//! Limits the requests that wait for one webhook to half of the write limit, so that a hanging webhook cannot block
+//! unrelated writes. Requests over the limit receive 429.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -43,7 +41,7 @@ impl Waiting {
         let count = by_webhook.entry(webhook.to_owned()).or_default();
         if self.most > 0 && *count >= self.most {
             let message =
-                format!("{count} requests wait for the webhook {webhook} already, please try again later");
+                format!("{count} requests are already waiting for webhook {webhook}, please try again later");
             return Err(Status::too_many_requests(message, 1));
         }
         *count += 1;

@@ -1,6 +1,4 @@
-//! `/openapi/v2` and `/openapi/v3`: documents made when asked for and not kept, since clients keep them by their hash.
-//!
-//! Both in JSON and protobuf: what takes neither gets 406.
+//! Serves `/openapi/v2` and `/openapi/v3` as JSON or protobuf. Clients cache the documents by hash; the server does not.
 
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use keelson_base::version::FULL;

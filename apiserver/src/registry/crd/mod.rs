@@ -1,11 +1,7 @@
-//! What CustomResourceDefinitions define: resources that are made, changed and taken away at run time.
+//! The resources that CRDs define.
 //!
-//! Every API server follows the definitions by its own watch (`controllers::crd`) and swaps what it serves as a whole
-//! ([`CustomResources`]), so that a request pays one look-up and sees one state. The verbs do not know the difference: a custom
-//! resource is a [`Served`] like all others, with a kind and a definition made from its schema.
-//!
-//! Versions that are alike have a cache each, as upstream. Where a webhook converts between them they share one
-//! ([`versions`]).
+//! `controllers::crd` replaces [`CustomResources`] atomically, so a request sees one consistent state. Each version is
+//! an ordinary [`Served`] with its own cache, except that versions converted by a webhook share one ([`versions`]).
 
 mod review;
 pub mod versions;
@@ -292,12 +288,17 @@ impl Followed {
     /// # Errors
     /// 503 where that takes longer than `patience`: whoever is told of the other resources alone takes these for gone.
     pub async fn wait_started(&self, patience: Duration) -> Result<(), Status> {
-        if self.has_started() {
+        self.wait_reached(1, patience).await
+    }
+
+    /// A timeout is an error, because a 404 would tell the garbage collector that owners are gone.
+    async fn wait_reached(&self, generation: u64, patience: Duration) -> Result<(), Status> {
+        if *self.0.borrow() >= generation {
             return Ok(());
         }
         let mut followed = self.0.subscribe();
-        let started = followed.wait_for(|reached| *reached > 0);
-        match tokio::time::timeout(patience, started).await {
+        let reached = followed.wait_for(|reached| *reached >= generation);
+        match tokio::time::timeout(patience, reached).await {
             Ok(_) => Ok(()),
             Err(_) => Err(too_early()),
         }
@@ -323,14 +324,7 @@ pub async fn settle(backend: &Backend) -> Result<(), Status> {
         return Ok(());
     };
     let wanted = definitions.hub.cache.generation();
-    let mut followed = backend.followed.0.subscribe();
-    let reached = followed.wait_for(|reached| *reached >= wanted);
-    let is_late = tokio::time::timeout(CACHE_WAIT, reached).await.is_err();
-    if is_late {
-        // Not found would tell the garbage collector that owners are gone.
-        return Err(too_early());
-    }
-    Ok(())
+    backend.followed.wait_reached(wanted, CACHE_WAIT).await
 }
 
 #[cfg(test)]
@@ -338,7 +332,21 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_asks_before_the_definitions_are_served_is_told_so() {
+    async fn lagging_crd_follower_answers_unavailable_instead_of_not_found() {
+        let followed = Followed::default();
+        followed.reached(1);
+        assert_eq!(
+            followed
+                .wait_reached(2, Duration::from_millis(1))
+                .await
+                .unwrap_err()
+                .code,
+            503
+        );
+    }
+
+    #[tokio::test]
+    async fn requests_wait_until_crds_are_served() {
         let followed = Followed::default();
         let early = followed.wait_started(Duration::from_millis(1)).await;
         assert_eq!(early.unwrap_err().code, 503);

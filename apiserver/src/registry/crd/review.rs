@@ -1,7 +1,6 @@
-//! What a conversion webhook is asked (`ConversionReview`), and what of its answer is taken.
+//! Builds `ConversionReview`s and validates the responses.
 //!
-//! Pure. A webhook may change all of an object but what it is known by. Of the metadata it decides on labels and
-//! annotations alone; everything else is put back as it was.
+//! A webhook may not change an object's identity. Of its metadata changes, only labels and annotations are kept.
 
 use keelson_admission::dynamic::webhook::{self, Place};
 use keelson_machinery::{FieldErrors, GroupVersion, GroupVersionKind, Path, Value, meta, names};

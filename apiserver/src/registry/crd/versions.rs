@@ -1,10 +1,7 @@
-//! Objects whose versions a webhook converts.
+//! Custom resources whose versions a webhook converts.
 //!
-//! They are cached once, as they are stored, whichever version that is: who asks for it pays nothing. Who asks for another
-//! has the webhook asked, many objects at once, and what it made serves everyone as long as the cache has the object.
-//!
-//! Invariant: nobody waits for a webhook but who asked for what only it can make; the feed and the other versions go on.
-//! What waits is boxed, so that requests and watches of everything else are no larger for it.
+//! Objects are cached in their stored version. Other versions are converted on demand, in batches, and cached with the
+//! object. Only requests that need a conversion wait for the webhook. Their futures are boxed to keep all others small.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};

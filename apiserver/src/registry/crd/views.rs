@@ -1,7 +1,6 @@
-//! One write's objects in other versions, for rules that look at several and cannot wait.
+//! Converted versions of one write's objects, for synchronous code.
 //!
-//! Rules ask for an object in a version as if it were at hand. What is not is noted, the webhook makes it once they are
-//! through, and they run again: [`Views::complete`] says when that was not needed, and their outcome counts.
+//! A lookup of a missing version is recorded. [`Views::complete`] then calls the webhook and tells the caller to run again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
