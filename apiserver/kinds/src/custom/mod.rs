@@ -12,6 +12,7 @@ mod scaling;
 use std::sync::Arc;
 
 use jiff::Timestamp;
+use keelson_machinery::field::ErrorType;
 use keelson_machinery::{Cursor, FieldErrors, Value, meta, names};
 use keelson_schema::resources::{ResourceInfo, SubresourceInfo};
 use keelson_schema::structural::Structural;
@@ -133,6 +134,10 @@ pub(crate) fn validate_default(schema: &Value, default: &Cursor, is_resource: bo
     }
     if e.is_empty() {
         Rules::of(schema).check("", value, None, &mut e);
+        // Upstream checks neither list uniqueness nor int-or-string in defaults.
+        e.0.retain(|error| {
+            error.kind != ErrorType::Duplicate && !error.detail.contains("type integer,string")
+        });
     }
     if e.is_empty()
         && let Some(expressions) = Expressions::new(schema, is_resource)
@@ -349,6 +354,12 @@ impl Subresource for Status {
         let mut e = metadata::validate_update(new, old);
         if let (Some(rules), Some(status)) = (self.rules.property("status"), new.get("status")) {
             rules.check("status", status, old.get("status"), &mut e);
+            // Upstream validates the status on its own, so its messages use paths relative to it.
+            for error in &mut e.0 {
+                if let Some(relative) = error.detail.strip_prefix("status.") {
+                    error.detail = relative.to_owned();
+                }
+            }
         }
         if let Some(scaling) = &self.scaling {
             scaling.check(new, &mut e);

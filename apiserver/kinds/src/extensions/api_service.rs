@@ -55,9 +55,13 @@ impl Kind for APIService {
         let service = Cursor::root(new);
         let spec = service.child("spec");
         let (group, version) = (spec.child("group"), spec.child("version"));
-        let name = service.child("metadata").child("name");
         let wanted = format!("{}.{}", version.str(), group.str());
-        if name.str() != wanted && metadata::path_segment_name(name.str()).is_empty() {
+        let is_stored_prefix =
+            |name: &Cursor| old.is_some_and(|old| old["metadata"]["generateName"] == name.str());
+        for name in super::names_other_than(new, &wanted) {
+            if is_stored_prefix(&name) || !metadata::path_segment_name(name.str()).is_empty() {
+                continue;
+            }
             let detail = format!("must be `spec.version+\".\"+spec.group`: {wanted:?}");
             check::invalid_str(&mut e, &name, detail);
         }

@@ -39,8 +39,8 @@ impl Kind for CustomResourceDefinition {
             set::zero(names, "singular", kind.to_lowercase());
             set::zero(names, "listKind", format!("{kind}List"));
         }
+        set::absent(spec, "conversion", json!({"strategy": "None"}));
         let conversion = set::object(spec, "conversion");
-        set::zero(conversion, "strategy", "None");
         let service = set::some(conversion, "webhook")
             .and_then(|webhook| set::some(webhook, "clientConfig"))
             .and_then(|config| set::some(config, "service"));
@@ -51,7 +51,7 @@ impl Kind for CustomResourceDefinition {
 
     fn prepare_create(&self, obj: &mut Value) {
         strategy::first_generation(obj);
-        let stored: Vec<Value> = storage_versions(obj).collect();
+        let stored: Vec<Value> = storage_versions(obj).take(1).collect();
         set::put(
             obj,
             "status",
@@ -62,7 +62,7 @@ impl Kind for CustomResourceDefinition {
     /// Objects may be stored in any version that ever was the stored one, until somebody migrates them.
     fn prepare_update(&self, new: &mut Value, old: &Value) {
         strategy::keep_status_and_count(new, old);
-        let stored: Vec<Value> = storage_versions(new).collect();
+        let stored: Vec<Value> = storage_versions(new).take(1).collect();
         let status = set::object(new, "status");
         set::absent(status, "storedVersions", json!([]));
         if let Some(versions) = status["storedVersions"].as_array_mut() {
@@ -78,13 +78,18 @@ impl Kind for CustomResourceDefinition {
         let mut e = metadata::validate(new, old, self.info().namespaced, names::is_dns1123_subdomain);
         let definition = Cursor::root(new);
         let spec = definition.child("spec");
-        let name = definition.child("metadata").child("name");
-        let plural = spec.child("names").child("plural").str();
-        if name.str() != format!("{plural}.{}", spec.child("group").str()) {
-            check::invalid_str(&mut e, &name, "must be spec.names.plural+\".\"+spec.group");
-        }
         match old {
-            None => e.extend(spec_errors(new)),
+            None => {
+                let wanted = format!(
+                    "{}.{}",
+                    spec.child("names").child("plural").str(),
+                    spec.child("group").str()
+                );
+                for name in super::names_other_than(new, &wanted) {
+                    check::invalid_str(&mut e, &name, "must be spec.names.plural+\".\"+spec.group");
+                }
+                e.extend(spec_errors(new));
+            }
             Some(old) => {
                 e.extend(introduced_errors(new, old));
                 unchanged(&mut e, &spec, old);
@@ -181,6 +186,10 @@ fn spec(e: &mut FieldErrors, spec: &Cursor) {
             &preserve,
             "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead",
         );
+        let strategy = spec.child("conversion").child("strategy");
+        if strategy.str() != "None" {
+            check::invalid_str(e, &strategy, "must be None if spec.preserveUnknownFields is true");
+        }
     }
     versions::validate(e, spec);
     resource_names(e, &spec.child("names"));
@@ -232,7 +241,7 @@ fn conversion(e: &mut FieldErrors, c: &Cursor) {
         return;
     }
     for field in [config, versions] {
-        if !field.is_absent() {
+        if field.value().is_object() || !field.is_empty() {
             let why = "should not be set when strategy is not set to Webhook";
             e.forbidden(field.path(), why);
         }
@@ -267,6 +276,18 @@ fn stored_versions(e: &mut FieldErrors, obj: &Value) {
     let list = definition.child("status").child("storedVersions");
     if list.value().is_array() && list.is_empty() {
         e.invalid(list.path(), Value::Null, "must have at least one stored version");
+        return;
+    }
+    let mut unmatched: Vec<&Value> = cells::list(list.value()).iter().collect();
+    for name in storage_versions(obj).filter(|_| !list.is_absent()) {
+        if !unmatched.contains(&&name) {
+            check::invalid(
+                e,
+                &list,
+                format!("must have the storage version {}", name.as_str().unwrap_or("")),
+            );
+        }
+        unmatched.retain(|stored| **stored != name);
     }
     for version in list.items() {
         if !served.contains(&version.value()) {

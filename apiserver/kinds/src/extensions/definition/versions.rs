@@ -40,7 +40,7 @@ pub(super) fn validate(e: &mut FieldErrors, spec: &Cursor) {
             &own_schema
         };
         selectable_fields(e, &version.child("selectableFields"), schema.value());
-        if shared_schema.is_absent() {
+        if !own_schema.is_absent() {
             selectable_fields(e, &spec.child("selectableFields"), own_schema.value());
         }
     }
@@ -72,7 +72,20 @@ pub(super) fn validate(e: &mut FieldErrors, spec: &Cursor) {
         &shared_schema,
         has_status(spec) || versions.items().any(|version| has_status(&version)),
     );
-    selectable_fields(e, &spec.child("selectableFields"), shared_schema.value());
+    let fields = spec.child("selectableFields");
+    let has_schema = !spec.child("validation").is_absent()
+        || versions
+            .items()
+            .any(|version| !version.child("schema").is_absent());
+    if has_schema {
+        selectable_fields(e, &fields, shared_schema.value());
+    } else if !fields.is_empty() {
+        e.invalid(
+            fields.path(),
+            "",
+            "may only be set when validations.schema is included",
+        );
+    }
 }
 
 fn has_status(owner: &Cursor) -> bool {
@@ -162,7 +175,7 @@ fn printer_column(e: &mut FieldErrors, column: &Cursor) {
 fn selectable_fields(e: &mut FieldErrors, fields: &Cursor, schema: &Value) {
     let mut seen = HashSet::new();
     for path in fields.items().map(|field| field.child("jsonPath")) {
-        if schema.is_null() || !check::required(e, &path) {
+        if !check::required(e, &path) || schema.is_null() {
             continue;
         }
         let target = match field_path::resolve(path.str(), schema, false) {
