@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context;
-use keelson_admission::chain::{self, Chain, chain};
+use keelson_admission::chain::{Chain, chain};
 use keelson_auth::build::{Auth, Config, FrontProxy, build_with_lookup};
 use keelson_auth::token::discovery;
 use keelson_machinery::ObjectReader;
@@ -65,11 +65,7 @@ pub(crate) fn read(flag: &str, path: &Path) -> anyhow::Result<Vec<u8>> {
 /// # Errors
 /// An unknown plugin.
 pub fn admission(options: &Options) -> anyhow::Result<Chain> {
-    Ok(chain(&chain::Config {
-        enable: options.enable_admission_plugins.clone(),
-        disable: options.disable_admission_plugins.clone(),
-        ..chain::Config::default()
-    })?)
+    Ok(chain(&crate::handlers::admission::setup::config(options)?)?)
 }
 
 /// The token issuer's discovery documents; `None` where there is no issuer with an https URL.

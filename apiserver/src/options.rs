@@ -1,5 +1,6 @@
 //! The command line, with upstream's flag names. Flags without effect are listed in `unimplemented`.
 
+pub mod admission;
 mod authorization;
 mod command_line;
 mod external_authn;
@@ -58,6 +59,8 @@ pub struct Options {
     pub kubelet: KubeletOptions,
     #[command(flatten)]
     pub audit: AuditOptions,
+    #[command(flatten)]
+    pub admission: admission::AdmissionOptions,
 
     /// Ordered list of authorizers. AlwaysAllow disables anonymous access.
     #[arg(long, value_delimiter = ',', default_value = "AlwaysAllow", value_parser = keelson_auth::authz::config::TYPES)]

@@ -21,7 +21,7 @@ use crate::controllers::flow_control;
 use crate::filters::auth_files::AuthFiles;
 use crate::filters::{Filters, InFlight};
 use crate::handlers::Api;
-use crate::handlers::admission::{Configured, Waiting};
+use crate::handlers::admission::{Configured, Waiting, setup};
 use crate::handlers::aggregator::Aggregator;
 use crate::handlers::discovery::Discovery;
 use crate::handlers::streams::Kubelets;
@@ -75,7 +75,9 @@ pub async fn serve(options: Options, listener: TcpListener, shutdown: Shutdown) 
 fn api(options: &Options, backend: Arc<Backend>) -> anyhow::Result<Api> {
     let mut auth = auth::build(options, &backend.reader)?;
     let authorizers = access::install_authorizers(options, &backend, &mut auth)?;
-    let admission = auth::admission(options)?.each(|plugin| backend.metrics.admission.observed(plugin));
+    let config = setup::config(options)?;
+    let admission =
+        keelson_admission::chain(&config)?.each(|plugin| backend.metrics.admission.observed(plugin));
     let address = external_address(options);
     Ok(Api {
         options: RequestOptions {
@@ -88,6 +90,7 @@ fn api(options: &Options, backend: Arc<Backend>) -> anyhow::Result<Api> {
         authorizers,
         auth,
         admission,
+        remotes: setup::Remotes::load(&config.settings)?,
         configured: Configured::default(),
         waiting: Waiting::new(options.max_mutating_requests_inflight),
         aggregator: Aggregator::new(&options.authn)?,

@@ -7,7 +7,7 @@ mod chain;
 mod issuer_keys;
 mod legacy_tokens;
 mod limits;
-mod review_client;
+pub(crate) mod review_client;
 mod token_webhook;
 mod tokens;
 

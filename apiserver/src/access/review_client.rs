@@ -39,6 +39,7 @@ pub struct ReviewClient {
     /// Covers the wait for a slot and all retries.
     timeout: Duration,
     slots: Semaphore,
+    backoff: [Duration; 2],
 }
 
 impl ReviewClient {
@@ -47,13 +48,20 @@ impl ReviewClient {
             remote,
             timeout,
             slots: Semaphore::new(REVIEWS_AT_ONCE),
+            backoff: BACKOFF,
         }
+    }
+
+    /// Sets the pause before the first retry. The second pause is half as long again.
+    pub fn with_backoff(mut self, first: Duration) -> Self {
+        self.backoff = [first, first * 3 / 2];
+        self
     }
 
     pub async fn post(&self, review: Bytes) -> Result<Value, ReviewError> {
         let attempts = async {
             let _slot = self.slots.acquire().await;
-            for pause in BACKOFF {
+            for pause in self.backoff {
                 match self.attempt(review.clone()).await {
                     Err(error) if error.is_transient() => tokio::time::sleep(pause).await,
                     outcome => return outcome,

@@ -35,6 +35,7 @@ pub struct Api {
     /// Also installed as `auth.authorizer`, for callers that cannot await.
     pub authorizers: Arc<AuthorizerChain>,
     pub admission: Chain,
+    pub remotes: admission::setup::Remotes,
     pub configured: admission::Configured,
     pub waiting: admission::Waiting,
     pub aggregator: aggregator::Aggregator,

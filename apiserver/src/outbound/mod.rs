@@ -1,6 +1,7 @@
 //! The HTTP client for requests that the API server sends: webhooks of every kind, token issuers and aggregated API servers.
 
 pub mod dial;
+pub mod identities;
 pub mod kubeconfig;
 pub mod service;
 pub mod trust;

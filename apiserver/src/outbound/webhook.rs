@@ -12,6 +12,8 @@ use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::dial::{Dial, Services};
+use super::identities::{Identities, Identity};
+use super::kubeconfig::present_certificate;
 use super::{Client, trust};
 use crate::limits::{WEBHOOK_ANSWER_BYTES_MAX, WEBHOOK_CLIENTS_MAX};
 
@@ -22,12 +24,13 @@ pub struct Call<'a> {
     /// PEM; empty: the system's authorities.
     pub ca_bundle: &'a [u8],
     pub timeout: Duration,
+    pub identities: Option<&'a Identities>,
 }
 
-/// Whether a Service is named, and the bundle that signs its certificate.
-type Key = (bool, Vec<u8>);
+/// Whether the webhook is a Service, its CA bundle, and the identity presented to it.
+type Key = (bool, Vec<u8>, Option<String>);
 
-/// One pooled client per CA bundle.
+/// One pooled client per CA bundle and identity.
 pub struct Clients {
     services: Services,
     /// Never locked during a call.
@@ -42,9 +45,13 @@ impl Clients {
         }
     }
 
-    fn client(&self, call: Call<'_>) -> Result<Client, String> {
+    fn client(&self, call: Call<'_>, identity: Option<&Identity>) -> Result<Client, String> {
         let by_service = matches!(call.place, Place::Service { .. });
-        let key = (by_service, call.ca_bundle.to_vec());
+        let key = (
+            by_service,
+            call.ca_bundle.to_vec(),
+            identity.map(|identity| identity.key.clone()),
+        );
         let mut clients = self.by_bundle.lock();
         if let Some(client) = clients.get(&key) {
             return Ok(client.clone());
@@ -54,7 +61,11 @@ impl Clients {
             clients.clear();
         }
         let services = by_service.then(|| self.services.clone());
-        let connector = HttpsConnector::from((Dial { services }, Arc::new(trust::config(call.ca_bundle)?)));
+        let mut tls = trust::config(call.ca_bundle).map_err(|error| error.to_string())?;
+        if let Some(identity) = identity {
+            present_certificate(&mut tls, &identity.user)?;
+        }
+        let connector = HttpsConnector::from((Dial { services }, Arc::new(tls)));
         let client = Client::new(connector);
         clients.insert(key, client.clone());
         Ok(client)
@@ -68,14 +79,25 @@ impl Clients {
         let address = address(call.place, call.timeout);
         let failed = |why: &str| Failure::new(why.to_owned());
         let broken = |why: &str| failed(&format!("Post {address:?}: {why}"));
-        let client = self.client(call).map_err(|why| failed(&why))?;
+        let identity = call.identities.and_then(|identities| identities.find(&address));
+        let client = self.client(call, identity).map_err(|why| failed(&why))?;
         let body = serde_json::to_vec(review).map_err(|error| failed(&error.to_string()))?;
-        let request = Request::post(&address)
+        let mut request = Request::post(&address)
             .header(header::CONTENT_TYPE, "application/json")
             .header(header::ACCEPT, "application/json, */*")
             .header(header::USER_AGENT, "kube-apiserver-admission")
             .body(Bytes::from(body))
             .map_err(|error| failed(&error.to_string()))?;
+        if let Some(identity) = identity {
+            let header = identity
+                .credentials
+                .authorization()
+                .await
+                .map_err(|error| failed(&error.to_string()))?;
+            request
+                .headers_mut()
+                .extend(header.map(|value| (header::AUTHORIZATION, value)));
+        }
         let response = client
             .fetch(request, call.timeout, WEBHOOK_ANSWER_BYTES_MAX)
             .await;

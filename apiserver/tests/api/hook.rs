@@ -26,7 +26,7 @@ pub struct Hook {
     pub port: u16,
     /// What its certificate is signed by, as configurations carry it.
     pub ca_bundle: String,
-    /// What came to the path `audit`.
+    /// The requests to the paths `audit` and `images`.
     pub heard: Heard,
 }
 
@@ -89,16 +89,31 @@ async fn serve(
     heard: &Heard,
 ) -> Result<http::Response<Full<Bytes>>, Infallible> {
     let path = request.uri().path().trim_start_matches('/').to_owned();
+    let caller = json!(
+        request
+            .headers()
+            .get("authorization")
+            .map_or("anonymous", |header| header.to_str().unwrap())
+    );
     let body = request.into_body().collect().await.unwrap().to_bytes();
     let review: Value = serde_json::from_slice(&body).unwrap();
     if path == "audit" {
         heard.lock().push(review);
         return Ok(http::Response::default());
     }
+    if path == "images" {
+        let status = match review["spec"]["containers"][0]["image"].as_str().unwrap() {
+            "garbled" => json!("no status"),
+            image => json!({"allowed": image == "good"}),
+        };
+        heard.lock().push(review);
+        return Ok(http::Response::new(json!({"status": status}).to_string().into()));
+    }
     if matches!(path.as_str(), "slow" | "convert-slowly") {
         tokio::time::sleep(SLOW).await;
     }
     let mut response = answer(&path, &review["request"]);
+    response["auditAnnotations"] = json!({"caller": caller});
     response["uid"] = review["request"]["uid"].clone();
     let review = json!({"apiVersion": review["apiVersion"], "kind": review["kind"], "response": response});
     Ok(http::Response::new(Full::new(Bytes::from(review.to_string()))))

@@ -23,7 +23,7 @@ pub(super) async fn call(
     step: Step,
 ) -> Result<Option<Answer>, Status> {
     let webhook = question.webhook;
-    // Who has no limit elsewhere has none here.
+    // Administrators are exempt, as they are from the request limits.
     let is_counted = !seen.attributes.user.in_group(MASTERS);
     let _waiter = match is_counted {
         true => Some(api.waiting.join(&webhook.key)?),
@@ -36,6 +36,11 @@ pub(super) async fn call(
         place: &webhook.place,
         ca_bundle: &webhook.ca_bundle,
         timeout: webhook.timeout,
+        identities: Some(if step == Step::Admit {
+            &api.remotes.mutating
+        } else {
+            &api.remotes.validating
+        }),
     };
     let answer = match api.webhooks.post(call, &review).await {
         Ok(body) => webhook

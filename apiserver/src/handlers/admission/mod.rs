@@ -3,10 +3,13 @@
 //! Mutating policies and webhooks run in sequence, and once more if the object changed. After object validation,
 //! validating policies run, then all validating webhooks concurrently.
 
+mod annotations;
 mod authorizer;
 mod call;
 mod configured;
+mod image_policy;
 mod mutate;
+pub mod setup;
 mod validate;
 mod versions;
 mod waiting;

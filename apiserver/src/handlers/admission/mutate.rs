@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use keelson_admission::dynamic::policy::{self, Policy};
 use keelson_admission::dynamic::reinvocation::Reinvocation;
-use keelson_admission::dynamic::webhook::Webhook;
+use keelson_admission::dynamic::webhook::{Answer, Webhook};
 use keelson_admission::dynamic::{Seen, is_exempt};
 use keelson_admission::plugins::{MUTATING_POLICY, MUTATING_WEBHOOK};
 use keelson_machinery::{Status, Value};
 
+use super::annotations::Invocation;
 use super::versions::Shown;
 use super::{authorizer, options, question};
 use crate::handlers::Api;
@@ -60,33 +61,31 @@ pub async fn mutate(
         versions: &versions,
     };
     let (mut policies, mut webhooks) = (Reinvocation::default(), Reinvocation::default());
-    if round(
-        api,
-        context,
-        (&seen, &versions),
-        &configured,
-        object,
-        (&mut policies, &mut webhooks),
-    )
-    .await?
-    {
-        chain.mutate(&write.attributes(api, context), object, reader)?;
-        policies.start_again(object);
-        webhooks.start_again(object);
-        round(
+    for number in 0..2 {
+        if number > 0 {
+            chain.mutate(&write.attributes(api, context), object, reader)?;
+            policies.start_again(object);
+            webhooks.start_again(object);
+        }
+        let state = (&mut policies, &mut webhooks);
+        if !round(
             api,
             context,
             (&seen, &versions),
             &configured,
             object,
-            (&mut policies, &mut webhooks),
+            state,
+            number,
         )
-        .await?;
+        .await?
+        {
+            break;
+        }
     }
     Ok(())
 }
 
-/// `true`: the object was changed.
+/// Returns whether the object changed.
 async fn round(
     api: &Api,
     context: &mut Context,
@@ -94,6 +93,7 @@ async fn round(
     configured: &Configured,
     object: &mut Value,
     (policies, webhooks): (&mut Reinvocation, &mut Reinvocation),
+    round: usize,
 ) -> Result<bool, Status> {
     let mut changed = false;
     let (own, reader) = (&configured.policies, &*api.reader);
@@ -115,44 +115,54 @@ async fn round(
         changed = mutated.changed;
     }
     policies.end_round(object);
-    for webhook in configured.webhooks.iter() {
-        changed |= ask(api, context, (seen, versions), webhook, object, webhooks).await?;
+    for (index, webhook) in configured.webhooks.iter().enumerate() {
+        let invocation = Invocation {
+            webhook,
+            round,
+            index,
+        };
+        changed |= ask(api, context, (seen, versions), &invocation, object, webhooks).await?;
     }
     webhooks.end_round(object);
     Ok(changed)
 }
 
-/// Asks one webhook, where it is to be asked, and does what it says.
+/// Calls a webhook if it matches, and applies its patch. Returns whether the object changed.
 async fn ask(
     api: &Api,
     context: &mut Context,
     (seen, versions): (&Seen<'_>, &Shown),
-    webhook: &Webhook,
+    invocation: &Invocation<'_>,
     object: &mut Value,
     rounds: &mut Reinvocation,
 ) -> Result<bool, Status> {
+    let webhook = invocation.webhook;
     if !rounds.takes(&webhook.key) {
         return Ok(false);
     }
     let Some(question) = question(api, context, (seen, versions), webhook, object).await? else {
         return Ok(false);
     };
-    let Some(answer) = super::call::call(api, seen, &question, Step::Admit).await? else {
-        return Ok(false);
-    };
-    for warning in answer.warnings {
-        context.warn(warning);
-    }
-    if let Some(refusal) = answer.refusal {
-        return Err(refusal);
-    }
-    let mut changed = false;
-    if let Some(operations) = answer.patch {
+    let outcome: Result<bool, Status> = async {
+        let answer = super::call::call(api, seen, &question, Step::Admit).await?;
+        invocation.answered(context, "mutation", answer.as_ref());
+        let operations = match answer {
+            Some(Answer {
+                refusal: Some(refusal),
+                ..
+            }) => return Err(refusal),
+            Some(Answer {
+                patch: Some(operations),
+                ..
+            }) => operations,
+            _ => return Ok(false),
+        };
         let patched = webhook.patched(&question.object, &operations)?;
-        let made = versions.taken_back(api, patched, question.form).await?;
-        changed = made != *object;
-        *object = made;
+        let before = std::mem::replace(object, versions.taken_back(api, patched, question.form).await?);
+        invocation.patched(context, &operations);
+        Ok(before != *object)
     }
-    rounds.asked(webhook.key.clone(), changed, webhook.reinvoked);
-    Ok(changed)
+    .await;
+    invocation.mutated(context, outcome == Ok(true));
+    outcome.inspect(|changed| rounds.asked(webhook.key.clone(), *changed, webhook.reinvoked))
 }

@@ -8,8 +8,9 @@ use keelson_admission::dynamic::{Seen, is_exempt};
 use keelson_admission::plugins::{VALIDATING_POLICY, VALIDATING_WEBHOOK};
 use keelson_machinery::{Status, Value};
 
+use super::annotations::Invocation;
 use super::versions::Shown;
-use super::{authorizer, options, question};
+use super::{Question, authorizer, options, question};
 use crate::handlers::Api;
 use crate::handlers::verbs::admit::Write;
 use crate::limits::WEBHOOKS_AT_ONCE;
@@ -27,6 +28,10 @@ pub async fn validate(
     write: &Write<'_>,
     object: &Value,
 ) -> Result<(), Status> {
+    if let Some(images) = &api.remotes.image_policy {
+        let attributes = write.attributes(api, context);
+        images.admit(context, &attributes, object).await?;
+    }
     let (reader, chain) = (&*api.reader, &api.admission);
     let policies = api.configured.validating_policies(reader);
     let webhooks = api.configured.validating_webhooks(reader);
@@ -56,6 +61,9 @@ pub async fn validate(
                 break verdict;
             }
         };
+        for (key, value) in verdict.audit_annotations() {
+            context.annotate(key, value);
+        }
         for check in verdict.checks {
             api.metrics.hooks.checked(check);
         }
@@ -73,22 +81,35 @@ pub async fn validate(
     for webhook in webhooks.iter() {
         questions.extend(question(api, context, (&seen, &versions), webhook, object).await?);
     }
-    // Nobody waits for another; what is told is told in the order of the configurations.
+    call_webhooks(api, context, &seen, &questions).await
+}
+
+/// Calls the webhooks concurrently, and reports their results in configuration order.
+async fn call_webhooks(
+    api: &Api,
+    context: &mut Context,
+    seen: &Seen<'_>,
+    questions: &[Question<'_>],
+) -> Result<(), Status> {
     let mut asked: Vec<BoxFuture<'_, Result<Option<Answer>, Status>>> = Vec::new();
-    for question in &questions {
-        asked.push(super::call::call(api, &seen, question, Step::Validate).boxed());
+    for question in questions {
+        asked.push(super::call::call(api, seen, question, Step::Validate).boxed());
     }
     let answers: Vec<_> = futures::stream::iter(asked)
         .buffered(WEBHOOKS_AT_ONCE)
         .collect()
         .await;
     let mut refusal = None;
-    for answer in answers {
+    for (index, answer) in answers.into_iter().enumerate() {
         match answer {
-            Ok(None) => {}
-            Ok(Some(answer)) => {
-                answer.warnings.into_iter().for_each(|text| context.warn(text));
-                refusal = refusal.or(answer.refusal);
+            Ok(answer) => {
+                let invocation = Invocation {
+                    webhook: questions[index].webhook,
+                    round: 0,
+                    index,
+                };
+                invocation.answered(context, "validating", answer.as_ref());
+                refusal = refusal.or(answer.and_then(|answer| answer.refusal));
             }
             Err(failure) => refusal = refusal.or(Some(failure)),
         }

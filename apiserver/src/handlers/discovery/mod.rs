@@ -6,7 +6,8 @@ mod aggregated;
 mod legacy;
 pub mod oidc;
 pub mod openapi;
-pub mod versions;
+
+pub use keelson_kinds::extensions::version_order as versions;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use keelson_admission::{AdmissionAttributes, Operation};
+use keelson_admission::{AdmissionAttributes, Operation, resource_claims};
 use keelson_auth::authz::rbac::escalation;
 use keelson_machinery::{GroupResource, GroupVersionKind, Status, Value};
 
@@ -111,6 +111,21 @@ impl<'a> Write<'a> {
             let mut request = request::attributes(context);
             request.name.clone_from(&self.target.name);
             escalation::check(&api.auth.rbac, &*api.auth.authorizer, &request, object, self.old)?;
+            if request.group == resource_claims::GROUP {
+                let attributes = self.attributes(api, context);
+                retry_if_stale(api, || {
+                    resource_claims::authorize(&attributes, &request, object, &*api.reader)
+                })
+                .await?;
+            }
+        }
+        if context.audit.is_some() {
+            for (key, value) in
+                api.admission
+                    .audit_annotations(&self.attributes(api, context), object, &*api.reader)
+            {
+                context.annotate(key, value);
+            }
         }
         let warnings = {
             let attributes = self.attributes(api, context);

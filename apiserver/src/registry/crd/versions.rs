@@ -157,6 +157,7 @@ impl Versions {
             place: &self.webhook.place,
             ca_bundle: &self.webhook.ca_bundle,
             timeout: CONVERSION_TIMEOUT,
+            identities: None,
         };
         let answer = match backend.webhooks.post(call, &review).await {
             Ok(body) => self.webhook.answer(&body, &uid, objects, &desired),
