@@ -50,3 +50,25 @@ pub fn round_changed_template(new: &mut Value, old: &Value) {
         round_pod_spec(spec);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use crate::Kind;
+    use crate::apps::{DaemonSet, StatefulSet};
+
+    #[test]
+    fn unchanged_stored_templates_are_not_rounded() {
+        for kind in [&DaemonSet as &dyn Kind, &StatefulSet] {
+            let mut stored = json!({"spec": {"template": {"spec": {"overhead": {"cpu": "500u"}}}}});
+            kind.set_defaults(&mut stored);
+            let mut new = stored.clone();
+            kind.prepare_update(&mut new, &stored);
+            assert_eq!(new["spec"]["template"]["spec"]["overhead"]["cpu"], "500u");
+            new["spec"]["template"]["spec"]["hostname"] = "a".into();
+            kind.prepare_update(&mut new, &stored);
+            assert_eq!(new["spec"]["template"]["spec"]["overhead"]["cpu"], "1m");
+        }
+    }
+}

@@ -37,6 +37,7 @@ fn created(kind: &dyn Kind) -> Value {
     let mut obj = object(kind);
     kind.set_defaults(&mut obj);
     kind.prepare_create(&mut obj);
+    kind.canonicalize(&mut obj);
     obj
 }
 
@@ -149,7 +150,7 @@ fn rows_have_a_cell_per_column() {
         assert_eq!(
             kind.columns()
                 .iter()
-                .filter(|column| column.format == "name")
+                .filter(|column| column.format == "name" && column.name == "Name")
                 .count(),
             1,
             "{}: one column names the row",

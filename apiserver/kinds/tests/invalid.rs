@@ -42,7 +42,10 @@ fn workloads() {
             "apps",
             "replicasets",
             json!({"spec": {"template": template(app.clone())}}),
-            vec!["spec.selector: Required value"],
+            vec![
+                "spec.selector: Required value",
+                "spec.template.metadata.labels: Invalid value: {\"app\":\"a\"}: `selector` does not match template `labels`",
+            ],
         ),
         (
             "apps",

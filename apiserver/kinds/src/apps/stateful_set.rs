@@ -78,6 +78,10 @@ impl Kind for StatefulSet {
         let mut e = strategy::metadata_errors(self, new, old, names::is_dns1123_label);
         let spec = Cursor::root(new).child("spec");
         self::spec(&mut e, &spec);
+        if old.is_none() {
+            service_name(&mut e, &spec);
+            claims(&mut e, &spec);
+        }
         let template_errors = |obj: &Value| {
             let mut e = FieldErrors::default();
             pods(&mut e, &Cursor::root(obj).child("spec"));
@@ -88,12 +92,8 @@ impl Kind for StatefulSet {
         if !found.is_empty() && old.is_none_or(|old| template_errors(old).is_empty()) {
             e.extend(found);
         }
-        match old {
-            Some(old) => only_mutable(&mut e, &spec, &old["spec"]),
-            None => {
-                service_name(&mut e, &spec);
-                claims(&mut e, &spec);
-            }
+        if let Some(old) = old {
+            only_mutable(&mut e, &spec, &old["spec"]);
         }
         e
     }

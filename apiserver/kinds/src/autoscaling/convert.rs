@@ -65,15 +65,12 @@ pub fn to_v2(v1: &Value) -> Value {
     let spec = set::object(&mut v2, "spec");
     if let Some(percent) = set::remove(spec, "targetCPUUtilizationPercentage") {
         let target = json!({"type": "Utilization", "averageUtilization": percent});
-        metrics.insert(
-            0,
-            json!({"type": "Resource", "resource": {"name": "cpu", "target": target}}),
-        );
+        metrics.push(json!({"type": "Resource", "resource": {"name": "cpu", "target": target}}));
     }
     if !metrics.is_empty() {
         set::put(spec, "metrics", metrics);
     }
-    let behavior = taken(BEHAVIOR);
+    let behavior = behavior_from_annotation(taken(BEHAVIOR));
     if !behavior.is_null() {
         set::put(spec, "behavior", behavior);
     }
@@ -126,6 +123,7 @@ fn annotate(obj: &mut Value, key: &str, value: &Value) {
             };
             format!("[{}]", items.iter().map(typed).collect::<Vec<_>>().join(","))
         }
+        _ if key == BEHAVIOR => behavior_to_annotation(value, &["scaleUp", "scaleDown"]),
         _ => value.to_string(),
     };
     meta::set_annotation(obj, key, &text);
@@ -315,6 +313,50 @@ fn status_to_v2(metric: &Value) -> Value {
     with_source(metric, field, fields)
 }
 
+/// The behavior annotation has Go's field names, which start with a capital, and lists absent `fields` as null.
+fn behavior_to_annotation(value: &Value, fields: &[&str]) -> String {
+    let entry = |name: &&str| {
+        let inner: &[&str] = match *name {
+            "policies" => &["type", "value", "periodSeconds"],
+            _ => &[
+                "stabilizationWindowSeconds",
+                "selectPolicy",
+                "policies",
+                "tolerance",
+            ],
+        };
+        format!(
+            "\"{}{}\":{}",
+            name[..1].to_uppercase(),
+            &name[1..],
+            behavior_to_annotation(&value[*name], inner)
+        )
+    };
+    match value {
+        Value::Object(_) => format!("{{{}}}", fields.iter().map(entry).collect::<Vec<_>>().join(",")),
+        Value::Array(items) => {
+            let items = items.iter().map(|item| behavior_to_annotation(item, fields));
+            format!("[{}]", items.collect::<Vec<_>>().join(","))
+        }
+        other => other.to_string(),
+    }
+}
+
+/// Accepts field names with or without the capital.
+fn behavior_from_annotation(value: Value) -> Value {
+    let entry = |(mut name, value): (String, Value)| {
+        if let Some(first) = name.get_mut(..1) {
+            first.make_ascii_lowercase();
+        }
+        (!value.is_null()).then(|| (name, behavior_from_annotation(value)))
+    };
+    match value {
+        Value::Object(fields) => fields.into_iter().filter_map(entry).collect(),
+        Value::Array(items) => items.into_iter().map(behavior_from_annotation).collect(),
+        other => other,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -341,7 +383,7 @@ mod tests {
                 {"type": "Object", "object": {"describedObject": {"kind": "Ingress", "name": "i"},
                     "metric": {"name": "hits"}, "target": {"type": "Value", "value": "2k"}}}]},
             "status": {"currentReplicas": 1, "desiredReplicas": 2,
-                "conditions": [{"type": "AbleToScale", "status": "True"}]}});
+                "conditions": [{"type": "AbleToScale", "status": "True", "lastTransitionTime": null}]}});
         let v1 = to_v1(&v2);
         assert!(v1["spec"].get("metrics").is_none());
         assert_eq!(to_v2(&v1), v2);

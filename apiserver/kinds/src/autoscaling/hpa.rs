@@ -286,6 +286,7 @@ mod tests {
                 "spec.maxReplicas: Invalid value: 0: must be greater than or equal to `minReplicas`",
                 "spec.scaleTargetRef.kind: Required value",
                 "spec.scaleTargetRef.name: Required value",
+                "spec.scaleTargetRef.apiVersion: Invalid value: \"\": apiVersion must specify API group",
             ]
         );
     }
@@ -293,7 +294,7 @@ mod tests {
     #[test]
     fn rows() {
         let obj = hpa(
-            json!({"scaleTargetRef": {"kind": "Deployment", "name": "web"}, "minReplicas": 1,
+            json!({"scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"}, "minReplicas": 1,
             "maxReplicas": 3, "metrics": [{"type": "Resource", "resource":
                 {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 80}}}]}),
         );

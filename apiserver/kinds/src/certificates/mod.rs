@@ -429,7 +429,7 @@ mod tests {
     fn signers_cannot_approve() {
         let old = json!({"metadata": {"name": "c"}, "status": {}});
         let mut new = json!({"metadata": {"name": "c"}, "status": {"certificate": "eA==",
-            "conditions": [{"type": "Approved"}, {"type": "Failed"}]}});
+            "conditions": [{"type": "Approved"}, {"type": "Failed", "status": "True"}]}});
         Part::Status.prepare_update(&mut new, &old);
         assert_eq!(
             new["status"]["conditions"],

@@ -54,9 +54,7 @@ pub fn spec(e: &mut FieldErrors, c: &Cursor) {
         e.required(required.path(), "must specify required node constraints");
     }
     sources(e, c);
-    if !c.child("local").is_absent() && node.is_absent() {
-        e.required(node.path(), "Local volume requires node affinity");
-    }
+
     let class = c.child("storageClassName");
     if !class.str().is_empty() {
         check::named(e, &class, names::is_dns1123_subdomain);
@@ -116,6 +114,15 @@ fn capacity(e: &mut FieldErrors, c: &Cursor) {
 fn sources(e: &mut FieldErrors, c: &Cursor) {
     if !volumes::sources(e, c, true) {
         e.required(c.path(), "must specify a volume type");
+    }
+    if !c.child("local").is_absent()
+        && c.child("nodeAffinity").is_absent()
+        && !e.0.iter().any(|error| error.field.ends_with(".local"))
+    {
+        e.required(
+            c.child("nodeAffinity").path(),
+            "Local volume requires node affinity",
+        );
     }
     let (path, policy) = (
         c.child("hostPath").child("path"),

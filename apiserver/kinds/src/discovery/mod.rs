@@ -156,6 +156,12 @@ fn address(e: &mut FieldErrors, c: &Cursor, list: &Cursor, kind: &str) {
             if (kind == "IPv6") != c.str().contains(':') {
                 e.invalid(list.path(), c.str(), format!("must be an {kind} address"));
             }
+            if let Ok(ip) = c.str().parse::<std::net::Ipv6Addr>()
+                && kind == "IPv6"
+                && ip.to_string() != c.str()
+            {
+                check::invalid_str(e, c, format!("must be in canonical form (\"{ip}\")"));
+            }
             crate::core::non_special_ip(e, c);
         }
         "FQDN" => check::required_name(e, c, names::is_fully_qualified_domain_name),

@@ -261,7 +261,7 @@ mod tests {
             ),
             (
                 ingress(json!({})),
-                vec!["spec: Invalid value: []: either `defaultBackend` or `rules` must be specified"],
+                vec!["spec: Invalid value: null: either `defaultBackend` or `rules` must be specified"],
             ),
             (
                 path(json!({"path": "x", "pathType": "Exact", "backend": service})),

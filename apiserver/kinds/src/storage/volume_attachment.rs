@@ -64,12 +64,16 @@ impl Kind for VolumeAttachment {
     fn validate(&self, new: &Value, old: Option<&Value>) -> FieldErrors {
         let mut e = strategy::metadata_errors(self, new, old, names::is_dns1123_subdomain);
         let spec = Cursor::root(new).child("spec");
-        drivers::csi_driver(&mut e, &spec.child("attacher"));
+        if old.is_none() {
+            drivers::csi_driver(&mut e, &spec.child("attacher"));
+        } else {
+            check::required(&mut e, &spec.child("attacher"));
+        }
         source(&mut e, &spec.child("source"));
         check::named(&mut e, &spec.child("nodeName"), names::is_dns1123_subdomain);
         status(&mut e, &Cursor::root(new).child("status"));
         let volume = spec.child("source").child("persistentVolumeName");
-        if !volume.is_absent() {
+        if old.is_none() && !volume.is_absent() {
             check::named(&mut e, &volume, names::is_dns1123_subdomain);
         }
         if let Some(old) = old {

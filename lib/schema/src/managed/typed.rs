@@ -148,8 +148,9 @@ fn item_element(item: &Value, list: Type<'_>) -> Result<String, String> {
     if keys.is_empty() {
         let names: Vec<String> = field.map_keys.iter().map(|key| format!("{key:?}")).collect();
         return Err(format!(
-            "associative list with keys has an element that omits key field {}",
-            names.join(" or ")
+            "associative list with keys has an element that omits all key fields [{}] \
+             (and doesn't have default values for any key fields)",
+            names.join(" ")
         ));
     }
     Ok(key_element(keys))
