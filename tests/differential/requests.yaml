@@ -157,3 +157,42 @@ warnings:
     - {metadata: {name: a}, type: kubernetes.io/tls, stringData: {tls.crt: &crt "-----BEGIN CERTIFICATE-----\naGk=\n-----END CERTIFICATE-----\n", tls.key: ""}}
     - {metadata: {name: a}, type: kubernetes.io/tls, stringData: {tls.crt: *crt, tls.key: *crt}}
     - {metadata: {name: a}, type: kubernetes.io/tls, stringData: {tls.crt: *crt, tls.key: *key}}
+service-types:
+  - - POST /api/v1/~/services
+    - {metadata: {name: changing}, spec: {type: LoadBalancer, ports: [{name: a, port: 80, nodePort: 30020}]}}
+  - - MERGE /api/v1/~/services/changing/status
+    - {status: {loadBalancer: {ingress: [{ip: 192.0.2.1}]}}}
+  - - MERGE /api/v1/~/services/changing?dryRun=All
+    - {spec: {type: ClusterIP}}
+    - {spec: {type: ExternalName, externalName: a.example}}
+    - {spec: {allocateLoadBalancerNodePorts: false}}
+    - {spec: {ports: [{name: a, port: 81}]}}
+    - {spec: {ipFamilyPolicy: RequireDualStack}}
+immutability:
+  - - POST /apis/apps/v1/~/statefulsets
+    - metadata: {name: fixed}
+      spec:
+        selector: {matchLabels: {app: a}}
+        template: {metadata: {labels: {app: a}}, spec: {containers: [{name: app, image: a, resources: &fine {limits: {cpu: "0.0005", memory: 1.2Gi}}}]}}
+        volumeClaimTemplates: [{metadata: {name: a}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}]
+  - - POST /api/v1/~/pods
+    - {metadata: {name: fixed}, spec: {containers: [{name: app, image: a, resources: *fine}]}}
+  - - JSON-PATCH /apis/apps/v1/~/statefulsets/fixed?dryRun=All
+    - [{op: add, path: /spec/volumeClaimTemplates/0/spec/resources/requests/storage, value: "1073741824"}]
+  - - MERGE /api/v1/~/pods/fixed?dryRun=All
+    - {spec: {securityContext: {runAsUser: 0}}}
+    - {spec: {nodeSelector: {a: ""}}}
+    - {spec: {containers: [{name: app, image: a, resources: *fine}]}}
+autoscaler-versions:
+  - - POST /apis/autoscaling/v2/~/horizontalpodautoscalers
+    - metadata: {name: both}
+      spec:
+        maxReplicas: 2
+        scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: a}
+        behavior: {scaleDown: {stabilizationWindowSeconds: 1}}
+        metrics:
+          - {type: Resource, resource: {name: cpu, target: {type: Utilization, averageUtilization: 50}}}
+          - {type: External, external: {metric: {name: a}, target: {type: Value, value: 1}}}
+  - [GET /apis/autoscaling/v1/~/horizontalpodautoscalers/both, ""]
+  - [MERGE /apis/autoscaling/v1/~/horizontalpodautoscalers/both, {spec: {maxReplicas: 3}}]
+  - [GET /apis/autoscaling/v2/~/horizontalpodautoscalers/both, ""]

@@ -104,6 +104,21 @@ fn normalize(body: &mut Value) {
         };
         *entries = list.drain(..).map(|entry| (key(&entry), entry)).collect();
     }
+    // Upstream lists the rules of a SelfSubjectRulesReview in map order.
+    for pointer in ["/status/resourceRules", "/status/nonResourceRules"] {
+        if let Some(Value::Array(rules)) = body.pointer_mut(pointer) {
+            rules.sort_by_cached_key(Value::to_string);
+        }
+    }
+    // Column descriptions are documentation, which Keelson words itself.
+    for column in body
+        .get_mut("columnDefinitions")
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten()
+    {
+        column["description"].take();
+    }
     let mut columns = body["columnDefinitions"].as_array().into_iter().flatten();
     if let Some(age) = columns.position(|column| column["name"] == "Age")
         && let Some(cell) = body.pointer_mut(&format!("/rows/0/cells/{age}"))

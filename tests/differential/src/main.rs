@@ -70,3 +70,13 @@ async fn run(options: &Options) -> Result<()> {
     ensure!(failed.is_empty(), "the API servers differ");
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn short_run_finds_no_unexplained_difference() {
+        run(&Options::parse_from(["keelson-differential"])).await.unwrap();
+    }
+}

@@ -84,10 +84,12 @@ impl<'a> Runner<'a> {
         case.differences.clear();
         for (index, request) in case.requests.iter().enumerate() {
             let responses = self.send(request).await?;
+            // After different outcomes, even explained ones, the stored objects differ too.
+            let diverged = responses.0.code != responses.1.code;
             if !request.wait {
                 case.differences = self.unexplained(&name, request, responses);
             }
-            if !case.differences.is_empty() {
+            if diverged || !case.differences.is_empty() {
                 case.requests.truncate(index + 1);
                 break;
             }

@@ -139,6 +139,27 @@ fn empty_suites(sample: &Sample) -> [Suite; 2] {
     updates
         .setup
         .extend([Request::get(&path), Request::get(&path).table()]);
+    let metadata = serde_json::json!({"metadata": {"labels": {"b": "c"}, "finalizers": ["example.com/c"]}});
+    if sample.resource.subresource("status").is_some() {
+        let request = Request::patch(&format!("{path}/status"), case::MERGE_PATCH, metadata);
+        updates.cases.push(Case::new(
+            "Merge metadata through status",
+            vec![request.dry_run()],
+        ));
+    }
+    updates
+        .cases
+        .push(Case::new("Replace", vec![request(sample, Form::Replace, &[])]));
+    updates
+        .cases
+        .push(Case::new("Delete", vec![Request::delete(&path).dry_run()]));
+    creates.cases.push(Case::new(
+        "Replace absent",
+        vec![request(sample, Form::Replace, &[])],
+    ));
+    creates
+        .cases
+        .push(Case::new("Apply absent", vec![request(sample, Form::Apply, &[])]));
     updates.teardown.push(Request::delete(&path));
     [creates, updates]
 }

@@ -100,10 +100,15 @@ fn with_directive(random: &mut StdRng, mut patch: Value) -> Value {
             env.push(json!({"name": "a", "$patch": directive}));
             container["env"] = env.into();
         }
-        1 => container["$setElementOrder/env"] = keys(random).map(|key| json!({"name": key})).collect(),
+        1 => {
+            container["$setElementOrder/env"] = keys(random)
+                .chain(["e"])
+                .map(|key| json!({"name": key}))
+                .collect()
+        }
         2 => container["resources"]["limits"]["$patch"] = directive.into(),
         3 => patch["metadata"] = json!({"$deleteFromPrimitiveList/finalizers": finalizers}),
-        4 => patch["metadata"]["$setElementOrder/finalizers"] = finalizers,
+        4 if finalizers != json!([]) => patch["metadata"]["$setElementOrder/finalizers"] = finalizers,
         5 => patch["metadata"]["labels"]["a"] = Value::Null,
         6 => patch["spec"]["strategy"]["$retainKeys"] = json!([pick(random, &["type", "rollingUpdate"])]),
         _ => {}
