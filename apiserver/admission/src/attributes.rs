@@ -6,7 +6,7 @@ use keelson_auth::{Authorizer, UserInfo};
 use keelson_machinery::{GroupResource, GroupVersionKind, GroupVersionResource, Status};
 use serde_json::Value;
 
-/// What is done to the object.
+/// The operation being admitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
     Create,
@@ -47,7 +47,7 @@ pub struct AdmissionAttributes<'a> {
     pub dry_run: bool,
     /// For plugins that ask whether the user might do something else as well.
     pub authorizer: &'a dyn Authorizer,
-    /// The time the request is judged at.
+    /// The time of the request.
     pub now: jiff::Timestamp,
     /// Five random characters of upstream's alphabet (`bcdfghjklmnpqrstvwxz2456789`), for names made during admission.
     pub name_suffix: &'a str,
@@ -77,7 +77,7 @@ impl AdmissionAttributes<'_> {
         Status::forbidden(&resource, &self.object_name(object), why)
     }
 
-    /// The name, or what upstream shows while there is none: the prefix it is generated from, or `Unknown`.
+    /// The object's name for messages, falling back to `generateName` and then `Unknown`.
     pub fn object_name(&self, object: &Value) -> String {
         if !self.name.is_empty() {
             return self.name.to_owned();

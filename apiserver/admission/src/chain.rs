@@ -15,7 +15,7 @@ use crate::plugins::{ELSEWHERE, PLUGINS, Stage};
 use crate::settings::Settings;
 use crate::{Admission, AdmissionAttributes, Effect};
 
-/// What the flags say.
+/// The enabled plugins and their settings.
 #[derive(Clone)]
 pub struct Config {
     /// `--enable-admission-plugins`.

@@ -70,7 +70,7 @@ impl Case {
         Self::new(operation, ("", "Pod", "pods"), object)
     }
 
-    /// Runs with these objects in the cache; each says under `kind` which resource (`resource.group`) it is.
+    /// Runs with these objects in the cache. Each names its `resource.group` in `kind`.
     pub fn run(mut self, plugin: &dyn Admission, objects: &[Value]) -> Done {
         let mut object = std::mem::take(&mut self.object);
         let (attributes, reader) = (self.attributes(), reader(objects));

@@ -12,7 +12,7 @@ pub fn str_of(value: &Value) -> &str {
     value.as_str().unwrap_or("")
 }
 
-/// Appends, making the list where there is none.
+/// Appends to a list, creating it if needed.
 pub fn push(list: &mut Value, item: Value) {
     match list.as_array_mut() {
         Some(items) => items.push(item),

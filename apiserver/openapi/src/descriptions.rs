@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::io::Read as _;
 
-/// What the program in `descriptions/` writes.
+/// The output of the program in `descriptions/`.
 pub(crate) const BLOB: &[u8] = include_bytes!("../tables/descriptions.zlib");
 
 /// By definition, and by definition and field.
@@ -52,7 +52,7 @@ impl Descriptions {
 mod tests {
     use super::*;
 
-    /// `descriptions/Cargo.toml` says how to make it anew.
+    /// See `descriptions/Cargo.toml` to regenerate it.
     #[test]
     fn the_table_is_of_the_version_that_is_used() {
         const LOCK: &str = include_str!("../../../Cargo.lock");

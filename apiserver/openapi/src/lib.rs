@@ -206,7 +206,7 @@ fn info(version: &str) -> Value {
     json!({"title": "Kubernetes", "version": version})
 }
 
-/// A document written entry by entry, so that none stands in memory twice.
+/// Writes a document entry by entry, to avoid holding it in memory twice.
 trait Writer {
     /// A field of the document, or of the section being written.
     fn entry(&mut self, key: &str, value: &Value);

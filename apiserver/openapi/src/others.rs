@@ -30,7 +30,7 @@ impl PartialEq for Other {
 }
 
 impl Other {
-    /// Reads a document; `None`: it tells of no such paths.
+    /// Reads a document. Returns `None` if it has no matching paths.
     pub fn read(document: &[u8]) -> Option<Self> {
         let mut whole: Map<String, Value> = serde_json::from_slice(document).ok()?;
         let mut section = |name: &str| match whole.remove(name) {
@@ -115,7 +115,7 @@ pub(crate) struct Added {
 }
 
 impl Added {
-    /// `has_path` and `own` tell what the document has already.
+    /// `has_path` and `own` describe the document's existing content.
     pub(crate) fn of(
         others: &[&Other],
         has_path: impl Fn(&str) -> bool,
@@ -304,7 +304,7 @@ mod tests {
             "pretty"
         );
 
-        // What is alike is one definition for all kinds; what is not has another name.
+        // Identical definitions are shared, and conflicting ones are renamed.
         let things: Vec<&String> = definitions
             .keys()
             .filter(|name| name.starts_with("example."))

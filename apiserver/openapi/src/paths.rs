@@ -64,7 +64,7 @@ pub(crate) fn items(resources: &[&ResourceInfo], form: Form) -> Vec<(String, Val
     items.into_iter().collect()
 }
 
-/// A document that only tells what is below it: `api`, `apis`, `apis/apps`, `version`.
+/// A document for a discovery path: `api`, `apis`, `apis/apps` or `version`.
 pub(crate) fn root_item(path: &str) -> (String, Value) {
     let get = json!({"get": {
         "description": "get available API versions",

@@ -124,7 +124,7 @@ pub(crate) fn definition(name: &str, descriptions: &Descriptions, form: Form) ->
     schema
 }
 
-/// What is said of definitions that k8s-openapi does not have: lists, and two of the machinery.
+/// Descriptions of the definitions that k8s-openapi lacks.
 fn implied(name: &str) -> Option<String> {
     let (_, kind) = name.rsplit_once('.')?;
     match (name, kind.strip_suffix("List")) {
@@ -220,7 +220,7 @@ fn object(def: &TypeDef, descriptions: &Descriptions, form: Form) -> Value {
 fn property(def: &TypeDef, field: &FieldDef, form: Form) -> Value {
     let mut schema = shape(&field.shape, def, field, form);
     let mut note = |key: &str, value: Value| schema[key] = value;
-    // As upstream: v2 tells of no defaults.
+    // As upstream, v2 has no defaults.
     if form == Form::V3
         && let Some(default) = field.default.clone().or_else(|| enforced(field))
     {
@@ -273,7 +273,7 @@ fn enforced(field: &FieldDef) -> Option<Value> {
     }
 }
 
-/// The zero value of what stands in place; what writes itself (times, quantities) has none.
+/// The zero value of a non-pointer field. Types with custom encoding, such as times, have none.
 fn zero(shape: &Shape) -> Option<Value> {
     match shape {
         Shape::String => Some(json!("")),
@@ -320,7 +320,7 @@ fn shape(shape_of: &Shape, def: &TypeDef, field: &FieldDef, form: Form) -> Value
     }
 }
 
-/// Definitions that server-side apply replaces as a whole wherever they stand.
+/// Definitions that server-side apply always replaces as a whole.
 static ATOMIC: LazyLock<HashSet<&'static str>> = LazyLock::new(|| {
     let mut found = HashSet::new();
     for def in types::all() {

@@ -163,7 +163,7 @@ fn schemas_of_v3() -> BTreeMap<String, Value> {
     all
 }
 
-/// Version 3 tells the defaults, the zero values Go writes among them; version 2 tells none.
+/// Version 3 publishes defaults, including Go's zero values. Version 2 publishes none.
 #[test]
 fn defaults_are_published_as_upstream_does() {
     let schemas = schemas_of_v3();

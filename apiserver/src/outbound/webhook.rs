@@ -17,7 +17,7 @@ use super::kubeconfig::present_certificate;
 use super::{Client, trust};
 use crate::limits::{WEBHOOK_ANSWER_BYTES_MAX, WEBHOOK_CLIENTS_MAX};
 
-/// Where a webhook is asked, and how long we wait.
+/// The target and timeout of a webhook call.
 #[derive(Clone, Copy)]
 pub struct Call<'a> {
     pub place: &'a Place,
@@ -57,7 +57,7 @@ impl Clients {
             return Ok(client.clone());
         }
         if clients.len() >= WEBHOOK_CLIENTS_MAX {
-            // Bundles are renewed, and nobody says when an old one is out of use.
+            // CA bundles rotate, and nothing signals that an old one is unused.
             clients.clear();
         }
         let services = by_service.then(|| self.services.clone());
@@ -74,7 +74,7 @@ impl Clients {
     /// The body of the webhook's answer.
     ///
     /// # Errors
-    /// Nobody answered, or with a failure.
+    /// The webhook is unreachable or returned an error.
     pub async fn post(&self, call: Call<'_>, review: &Value) -> Result<Bytes, Failure> {
         let address = address(call.place, call.timeout);
         let failed = |why: &str| Failure::new(why.to_owned());
@@ -136,7 +136,7 @@ impl Failure {
     }
 }
 
-/// Where the webhook is asked, told how long we wait.
+/// The webhook's URL, with the timeout in its query.
 fn address(place: &Place, timeout: Duration) -> String {
     let base = match place {
         Place::Url(url) => url.clone(),
@@ -157,7 +157,7 @@ fn address(place: &Place, timeout: Duration) -> String {
 /// Bytes of a webhook's refusal that are shown.
 const SHOWN_BYTES: usize = 1024;
 
-/// What upstream's client makes of an answer that is none.
+/// Upstream's message for an error response.
 fn refused(status: StatusCode, body: &[u8]) -> String {
     let text = String::from_utf8_lossy(&body[..body.len().min(SHOWN_BYTES)]);
     match status.as_u16() {

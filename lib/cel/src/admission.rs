@@ -84,7 +84,7 @@ fn object<const N: usize>(name: &str, texts: &[&'static str], others: [(&'static
     Type::object(format!("kubernetes.{name}"), texts.chain(others))
 }
 
-/// What an expression may use beside `object`, `oldObject`, `request` and `namespaceObject`.
+/// The variables available besides `object`, `oldObject`, `request` and `namespaceObject`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Extras {
     /// The policy has a `paramKind`.

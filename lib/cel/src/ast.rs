@@ -6,7 +6,7 @@ use crate::functions::Function;
 use crate::types::Type;
 use crate::value::Value;
 
-/// A node and where it stands in the text.
+/// A node and its source position.
 #[derive(Debug)]
 pub struct Expr {
     /// Code points before what an error about it points at.
@@ -72,7 +72,7 @@ pub enum Node {
         /// The receiver first, where there is one.
         args: Vec<Expr>,
         member: bool,
-        /// What may be meant; the checker finds them.
+        /// The candidate overloads, set by the checker.
         candidates: Vec<&'static Function>,
     },
     All(Vec<Expr>),
@@ -122,7 +122,7 @@ impl Node {
     }
 }
 
-/// What a loop makes of its steps.
+/// How a comprehension combines its steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LoopKind {
     All,

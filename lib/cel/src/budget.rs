@@ -33,7 +33,7 @@ impl EvaluateError {
     }
 }
 
-/// What several evaluations may cost together.
+/// A cost budget shared by several evaluations.
 #[derive(Clone, Debug)]
 pub struct Budget {
     /// Parts left for all.
@@ -80,7 +80,7 @@ impl Budget {
         self.spend_parts((units as u64).saturating_mul(PARTS))
     }
 
-    /// Text that is read or written, or small things looked at.
+    /// Charges for bytes or small items processed.
     pub(crate) fn traverse(&mut self, size: usize) -> Result<(), EvaluateError> {
         self.spend_parts(size as u64)
     }

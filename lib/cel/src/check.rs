@@ -437,7 +437,7 @@ fn type_of_literal(value: &Value) -> Type {
     }
 }
 
-/// The property a field stands for, as custom resources escape what is no name in this language.
+/// Reverses the escaping of property names that are not CEL identifiers.
 fn unescaped(field: &str) -> String {
     let known = [
         ("__dot__", "."),

@@ -10,7 +10,7 @@ use crate::value::{Key, Struct, Value};
 
 type Outcome = Result<Value, EvaluateError>;
 
-/// What the variables stand for in one evaluation.
+/// The variable bindings of one evaluation.
 pub trait Variables {
     /// The value of a declared variable; `None` where it has none. What takes an evaluation of its own to find runs within
     /// the budget.
@@ -39,7 +39,7 @@ pub(crate) fn run(root: &Expr, variables: &dyn Variables, budget: &mut Budget) -
 struct Evaluation<'a> {
     variables: &'a dyn Variables,
     budget: &'a mut Budget,
-    /// What loops and bindings name, the innermost last.
+    /// Local variables, innermost last.
     locals: Vec<(Arc<str>, Value)>,
 }
 
@@ -253,7 +253,7 @@ impl Evaluation<'_> {
         }
     }
 
-    /// One round; `single` is what the only name of a loop stands for. `true`: the rest cannot matter.
+    /// One iteration. `single` binds a one-variable loop. Returns `true` to stop early.
     fn step(
         &mut self,
         of: &Loop,
@@ -289,7 +289,7 @@ impl Evaluation<'_> {
     }
 }
 
-/// What a loop has made so far.
+/// A comprehension's accumulator.
 struct Gathered {
     kind: LoopKind,
     items: Vec<Value>,

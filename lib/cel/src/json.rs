@@ -62,7 +62,7 @@ impl Value {
         }
     }
 
-    /// The JSON that stands for the value in an object; `None` for what has no place there, or is too large for it.
+    /// Converts to JSON. Returns `None` if the value has no JSON form or is too large.
     pub fn to_json(&self) -> Option<Json> {
         let mut left = JSON_SIZE_MAX;
         self.json_within(&mut left)

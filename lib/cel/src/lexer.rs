@@ -21,7 +21,7 @@ impl Token {
     }
 }
 
-/// A word and where it stands.
+/// A token and its source position.
 #[derive(Clone, Debug)]
 pub(crate) struct Word {
     pub token: Token,

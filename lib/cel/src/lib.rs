@@ -59,7 +59,7 @@ pub fn compile(expression: &str, environment: &Environment) -> Result<Program, C
 }
 
 impl Program {
-    /// The type the expression has; `Dyn` where only running it tells.
+    /// The result type, or `Dyn` if it is known only at run time.
     pub fn output(&self) -> &Type {
         &self.output
     }
@@ -77,7 +77,7 @@ impl Program {
     /// Runs the expression.
     ///
     /// # Errors
-    /// What the expression did wrong, or that it cost too much.
+    /// Evaluation failed or exceeded its cost limit.
     pub fn evaluate(&self, variables: &dyn Variables, budget: &mut Budget) -> Result<Value, EvaluateError> {
         evaluate::run(&self.root, variables, budget)
     }

@@ -102,7 +102,7 @@ pub(crate) fn quoted(chars: &[char], start: usize) -> Result<Option<(Value, usiz
     Ok(Some((value, at + width)))
 }
 
-/// What follows a backslash; answers where it ends.
+/// Parses an escape sequence and returns its end.
 fn escape(chars: &[char], at: usize, bytes: bool, out: &mut Vec<u8>) -> Result<usize, Issue> {
     let invalid = || Issue::new(at.saturating_sub(1), "unable to unescape string");
     let code = |from: usize, length: usize, radix: u32| {

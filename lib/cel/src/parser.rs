@@ -8,7 +8,7 @@ use crate::lexer::{Token, Word, words};
 use crate::value::Value;
 use crate::{DEPTH_MAX, EXPRESSION_LENGTH_MAX, macros};
 
-/// Words that cannot be names of variables. What the language itself is written with (`in`, `true`) is not among them.
+/// Reserved words that cannot name variables, excluding keywords such as `in` and `true`.
 pub const RESERVED: &[&str] = &[
     "as",
     "break",
@@ -32,7 +32,7 @@ pub const RESERVED: &[&str] = &[
 /// Brackets within brackets: each takes many steps down the grammar, and so much of the stack.
 const BRACKETS_MAX: usize = 64;
 
-/// What an operand starts with, as upstream's grammar lists it.
+/// The tokens that can start an operand, in upstream's order.
 const OPERANDS: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, \
                         BYTES, IDENTIFIER}";
 

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use crate::value::Value;
 
-/// What an expression may be declared to be.
+/// A CEL type.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Type {
-    /// Only running tells.
+    /// Known only at run time.
     Dyn,
     Null,
     Bool,
@@ -27,7 +27,7 @@ pub enum Type {
     Optional(Arc<Type>),
     /// An object with known fields.
     Object(Arc<ObjectType>),
-    /// What only functions look into: `kubernetes.Quantity`, `net.IP`, and the structs of mutating policies.
+    /// An opaque type: `kubernetes.Quantity`, `net.IP`, or a struct of a mutating policy.
     Named(Arc<str>),
     /// In signatures: any type, the same for each number.
     Param(u8),
@@ -70,7 +70,7 @@ impl Type {
         }))
     }
 
-    /// What an empty list or map holds: whatever it is asked for.
+    /// The element type of an empty list or map, which matches any type.
     pub(crate) const OPEN: Self = Self::Param(u8::MAX);
 
     /// Whether an expression of this type is one of the wanted type. `dyn` is not: it may turn out to be another.
@@ -109,7 +109,7 @@ impl Type {
         }
     }
 
-    /// Whether a value that was computed may be given where a signature says this type.
+    /// Whether a run-time value has this type.
     pub(crate) fn accepts(&self, value: &Value) -> bool {
         match self {
             Self::Dyn | Self::Param(_) => true,
@@ -132,7 +132,7 @@ impl Type {
         }
     }
 
-    /// Whether null may stand where this type is asked for.
+    /// Whether null is assignable to this type.
     fn is_nullable(&self) -> bool {
         matches!(
             self,
@@ -173,12 +173,12 @@ impl fmt::Display for Type {
     }
 }
 
-/// What the parameters of one signature stand for.
+/// The bindings of one signature's type parameters.
 #[derive(Debug, Default)]
 pub(crate) struct Bindings(Vec<(u8, Type)>);
 
 impl Bindings {
-    /// Whether `given` may stand where `wanted` is asked for.
+    /// Whether `given` is assignable to `wanted`.
     pub fn unify(&mut self, wanted: &Type, given: &Type) -> bool {
         match (wanted, given) {
             (&Type::OPEN, _) | (_, &Type::OPEN) => true,
@@ -209,7 +209,7 @@ impl Bindings {
         }
     }
 
-    /// The type with parameters replaced by what they stand for.
+    /// Substitutes the bound type parameters.
     pub fn resolve(&self, of: &Type) -> Type {
         match of {
             Type::Param(index) => {

@@ -57,7 +57,7 @@ pub struct Struct {
     pub fields: BTreeMap<Arc<str>, Value>,
 }
 
-/// What a map is read by.
+/// A map key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Key {
     Bool(bool),

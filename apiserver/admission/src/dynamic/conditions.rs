@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::value::{items, str_of};
 
-/// What the conditions of one webhook or policy may cost together, as upstream.
+/// Upstream's cost budget for the match conditions of one webhook or policy.
 const BUDGET_UNITS: u64 = 2_500_000;
 
 #[derive(Debug)]
@@ -44,7 +44,7 @@ impl Conditions {
     /// Whether all hold. One that does not decides, whatever the others do.
     ///
     /// # Errors
-    /// None says no, but some failed: what is to be done then the failure policy says.
+    /// No condition is false but some failed, so the failure policy decides.
     pub fn hold(&self, variables: &dyn Variables) -> Result<bool, String> {
         let mut budget = Budget::new(BUDGET_UNITS);
         let mut errors: Vec<String> = Vec::new();

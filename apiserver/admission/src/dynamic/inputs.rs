@@ -68,7 +68,7 @@ pub struct Variable {
     pub program: Result<Program, String>,
 }
 
-/// The inputs with a policy's parameter and variables. A variable is computed when it is first asked for, and once.
+/// Adds a policy's parameter and variables. Variables are evaluated lazily, at most once.
 pub struct Composed<'a> {
     inputs: &'a Inputs,
     params: Cel,

@@ -115,7 +115,7 @@ impl Matching {
         }
     }
 
-    /// The form of the resource that the rules take; `None`: the write is none of them.
+    /// The index of the resource version that the rules match, if any.
     ///
     /// # Errors
     /// The write may be one, but a selector cannot be read, or its namespace is gone.
@@ -152,7 +152,7 @@ impl Matching {
         }
     }
 
-    /// The version asked for before all others, then the first that any rule names.
+    /// Prefers the requested version, then the first equivalent one that a rule names.
     fn taken_by(&self, rules: &[Rule], seen: &Seen<'_>) -> Option<usize> {
         if rules
             .iter()

@@ -20,7 +20,7 @@ pub use keelson_policy_check::{Warning, type_check};
 pub use mutating::{Mutated, mutate};
 pub use validating::{Check, Verdict, validate};
 
-/// What the expressions of one policy may cost together for one write and parameter, as upstream.
+/// Upstream's cost budget for one policy, request and parameter.
 const BUDGET_UNITS: u64 = 10_000_000;
 
 /// An expression of a policy as written, and compiled.
@@ -200,7 +200,7 @@ struct Refusal<'a> {
     reason: &'a str,
 }
 
-/// What a write meets, in order; also the policies that could not be set up.
+/// The policy invocations that match a request, in order, including misconfigured ones.
 fn invocations<'a>(
     policies: &'a [Policy],
     seen: &Seen<'_>,
@@ -256,7 +256,7 @@ fn invocations<'a>(
     found
 }
 
-/// 403 with the text, or what the reason stands for; the text also as a cause.
+/// A status with the reason's code, 403 by default. The message is repeated as a cause.
 fn denied(seen: &Seen<'_>, object: &Value, message: &str, reason: &str) -> Status {
     let mut status = seen.attributes.forbidden(object, message);
     let (code, reason) = match reason {

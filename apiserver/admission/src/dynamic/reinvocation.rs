@@ -20,12 +20,12 @@ pub struct Reinvocation {
 }
 
 impl Reinvocation {
-    /// Whether this one is to be asked now.
+    /// Whether to invoke it in this round.
     pub fn takes(&self, key: &str) -> bool {
         !self.second || self.outdated.contains(key)
     }
 
-    /// One was asked.
+    /// Records an invocation.
     pub fn asked(&mut self, key: String, changed: bool, if_needed: bool) {
         if changed {
             self.outdated.extend(self.asked.drain());

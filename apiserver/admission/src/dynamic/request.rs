@@ -27,7 +27,7 @@ pub trait Versions: Sync {
     /// The way back, for an object that was changed: fitted to its definition, defaults filled in.
     ///
     /// # Errors
-    /// What was made of the object is none of its kind.
+    /// The mutated object is not valid for its kind.
     fn taken(&self, shown: Value, form: usize) -> Result<Value, Status>;
 }
 

@@ -53,7 +53,7 @@ pub fn ca_bundle(client: &Value) -> Vec<u8> {
 #[derive(Debug)]
 pub struct Webhook {
     pub name: String,
-    /// Unique among all, for those that are asked twice.
+    /// Identifies the webhook for reinvocation.
     pub key: String,
     pub matching: Matching,
     pub conditions: Conditions,
@@ -65,13 +65,13 @@ pub struct Webhook {
     pub ignores_failure: bool,
     /// `reinvocationPolicy: IfNeeded`
     pub reinvoked: bool,
-    /// Whether it may be asked about what will not be stored.
+    /// Whether it supports dry runs.
     takes_dry_run: bool,
     /// `v1` or `v1beta1`: the first it lists that we know.
     version: &'static str,
 }
 
-/// The webhooks of all configurations, in the order they are asked in: by the configuration's name, then as listed.
+/// All webhooks in call order: by configuration name, then as listed.
 pub fn webhooks(configurations: &[impl AsRef<Value>]) -> Vec<Webhook> {
     let mut sorted: Vec<&Value> = configurations.iter().map(AsRef::as_ref).collect();
     sorted.sort_by_key(|configuration| meta::name(configuration));
@@ -115,7 +115,7 @@ impl Webhook {
     /// The `AdmissionReview` to send. The objects are as the form shows them; null is what there is not.
     ///
     /// # Errors
-    /// It must not be asked about dry runs.
+    /// The request is a dry run, which the webhook does not support.
     pub fn review(
         &self,
         seen: &Seen<'_>,
@@ -141,7 +141,7 @@ impl Webhook {
     /// Reads its answer.
     ///
     /// # Errors
-    /// Why it is none.
+    /// The response is not a valid review.
     pub fn answer(&self, body: &[u8], uid: &str, mutating: bool) -> Result<Answer, String> {
         let review: Value = serde_json::from_slice(body)
             .map_err(|error| format!("couldn't get version/kind; json parse error: {error}"))?;
@@ -205,13 +205,13 @@ impl Webhook {
         patch::json_patch(object, operations).map_err(|error| Status::internal(error.message))
     }
 
-    /// It could not be asked, or did not answer as it must.
+    /// The error for a failed call or an invalid response.
     pub fn failed(&self, why: &str) -> Status {
         Status::internal(format!("failed calling webhook {:?}: {why}", self.name))
     }
 }
 
-/// What only `v1` asks for: the uid and the version given back, patch and type together.
+/// Checks what only `v1` requires: a matching uid and version, and a type for any patch.
 fn check(review: &Value, uid: &str, mutating: bool) -> Result<(), String> {
     let response = &review["response"];
     if response["uid"] != uid {
@@ -235,7 +235,7 @@ fn check(review: &Value, uid: &str, mutating: bool) -> Result<(), String> {
     })
 }
 
-/// What a webhook says.
+/// A webhook's response.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Answer {
     /// `None`: allowed.

@@ -42,7 +42,7 @@ impl Admission for AlwaysDeny {
     }
 }
 
-/// Every container pulls its image at every start, so that nobody runs an image they may not pull.
+/// Forces a pull at every container start, so that cached images still need credentials.
 pub struct AlwaysPullImages;
 
 impl Admission for AlwaysPullImages {

@@ -92,7 +92,7 @@ impl Admission for CertificateSigning {
     }
 }
 
-/// Nobody asks for a client certificate of the group that may do everything.
+/// Refuses requests for client certificates in the `system:masters` group.
 pub struct CertificateSubjectRestriction;
 
 impl Admission for CertificateSubjectRestriction {

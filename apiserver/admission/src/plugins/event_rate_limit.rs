@@ -15,7 +15,7 @@ use crate::{Admission, AdmissionAttributes, Operation};
 /// The default `cacheSize`. Beyond it the least recently used bucket is dropped.
 const BUCKETS_MAX: usize = 4096;
 
-/// What the bucket of an event is.
+/// How events are grouped into buckets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 pub enum LimitType {
     Server,

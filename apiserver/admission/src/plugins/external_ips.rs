@@ -17,7 +17,7 @@ impl Admission for DenyServiceExternalIPs {
         matches!(a.operation, Operation::Create | Operation::Update) && a.is("", "services")
     }
 
-    /// What a Service has already, it may keep.
+    /// A Service may keep the addresses it already has.
     fn validate(
         &self,
         a: &AdmissionAttributes<'_>,

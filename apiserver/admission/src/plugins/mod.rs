@@ -30,7 +30,7 @@ pub mod tolerations;
 
 use crate::{Admission, Config};
 
-/// When a plugin is asked.
+/// The phases in which a plugin runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
     /// Before policies and webhooks.

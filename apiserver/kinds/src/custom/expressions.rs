@@ -16,7 +16,7 @@ use crate::cells::list;
 
 /// The longest result of a `messageExpression` that is used.
 const MESSAGE_BYTES_MAX: usize = 5 * 1024;
-/// What all rules of one object may cost together, in upstream's units.
+/// Upstream's cost budget for all rules of one object.
 const BUDGET_UNITS: u64 = 10_000_000;
 
 /// The rules of a value and of those within it.
@@ -117,7 +117,7 @@ impl Expressions {
         (!is_empty).then_some(found)
     }
 
-    /// What an item of a list is known by.
+    /// The key of a list item.
     fn keys_of(&self, item: &Value) -> String {
         let keys = self.map_keys.iter();
         let keys: Value = keys
@@ -133,7 +133,7 @@ impl Expressions {
         items.map(|item| (self.keys_of(item), item)).collect()
     }
 
-    /// Adds what the rules have against an object; none are asked where it is wrong in ways they need not expect.
+    /// Evaluates the rules, unless the object has schema errors that make them meaningless.
     pub(super) fn judge(&self, new: &Value, old: Option<&Value>, e: &mut FieldErrors) {
         let blocks = |kind| {
             matches!(
@@ -155,7 +155,7 @@ impl Expressions {
             budget: Budget::new(BUDGET_UNITS),
             errors: e,
         };
-        // What ended it is among the errors.
+        // The reason for stopping early is already among the errors.
         let _ = judge.value(self, "", new, old, false);
     }
 }
@@ -191,7 +191,7 @@ impl Rule {
         })
     }
 
-    /// What refusals call the rule.
+    /// The rule's name in error messages.
     fn name(&self) -> &str {
         match self.message.as_str() {
             "" => &self.text,

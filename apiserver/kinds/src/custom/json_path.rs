@@ -6,7 +6,7 @@ use std::cmp::Ordering;
 
 use keelson_machinery::Value;
 
-/// How deep conditions may stand within conditions: each is read by a call of its own.
+/// Maximum nesting of filters, which are parsed recursively.
 const CONDITIONS_MAX: usize = 16;
 
 /// The most steps in one path, which bounds recursion.
@@ -72,7 +72,7 @@ impl JsonPath {
         Self::parse_within(text, CONDITIONS_MAX).filter(|path| !path.0.is_empty())
     }
 
-    /// `deeper`: conditions that may stand within each other here.
+    /// `deeper`: the remaining levels of filter nesting.
     fn parse_within(text: &str, deeper: usize) -> Option<Self> {
         let mut steps = Vec::new();
         let mut rest = text;

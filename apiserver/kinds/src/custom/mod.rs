@@ -120,7 +120,7 @@ impl CustomResource {
         &self.list_kind
     }
 
-    /// What of a value is kept, and what is filled in.
+    /// The schema for pruning and defaulting.
     pub fn schema(&self) -> &Arc<Structural> {
         &self.schema
     }
@@ -249,7 +249,7 @@ impl Kind for CustomResource {
         strategy::first_generation(obj);
     }
 
-    /// Everything but metadata counts, as upstream, and an empty value is one: `selfSigned: {}` says something.
+    /// Any change outside metadata raises the generation, even an empty value such as `selfSigned: {}`.
     fn prepare_update(&self, new: &mut Value, old: &Value) {
         if self.status.is_some() {
             set::copy(new, old, "status");

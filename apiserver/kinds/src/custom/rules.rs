@@ -18,7 +18,7 @@ use crate::cells::list;
 use junctors::Junctors;
 use numbers::Range;
 
-/// About as many errors of one object are told: a list of a million wrong items is refused by its first.
+/// Roughly the most errors reported for one object.
 const ERRORS_MAX: usize = 1_000;
 
 /// 2^53: beyond it a floating-point number does not identify an integer.
@@ -269,7 +269,7 @@ impl Rules {
         }
     }
 
-    /// What no other item of the list may have: the keys, or the whole item of a set.
+    /// The part of an item that must be unique: its keys, or the whole item in a set.
     fn identity(&self, item: &Value) -> Value {
         match self.list_type {
             Some(ListType::Map) => {

@@ -33,7 +33,7 @@ impl Kind for APIService {
         }
     }
 
-    /// What the server serves itself is available from the start.
+    /// A local APIService is available from the start.
     fn prepare_create(&self, obj: &mut Value) {
         let status = match obj["spec"]["service"].is_object() {
             true => json!({}),

@@ -59,7 +59,7 @@ impl Kind for CustomResourceDefinition {
         );
     }
 
-    /// Objects may be stored in any version that ever was the stored one, until somebody migrates them.
+    /// Past storage versions stay listed until a migration removes them.
     fn prepare_update(&self, new: &mut Value, old: &Value) {
         strategy::keep_status_and_count(new, old);
         let stored: Vec<Value> = storage_versions(new).take(1).collect();

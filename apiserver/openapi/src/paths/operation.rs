@@ -58,7 +58,7 @@ const DELETE_COLLECTION: &[&str] = &[
     "timeoutSeconds",
 ];
 
-/// What each parameter is: type and meaning.
+/// The type and description of each parameter.
 fn known(name: &str) -> (&'static str, &'static str) {
     match name {
         "name" => ("string", "name of the object"),
@@ -161,7 +161,7 @@ pub(super) fn capitalized(word: &str) -> String {
         .map_or_else(String::new, |first| first.to_uppercase().chain(chars).collect())
 }
 
-/// What can be done below a group and version.
+/// The operations of a group version.
 pub(super) fn resource_list(resource: &ResourceInfo, form: Form) -> Value {
     let id = format!("get{}APIResources", api_name(&resource.group, &resource.version));
     let mut operation = json!({

@@ -88,7 +88,7 @@ static OPERATION: Message = Message {
     extensions: 13,
 };
 
-/// Parameters stand in their place: none of ours is a reference, which would be field 2 beside field 1.
+/// Parameters are always inline, never references.
 const PARAMETERS: Kind = Repeated(&Within(1, &Kind::Message(&PARAMETER)));
 
 static PARAMETER: Message = Message {

@@ -73,7 +73,7 @@ fn hub(backend: &Backend, name: &str) -> Option<Arc<Hub>> {
     let custom_resources = backend.registry.custom_resources();
     let hub = custom_resources.0.get(name)?.hubs().next()?;
     let is_built_in = backend.registry.routes().contains_key(&*hub.storage_prefix);
-    // To delete an object nobody need know what its version means.
+    // Deletion needs no conversion.
     (!is_built_in).then(|| hub.as_stored().clone())
 }
 

@@ -42,14 +42,14 @@ async fn follow(backend: Arc<Backend>) {
 
 struct Follower {
     backend: Arc<Backend>,
-    /// Definitions that need nothing, by name, and the version they were looked at in.
+    /// The resource versions of CRDs that need no work, by name.
     looked_at: HashMap<String, String>,
     /// Definitions whose instances are being deleted, by uid.
     emptied: HashSet<String>,
 }
 
 impl Follower {
-    /// One look at all definitions. What is written here comes back as a change and is looked at again.
+    /// Reconciles all CRDs. Its own writes trigger another pass.
     async fn sync(&mut self) -> Result<(), Status> {
         let backend = self.backend.clone();
         let generation = backend.reader.generation(&DEFINITIONS);

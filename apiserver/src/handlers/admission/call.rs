@@ -15,7 +15,7 @@ use crate::outbound::webhook::{Call, Failure};
 /// Asks a webhook and counts how it went. `None`: it failed, and its failure policy ignores that.
 ///
 /// # Errors
-/// It failed, or must not be asked at all, or too many wait for it.
+/// The call failed or is not allowed, or too many requests are waiting for the webhook.
 pub(super) async fn call(
     api: &Api,
     seen: &Seen<'_>,

@@ -15,7 +15,7 @@ const MUTATING_BINDINGS: GroupResource = GroupResource::new(GROUP, "mutatingadmi
 const VALIDATING_POLICIES: GroupResource = GroupResource::new(GROUP, "validatingadmissionpolicies");
 const VALIDATING_BINDINGS: GroupResource = GroupResource::new(GROUP, "validatingadmissionpolicybindings");
 
-/// What was compiled, and the generations of the caches it was compiled from.
+/// A compiled configuration and the cache generations it was built from.
 struct Compiled<T> {
     generations: [u64; 2],
     of: Arc<Vec<T>>,

@@ -32,7 +32,7 @@ pub use mutate::mutate;
 pub use validate::validate;
 pub use waiting::Waiting;
 
-/// A webhook that is to be asked, and what it shall see.
+/// A pending webhook call and the objects to send.
 struct Question<'a> {
     webhook: &'a Webhook,
     form: usize,
@@ -40,10 +40,10 @@ struct Question<'a> {
     old: Value,
 }
 
-/// Whether the webhook is to be asked about the write.
+/// Whether the webhook matches the request.
 ///
 /// # Errors
-/// That cannot be told, and the webhook must not be left out.
+/// Matching failed, and the failure cannot be ignored.
 async fn question<'a>(
     api: &Api,
     context: &Context,

@@ -18,7 +18,7 @@ use crate::metrics::Step;
 use crate::registry::aside;
 use crate::request::context::Context;
 
-/// What is configured, as it was when the write came in.
+/// The configuration at the start of the request.
 struct Configured {
     policies: Arc<Vec<Policy>>,
     webhooks: Arc<Vec<Webhook>>,

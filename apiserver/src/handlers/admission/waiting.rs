@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 pub struct Waiting {
     /// 0: no limit.
     most: usize,
-    /// Those that somebody waits for. The lock is held for a look at the map.
+    /// The webhooks with calls in flight. The lock is held only for map access.
     by_webhook: Mutex<HashMap<String, usize>>,
 }
 

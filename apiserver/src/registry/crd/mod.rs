@@ -37,11 +37,11 @@ use versions::Versions;
 pub const DEFINITIONS: GroupResource =
     GroupResource::new("apiextensions.k8s.io", "customresourcedefinitions");
 
-/// What is defined, as of one moment, by the definitions' names.
+/// A snapshot of the custom resources, by CRD name.
 #[derive(Default)]
 pub struct CustomResources(pub(crate) BTreeMap<String, Arc<Defined>>);
 
-/// What one definition defines.
+/// The resources of one CRD.
 pub struct Defined {
     pub definition: Arc<Value>,
     /// The served versions, and those that objects may be stored in.
@@ -51,7 +51,7 @@ pub struct Defined {
 #[derive(Clone)]
 pub(crate) struct Version {
     pub(crate) served: Arc<Served>,
-    /// What is stored is cached also where nobody may ask for it: its objects are deleted with the definition.
+    /// Objects are cached even if no version is served, because they are deleted with the CRD.
     is_served: bool,
 }
 
@@ -67,7 +67,7 @@ impl CustomResources {
         self.0.values().flat_map(|defined| defined.served())
     }
 
-    /// What OpenAPI tells of them.
+    /// Their OpenAPI description.
     pub fn published(&self) -> Vec<Custom<'_>> {
         self.0.values().flat_map(|defined| defined.published()).collect()
     }
@@ -114,7 +114,7 @@ impl Defined {
         }
     }
 
-    /// The same, as a later version of the definition that says nothing else of what is served.
+    /// A copy for a newer revision of the CRD that serves the same resources.
     pub(crate) fn renewed(&self, definition: &Arc<Value>) -> Option<Self> {
         let (old, new) = (&self.definition, definition);
         // Most are the very same, and large.
@@ -286,7 +286,7 @@ impl Followed {
     /// Returns once it is.
     ///
     /// # Errors
-    /// 503 where that takes longer than `patience`: whoever is told of the other resources alone takes these for gone.
+    /// 503 after `patience`, because clients would take resources missing from a partial answer for deleted.
     pub async fn wait_started(&self, patience: Duration) -> Result<(), Status> {
         self.wait_reached(1, patience).await
     }

@@ -26,7 +26,7 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// It could not be asked.
+    /// The call failed.
     pub fn call(why: &str) -> Self {
         Self::new("call", format!("failed: {why}"))
     }
@@ -71,7 +71,7 @@ impl Webhook {
         })
     }
 
-    /// What it is asked.
+    /// Builds the request.
     ///
     /// # Errors
     /// It lists no version of the question that we know.
@@ -84,7 +84,7 @@ impl Webhook {
         }))
     }
 
-    /// The objects of its answer to a question about `asked`, fit to take their places.
+    /// Validates the response to a conversion of `asked` and returns its objects.
     ///
     /// # Errors
     /// It refused, or did not answer as it must.
@@ -116,7 +116,7 @@ impl Webhook {
     fn check(&self, review: &Value, uid: &str) -> Result<(), String> {
         const KIND: GroupVersionKind =
             GroupVersionKind::new("apiextensions.k8s.io", "v1", "ConversionReview");
-        // Of answers in `v1beta1` neither kind nor uid was ever looked at.
+        // Upstream checks neither kind nor uid in `v1beta1` responses.
         let is_strict = self.version == Some("v1");
         let got = kind_of(review);
         if is_strict && got != KIND {
@@ -144,7 +144,7 @@ impl Webhook {
     }
 }
 
-/// The type an object says it is of.
+/// The type that an object declares.
 pub fn kind_of(object: &Value) -> GroupVersionKind {
     let version = GroupVersion::parse(meta::api_version(object));
     let (group, version) = version.map_or_else(Default::default, |parsed| (parsed.group, parsed.version));

@@ -35,25 +35,25 @@ pub struct Versions {
     places: Semaphore,
 }
 
-/// One of the versions, as it is asked for.
+/// One version of a custom resource.
 pub struct Converted {
     pub versions: Arc<Versions>,
     /// The lock is held for a look at the map.
     forms: Mutex<Forms>,
 }
 
-/// What was made of cached objects, by where these are: an address is not used again while a form remembers it.
+/// Conversions of cached objects, keyed by address. An address is not reused while its entry exists.
 #[derive(Default)]
 struct Forms {
     known: HashMap<usize, Arc<Form>>,
-    /// Times to be asked before forms of objects that are gone are looked for.
+    /// Lookups left until the next sweep for conversions of dropped objects.
     patience: usize,
 }
 
 /// Fewer forms than this are not looked through.
 const SWEEP_MIN: usize = 1_024;
 
-/// One object in another version. Who asks while it is made waits for the same answer, also where that is a refusal.
+/// One object in another version. Concurrent requests share one conversion, and its failure.
 struct Form {
     of: Weak<Entry>,
     made: OnceCell<Result<Arc<Entry>, Status>>,
@@ -81,7 +81,7 @@ impl Versions {
             .find(|hub| hub.gvk.api_version() == api_version)
     }
 
-    /// Who reads a stored value. One of a version that is defined no more is kept as it is.
+    /// The codec for a stored value. A value in a removed version is left unchanged.
     fn reader(&self, value: &[u8]) -> Option<&Arc<Hub>> {
         #[derive(Deserialize)]
         #[serde(rename_all = "camelCase")]
@@ -99,7 +99,7 @@ impl Versions {
         .or_else(|| self.stored.first())
     }
 
-    /// Objects in another version; the webhook is asked about those that are not in it.
+    /// Converts objects, calling the webhook for those in other versions.
     ///
     /// # Errors
     /// As upstream: 500 with the reason the webhook gives, or the lack of an answer.
@@ -142,7 +142,7 @@ impl Versions {
         from: &GroupVersionKind,
         to: &GroupVersionKind,
     ) -> Result<Vec<Value>, Status> {
-        // Whoever waits has a place among the requests in flight, which others need.
+        // Each waiting request holds an in-flight slot.
         let _place = self.places.try_acquire().map_err(|_| {
             let of = &self.webhook.definition;
             let message = format!(
@@ -178,7 +178,7 @@ impl Versions {
     }
 }
 
-/// As upstream tells what it has no reason for.
+/// Upstream's status for an error without a reason.
 fn refusal(message: String) -> Status {
     Status::new(500, "", message, Value::Null)
 }
@@ -209,7 +209,7 @@ impl Converted {
         form.clone()
     }
 
-    /// So that who comes later asks again.
+    /// Lets later requests retry.
     fn forget(&self, entry: &Arc<Entry>, failed: &Arc<Form>) {
         let mut forms = self.forms.lock();
         if forms
@@ -258,7 +258,7 @@ impl Converted {
             .await?;
         for (batch, made) in batches.into_iter().zip(made) {
             for (index, made) in batch.iter().zip(made) {
-                // Where somebody else makes the same just now, theirs is kept.
+                // A concurrent conversion of the same object takes precedence.
                 let _ = self.form(&entries[*index]).made.set(Ok(made.clone()));
                 shown[*index] = Some(made);
             }
@@ -269,7 +269,7 @@ impl Converted {
     /// An object of the version of `hub` as it is stored.
     ///
     /// # Errors
-    /// Nobody converts it.
+    /// The conversion failed.
     pub async fn to_stored(&self, backend: &Backend, hub: &Hub, object: &Bytes) -> Result<Bytes, Status> {
         let wanted = &hub.kind.info().storage_version;
         let Some(stored) = self.versions.find(wanted).filter(|stored| stored.gvk != hub.gvk) else {
@@ -309,7 +309,7 @@ fn place(entry: &Arc<Entry>) -> usize {
 }
 
 impl Hub {
-    /// Who reads a value as it is stored.
+    /// The codec for a stored value.
     pub fn reader(&self, value: &[u8]) -> &Self {
         let reader = self.converted.as_ref().and_then(|own| own.versions.reader(value));
         reader.map_or(self, |hub| &**hub)
@@ -329,7 +329,7 @@ impl Hub {
         self.converted.is_none() || entry.text.front().starts_with(self.head.as_bytes())
     }
 
-    /// A cached object in this version, where nobody need be asked.
+    /// A cached object in this version, if that needs no webhook call.
     pub fn at_hand(&self, entry: Arc<Entry>) -> Option<Arc<Entry>> {
         match &self.converted {
             Some(converted) if !self.has(&entry) => converted.form(&entry).at_hand(),
@@ -340,7 +340,7 @@ impl Hub {
     /// A cached object in this version.
     ///
     /// # Errors
-    /// Nobody converts it.
+    /// The conversion failed.
     pub async fn shown(&self, backend: &Backend, entry: Arc<Entry>) -> Result<Arc<Entry>, Status> {
         match self.converted.as_ref().filter(|_| !self.has(&entry)) {
             Some(converted) => converted.one(backend, self, entry).boxed().await,
@@ -351,7 +351,7 @@ impl Hub {
     /// The same for many.
     ///
     /// # Errors
-    /// Nobody converts one of them.
+    /// A conversion failed.
     pub async fn all_shown(
         &self,
         backend: &Backend,
@@ -363,10 +363,10 @@ impl Hub {
         }
     }
 
-    /// A change in this version. `selects`: whether it depends on more than the place of an object if it is told.
+    /// Converts a watch event. `selects`: the watch filters on more than the object's key.
     ///
     /// # Errors
-    /// Nobody converts what it is about.
+    /// The conversion failed.
     pub async fn change_shown(
         &self,
         backend: &Backend,
@@ -379,14 +379,14 @@ impl Hub {
         };
         let old = match &event.old {
             Some(old) if selects || new.is_none() => Some(self.shown(backend, old.clone()).await?),
-            // Only that there was one is told.
+            // Only its existence matters.
             old => old.clone(),
         };
         Ok(Arc::new(Event::new(event.revision, old, new)))
     }
 }
 
-/// What is asked at once: so many objects, or so many bytes of them.
+/// Limits for one conversion request, in objects and bytes.
 fn batches(indexes: &[usize], weigh: impl Fn(usize) -> usize) -> impl Iterator<Item = &[usize]> {
     let mut rest = indexes;
     std::iter::from_fn(move || {

@@ -14,7 +14,7 @@ use super::versions::Versions;
 use crate::registry::Backend;
 use crate::registry::Hub;
 
-/// What was asked for, and what of it was made.
+/// The requested conversions and their results.
 pub struct Views {
     versions: Arc<Versions>,
     /// The lock is held for a look at the list.

@@ -31,7 +31,7 @@ pub struct Question {
     pub verb: String,
 }
 
-/// Who knows.
+/// Decides authorization checks.
 pub trait Authorize: Send + Sync {
     /// Whether it is allowed, and the reason where there is one.
     fn authorize(&self, question: &Question) -> (bool, String);

@@ -49,7 +49,7 @@ fn order(a: &Value, b: &Value) -> Result<Ordering, EvaluateError> {
     compare(a, b).ok_or_else(no_overload)
 }
 
-/// Bytes that are looked at where every item is compared once.
+/// The bytes read when each item is compared once.
 fn text_bytes(list: &[Value]) -> usize {
     list.iter().filter_map(Value::as_str).map(str::len).sum()
 }

@@ -37,7 +37,7 @@ pub(crate) enum Cost {
     Check,
 }
 
-/// What authorization checks cost, as upstream.
+/// Upstream's cost of an authorization check.
 const CHECK_UNITS: usize = 350_000;
 
 type Call = fn(&[Value], &mut Budget) -> Result<Value, EvaluateError>;

@@ -13,7 +13,7 @@ type Outcome = Result<Value, EvaluateError>;
 
 /// Bytes a compiled pattern may take.
 const PATTERN_BYTES_MAX: usize = 1024 * 1024;
-/// What compiling a pattern costs that is made while the expression runs, beside a unit per byte.
+/// The base cost of compiling a pattern at run time. Each byte adds one unit.
 const COMPILE_UNITS: usize = 500;
 
 pub(crate) const FUNCTIONS: &[Row] = &[

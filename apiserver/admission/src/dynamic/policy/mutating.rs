@@ -15,7 +15,7 @@ use crate::dynamic::reinvocation::Reinvocation;
 use crate::dynamic::{Seen, is_exempt_from_policies};
 use crate::value::{items, str_of};
 
-/// What mutating policies made of an object.
+/// The result of the mutating policies.
 #[derive(Debug)]
 pub struct Mutated {
     /// Of the stored version.
@@ -140,7 +140,7 @@ fn apply(mutation: &Mutation, shown: &Value, value: &Cel, def: Option<&TypeDef>)
     managed::merge(shown, &configuration, def).map_err(|why| format!("error applying patch: {why}"))
 }
 
-/// `JSONPatch` values as the operations they stand for.
+/// Converts `JSONPatch` values to patch operations.
 fn operations(value: &Cel) -> Result<Value, String> {
     let Cel::List(list) = value else {
         return Err("type mismatch: JSONPatchType.expression should evaluate to array".to_owned());
@@ -161,7 +161,7 @@ fn operations(value: &Cel) -> Result<Value, String> {
     ))
 }
 
-/// The object after all operations, or as it was where a `test` among them says no.
+/// The patched object, or the original if a `test` operation fails.
 fn patched(object: &Value, operations: &Value) -> Result<Value, String> {
     let error = match patch::json_patch(object, operations) {
         Ok(patched) => return Ok(patched),
@@ -185,7 +185,7 @@ fn patched(object: &Value, operations: &Value) -> Result<Value, String> {
     }
 }
 
-/// `Object.spec{...}` may only stand where the object has its `spec`.
+/// `Object.spec{...}` is valid only at the object's `spec`.
 fn well_named(value: &Cel, path: &str) -> Result<(), String> {
     match value {
         Cel::Struct(object) if &*object.name != path => Err(format!(

@@ -19,7 +19,7 @@ const ANNOTATION_BYTES_MAX: usize = 10 * 1024;
 /// How many failed validations one audit event lists.
 const AUDITED_FAILURES_MAX: usize = 50;
 
-/// What came of one validation that did not hold, for the metrics.
+/// The outcome of a failed validation, for metrics.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Check {
     pub policy: String,
@@ -30,7 +30,7 @@ pub struct Check {
     pub failed: bool,
 }
 
-/// What all policies together say.
+/// The combined result of all policies.
 #[derive(Debug, Default)]
 pub struct Verdict {
     /// The first refusal.

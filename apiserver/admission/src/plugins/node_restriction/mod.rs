@@ -95,7 +95,7 @@ impl Request<'_> {
         }
     }
 
-    /// At creation the name stands in the object.
+    /// A create request has the name in its body only.
     fn name(&self) -> &str {
         match self.a.name.is_empty() {
             true => meta::name(self.object),
@@ -112,7 +112,7 @@ impl Request<'_> {
         })
     }
 
-    /// A kubelet asks for certificates of its own name only; the rest is for the signer to check.
+    /// A kubelet may request certificates only for its own name. The signer checks the rest.
     fn check_certificate(&self) -> Verdict {
         let signer = str_of(&self.object["spec"]["signerName"]);
         let of_kubelets = [

@@ -32,7 +32,7 @@ pub fn containers_where(spec: &Value, bad: impl Fn(&Value) -> bool) -> Vec<Strin
         .collect()
 }
 
-/// `pod and containers "a", "b"`: who set something; "" where nobody did.
+/// Names the offenders, as in `pod and containers "a", "b"`. Empty if there are none.
 pub fn setters(pod: bool, names: &[String]) -> String {
     match (pod, names.is_empty()) {
         (true, true) => "pod".to_owned(),

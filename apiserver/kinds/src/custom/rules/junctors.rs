@@ -85,7 +85,7 @@ fn nearest(failures: Vec<FieldErrors>) -> FieldErrors {
     fewest.unwrap_or_default()
 }
 
-/// Upstream tells no path here, only its text.
+/// Upstream puts the path in the message and leaves the field unset.
 fn broken(e: &mut FieldErrors, path: &str, what: &str) {
     e.invalid(&Path::new("<nil>"), "", format!("{path:?} {what}"));
 }

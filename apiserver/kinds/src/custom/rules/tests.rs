@@ -14,7 +14,7 @@ fn of_field(schema: Value) -> Value {
     json!({"type": "object", "properties": {"f": schema}})
 }
 
-/// Each a schema, a value, and what is told of it.
+/// Each case is a schema, a value and the expected errors.
 fn are_told(cases: &[(Value, Value, Vec<&str>)]) {
     for (schema, value, expected) in cases {
         let found = errors(of_field(schema.clone()), json!({"f": value}), None);
