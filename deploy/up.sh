@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
 # Starts a one-node cluster on this machine and deploys the sample application. Safe to run again.
-#   deploy/up.sh [--dir DIR] [--node-name NAME] [--runtime crun|runc] [--no-build] [--no-sample]
-# Everything lies below DIR (default /var/lib/keelson/local): DIR/admin.conf is the administrator's kubeconfig,
+#   deploy/up.sh [--dir DIR] [--node-name NAME] [--runtime crun|runc] [--release | --no-build] [--no-sample]
+# --release builds fully optimized programs, which takes much longer.
+# All state is below DIR (default /var/lib/keelson/local): DIR/admin.conf is the administrator's kubeconfig,
 # DIR/run/NAME.pid a process's id, DIR/log/NAME.log its log. deploy/down.sh removes it all.
 . "$(dirname "$0")/lib/local.sh"
 
-build=yes sample=yes runtime=crun crun= node=$(hostname | tr '[:upper:]' '[:lower:]')
+build=yes profile=local sample=yes runtime=crun crun= node=$(hostname | tr '[:upper:]' '[:lower:]')
 while [ $# -gt 0 ]; do
     case $1 in
         --dir) dir=${2:?--dir needs a directory}; shift ;;
@@ -14,9 +15,10 @@ while [ $# -gt 0 ]; do
         --node-name=*) node=${1#*=} ;;
         --runtime) runtime=${2:?--runtime needs a name}; shift ;;
         --runtime=*) runtime=${1#*=} ;;
+        --release) profile=release ;;
         --no-build) build=no ;;
         --no-sample) sample=no ;;
-        -h | --help) sed -n '2,5s/^# //p' "$0"; exit 0 ;;
+        -h | --help) sed -n '2,6s/^# //p' "$0"; exit 0 ;;
         *) fail "unknown option $1 (see --help)" ;;
     esac
     shift
@@ -32,6 +34,7 @@ install_missing() {
         conntrack:conntrack busybox:busybox-static kubectl:kubernetes-client; do
         command -v "${pair%%:*}" > /dev/null || missing+=("${pair##*:}")
     done
+    [ $build = no ] || [ -e /usr/include/google/protobuf/descriptor.proto ] || missing+=(libprotobuf-dev)
     [ -x /usr/lib/cni/bridge ] || missing+=(containernetworking-plugins)
     [ ${#missing[@]} -gt 0 ] || return 0
     say "installing ${missing[*]}"
@@ -51,7 +54,7 @@ choose_runtime() {
     fi
     find_crun > "$dir/log/crun.log" 2>&1
     [ "$runtime" = crun ] && [ -z "$crun" ] || return 0
-    say "crun runs no container here (see $dir/log/crun.log): containers are started by runc, which takes longer"
+    say "crun does not work on this host (see $dir/log/crun.log); using runc"
     runtime=runc
 }
 
@@ -105,8 +108,19 @@ name_the_build() {
 }
 
 build() {
-    say "building (a first build takes about 20 minutes on two cores)"
-    (cd "$repo" && name_the_build && cargo build --release --locked --bins) || fail "the build failed"
+    local programs=(kube-store kube-apiserver kube-controller-manager kube-scheduler kubelet kube-proxy
+        cluster-dns keelson-network kubeadm keelson-supervisor)
+    say "building with the $profile profile"
+    (cd "$repo" && name_the_build && cargo build --profile "$profile" --locked --bins "${programs[@]/#/--package=}") ||
+        fail "the build failed"
+    bin=${KEELSON_BIN:-$target/$profile}
+}
+
+# Uses the programs of an installed keelson package, unless this tree has been built or a build was requested.
+use_installed_package() {
+    [ "$profile" = local ] && [ "$bin" = "$installed" ] || return 0
+    say "using the installed programs in $bin"
+    build=no
 }
 
 write_containerd_config() {
@@ -145,14 +159,14 @@ import_images() {
     local image
     for image in pause web; do
         ctr -a "$socket" -n k8s.io images import --base-name keelson.local "$dir/images/$image.tar" > /dev/null ||
-            fail "containerd did not take the image $image"
+            fail "containerd could not import the image $image"
     done
 }
 
 start_cluster() {
     local skip=mark-control-plane,show-join-command
     if [ -s "$dir/run/supervisor.pid" ] && kill -0 "$(cat "$dir/run/supervisor.pid")" 2> /dev/null; then
-        say "a cluster runs here already: taking up changes"
+        say "the cluster is already running; applying changes"
         skip=$skip,preflight
     fi
     sysctl -qw net.ipv4.ip_forward=1
@@ -189,6 +203,7 @@ show() {
     kubectl get events --sort-by=.metadata.creationTimestamp
 }
 
+use_installed_package
 install_missing
 choose_runtime
 [ $build = no ] || build

@@ -6,7 +6,16 @@ dir=/var/lib/keelson/local
 say() { printf '[%3ds] %s\n' "$SECONDS" "$*"; }
 fail() { printf 'error: %s\n' "$*" >&2; exit 1; }
 
-binaries() { printf '%s\n' "${KEELSON_BIN:-${CARGO_TARGET_DIR:-$repo/target}/release}"; }
+target=${CARGO_TARGET_DIR:-$repo/target}
+installed=$(dirname "$(command -v kube-store || echo "$target/none/kube-store")")
+
+# The directory of the programs: KEELSON_BIN, else the most recent build of this tree, else an installed package.
+binaries() {
+    local found=$target/local
+    [ ! "$target/release/kubeadm" -nt "$found/kubeadm" ] || found=$target/release
+    [ -x "$found/kubeadm" ] || [ ! -x "$installed/keelson-supervisor" ] || found=$installed
+    printf '%s\n' "${KEELSON_BIN:-$found}"
+}
 
 # Waits until a command succeeds: wait_for SECONDS WHAT COMMAND...
 wait_for() {
