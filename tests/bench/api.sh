@@ -5,7 +5,7 @@
 #   tests/bench/api.sh bench [DIR] ARGUMENTS...   `bench api` with kubeconfig and process ids filled in
 #   tests/bench/api.sh restart [DIR]   starts the API server anew on the same store
 #   tests/bench/api.sh stop [DIR]      ends both and removes DIR
-#   tests/bench/api.sh all [DIR]       every figure of docs/measurements.md, some minutes
+#   tests/bench/api.sh all [DIR]       every figure of docs/performance.md, some minutes
 # Programs come from KEELSON_BIN (default target/release). API_PORT (default 16443) and the next three are used.
 set -euo pipefail
 repo=$(cd "$(dirname "$0")/../.." && pwd)
