@@ -17,12 +17,12 @@ use crate::pki::{self, CAS, Leaf, Policy, Subject, Validity};
 use crate::settings::Settings;
 use crate::token::table;
 
-/// A certificate as the commands know it.
+/// A renewable certificate.
 struct Entry {
     name: &'static str,
-    /// As `renew` speaks of it.
+    /// The description that `renew` prints.
     title: &'static str,
-    /// Below the certificates' directory without ending; none for one inside the kubeconfig `name`.
+    /// The path without extension; `None` if embedded in the kubeconfig `name`.
     file: Option<&'static str>,
     /// The CA's file.
     ca: &'static str,
@@ -185,7 +185,7 @@ pub fn render_expiration(layout: &Layout, now: Timestamp) -> anyhow::Result<Stri
     Ok(text)
 }
 
-/// A CA whose key is not here signs elsewhere.
+/// A CA without a local key is managed externally.
 fn external(layout: &Layout, ca: &str) -> String {
     let here = layout.pki_file(&format!("{ca}.key")).exists();
     if here { "no" } else { "yes" }.to_owned()
@@ -241,7 +241,7 @@ pub fn renew_due(layout: &Layout, policy: Policy, now: Timestamp) -> anyhow::Res
         }
         tracing::info!(certificate = entry.name, "renewing certificate");
         match entry.file {
-            Some(_) => recertify(layout, &same_again(entry, &old)?, policy),
+            Some(_) => recertify(layout, &leaf_like(entry, &old)?, policy),
             None => renew_one(layout, entry, &old, policy),
         }
     };
@@ -273,7 +273,7 @@ fn recertify(layout: &Layout, leaf: &Leaf, policy: Policy) -> anyhow::Result<()>
 /// The alternative names in an existing certificate file.
 pub fn names_of(layout: &Layout, file: &'static str) -> anyhow::Result<Vec<String>> {
     let pem = read(&layout.pki_file(&format!("{file}.crt")))?;
-    Ok(same_again(&leaf(file, file, "ca", ""), &pem)?.sans)
+    Ok(leaf_like(&leaf(file, file, "ca", ""), &pem)?.sans)
 }
 
 /// Reissues an existing certificate if it lacks names that the settings require.
@@ -331,7 +331,7 @@ pub fn short_duration(left: SignedDuration) -> String {
     }
 }
 
-/// Signs one certificate, or `all`, anew.
+/// Renews one certificate, or `all`.
 pub fn renew(layout: &Layout, name: &str) -> anyhow::Result<()> {
     if CAS.iter().any(|(file, _)| ca_name(file) == name) {
         bail!(
@@ -364,7 +364,7 @@ fn renew_one(layout: &Layout, entry: &Entry, old: &str, policy: Policy) -> anyho
     if external(layout, entry.ca) == "yes" {
         bail!("{}.key is missing: the CA is managed externally", entry.ca);
     }
-    let leaf = same_again(entry, old)?;
+    let leaf = leaf_like(entry, old)?;
     if entry.file.is_some() {
         return pki::renew_leaf(&layout.pki(), &leaf, policy);
     }
@@ -376,8 +376,8 @@ fn renew_one(layout: &Layout, entry: &Entry, old: &str, policy: Policy) -> anyho
     )
 }
 
-/// What to sign so that it says what `old` said.
-fn same_again(entry: &Entry, old: &str) -> anyhow::Result<Leaf> {
+/// The subject, names and usages of an existing certificate.
+fn leaf_like(entry: &Entry, old: &str) -> anyhow::Result<Leaf> {
     let der = pem::parse(old).context("not PEM")?;
     let (_, cert) = X509Certificate::from_der(der.contents()).context("not a certificate")?;
     let text = |value: &x509_parser::x509::AttributeTypeAndValue<'_>| value.as_str().map(str::to_owned);
@@ -447,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renewed_certificate_says_the_same() {
+    fn renewal_keeps_subject_names_and_usages() {
         let dir = tempfile::tempdir().unwrap();
         let layout = made(dir.path());
         for entry in ENTRIES {
@@ -455,14 +455,14 @@ mod tests {
             renew(&layout, entry.name).unwrap();
             let new = present(&layout, entry).unwrap().unwrap();
             assert_ne!(old, new, "{}", entry.name);
-            let (was, is) = (same_again(entry, &old).unwrap(), same_again(entry, &new).unwrap());
+            let (was, is) = (leaf_like(entry, &old).unwrap(), leaf_like(entry, &new).unwrap());
             assert_eq!(
                 (was.subject, was.sans, was.server, was.client),
                 (is.subject, is.sans, is.server, is.client)
             );
         }
         let serving = ENTRIES.iter().find(|entry| entry.name == "apiserver").unwrap();
-        let sans = same_again(serving, &present(&layout, serving).unwrap().unwrap())
+        let sans = leaf_like(serving, &present(&layout, serving).unwrap().unwrap())
             .unwrap()
             .sans;
         assert!(

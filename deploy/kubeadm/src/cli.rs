@@ -28,7 +28,7 @@ use crate::{agent, balancer, units};
 pub struct Cli {
     #[command(subcommand)]
     mode: Mode,
-    /// Number for the log level verbosity.
+    /// Log verbosity.
     #[arg(short = 'v', long = "v", global = true, default_value_t = 0)]
     verbosity: u8,
     /// No effect: use --v.
@@ -112,7 +112,7 @@ enum EncryptionCommand {
     Rotate(Place),
 }
 
-/// Runs the command: 0 on success, else the reason on standard error and upstream's code.
+/// Runs the command and prints any error.
 pub fn run(cli: Cli) -> ExitCode {
     keelson_base::logging::init(&keelson_base::logging::Options {
         verbosity: cli.verbosity,
@@ -149,7 +149,7 @@ pub fn run(cli: Cli) -> ExitCode {
     }
 }
 
-/// 1, or 2 where checks before the work refused it.
+/// 2 if preflight checks failed, otherwise 1.
 fn exit_code(error: &anyhow::Error) -> u8 {
     let refused = error.chain().any(|cause| cause.is::<Refused>());
     if refused { Refused::EXIT_CODE } else { 1 }
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn refused_checks_have_a_code_of_their_own() {
+    fn preflight_failure_exits_with_2() {
         let failure = crate::phases::preflight::Failure::new("Port-6443", "Port 6443 is in use");
         let refused = crate::phases::preflight::report(vec![failure], &[]);
         let refused = refused.context("error execution phase preflight").unwrap_err();
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lines_we_print_and_others_write_down_parse() {
+    fn parses_common_command_lines() {
         for line in [
             "kubeadm join 192.0.2.1:6443 --token abcdef.0123456789abcdef --discovery-token-ca-cert-hash sha256:00",
             "kubeadm join --config join.yaml",

@@ -198,7 +198,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn documents_are_taken_apart() {
+    fn parses_each_document() {
         let text = "apiVersion: kubeadm.k8s.io/v1beta4\nkind: ClusterConfiguration\nkubernetesVersion: v1.36.2\n\
                     networking: {podSubnet: 10.9.0.0/16}\napiServer: {certSANs: [a.example]}\n\
                     controllerManager: {extraArgs: [{name: node-monitor-grace-period, value: 20s}]}\n---\n\
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_too_long_is_not_read() {
+    fn refuses_an_oversized_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("c.yaml");
         std::fs::write(&path, "\n".repeat(FILE_BYTES_MAX as usize)).unwrap();
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn overlays_go_into_objects() {
+    fn overlay_merges_recursively() {
         let mut base = json!({"a": {"b": 1, "c": 2}, "d": [1]});
         overlay(&mut base, &json!({"a": {"b": 3}, "d": [2], "e": 4}));
         assert_eq!(base, json!({"a": {"b": 3, "c": 2}, "d": [2], "e": 4}));

@@ -14,12 +14,12 @@ use tonic::transport::{Channel, Endpoint};
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a runtime may take to start.
 const START_LIMIT: Duration = Duration::from_secs(30);
-/// How often a pod that would not go is tried.
+/// Attempts to remove one pod.
 const ATTEMPTS: u32 = 5;
-/// Bytes of an answer at most.
+/// The maximum response size.
 const MESSAGE_BYTES_MAX: usize = 16 << 20;
 
-/// Removes all pods; a socket that does not exist has none. Gives their uids.
+/// Removes all pods and returns their UIDs. A missing socket means no pods.
 pub async fn remove_pods(socket: &str) -> anyhow::Result<Vec<String>> {
     let path = PathBuf::from(socket.trim_start_matches("unix://"));
     if !path.exists() {
@@ -78,7 +78,7 @@ pub async fn configuration(socket: &str) -> anyhow::Result<serde_json::Value> {
         .context("no response")?
 }
 
-/// Waits until a runtime that is starting answers: it takes connections before it knows its pods.
+/// Waits until the runtime can list pods; it accepts connections earlier.
 pub async fn wait_for(socket: &str) -> anyhow::Result<()> {
     let path = PathBuf::from(socket.trim_start_matches("unix://"));
     let began = Instant::now();

@@ -20,14 +20,14 @@ use crate::kubeconfig::{self, Target};
 use crate::pki::{Issued, spki_hash};
 use crate::token::Token;
 
-/// Bytes of `cluster-info` read at most.
+/// The maximum size of `cluster-info`.
 const BODY_MAX: usize = 1 << 20;
-/// How long an answer may lack the token's signature, or not come.
-const PATIENCE: Duration = Duration::from_secs(3);
+/// How long to wait for the token's signature.
+const SIGNATURE_WAIT: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(200);
 const PATH: &str = "/api/v1/namespaces/kube-public/configmaps/cluster-info";
 
-/// What a machine knows after discovery.
+/// The result of discovery.
 #[derive(Clone, Debug)]
 pub struct Cluster {
     pub server: String,
@@ -141,8 +141,8 @@ pub async fn discover(
     Ok(cluster)
 }
 
-/// `cluster-info` as anyone gets it, with a moment's patience for a server that is starting or a token that was made
-/// just now.
+/// Fetches `cluster-info` anonymously, waiting briefly for a new token's signature
+/// to appear.
 async fn fetch_signed(endpoint: &str, token: &Token) -> anyhow::Result<Value> {
     let began = Instant::now();
     loop {
@@ -150,7 +150,7 @@ async fn fetch_signed(endpoint: &str, token: &Token) -> anyhow::Result<Value> {
         let complete = fetched
             .as_ref()
             .is_ok_and(|info| info["data"][signature_key(token)].is_string());
-        if complete || began.elapsed() > PATIENCE {
+        if complete || began.elapsed() > SIGNATURE_WAIT {
             return fetched;
         }
         tokio::time::sleep(PAUSE).await;

@@ -11,7 +11,7 @@ use crate::pki::{self, Issued, Leaf, Policy, Subject, subject};
 use crate::settings::Settings;
 use crate::{addons, files, yaml};
 
-/// One kubeconfig to have: file name without ending, and the identity in it.
+/// A kubeconfig's name without extension, and its identity.
 #[derive(Clone, Debug)]
 pub struct Identity {
     pub file: &'static str,

@@ -26,7 +26,7 @@ impl Layout {
             .map_or_else(|| PathBuf::from(system), |dir| dir.join(local))
     }
 
-    /// Whether this is a node below one directory.
+    /// Whether the node uses `--state-dir`.
     pub fn is_local(&self) -> bool {
         self.state_dir.is_some()
     }
@@ -43,7 +43,7 @@ impl Layout {
         self.pki().join(name)
     }
 
-    /// Where kubeconfigs lie.
+    /// The kubeconfig directory.
     pub fn conf_dir(&self) -> PathBuf {
         self.pick("", "/etc/kubernetes")
     }
@@ -132,7 +132,7 @@ impl Layout {
         self.pick("run", "/run/keelson")
     }
 
-    /// Logs of components where no journal takes them.
+    /// Component logs under the supervisor.
     pub fn log(&self) -> PathBuf {
         self.pick("log", "/var/log/keelson")
     }
@@ -156,7 +156,7 @@ impl Layout {
     }
 }
 
-/// The directory of the components' binaries: where kubeadm itself lies.
+/// The directory of this kubeadm, which also holds the other binaries.
 pub fn bin_dir() -> std::io::Result<PathBuf> {
     let own = std::env::current_exe()?;
     Ok(own
@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_forms_have_their_places() {
+    fn state_directory_replaces_system_paths() {
         assert_eq!(
             Layout::default().conf("admin"),
             Path::new("/etc/kubernetes/admin.conf")

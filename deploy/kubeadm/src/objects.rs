@@ -1,4 +1,4 @@
-//! The API objects kubeadm keeps in the cluster: upstream's names, so that tools that look for them find them.
+//! The API objects and component configuration that kubeadm writes, under upstream's names.
 
 use anyhow::Context;
 use kube::api::{Api, DynamicObject, Patch, PatchParams, PostParams};
@@ -80,7 +80,7 @@ fn shares_its_disk() -> Value {
     })
 }
 
-/// The same, kept in the cluster.
+/// The `kubelet-config` ConfigMap.
 pub fn kubelet_config_map(configuration: &Value) -> Value {
     config_map("kubelet-config", &json!({"kubelet": yaml::render(configuration)}))
 }
@@ -148,7 +148,7 @@ pub async fn ensure(client: &kube::Client, object: &Value) -> anyhow::Result<()>
         .await
     {
         Ok(_) => Ok(()),
-        // It was not there: what the creation was refused for is the reason.
+        // The object does not exist, so report why the create failed.
         Err(kube::Error::Api(status)) if status.code == 404 => Err(refused).with_context(what),
         Err(error) => Err(error).with_context(what),
     }

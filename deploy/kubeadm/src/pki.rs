@@ -80,19 +80,19 @@ impl Validity {
     }
 }
 
-/// Whom a certificate names.
+/// A certificate's subject.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Subject {
     pub common_name: String,
     pub organizations: Vec<String>,
 }
 
-/// One certificate to have.
+/// The specification of a leaf certificate.
 #[derive(Clone, Debug)]
 pub struct Leaf {
-    /// File below the directory, without ending.
+    /// The path in the certificate directory, without extension.
     pub file: &'static str,
-    /// The CA's file, without ending.
+    /// The CA's path, without extension.
     pub ca: &'static str,
     pub subject: Subject,
     pub server: bool,
@@ -121,7 +121,7 @@ pub const CAS: [(&str, &str); 3] = [
     ("etcd/ca", "etcd-ca"),
 ];
 
-/// Shorthand of a subject.
+/// Builds a subject.
 pub fn subject(common_name: impl Into<String>, organizations: &[&str]) -> Subject {
     Subject {
         common_name: common_name.into(),
@@ -137,7 +137,7 @@ pub fn leaves(settings: &Settings) -> anyhow::Result<Vec<Leaf>> {
     Ok(leaves)
 }
 
-/// What the API server shows to its clients, and to those it calls.
+/// The API server's serving and client certificates.
 fn api_leaves(settings: &Settings) -> anyhow::Result<Vec<Leaf>> {
     let client = Leaf::client;
     let kubelet_client = subject("kube-apiserver-kubelet-client", &["kubeadm:cluster-admins"]);
@@ -164,7 +164,7 @@ fn api_leaves(settings: &Settings) -> anyhow::Result<Vec<Leaf>> {
     ])
 }
 
-/// What the store's members show to clients and to each other.
+/// The store's certificates.
 fn store_leaves(settings: &Settings) -> Vec<Leaf> {
     let sans = [
         settings.node.name.clone(),
@@ -227,7 +227,7 @@ pub struct Issued {
     pub key: String,
 }
 
-/// Makes a CA that is missing.
+/// Generates a CA if it is missing.
 pub fn ensure_ca(dir: &Path, file: &str, common_name: &str, policy: Policy) -> anyhow::Result<Made> {
     let (cert, key) = (dir.join(format!("{file}.crt")), dir.join(format!("{file}.key")));
     if cert.exists() {
@@ -256,7 +256,7 @@ pub enum Made {
     New,
 }
 
-/// Makes a leaf that is missing.
+/// Generates a certificate if it is missing.
 pub fn ensure_leaf(dir: &Path, leaf: &Leaf, policy: Policy) -> anyhow::Result<Made> {
     if dir.join(format!("{}.crt", leaf.file)).exists() {
         return Ok(Made::Existing);
@@ -265,7 +265,7 @@ pub fn ensure_leaf(dir: &Path, leaf: &Leaf, policy: Policy) -> anyhow::Result<Ma
     Ok(Made::New)
 }
 
-/// Makes a leaf anew, whatever lies there.
+/// Replaces a certificate and its key.
 pub fn renew_leaf(dir: &Path, leaf: &Leaf, policy: Policy) -> anyhow::Result<()> {
     let issued = issue(dir, leaf, policy)?;
     write_secret(&dir.join(format!("{}.key", leaf.file)), &issued.key)?;

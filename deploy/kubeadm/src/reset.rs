@@ -20,7 +20,7 @@ use crate::{cri, process};
 pub use mounts::remove_dir;
 use mounts::unmount_below;
 
-/// Kubeconfigs of a node, without ending.
+/// A node's kubeconfigs, without extension.
 const CONFS: [&str; 9] = [
     "admin",
     "super-admin",
@@ -36,7 +36,7 @@ const CONFS: [&str; 9] = [
 /// How long killed processes may take to leave their cgroups.
 const CGROUP_LIMIT: Duration = Duration::from_secs(10);
 
-/// What is reset.
+/// The inputs of a reset.
 pub struct Reset<'a> {
     pub manager: ServiceManager,
     pub layout: &'a Layout,
@@ -119,7 +119,7 @@ pub async fn run(reset: &Reset<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Gives the pods' uids.
+/// Returns the removed pods' UIDs.
 async fn remove_pods(reset: &Reset<'_>) -> anyhow::Result<Vec<String>> {
     if reset.layout.is_local() {
         if reset.manager != ServiceManager::Supervisor || !services::supervises_runtime(reset.layout) {
@@ -171,13 +171,13 @@ fn cgroup_of(tree: &Path, uid: &str) -> Option<PathBuf> {
     candidates.find(|dir| dir.exists())
 }
 
-/// Removes a directory of cgroups as far as nothing is in them: the kernel refuses the others.
+/// Removes the empty cgroups in a tree.
 fn remove_empty(dir: &Path) {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     for child in entries.map(|entry| entry.path()).filter(|path| path.is_dir()) {
         remove_empty(&child);
     }
-    // Refused or gone already: who calls looks at what is left.
+    // The caller checks what is left.
     _ = std::fs::remove_dir(dir);
 }
 
@@ -251,7 +251,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn empty_cgroups_of_every_tree_go() {
+    fn removes_empty_pod_cgroups() {
         let root = tempfile::tempdir().unwrap();
         for dir in [
             "cpu/kubepods/besteffort/pod1/c",
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_below_one_directory_goes_and_may_keep_its_data() {
+    async fn resets_a_state_directory_with_and_without_its_data() {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::new(Some(dir.path().to_owned()), None);
         let write = |path: PathBuf| {

@@ -10,7 +10,7 @@ use crate::layout::Layout;
 use crate::units::Unit;
 use crate::{files, process};
 
-/// How long services may take to end: the longest `TimeoutStopSec` of all, one after another.
+/// How long to wait for services to stop.
 const END_LIMIT: Duration = Duration::from_secs(120);
 
 /// How long a process without supervisor may take to end.
@@ -159,7 +159,7 @@ pub fn present<'a>(layout: &Layout, names: &[&'a str]) -> Vec<&'a str> {
     names.iter().copied().filter(exists).collect()
 }
 
-/// Stops units for good; the runtime goes on, since it is needed to remove pods.
+/// Stops and disables units. The runtime keeps running, as it is needed to remove pods.
 pub fn stop(manager: ServiceManager, layout: &Layout, names: &[&str]) -> anyhow::Result<()> {
     let present = present(layout, names);
     if present.is_empty() {
@@ -177,7 +177,7 @@ pub fn stop(manager: ServiceManager, layout: &Layout, names: &[&str]) -> anyhow:
                 end_orphans(layout)?;
             }
             remove_files(layout, &present)?;
-            // What is left is the runtime, which runs on, or is started if it had ended.
+            // Only the runtime's unit is left; this starts it if necessary.
             supervise(layout)?;
             wait_for_ends(layout, &present)
         }
@@ -189,7 +189,7 @@ pub fn supervises_runtime(layout: &Layout) -> bool {
     layout.is_local() && unit_file(layout, "containerd").exists()
 }
 
-/// Processes whose supervisor was killed: it would not know them.
+/// Stops processes left by a supervisor that was killed.
 fn end_orphans(layout: &Layout) -> anyhow::Result<()> {
     let Ok(entries) = std::fs::read_dir(layout.run()) else {
         return Ok(());
@@ -210,7 +210,7 @@ fn end_orphans(layout: &Layout) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Ends a process if it still is the one of that name: the number may have been given to another.
+/// Stops a process unless its PID has been reused.
 fn end_orphan(name: &str, pid: u32) -> anyhow::Result<()> {
     let name = if [crate::units::AGENT, crate::units::BALANCER].contains(&name) {
         "kubeadm"
@@ -260,7 +260,7 @@ fn remove_files(layout: &Layout, names: &[&str]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits until processes that the supervisor was told to end have ended: their pid files are gone then.
+/// Waits until the supervisor has removed the units' PID files.
 fn wait_for_ends(layout: &Layout, names: &[&str]) -> anyhow::Result<()> {
     let began = Instant::now();
     loop {
@@ -289,8 +289,8 @@ fn supervisor_pid(layout: &Layout) -> Option<i32> {
         .ok()
 }
 
-/// Whether the supervisor of this directory runs. One that was killed and is not yet reaped still has its number but no
-/// command line, and a number may have been given to another process.
+/// Whether this directory's supervisor is running. Checking the command line
+/// rules out zombies and reused PIDs.
 fn supervisor_runs(layout: &Layout) -> bool {
     let run_dir = layout.run().display().to_string();
     let command = |pid: i32| std::fs::read_to_string(format!("/proc/{pid}/cmdline")).ok();
@@ -299,7 +299,7 @@ fn supervisor_runs(layout: &Layout) -> bool {
         .is_some_and(|command| command.contains("keelson-supervisor") && command.contains(&run_dir))
 }
 
-/// A running supervisor takes up changed files at SIGHUP; otherwise one is started.
+/// Starts the supervisor, or has it reload the unit files.
 fn supervise(layout: &Layout) -> anyhow::Result<()> {
     let binary = crate::layout::bin_dir()
         .context("locate kubeadm")?

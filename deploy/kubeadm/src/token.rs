@@ -64,7 +64,7 @@ impl Token {
         }
     }
 
-    /// The whole token. Only for the person who asked and for authentication.
+    /// The token including its secret. Never log it.
     pub fn reveal(&self) -> String {
         format!("{}.{}", self.id, self.secret)
     }
@@ -78,7 +78,7 @@ impl Token {
 /// What a token may be used for, and until when.
 #[derive(Clone, Debug)]
 pub struct Terms {
-    /// `None`: for ever.
+    /// `None`: never expires.
     pub ttl: Option<SignedDuration>,
     pub usages: Vec<String>,
     pub groups: Vec<String>,
@@ -174,7 +174,7 @@ pub async fn delete(client: &kube::Client, names: &[String]) -> anyhow::Result<(
     Ok(())
 }
 
-/// Whether the usages and groups are such as the server's authenticator takes.
+/// Validates usages and groups.
 pub fn check(terms: &Terms) -> anyhow::Result<()> {
     for usage in &terms.usages {
         if !matches!(usage.as_str(), "signing" | "authentication") {
@@ -208,7 +208,7 @@ pub fn check(terms: &Terms) -> anyhow::Result<()> {
 pub struct Stored {
     token: String,
     description: String,
-    /// As written in the Secret; none: for ever.
+    /// `None`: never expires.
     expires: Option<String>,
     usages: Vec<String>,
     groups: Vec<String>,

@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machines_own_flags_for_its_kubelet_come_last() {
+    fn kubelet_extra_args_come_last() {
         let mut settings = crate::settings::tests::sample();
         settings.layout = crate::layout::Layout::new(None, None);
         let units = worker(&settings);
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn units_tell_when_they_are_ready_come_back_and_follow_what_they_need() {
+    fn units_notify_restart_and_are_ordered() {
         for unit in control_plane(&crate::settings::tests::sample()) {
             let text = render(&unit);
             for line in [

@@ -23,7 +23,7 @@ fn log(what: &str) {
     _ = writeln!(std::io::stderr(), "{what}");
 }
 
-/// Puts a supervisor in the background, or has a running one take up changed units.
+/// Starts a supervisor in the background, or reloads the running one.
 pub fn start(options: &Start) -> anyhow::Result<()> {
     for dir in [&options.run_dir, &options.log_dir] {
         std::fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
@@ -53,7 +53,7 @@ pub fn start(options: &Start) -> anyhow::Result<()> {
     write_pid(&options.run_dir, "supervisor", child.id())
 }
 
-/// Ends a supervisor and all its services; fine where none runs.
+/// Stops the supervisor and its services, if it is running.
 pub fn stop(run_dir: &Path) -> anyhow::Result<()> {
     let Some(pid) = running(run_dir) else {
         return Ok(());
@@ -72,12 +72,12 @@ pub fn stop(run_dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The supervisor of this directory, if it is one: a pid file may be older than a reboot.
+/// The running supervisor's PID. The PID file may be stale.
 fn running(run_dir: &Path) -> Option<Pid> {
     let text = std::fs::read_to_string(run_dir.join("supervisor.pid")).ok()?;
     let pid: i32 = text.trim().parse().ok()?;
     let command = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
-    // The background process finds its own number: whoever started it may have written it already.
+    // The parent may already have written this process's PID.
     if pid.unsigned_abs() == std::process::id() {
         return None;
     }
@@ -278,7 +278,7 @@ fn unblock_signals(command: &mut Command) {
     }
 }
 
-/// Ends a service for good; its pid file goes last, and says so to those who wait.
+/// Stops a service, then removes its PID file, which kubeadm waits for.
 fn end(one: &mut Running, run_dir: &Path) {
     one.due = None;
     if let Some(child) = one.child.take() {

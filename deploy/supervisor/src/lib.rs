@@ -56,7 +56,7 @@ pub struct Start {
     pub foreground: bool,
 }
 
-/// Does what the command line says.
+/// Runs the command.
 pub fn run(cli: Cli) -> ExitCode {
     let outcome = match cli.command {
         Command::Start(start) => daemon::start(&start),

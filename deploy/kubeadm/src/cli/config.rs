@@ -40,9 +40,9 @@ pub enum ConfigCommand {
 
 #[derive(Debug, Subcommand)]
 pub enum PrintCommand {
-    /// Print default init configuration, that can be used for 'kubeadm init'
+    /// Print the default configuration for 'kubeadm init'
     InitDefaults,
-    /// Print default join configuration, that can be used for 'kubeadm join'
+    /// Print the default configuration for 'kubeadm join'
     JoinDefaults,
 }
 

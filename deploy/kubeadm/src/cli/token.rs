@@ -50,19 +50,19 @@ pub struct TokenCreate {
     token: Option<Token>,
     #[command(flatten)]
     admin: Admin,
-    /// The duration before the token is automatically deleted (e.g. 1s, 2m, 3h); 0 for never.
+    /// How long the token is valid; 0 means forever.
     #[arg(long, default_value = "24h", value_parser = parse_signed_duration)]
     ttl: SignedDuration,
-    /// Describes the ways in which this token can be used.
+    /// What the token may be used for.
     #[arg(long, value_delimiter = ',', default_value = "signing,authentication")]
     usages: Vec<String>,
-    /// Extra groups that this token will authenticate as when used for authentication.
+    /// Extra groups that the token authenticates as.
     #[arg(long, value_delimiter = ',', default_value = crate::objects::NODE_TOKEN_GROUP)]
     groups: Vec<String>,
-    /// A human friendly description of how this token is used.
+    /// A note on the token's purpose.
     #[arg(long, default_value = "")]
     description: String,
-    /// Instead of printing only the token, print the full 'kubeadm join' flag needed to join the cluster.
+    /// Print a complete 'kubeadm join' command.
     #[arg(long)]
     print_join_command: bool,
     /// With --print-join-command, print the command that joins a control node with this key.

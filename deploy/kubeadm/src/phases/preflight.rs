@@ -204,7 +204,7 @@ impl Refused {
     pub const EXIT_CODE: u8 = 2;
 }
 
-/// Ends with all errors that are not ignored.
+/// Fails with every error that is not ignored.
 pub fn report(errors: Vec<Failure>, ignored: &[String]) -> anyhow::Result<()> {
     let is_ignored = |name: &str| {
         ignored
