@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Three control nodes and two workers, installed from the Debian package: refused joins, failover under load, loss of
-# quorum, key rotation, replacing control nodes, and a restore onto a new address. Times are printed, not asserted.
+# quorum, key rotation, replacing control nodes, a restore onto a new address, and an external etcd.
+# Times are printed, not asserted.
 #   ha.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
 # shellcheck disable=SC2317
 set -euo pipefail
@@ -65,17 +66,18 @@ leaders_are_not() {
 
 # survive NAME FAULT REPAIR
 survive() {
-    local since
+    local began since
     # Make the writer's balancer use the node that is about to fail.
     sed -i "s/ balancer.* \\\\$/ balancer --prefer=10.98.7.${1#c}:6443 \\\\/" "$work/w1/etc/systemd/system/keelson-balancer.service"
     machine w1 sh -c 'systemctl daemon-reload && systemctl restart keelson-balancer'
     until_true 60 "writes go through $1" first_write_after "${EPOCHREALTIME/./}"
+    began=${EPOCHREALTIME/./}
     "$2" "$1"
     since=${EPOCHREALTIME/./}
     say "$2 $1"
     until_true 60 "the virtual IP answers" k --request-timeout=1s get --raw /readyz
     until_true 60 "writes succeed" first_write_after "$since"
-    say "the API was back after $(first_write_after "$since") ms"
+    say "the API was back after $(($(first_write_after "$since") + (since - began) / 1000)) ms"
     until_true 90 "the leaders are on other nodes" leaders_are_not "$1"
     "$3" "$1"
     healthy "$1"
@@ -166,5 +168,35 @@ cluster_is_restored() {
     new_pod_works
 }
 
+failed_join_is_undone() {
+    quietly machine w2 kubeadm reset --force
+    quietly k delete node w2
+    upload_keys c4
+    mkdir -p "$work/w2/root/patches"
+    echo '[{op: add, path: /spec/containers/0/command/-, value: --no-such-flag}]' > "$work/w2/root/patches/etcd+json.yaml"
+    echo '{apiVersion: kubeadm.k8s.io/v1beta4, kind: JoinConfiguration, timeouts: {etcdAPICall: 10s}}' > "$work/w2/root/join.yaml"
+    fails_with 'did not catch up' join_control w2 $vip --patches /root/patches --config /root/join.yaml
+    unchanged w2 "a join whose store member does not start left nothing"
+    healthy c4
+}
+
+external_etcd_is_used() {
+    local name
+    for name in w1 c4; do quietly machine $name kubeadm reset --force; done
+    quietly machine w1 systemd-run --service-type=notify kube-store --data-dir /root/etcd \
+        --listen-client-urls http://10.98.7.4:2379 --advertise-client-urls http://10.98.7.4:2379
+    for name in c4 w2; do
+        (umask 077; echo '{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: Metadata}]}' > "$work/$name/etc/audit policy")
+    done
+    cp "$here/external.yaml" "$work/c4/root/"
+    quietly machine c4 kubeadm init --config /root/external.yaml --token $token --upload-certs --certificate-key "$key"
+    use_admin_of c4
+    k get configmap -n kube-public cluster-info -o jsonpath='{.data.kubeconfig}' > "$work/w2/root/cluster.conf"
+    quietly machine w2 kubeadm join --discovery-file /root/cluster.conf --token $token --control-plane --certificate-key "$key"
+    healthy w2
+    equals "" machine w2 pidof kube-store kube-proxy || return
+    test -s "$work/w2/var/log/api audit/audit.log"
+}
+
 run_steps install_machines init_cluster refuse_bad_joins join_nodes rights_are_minimal control_nodes_fail_in_turn \
-    quorum_is_lost key_is_rotated control_node_is_replaced cluster_is_restored
+    quorum_is_lost key_is_rotated control_node_is_replaced cluster_is_restored failed_join_is_undone external_etcd_is_used

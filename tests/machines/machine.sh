@@ -72,6 +72,8 @@ enter_cgroups() {
 # machine_boot NAME: switches a machine on; returns once systemd has started the container runtime.
 machine_boot() {
     local name=$1 end
+    # After a power cut, the kernel may not have removed the old link yet.
+    outside ip link delete "vb-$name" 2> /dev/null || true
     (
         enter_cgroups "$name"
         exec setsid nsenter --net="/run/netns/$machines_netns" systemd-nspawn --quiet --boot --register=no --keep-unit \

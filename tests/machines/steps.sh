@@ -165,6 +165,7 @@ condition_of_two() { k get node two -o jsonpath='{.status.conditions[?(@.type=="
 
 # A paused kubelet is silent while its pods run on, as one behind a network that is cut for a while.
 node_is_silent_for_a_while() {
+    machine two systemctl service-watchdogs no
     machine two bash -c 'kill -STOP $(pidof kubelet)'
     say "the second machine's kubelet is paused"
     until_true 90 "its node is given up" equals Unknown condition_of_two
