@@ -24,7 +24,9 @@ pub use backend::{Backend, Tls};
 pub use log::log;
 pub use pipe::{is_upgrade, without_hop_by_hop};
 pub use proxy::proxy;
+pub use websocket::is_websocket;
 pub use websocket::log::serve_log;
+pub use websocket::watch::serve_watch;
 
 /// An error in the middle of an answer.
 pub type BodyError = Box<dyn std::error::Error + Send + Sync>;

@@ -3,19 +3,22 @@
 mod exec;
 pub(crate) mod log;
 mod tunnel;
+pub(crate) mod watch;
 
+use futures::{SinkExt as _, Stream, StreamExt as _};
 use http::header::{self, HeaderMap, HeaderValue};
 use http::{Request, Response, StatusCode};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use keelson_machinery::Status;
 use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 
 use crate::backend::empty;
 use crate::limits::WEBSOCKET_MESSAGE_BYTES_MAX;
-use crate::{Body, Held, Streams, Target};
+use crate::{Body, BodyError, Held, Streams, Target};
 
 /// Port-forward's SPDY frames within binary messages.
 pub(crate) const TUNNELED_PORT_FORWARD: &str = "SPDY/3.1+portforward.k8s.io";
@@ -23,7 +26,8 @@ pub(crate) const TUNNELED_PORT_FORWARD: &str = "SPDY/3.1+portforward.k8s.io";
 /// The translated protocols, best first.
 const CHANNEL_PROTOCOLS: [&str; 2] = ["v5.channel.k8s.io", "v4.channel.k8s.io"];
 
-fn is_websocket(headers: &HeaderMap) -> bool {
+/// Whether a request asks for an upgrade to WebSocket.
+pub fn is_websocket(headers: &HeaderMap) -> bool {
     headers
         .get(header::UPGRADE)
         .is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"websocket"))
@@ -100,7 +104,7 @@ async fn accept(client: Upgraded) -> WebSocketStream<TokioIo<Upgraded>> {
 }
 
 /// The 101 that accepts a WebSocket (RFC 6455, 4.2.2).
-fn switching<B>(request: &Request<B>, protocol: &'static str) -> Result<Response<Body>, Status> {
+fn switching<B>(request: &Request<B>, protocol: &str) -> Result<Response<Body>, Status> {
     let key = request.headers().get(header::SEC_WEBSOCKET_KEY);
     let key = key.ok_or_else(|| Status::bad_request("websocket handshake without Sec-WebSocket-Key"))?;
     let accepted =
@@ -111,8 +115,32 @@ fn switching<B>(request: &Request<B>, protocol: &'static str) -> Result<Response
     headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
     headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
     headers.insert(header::SEC_WEBSOCKET_ACCEPT, accepted);
-    if !protocol.is_empty() {
-        headers.insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(protocol));
+    if !protocol.is_empty()
+        && let Ok(protocol) = HeaderValue::from_str(protocol)
+    {
+        headers.insert(header::SEC_WEBSOCKET_PROTOCOL, protocol);
     }
     Ok(response)
+}
+
+/// After the upgrade, sends messages until they end or the client leaves.
+fn send_all<B>(
+    request: &mut Request<B>,
+    messages: impl Stream<Item = Result<Message, BodyError>> + Send + 'static,
+) {
+    let (client, held) = (hyper::upgrade::on(&mut *request), Held::of(request));
+    let send = async move {
+        let (sink, source) = accept(client.await?).await.split();
+        tokio::select! {
+            sent = messages.forward(sink.sink_err_into::<BodyError>()) => sent,
+            // Reading answers pings and notices a client that left.
+            _ = source.count() => Ok(()),
+        }
+    };
+    tokio::spawn(async move {
+        let _held = held;
+        if let Err(error) = send.await {
+            tracing::debug!(%error, "WebSocket closed");
+        }
+    });
 }

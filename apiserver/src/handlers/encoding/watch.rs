@@ -166,3 +166,15 @@ pub fn content_type(form: Form) -> &'static str {
         Encoding::Protobuf => "application/vnd.kubernetes.protobuf;stream=watch",
     }
 }
+
+/// Splits consecutive frames into their events, for a transport with framing of its own.
+pub fn unframe(mut frames: Bytes, encoding: Encoding) -> impl Iterator<Item = Bytes> {
+    std::iter::from_fn(move || {
+        let (start, end) = match encoding {
+            Encoding::Protobuf => (4, 4 + u32::from_be_bytes(*frames.first_chunk()?) as usize),
+            Encoding::Json => (0, memchr::memchr(b'\n', &frames)? + 1),
+            Encoding::Yaml => (0, memchr::memmem::find(&frames, b"\n---\n")? + 5),
+        };
+        Some(frames.split_to(end).slice(start..))
+    })
+}

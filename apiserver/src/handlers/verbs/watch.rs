@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::Stream;
+use futures::{Stream, StreamExt};
 use http::StatusCode;
 use jiff::Timestamp;
 use keelson_machinery::Status;
@@ -17,14 +17,15 @@ use super::list_options::ListOptions;
 use crate::cache::entry::Event;
 use crate::cache::{Entry, Selection, Subscription};
 use crate::handlers::Api;
-use crate::handlers::encoding::watch::{Framer, content_type};
+use crate::handlers::encoding::watch::{Framer, content_type, unframe};
+use crate::handlers::streams;
 use crate::limits::{FRAME_BYTES, FRAME_COPIED_BYTES};
 use crate::metrics::WatchEvents;
 use crate::registry::{Backend, Hub, Served};
 use crate::request::context::Context;
 use crate::wire::Rope;
 use crate::wire::body::{self, Body, Response};
-use crate::wire::negotiate::Shape;
+use crate::wire::negotiate::{Encoding, Shape};
 
 /// Between bookmarks, as upstream.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
@@ -33,7 +34,7 @@ const LIFE_S_MAX: u64 = 10 * 365 * 24 * 3_600;
 /// The last bookmark comes this long before the end.
 const LAST_BOOKMARK: Duration = Duration::from_secs(2);
 
-pub async fn serve(api: &Api, context: &Context, target: &Target) -> Result<Response, Status> {
+pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<Response, Status> {
     let mut options = ListOptions::parse(&context.query, target, true)?;
     if !context.info.name.is_empty() {
         // The path may name one object, and then only that was authorized.
@@ -66,16 +67,21 @@ pub async fn serve(api: &Api, context: &Context, target: &Target) -> Result<Resp
             let events = api.metrics.watches.of(&target.served.info);
             let mut watch = Watch::new(target.served.clone(), subscription, framer, events, &options);
             watch.converting = converting;
-            watch.stream()
+            watch.stream().left_stream()
         }
         // As upstream: the stream opens, and says that it cannot go on.
-        Err(status) => {
-            let frame = framer.error(&status);
-            let mut response = body::response(StatusCode::OK, content_type(target.form), Body::whole(frame));
-            *response.status_mut() = StatusCode::OK;
-            return Ok(response);
-        }
+        Err(status) => futures::stream::iter([framer.error(&status).into()]).right_stream(),
     };
+    if keelson_streams::is_websocket(&context.parts.headers) {
+        let encoding = target.form.encoding;
+        let events = stream.flat_map(move |frames| futures::stream::iter(unframe(frames.join(), encoding)));
+        let response = keelson_streams::serve_watch(
+            streams::request(api, context),
+            events,
+            encoding != Encoding::Protobuf,
+        )?;
+        return Ok(response.map(Body::wrap));
+    }
     Ok(body::response(
         StatusCode::OK,
         content_type(target.form),
