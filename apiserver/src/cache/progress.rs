@@ -149,7 +149,7 @@ impl Progress {
 
 fn too_large(target: i64, current: i64) -> Status {
     let mut status = Status::timeout(
-        format!("Too large resource version: {target}, current: {current}"),
+        format!("Timeout: Too large resource version: {target}, current: {current}"),
         1,
     );
     status.details["causes"] =

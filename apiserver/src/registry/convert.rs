@@ -15,6 +15,12 @@ pub fn conversion(group: &str, version: &str, resource: &str) -> Option<Conversi
         .map(|(_, _, _, conversion)| *conversion)
 }
 
+/// The group and version in which the resource with this storage prefix is also served.
+pub fn converted_version(prefix: &str) -> Option<(&'static str, &'static str)> {
+    let row = TABLE.iter().find(|(_, _, resource, _)| *resource == prefix);
+    row.map(|(group, version, ..)| (*group, *version))
+}
+
 const TABLE: &[(&str, &str, &str, Conversion)] = &[
     (
         "events.k8s.io",

@@ -35,11 +35,6 @@ pub fn keep_metadata(object: &mut Value, old: &Value) {
             }
         }
     }
-    if metadata.get("generateName").is_none()
-        && let Some(prefix) = old["metadata"].get("generateName")
-    {
-        metadata.insert("generateName".to_owned(), prefix.clone());
-    }
 }
 
 /// Whether an update was the last one: deletion was asked for, and nothing holds the object any more.

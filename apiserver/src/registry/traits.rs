@@ -51,7 +51,11 @@ pub fn is_kept_parsed(info: &ResourceInfo) -> bool {
 
 /// Whether DELETE returns the object instead of a `Status`.
 pub fn returns_deleted_object(info: &ResourceInfo) -> bool {
-    info.group.is_empty() && SHOW_DELETED.contains(&&*info.resource)
+    match &*info.group {
+        "" => SHOW_DELETED.contains(&&*info.resource),
+        "storage.k8s.io" => info.resource != "csistoragecapacities",
+        group => group == "resource.k8s.io",
+    }
 }
 
 /// Whether objects are stored with a lease of `--event-ttl`.
@@ -80,4 +84,9 @@ pub fn has_expressions(info: &ResourceInfo) -> bool {
         &*info.group,
         "admissionregistration.k8s.io" | "apiextensions.k8s.io"
     )
+}
+
+/// Whether the garbage collector watches the resource. If not, its finalizers would never be removed.
+pub fn is_garbage_collected(info: &ResourceInfo) -> bool {
+    !expires(info)
 }

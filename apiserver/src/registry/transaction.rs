@@ -212,7 +212,26 @@ impl<'a> Transaction<'a> {
         }
     }
 
-    /// The same for a decision that something was taken for, which is kept or given back as it turns out.
+    /// The result of a decision without a write.
+    pub fn simulate(&self, outcome: Outcome) -> Done {
+        let removed = matches!(outcome, Outcome::Remove(_));
+        let json = match outcome {
+            Outcome::Put(mut value) | Outcome::Show(mut value) | Outcome::Remove(Some(mut value)) => {
+                encoded(&mut value, self.hub)
+            }
+            Outcome::Remove(None) => self
+                .current()
+                .map(|current| current.json.clone())
+                .unwrap_or_default(),
+        };
+        Done {
+            json,
+            created: false,
+            removed,
+        }
+    }
+
+    /// As [`Self::commit`], for a decision that something was taken for, which is kept or given back as it turns out.
     pub async fn commit_reserved(
         &mut self,
         (outcome, reservation): (Outcome, Reservation),

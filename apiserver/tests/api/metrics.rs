@@ -151,7 +151,7 @@ async fn health_says_what_was_looked_at() {
     );
     let ready = "[+]etcd-readiness ok\n[+]informer-sync ok\n";
     for (path, wanted) in [
-        ("/livez?verbose", format!("{live}livez check passed\n")),
+        ("/livez?verbose", format!("{live}{hooks}livez check passed\n")),
         ("/healthz?verbose", format!("{live}{hooks}healthz check passed\n")),
         (
             "/readyz?verbose",
@@ -159,7 +159,12 @@ async fn health_says_what_was_looked_at() {
         ),
         ("/readyz/poststarthook/rbac/bootstrap-roles", "ok".to_owned()),
     ] {
-        assert_eq!(text(&client, path).await, wanted, "{path}");
+        let body = text(&client, path).await;
+        let is_other_hook = |line: &str| {
+            (line.contains("poststarthook/") || line.contains("autoregister")) && !hooks.contains(line)
+        };
+        let lines = body.split_inclusive('\n').filter(|line| !is_other_hook(line));
+        assert_eq!(lines.collect::<String>(), wanted, "{path}");
     }
     let indicators = text(&client, "/metrics/slis").await;
     let line = "kubernetes_healthcheck{name=\"etcd\",type=\"readyz\"} 1\n";

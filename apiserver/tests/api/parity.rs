@@ -1,5 +1,6 @@
 //! Edge cases of the generic verbs and of Service allocation in which clients rely on upstream's behaviour.
 
+use futures::StreamExt;
 use http::Method;
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
@@ -307,4 +308,85 @@ async fn min_request_timeout_ends_watches() {
         .await
         .ended()
         .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watches_over_websocket_send_one_event_per_message() {
+    let store = Store::start().await;
+    let server = Server::start(&store).await;
+    let client = server.client().await;
+    for name in ["a", "b"] {
+        client.post(MAPS, &json!({"metadata": {"name": name}})).await;
+    }
+    let url = format!("wss://localhost{MAPS}?watch=1");
+    let (mut socket, _) = tokio_tungstenite::client_async(url, server.raw().await)
+        .await
+        .unwrap();
+    client.delete(&format!("{MAPS}/a"), &Value::Null).await;
+    for expected in ["ADDED", "ADDED", "DELETED"] {
+        let message = socket.next().await.unwrap().unwrap();
+        assert!(message.is_text());
+        assert_eq!(
+            serde_json::from_slice::<Value>(&message.into_data()).unwrap()["type"],
+            expected
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn updates_and_deletes_check_identity_and_options() {
+    let store = Store::start().await;
+    let server = Server::start(&store).await;
+    let client = server.client().await;
+    let path = format!("{MAPS}/a");
+    client.post(MAPS, &json!({"metadata": {"name": "a"}})).await;
+    for (metadata, put, patch) in [
+        (json!({"name": null}), 400, 400),
+        (json!({"name": "a", "uid": "x"}), 409, 422),
+        (json!({"name": "a", "resourceVersion": "x"}), 500, 500),
+        (json!({"name": "a", "deletionGracePeriodSeconds": 3}), 422, 422),
+    ] {
+        let body = json!({"metadata": metadata});
+        assert_eq!(client.put(&path, &body).await.0, put, "{body}");
+        assert_eq!(client.patch(&path, "merge-patch", &body).await.0, patch, "{body}");
+    }
+    assert_eq!(client.put(MAPS, &json!({})).await.0, 405);
+    for (query, body, code) in [
+        ("uid=x", Value::Null, 409),
+        ("dryRun=x", Value::Null, 422),
+        ("", json!({"dryRun": "All"}), 500),
+        ("dryRun=All", Value::Null, 200),
+    ] {
+        let (got, status) = client.delete(&format!("{path}?{query}"), &body).await;
+        assert_eq!(
+            (got.as_u16(), &status["kind"]),
+            (code, &json!("Status")),
+            "{query}"
+        );
+    }
+    assert_eq!(client.get(&path).await.0, 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn managed_fields_use_the_version_of_the_request() {
+    let store = Store::start().await;
+    let server = Server::start(&store).await;
+    let client = server.client().await;
+    let path = |version| {
+        format!(
+            "/apis/autoscaling/{version}/namespaces/default/horizontalpodautoscalers/a?fieldManager={version}"
+        )
+    };
+    let object = json!({"apiVersion": "autoscaling/v1", "kind": "HorizontalPodAutoscaler", "metadata": {"name": "a"}, "spec": {
+        "maxReplicas": 2, "targetCPUUtilizationPercentage": 50,
+        "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "a"},
+    }});
+    let (_, made) = client.apply(&path("v1"), &object).await;
+    let entry = &made["metadata"]["managedFields"][0];
+    assert_eq!(entry["apiVersion"], "autoscaling/v1", "{made}");
+    assert!(entry["fieldsV1"]["f:spec"]["f:targetCPUUtilizationPercentage"].is_object());
+    let patch =
+        json!([{"op": "replace", "path": "/spec/metrics/0/resource/target/averageUtilization", "value": 60}]);
+    assert_eq!(client.patch(&path("v2"), "json-patch", &patch).await.0, 200);
+    assert_eq!(client.apply(&path("v1"), &object).await.0, 409);
 }

@@ -115,10 +115,7 @@ async fn an_applier_owns_what_it_says() {
     let (code, refused) = apply(&client, "fieldManager=one", &json!({"kind": "Deployment"})).await;
     assert_eq!(
         (code, &refused["message"]),
-        (
-            StatusCode::BAD_REQUEST,
-            &json!("apiVersion and kind must be set in an apply patch")
-        ),
+        (StatusCode::BAD_REQUEST, &json!("invalid object type: /, Kind=")),
         "{refused}"
     );
     let mut owned = deployment(None, "i:1");

@@ -2,11 +2,10 @@
 
 use http::StatusCode;
 use keelson_admission::Operation;
-use keelson_machinery::{Status, Value, meta, time};
-use keelson_schema::managed;
+use keelson_machinery::{Status, Value, meta};
 
 use super::admit::Write;
-use super::{Target, decode, privileged, rules};
+use super::{Target, decode, owners, privileged, rules};
 use crate::handlers::Api;
 use crate::handlers::authorization::may_create;
 use crate::handlers::encoding::object;
@@ -53,10 +52,10 @@ pub(super) async fn from_defaulted(
     target: &Target,
     mut value: Value,
 ) -> Result<Done, Status> {
-    let served = &target.served;
-    let now = time::format_rfc3339(context.now);
-    let manager = context.field_manager();
-    managed::update(None, &mut value, &served.hub.def, &manager, "", &now);
+    for field in ["deletionTimestamp", "deletionGracePeriodSeconds"] {
+        meta::of_mut(&mut value).remove(field);
+    }
+    owners::record(api, context, target, None, &mut value);
     store_new(api, context, target, value).await
 }
 
@@ -142,7 +141,7 @@ fn check(api: &Api, context: &mut Context, target: &Target, object: &mut Value) 
     }
     if !errors.is_empty() {
         return Err(Status::invalid(
-            &served.gvk.group_kind(),
+            &served.hub.gvk.group_kind(),
             meta::name(object),
             &errors,
         ));

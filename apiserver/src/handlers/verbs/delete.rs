@@ -4,7 +4,7 @@ use http::StatusCode;
 use jiff::{SignedDuration, Timestamp};
 use keelson_admission::Operation;
 use keelson_kinds::eviction;
-use keelson_machinery::{Status, Value, meta, time};
+use keelson_machinery::{GroupResource, Status, Value, meta, time};
 use serde_json::json;
 
 use super::admit::Write;
@@ -43,6 +43,11 @@ pub async fn run(
             Some(current) => decide(api, context, target, current, options, evicted).await,
         };
         match decided {
+            Ok(outcome) if options.dry_run => {
+                if !transaction.reconsider().await? {
+                    return Ok(transaction.simulate(outcome));
+                }
+            }
             Ok(outcome) => {
                 if let Some(done) = transaction.commit(outcome).await? {
                     return Ok(done);
@@ -74,6 +79,15 @@ async fn decide(
         write.mutate(api, context, &mut nothing).await?;
         write.validate(api, context, &nothing).await?;
     }
+    let without_dependents = DeleteOptions {
+        grace_s: options.grace_s,
+        ..DeleteOptions::default()
+    };
+    let options = if traits::is_garbage_collected(&target.served.info) {
+        options
+    } else {
+        &without_dependents
+    };
     let first = meta::deletion_timestamp(old).is_none();
     let marked = match (evicted, first) {
         (true, _) => Some(eviction::marked(old, context.now)),
@@ -87,31 +101,32 @@ async fn decide(
         |grace| target.served.kind.graceful_delete(old, grace),
         target.served.kind.orphans_by_default(),
     );
-    Ok(match (options.dry_run, outcome) {
-        (true, Outcome::Remove(last)) => Outcome::Show(last.unwrap_or_else(|| old.clone())),
-        (true, Outcome::Put(value)) => Outcome::Show(value),
-        (_, outcome) => outcome,
-    })
+    Ok(outcome)
 }
 
 fn check_preconditions(target: &Target, old: &Value, options: &DeleteOptions) -> Result<(), Status> {
     let checks = [
-        ("UID", &options.uid, meta::uid(old)),
+        ("UID", &options.uid, meta::uid(old), "deleted and then recreated"),
         (
             "ResourceVersion",
             &options.resource_version,
             meta::resource_version(old),
+            "modified",
         ),
     ];
-    for (what, wanted, actual) in checks {
+    for (what, wanted, actual, cause) in checks {
         if let Some(wanted) = wanted
             && wanted != actual
         {
             let why = format!(
-                "Precondition failed: {what} in precondition: {wanted}, {what} in object meta: {actual}"
+                "the {what} in the precondition ({wanted}) does not match the {what} in record ({actual}). \
+                 The object might have been {cause}"
             );
             return Err(Status::conflict(
-                &target.served.group_resource(),
+                &GroupResource {
+                    group: target.served.gvk.group.clone(),
+                    resource: target.served.gvk.kind.clone(),
+                },
                 &target.name,
                 &why,
             ));

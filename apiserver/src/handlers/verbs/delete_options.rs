@@ -1,7 +1,7 @@
 //! `meta.v1.DeleteOptions`, from the body or the query.
 
 use keelson_machinery::{FieldErrors, GroupKind, Path, Status, Value};
-use keelson_schema::{protobuf, types, yaml};
+use keelson_schema::{decode, protobuf, types, yaml};
 use serde_json::json;
 
 use super::decode::read_body;
@@ -46,6 +46,9 @@ impl DeleteOptions {
                     .map_err(|e| refuse(format!("couldn't get version/kind; json parse error: {e}")))?,
             }
         };
+        // A mistyped precondition or `dryRun` must not be read as absent.
+        decode::normalize(&mut value.clone(), definition()?)
+            .map_err(|why| Status::new(500, "", why, Value::Null))?;
         let mut options = Self::parse(value)?;
         options.dry_run |= context.dry_run()?;
         Ok(options)
@@ -113,9 +116,8 @@ impl DeleteOptions {
 fn from_protobuf(body: &[u8]) -> Result<Value, Status> {
     let refuse = |error: protobuf::Error| Status::bad_request(error.to_string());
     let (_, raw) = protobuf::unframe(body).map_err(refuse)?;
-    let def = types::of("", "v1", "DeleteOptions")
-        .ok_or_else(|| Status::internal("DeleteOptions has no definition"))?;
-    protobuf::decode_as(raw, def).map_err(refuse)
+
+    protobuf::decode_as(raw, definition()?).map_err(refuse)
 }
 
 fn from_query(context: &Context) -> Result<Value, Status> {
@@ -129,10 +131,27 @@ fn from_query(context: &Context) -> Result<Value, Status> {
     if let Some(policy) = context.query.get("propagationPolicy") {
         value["propagationPolicy"] = policy.into();
     }
+    for field in ["uid", "resourceVersion"] {
+        if let Some(wanted) = context.query.get(field) {
+            value["preconditions"][field] = wanted.into();
+        }
+    }
+    let dry_runs: Vec<&str> = context
+        .query
+        .all("dryRun")
+        .filter(|value| !value.is_empty())
+        .collect();
+    if !dry_runs.is_empty() {
+        value["dryRun"] = dry_runs.into();
+    }
     if let Some(orphan) = context.query.flag("orphanDependents") {
         value["orphanDependents"] = orphan.into();
     }
     Ok(value)
+}
+
+fn definition() -> Result<&'static types::TypeDef, Status> {
+    types::of("", "v1", "DeleteOptions").ok_or_else(|| Status::internal("DeleteOptions has no definition"))
 }
 
 #[cfg(test)]

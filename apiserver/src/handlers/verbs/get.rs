@@ -13,6 +13,11 @@ use crate::request::context::Context;
 use crate::wire::Response;
 
 pub async fn serve(api: &Api, context: &Context, target: &Target) -> Result<Response, Status> {
+    if context.query.flag("export") == Some(true) {
+        return Err(Status::bad_request(
+            "the export parameter, deprecated since v1.14, is no longer supported",
+        ));
+    }
     let entry = fetch(api, context, target).await?;
     object::respond_cached(&target.served, &entry, target.form, target.view)
 }

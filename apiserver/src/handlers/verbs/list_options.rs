@@ -36,7 +36,8 @@ impl ListOptions {
     pub fn parse(query: &Query, target: &Target, watch: bool) -> Result<Self, Status> {
         let revision = match query.get("resourceVersion") {
             None | Some("") => None,
-            Some(text) => Some(parse_revision(text)?),
+            Some(text) if watch => Some(parse_revision(text)?),
+            Some(text) => Some(parse_revision(text).map_err(bad_request("invalid resource version"))?),
         };
         let number = |name: &str| -> Result<Option<i64>, Status> {
             match query.get(name) {
@@ -54,7 +55,7 @@ impl ListOptions {
                     "specifying resource version is not allowed when using continue",
                 ));
             }
-            Some(token) => Some(Continue::decode(token)?),
+            Some(token) => Some(Continue::decode(token).map_err(bad_request("invalid continue token"))?),
         };
         Ok(Self {
             selection: selection(query, target)?,
@@ -81,8 +82,12 @@ pub fn parse_revision(text: &str) -> Result<i64, Status> {
                 text,
                 format!("strconv.ParseUint: parsing {text:?}: invalid syntax"),
             );
-            invalid(&errors)
+            Status::new(500, "", errors.to_string(), Value::Null)
         })
+}
+
+fn bad_request(what: &str) -> impl Fn(Status) -> Status {
+    move |cause| Status::bad_request(format!("{what}: {}", cause.message))
 }
 
 fn invalid(errors: &FieldErrors) -> Status {

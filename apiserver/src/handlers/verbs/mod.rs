@@ -71,15 +71,7 @@ pub async fn serve(api: &Api, context: &mut Context) -> Result<Response, Status>
     let Some(served) = find(api, info).await? else {
         return Err(Status::no_such_path());
     };
-    if served.info.namespaced && info.namespace.is_empty() && !matches!(info_verb.as_str(), "list" | "watch")
-    {
-        return Err(method_not_allowed());
-    }
-    // A namespace lies in itself; in another one it would be judged by the roles there, as any cluster-wide resource.
-    let is_itself = served.info.resource == "namespaces" && info.namespace == info.name;
-    if !served.info.namespaced && !info.namespace.is_empty() && !is_itself {
-        return Err(Status::no_such_path());
-    }
+    check_path(&served, info)?;
     let target = target(context, served)?;
     write_options::check(&info_verb, &context.query, &context.parts.headers)?;
     if let Some(text) = target.served.kind.deprecation() {
@@ -108,6 +100,27 @@ pub async fn serve(api: &Api, context: &mut Context) -> Result<Response, Status>
     }
 }
 
+/// Refuses paths that do not fit the resource's scope or the verb.
+fn check_path(served: &Served, info: &RequestInfo) -> Result<(), Status> {
+    if served.info.namespaced && info.namespace.is_empty() && !matches!(&*info.verb, "list" | "watch") {
+        return Err(if info.name.is_empty() {
+            method_not_allowed()
+        } else {
+            Status::no_such_path()
+        });
+    }
+    // Below a namespace, a cluster-scoped resource would be authorized by that namespace's roles.
+    let is_itself = served.info.resource == "namespaces" && info.namespace == info.name;
+    let is_misplaced = !served.info.namespaced && !info.namespace.is_empty() && !is_itself;
+    if is_misplaced || !info.rest.is_empty() && info.subresource != "proxy" {
+        return Err(Status::no_such_path());
+    }
+    if info.name.is_empty() && matches!(&*info.verb, "update" | "patch") {
+        return Err(method_not_allowed());
+    }
+    Ok(())
+}
+
 /// The resource a path names. One that is not known may have been defined a moment ago, through another server.
 async fn find(api: &Api, info: &RequestInfo) -> Result<Option<Arc<Served>>, Status> {
     let find = || api.registry.find(&info.group, &info.version, &info.resource);
@@ -118,6 +131,7 @@ async fn find(api: &Api, info: &RequestInfo) -> Result<Option<Arc<Served>>, Stat
             let found = find();
             if found.is_none() {
                 api.reader.check(&crd::DEFINITIONS, None)?;
+                api.reader.check(&super::aggregator::API_SERVICES, None)?;
             }
             Ok(found)
         }

@@ -1,13 +1,42 @@
 //! Updates managedFields, including those of managers that wrote in a version that a webhook converts.
 
+use std::borrow::Cow;
+use std::sync::Arc;
+
 use futures::FutureExt;
-use keelson_machinery::{Status, Value, time};
+use keelson_machinery::{Status, Value, meta, time};
 use keelson_schema::managed::{self, Known};
+use keelson_schema::types::TypeDef;
 
 use super::Target;
 use crate::handlers::Api;
 use crate::registry::crd::Views;
+use crate::registry::{Served, convert};
 use crate::request::context::Context;
+
+/// Records a write that needs no conversion webhook. Fields are named as in the request's version.
+pub fn record(api: &Api, context: &Context, target: &Target, old: Option<&Value>, new: &mut Value) {
+    let (manager, now) = (context.field_manager(), time::format_rfc3339(context.now));
+    let versions = TwoVersions::of(api, &target.served);
+    let old = old.map(|old| in_request_version(target, old));
+    let update = |new: &mut Value| {
+        managed::update(
+            old.as_deref(),
+            new,
+            known(target, versions.as_ref()),
+            &manager,
+            &target.subresource,
+            &now,
+        )
+    };
+    match in_request_version(target, new) {
+        Cow::Borrowed(_) => update(new),
+        Cow::Owned(mut sent) => {
+            update(&mut sent);
+            meta::set(new, "managedFields", sent["metadata"]["managedFields"].take());
+        }
+    }
+}
 
 /// Notes what the request's manager took by an update.
 ///
@@ -23,7 +52,7 @@ pub async fn updated(
     let (manager, now) = (context.field_manager(), time::format_rfc3339(context.now));
     let (def, subresource) = (&*target.served.hub.def, &target.subresource);
     let Some(views) = Views::of(&target.served.hub) else {
-        managed::update(Some(old), new, def, &manager, subresource, &now);
+        record(api, context, target, Some(old), new);
         return Ok(());
     };
     loop {
@@ -55,7 +84,21 @@ pub async fn applied(
     let (manager, now) = (context.field_manager(), time::format_rfc3339(context.now));
     let (def, subresource) = (&*target.served.hub.def, &target.subresource);
     let Some(views) = Views::of(&target.served.hub) else {
-        return managed::apply(live, config, def, &manager, force, subresource, &now);
+        let versions = TwoVersions::of(api, &target.served);
+        let live = live.map(|live| in_request_version(target, live));
+        let mut new = managed::apply(
+            live.as_deref(),
+            config,
+            known(target, versions.as_ref()),
+            &manager,
+            force,
+            subresource,
+            &now,
+        )?;
+        if let Some(conversion) = target.served.conversion {
+            (conversion.to_hub)(&mut new);
+        }
+        return Ok(new);
     };
     loop {
         let known = Known {
@@ -66,5 +109,53 @@ pub async fn applied(
         if !views.complete(api).boxed().await? {
             return applied;
         }
+    }
+}
+
+fn in_request_version<'a>(target: &Target, cached: &'a Value) -> Cow<'a, Value> {
+    let mut object = Cow::Borrowed(cached);
+    if let Some(conversion) = target.served.conversion {
+        (conversion.from_hub)(object.to_mut());
+    }
+    object
+}
+
+fn known<'a>(target: &'a Target, versions: Option<&'a TwoVersions>) -> Known<'a> {
+    Known {
+        def: &target.served.def,
+        versions: versions.map(|versions| versions as _),
+    }
+}
+
+/// The converted version of a built-in resource that has one, and through it the cached version.
+struct TwoVersions(Arc<Served>);
+
+impl TwoVersions {
+    fn of(api: &Api, served: &Served) -> Option<Self> {
+        let (group, version) = convert::converted_version(&served.hub.storage_prefix)?;
+        api.registry.find(group, version, &served.info.resource).map(Self)
+    }
+}
+
+impl managed::Versions for TwoVersions {
+    fn definition(&self, api_version: &str) -> Option<&TypeDef> {
+        match api_version == self.0.api_version {
+            true => Some(&self.0.def),
+            false => (api_version == self.0.hub.gvk.api_version()).then_some(&*self.0.hub.def),
+        }
+    }
+
+    fn converted(&self, object: &Value, api_version: &str) -> Value {
+        let mut object = object.clone();
+        match self
+            .0
+            .conversion
+            .filter(|_| meta::api_version(&object) != api_version)
+        {
+            Some(conversion) if api_version == self.0.api_version => (conversion.from_hub)(&mut object),
+            Some(conversion) => (conversion.to_hub)(&mut object),
+            None => {}
+        }
+        object
     }
 }

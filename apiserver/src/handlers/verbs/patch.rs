@@ -118,15 +118,17 @@ async fn read(context: &mut Context, target: &Target) -> Result<Patch, Status> {
     let (mut body, mut duplicates) = match form {
         Form::Apply => yaml::to_value_noting_duplicates(&text)
             .map_err(|error| Status::bad_request(format!("error decoding YAML: {error}")))?,
-        _ => schema_decode::untyped_noting_duplicates(&text)
-            .map_err(|error| Status::bad_request(format!("error decoding patch: {error}")))?,
+        _ => schema_decode::untyped_noting_duplicates(&text).map_err(|error| match form {
+            Form::Strategic => Status::bad_request(error),
+            _ => Status::bad_request(format!("error decoding patch: {error}")),
+        })?,
     };
     match form {
         Form::Apply => {
             if !duplicates.is_empty() {
                 duplicates = yaml::repeated_keys(&text);
             }
-            check_applied(&mut body, &text, target)?;
+            check_applied(&mut body, target)?;
         }
         Form::Json => duplicates
             .iter_mut()
@@ -143,15 +145,20 @@ async fn read(context: &mut Context, target: &Target) -> Result<Patch, Status> {
     })
 }
 
-/// What must be said of an applied configuration before it meets the live object; brings it to the cached version.
-fn check_applied(value: &mut Value, text: &[u8], target: &Target) -> Result<(), Status> {
-    // Decoding only checks types: what it fills in was not applied, and must not be owned.
-    schema_decode::yaml(text, &target.served.def, Strictness::Ignore)?;
+/// What must be said of an applied configuration before it meets the live object.
+fn check_applied(value: &mut Value, target: &Target) -> Result<(), Status> {
     let empty = |name: &str| value[name].as_str().unwrap_or_default().is_empty();
     if empty("apiVersion") || empty("kind") {
-        return Err(Status::bad_request(
-            "apiVersion and kind must be set in an apply patch",
-        ));
+        return Err(Status::bad_request(format!(
+            "invalid object type: {}{}, Kind={}",
+            if meta::api_version(value).contains('/') {
+                ""
+            } else {
+                "/"
+            },
+            meta::api_version(value),
+            meta::kind(value)
+        )));
     }
     check_kind(value, &target.served.gvk)?;
     if value["metadata"]
@@ -160,11 +167,7 @@ fn check_applied(value: &mut Value, text: &[u8], target: &Target) -> Result<(), 
     {
         return Err(Status::bad_request("metadata.managedFields must be nil"));
     }
-    rules::name(value, target)?;
-    rules::place(value, target)?;
-    if let Some(conversion) = &target.served.conversion {
-        (conversion.to_hub)(value);
-    }
+
     Ok(())
 }
 
@@ -180,6 +183,7 @@ async fn patched(
     if patch.form == Form::Apply {
         let applied = owners::applied(api, context, target, Some(live), &patch.body, patch.force);
         let mut new = applied.await?;
+        rules::check_identity(&mut new, target)?;
         note_applied_twice(context, patch)?;
         served.kind.set_defaults(&mut new);
         return Ok(new);
@@ -196,12 +200,7 @@ async fn patched(
     let mut new = merge()?;
     fit(context, target, &mut new, patch, &merge)?;
     check_kind(&mut new, &served.gvk)?;
-    if meta::name(&new) != target.name
-        || (served.info.namespaced && meta::namespace(&new) != target.namespace)
-    {
-        rules::name(&mut new, target)?;
-        rules::place(&mut new, target)?;
-    }
+    rules::check_identity(&mut new, target)?;
     if let Some(conversion) = &served.conversion {
         (conversion.to_hub)(&mut new);
     }
@@ -303,6 +302,7 @@ async fn create_applied(
         ));
     }
     let mut new = owners::applied(api, context, target, None, &patch.body, patch.force).await?;
+    rules::check_identity(&mut new, target)?;
     note_applied_twice(context, patch)?;
     target.served.kind.set_defaults(&mut new);
     let done = create::store_new(api, context, target, new).await?;

@@ -1,6 +1,6 @@
 //! What every kind's metadata goes through on create and update (`rest.BeforeCreate`, `rest.BeforeUpdate`). Pure.
 
-use keelson_machinery::{FieldErrors, Path, Status, Value, meta};
+use keelson_machinery::{FieldErrors, GroupKind, Path, Status, Value, meta};
 use keelson_schema::managed;
 
 use super::Target;
@@ -49,6 +49,18 @@ pub fn name(object: &mut Value, target: &Target) -> Result<(), Status> {
     Ok(())
 }
 
+/// Checks the namespace and the name, which must be present, against the path's.
+pub(super) fn check_identity(object: &mut Value, target: &Target) -> Result<(), Status> {
+    place(object, target)?;
+    if meta::name(object).is_empty() {
+        return Err(Status::bad_request(format!(
+            "the name of the object ({} based on URL) was undeterminable: name must be provided",
+            target.name
+        )));
+    }
+    name(object, target)
+}
+
 /// A name out of `generateName`: the prefix, cut to 58 bytes, and five letters that spell no words.
 pub fn generate_name(prefix: &str, random: &mut impl rand::Rng) -> String {
     const LETTERS: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
@@ -79,21 +91,33 @@ pub fn check_version(object: &Value, old: &Value, target: &Target) -> Result<(),
                 "must be specified for an update",
             );
             return Err(Status::invalid(
-                &target.served.gvk.group_kind(),
+                &GroupKind {
+                    group: resource.group,
+                    kind: resource.resource,
+                },
                 &target.name,
                 &errors,
             ));
         }
+    } else if version.parse::<u64>().is_err() {
+        return Err(Status::new(
+            500,
+            "",
+            format!("strconv.ParseUint: parsing {version:?}: invalid syntax"),
+            Value::Null,
+        ));
     } else if version != stored {
         return Err(Status::modified(&resource, &target.name));
     }
     let uid = meta::uid(object);
     if !uid.is_empty() && uid != meta::uid(old) {
-        let why = format!(
-            "Precondition failed: UID in precondition: {uid}, UID in object meta: {}",
-            meta::uid(old)
-        );
-        return Err(Status::conflict(&resource, &target.name, &why));
+        let mut errors = FieldErrors::default();
+        errors.invalid(&Path::new("metadata").child("uid"), uid, "field is immutable");
+        return Err(Status::invalid(
+            &target.served.hub.gvk.group_kind(),
+            &target.name,
+            &errors,
+        ));
     }
     Ok(())
 }

@@ -3,7 +3,7 @@
 use http::StatusCode;
 use keelson_admission::Operation;
 use keelson_kinds::ratchet;
-use keelson_machinery::{Status, Value, meta};
+use keelson_machinery::{FieldErrors, Path, Status, Value, meta};
 
 use super::admit::Write;
 use super::{Target, create, decode, owners, privileged, rules};
@@ -17,8 +17,7 @@ use crate::wire::Response;
 pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<Response, Status> {
     let served = &target.served;
     let mut value = decode::object(context, &served.gvk, &served.def).await?;
-    rules::name(&mut value, target)?;
-    rules::place(&mut value, target)?;
+    rules::check_identity(&mut value, target)?;
     if let Some(conversion) = &served.conversion {
         (conversion.to_hub)(&mut value);
     }
@@ -29,7 +28,7 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
         let decided = match transaction.current() {
             None if served.kind.create_on_update() && target.subresource.is_empty() => {
                 if !transaction.reconsider().await? {
-                    refuse_uid(api, target, &value)?;
+                    check_uid(api, target, &value, "")?;
                     match create::from_defaulted(api, context, target, value.clone()).await {
                         // Another request created it first: update that object.
                         Err(status) if status.reason == "AlreadyExists" => {
@@ -48,7 +47,10 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
                     dry_run,
                     admitted: false,
                 };
-                change.decide(api, context, current, value.clone()).await
+                match check_uid(api, target, &value, meta::uid(&current.value)) {
+                    Ok(()) => change.decide(api, context, current, value.clone()).await,
+                    Err(status) => Err(status),
+                }
             }
         };
         match decided {
@@ -66,16 +68,16 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
     }
 }
 
-/// A UID in the body is a precondition, which an absent object cannot meet.
-fn refuse_uid(api: &Api, target: &Target, value: &Value) -> Result<(), Status> {
+/// A UID in the body of a PUT is a precondition. `stored` is empty for an absent object.
+fn check_uid(api: &Api, target: &Target, value: &Value, stored: &str) -> Result<(), Status> {
     let uid = meta::uid(value);
-    if uid.is_empty() {
+    if uid.is_empty() || uid == stored {
         return Ok(());
     }
     let key = api.keys.resource(&target.served.info) + &target.key();
     let why = format!(
         "StorageError: invalid object, Code: 4, Key: {key}, ResourceVersion: 0, AdditionalErrorMsg: \
-         Precondition failed: UID in precondition: {uid}, UID in object meta: "
+         Precondition failed: UID in precondition: {uid}, UID in object meta: {stored}"
     );
     Err(Status::conflict(
         &target.served.group_resource(),
@@ -130,6 +132,14 @@ impl Change<'_> {
         let write = Write::new(target, Operation::Update, Some(old), self.dry_run);
         if !self.admitted {
             write.mutate(api, context, &mut new).await?;
+        }
+        let refused = deletion_errors(&new, old);
+        if !refused.is_empty() && target.subresource.is_empty() {
+            return Err(Status::invalid(
+                &served.hub.gvk.group_kind(),
+                &target.name,
+                &refused,
+            ));
         }
         rules::keep_metadata(&mut new, old);
         let hooks = hooks::of(&served.hub);
@@ -191,7 +201,7 @@ impl Change<'_> {
         }
         if !errors.is_empty() {
             return Err(Status::invalid(
-                &served.gvk.group_kind(),
+                &served.hub.gvk.group_kind(),
                 &self.target.name,
                 &errors,
             ));
@@ -202,4 +212,23 @@ impl Change<'_> {
         served.kind.canonicalize(new);
         Ok(())
     }
+}
+
+/// Only DELETE starts a deletion or changes its grace period.
+fn deletion_errors(new: &Value, old: &Value) -> FieldErrors {
+    let mut errors = FieldErrors::default();
+    for (field, is_restored) in [
+        ("deletionTimestamp", meta::deletion_timestamp(old).is_some()),
+        ("deletionGracePeriodSeconds", false),
+    ] {
+        let sent = meta::field(new, field);
+        if !is_restored && !sent.is_null() && sent != meta::field(old, field) {
+            errors.invalid(
+                &Path::new("metadata").child(field),
+                sent.clone(),
+                "field is immutable",
+            );
+        }
+    }
+    errors
 }
