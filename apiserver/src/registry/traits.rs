@@ -90,3 +90,9 @@ pub fn has_expressions(info: &ResourceInfo) -> bool {
 pub fn is_garbage_collected(info: &ResourceInfo) -> bool {
     !expires(info)
 }
+
+/// The warning for a DELETE that names no propagation policy.
+pub fn orphan_warning(info: &ResourceInfo) -> Option<&'static str> {
+    (info.storage_prefix == "jobs").then_some("child pods are preserved by default when jobs are deleted; set propagationPolicy=Background to remove them \
+         or set propagationPolicy=Orphan to suppress this warning")
+}

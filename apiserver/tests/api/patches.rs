@@ -115,7 +115,10 @@ async fn an_applier_owns_what_it_says() {
     let (code, refused) = apply(&client, "fieldManager=one", &json!({"kind": "Deployment"})).await;
     assert_eq!(
         (code, &refused["message"]),
-        (StatusCode::BAD_REQUEST, &json!("invalid object type: /, Kind=")),
+        (
+            StatusCode::BAD_REQUEST,
+            &json!("invalid object type: /, Kind=Deployment")
+        ),
         "{refused}"
     );
     let mut owned = deployment(None, "i:1");

@@ -137,7 +137,14 @@ pub fn check_kind(value: &mut Value, expected: &GroupVersionKind) -> Result<(), 
         });
         if !known && !kind.is_empty() {
             return Err(Status::bad_request(format!(
-                "no kind {kind:?} is registered for version {:?} in scheme \"pkg/api/legacyscheme/scheme.go:30\"",
+                "{kind} in version {:?} cannot be handled as a {}: \
+                 no kind {kind:?} is registered for version {:?} in scheme \"pkg/api/legacyscheme/scheme.go:30\"",
+                api_version
+                    .rsplit('/')
+                    .next()
+                    .filter(|version| !version.is_empty())
+                    .unwrap_or(&expected.version),
+                expected.kind,
                 if api_version.is_empty() {
                     &want
                 } else {

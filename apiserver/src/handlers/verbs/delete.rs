@@ -22,6 +22,12 @@ const FOREGROUND: &str = "foregroundDeletion";
 
 pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<Response, Status> {
     let options = DeleteOptions::read(context).await?;
+    if options.propagation.is_none()
+        && options.orphan.is_none()
+        && let Some(warning) = traits::orphan_warning(&target.served.info)
+    {
+        context.warn(warning);
+    }
     let done = run(api, context, target, &options, false).await?;
     respond(target, &options, &done)
 }

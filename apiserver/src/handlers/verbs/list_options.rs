@@ -1,6 +1,6 @@
 //! `meta.v1.ListOptions` of lists, watches and deletecollections, checked as upstream checks them.
 
-use keelson_machinery::{FieldErrors, GroupKind, Path, Status, fields, labels};
+use keelson_machinery::{FieldErrors, GroupKind, Path, Status, Value, fields, labels};
 
 use super::Target;
 use super::continue_token::Continue;

@@ -183,6 +183,11 @@ impl Refused {
                 service["spec"]["clusterIPs"].clone(),
                 why,
             ),
+            Self::Port(index, port, why) if service["spec"]["ports"].get(index).is_none() => {
+                return Status::internal(format!(
+                    "failed to allocate requested HealthCheck NodePort {port}: {why}"
+                ));
+            }
             Self::Port(index, port, why) => {
                 errors.invalid(&spec.child("ports").index(index).child("nodePort"), port, why);
             }

@@ -14,7 +14,7 @@ use super::{Held, needs_health_check};
 use crate::registry::Backend;
 use crate::storage::Written;
 
-/// A refused port: which of `spec.ports`, the port, and why.
+/// A refused port: its index in `spec.ports` (past the end for the health check), its number, and the reason.
 pub type Refused = (usize, u16, String);
 
 /// Gives out node ports.
@@ -224,7 +224,7 @@ impl NodePorts {
         }
         if needs_health_check(spec) {
             let wanted = u16::try_from(spec["healthCheckNodePort"].as_u64().unwrap_or(0)).unwrap_or(0);
-            spec["healthCheckNodePort"] = take(bitmap, wanted, 0)?.into();
+            spec["healthCheckNodePort"] = take(bitmap, wanted, count)?.into();
         }
         Ok((service, taken))
     }
