@@ -102,9 +102,7 @@ pub struct Options {
     /// No effect: the kubernetes Service uses leases.
     #[arg(long, default_value_t = 1)]
     pub apiserver_count: u32,
-    /// No effect for Events, which stay in the main store. Refused for other resources.
-    #[arg(long, value_delimiter = ',', value_parser = unimplemented::events_override)]
-    pub etcd_servers_overrides: Vec<String>,
+
     /// Answer 502 when an aggregated API server redirects a request.
     #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true", action = clap::ArgAction::Set)]
     pub aggregator_reject_forwarding_redirect: bool,

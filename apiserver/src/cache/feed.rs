@@ -68,6 +68,10 @@ impl Feed {
         }
     }
 
+    pub fn store(&self) -> &Etcd {
+        &self.store
+    }
+
     /// Whether everything was read once.
     pub fn is_ready(&self) -> bool {
         *self.ready.borrow()

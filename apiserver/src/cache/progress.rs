@@ -50,6 +50,10 @@ impl Progress {
         }
     }
 
+    pub fn store(&self) -> &Etcd {
+        &self.store
+    }
+
     /// The revision up to which every change is in the cache.
     pub fn revision(&self) -> i64 {
         *self.reached.borrow()

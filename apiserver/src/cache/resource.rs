@@ -257,6 +257,10 @@ impl ResourceCache {
             .collect()
     }
 
+    pub fn progress(&self) -> &Progress {
+        &self.progress
+    }
+
     /// The object now.
     pub fn get(&self, key: &str) -> Option<Arc<Entry>> {
         self.state.read().objects.get(key).map(|found| found.0.clone())

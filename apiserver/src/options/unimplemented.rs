@@ -97,14 +97,6 @@ impl Table for Unimplemented {
     const FLAGS: &'static [&'static [Flag]] = &[LOGS_METRICS_AND_VERSIONS, OWN];
 }
 
-/// Ignoring an override would hide the objects in the other store, which is tolerable only for Events.
-pub(super) fn events_override(text: &str) -> Result<String, &'static str> {
-    match text.split_once('#') {
-        Some(("/events" | "events.k8s.io/events", _)) => Ok(text.to_owned()),
-        _ => Err("separate stores are not supported: move this resource's objects to --etcd-servers first"),
-    }
-}
-
 impl super::Options {
     /// One line for each given flag that has no effect.
     pub fn warnings(&self) -> Vec<String> {
@@ -128,11 +120,6 @@ impl super::Options {
                 self.apiserver_count != 1,
                 "apiserver-count",
                 "the kubernetes Service uses leases",
-            ),
-            (
-                !self.etcd_servers_overrides.is_empty(),
-                "etcd-servers-overrides",
-                "Events are kept in the main store",
             ),
         ];
         let given = parsed.into_iter().filter(|(is_given, ..)| *is_given);

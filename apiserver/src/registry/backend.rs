@@ -1,8 +1,10 @@
 //! The state of the registry layer: everything needed to read and write objects, and nothing about HTTP requests.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use keelson_base::Shutdown;
+use keelson_machinery::Status;
 
 use super::allocators::Allocators;
 use super::crd::Followed;
@@ -11,6 +13,7 @@ use super::reader::CacheReader;
 use super::{Hub, Registry, traits};
 use crate::cache::Progress;
 use crate::cache::feed::Feed;
+use crate::limits::CACHE_WAIT;
 use crate::metrics::Metrics;
 use crate::options::lifecycle::LifecycleOptions;
 use crate::outbound::webhook;
@@ -25,6 +28,8 @@ pub struct Backend {
     pub leases: Leases,
     pub progress: Progress,
     pub feed: Arc<Feed>,
+    /// The feeds of `--etcd-servers-overrides`, by storage prefix.
+    pub override_feeds: BTreeMap<&'static str, Arc<Feed>>,
     pub registry: Arc<Registry>,
     pub followed: Followed,
     pub reader: Arc<CacheReader>,
@@ -40,10 +45,21 @@ pub struct Backend {
 }
 
 impl Backend {
+    /// Fails while the cache of a resource with a separate store is not yet filled.
+    pub async fn wait_synced(&self, hub: &Hub) -> Result<(), Status> {
+        let prefix = &*hub.storage_prefix;
+        match self.override_feeds.get(prefix) {
+            Some(feed) if !feed.wait_ready(CACHE_WAIT).await => Err(Status::service_unavailable(format!(
+                "the cache of {prefix} is not synced: check --etcd-servers-overrides"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     /// Waits until the cache has a write, so that admission and authorization of the client's next request see it.
     pub async fn wrote(&self, hub: &Hub, revision: i64) {
         if traits::waits_for_cache(hub.kind.info()) {
-            self.progress.wait_own_write(revision).await;
+            hub.progress().wait_own_write(revision).await;
         }
     }
 }

@@ -67,7 +67,7 @@ impl Backend {
                     Some(object) if self.create_own(resource, object.clone()).await? => return Ok(()),
                     // It exists, and the cache is about to know.
                     Some(_) => {
-                        self.progress.wait_current().await?;
+                        served.hub.progress().wait_current().await?;
                         continue;
                     }
                 }
@@ -84,7 +84,7 @@ impl Backend {
             if transaction.commit(outcome).await?.is_some() {
                 return Ok(());
             }
-            self.progress.wait_current().await?;
+            served.hub.progress().wait_current().await?;
         }
     }
 

@@ -17,7 +17,7 @@ pub mod stored;
 pub mod traits;
 pub mod transaction;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use keelson_kinds::{Kind, ratchet};
@@ -32,7 +32,7 @@ use crate::cache::feed::{Decode, Route, Routes};
 use crate::cache::text::Interner;
 use crate::cache::{Progress, ResourceCache};
 use crate::registry::crd::{Converted, CustomResources};
-use crate::storage::codec;
+use crate::storage::{Etcd, codec};
 pub use backend::Backend;
 
 /// Between a served version and the cached one.
@@ -132,6 +132,11 @@ pub struct Registry {
 impl Registry {
     /// Every built-in kind with its cache.
     pub fn new(progress: &Progress) -> Self {
+        Self::with_overrides(progress, &BTreeMap::new())
+    }
+
+    /// `overrides`: the resources that have a store of their own, by storage prefix.
+    pub fn with_overrides(progress: &Progress, overrides: &BTreeMap<&str, Progress>) -> Self {
         let mut hubs: HashMap<Name, Arc<Hub>> = HashMap::new();
         let stretches: Arc<Interner> = Arc::default();
         for &kind in keelson_kinds::kinds() {
@@ -139,6 +144,7 @@ impl Registry {
             if is_other_form(info) {
                 continue;
             }
+            let progress = overrides.get(&*info.storage_prefix).unwrap_or(progress);
             if let Some(hub) = hub(kind, info, progress, &stretches) {
                 hubs.insert(hub_name(info), Arc::new(hub));
             }
@@ -306,6 +312,16 @@ impl Decode for Hub {
 }
 
 impl Hub {
+    /// The revision of the cache, in terms of the resource's store.
+    pub fn progress(&self) -> &Progress {
+        self.cache.progress()
+    }
+
+    /// The store that holds the resource.
+    pub fn store(&self) -> &Etcd {
+        self.progress().store()
+    }
+
     /// Where changes of its objects go.
     pub fn route(self: &Arc<Self>) -> Route {
         Route {

@@ -121,7 +121,7 @@ impl<'a> Transaction<'a> {
 
     async fn refresh(&mut self) -> Result<(), Status> {
         let key = self.full_key();
-        let call = self.backend.store.get(&key);
+        let call = self.hub.store().get(&key);
         let found = self.counted("get", call).await?;
         self.take(found).await
     }
@@ -132,8 +132,8 @@ impl<'a> Transaction<'a> {
             None => (None, None),
             Some(kv) => {
                 let stored = self
-                    .backend
-                    .store
+                    .hub
+                    .store()
                     .encryption()
                     .decrypt(&self.hub.resource(), &kv.key, &kv.value)
                     .await;
@@ -269,7 +269,7 @@ impl<'a> Transaction<'a> {
 
     async fn write(&mut self, bytes: Bytes, expected: i64) -> Result<Option<Done>, Status> {
         let lease = match self.hub.expires {
-            true => self.backend.leases.get(&self.backend.store).await?,
+            true => self.backend.leases.get(self.hub.store()).await?,
             false => 0,
         };
         let stored = match &self.hub.converted {
@@ -282,12 +282,12 @@ impl<'a> Transaction<'a> {
         let key = self.full_key();
         stored::remember_defaulted(&stored);
         let encrypted =
-            self.backend
-                .store
+            self.hub
+                .store()
                 .encryption()
                 .encrypt(&self.hub.resource(), key.as_bytes(), stored.clone());
         let encrypted = encrypted.map_err(|error| Status::internal(error.to_string()))?;
-        let call = self.backend.store.put_if(&key, expected, encrypted, lease);
+        let call = self.hub.store().put_if(&key, expected, encrypted, lease);
         let operation = if expected == 0 { "create" } else { "update" };
         let written = self.counted(operation, call).await?;
         match written {
@@ -333,7 +333,7 @@ impl<'a> Transaction<'a> {
             }
         };
         let key = self.full_key();
-        let call = self.backend.store.delete_if(&key, current.revision);
+        let call = self.hub.store().delete_if(&key, current.revision);
         match self.counted("delete", call).await? {
             Written::Done(revision) => {
                 let json = served(&json, revision)?;

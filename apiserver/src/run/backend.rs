@@ -1,5 +1,6 @@
 //! Builds the storage, cache and registry layers from the flags.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anyhow::Context as _;
@@ -28,23 +29,46 @@ pub fn backend(options: &Options, shutdown: &Shutdown) -> anyhow::Result<Backend
         .clone()
         .zip(options.store.etcd_keyfile.clone());
     let metrics = Metrics::default();
-    let store = Etcd::new(&EndpointOptions {
-        servers: options.store.etcd_servers.clone(),
-        ca: options.store.etcd_cafile.clone(),
-        cert_key: own,
-    })?
-    .with_encryption(encryption(options, &metrics)?);
+    let encryption = Arc::new(encryption(options, &metrics)?);
     let keys = Keys::new(&options.store.etcd_prefix);
-    let progress = Progress::start(store.clone(), &keys.other("progress"));
-    let mut registry = Registry::new(&progress);
+    let connect = |servers: &[String]| {
+        let store = Etcd::new(&EndpointOptions {
+            servers: servers.to_vec(),
+            ca: options.store.etcd_cafile.clone(),
+            cert_key: own.clone(),
+        })?;
+        anyhow::Ok(Progress::start(
+            store.with_encryption(encryption.clone()),
+            &keys.other("progress"),
+        ))
+    };
+    let progress = connect(&options.store.etcd_servers)?;
+    let mut overrides = BTreeMap::new();
+    for entry in &options.storage.etcd_servers_overrides {
+        overrides.insert(
+            entry.storage_prefix,
+            connect(&entry.servers).context("--etcd-servers-overrides")?,
+        );
+    }
+    let mut registry = Registry::with_overrides(&progress, &overrides);
     registry.runtime_config = RuntimeConfig::parse(&options.runtime_config)?;
     let registry = Arc::new(registry);
-    let feed = Arc::new(Feed::new(
-        store.clone(),
-        keys.root(),
-        registry.routes(),
-        progress.clone(),
-    ));
+    let new_feed = |progress: &Progress, routes| {
+        Arc::new(Feed::new(
+            progress.store().clone(),
+            keys.root(),
+            routes,
+            progress.clone(),
+        ))
+    };
+    let (mut routes, mut override_feeds) = (registry.routes(), BTreeMap::new());
+    for (prefix, progress) in overrides {
+        override_feeds.insert(
+            prefix,
+            new_feed(&progress, routes.remove_entry(prefix).into_iter().collect()),
+        );
+    }
+    let feed = new_feed(&progress, routes);
     let reader = Arc::new(CacheReader::new(registry.clone()));
     let services = dial::Services {
         reader: reader.clone(),
@@ -52,8 +76,9 @@ pub fn backend(options: &Options, shutdown: &Shutdown) -> anyhow::Result<Backend
     };
     Ok(Backend {
         allocators: Allocators::new(options, &keys)?,
-        store,
+        store: progress.store().clone(),
         keys,
+        override_feeds,
         leases: Leases::new(options.event_ttl.as_secs().cast_signed()),
         progress,
         feed,

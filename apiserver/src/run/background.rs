@@ -6,6 +6,7 @@ use keelson_base::Shutdown;
 use tokio::task::{JoinHandle, JoinSet};
 
 use super::advertised;
+use crate::cache::feed::Feed;
 use crate::controllers::{self, bootstrap};
 use crate::handlers::{Api, aggregator};
 use crate::options::Options;
@@ -27,12 +28,12 @@ impl Background {
 }
 
 /// A task that restarts after a panic.
-fn task<F: Future<Output = ()>>(
+fn task<T, F: Future<Output = ()>>(
     name: &'static str,
-    api: Arc<Api>,
-    run: impl Fn(Arc<Api>) -> F,
+    state: Arc<T>,
+    run: impl Fn(Arc<T>) -> F,
 ) -> impl Future<Output = ()> {
-    keep(name, move || run(api.clone()))
+    keep(name, move || run(state.clone()))
 }
 
 pub fn start(api: &Arc<Api>, options: &Options, done: bootstrap::Done) -> Background {
@@ -40,16 +41,9 @@ pub fn start(api: &Arc<Api>, options: &Options, done: bootstrap::Done) -> Backgr
     others.spawn(task("encryption", api.clone(), |api| async move {
         api.store.encryption().run().await
     }));
-    let timeout = options
-        .storage
-        .etcd_healthcheck_timeout
-        .max(options.storage.etcd_readycheck_timeout);
-    others.spawn(task("store monitor", api.clone(), move |api| async move {
-        api.store.monitor(timeout).await
-    }));
-    others.spawn(task("watch cache", api.clone(), |api| {
-        api.feed.clone().run(Shutdown::default())
-    }));
+    for feed in api.override_feeds.values().chain([&api.feed]) {
+        start_store(&mut others, feed, options);
+    }
     others.spawn(task("CRD controller", api.clone(), |api| {
         controllers::crd::run(api.backend.clone())
     }));
@@ -59,17 +53,31 @@ pub fn start(api: &Arc<Api>, options: &Options, done: bootstrap::Done) -> Backgr
     others.spawn(task("authentication ConfigMap", api.clone(), move |api| {
         bootstrap::authentication_config::keep(api.backend.clone(), authn.clone())
     }));
-    let interval = options.store.etcd_compaction_interval;
-    if !interval.is_zero() {
-        others.spawn(task("compaction", api.clone(), move |api| {
-            compact::run(api.store.clone(), interval, api.shutdown.clone())
-        }));
-    }
+
     let identity = identity(options);
     let bootstrap = tokio::spawn(task("bootstrap", api.clone(), move |api| {
         bootstrap::run(api.backend.clone(), identity.clone(), done.clone())
     }));
     Background { bootstrap, others }
+}
+
+fn start_store(tasks: &mut JoinSet<()>, feed: &Arc<Feed>, options: &Options) {
+    let timeout = options
+        .storage
+        .etcd_healthcheck_timeout
+        .max(options.storage.etcd_readycheck_timeout);
+    tasks.spawn(task("store monitor", feed.clone(), move |feed| async move {
+        feed.store().monitor(timeout).await
+    }));
+    tasks.spawn(task("watch cache", feed.clone(), |feed| {
+        feed.run(Shutdown::default())
+    }));
+    let interval = options.store.etcd_compaction_interval;
+    if !interval.is_zero() {
+        tasks.spawn(task("compaction", feed.clone(), move |feed| {
+            compact::run(feed.store().clone(), interval, Shutdown::default())
+        }));
+    }
 }
 
 async fn delay_shutdown(api: Arc<Api>) {

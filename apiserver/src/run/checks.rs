@@ -2,11 +2,13 @@
 //!
 //! Start-up has three stages here. Each of upstream's post-start hooks reports the stage that does its work.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use keelson_base::health::Checks;
 use keelson_base::log_lines;
 
+use crate::cache::feed::Feed;
 use crate::controllers::bootstrap;
 use crate::options::storage::StorageOptions;
 use crate::registry::Backend;
@@ -25,6 +27,7 @@ const BOOTSTRAP_HOOKS: &[&str] = &[
     "start-cluster-authentication-info-controller",
     "start-kube-apiserver-identity-lease-controller",
     "start-kube-apiserver-identity-lease-garbage-collector",
+    "start-legacy-token-tracking-controller",
     "start-service-ip-repair-controllers",
     "rbac/bootstrap-roles",
     "scheduling/bootstrap-system-priority-classes",
@@ -42,11 +45,11 @@ const BOOTSTRAP_HOOKS: &[&str] = &[
 ];
 
 pub fn checks(backend: &Backend, done: &bootstrap::Done, options: &StorageOptions) -> Checks {
-    let store = |timeout: Duration| {
-        let (feed, store) = (backend.feed.clone(), backend.store.clone());
+    let store = |feed: &Arc<Feed>, timeout: Duration| {
+        let feed = feed.clone();
         move || {
             require(
-                feed.is_connected() && store.unresponsive_for() <= timeout,
+                feed.is_connected() && feed.store().unresponsive_for() <= timeout,
                 "the store is not responding",
             )
         }
@@ -57,8 +60,22 @@ pub fn checks(backend: &Backend, done: &bootstrap::Done, options: &StorageOption
     let bootstrapped = move || require(done.is_done(), "the system objects are not created yet");
     let mut checks = Checks::default()
         .live("log", || require(!log_lines::are_blocked(), "logging blocked"))
-        .live("etcd", store(options.etcd_healthcheck_timeout))
-        .ready("etcd-readiness", store(options.etcd_readycheck_timeout));
+        .live("etcd", store(&backend.feed, options.etcd_healthcheck_timeout))
+        .ready(
+            "etcd-readiness",
+            store(&backend.feed, options.etcd_readycheck_timeout),
+        );
+    for (index, feed) in backend.override_feeds.values().enumerate() {
+        checks = checks
+            .live(
+                &format!("etcd-override-{index}"),
+                store(feed, options.etcd_healthcheck_timeout),
+            )
+            .ready(
+                &format!("etcd-override-readiness-{index}"),
+                store(feed, options.etcd_readycheck_timeout),
+            );
+    }
     if backend.store.encryption().may_use_kms() {
         let store = backend.store.clone();
         // Not part of `/livez`: a restart would lose the cached keys.

@@ -101,11 +101,8 @@ impl Etcd {
     }
 
     #[must_use]
-    pub fn with_encryption(self, encryption: Encryption) -> Self {
-        Self {
-            encryption: Arc::new(encryption),
-            ..self
-        }
+    pub fn with_encryption(self, encryption: Arc<Encryption>) -> Self {
+        Self { encryption, ..self }
     }
 
     /// Encrypts and decrypts objects. The client's own methods move values unchanged.

@@ -192,3 +192,36 @@ async fn aggregator_routing_sends_webhooks_to_endpoints() {
         .await;
     assert_eq!(code, 403, "{body}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn events_and_leases_can_have_their_own_store() {
+    let (main, mut other) = (Store::start().await, Store::start().await);
+    let flag = format!(
+        "--etcd-servers-overrides=/events#{0},coordination.k8s.io/leases#{0}",
+        other.url
+    );
+    let server = Server::start_with(&main, "127.0.0.1", &[flag]).await;
+    let client = server.client().await;
+    let object = json!({"metadata": {"name": "a"}, "involvedObject": {"namespace": "default"}});
+    for (root, resource) in [("api", "events"), ("apis/coordination.k8s.io", "leases")] {
+        let path = format!("/{root}/v1/namespaces/default/{resource}");
+        let (_, list) = client.get(&path).await;
+        let version = list["metadata"]["resourceVersion"].as_str().unwrap();
+        let (_, made) = client.post(&path, &object).await;
+        assert_eq!(client.get(&format!("{path}/a")).await.1, made);
+        let mut watch = client
+            .watch(&format!(
+                "{path}?watch=1&resourceVersion={version}&fieldSelector=metadata.name%3Da"
+            ))
+            .await;
+        assert_eq!(watch.next().await["object"], made);
+        let key = format!("/registry/{resource}/default/a");
+        assert!(other.get(&key).await.is_some() && main.get(&key).await.is_none());
+    }
+    other.kill();
+    until("its check fails", async || {
+        client.get("/readyz/etcd-override-0").await.0 == 500
+    })
+    .await;
+    assert_eq!(client.post(MAPS, &object).await.0, 201);
+}

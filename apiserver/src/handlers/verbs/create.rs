@@ -120,7 +120,7 @@ async fn attempt_once(
         return Err(status);
     }
     if dry_run {
-        return simulate(api, target, object).await;
+        return simulate(target, object).await;
     }
     // Upstream checks this last, and only for POST.
     let version = meta::resource_version(&object).parse::<u64>();
@@ -154,9 +154,9 @@ fn check(api: &Api, context: &mut Context, target: &Target, object: &mut Value) 
 }
 
 /// A dry run fails for an existing name, as the write would.
-async fn simulate(api: &Api, target: &Target, mut object: Value) -> Result<Done, Status> {
+async fn simulate(target: &Target, mut object: Value) -> Result<Done, Status> {
     let hub = &target.served.hub;
-    api.progress.wait_current().await?;
+    hub.progress().wait_current().await?;
     if let Some(existing) = hub
         .cache
         .get(&keys::local(meta::namespace(&object), meta::name(&object)))

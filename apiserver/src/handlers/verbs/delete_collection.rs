@@ -19,7 +19,7 @@ use crate::wire::Response;
 pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<Response, Status> {
     let options = DeleteOptions::read(context).await?;
     let selected = ListOptions::parse(&context.query, target, false)?;
-    api.progress.wait_current().await?;
+    target.served.hub.progress().wait_current().await?;
     target
         .served
         .hub

@@ -25,9 +25,16 @@ pub async fn serve(api: &Api, context: &Context, target: &Target) -> Result<Resp
 /// The object, as recent as the request asks for.
 pub async fn fetch(api: &Api, context: &Context, target: &Target) -> Result<Arc<Entry>, Status> {
     match context.query.get("resourceVersion") {
-        None | Some("") => api.progress.wait_current().await?,
+        None | Some("") => target.served.hub.progress().wait_current().await?,
         Some("0") => {}
-        Some(text) => api.progress.wait_for(parse_revision(text)?).await?,
+        Some(text) => {
+            target
+                .served
+                .hub
+                .progress()
+                .wait_for(parse_revision(text)?)
+                .await?
+        }
     }
     let hub = &target.served.hub;
     match hub.cache.get(&target.key()) {

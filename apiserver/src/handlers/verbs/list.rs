@@ -124,7 +124,8 @@ async fn select(api: &Api, target: &Target, options: &ListOptions) -> Result<Lis
             .map_or_else(String::new, |next| format!("{}{}", scope(target), next.after)),
         limit: options.limit,
     };
-    let cache = &target.served.hub.cache;
+    let hub = &target.served.hub;
+    let cache = &hub.cache;
     let at = match (&options.next, options.revision, options.revision_match) {
         (Some(next), _, _) => next.revision,
         (None, Some(revision), Some(Match::Exact)) => Some(revision),
@@ -134,15 +135,15 @@ async fn select(api: &Api, target: &Target, options: &ListOptions) -> Result<Lis
     };
     let Some(at) = at else {
         match (&options.next, options.revision) {
-            (Some(_), _) | (None, None) => api.progress.wait_current().await?,
+            (Some(_), _) | (None, None) => hub.progress().wait_current().await?,
             (None, Some(0)) => {}
-            (None, Some(revision)) => api.progress.wait_for(revision).await?,
+            (None, Some(revision)) => hub.progress().wait_for(revision).await?,
         }
         return Ok(cache.list(&options.selection, &page));
     };
-    api.progress.wait_for(at).await?;
+    hub.progress().wait_for(at).await?;
     // The cache may remember more than the store, but a revision must expire on every server at once.
-    if let Err(StoreError::Compacted) = api.store.check_revision(at).await {
+    if let Err(StoreError::Compacted) = hub.store().check_revision(at).await {
         return Err(Refusal::Expired(page.after));
     }
     match cache.list_at(at, &options.selection, &page) {
@@ -180,7 +181,7 @@ async fn from_store(
             limit: piece,
             ..Default::default()
         };
-        let call = api.store.range(request);
+        let call = hub.store().range(request);
         let answer = match api.metrics.store.observe("list", hub.kind.info(), call).await {
             Ok(answer) => answer,
             Err(StoreError::Compacted) => return Err(Refusal::Expired(page.after.clone())),
@@ -193,7 +194,7 @@ async fn from_store(
                 break;
             }
             unread = unread.saturating_sub(1);
-            let entry = entry_at(api, hub, &prefix, kv).await;
+            let entry = entry_at(hub, &prefix, kv).await;
             entries.extend(entry.filter(|entry| options.selection.matches(entry)));
         }
         match answer.kvs.last() {
@@ -216,7 +217,7 @@ async fn from_store(
 }
 
 /// An object as it was. One that has not changed since is the cache's own, and costs its readers nothing.
-async fn entry_at(api: &Api, hub: &Hub, prefix: &str, kv: &KeyValue) -> Option<Arc<Entry>> {
+async fn entry_at(hub: &Hub, prefix: &str, kv: &KeyValue) -> Option<Arc<Entry>> {
     let key = String::from_utf8_lossy(&kv.key);
     let key = key.strip_prefix(prefix)?;
     let now = hub
@@ -225,7 +226,7 @@ async fn entry_at(api: &Api, hub: &Hub, prefix: &str, kv: &KeyValue) -> Option<A
         .filter(|entry| entry.revision == kv.mod_revision);
     match now {
         Some(entry) => Some(entry),
-        None => Some(Arc::new(read_entry(&api.store, hub, key, kv).await)),
+        None => Some(Arc::new(read_entry(hub.store(), hub, key, kv).await)),
     }
 }
 

@@ -72,6 +72,7 @@ pub async fn serve(api: &Api, context: &mut Context) -> Result<Response, Status>
         return Err(Status::no_such_path());
     };
     check_path(&served, info)?;
+    api.wait_synced(&served.hub).await?;
     let target = target(context, served)?;
     write_options::check(&info_verb, &context.query, &context.parts.headers)?;
     if let Some(text) = target.served.kind.deprecation() {

@@ -44,7 +44,7 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
         let least = u64::from(api.lifecycle.min_request_timeout);
         options.timeout_s = Some(rand::rng().random_range(least..=2 * least));
     }
-    let from = start(api, &options).await?;
+    let from = start(&target.served.hub, &options).await?;
     let hub = &target.served.hub;
     let converting = hub
         .converted
@@ -90,18 +90,18 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
 }
 
 /// The revision to watch from; `None`: from the state now.
-async fn start(api: &Api, options: &ListOptions) -> Result<Option<i64>, Status> {
+async fn start(hub: &Hub, options: &ListOptions) -> Result<Option<i64>, Status> {
     match (options.send_initial_events, options.revision) {
         (Some(true), None) | (None | Some(false), None) => {
-            api.progress.wait_current().await?;
+            hub.progress().wait_current().await?;
         }
         (_, Some(0)) => {}
-        (Some(true), Some(revision)) => api.progress.wait_for(revision).await?,
+        (Some(true), Some(revision)) => hub.progress().wait_for(revision).await?,
         (_, Some(revision)) => return Ok(Some(revision)),
     }
     match options.send_initial_events {
         // "From now on": everything up to the present is known to the client, or of no interest.
-        Some(false) => Ok(Some(api.progress.revision())),
+        Some(false) => Ok(Some(hub.progress().revision())),
         _ => Ok(None),
     }
 }
