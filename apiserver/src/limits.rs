@@ -4,13 +4,13 @@ use std::time::Duration;
 
 /// Largest request body, as upstream: 3 MiB.
 pub const REQUEST_BODY_BYTES_MAX: usize = 3 * 1024 * 1024;
-/// Bytes of a body too large that are still taken, and thrown away, before the client is told.
+/// Bytes of an oversized body that are discarded before the 413 is sent.
 pub const REQUEST_BODY_DRAIN_MAX: usize = 64 * 1024 * 1024;
 /// Connections served at once, upgraded ones among them; fewer where the process may open fewer files.
 pub const CONNECTIONS_MAX: usize = 16_384;
-/// Files kept free of connections, for the store, the kubelets and what is read from disk.
+/// File descriptors reserved for the store, kubelets and local files.
 pub const FILES_RESERVED: usize = 256;
-/// Connections beyond those, each told that there is no room; further ones wait in the listen queue.
+/// Connections over the limit that receive 429; further ones wait in the listen queue.
 pub const REFUSALS_MAX: usize = 64;
 /// Time a connection may take for its TLS handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -58,9 +58,9 @@ pub const LIST_TURN: usize = 64;
 pub const STORE_PAGE: i64 = 1_000;
 /// How long a read waits for the cache to reach a revision, as upstream's `blockTimeout`.
 pub const CACHE_WAIT: Duration = Duration::from_secs(3);
-/// How long a request to a server that has just started waits for its caches, which tell who may do what.
+/// How long a request waits at start for the caches that authorization needs.
 pub const START_WAIT: Duration = Duration::from_secs(10);
-/// Attempts of one read-modify-write before the client is told of the conflict.
+/// Attempts of one read-modify-write before it returns a conflict.
 pub const UPDATE_ATTEMPTS_MAX: usize = 100;
 /// Names generated for one create before it is refused, as upstream.
 pub const GENERATE_NAME_ATTEMPTS: usize = 8;
@@ -89,7 +89,7 @@ pub const WEBHOOK_ANSWER_BYTES_MAX: usize = 2 * REQUEST_BODY_BYTES_MAX;
 pub const CONVERSION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Custom resources that a webhook is asked to convert at once; upstream asks about each alone.
 pub const CONVERSION_OBJECTS_MAX: usize = 100;
-/// Bytes of them after which the next question begins: what is answered may be larger, and has its own bound.
+/// Bytes per conversion request. The response has its own limit.
 pub const CONVERSION_BYTES: usize = 1024 * 1024;
 /// Such questions that one list asks side by side.
 pub const CONVERSIONS_AT_ONCE: usize = 4;
@@ -111,13 +111,13 @@ pub const WEBHOOK_IDLE_TIME: Duration = Duration::from_secs(60);
 /// How long a webhook or an aggregated API server may take to accept a connection.
 pub const DIAL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Ways to aggregated API servers that are kept with their connections; beyond that all are made anew.
+/// Cached connection pools to aggregated API servers; the cache is cleared when full.
 pub const AGGREGATED_CLIENTS_MAX: usize = 200;
 /// How long an aggregated API server may take to tell its resources, as upstream: clients wait for it whatever they want.
 pub const AGGREGATED_DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Bytes of what it tells; a larger answer counts as none.
+/// Size of its discovery document; a larger one is an error.
 pub const AGGREGATED_DISCOVERY_BYTES_MAX: usize = 3 * 1024 * 1024;
-/// Bytes of what it says in OpenAPI v2: large servers tell of everything they have in one document.
+/// Size of an aggregated API server's OpenAPI v2 document.
 pub const AGGREGATED_DOCUMENT_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Times an aggregated API server is asked before it counts as not available, as upstream: one of its endpoints may be bad.
 pub const AVAILABILITY_ATTEMPTS: usize = 5;

@@ -183,7 +183,7 @@ impl Entry {
     /// The object's protobuf message, made once.
     ///
     /// # Errors
-    /// What `make` cannot encode; nothing is kept then.
+    /// The error of `make`; nothing is cached.
     pub fn message(&self, make: impl FnOnce(&Self) -> Result<Message, Status>) -> Result<&Message, Status> {
         if let Some(kept) = self.message.get() {
             return Ok(kept);
@@ -203,7 +203,7 @@ pub struct Event {
     pub revision: i64,
     pub old: Option<Arc<Entry>>,
     pub new: Option<Arc<Entry>>,
-    /// What the change took away, at the revision of the change.
+    /// The removed object, at the revision of this event.
     gone: OnceLock<Arc<Entry>>,
     frames: [OnceLock<Bytes>; FRAME_KINDS],
 }
@@ -219,7 +219,7 @@ pub enum FrameKind {
 
 const FRAME_KINDS: usize = 4;
 
-/// What a watcher is told.
+/// The type of a watch event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventType {
     Added,
@@ -277,10 +277,10 @@ impl Event {
         }
     }
 
-    /// The frame of the natural type, made once; of another type, made anew.
+    /// The encoded frame. Only that of the event's natural type is cached.
     ///
     /// # Errors
-    /// What `make` says; nothing is kept then.
+    /// The error of `make`; nothing is cached.
     pub fn frame(
         &self,
         kind: FrameKind,
@@ -298,7 +298,7 @@ impl Event {
         Ok(slot.get_or_init(|| made).clone())
     }
 
-    /// What the change keeps alive.
+    /// The size of the objects that the event references.
     pub fn weight(&self) -> usize {
         let weigh = |entry: &Option<Arc<Entry>>| entry.as_ref().map_or(0, |entry| entry.text.len());
         weigh(&self.old) + weigh(&self.new)

@@ -120,7 +120,7 @@ impl Feed {
         }
     }
 
-    /// Ready once the caches hold what the store held when they were read; never returns.
+    /// Reports readiness once the caches reach `revision`, then runs the upkeep.
     async fn become_ready(&self, revision: i64) -> Infallible {
         self.progress.wait_caught_up(revision).await;
         self.ready.send_replace(true);
@@ -130,7 +130,7 @@ impl Feed {
     /// Sends changes of a resource to further caches, which hold them back until they are filled, and fills those.
     ///
     /// # Errors
-    /// What keeps the store from being read; the routes stay, and can be removed.
+    /// A store request failed. The routes remain until they are removed.
     pub async fn add(&self, prefix: &str, added: Vec<Route>) -> Result<(), StoreError> {
         self.change_routes(prefix, |routes| routes.extend(added.iter().cloned()));
         let start = format!("{}{prefix}/", self.root);
@@ -184,7 +184,7 @@ impl Feed {
         let (compacted, now) = compact::last(&self.store).await?;
         let from = history_start(compacted, now);
         match self.read_at(from).await {
-            // Somebody compacts without telling.
+            // The store was compacted without an update of `compact_rev_key`.
             Err(StoreError::Compacted) => {
                 self.read_at(now).await?;
                 Ok((now, now))
@@ -321,7 +321,7 @@ impl Feed {
     async fn apply(&self, events: Vec<keelson_proto::etcd::mvccpb::Event>) -> i64 {
         let routes = self.routes();
         let mut last = 0;
-        // What follows each other in one resource is applied at once.
+        // Consecutive changes of one resource are applied as a batch.
         let mut target: &[Route] = &[];
         let mut pending: Vec<Vec<Change>> = Vec::new();
         for event in events {

@@ -20,7 +20,7 @@ use crate::storage::Etcd;
 const READERS_MAX: usize = 16_384;
 /// How long the feed may lag before it is assumed that the newest write was none of ours.
 const QUIET: Duration = Duration::from_millis(5);
-/// How often a server that fills its caches asks the store whether it has been told everything.
+/// Between progress requests during the initial sync.
 const ASK_AGAIN: Duration = Duration::from_millis(20);
 
 type Answer = oneshot::Sender<Result<i64, Status>>;
@@ -70,7 +70,7 @@ impl Progress {
         });
     }
 
-    /// Everything was read anew at this revision; a store put back from a backup is behind what was reached before.
+    /// Resets the revision after a relist. It goes backwards if the store was restored from a backup.
     pub fn restart(&self, revision: i64) {
         self.reached.send_replace(revision);
     }
@@ -114,7 +114,7 @@ impl Progress {
     /// Returns once the cache holds this revision of the store, whose change may be none of ours.
     pub async fn wait_caught_up(&self, revision: i64) {
         while self.revision() < revision && !self.reach(revision, ASK_AGAIN).await {
-            // What cannot be asked now is asked again; the feed reports a store that does not answer.
+            // Retried by the loop; the feed logs an unresponsive store.
             let _ = self.provoke().await;
         }
     }
@@ -161,7 +161,7 @@ fn too_large(target: i64, current: i64) -> Status {
     status
 }
 
-/// One question to the store at a time, for everybody who came before it was asked.
+/// Fetches the store's revision once for all readers that are waiting.
 async fn ask_for_all(store: Etcd, mut queue: mpsc::Receiver<Answer>) {
     let mut waiting = Vec::new();
     while let Some(first) = queue.recv().await {

@@ -48,11 +48,11 @@ struct State {
     generation: u64,
     watchers: Watchers,
     figures: Figures,
-    /// Of a cache that waits for the state it begins with: what changed meanwhile.
+    /// Changes buffered while the initial list is in progress.
     held: Option<Held>,
 }
 
-/// What a cache counts.
+/// A cache's counters.
 #[derive(Debug, Default)]
 pub struct Figures {
     /// Changes that were taken in.
@@ -145,7 +145,7 @@ pub struct Change {
 /// A list's answer.
 #[derive(Debug)]
 pub struct Listing {
-    /// Shared by all who list everything of one state: a reader costs no list of its own.
+    /// Shared between unfiltered lists of the same state.
     pub entries: Arc<Vec<Arc<Entry>>>,
     pub revision: i64,
     /// Objects after the last one given, of a list with a limit and no selector.
@@ -244,7 +244,7 @@ impl ResourceCache {
         entries
     }
 
-    /// The objects that name a node, of one namespace.
+    /// A namespace's objects on one node.
     pub fn on_node(&self, namespace: &str, node: &str) -> Vec<Arc<Entry>> {
         let selection = Selection {
             node: Some(node.to_owned()),
@@ -324,7 +324,7 @@ impl ResourceCache {
         state.watchers.all.len() + state.watchers.indexed.values().map(HashMap::len).sum::<usize>()
     }
 
-    /// What was counted since the last call.
+    /// Returns the counters and resets them.
     pub fn take_figures(&self) -> Figures {
         let mut state = self.state.write();
         Figures {
@@ -420,14 +420,14 @@ impl ResourceCache {
         }
     }
 
-    /// Ends every watch, also of who found this cache before it was given up; what is queued is still sent.
+    /// Ends current and future watches. Queued events are still delivered.
     pub fn end_watches(&self) {
         let mut state = self.state.write();
         state.watchers.clear();
         state.watchers.is_over = true;
     }
 
-    /// Starts anew from a full read of the store; running watches end.
+    /// Replaces the contents after a relist and ends running watches.
     pub fn replace(&self, entries: Vec<Entry>, revision: i64) {
         restart(&mut self.state.write(), entries, revision);
         self.page_counts.lock().clear();
@@ -449,7 +449,7 @@ fn restart(state: &mut State, entries: Vec<Entry>, revision: i64) {
     state.held = None;
 }
 
-/// Takes changes in and tells the watchers. What is not newer than the state that was read is in it already.
+/// Applies changes and notifies watchers. Skips changes that the initial list already includes.
 fn take_in(state: &mut State, changes: impl IntoIterator<Item = Change>) {
     let now = Instant::now();
     for change in changes {
@@ -466,7 +466,7 @@ fn take_in(state: &mut State, changes: impl IntoIterator<Item = Change>) {
         if old.is_none() && new.is_none() {
             continue;
         }
-        // Whoever waits for a generation to be followed was told of it as a change.
+        // Every new generation comes with an event, so controllers that follow it wake up.
         state.generation += 1;
         let event = Arc::new(Event::new(change.revision, old, new));
         state.figures.terminated += state.watchers.send(&event);

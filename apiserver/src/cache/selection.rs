@@ -36,7 +36,7 @@ impl Selection {
         self.name.is_none() && self.labels.is_none() && self.fields.is_none() && self.node.is_none()
     }
 
-    /// What of it can be told of an object in any version: where it is. `None`: all of it.
+    /// The version-independent part (namespace and name). `None` if that is the whole selection.
     pub fn place(&self) -> Option<Self> {
         let asks_more = self.labels.is_some() || self.fields.is_some();
         asks_more.then(|| Self {
@@ -86,7 +86,7 @@ impl Selection {
             .is_none_or(|labels| labels.matches(&entry.labels()))
     }
 
-    /// What a change is to someone with this selection; `None`: nothing.
+    /// The event type under this selection; `None` if it is not selected.
     pub fn event(&self, event: &Event) -> Option<EventType> {
         let before = event.old.as_ref().is_some_and(|entry| self.matches(entry));
         let after = event.new.as_ref().is_some_and(|entry| self.matches(entry));

@@ -77,7 +77,7 @@ impl Text {
         self.length == 0
     }
 
-    /// What stands before the first shared stretch.
+    /// The text before the first interned part.
     pub fn front(&self) -> &[u8] {
         let end = self.shared.first().map_or(self.own.len(), |stretch| stretch.at);
         &self.own[..end]

@@ -44,13 +44,13 @@ impl<'a> Changes<'a> {
         self.watches = watches.collect();
     }
 
-    /// Returns after the next change; what came meanwhile is one.
+    /// Waits for the next change, and discards those already queued.
     pub async fn wait(&mut self) {
         let next = self.watches.iter_mut();
         let next = next.map(|watch| Box::pin(watch.events.recv()));
         let (event, ..) = select_all(next).await;
         if event.is_none() {
-            // It was too far behind, or the store was read anew.
+            // The watcher fell behind, or the cache was relisted.
             return self.begin();
         }
         for watch in &mut self.watches {
@@ -58,7 +58,7 @@ impl<'a> Changes<'a> {
         }
     }
 
-    /// Returns when it is time for the next look at `what`: after a change, or a while after a look that failed.
+    /// Waits for a change or, after a failure, for the backoff. `what` names the controller in the log.
     pub async fn next_look(&mut self, last: Result<(), Status>, what: &str) {
         let Err(error) = last else {
             self.pause = PAUSE;

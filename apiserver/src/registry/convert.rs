@@ -55,7 +55,7 @@ pub fn from_stored(value: &mut Value) {
     convert(value);
 }
 
-/// How an object becomes what is stored, and the definition of that.
+/// The conversion to the storage version, and that version's schema.
 pub type Stored = (fn(&mut Value), &'static TypeDef);
 
 /// From the cached version to the stored one, where that has other fields.

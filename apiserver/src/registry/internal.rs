@@ -10,7 +10,7 @@ use crate::registry::metadata;
 use crate::registry::transaction::{Done, Outcome, Transaction};
 use crate::storage::keys;
 
-/// What managedFields say of these writes.
+/// The field manager of these writes.
 const MANAGER: &str = "kube-apiserver";
 
 impl Backend {

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use keelson_machinery::{Value, meta, time};
 
-/// Fills in what the server gives a new object.
+/// Sets the server-owned metadata of a new object.
 pub fn fill_metadata(object: &mut Value, now: Timestamp, uid: &str) {
     let metadata = meta::of_mut(object);
     metadata.remove("deletionTimestamp");
@@ -13,7 +13,7 @@ pub fn fill_metadata(object: &mut Value, now: Timestamp, uid: &str) {
     metadata.insert("uid".to_owned(), uid.into());
 }
 
-/// Keeps what no client may change by an update.
+/// Restores the metadata that an update cannot change.
 pub fn keep_metadata(object: &mut Value, old: &Value) {
     let kept = [
         "uid",

@@ -52,7 +52,7 @@ pub struct Hub {
     /// Below the root: `pods`, `services/specs`.
     pub storage_prefix: Name,
     pub cache: Arc<ResourceCache>,
-    /// What the texts of all resources' objects share.
+    /// Interned field sets, shared by all resources.
     pub stretches: Arc<Interner>,
     /// Whether objects expire by a lease.
     pub expires: bool,
@@ -124,7 +124,7 @@ pub struct Registry {
     hubs: Vec<Arc<Hub>>,
     /// Built-in resources that are hidden from clients.
     pub runtime_config: crate::options::RuntimeConfig,
-    /// Swapped as a whole: readers share what was there when they looked.
+    /// Replaced as a whole, so a reader sees one consistent snapshot.
     custom_resources: RwLock<Arc<CustomResources>>,
     pub stretches: Arc<Interner>,
 }
@@ -178,7 +178,7 @@ impl Registry {
             .or_else(|| self.custom_resources().find(group, version, resource))
     }
 
-    /// What CustomResourceDefinitions define now.
+    /// The custom resources currently served.
     pub fn custom_resources(&self) -> Arc<CustomResources> {
         self.custom_resources.read().clone()
     }
@@ -239,7 +239,7 @@ fn path_key(group: &str, version: &str, resource: &str) -> (String, String, Stri
     (group.to_owned(), version.to_owned(), resource.to_owned())
 }
 
-/// What forms of one resource share: where they are stored, or, of what is not stored, the name.
+/// The name shared by all versions of a resource: its storage prefix, or its plural if it is not stored.
 fn hub_name(info: &ResourceInfo) -> Name {
     match info.storage_prefix.is_empty() {
         true => info.resource.clone(),
@@ -333,7 +333,7 @@ impl Hub {
     /// A stored value as it is served.
     ///
     /// # Errors
-    /// What is encrypted, or no object of the kind.
+    /// The value is encrypted or is not an object of the kind.
     pub fn serve(&self, stored: &[u8], revision: i64) -> Result<codec::Served, codec::CodecError> {
         let made;
         // The schema of a custom resource may be another than when the object was written.

@@ -50,14 +50,14 @@ pub fn is_own(stored: &[u8], head: &str) -> bool {
 /// The value as this server would have written it in the cached version.
 ///
 /// # Errors
-/// What is encrypted, or no object of the kind.
+/// The value is encrypted or is not an object of the kind.
 pub fn normal(stored: &[u8], hub: &Hub) -> Result<Bytes, CodecError> {
     if stored.starts_with(b"k8s:enc:") {
         return Err(CodecError::Encrypted);
     }
     let mut value = parse(stored, hub)?;
     if !hub.alike && value["apiVersion"] != hub.gvk.api_version() {
-        // What its fields mean only a webhook knows.
+        // Only the conversion webhook can interpret this version.
         return Ok(json::to_vec(&value, &hub.def).into());
     }
     convert::from_stored(&mut value);

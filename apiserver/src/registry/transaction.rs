@@ -40,7 +40,7 @@ impl Current {
     }
 }
 
-/// What to do with it.
+/// The decision to commit.
 #[derive(Debug)]
 pub enum Outcome {
     /// Store this.
@@ -51,7 +51,7 @@ pub enum Outcome {
     Show(Value),
 }
 
-/// What was done.
+/// The result of a commit.
 #[derive(Debug)]
 pub struct Done {
     /// The object as served, in the cached version.
@@ -74,7 +74,7 @@ pub struct Transaction<'a> {
 }
 
 impl<'a> Transaction<'a> {
-    /// Starts with what the cache has.
+    /// Starts from the cached object.
     pub fn begin(backend: &'a Backend, hub: &'a Hub, key: String) -> Self {
         let cached = hub
             .cache
@@ -109,7 +109,7 @@ impl<'a> Transaction<'a> {
         self.current.as_ref()
     }
 
-    /// After a refusal: reads anew where that may change it. `true`: decide again.
+    /// After an error, rereads from the store if the cache may be stale. `true`: decide again.
     pub async fn reconsider(&mut self) -> Result<bool, Status> {
         if self.fresh {
             return Ok(false);
@@ -126,7 +126,7 @@ impl<'a> Transaction<'a> {
         self.take(found).await
     }
 
-    /// What the store holds is what is decided on from now on.
+    /// Replaces the current object with the store's.
     async fn take(&mut self, found: Option<KeyValue>) -> Result<(), Status> {
         (self.current, self.stored) = match &found {
             None => (None, None),
@@ -171,7 +171,7 @@ impl<'a> Transaction<'a> {
     async fn read(&self, stored: &[u8], revision: i64) -> Result<Current, Status> {
         let internal = |error: &dyn std::error::Error| Status::internal(error.to_string());
         if self.hub.converted.is_some() {
-            // What is made of the cached object serves others too.
+            // Converting the cached entry lets other readers share the result.
             let cached = self.hub.cache.get(&self.key);
             let entry = cached
                 .filter(|entry| entry.revision == revision)

@@ -28,7 +28,7 @@ use crate::server::coalescing::{Coalesced, coalesce_writes};
 use crate::server::routing::{handle, no_room};
 use limit::ConnectionLimit;
 
-/// What all connections share.
+/// State shared by all connections.
 struct Listening {
     server: Arc<Server>,
     acceptor: TlsAcceptor,

@@ -36,7 +36,7 @@ pub struct Served {
 /// A stored value in this server's form, with its revision put in.
 ///
 /// # Errors
-/// What has no metadata.
+/// The value has no metadata.
 pub fn serve(own: &[u8], revision: i64) -> Result<Served, CodecError> {
     with_revision(own, revision).ok_or_else(|| CodecError::Shape("metadata is missing".to_owned()))
 }

@@ -34,7 +34,7 @@ pub async fn run(store: Etcd, interval: Duration, shutdown: Shutdown) {
 /// The revision last compacted to, as the key tells (0: none), and the store's revision now.
 ///
 /// # Errors
-/// What the store answers.
+/// The store request failed.
 pub async fn last(store: &Etcd) -> Result<(i64, i64), StoreError> {
     let request = pb::RangeRequest {
         key: KEY,

@@ -29,7 +29,7 @@ use super::endpoints::{EndpointError, EndpointOptions, Endpoints};
 use super::keys::range_end;
 use crate::limits::{STORE_FAILOVER_GRACE, STORE_GONE_WAIT, STORE_TIMEOUT};
 
-/// What the store refused or failed to do.
+/// A failed store request.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     #[error("{0}")]
@@ -344,7 +344,7 @@ impl Etcd {
         Ok(self.status().await?.db_size)
     }
 
-    /// Forgets what was overwritten before this revision.
+    /// Discards history before this revision.
     pub async fn compact(&self, revision: i64) -> Result<(), StoreError> {
         let request = pb::CompactionRequest {
             revision,

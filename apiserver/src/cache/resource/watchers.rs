@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 use super::NODE;
 use crate::cache::entry::Event;
 
-/// What wakes a watcher: everything, or changes under one index value.
+/// The index value whose changes wake a watcher.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Trigger {
     Key(String),
@@ -18,13 +18,13 @@ pub enum Trigger {
 
 type Senders = HashMap<u64, mpsc::Sender<Arc<Event>>>;
 
-/// The running watches, by what wakes them and then by number.
+/// The running watches, by trigger and ID.
 #[derive(Debug, Default)]
 pub struct Watchers {
     pub next_id: u64,
     pub all: Senders,
     pub indexed: HashMap<Trigger, Senders>,
-    /// Nothing is told any more: a watch that comes now ends at once.
+    /// The cache is closed: new watches end immediately.
     pub is_over: bool,
 }
 

@@ -40,12 +40,12 @@ impl Done {
             return;
         }
         let mut policy = self.policy.subscribe();
-        // Late is no error: what of the policy is in the store already holds.
+        // A timeout is not an error: the policy already in the store applies.
         let _ = tokio::time::timeout(patience, policy.wait_for(|there| *there)).await;
     }
 }
 
-/// What the server's own objects say of it.
+/// This server's address, host name and authentication settings.
 #[derive(Clone, Debug)]
 pub struct Identity {
     pub place: kubernetes_service::Place,
@@ -53,7 +53,7 @@ pub struct Identity {
     pub authentication: Map<String, Value>,
 }
 
-/// Makes everything; tries again until it is made. Then keeps alive what says that this server is.
+/// Creates the system objects with retries, then maintains this server's leases.
 pub async fn run(backend: Arc<Backend>, identity: Identity, done: Done) {
     let mut pause = Duration::from_millis(20);
     let mut repair = Repair::default();

@@ -87,7 +87,7 @@ fn pieces(
     }
 }
 
-/// What stands before the items of a list in JSON.
+/// The JSON before a list's items.
 fn head(served: &Served, meta: &ListMeta, form: Form) -> String {
     let meta = meta_json(meta);
     match form.shape {

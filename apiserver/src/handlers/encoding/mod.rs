@@ -22,7 +22,7 @@ pub enum IncludeObject {
     Object,
 }
 
-/// What a form needs to know beside the object.
+/// Per-request options for encoding.
 #[derive(Clone, Copy, Debug)]
 pub struct View {
     pub include: IncludeObject,

@@ -56,7 +56,7 @@ pub fn respond_json(code: StatusCode, json: Bytes, form: Form) -> Result<Respons
     Ok(body::response(code, form.encoding.content_type(), body))
 }
 
-/// The answer that carries a cached object: what is kept of it beside its JSON need not be made again.
+/// Responds with a cached object, reusing its cached encodings.
 pub fn respond_cached(served: &Served, entry: &Entry, form: Form, view: View) -> Result<Response, Status> {
     let rope = match (form.encoding, form.shape) {
         (Encoding::Protobuf, Shape::Whole | Shape::Metadata) => {

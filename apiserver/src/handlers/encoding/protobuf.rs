@@ -82,7 +82,7 @@ fn metadata_of(entry: &Entry) -> Result<Vec<u8>, Status> {
     protobuf::encode_as(&value, def).map_err(|error| Status::internal(error.to_string()))
 }
 
-/// What stands around a raw message: `k8s\0`, then a `runtime.Unknown` of type and message.
+/// The envelope of a message: `k8s\0`, then a `runtime.Unknown`.
 #[derive(Clone, Debug)]
 pub struct Frame {
     type_meta: Vec<u8>,

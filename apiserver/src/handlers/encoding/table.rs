@@ -23,7 +23,7 @@ fn head_of(columns: Option<&[Column]>, list_meta: &str) -> String {
     )
 }
 
-/// What closes a table.
+/// The end of a table.
 pub const FOOT: &str = "]}";
 
 fn definitions(columns: &[Column]) -> String {

@@ -149,7 +149,7 @@ impl Framer {
     }
 }
 
-/// What stands around the object of a JSON frame.
+/// Opens a JSON frame.
 fn open(kind: &str, out: &mut Rope) {
     out.put(b"{\"type\":\"");
     out.put(kind.as_bytes());

@@ -163,7 +163,7 @@ fn service(api: &Api, target: &Target, place: &Place<'_>) -> Result<Backend, Sta
         .ok_or_else(|| Status::not_found(&SERVICES, place.name))?;
     let slices = api.reader.list(&SLICES, Some(&target.namespace));
     let mut ready = endpoints(&slices, place.name, port_name(&service, place.port));
-    // Whoever writes slices must not choose what this server connects to.
+    // Write access to EndpointSlices must not let a user choose the proxy's destination.
     let pods = api.reader.list(&PODS, Some(&target.namespace));
     ready.retain(|(host, port)| *port != 0 && is_proxyable(host) && pods.iter().any(|pod| has_ip(pod, host)));
     match ready.choose(&mut rand::rng()) {

@@ -70,7 +70,7 @@ impl<'a> Write<'a> {
         }
     }
 
-    /// Lets the plugins change the object, after what they need written first.
+    /// Runs mutating admission.
     pub async fn mutate(&self, api: &Api, context: &mut Context, object: &mut Value) -> Result<(), Status> {
         let start = Instant::now();
         let outcome = self.change(api, context, object).await;
@@ -97,7 +97,7 @@ impl<'a> Write<'a> {
         admission::mutate(api, context, self, object).await
     }
 
-    /// Lets the plugins refuse the object, and writes what they need written.
+    /// Runs validating admission and charges quota.
     pub async fn validate(&self, api: &Api, context: &mut Context, object: &Value) -> Result<(), Status> {
         let start = Instant::now();
         let outcome = self.judge(api, context, object).await;

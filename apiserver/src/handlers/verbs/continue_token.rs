@@ -27,7 +27,7 @@ impl Continue {
     }
 
     /// # Errors
-    /// 400 for what is no token of ours.
+    /// 400 for a malformed token.
     pub fn decode(token: &str) -> Result<Self, Status> {
         let refuse = |why: String| Status::bad_request(format!("continue key is not valid: {why}"));
         let text = URL_SAFE_NO_PAD

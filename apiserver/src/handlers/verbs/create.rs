@@ -66,7 +66,7 @@ pub async fn store_new(
     target: &Target,
     value: Value,
 ) -> Result<Done, Status> {
-    // Patches and updates of what is not there come here, too.
+    // A PUT or apply that creates the object also needs the create permission.
     may_create(api, context).await?;
     let dry_run = context.dry_run()?;
     if !is_to_be_named(&value) {
@@ -105,7 +105,7 @@ async fn attempt_once(
     let served = &target.served;
     let write = Write::new(target, Operation::Create, None, dry_run);
     write.mutate(api, context, &mut object).await?;
-    // A webhook may have moved it, where nobody has looked whether the user may write.
+    // A webhook may have changed the namespace to one that was not authorized.
     rules::place(&mut object, target)?;
     rules::fill_metadata(&mut object, context.now, &uuid::Uuid::new_v4().to_string());
 

@@ -64,7 +64,7 @@ async fn select(api: &Api, target: &Target, options: &ListOptions) -> Result<Lis
     list::converted(api, target, options, found).await
 }
 
-/// Deletes one; what is gone already is no error.
+/// Deletes one object, ignoring NotFound.
 async fn one(
     api: &Api,
     context: &Context,

@@ -8,7 +8,7 @@ use super::decode::read_body;
 use crate::request::context::Context;
 use crate::wire::negotiate::{Encoding, body_encoding};
 
-/// What becomes of the dependents.
+/// How deletion propagates to dependents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Propagation {
     Orphan,

@@ -42,7 +42,7 @@ pub async fn serve(api: &Api, context: &Context, target: &Target) -> Result<Resp
     list::respond(&target.served, listing.entries, &meta, target.form, target.view).await
 }
 
-/// What keeps a list from being read.
+/// Why a list failed.
 enum Refusal {
     Status(Status),
     /// History does not reach back that far; the page would go on after this key.
@@ -211,7 +211,7 @@ async fn from_store(
                 return Ok(listing);
             }
         }
-        // As upstream: what is selected may be rare.
+        // As upstream, pages grow because matches may be rare.
         piece = (2 * piece).min(STORE_PAGE);
     }
 }

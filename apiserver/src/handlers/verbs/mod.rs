@@ -33,7 +33,7 @@ use crate::storage::keys;
 use crate::wire::negotiate::Form;
 use crate::wire::{RequestInfo, Response};
 
-/// What a request is about.
+/// The resource and object that a request addresses.
 #[derive(Clone, Debug)]
 pub struct Target {
     pub served: Arc<Served>,

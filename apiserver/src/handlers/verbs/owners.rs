@@ -38,10 +38,10 @@ pub fn record(api: &Api, context: &Context, target: &Target, old: Option<&Value>
     }
 }
 
-/// Notes what the request's manager took by an update.
+/// Records an update in managedFields.
 ///
 /// # Errors
-/// A webhook does not convert what other owners have.
+/// The conversion webhook fails for another manager's version.
 pub async fn updated(
     api: &Api,
     context: &Context,
@@ -72,7 +72,7 @@ pub async fn updated(
 /// The object after the request's manager applied a configuration; `None` creates.
 ///
 /// # Errors
-/// As [`managed::apply`], or a webhook does not convert what other owners have.
+/// As [`managed::apply`], or the conversion webhook fails.
 pub async fn applied(
     api: &Api,
     context: &Context,

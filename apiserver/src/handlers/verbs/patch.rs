@@ -23,7 +23,7 @@ enum Form {
     Apply,
 }
 
-/// What custom resources are patched with. What a strategic merge patch merges by, their schemas do not say.
+/// Patch types for custom resources. Their schemas have no keys for a strategic merge.
 const ACCEPTED_BY_CUSTOM: &str =
     "application/json-patch+json, application/merge-patch+json, application/apply-patch+yaml";
 
@@ -35,7 +35,7 @@ impl Form {
             "application/strategic-merge-patch+json" if !is_custom => Ok(Self::Strategic),
             "application/apply-patch+yaml" | "application/apply-patch+json" => Ok(Self::Apply),
             _ if is_custom => Err(Status::unsupported_media_type(ACCEPTED_BY_CUSTOM)),
-            // Of built-in kinds upstream's router refuses it, before anybody who could name the others.
+            // For built-in kinds upstream's router rejects this without listing the accepted types.
             _ => Err(Status::new(
                 415,
                 "UnsupportedMediaType",
@@ -46,7 +46,7 @@ impl Form {
     }
 }
 
-/// What is to be done to the stored object, whichever version of it is current.
+/// A parsed patch, applied again after each conflict.
 struct Patch {
     form: Form,
     /// Of applies: the object applied; of others the patch itself.
@@ -69,7 +69,7 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
             None if patch.form == Form::Apply && target.subresource.is_empty() => {
                 if !transaction.reconsider().await? {
                     match create_applied(api, context, target, &patch).await {
-                        // Someone else was first: apply to what they made.
+                        // Another request created it first: apply to that object.
                         Err(status) if status.reason == "AlreadyExists" => {
                             transaction = Transaction::begin(api, &served.hub, target.key());
                             transaction.reconsider().await?;
@@ -145,7 +145,7 @@ async fn read(context: &mut Context, target: &Target) -> Result<Patch, Status> {
     })
 }
 
-/// What must be said of an applied configuration before it meets the live object.
+/// Validates an apply configuration before it is merged.
 fn check_applied(value: &mut Value, target: &Target) -> Result<(), Status> {
     let empty = |name: &str| value[name].as_str().unwrap_or_default().is_empty();
     if empty("apiVersion") || empty("kind") {

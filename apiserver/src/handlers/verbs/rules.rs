@@ -1,4 +1,4 @@
-//! What every kind's metadata goes through on create and update (`rest.BeforeCreate`, `rest.BeforeUpdate`). Pure.
+//! Metadata rules for every create and update (upstream's `rest.BeforeCreate` and `rest.BeforeUpdate`).
 
 use keelson_machinery::{FieldErrors, GroupKind, Path, Status, Value, meta};
 use keelson_schema::managed;

@@ -95,7 +95,7 @@ pub fn respond(target: &Target, done: &Done) -> Result<Response, Status> {
     object::respond(code, &target.served, &done.json, target.form, target.view)
 }
 
-/// Who keeps managedFields.
+/// Whether managedFields still need updating.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Managed {
     /// The change is an update by the request's manager.

@@ -106,10 +106,10 @@ async fn start(hub: &Hub, options: &ListOptions) -> Result<Option<i64>, Status> 
     }
 }
 
-/// What a watch needs whose objects a webhook converts.
+/// The state of a watch whose objects a webhook converts.
 struct Converting {
     backend: Arc<Backend>,
-    /// What of the selection can be told before.
+    /// The part of the selection that applies before conversion.
     place: Selection,
     /// Whether there is more.
     selects: bool,
@@ -125,7 +125,7 @@ impl Converting {
         }
     }
 
-    /// Converts what the watch starts with, many objects at once.
+    /// Converts the initial objects and the backlog in batches.
     async fn begin(
         &self,
         hub: &Hub,
@@ -144,7 +144,7 @@ impl Converting {
         hub.all_shown(&self.backend, &objects).await.map(drop)
     }
 
-    /// The change in the version asked for; one that is told to nobody here stays as it is.
+    /// Converts an event to the requested version, unless this watch will not send it.
     async fn shown(&self, hub: &Hub, event: Arc<Event>) -> Result<Arc<Event>, Status> {
         match self.place.event(&event) {
             Some(_) => hub.change_shown(&self.backend, &event, self.selects).await,
@@ -165,14 +165,14 @@ struct Watch {
     bookmarks: bool,
     /// Whether the end of the initial events is still to be said.
     initial_end: bool,
-    /// The newest revision the client has been told of.
+    /// The latest revision sent to the client.
     told: i64,
     next_bookmark: std::pin::Pin<Box<Sleep>>,
     end: Instant,
     is_table: bool,
     /// `None`: objects are cached in the version asked for.
     converting: Option<Converting>,
-    /// The client was told why it gets no more.
+    /// An ERROR event was sent; the watch ends.
     has_failed: bool,
 }
 
@@ -249,7 +249,7 @@ impl Watch {
         None
     }
 
-    /// What the watch starts with, a frame's worth at a time.
+    /// The next batch of initial objects and backlog.
     async fn ready(&mut self) -> Option<Rope> {
         let mut gathered = Rope::default();
         while has_room(&gathered)
@@ -314,7 +314,7 @@ impl Watch {
         Some(frame)
     }
 
-    /// Adds what is queued already.
+    /// Appends the events that are already queued.
     async fn with_more(&mut self, first: Bytes) -> Rope {
         let mut gathered = Rope::from(first);
         while has_room(&gathered)
@@ -357,7 +357,7 @@ impl Watch {
     }
 }
 
-/// Whether a frame takes more: of what is copied into it less than of what it shares.
+/// Whether the frame is below its limits for total and for copied bytes.
 fn has_room(gathered: &Rope) -> bool {
     gathered.len() < FRAME_BYTES && gathered.copied() < FRAME_COPIED_BYTES
 }

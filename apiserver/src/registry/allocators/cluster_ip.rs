@@ -181,7 +181,7 @@ impl ClusterIps {
         Err("failed to allocate a serviceIP: range is full".to_owned())
     }
 
-    /// Gives an address back, whoever holds it.
+    /// Releases an address, regardless of its owner.
     pub async fn release(&self, backend: &Backend, ip: &str) -> Result<(), keelson_machinery::Status> {
         let name = ip
             .parse::<IpAddr>()
@@ -193,7 +193,7 @@ impl ClusterIps {
     }
 }
 
-/// `false`: somebody has it.
+/// `false`: already allocated.
 async fn take(backend: &Backend, service: &Value, address: &IpAddr, dry_run: bool) -> Result<bool, String> {
     if dry_run {
         return Ok(backend

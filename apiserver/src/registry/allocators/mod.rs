@@ -42,7 +42,7 @@ pub struct Held {
 }
 
 impl Held {
-    /// What a Service holds.
+    /// The allocations of a Service.
     pub fn by(service: &Value) -> Self {
         let spec = &service["spec"];
         let ips = spec["clusterIPs"].as_array().into_iter().flatten();
@@ -115,7 +115,7 @@ impl Allocators {
         })
     }
 
-    /// Frees what a removed Service held.
+    /// Releases the allocations of a deleted Service.
     pub async fn after_delete(&self, backend: &Backend, json: &[u8]) {
         if let Ok(service) = serde_json::from_slice::<Value>(json) {
             Held::by(&service).give_back(backend).await;
@@ -167,7 +167,7 @@ impl Allocators {
     }
 }
 
-/// What cannot be given.
+/// A failed allocation.
 enum Refused {
     Ip(String),
     Port(usize, u16, String),

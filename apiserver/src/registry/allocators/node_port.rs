@@ -103,7 +103,7 @@ impl NodePorts {
         Ok((bitmap, kv.mod_revision))
     }
 
-    /// `false`: somebody else wrote it meanwhile.
+    /// `false`: a conflict.
     pub async fn write(&self, backend: &Backend, bitmap: &Bitmap, revision: i64) -> Result<bool, Status> {
         let value = json!({
             "kind": "RangeAllocation", "apiVersion": "v1", "metadata": {"creationTimestamp": null},
@@ -116,7 +116,7 @@ impl NodePorts {
         Ok(matches!(written, Written::Done(_)))
     }
 
-    /// Changes the bitmap until nobody else was faster.
+    /// Updates the bitmap, retrying on conflict.
     pub async fn change<T>(
         &self,
         backend: &Backend,
@@ -212,7 +212,7 @@ impl NodePorts {
             Ok(port)
         };
         let count = spec["ports"].as_array().map_or(0, Vec::len);
-        // What was asked for goes first, so that no random choice is in its way.
+        // Requested ports go first, so that a random choice cannot take them.
         for asked in [true, false] {
             for index in (0..count).filter(|_| takes_ports || asked) {
                 let wanted = node_port(&spec["ports"][index]);

@@ -12,12 +12,12 @@ use crate::registry::Backend;
 use crate::registry::allocators::Held;
 use crate::registry::allocators::cluster_ip::{ADDRESSES, object};
 
-/// What a pass does, in this order.
+/// The actions of a pass, in order.
 #[derive(Debug, Default)]
 struct Plan {
     /// IPAddresses that name no Service which holds them.
     removed: Vec<Arc<Value>>,
-    /// Addresses that a Service holds and nobody took for it.
+    /// Addresses that a Service uses without an IPAddress object.
     taken: Vec<(Arc<Value>, IpAddr)>,
     findings: Vec<Finding>,
 }

@@ -29,11 +29,11 @@ const PASSES: u8 = 3;
 /// Attempts of one pass while node ports are being given out.
 const ATTEMPTS: usize = 10;
 
-/// What the last passes found taken and unused.
+/// Allocations that recent passes found unused.
 #[derive(Debug, Default)]
 pub struct Repair {
     ports: Unused<u16>,
-    /// IPAddresses by uid: one made anew is another one.
+    /// IPAddresses by UID, so that a recreated one starts from zero.
     addresses: Unused<String>,
 }
 
@@ -41,7 +41,7 @@ impl Repair {
     /// One pass.
     ///
     /// # Errors
-    /// What keeps the store from being read or written.
+    /// A store request failed.
     pub async fn pass(&mut self, backend: &Backend) -> Result<(), Status> {
         if let Err(error) = backend.reader.check(&SERVICES, None) {
             // The addresses and ports of an unreadable Service would look leaked.
@@ -68,7 +68,7 @@ impl Repair {
     }
 }
 
-/// How many passes in a row found what unused.
+/// The number of consecutive passes in which each allocation was unused.
 #[derive(Clone, Debug)]
 struct Unused<K>(HashMap<K, u8>);
 
@@ -79,7 +79,7 @@ impl<K> Default for Unused<K> {
 }
 
 impl<K: Clone + Eq + Hash> Unused<K> {
-    /// Takes note of what this pass found, and tells what enough of them did.
+    /// Records this pass's unused allocations and returns those unused for long enough.
     fn found(&mut self, unused: impl IntoIterator<Item = K>) -> Vec<K> {
         let before = std::mem::take(&mut self.0);
         let mut given_up = Vec::new();
@@ -132,7 +132,7 @@ impl Finding {
     }
 }
 
-/// Counts what was found, and says it where people look.
+/// Reports a finding as a metric and an Event.
 async fn report(
     backend: &Backend,
     what: Repaired,

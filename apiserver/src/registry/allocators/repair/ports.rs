@@ -10,7 +10,7 @@ use crate::registry::Backend;
 use crate::registry::allocators::Held;
 use crate::registry::allocators::node_port::{Bitmap, NodePorts};
 
-/// Repairs the bitmap, unless somebody else changes it each time before.
+/// Repairs the bitmap, with a bounded number of retries on conflict.
 pub(super) async fn pass(backend: &Backend, unused: &mut Unused<u16>) -> Result<Vec<Finding>, Status> {
     let ports = &backend.allocators.ports;
     for _ in 0..ATTEMPTS {
@@ -30,7 +30,7 @@ pub(super) async fn pass(backend: &Backend, unused: &mut Unused<u16>) -> Result<
     ))
 }
 
-/// The bitmap as it shall be, and what was wrong.
+/// The corrected bitmap, and the findings.
 fn plan(
     ports: &NodePorts,
     taken: &Bitmap,
