@@ -23,8 +23,8 @@ const PROVIDERS: [&str; 5] = ["aescbc", "aesgcm", "secretbox", "kms", "identity"
 pub enum ConfigError {
     #[error("cannot read the file: {0}")]
     Read(std::io::Error),
-    #[error("the file is not valid YAML or JSON")]
-    Syntax,
+    #[error("the file is not valid YAML or JSON{}", line.map(|line| format!(" at line {line}")).unwrap_or_default())]
+    Syntax { line: Option<u64> },
     #[error("{field}: {problem}")]
     Invalid { field: String, problem: String },
 }
@@ -57,7 +57,10 @@ pub fn covers(pattern: &GroupResource, resource: &GroupResource) -> bool {
 }
 
 pub fn parse(file: &[u8]) -> Result<Vec<Rule>, ConfigError> {
-    let document = yaml::document(file).map_err(|_| ConfigError::Syntax)?;
+    let document = yaml::document(file).map_err(|error| match error {
+        yaml::Error::Syntax { line, .. } => ConfigError::Syntax { line },
+        _ => ConfigError::Syntax { line: None },
+    })?;
     let root = Cursor::root(&document);
     let is_legacy = document["kind"] == "EncryptionConfig" && document["apiVersion"] == "v1";
     for (field, expected) in [
