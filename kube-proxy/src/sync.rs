@@ -118,7 +118,7 @@ impl Proxy {
         })
     }
 
-    /// Syncs after every change, at most once per `pause`. Lost rules are restored without that delay.
+    /// Syncs after every change, at most once per `pause`. Lost rules wait for at most `RETRY`.
     pub async fn run(mut self, mut receiver: mpsc::Receiver<Message>, pause: Duration) -> Result<()> {
         let (rules, addresses) = (Monitor::nftables()?, Monitor::addresses()?);
         while self.unsynced > 0 {

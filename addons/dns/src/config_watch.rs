@@ -20,6 +20,9 @@ pub async fn start(client: &Client, server: Arc<Server>) {
     let api: Api<ConfigMap> = Api::namespaced(client.clone(), NAMESPACE);
     match api.get_opt(SERVICE).await {
         Ok(map) => apply(&server, map.unwrap_or_default()),
+        Err(kube::Error::Api(status)) => {
+            tracing::warn!("using the default configuration: {}", status.message)
+        }
         Err(error) => {
             tracing::warn!(%error, "cannot read ConfigMap {NAMESPACE}/{SERVICE}; using the defaults")
         }

@@ -16,8 +16,8 @@ use tokio::sync::Notify;
 use super::compile::{Cluster, MIRROR_ANNOTATION};
 use crate::{plan, wake};
 
-const UNREACHABLE_RETRY: Duration = Duration::from_millis(500);
-const FORBIDDEN_RETRY: Duration = Duration::from_secs(5);
+const RETRY_MIN: Duration = Duration::from_millis(250);
+const RETRY_MAX: Duration = Duration::from_secs(5);
 
 /// How much is known about the cluster's policies.
 pub enum State {
@@ -54,6 +54,8 @@ impl Watches {
     }
 
     async fn load(self: Arc<Self>, client: Client) {
+        // While a cluster is being created, everything is forbidden.
+        self.nodes.synced().await;
         self.wait_for_permission(&client).await;
         let policies = self
             .watch::<NetworkPolicy>(&client, |policy| policy.metadata.annotations = None)
@@ -61,11 +63,7 @@ impl Watches {
         let mut first_policy = self.policies.get_or_init(|| policies).subscribe();
         self.changed.notify_one();
         first_policy.recv().await;
-        let (pods, namespaces, ()) = tokio::join!(
-            self.watch(&client, trim_pod),
-            self.watch(&client, |_| {}),
-            self.nodes.synced()
-        );
+        let (pods, namespaces) = tokio::join!(self.watch(&client, trim_pod), self.watch(&client, |_| {}));
         self.workloads.get_or_init(|| (pods, namespaces));
         tracing::info!("enforcing network policies");
         self.changed.notify_one();
@@ -73,22 +71,23 @@ impl Watches {
 
     /// The role that 0.1.0 created lacks the permissions, and the pod network must work until it is upgraded.
     async fn wait_for_permission(&self, client: &Client) {
+        let mut pause = RETRY_MIN;
         while let Err(error) = tokio::try_join!(
             list::<NetworkPolicy>(client),
             list::<Pod>(client),
             list::<Namespace>(client)
         ) {
-            let is_forbidden = matches!(&error, kube::Error::Api(status) if status.code == 403);
-            if is_forbidden && !self.is_forbidden.swap(true, Ordering::Relaxed) {
-                tracing::warn!(%error, "cannot enforce NetworkPolicy without permission to list and watch networkpolicies, pods and namespaces");
-                self.changed.notify_one();
+            match error {
+                kube::Error::Api(status) if status.code == 403 => {
+                    if !self.is_forbidden.swap(true, Ordering::Relaxed) {
+                        tracing::warn!("cannot enforce NetworkPolicy: {}", status.message);
+                        self.changed.notify_one();
+                    }
+                }
+                error => tracing::warn!(%error, "cannot load network policies; retrying"),
             }
-            tokio::time::sleep(if is_forbidden {
-                FORBIDDEN_RETRY
-            } else {
-                UNREACHABLE_RETRY
-            })
-            .await;
+            tokio::time::sleep(pause).await;
+            pause = RETRY_MAX.min(pause * 2);
         }
     }
 
@@ -161,5 +160,27 @@ fn trim_pod(pod: &mut Pod) {
             pod_ips: status.pod_ips,
             ..PodStatus::default()
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_live_pods_on_the_pod_network_own_their_address() {
+        for (phase, host_network, expected) in [
+            ("Pending", false, true),
+            ("Running", true, false),
+            ("Failed", false, false),
+        ] {
+            let pod = json!({"spec": {"containers": [], "hostNetwork": host_network},
+                "status": {"phase": phase, "podIPs": [{"ip": "10.244.0.2"}]}});
+            let mut pod: Pod = serde_json::from_value(pod).unwrap();
+            trim_pod(&mut pod);
+            assert_eq!(pod.status.is_some(), expected, "{phase}");
+        }
     }
 }

@@ -60,6 +60,15 @@ fn tunnels_in_an_ipv6_only_cluster() {
 }
 
 #[test]
+fn tunnels_ipv6_between_nodes_that_report_only_ipv4() {
+    let bed = Bed::new();
+    for node in &bed.nodes {
+        bed.api.apply("nodes", node.object(&host_ips(node.number)[..1]));
+    }
+    check(&bed, &[DUAL_STACK], &[]);
+}
+
+#[test]
 fn passes_a_forward_drop_policy_and_cleans_up() {
     let bed = Bed::new();
     check(
