@@ -42,6 +42,10 @@ pub async fn run(
         (conversion.to_hub)(&mut value);
     }
     served.kind.set_defaults(&mut value);
+    if let Some(warning) = keelson_kinds::metadata::dedup_owner_references(&mut value) {
+        context.warn(warning);
+    }
+
     from_defaulted(api, context, target, value).await
 }
 
@@ -113,6 +117,7 @@ async fn attempt_once(
     hooks.prepare(api, &mut object, None, &context.user, &|new| {
         served.kind.prepare_create(new)
     })?;
+    served.kind.stamp(&mut object, context.now);
     check(api, context, target, &mut object)?;
     let reservation = hooks.reserve(api, &mut object, None, dry_run).await?;
     if let Err(status) = write.validate(api, context, &object).await {

@@ -126,6 +126,9 @@ impl Change<'_> {
         let (target, served) = (self.target, &self.target.served);
         let old: &Value = &current.value;
         rules::check_version(&new, old, target)?;
+        if let Some(warning) = keelson_kinds::metadata::dedup_owner_references(&mut new) {
+            context.warn(warning);
+        }
         if self.managed == Managed::Update {
             owners::updated(api, context, target, old, &mut new).await?;
         }
@@ -147,6 +150,7 @@ impl Change<'_> {
             true => {
                 let strategy = |new: &mut Value| served.kind.prepare_update(new, old);
                 hooks.prepare(api, &mut new, Some(old), &context.user, &strategy)?;
+                served.kind.stamp(&mut new, context.now);
             }
             false => {
                 let part = self.subresource()?;
