@@ -22,6 +22,8 @@ pub const REFUSED_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Streams one HTTP/2 connection may have open, as upstream.
 pub const HTTP2_STREAMS_MAX: u32 = 1_000;
+/// Bytes of a request body that are buffered before the handler reads it.
+pub const HTTP2_STREAM_WINDOW: u32 = 256 << 10;
 /// Bytes of header a request may carry.
 pub const HEADER_BYTES_MAX: u32 = 64 * 1024;
 /// Watches and other long-running requests at one time: fifty of each of five thousand nodes. One that is idle costs a few

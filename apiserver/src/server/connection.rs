@@ -21,7 +21,10 @@ use tokio_rustls::TlsAcceptor;
 pub use activity::{Activity, Asked};
 pub use limit::Place;
 
-use crate::limits::{DRAIN_TIMEOUT, HANDSHAKE_TIMEOUT, HEADER_BYTES_MAX, IDLE_TIMEOUT, REFUSED_IDLE_TIMEOUT};
+use crate::limits::{
+    DRAIN_TIMEOUT, HANDSHAKE_TIMEOUT, HEADER_BYTES_MAX, HTTP2_STREAM_WINDOW, IDLE_TIMEOUT,
+    REFUSED_IDLE_TIMEOUT,
+};
 use crate::request::context::Peer;
 use crate::server::Server;
 use crate::server::coalescing::{Coalesced, coalesce_writes};
@@ -113,6 +116,13 @@ fn builder(http2_streams_max: u32) -> auto::Builder<TokioExecutor> {
         .http2()
         .timer(TokioTimer::new())
         .max_concurrent_streams(http2_streams_max)
+        // Every stream needs its own share, or the unread bodies of queued requests stall the executing ones.
+        .initial_stream_window_size(HTTP2_STREAM_WINDOW)
+        .initial_connection_window_size(
+            HTTP2_STREAM_WINDOW
+                .saturating_mul(http2_streams_max)
+                .min(u32::MAX / 2),
+        )
         .max_header_list_size(HEADER_BYTES_MAX)
         .keep_alive_interval(Some(Duration::from_secs(30)))
         .keep_alive_timeout(Duration::from_secs(15));

@@ -96,3 +96,15 @@ async fn a_full_priority_level_rejects_only_its_own_requests() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn queued_uploads_do_not_stall_their_connection() {
+    let (store, files) = (Store::start().await, Files::new());
+    let flags = "--max-requests-inflight=1 --max-mutating-requests-inflight=1 --request-timeout=4m";
+    let server = Secured::start(&store, &files, flags).await;
+    let large = json!({"metadata": {"generateName": "large"}, "data": {"a": "x".repeat(400_000)}});
+    let uploads = (0..16).map(|_| server.post("ann", CONFIG_MAPS, large.clone()));
+    for reply in futures::future::join_all(uploads).await {
+        assert_eq!(reply.code, 201);
+    }
+}
