@@ -203,6 +203,16 @@ impl Server {
         Self::start_as(store, "127.0.0.1").await
     }
 
+    /// A server that does not write the status of FlowSchemas, for tests that must be an object's only writer.
+    pub async fn start_without_fairness(store: &Store) -> Self {
+        Self::start_with(
+            store,
+            "127.0.0.1",
+            &["--enable-priority-and-fairness=false".to_owned()],
+        )
+        .await
+    }
+
     /// A server that tells others to reach it at this address.
     pub async fn start_as(store: &Store, advertised: &str) -> Self {
         Self::start_with(store, advertised, &[]).await

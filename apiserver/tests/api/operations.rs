@@ -53,7 +53,7 @@ fn names(list: &Value) -> Vec<&str> {
 #[tokio::test(flavor = "multi_thread")]
 async fn kinds_take_every_operation() {
     let store = Store::start().await;
-    let server = Server::start(&store).await;
+    let server = Server::start_without_fairness(&store).await;
     let client = server.client().await;
     for resource in KINDS {
         operations(&client, resource).await;
@@ -118,7 +118,7 @@ async fn operations(client: &Client, resource: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn statuses_are_updated_and_patched() {
     let store = Store::start().await;
-    let server = Server::start(&store).await;
+    let server = Server::start_without_fairness(&store).await;
     let client = server.client().await;
     for resource in [
         "flowschemas",

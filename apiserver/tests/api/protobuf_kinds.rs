@@ -59,7 +59,7 @@ fn object(case: &Case) -> Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_kind_lives_its_life_in_protobuf() {
     let store = Store::start().await;
-    let server = Server::start(&store).await;
+    let server = Server::start_without_fairness(&store).await;
     let client = Typed(server.client().await);
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}});
     let (code, made) = client.create("/api/v1/namespaces", &namespace).await;

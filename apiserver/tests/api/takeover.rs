@@ -99,7 +99,7 @@ async fn a_store_filled_by_upstream_is_taken_over() {
         .put("/registry/namespaces/namespaceValue", framed.into())
         .await
         .unwrap();
-    let server = Server::start(&store).await;
+    let server = Server::start_without_fairness(&store).await;
     let client = server.client().await;
     for one in &all {
         let (code, got) = client.get(&one.path).await;
@@ -185,7 +185,7 @@ async fn old_stored_forms_are_read_with_todays_defaults() {
         .await
         .unwrap();
 
-    let server = Server::start(&store).await;
+    let server = Server::start_without_fairness(&store).await;
     let client = server.client().await;
     let path = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/as.b.c";
     let (code, served) = client.get(path).await;
@@ -226,7 +226,7 @@ async fn old_stored_forms_are_read_with_todays_defaults() {
 async fn objects_lie_where_upstream_looks_for_them() {
     let spec = specification::tables();
     let store = Store::start().await;
-    let server = Server::start(&store).await;
+    let server = Server::start_without_fairness(&store).await;
     let client = server.client().await;
     let rows = specification::rows(&spec.join("storage-keys.tsv"));
     let mut seen = 0;

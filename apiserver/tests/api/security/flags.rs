@@ -176,7 +176,15 @@ async fn a_hardened_command_line_takes_effect() {
     ] {
         assert_eq!(curl(&server, &files, host, options), code, "{host} {options}");
     }
-    let status = server.get("root", "/statusz").await;
+    let status = server
+        .send(
+            "root",
+            Method::GET,
+            "/statusz",
+            &[("accept", "text/plain")],
+            &Value::Null,
+        )
+        .await;
     assert!(
         status.text.contains("kube-apiserver statusz") && status.text.contains("Binary version"),
         "{}",

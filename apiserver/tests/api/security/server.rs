@@ -103,10 +103,12 @@ pub struct Reply {
 
 impl Secured {
     pub async fn start(store: &Store, files: &Files, flags: &str) -> Self {
-        let program = match std::env::var_os("KEELSON_TEST_UPSTREAM") {
-            Some(_) => keelson_testkit::upstream::program("kube-apiserver"),
-            None => OURS.into(),
-        };
+        if std::env::var_os("KEELSON_TEST_UPSTREAM").is_none() {
+            return Self::start_program(OURS.as_ref(), &store.url, files, flags).await;
+        }
+        let program = keelson_testkit::upstream::program("kube-apiserver");
+        // Upstream would otherwise close the test's connection after each 401.
+        let flags = &format!("{flags} --feature-gates=UnauthenticatedHTTP2DOSMitigation=false");
         Self::start_program(&program, &store.url, files, flags).await
     }
 
