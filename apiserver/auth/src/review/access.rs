@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use keelson_machinery::gvk::GroupKind;
-use keelson_machinery::{FieldErrors, Path, Status, fields};
+use keelson_machinery::{Status, fields, meta};
 use serde_json::{Value, json};
 
 use crate::authz::{Attributes, Authorizer, Decision, SelectorRequirement};
@@ -16,7 +16,7 @@ const GROUP: &str = "authorization.k8s.io";
 /// # Errors
 /// The review is not valid.
 pub fn subject_access_review(review: &Value, authorizer: &dyn Authorizer) -> Result<Value, Status> {
-    validate(review, "SubjectAccessReview", true)?;
+    validate(review, "subjectaccessreviews")?;
     let user = named_user(&review["spec"]);
     Ok(answered(review, &Arc::new(user), authorizer))
 }
@@ -30,7 +30,7 @@ pub fn self_subject_access_review(
     user: &Arc<UserInfo>,
     authorizer: &dyn Authorizer,
 ) -> Result<Value, Status> {
-    validate(review, "SelfSubjectAccessReview", false)?;
+    validate(review, "selfsubjectaccessreviews")?;
     Ok(answered(review, user, authorizer))
 }
 
@@ -49,14 +49,9 @@ pub fn local_subject_access_review(
             "the namespace of the provided object does not match the namespace sent on the request",
         ));
     }
-    let mut errors = errors(review, "LocalSubjectAccessReview", true);
-    let asked = &review["spec"]["resourceAttributes"];
-    let asked_in = asked["namespace"].as_str().unwrap_or_default();
-    if asked.is_object() && asked_in != namespace {
-        let path = Path::new("spec").child("resourceAttributes").child("namespace");
-        errors.invalid(&path, asked_in, "must match metadata.namespace");
-    }
-    refuse(&errors, "LocalSubjectAccessReview")?;
+    let review = &mut review.clone();
+    meta::set_str(review, "namespace", namespace);
+    validate(review, "localsubjectaccessreviews")?;
     let user = named_user(&review["spec"]);
     Ok(answered(review, &Arc::new(user), authorizer))
 }
@@ -78,52 +73,48 @@ fn named_user(spec: &Value) -> UserInfo {
     }
 }
 
-fn validate(review: &Value, kind: &'static str, names_user: bool) -> Result<(), Status> {
-    refuse(&errors(review, kind, names_user), kind)
-}
-
-fn errors(review: &Value, kind: &str, names_user: bool) -> FieldErrors {
-    let mut errors = FieldErrors::default();
-    let spec = &review["spec"];
-    let path = Path::new("spec");
-    let (resource, other) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
-    if kind == "LocalSubjectAccessReview" {
-        if !other.is_null() {
-            let detail = "disallowed on this kind of request";
-            errors.invalid(&path.child("nonResourceAttributes"), other.clone(), detail);
-        }
-    } else if resource.is_object() && other.is_object() {
-        let detail = "cannot be specified in combination with resourceAttributes";
-        errors.invalid(&path.child("nonResourceAttributes"), other.clone(), detail);
-    }
-    if !resource.is_object() && !other.is_object() {
-        let detail = "exactly one of nonResourceAttributes or resourceAttributes must be specified";
-        errors.invalid(&path.child("resourceAttributes"), Value::Null, detail);
-    }
-    let empty = |value: &Value| value.as_str().is_none_or(str::is_empty);
-    let no_groups = spec["groups"].as_array().is_none_or(Vec::is_empty);
-    if names_user && empty(&spec["user"]) && no_groups {
-        let detail = "at least one of user or group must be specified";
-        errors.invalid(&path.child("user"), "", detail);
-    }
-    errors
-}
-
-fn refuse(errors: &FieldErrors, kind: &'static str) -> Result<(), Status> {
+/// Upstream reports these errors with an empty kind.
+fn validate(review: &Value, resource: &str) -> Result<(), Status> {
+    let kind = keelson_kinds::find(GROUP, resource).ok_or_else(Status::no_such_path)?;
+    let errors = kind.validate(review, None);
     match errors.is_empty() {
         true => Ok(()),
-        false => Err(Status::invalid(&GroupKind::new(GROUP, kind), "", errors)),
+        false => Err(Status::invalid(&GroupKind::new(GROUP, ""), "", &errors)),
     }
+}
+
+/// One message for each selector that the authorizers did not see in full.
+fn selector_errors(spec: &Value, request: &Attributes) -> Vec<String> {
+    let selectors = [
+        ("fieldSelector", &request.field_selector),
+        ("labelSelector", &request.label_selector),
+    ];
+    let errors = selectors.into_iter().filter_map(|(field, parsed)| {
+        let given = &spec["resourceAttributes"][field];
+        let has_raw = given["rawSelector"].as_str().is_some_and(|raw| !raw.is_empty());
+        let expected = given["requirements"]
+            .as_array()
+            .map_or(usize::from(has_raw), Vec::len);
+        let extent = if parsed.is_empty() { "" } else { "partially " };
+        (parsed.len() < expected)
+            .then(|| format!("spec.resourceAttributes.{field} {extent}ignored due to parse error"))
+    });
+    errors.collect()
 }
 
 fn answered(review: &Value, user: &Arc<UserInfo>, authorizer: &dyn Authorizer) -> Value {
-    let (decision, reason) = authorizer.authorize(&attributes(&review["spec"], user));
+    let request = attributes(&review["spec"], user);
+    let (decision, reason) = authorizer.authorize(&request);
     let mut status = json!({"allowed": decision == Decision::Allow});
     if decision == Decision::Deny {
         status["denied"] = true.into();
     }
     if !reason.is_empty() {
         status["reason"] = reason.into();
+    }
+    let errors = selector_errors(&review["spec"], &request);
+    if !errors.is_empty() {
+        status["evaluationError"] = errors.join("; ").into();
     }
     let mut answer = review.clone();
     answer["status"] = status;
@@ -215,8 +206,18 @@ mod tests {
         let other = local_subject_access_review(&review, "prod", &AlwaysDeny).unwrap_err();
         assert_eq!(
             other.message,
-            "LocalSubjectAccessReview.authorization.k8s.io \"\" is invalid: spec.resourceAttributes.namespace: \
+            ".authorization.k8s.io \"\" is invalid: spec.resourceAttributes.namespace: \
              Invalid value: \"dev\": must match metadata.namespace"
+        );
+    }
+
+    #[test]
+    fn ignored_selectors_are_reported() {
+        let selector = json!({"requirements": [{"key": "a", "operator": "Unknown"}]});
+        let review = json!({"spec": {"user": "bob", "resourceAttributes": {"labelSelector": selector}}});
+        assert_eq!(
+            subject_access_review(&review, &AlwaysAllow).unwrap()["status"]["evaluationError"],
+            "spec.resourceAttributes.labelSelector ignored due to parse error"
         );
     }
 
@@ -225,7 +226,7 @@ mod tests {
         let refused = subject_access_review(&json!({"spec": {}}), &AlwaysAllow).unwrap_err();
         assert_eq!(
             refused.message,
-            "SubjectAccessReview.authorization.k8s.io \"\" is invalid: \
+            ".authorization.k8s.io \"\" is invalid: \
              [spec.resourceAttributes: Invalid value: null: exactly one of nonResourceAttributes or resourceAttributes \
              must be specified, spec.user: Invalid value: \"\": at least one of user or group must be specified]"
         );

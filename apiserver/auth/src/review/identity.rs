@@ -83,7 +83,7 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn tokens_are_told_apart() {
+    fn reviews_valid_and_invalid_tokens() {
         let file = TokenFile::parse("t1,ann,1,dev", vec!["api".to_owned()]).unwrap();
         let bearer = Bearer {
             kinds: vec![Arc::new(file)],

@@ -93,6 +93,7 @@ pub fn self_subject_rules_review(
         status["evaluationError"] = errors.join(", ").into();
     }
     let mut answer = review.clone();
+    answer["spec"] = json!({});
     answer["status"] = status;
     Ok(answer)
 }

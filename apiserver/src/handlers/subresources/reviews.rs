@@ -2,8 +2,9 @@
 
 use http::StatusCode;
 use keelson_auth::{Authorizer, review};
-use keelson_machinery::{GroupVersionKind, Status, Value};
-use keelson_schema::{resources, types};
+use keelson_machinery::{GroupVersionKind, Status, Value, meta, time};
+use keelson_schema::{managed, resources, types};
+use serde_json::json;
 
 use crate::access::LegacyTokenTracker;
 use crate::handlers::Api;
@@ -26,7 +27,16 @@ pub async fn create(api: &Api, context: &mut Context) -> Result<Response, Status
     let gvk: GroupVersionKind = info.group_version_kind();
     let def = types::of_kind(&gvk).ok_or_else(Status::no_such_path)?;
     let form = Form::negotiate_whole(&context.parts.headers, &context.query)?;
-    let posted = decode::object(context, &gvk, def).await?;
+    let mut posted = decode::object(context, &gvk, def).await?;
+    let now = time::format_rfc3339(context.now);
+    match &*info.resource {
+        "selfsubjectreviews" => posted["metadata"] = json!({"creationTimestamp": now}),
+        "selfsubjectrulesreviews" => posted["metadata"] = json!({}),
+        _ => {
+            meta::of_mut(&mut posted);
+            managed::update(None, &mut posted, def, &context.field_manager(), "", &now);
+        }
+    }
     let answer = Box::pin(answer(api, context, &posted)).await?;
     respond_value(StatusCode::CREATED, &answer, form)
 }
