@@ -1,4 +1,4 @@
-//! Whom a webhook's certificate must be signed by: its `caBundle`, or the system's authorities.
+//! Verifies outbound TLS servers against a CA bundle, or the system's roots (`SSL_CERT_FILE` overrides their path).
 
 use std::sync::Arc;
 
@@ -50,7 +50,10 @@ pub fn config(ca_bundle: &[u8]) -> Result<ClientConfig, String> {
 }
 
 fn system() -> Vec<CertificateDer<'static>> {
-    let found = SYSTEM_BUNDLES.iter().find_map(|path| std::fs::read(path).ok());
+    let found = match std::env::var_os("SSL_CERT_FILE").filter(|path| !path.is_empty()) {
+        Some(path) => std::fs::read(path).ok(),
+        None => SYSTEM_BUNDLES.iter().find_map(|path| std::fs::read(path).ok()),
+    };
     let bundle = found.unwrap_or_default();
     CertificateDer::pem_slice_iter(&bundle)
         .filter_map(Result::ok)

@@ -20,7 +20,7 @@ impl TokenFile {
     /// A line has too few columns; says which, and nothing of its content.
     pub fn parse(text: &str, audiences: Vec<String>) -> Result<Self, String> {
         let mut tokens = Vec::new();
-        for (number, line) in text.lines().enumerate() {
+        for (number, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
             if line.trim().is_empty() || line.starts_with('#') {
                 continue;
             }

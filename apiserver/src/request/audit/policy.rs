@@ -1,8 +1,7 @@
-//! The audit policy: what of a request is logged, and at which stages. Pure; the first rule that fits decides.
+//! The audit policy: the first matching rule sets the level and the stages of a request.
 
 use keelson_auth::Attributes;
-use keelson_machinery::Value;
-use keelson_schema::yaml;
+use keelson_machinery::{Value, yaml};
 use serde::{Deserialize, Serialize};
 
 /// How much is logged of a request.
@@ -89,16 +88,15 @@ impl Policy {
     /// # Errors
     /// What is wrong with the file.
     pub fn parse(file: &[u8]) -> Result<Self, String> {
-        let policy: Self =
-            serde_json::from_value(yaml::to_value(file)?).map_err(|error| error.to_string())?;
+        let policy: Self = yaml::from_slice(file).map_err(|error| error.to_string())?;
         if (&*policy.api_version, &*policy.kind) != ("audit.k8s.io/v1", "Policy") {
             let (api_version, kind) = (&policy.api_version, &policy.kind);
             return Err(format!(
-                "it is a {kind} of {api_version}, and no Policy of audit.k8s.io/v1"
+                "expected kind Policy of audit.k8s.io/v1, found {kind} of {api_version}"
             ));
         }
         if policy.rules.is_empty() {
-            return Err("it has no rules".to_owned());
+            return Err("the policy has no rules".to_owned());
         }
         let mixed = |rule: &&Rule| {
             let is_of_resources = !rule.resources.is_empty() || !rule.namespaces.is_empty();
@@ -245,10 +243,10 @@ rules:
     }
 
     #[test]
-    fn files_that_are_no_policy_are_refused() {
+    fn rejects_invalid_policies() {
         let rules = "apiVersion: audit.k8s.io/v1\nkind: Policy\nrules:";
         for (file, why) in [
-            ("kind: Pod\napiVersion: v1", "no Policy"),
+            ("kind: Pod\napiVersion: v1", "expected kind Policy"),
             (&format!("{rules} []"), "no rules"),
             (&format!("{rules}\n- level: All"), "unknown variant"),
             (&format!("{rules}\n- level: None\n  user: [a]"), "unknown field"),
