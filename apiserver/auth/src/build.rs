@@ -24,7 +24,7 @@ use crate::token::{Issuer, KeyError, PublicKey, Verifier, keys};
 
 pub use crate::authn::request_header::FrontProxy;
 
-/// What the flags say, with the contents of the files they name.
+/// Flag values, with file contents in place of paths.
 #[derive(Clone)]
 pub struct Config {
     /// `--anonymous-auth`.
@@ -233,7 +233,7 @@ fn authorization(
 }
 
 impl Auth {
-    /// Whether users may show who they are by certificate.
+    /// Whether client certificate authentication is configured.
     pub fn takes_certificates(&self) -> bool {
         self.client_ca.is_some()
     }
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_used_is_named() {
+    fn errors_name_the_flag() {
         let reader: Arc<dyn ObjectReader> = Arc::new(keelson_testkit::Objects::default());
         let mut unknown = config();
         unknown.modes.push("ABAC".to_owned());
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn other_keys_count_at_once_and_broken_ones_never() {
+    fn reloads_only_valid_keys() {
         let reader: Arc<dyn ObjectReader> = Arc::new(keelson_testkit::Objects::default());
         let auth = build(&config(), &reader).unwrap();
         let before = auth.verifier.keys()[0].id.clone();

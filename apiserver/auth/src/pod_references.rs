@@ -1,4 +1,4 @@
-//! What a pod names in its namespace: the objects its node must be able to read.
+//! The objects that a pod refers to, which its node must be able to read.
 
 use serde_json::Value;
 

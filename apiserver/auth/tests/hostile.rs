@@ -1,4 +1,4 @@
-//! Credentials that are nearly right: each says who somebody is, or is refused.
+//! Mutation tests for tokens, headers, certificates and credential files.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on shall fail")]
 

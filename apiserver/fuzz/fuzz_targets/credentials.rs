@@ -1,4 +1,4 @@
-//! Who somebody says to be: headers, tokens and their claims, certificates, files of them.
+//! Credential parsers: headers, tokens, claims, certificates and token files.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! How many requests said who they are from, and how long it took to find out.
+//! Count and duration of authentication attempts.
 
 use std::time::Duration;
 

@@ -1,7 +1,6 @@
-//! What the server was asked and how it answered, as upstream counts it.
+//! Request metrics, with upstream's names and labels.
 //!
-//! Answers are followed to their end: a list's size is known when its last piece was sent; a watch runs until its body is
-//! dropped, and what goes on as an upgraded connection (exec, attach, port-forward) until that ends.
+//! A list's size is recorded after its last chunk. Watches and upgraded connections count as running until they end.
 
 use std::sync::Arc;
 

@@ -15,13 +15,13 @@ use crate::request::Running;
 use crate::request::audit::Record;
 use crate::wire::{Query, RequestInfo};
 
-/// Who is at the other end of the connection.
+/// The client end of the connection.
 #[derive(Clone, Debug)]
 pub struct Peer {
     pub address: std::net::SocketAddr,
     /// Certificates the client proved the key of, leaf first.
     pub certificates: Arc<[CertificateDer<'static>]>,
-    /// When the leaf ends, in Unix seconds.
+    /// When the leaf expires, in Unix seconds.
     pub certificate_ends_s: Option<i64>,
 }
 
@@ -41,7 +41,7 @@ pub struct Context {
     pub now: Timestamp,
     /// When a request that is not long-running is given up.
     pub deadline: Option<Instant>,
-    /// The place among the requests in flight, given back when the request is dropped.
+    /// The in-flight slot, released on drop.
     pub permit: Option<OwnedSemaphorePermit>,
     /// The FlowSchema that matched.
     pub flow_class: Option<Arc<Class>>,
@@ -49,7 +49,7 @@ pub struct Context {
     pub seat: Option<Seat>,
     /// `None` if the request is not audited.
     pub audit: Option<Box<Record>>,
-    /// That a long-running request runs, for as long as somebody holds it.
+    /// Keeps a long-running request counted until the last clone is dropped.
     pub running: Option<Arc<Running>>,
 }
 

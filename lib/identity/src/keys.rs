@@ -1,7 +1,6 @@
-//! Keys that sign and verify tokens, from the PEM files upstream's flags name.
+//! Token signing and verification keys, read from PEM.
 //!
-//! A key's id is upstream's: the unpadded URL-safe base64 of the SHA-256 of its DER form, so that tokens and key sets of the
-//! two servers name the same key alike. A private key never leaves this file and has no `Debug`.
+//! A key's ID is the unpadded URL-safe base64 of the SHA-256 of its DER form, as upstream. Private keys have no `Debug`.
 
 use std::sync::Arc;
 
@@ -19,11 +18,11 @@ use x509_parser::x509::SubjectPublicKeyInfo;
 /// What is wrong with a key file; holds nothing of the key.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
-    #[error("no PEM block with a key: give an RSA or EC key (P-256 or P-384) in PEM form")]
+    #[error("no key found: expected an RSA or EC key (P-256 or P-384) in PEM form")]
     NoKey,
-    #[error("PEM block {tag:?} holds no usable key: give an RSA or EC key (P-256 or P-384)")]
+    #[error("PEM block {tag:?} contains no usable key: expected an RSA or EC key (P-256 or P-384)")]
     Unusable { tag: String },
-    #[error("the key cannot sign tokens: give an RSA or EC key (P-256 or P-384)")]
+    #[error("the key cannot sign tokens: expected an RSA or EC key (P-256 or P-384)")]
     CannotSign,
 }
 

@@ -8,9 +8,9 @@ use serde_json::{Map, Value};
 pub const ANONYMOUS: &str = "system:anonymous";
 /// The group that may do everything, whatever the roles say.
 pub const MASTERS: &str = "system:masters";
-/// Everyone who proved who they are.
+/// The group of all authenticated users.
 pub const ALL_AUTHENTICATED: &str = "system:authenticated";
-/// Everyone who did not.
+/// The group of the anonymous user.
 pub const ALL_UNAUTHENTICATED: &str = "system:unauthenticated";
 /// The kubelets.
 pub const NODES: &str = "system:nodes";
@@ -35,7 +35,7 @@ pub const EXTRA_POD_UID: &str = "authentication.kubernetes.io/pod-uid";
 pub const EXTRA_NODE_NAME: &str = "authentication.kubernetes.io/node-name";
 pub const EXTRA_NODE_UID: &str = "authentication.kubernetes.io/node-uid";
 
-/// Who a request is from.
+/// An authenticated user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UserInfo {
     pub name: String,

@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn everything_but_health_is_asked_for() {
+    async fn authorizes_everything_but_health() {
         let api = Arc::new(Api::default());
         let gate = Gate::new(flags(""), None, api.reviews(), api.reviews());
         let forbidden = r#"forbidden: User "system:anonymous" cannot get path "/metrics""#;
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn without_kubeconfigs_only_health_is_told() {
+    async fn serves_only_health_without_kubeconfigs() {
         let gate = Gate::new(flags(""), None, None, None);
         assert!(gate.check(&[], &request("/livez", "")).await.is_ok());
         let refused = gate.check(&[], &request("/metrics", "good")).await;
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn certificates_count_where_the_clients_ca_signed_them() {
+    async fn accepts_certificates_from_the_client_ca() {
         let (own, other) = (ca("own"), ca("other"));
         let file = std::env::temp_dir().join(format!("keelson-gate-{}.crt", std::process::id()));
         std::fs::write(&file, own.0.self_signed(&own.1).unwrap().pem()).unwrap();

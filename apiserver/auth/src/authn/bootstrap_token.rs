@@ -1,4 +1,4 @@
-//! Bootstrap tokens (`ID.SECRET`): Secrets of kube-system that let a new node in, until they expire.
+//! Bootstrap tokens (`ID.SECRET`), which joining nodes use. They are stored as Secrets in kube-system.
 
 use std::sync::Arc;
 
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn anything_else_is_nobody() {
+    fn rejects_invalid_bootstrap_tokens() {
         let set = |key: &'static str, value: &'static str| {
             secret(move |secret| secret["stringData"][key] = value.into())
         };

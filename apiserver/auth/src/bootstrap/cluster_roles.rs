@@ -1,4 +1,4 @@
-//! The ClusterRoles every cluster has, apart from those of controllers, and their bindings (facts of Kubernetes 1.36).
+//! The default ClusterRoles and their bindings, except those of controllers.
 
 use super::rule::Subject::{Group, ServiceAccount, User};
 use super::rule::{

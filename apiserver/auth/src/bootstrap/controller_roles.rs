@@ -1,5 +1,4 @@
-//! What each controller of the controller manager may do under its own service account in kube-system
-//! (`system:controller:NAME` bound to `kube-system/NAME`).
+//! The controllers' roles: `system:controller:NAME`, bound to the service account `kube-system/NAME`.
 
 use super::rule::{EVENTS, READ, Rule, named, on};
 

@@ -1,8 +1,7 @@
-//! What the server makes for itself at start: namespaces, the RBAC policy, PriorityClasses, flow control.
+//! The default objects: namespaces, RBAC policy, PriorityClasses and flow control.
 //!
-//! [`objects`] lists it as compact data; [`plan`] compares it with what is stored and says what to write. Nothing an operator took
-//! over is touched: RBAC objects annotated `rbac.authorization.kubernetes.io/autoupdate: "false"`, flow-control objects
-//! whose autoupdate annotation is not `true`. Nothing is ever taken away.
+//! [`objects`] lists them and [`plan`] computes the writes. Objects whose autoupdate annotation is switched off are
+//! left alone, and rules and subjects are only ever added.
 
 pub mod cluster_roles;
 pub mod controller_roles;

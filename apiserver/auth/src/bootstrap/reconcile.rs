@@ -1,4 +1,4 @@
-//! What to write so that the stored objects are at least what the server ships.
+//! Plans the writes that bring the stored default objects up to date.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What a service account token says.
+//! The claims of a bound service account token.
 
 use serde_json::{Map, Value, json};
 

@@ -1,5 +1,4 @@
-//! What others need to verify our tokens: OpenID Connect discovery and the key set, at
-//! `/.well-known/openid-configuration` and `/openid/v1/jwks`.
+//! The documents at `/.well-known/openid-configuration` and `/openid/v1/jwks`.
 
 use serde_json::{Value, json};
 

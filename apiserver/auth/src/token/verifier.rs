@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deleted_account_counts_for_a_minute() {
+    fn accepts_a_terminating_account_for_one_minute() {
         let (issuer, verifier, objects) = pair();
         let token = issuer.issue(claims()).unwrap();
         let deleted = json!({"metadata": {

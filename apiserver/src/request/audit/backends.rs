@@ -1,4 +1,4 @@
-//! Where audit events go: to the log's file, to the webhook, or to both.
+//! Passes audit events to the log file and the webhook.
 
 use bytes::Bytes;
 use tokio::runtime::Handle;

@@ -151,7 +151,7 @@ pub fn line(about: &About, stage: Stage, answer: &Answer, now: Timestamp) -> Vec
         stage_timestamp: time::format_micro(now),
         annotations: &about.annotations,
     };
-    let mut line = serde_json::to_vec(&event).expect("an event has only what JSON has");
+    let mut line = serde_json::to_vec(&event).expect("an event is serializable");
     line.push(b'\n');
     line
 }

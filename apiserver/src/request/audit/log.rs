@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_logs_waits_for_room() {
+    async fn writers_wait_when_the_queue_is_full() {
         let log = Log {
             lines: mpsc::unbounded_channel().0,
             room: Arc::new(Semaphore::new(AUDIT_QUEUE_BYTES_MAX as usize)),

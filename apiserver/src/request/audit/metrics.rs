@@ -1,4 +1,4 @@
-//! What the audit log was told, and what it lost.
+//! Counters of generated and lost audit events.
 
 use keelson_base::metrics::Registry;
 use prometheus_client::encoding::EncodeLabelSet;

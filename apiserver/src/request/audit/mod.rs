@@ -143,8 +143,8 @@ pub async fn answered(
     refusal: Option<&Status>,
     has_panicked: bool,
 ) {
-    let is_nobody = context.audit.is_none() && response.status() == StatusCode::UNAUTHORIZED;
-    if is_nobody && let Some(audit) = audit {
+    let is_unauthenticated = context.audit.is_none() && response.status() == StatusCode::UNAUTHORIZED;
+    if is_unauthenticated && let Some(audit) = audit {
         context.user = Arc::default();
         context.audit = audit.record(context, metrics);
     }
@@ -154,14 +154,14 @@ pub async fn answered(
     if let Ok(id) = HeaderValue::from_str(&record.about.id) {
         response.headers_mut().insert(AUDIT_ID, id);
     }
-    if !is_nobody {
+    if !is_unauthenticated {
         record.received(&context.user).await;
     }
     record.take_answer(response, refusal);
     match &context.running {
         _ if has_panicked => record.stage(Stage::Panic).await,
-        // As upstream: nobody's request has no other event.
-        _ if is_nobody => record.stage(Stage::ResponseStarted).await,
+        // As upstream, this is the only event of an unauthenticated request.
+        _ if is_unauthenticated => record.stage(Stage::ResponseStarted).await,
         None => record.stage(Stage::ResponseComplete).await,
         Some(running) => {
             record.stage(Stage::ResponseStarted).await;

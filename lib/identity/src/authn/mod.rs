@@ -17,7 +17,7 @@ use rustls_pki_types::CertificateDer;
 
 use crate::user::UserInfo;
 
-/// What a request brings to prove who it is from.
+/// The credentials of a request.
 #[derive(Clone, Copy)]
 pub struct Credentials<'a> {
     /// The certificates the client showed and proved the key of, leaf first. They need not be verified further by TLS: the
@@ -40,7 +40,7 @@ pub enum AuthError {
     Several(Vec<AuthError>),
 }
 
-/// One way to tell who a request is from.
+/// Authenticates requests by one kind of credential.
 pub trait Authenticator: Send + Sync {
     /// `now` is the time validity is judged at.
     ///

@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn only_client_certificates_of_the_ca_count() {
+    fn accepts_only_client_certificates_from_the_ca() {
         let (own, other) = (ca(), ca());
         let x509 = X509(Arc::new(ClientCa::from_pem(own.pem.as_bytes()).unwrap()));
         let now = "2030-01-01T00:00:00Z".parse().unwrap();

@@ -1,8 +1,7 @@
-//! The Node authorizer: a kubelet reads what the pods on its node need, and nothing else (KEP-279).
+//! The Node authorizer: a kubelet may read only the objects that its pods need (KEP-279).
 //!
-//! Where upstream keeps a graph, the path from node to object is walked on demand over the watch cache, from the object's
-//! namespace: a request looks at the pods of one namespace. What is not subdivided follows the fixed node rules. Requests the
-//! authorizer refuses are `NoOpinion`: roles may still allow more.
+//! Relationships are looked up in the watch cache for each request. Other resources follow the fixed node rules.
+//! A refusal is `NoOpinion`, so RBAC may still allow the request.
 
 mod path;
 mod volume_secrets;

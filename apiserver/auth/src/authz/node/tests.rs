@@ -159,7 +159,7 @@ fn a_field_selector_on_the_node_opens_lists() {
 }
 
 #[test]
-fn others_are_not_its_business() {
+fn has_no_opinion_on_other_users() {
     let node = Node::new(cluster());
     let mut get = request("n1", "get dev//secrets//env");
     get.user = Arc::new(UserInfo::new("bob", &[]));

@@ -1,6 +1,6 @@
-//! Nobody may give away more than they have: checks on writes of roles and bindings.
+//! Prevents privilege escalation: a role or binding may grant only permissions that its author holds.
 //!
-//! Whoever holds `escalate` on the role or `bind` on the role a binding names passes without further look, as do system:masters.
+//! The verbs `escalate` and `bind`, and membership in `system:masters`, skip the check.
 
 use keelson_machinery::{GroupResource, Status};
 use serde_json::{Value, json};
@@ -158,7 +158,7 @@ fn confirm(rbac: &Rbac, user: &UserInfo, namespace: &str, wanted: &[Rule]) -> Re
     let wanted: Vec<Rule> = wanted.iter().filter(|rule| !held_whole(rule)).cloned().collect();
     if wanted.iter().map(Rule::rights).fold(0, usize::saturating_add) > RIGHTS_MAX {
         return Err(format!(
-            "the rules give more than {RIGHTS_MAX} rights that are not held by rules as wide"
+            "the rules expand to more than {RIGHTS_MAX} permissions, which is too many to check"
         ));
     }
     let missing = covers(&held, &wanted);

@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_binding_counts_at_once() {
+    fn binding_changes_apply_immediately() {
         let objects = cluster();
         let rbac = Rbac::new(objects.clone());
         let list = request("ann", &["ops"], "list", "", "pods");
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn rights_cannot_be_given_away_unless_held() {
+    fn prevents_privilege_escalation() {
         let rbac = Rbac::new(cluster());
         let mut write = request("ann", &["ops"], "create", "dev", "roles");
         write.group = GROUP.into();

@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_covered_is_told_compactly() {
+    fn compacts_uncovered_rules() {
         let held = [rule(
             json!({"verbs": ["get"], "apiGroups": ["*"], "resources": ["*/status", "pods"]}),
         )];
