@@ -7,6 +7,7 @@
 #   tests/bench/api.sh stop [DIR]      ends both and removes DIR
 #   tests/bench/api.sh all [DIR]       every figure of docs/performance.md, some minutes
 # Programs come from KEELSON_BIN (default target/release). API_PORT (default 16443) and the next three are used.
+# API_FLAG is one more flag for the API server.
 set -euo pipefail
 repo=$(cd "$(dirname "$0")/../.." && pwd)
 bin=${KEELSON_BIN:-${CARGO_TARGET_DIR:-$repo/target}/release}
@@ -41,7 +42,7 @@ start_server() {
         --etcd-certfile="$pki/apiserver-etcd-client.crt" --etcd-keyfile="$pki/apiserver-etcd-client.key" \
         --service-account-issuer=https://kubernetes.default.svc.cluster.local --service-account-key-file="$pki/sa.pub" \
         --service-account-signing-key-file="$pki/sa.key" --service-cluster-ip-range=10.96.0.0/12 --allow-privileged=true \
-        --tls-cert-file="$pki/apiserver.crt" --tls-private-key-file="$pki/apiserver.key"
+        --tls-cert-file="$pki/apiserver.crt" --tls-private-key-file="$pki/apiserver.key" ${API_FLAG:+"$API_FLAG"}
     wait_ready
 }
 

@@ -6,6 +6,7 @@
 mod connection;
 mod cost;
 mod fill;
+mod flood;
 mod lists;
 mod load;
 mod objects;
@@ -52,6 +53,10 @@ enum Step {
     Readers(lists::ReaderOptions),
     /// From a write to all of many watchers
     Watchers(watchers::Options),
+    /// Flood the server with lists and writes as one user
+    Flood(flood::Options),
+    /// Latency of node heartbeats and leader lease renewals
+    Heartbeats(flood::Options),
 }
 
 /// Runs one step and prints what it measured.
@@ -78,6 +83,8 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
         Step::Requests(options) => requests::run(&bench, options).await,
         Step::Lists(options) => lists::run(&bench, options).await,
         Step::Readers(options) => lists::readers(&bench, options).await,
+        Step::Flood(options) => flood::flood(&bench, options).await,
+        Step::Heartbeats(options) => flood::heartbeats(&bench, options).await,
         Step::Watchers(options) => watchers::run(&bench, options).await,
     }
 }
