@@ -6,7 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use keelson_store_sim::world::{Mutation, Summary, run};
 
-/// Seeds that must hold: those that showed bugs (docs/bugs.md), and some neighbours.
+/// Seeds that must hold: those that showed bugs, and some neighbours.
 const FIXED_SEEDS: std::ops::Range<u64> = 1..41;
 /// More that showed bugs.
 const SHOWN_SEEDS: [u64; 6] = [55, 62, 199, 249, 1556, 4739];
