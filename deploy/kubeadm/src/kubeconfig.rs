@@ -122,7 +122,11 @@ pub fn update(path: &Path, section: &str, fields: &Value) -> anyhow::Result<()> 
         .and_then(Value::as_array_mut);
     let entry = entries.into_iter().flatten().find(|one| one["name"] == name);
     let entry = entry.with_context(|| format!("{} has no current {section}", path.display()))?;
+    let before = entry.clone();
     crate::configuration::overlay(entry, &json!({section: fields}));
+    if *entry == before {
+        return Ok(());
+    }
     files::write_secret(path, &yaml::render(&config))
 }
 

@@ -79,8 +79,15 @@ fn sandbox(sandbox: &Sandbox) -> Vec<String> {
         if !sandbox.owns.is_empty() {
             let paths: Vec<String> = sandbox.owns.iter().map(|path| argument(path)).collect();
             lines.push(format!(
-                "ExecStartPre=-+chown -RH {user} \\\n    {}",
+                "ExecStartPre=-+chown {user} \\\n    {}",
                 paths.join(" \\\n    ")
+            ));
+        }
+        // With -R, chown does not follow links that the service may have put in its directory.
+        for dir in sandbox.owns.iter().filter(|path| sandbox.writes.contains(path)) {
+            lines.push(format!(
+                "ExecStartPre=-+chown -R {user} {}",
+                argument(&format!("{dir}/"))
             ));
         }
         lines.push(UNPRIVILEGED.to_owned());
