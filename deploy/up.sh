@@ -43,7 +43,7 @@ install_missing() {
         fail "apt could not install ${missing[*]}"
 }
 
-# With crun pods cost a quarter less CPU than with runc (docs/decisions/0007-crun-on-the-local-cluster.md), but nothing
+# crun starts pods faster than runc (docs/decisions/0007-crun-on-the-local-cluster.md), but nothing
 # depends on it.
 choose_runtime() {
     mkdir -p "$dir/log"
@@ -72,12 +72,15 @@ find_crun() {
     return 0
 }
 
-# runs_containers PROGRAM: whether it does here.
+# runs_containers PROGRAM: whether the runtime can start a container on this host.
 runs_containers() {
-    local bundle id=keelson-probe-$$
+    local bundle id=keelson-probe-$$ oci_version=1.0.0
+    # containerd 2 writes a version that older builds of crun reject.
+    ! containerd --version | grep -qE ' v?2\.[0-9]' || oci_version=1.2.0
     bundle=$(mktemp -d) && mkdir "$bundle/rootfs" && cp "$(command -v busybox)" "$bundle/rootfs/busybox" &&
         "$1" spec --bundle "$bundle" &&
         sed -i 's|"sh"|"/busybox", "true"|; s|"terminal": true|"terminal": false|' "$bundle/config.json" &&
+        sed -i "s|\"ociVersion\": \"[^\"]*|\"ociVersion\": \"$oci_version|" "$bundle/config.json" &&
         "$1" run --bundle "$bundle" "$id"
     local code=$?
     [ $code = 0 ] || "$1" delete --force "$id" || true
