@@ -16,6 +16,7 @@ pub mod metadata;
 pub mod ratchet;
 pub mod review;
 pub mod scale;
+pub mod upgrade;
 
 mod admissionregistration;
 mod apps;

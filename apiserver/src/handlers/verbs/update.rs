@@ -126,6 +126,7 @@ impl Change<'_> {
         let (target, served) = (self.target, &self.target.served);
         let old: &Value = &current.value;
         rules::check_version(&new, old, target)?;
+        keelson_kinds::upgrade::keep_stored_quantities(&mut new, old, &served.hub.def);
         if let Some(warning) = keelson_kinds::metadata::dedup_owner_references(&mut new) {
             context.warn(warning);
         }
