@@ -62,6 +62,8 @@ differences:
   - {case: ^Service, keelson: provided port is not in the valid range}
   - {case: '^Service/\S+ .*[nN]odePort=(-1|65536|2147483647)'}
   - {case: '^Service.*/clusterIP="(192.0.2.7|127.0.0.1)"', at: ^error}
+  # TCP and UDP ports with different numbers may share a node port on create; upstream allows it only on update.
+  - {case: '^Service/node-port Create.*/ports/./port=', at: ^code, upstream: already allocated}
   # Warnings are sent only for accepted objects.
   - {case: ^Pod/metadata Create, at: warning, upstream: deprecated since v1.30}
   # Mistakes in upstream: empty pod-level resources hide the containers' from the QoS class, an error names the

@@ -157,7 +157,7 @@ pub fn set_families(spec: &mut Value) {
         return;
     }
     set::absent(spec, "ipFamilyPolicy", "SingleStack");
-    let family = match spec["clusterIP"].as_str() {
+    let family = match spec["clusterIPs"][0].as_str() {
         Some(ip) if ip.contains(':') => "IPv6",
         _ => "IPv4",
     };

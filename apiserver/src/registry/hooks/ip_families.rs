@@ -25,7 +25,11 @@ pub fn assign(
     let is_malformed = items(requested)
         .iter()
         .any(|family| !BOTH.iter().any(|known| family == known));
-    if spec["type"] == "ExternalName" || is_unchanged || is_malformed {
+    if spec["type"] == "ExternalName"
+        || is_unchanged
+        || is_malformed
+        || has_invalid_addresses(spec, requested)
+    {
         return Ok(());
     }
     spec["ipFamilies"] = match items(requested) {
@@ -113,6 +117,21 @@ fn apply_policy(spec: &mut Value, old: &Value) -> FieldErrors {
         errors.invalid(&path("ipFamilyPolicy"), policy.clone(), problem);
     }
     errors
+}
+
+/// Whether validation will reject the addresses, whatever the cluster's families are.
+fn has_invalid_addresses(spec: &Value, requested: &Value) -> bool {
+    let is_invalid = |(index, ip): (usize, &Value)| {
+        let address = ip.as_str().and_then(|ip| ip.parse::<IpAddr>().ok());
+        address.is_some_and(|address| {
+            address != address.to_canonical()
+                || requested[index]
+                    .as_str()
+                    .is_some_and(|family| family != of(address))
+        })
+    };
+    spec["clusterIP"] != spec["clusterIPs"][0]
+        || items(&spec["clusterIPs"]).iter().enumerate().any(is_invalid)
 }
 
 fn items(list: &Value) -> &[Value] {
