@@ -2,6 +2,7 @@
 # Installs the Debian package on stock Debian 12 with its own kernel and cgroup v2, and runs a script there as root.
 # qemu emulates the machine in software, without a network card. The exit status is the script's.
 #   run.sh [BIN_DIR [SCRIPT]]      defaults: target/release and stock-host.sh
+# Use release binaries: emulated debug builds miss their timeouts.
 # Needs debootstrap, qemu-system-x86 and kubectl. The root file system is cached in $KEELSON_VM.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
