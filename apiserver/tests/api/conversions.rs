@@ -434,7 +434,8 @@ async fn what_is_applied_in_one_version_is_owned_in_the_other() {
     };
     let v1 = json!(["first", "stable.example.com/v1", {"f:hostPort": {}, "f:note": {}}]);
     let v2 = json!(["second", "stable.example.com/v2", {"f:port": {}}]);
-    assert_eq!(owners(&shared), [v1, v2.clone()]);
+    // An apply that changes nothing has no time, and sorts first.
+    assert_eq!(owners(&shared), [v2.clone(), v1]);
     // What the first gives up in the other version goes.
     let again = crontab("v2", "a", json!({"host": "a", "port": "1"}));
     let (code, left) = apply(&client, V2, "first", &again).await;

@@ -191,7 +191,7 @@ async fn applied(client: &Client) {
         refused.body
     );
     let message = refused.body["message"].as_str().unwrap();
-    let start = "failed to create typed patch object (default/ignore; apps/v1, Kind=Deployment): ";
+    let start = "failed to create typed patch object (/ignore; apps/v1, Kind=Deployment): ";
     assert!(
         message.starts_with(start) && message.contains("field not declared in schema"),
         "{message}"
