@@ -16,6 +16,8 @@ wording:
   - '(will be considered invalid in a future Kubernetes release|is invalid): use'
   # Not copied: upstream quotes a rejected struct in its internal Go form, Keelson in its API form.
   - 'value: (\[?\{.*\}\]?|"(\{|map\[).*[\]}]"|null|\[\])'
+  # Not copied: in a dry run, upstream names a storage key without its prefix.
+  - 'Code: 4, Key: (/registry)?'
   # Not copied: the layout of the diff after an immutability error.
   - '(?s)(previously negative\)|for bound claims|immutable after creation)\n.*'
 

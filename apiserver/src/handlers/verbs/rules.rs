@@ -75,7 +75,7 @@ pub fn generate_name(prefix: &str, random: &mut impl rand::Rng) -> String {
     name
 }
 
-/// The resourceVersion and uid an update was made on, against the stored ones.
+/// The resourceVersion an update was made on, against the stored one.
 ///
 /// # Errors
 /// 409, or 422 where the kind wants a version and none was given.
@@ -109,16 +109,7 @@ pub fn check_version(object: &Value, old: &Value, target: &Target) -> Result<(),
     } else if version != stored {
         return Err(Status::modified(&resource, &target.name));
     }
-    let uid = meta::uid(object);
-    if !uid.is_empty() && uid != meta::uid(old) {
-        let mut errors = FieldErrors::default();
-        errors.invalid(&Path::new("metadata").child("uid"), uid, "field is immutable");
-        return Err(Status::invalid(
-            &target.served.hub.gvk.group_kind(),
-            &target.name,
-            &errors,
-        ));
-    }
+
     Ok(())
 }
 

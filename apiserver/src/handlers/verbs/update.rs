@@ -137,14 +137,7 @@ impl Change<'_> {
         if !self.admitted {
             write.mutate(api, context, &mut new).await?;
         }
-        let refused = deletion_errors(&new, old);
-        if !refused.is_empty() && target.subresource.is_empty() {
-            return Err(Status::invalid(
-                &served.hub.gvk.group_kind(),
-                &target.name,
-                &refused,
-            ));
-        }
+        let refused = self.metadata_errors(&new, old);
         rules::keep_metadata(&mut new, old);
         let hooks = hooks::of(&served.hub);
         match target.subresource.is_empty() {
@@ -159,7 +152,7 @@ impl Change<'_> {
                 part.stamp(&mut new, old, context.now);
             }
         }
-        self.check(api, context, &mut new, old)?;
+        self.check(api, context, &mut new, old, refused)?;
         let mut reservation = Reservation::default();
         if !self.admitted {
             if target.subresource.is_empty() {
@@ -185,10 +178,35 @@ impl Change<'_> {
             .ok_or_else(Status::no_such_path)
     }
 
-    /// The kind's rules.
-    fn check(&self, api: &Api, context: &mut Context, new: &mut Value, old: &Value) -> Result<(), Status> {
+    /// Changes to metadata that only the server sets, found before the stored values are restored.
+    fn metadata_errors(&self, new: &Value, old: &Value) -> FieldErrors {
+        // The subresources of pods and custom resources ignore the deletion fields.
+        let hub = &self.target.served.hub;
+        let is_ignored =
+            !self.target.subresource.is_empty() && (hub.def.custom.is_some() || meta::kind(old) == "Pod");
+        let mut errors = if is_ignored {
+            FieldErrors::default()
+        } else {
+            deletion_errors(new, old)
+        };
+        let uid = meta::uid(new);
+        if !uid.is_empty() && uid != meta::uid(old) {
+            errors.invalid(&Path::new("metadata").child("uid"), uid, "field is immutable");
+        }
+        errors
+    }
+
+    /// Adds the kind's errors to `errors`, and rejects the change if there are any.
+    fn check(
+        &self,
+        api: &Api,
+        context: &mut Context,
+        new: &mut Value,
+        old: &Value,
+        mut errors: FieldErrors,
+    ) -> Result<(), Status> {
         let served = &self.target.served;
-        let (mut errors, warnings) = match self.target.subresource.is_empty() {
+        let (found, warnings) = match self.target.subresource.is_empty() {
             true => (
                 served.validate(new, Some(old)),
                 served.kind.warnings(new, Some(old)),
@@ -200,6 +218,7 @@ impl Change<'_> {
                 (errors, part.warnings(new, old))
             }
         };
+        errors.extend(found);
         let changes_containers = matches!(&*self.target.subresource, "" | "ephemeralcontainers");
         if !api.options.allow_privileged && changes_containers {
             privileged::refuse(&mut errors, new, &served.hub.def);

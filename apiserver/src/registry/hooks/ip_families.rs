@@ -123,7 +123,7 @@ fn apply_policy(spec: &mut Value, old: &Value) -> FieldErrors {
 fn has_invalid_addresses(spec: &Value, requested: &Value) -> bool {
     let is_invalid = |(index, ip): (usize, &Value)| {
         let address = ip.as_str().and_then(|ip| ip.parse::<IpAddr>().ok());
-        address.is_some_and(|address| {
+        address.map_or(ip.as_str() != Some("None"), |address| {
             address != address.to_canonical()
                 || requested[index]
                     .as_str()
