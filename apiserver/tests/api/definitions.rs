@@ -73,6 +73,7 @@ async fn a_definition_takes_nothing_built_in_with_it() {
     let name = "customresourcedefinitions.apiextensions.k8s.io";
     let mut double = definition(&versions);
     double["metadata"]["name"] = name.into();
+    double["metadata"]["annotations"] = json!({"api-approved.kubernetes.io": "unapproved"});
     double["spec"]["group"] = "apiextensions.k8s.io".into();
     double["spec"]["names"] = json!({"plural": "customresourcedefinitions", "kind": "Double"});
     let mut watch = watch_definitions(&client).await;

@@ -75,7 +75,7 @@ fn status_and_spec_are_written_apart() {
         status
             .validate(&written, &old)
             .to_string()
-            .contains("status.replicas in body must be of type integer")
+            .contains(": replicas in body must be of type integer")
     );
 }
 
