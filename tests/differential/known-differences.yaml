@@ -20,6 +20,9 @@ wording:
   - 'Code: 4, Key: (/registry)?'
   # Not copied: the layout of the diff after an immutability error.
   - '(?s)(previously negative\)|for bound claims|immutable after creation)\n.*'
+  # A failed CEL rule shows the value's type in 1.34. Later versions show a scalar itself, and nothing for the rest.
+  - 'Invalid value(: "(object|array)")?'
+  - '("integer"|\d+): failed rule'
 
 differences:
   # Part 1: Kubernetes changed after 1.34.
@@ -79,3 +82,23 @@ differences:
   # Upstream cannot print a ResourceClaim's status as a table, and adds a cell without a column to IPAddresses.
   - {case: '^ResourceClaim Table.*/status', upstream: ^406}
   - {case: ^IPAddress, at: ^/rows/0/cells$}
+
+  # Part 3: CRDs and custom resources. docs/custom-resources.md lists these for users.
+
+  # Upstream panics on selectable fields with a schema that is not structural.
+  - {case: '(?i)^custom', body: selectableFields, at: ^code, upstream: ^599, keelson: ^422}
+  # Upstream quotes the whole schema in this error.
+  - {at: ^error, upstream: fields are allowed at the root of the schema}
+  - {at: ^error, keelson: fields are allowed at the root of the schema}
+  # If no alternative matches, each server picks the closest one to report in its own way.
+  - {case: '^custom (schemas|versions)', body: '"(anyOf|oneOf)"', at: ^error, upstream: '^$|\.default', keelson: '^$|\.default'}
+  # Upstream skips this check when the schema has certain other errors.
+  - {case: ^custom, at: ^error, keelson: 'fieldPath: .*must be a valid path'}
+  # Upstream does not validate an embedded resource that is written through the status subresource.
+  - {case: ^custom resources, keelson: 'status\.embedded\.'}
+  - {case: ^custom resources, body: '^\{"status":\{"embedded"', keelson: some validation rules were not checked}
+  # Upstream escapes HTML characters in the keys of managed fields. Both forms are the same JSON.
+  - {case: ^custom resources, at: 'fieldsV1/.*k:.*(<|\\u003c)'}
+  # Keelson checks a default for a metadata field against its schema only.
+  - {case: ^custom, upstream: must result in valid metadata}
+  - {case: ^custom, at: ^error, keelson: 'properties\[metadata\]\S*\.default'}

@@ -2,6 +2,7 @@
 
 mod edits;
 mod fields;
+mod grammar;
 mod listed;
 mod patches;
 mod samples;
@@ -20,6 +21,11 @@ pub async fn suites(options: &Options, upstream: &Server) -> Result<Vec<Suite>> 
     let percent = |share: usize| options.requests * share / 100;
     let mut suites = listed::suites(&options.data.join("requests.yaml"))?;
     suites.extend(patches::suites(&mut random(), percent(10)));
+    suites.extend(grammar::suites(
+        &mut random(),
+        percent(10),
+        &options.data.join("grammars"),
+    )?);
     suites.extend(fields::suites(&mut random(), percent(80), options, upstream).await?);
     Ok(suites)
 }

@@ -1,0 +1,114 @@
+//! Requests generated from the grammars in `grammars/`.
+//!
+//! A rule lists one alternative per line. `%{name}` expands a rule, and `%{"name"}` expands it into a JSON string. At
+//! the depth limit only alternatives without references are chosen, and the first, which must therefore lead to an end.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use anyhow::{Context, Result, bail};
+use rand::rngs::StdRng;
+use rand::seq::IteratorRandom;
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::case::{Case, MERGE_PATCH, Request, Suite};
+
+const FILES: &[&str] = &[
+    "schemas.yaml",
+    "cel.yaml",
+    "custom-resources.yaml",
+    "pod-security.yaml",
+];
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Grammar {
+    suites: Vec<Template>,
+    rules: BTreeMap<String, String>,
+}
+
+/// Requests are written `METHOD PATH [BODY]`, one per line.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Template {
+    name: String,
+    depth: usize,
+    setup: String,
+    case: String,
+    teardown: String,
+}
+
+pub fn suites(random: &mut StdRng, requests: usize, directory: &Path) -> Result<Vec<Suite>> {
+    let mut all = Grammar::default();
+    for file in FILES {
+        let grammar: Grammar =
+            keelson_machinery::yaml::from_slice(&std::fs::read(directory.join(file))?).context(file)?;
+        all.suites.extend(grammar.suites);
+        all.rules.extend(grammar.rules);
+    }
+    let cases = requests.div_ceil(all.suites.len());
+    all.suites
+        .iter()
+        .map(|template| all.suite(template, cases, random))
+        .collect()
+}
+
+impl Grammar {
+    fn suite(&self, template: &Template, cases: usize, random: &mut StdRng) -> Result<Suite> {
+        let mut requests = |lines: &str| -> Result<Vec<Request>> {
+            self.expand(lines, template.depth, random)?
+                .lines()
+                .map(request)
+                .collect()
+        };
+        let cases = (0..cases).map(|number| Ok(Case::new(number.to_string(), requests(&template.case)?)));
+        Ok(Suite {
+            name: template.name.clone(),
+            cases: cases.collect::<Result<_>>()?,
+            setup: requests(&template.setup)?,
+            teardown: requests(&template.teardown)?,
+        })
+    }
+
+    fn expand(&self, text: &str, depth: usize, random: &mut StdRng) -> Result<String> {
+        let mut parts = text.split("%{");
+        let mut expanded = parts.next().unwrap_or_default().to_owned();
+        for part in parts {
+            let (reference, rest) = part.split_once('}').context("unclosed rule reference")?;
+            let name = reference.trim_matches('"');
+            let alternatives = self
+                .rules
+                .get(name)
+                .with_context(|| format!("unknown rule {name}"))?
+                .lines();
+            let allowed = alternatives
+                .enumerate()
+                .filter(|(index, line)| depth > 0 || *index == 0 || !line.contains("%{"));
+            let (_, chosen) = allowed.choose(random).unwrap_or_default();
+            let text = self.expand(chosen, depth.saturating_sub(1), random)?;
+            expanded += &if name == reference {
+                text
+            } else {
+                Value::from(text).to_string()
+            };
+            expanded += rest;
+        }
+        Ok(expanded)
+    }
+}
+
+fn request(line: &str) -> Result<Request> {
+    let (method, rest) = line.split_once(' ').unwrap_or((line, ""));
+    let (path, body) = rest.split_once(' ').unwrap_or((rest, "null"));
+    // Parsing keeps the last of repeated keys, so alternatives can override each other.
+    let body: Value = serde_json::from_str(body).with_context(|| format!("generated {line}"))?;
+    Ok(match method {
+        "POST" => Request::post(path, body),
+        "TABLE" => Request::post(path, body).table(),
+        "PATCH" => Request::patch(path, MERGE_PATCH, body),
+        "DELETE" => Request::delete(path),
+        "WAIT" => Request::wait_for(path),
+        _ => bail!("unknown method in {line}"),
+    })
+}
