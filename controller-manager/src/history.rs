@@ -111,7 +111,11 @@ pub fn current(
         .as_ref()
         .and_then(|m| m.labels.clone())
         .unwrap_or_default();
-    labels.insert(HASH_LABEL.to_owned(), hash);
+    let hash_label = match owner.reference.kind.as_str() {
+        "StatefulSet" => "controller.kubernetes.io/hash",
+        _ => HASH_LABEL,
+    };
+    labels.insert(hash_label.to_owned(), hash);
     let revision = ControllerRevision {
         metadata: ObjectMeta {
             name: Some(name),

@@ -35,7 +35,6 @@ pub(super) fn pod(
     let namespace = set.metadata.namespace.as_deref().unwrap_or_default();
     let name = pod_name(set, ordinal);
     let mut pod = pods::from_template(template, namespace, owner::reference(set));
-    pod.metadata.generate_name = None;
     pod.metadata.name = Some(name.clone());
     let labels = pod.metadata.labels.get_or_insert_default();
     labels.insert(POD_NAME_LABEL.to_owned(), name.clone());
