@@ -7,6 +7,10 @@ def normalize:
 
 .items[]
 | del(.apiVersion, .spec.template, .data)
+# 1.34 lacks this field.
+| del(.status.terminatingReplicas)
+# Upstream's only annotation here is last-change-trigger-time, depending on the last event. Keelson does not set it.
+| if .kind | startswith("Endpoint") then del(.metadata.annotations) else . end
 # The number of updates depends on timing.
 | if .kind == "EndpointSlice" then del(.metadata.generation) else . end
 | if .status.conditions then .conditions = (.status.conditions | sort_by(.type)) | del(.status.conditions) else . end
