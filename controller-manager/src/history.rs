@@ -21,6 +21,9 @@ use crate::template;
 /// Label of revisions and pods that names the revision's hash.
 pub const HASH_LABEL: &str = "controller-revision-hash";
 
+/// The same on the revisions of a StatefulSet. Those written by 0.1.0 have `HASH_LABEL`.
+const STATEFULSET_HASH_LABEL: &str = "controller.kubernetes.io/hash";
+
 /// Annotation of a revision: the digest of a template that differs from it only by API defaults.
 const EQUIVALENT_TO: &str = "keelson/equivalent-template";
 
@@ -112,7 +115,7 @@ pub fn current(
         .and_then(|m| m.labels.clone())
         .unwrap_or_default();
     let hash_label = match owner.reference.kind.as_str() {
-        "StatefulSet" => "controller.kubernetes.io/hash",
+        "StatefulSet" => STATEFULSET_HASH_LABEL,
         _ => HASH_LABEL,
     };
     labels.insert(hash_label.to_owned(), hash);
@@ -142,7 +145,7 @@ fn patch_of(template: &PodTemplateSpec) -> Value {
 pub fn hash(revision: &ControllerRevision) -> &str {
     let labels = revision.metadata.labels.as_ref();
     labels
-        .and_then(|labels| labels.get(HASH_LABEL))
+        .and_then(|labels| labels.get(HASH_LABEL).or(labels.get(STATEFULSET_HASH_LABEL)))
         .map_or("", String::as_str)
 }
 
