@@ -30,7 +30,7 @@ const ROUNDS: usize = 400;
 const MEMORY_MAX: usize = 32 << 20;
 
 /// Tests and the fuzz targets that take the same input.
-const TARGETS: [(&str, &str); 10] = [
+const TARGETS: [(&str, &str); 9] = [
     ("requests_are_decoded_and_checked", "requests"),
     ("commands_are_applied_or_refused", "commands"),
     ("tokens_are_believed_when_they_were_signed", "tokens"),
