@@ -22,12 +22,13 @@ cp -al "$base" "$root"
 "$repo/deploy/images/build.sh" "$root/test"
 install "$(command -v kubectl)" "$root/usr/local/bin/kubectl"
 install "$script" "$root/test/script"
-install -m 644 "$here/../machines/assert.sh" "$root/test/"
+install -m 644 "$here/../machines/assert.sh" "$here/init.yaml" "$root/test/"
 install -m 644 "$here/test.service" "$root/etc/systemd/system/"
 rm -f "$root/etc/hostname"
 mkfs.ext4 -q -d "$root" "$work/disk" 8G > /dev/null
 
-timeout "${KEELSON_VM_SECONDS:-1800}" qemu-system-x86_64 -accel tcg -cpu max -smp 2 -m 3072 -nic none -display none \
+# A CPU model without AVX, which is slow to emulate.
+timeout "${KEELSON_VM_SECONDS:-1800}" qemu-system-x86_64 -accel tcg -cpu Westmere,+rdrand -smp 2 -m 3072 -nic none -display none \
     -no-reboot -serial null -serial stdio -drive "file=$work/disk,format=raw,if=virtio,cache=unsafe" \
     -kernel "$base"/boot/vmlinuz-* -initrd "$base"/boot/initrd.img-* \
     -append 'root=/dev/vda rw quiet mitigations=off systemd.hostname=node1 systemd.wants=test.service' < /dev/null |

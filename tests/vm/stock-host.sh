@@ -7,7 +7,7 @@ set -uo pipefail
 # shellcheck source=tests/machines/assert.sh
 . /test/assert.sh
 export KUBECONFIG=/etc/kubernetes/admin.conf
-poll=3 config=/etc/containerd/config.toml
+poll=8 config=/etc/containerd/config.toml
 
 install_package() {
     equals cgroup2fs stat -fc %T /sys/fs/cgroup
@@ -29,20 +29,21 @@ init_with_systemd_cgroups() {
     cp /test/containerd.toml "$config"
     systemctl restart containerd
     ctr -n k8s.io images import /test/web.tar > /dev/null
-    printf '%s\n' 'apiVersion: kubeadm.k8s.io/v1beta4' 'kind: InitConfiguration' 'nodeRegistration: {taints: []}' > /test/init.yaml
+    # Emulation is too slow for the usual limits; see also init.yaml.
+    systemctl service-watchdogs no
     kubeadm init --config /test/init.yaml > /dev/null
-    until_true 240 "every component is healthy" kubeadm status
+    until_true 480 "every component is healthy" kubeadm status
 }
 
 service_answers() { curl -sSf --max-time 5 http://10.96.0.80; }
 
 pod_and_service_work() {
-    until_true 120 "a pod is created" kubectl run web --image=keelson.local/web:1 --overrides='{"spec": {"containers":
+    until_true 300 "a pod is created" kubectl run web --image=keelson.local/web:1 --overrides='{"spec": {"containers":
         [{"name": "web", "image": "keelson.local/web:1", "resources": {"limits": {"memory": "64Mi"}}}]}}'
     kubectl expose pod web --port 80 --cluster-ip 10.96.0.80
-    until_true 240 "its Service answers" service_answers
+    until_true 480 "its Service answers" service_answers
     shows kubepods.slice cat "/proc/$(pidof pause)/cgroup"
-    until_true 60 "its name resolves" shows "Hello from web" kubectl exec web -- fetch web
+    until_true 180 "its name resolves" shows "Hello from web" kubectl exec web -- fetch web
 }
 
 units_are_protected() {
@@ -55,7 +56,7 @@ units_are_protected() {
 
 rules_survive_firewall_reload() {
     systemctl restart nftables
-    until_true 60 "the Service answers after a firewall reload" service_answers
+    until_true 180 "the Service answers after a firewall reload" service_answers
 }
 
 pod_cgroup_follows_the_pod() {
@@ -66,7 +67,7 @@ pod_cgroup_follows_the_pod() {
     shows 1 cat "$slice"/*.scope/memory.oom.group
     shows workingSetBytes kubectl get --raw /api/v1/nodes/node1/proxy/stats/summary
     kubectl delete pod web --grace-period=1
-    until_true 90 "the pod's slice is removed" test ! -e "$slice"
+    until_true 180 "the pod's slice is removed" test ! -e "$slice"
 }
 
 reset_and_remove() {
@@ -82,6 +83,6 @@ for step in install_package preflight_names_disabled_cri init_with_systemd_cgrou
     (set -e; $step)
     code=$?
     say "$step: exit status $code"
-    [ $code = 0 ] || { failed=1; journalctl --no-pager -n 40; }
+    [ $code = 0 ] || { failed=1; journalctl --no-pager -n 40; journalctl --no-pager -n 20 -u kubelet; }
 done
 exit $failed
