@@ -167,7 +167,8 @@ async fn connection(listening: &Listening, stream: TcpStream, address: SocketAdd
             let _handling = handling;
             match refused {
                 true => Ok(no_room(&request, most, asked)),
-                false => handle(server, peer, asked, request).await,
+                // Boxed, or the stream's task would keep the handler's memory for as long as a watch runs.
+                false => Box::pin(handle(server, peer, asked, request)).await,
             }
         }
     });
