@@ -67,6 +67,9 @@ async fn a_pods_life_by_its_subresources() {
     let path = format!("{PODS}/p/ephemeralcontainers");
     let looked_into = updated(&client, &path, &looked_into).await;
     assert_eq!(looked_into["spec"]["ephemeralContainers"][0]["name"], "debug");
+    // Admission checks a resize against the node.
+    let node = json!({"metadata": {"name": "n1"}, "status": {"allocatable": {"cpu": "4", "memory": "8Gi"}}});
+    assert_eq!(client.0.post("/api/v1/nodes", &node).await.0, StatusCode::CREATED);
     let mut resized = looked_into.clone();
     resized["spec"]["containers"][0]["resources"]["requests"]["cpu"] = "200m".into();
     let resized = updated(&client, &format!("{PODS}/p/resize"), &resized).await;
