@@ -53,6 +53,8 @@ pub const FRAME_BYTES: usize = 256 * 1024;
 pub const FRAME_COPIED_BYTES: usize = 64 * 1024;
 /// Bytes a connection gathers before it writes them to its socket.
 pub const GATHERED_BYTES_MAX: usize = 128 * 1024;
+/// How long a list keeps all its seats while it is sent. A slow reader costs one frame, so it then keeps only one.
+pub const LIST_SEATS_TIME: Duration = Duration::from_secs(1);
 /// Objects of a list that are encoded before other requests have their turn.
 pub const LIST_TURN: usize = 64;
 

@@ -136,6 +136,17 @@ pub struct Seat {
 }
 
 impl Seat {
+    /// Releases all seats but one.
+    pub fn shrink(&mut self) {
+        let released = self.seats.saturating_sub(1);
+        self.metrics.executing.add(-1, self.seats);
+        self.seats -= released;
+        self.metrics.executing.add(1, self.seats);
+        let mut state = self.level.0.lock();
+        state.occupied -= released;
+        state.dispatch();
+    }
+
     pub(crate) fn start(mut self, waited: Duration) -> Self {
         if self.ticket.is_some() {
             self.metrics.waiting.add(-1, self.seats);

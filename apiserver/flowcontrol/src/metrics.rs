@@ -130,7 +130,7 @@ pub(crate) struct FlowMetrics {
     labels: Labels,
     dispatched: Counter,
     pub waiting: Load,
-    executing: Load,
+    pub executing: Load,
     wait: Histogram,
     execution: Histogram,
 }

@@ -10,8 +10,10 @@ use std::task::{self, Poll};
 use std::time::Instant;
 
 use http_body::{Frame, SizeHint};
-use tokio::sync::oneshot;
+use keelson_flowcontrol::Seat;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
+use crate::limits::LIST_SEATS_TIME;
 use crate::metrics::{Abort, Requests, Running};
 use crate::request::context::Context;
 use crate::server::connection::Asked;
@@ -41,9 +43,9 @@ pub fn send(
     requests: &Requests,
 ) -> http::Response<Sending> {
     let running = context.running.take();
-    let permit = Some((context.permit.take(), context.seat.take()));
+    let (permit, seat) = (context.permit.take(), context.seat.take());
     response.map(|body| {
-        let mut sending = Sending::new(body, asked, running, permit, context.deadline);
+        let mut sending = Sending::new(body, asked, running, permit, seat, context.deadline);
         sending.abort = sending.deadline.map(|_| requests.abort(context));
         sending
     })
@@ -51,7 +53,7 @@ pub fn send(
 
 /// The answer to a request that was refused before it was one.
 pub fn refuse(response: Response, asked: Asked) -> http::Response<Sending> {
-    response.map(|body| Sending::new(body, asked, None, None::<()>, None))
+    response.map(|body| Sending::new(body, asked, None, None, None, None))
 }
 
 impl Sending {
@@ -59,14 +61,13 @@ impl Sending {
         body: Body,
         asked: Asked,
         running: Option<Arc<Running>>,
-        permit: Option<impl Send + 'static>,
+        permit: Option<OwnedSemaphorePermit>,
+        seat: Option<Seat>,
         deadline: Option<Instant>,
     ) -> Self {
         // What is whole is as good as sent.
         let deadline = deadline.filter(|_| matches!(body, Body::Pieces(_)));
-        let place = permit
-            .zip(deadline)
-            .map(|(permit, deadline)| lend(permit, deadline));
+        let place = deadline.map(|deadline| lend(permit, seat, deadline));
         Self {
             body,
             deadline,
@@ -78,13 +79,18 @@ impl Sending {
     }
 }
 
-fn lend(permit: impl Send + 'static, deadline: Instant) -> Place {
-    let (place, sent) = oneshot::channel();
-    tokio::spawn(async move {
-        // Its end and the deadline both give the place back.
-        let _ = tokio::time::timeout_at(deadline.into(), sent).await;
-        drop(permit);
-    });
+fn lend(permit: Option<OwnedSemaphorePermit>, mut seat: Option<Seat>, deadline: Instant) -> Place {
+    let (place, mut sent) = oneshot::channel::<Infallible>();
+    let hold = async move {
+        if tokio::time::timeout(LIST_SEATS_TIME, &mut sent).await.is_err() {
+            if let Some(seat) = &mut seat {
+                seat.shrink();
+            }
+            let _ = sent.await;
+        }
+        drop((permit, seat));
+    };
+    tokio::spawn(tokio::time::timeout_at(deadline.into(), hold));
     place
 }
 
@@ -136,7 +142,14 @@ mod tests {
     fn sending(body: Body, places: &Arc<Semaphore>, patience: Duration) -> Sending {
         let permit = places.clone().try_acquire_owned().unwrap();
         let deadline = Some(Instant::now() + patience);
-        Sending::new(body, Activity::default().asked(), None, Some(permit), deadline)
+        Sending::new(
+            body,
+            Activity::default().asked(),
+            None,
+            Some(permit),
+            None,
+            deadline,
+        )
     }
 
     #[tokio::test]
