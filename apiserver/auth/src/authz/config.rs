@@ -117,18 +117,9 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<Entry>, ConfigError> {
 }
 
 impl WebhookSpec {
-    fn compile(self, path: &Path, errors: &mut FieldErrors) -> Webhook {
-        let timeout = duration(&self.timeout, &path.child("timeout"), errors);
-        if timeout.is_none_or(|timeout| timeout > WEBHOOK_TIMEOUT_MAX) {
-            errors.invalid(
-                &path.child("timeout"),
-                self.timeout.as_str(),
-                "must be > 0s and <= 30s",
-            );
-        }
-        let version = self.subject_access_review_version;
+    fn check_enumerations(&self, path: &Path, errors: &mut FieldErrors) {
         one_of(
-            &version,
+            &self.subject_access_review_version,
             &["v1", "v1beta1"],
             &path.child("subjectAccessReviewVersion"),
             errors,
@@ -148,6 +139,18 @@ impl WebhookSpec {
                 errors,
             );
         }
+    }
+
+    fn compile(self, path: &Path, errors: &mut FieldErrors) -> Webhook {
+        let timeout = duration(&self.timeout, &path.child("timeout"), errors);
+        if timeout.is_none_or(|timeout| timeout > WEBHOOK_TIMEOUT_MAX) {
+            errors.invalid(
+                &path.child("timeout"),
+                self.timeout.as_str(),
+                "must be > 0s and <= 30s",
+            );
+        }
+        self.check_enumerations(path, errors);
         let (connection, at) = (self.connection_info, path.child("connectionInfo"));
         one_of(&connection.r#type, &["KubeConfigFile"], &at.child("type"), errors);
         if !connection.kube_config_file.starts_with('/') {
@@ -172,7 +175,7 @@ impl WebhookSpec {
             .collect();
         Webhook {
             kubeconfig: connection.kube_config_file.into(),
-            version,
+            version: self.subject_access_review_version,
             timeout: timeout.unwrap_or_default(),
             authorized_ttl: ttl(
                 "authorizedTTL",

@@ -55,6 +55,12 @@ pub fn assign(
     if !errors.is_empty() {
         return Err(errors);
     }
+    complete(spec, families, configured)
+}
+
+/// Checks that the cluster has `families`, adds those that the policy asks for, and stores them.
+fn complete(spec: &mut Value, mut families: Vec<Value>, configured: &[&str]) -> Result<(), FieldErrors> {
+    let mut errors = FieldErrors::default();
     // A headless Service without a selector needs no address, so it can have any family.
     let has_selector = spec["selector"]
         .as_object()

@@ -78,7 +78,11 @@ async fn a_full_priority_level_rejects_only_its_own_requests() {
             "{line}"
         );
     }
+    assert_watches_hold_no_seat(&server).await;
+    assert_default_level_is_restored(&server).await;
+}
 
+async fn assert_watches_hold_no_seat(server: &Secured) {
     let (watch, mut open) = (format!("{CONFIG_MAPS}?watch=1"), Vec::new());
     eventually("open watches hold no seat", async || {
         let response = server
@@ -89,6 +93,9 @@ async fn a_full_priority_level_rejects_only_its_own_requests() {
         open.len() == 3
     })
     .await;
+}
+
+async fn assert_default_level_is_restored(server: &Secured) {
     let default = format!("{LEVELS}/node-high");
     server.delete(&default).await;
     eventually("the default level is restored", async || {
