@@ -22,8 +22,9 @@ const QUIET: Duration = Duration::from_secs(5);
 const LIST_NODE_RESOURCES: &str = r#"
     set -e
     ctr -a "$1/run/containerd/containerd.sock" -n k8s.io containers list -q
-    findmnt -rno TARGET
-    ls /sys/class/net
+    # The first pod creates the bridge and the namespace directory, which stay.
+    findmnt -rno TARGET | grep -vx /run/netns
+    ls /sys/class/net | grep -vx cni0
     find "$1/kubelet" -maxdepth 2 -path '*/pods/*'
     find /var/lib/cni /run/cni* /run/keelson* "$1/cni" -name '[0-9]*.*.*.*' 2> /dev/null || true
 "#;
