@@ -4,6 +4,7 @@
 #   run.sh [BIN_DIR [SCRIPT]]      defaults: target/release and stock-host.sh
 # Use release binaries: emulated debug builds miss their timeouts.
 # Needs debootstrap, qemu-system-x86 and kubectl. The root file system is cached in $KEELSON_VM.
+# KEELSON_VM_PACKAGES replaces the extra Debian packages (docker.io). The files in KEELSON_VM_FILES appear in /test.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 repo=$here/../..
@@ -13,7 +14,8 @@ for program in qemu-system-x86_64 kubectl; do
     command -v $program > /dev/null || { echo "$program is missing" >&2; exit 1; }
 done
 
-"$here/../machines/debian.sh" "$base" udev linux-image-cloud-amd64 systemd-resolved curl
+read -ra packages <<< "${KEELSON_VM_PACKAGES-docker.io}"
+"$here/../machines/debian.sh" "$base" udev linux-image-cloud-amd64 systemd-resolved curl "${packages[@]}"
 work=$(mktemp -d "$base.XXXXXX")
 trap 'rm -rf "$work"' EXIT
 root=$work/root
@@ -24,6 +26,7 @@ install "$(command -v kubectl)" "$root/usr/local/bin/kubectl"
 install "$script" "$root/test/script"
 install -m 644 "$here/../machines/assert.sh" "$here/init.yaml" "$root/test/"
 install -m 644 "$here/test.service" "$root/etc/systemd/system/"
+[ -z "${KEELSON_VM_FILES:-}" ] || cp -r "$KEELSON_VM_FILES/." "$root/test/"
 rm -f "$root/etc/hostname"
 mkfs.ext4 -q -d "$root" "$work/disk" 8G > /dev/null
 
