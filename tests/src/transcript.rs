@@ -8,6 +8,8 @@
 //! web-[..]   1/1   Running   0   [..]
 //! $? kubectl get configmap b           the command is to fail (any exit code but 0)
 //! Error from server (NotFound): configmaps "b" not found
+//! $~? kubectl get configmap a          the command is run again until it fails with this output
+//! Error from server (NotFound): configmaps "a" not found
 //! ```
 //! In expected lines `[..]` stands for any text within the line and a run of blanks for any run of blanks (columns
 //! are as wide as their longest cell); a line `...` stands for any number of lines. Standard output and error are
@@ -33,6 +35,8 @@ pub enum Mode {
     Eventually,
     /// It fails with this output.
     Fails,
+    /// It is repeated until it fails with this output.
+    EventuallyFails,
 }
 
 /// One command with its expected output.
@@ -53,6 +57,7 @@ pub fn parse(text: &str) -> anyhow::Result<Vec<Step>> {
         let start = [
             ("$~ ", Mode::Eventually),
             ("$? ", Mode::Fails),
+            ("$~? ", Mode::EventuallyFails),
             ("$ ", Mode::Once),
         ]
         .into_iter()
@@ -172,11 +177,11 @@ fn run_step(step: &Step, dir: &Path, env: &[(String, String)]) -> anyhow::Result
     loop {
         let (success, output) = execute(&step.command, dir, env)?;
         let lines: Vec<String> = output.trim_end().lines().map(str::to_owned).collect();
-        let as_told = success != (step.mode == Mode::Fails);
-        if as_told && matches(&step.expected, &lines) {
+        let must_fail = matches!(step.mode, Mode::Fails | Mode::EventuallyFails);
+        if success != must_fail && matches(&step.expected, &lines) {
             return Ok(());
         }
-        if step.mode != Mode::Eventually || began.elapsed() > EVENTUALLY {
+        if matches!(step.mode, Mode::Once | Mode::Fails) || began.elapsed() > EVENTUALLY {
             let how = if success { "succeeded" } else { "failed" };
             bail!(
                 "{how} with\n{}\n--- expected\n{}",
@@ -242,6 +247,12 @@ mod tests {
         let text = "a: b\n@ours:kubelet new\n@upstream:kubelet old\n";
         assert_eq!(for_cluster(text, "etcd"), "a: b\nnew\n#\n");
         assert_eq!(for_cluster(text, "etcd kubelet"), "a: b\n#\nold\n");
+    }
+
+    #[test]
+    fn repeats_a_step_until_it_fails() {
+        let dir = tempfile::tempdir().unwrap();
+        run(&parse("$~? mkdir a\nmkdir: [..]").unwrap(), dir.path(), &[]).unwrap();
     }
 
     #[test]
