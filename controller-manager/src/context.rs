@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
 use keelson_base::Shutdown;
 use keelson_client::{Cache, Informer, Informers, Key, Object, Progress, Recorder};
 use keelson_controller::runtime::WorkError;
@@ -16,6 +17,7 @@ use tokio::task::JoinSet;
 
 use crate::config::Config;
 use crate::limits;
+use crate::pod_cache::{self, CachedPod};
 
 /// One controller's surroundings. Informers and metrics are shared by all; the client is its own when controllers
 /// have service accounts.
@@ -75,6 +77,13 @@ impl Context {
     /// The shared cache of a kind; the controller will wait for it.
     pub fn informer<K: Object>(&self) -> Informer<K> {
         let informer = self.informers.get::<K>();
+        self.needs.lock().push(informer.follow());
+        informer
+    }
+
+    /// The shared cache of pods, without the fields that only nodes need.
+    pub fn pods(&self) -> Informer<Pod> {
+        let informer = self.informers.get_projected::<CachedPod>(pod_cache::trim);
         self.needs.lock().push(informer.follow());
         informer
     }

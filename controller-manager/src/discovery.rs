@@ -4,6 +4,7 @@
 
 use std::time::Instant;
 
+use keelson_client::projection::{Projected, Projection};
 use kube::Client;
 use kube::api::{Api, ApiResource, DynamicObject, PartialObjectMeta};
 use parking_lot::Mutex;
@@ -28,6 +29,21 @@ pub struct Resource {
     pub verbs: Vec<String>,
 }
 
+/// The identity, owners and finalizers of an object of any kind.
+#[derive(Clone, Debug)]
+pub struct Identity;
+
+impl Projection for Identity {
+    type Object = PartialObjectMeta<DynamicObject>;
+
+    fn skipped(type_name: &str) -> &'static [&'static str] {
+        match type_name {
+            "ObjectMeta" => &["annotations", "labels", "managedFields"],
+            _ => &[],
+        }
+    }
+}
+
 impl Resource {
     /// Whether it can be asked to.
     pub fn can(&self, verbs: &[&str]) -> bool {
@@ -44,7 +60,7 @@ impl Resource {
     }
 
     /// What answers for the metadata of such objects, in all namespaces.
-    pub fn metadata(&self, client: Client) -> Api<PartialObjectMeta<DynamicObject>> {
+    pub fn metadata(&self, client: Client) -> Api<Projected<Identity>> {
         let dynamic = ApiResource {
             group: self.group.clone(),
             version: self.version.clone(),

@@ -16,6 +16,7 @@ pub mod duration;
 mod history;
 pub mod limits;
 mod owner;
+mod pod_cache;
 mod pods;
 mod protection;
 mod revision;

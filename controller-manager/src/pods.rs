@@ -7,6 +7,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerState, ContainerStatus, Pod, PodCondition, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use keelson_controller::{Action, Verb};
 
 /// Annotation by which a pod asks to be kept (high) or given up (low).
 pub const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
@@ -169,6 +170,16 @@ pub fn from_template(template: &PodTemplateSpec, namespace: &str, owner: OwnerRe
         spec: template.spec.clone(),
         status: None,
     }
+}
+
+/// Stores the conditions of a changed copy of a cached pod, unless the stored pod has changed too.
+pub fn write_conditions(pod: &Pod) -> Action {
+    let conditions = pod.status.as_ref().map(|status| &status.conditions);
+    let patch = serde_json::json!({
+        "metadata": {"resourceVersion": pod.metadata.resource_version},
+        "status": {"conditions": conditions},
+    });
+    Action::patch(Verb::MergePatch, pod, patch).to_subresource("status")
 }
 
 #[cfg(test)]

@@ -9,6 +9,9 @@ use k8s_openapi::api::core::v1 as api;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass};
 use keelson_client::changes::{Change, Changes, changes, namespaced_key};
+use keelson_client::projection::{
+    CONTAINER_RUNTIME_FIELDS, CONTAINER_STATUS_RUNTIME_FIELDS, Projected, Projection,
+};
 use kube::runtime::watcher;
 use kube::{Api, Client, ResourceExt};
 use tokio::sync::mpsc;
@@ -39,16 +42,35 @@ pub enum Message {
 /// Kinds watched: the loop decides nothing before each of them is synced.
 pub const KINDS: usize = 14;
 
+/// The fields of a pod that affect scheduling. Extenders get the whole pod from the API server.
+#[derive(Clone, Debug)]
+struct SchedulingFields;
+
+impl Projection for SchedulingFields {
+    type Object = api::Pod;
+
+    fn skipped(type_name: &str) -> &'static [&'static str] {
+        match type_name {
+            "ObjectMeta" => &["managedFields"],
+            "Container" => CONTAINER_RUNTIME_FIELDS,
+            "ContainerStatus" => CONTAINER_STATUS_RUNTIME_FIELDS,
+            "EnvVar" => &["name", "value", "valueFrom"],
+            "Volume" => &["configMap", "downwardAPI", "projected", "secret"],
+            _ => &[],
+        }
+    }
+}
+
 /// Starts all watches.
 pub fn start(client: &Client, sender: &mpsc::Sender<Message>) {
-    let pods = Api::<api::Pod>::all(client.clone());
+    let pods = Api::all(client.clone());
     let unfinished = watcher::Config::default().fields("status.phase!=Succeeded,status.phase!=Failed");
-    let uid = |pod: &api::Pod| pod.metadata.uid.clone().unwrap_or_default();
+    let uid = |pod: &Projected<SchedulingFields>| pod.uid().unwrap_or_default();
     let gone = |uid: String| Observed::PodGone(Uid(uid.into()));
     follow(
         changes(pods, unfinished, uid),
         sender,
-        |pod| Observed::Pod(Box::new(pod)),
+        |pod| Observed::Pod(Box::new(pod.0)),
         gone,
         || Message::Synced,
     );

@@ -35,7 +35,7 @@ pub fn start(context: &Context) {
         context.informer::<ResourceClaim>(),
         context.informer::<ResourceSlice>(),
     );
-    let (pods, queue) = (context.informer::<Pod>(), Queue::default());
+    let (pods, queue) = (context.pods(), Queue::default());
     slices.add_index(BY_POOL, |slice| vec![pool_of_slice(slice)]);
     claims.add_index(BY_POOL, |claim| {
         devices::allocated(claim).iter().map(pool_of_device).collect()

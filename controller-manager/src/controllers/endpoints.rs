@@ -28,7 +28,7 @@ const MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
 /// Starts the controller.
 pub fn start(context: &Context) {
     let services = context.informer::<Service>();
-    let pods = context.informer::<Pod>();
+    let pods = context.pods();
     let endpoints = context.informer::<Endpoints>();
     let queue = Queue::default();
     let gone = Arc::new(Mutex::new(HashSet::new()));

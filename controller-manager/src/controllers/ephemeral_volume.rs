@@ -15,7 +15,7 @@ const NAME: &str = "ephemeral-volume-controller";
 
 /// Starts the controller.
 pub fn start(context: &Context) {
-    let pods = context.informer::<Pod>();
+    let pods = context.pods();
     let claims = context.informer::<PersistentVolumeClaim>();
     let queue = Queue::default();
     let own = queue.clone();

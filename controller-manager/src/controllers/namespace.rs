@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Namespace, NamespaceCondition, Pod};
+use k8s_openapi::api::core::v1::{Namespace, NamespaceCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use keelson_client::{Event, Informer, Key};
 use keelson_controller::Queue;
@@ -42,7 +42,7 @@ pub fn start(context: &Context) {
         }
     });
     let (emptier, all) = (queue.clone(), namespaces.clone());
-    context.informer::<Pod>().on(move |event| {
+    context.pods().on(move |event| {
         if let Event::Deleted(pod) = event
             && let Some(namespace) = all.get("", pod.metadata.namespace.as_deref().unwrap_or_default())
             && namespace.metadata.deletion_timestamp.is_some()

@@ -32,7 +32,7 @@ const SWEEP_DELAY: Duration = Duration::from_secs(5);
 /// Starts the controller.
 pub fn start(context: &Context) {
     let nodes = context.informer::<Node>();
-    let pods = context.informer::<Pod>();
+    let pods = context.pods();
     pods.add_index(BY_NODE, by_node);
     let queue: Queue<Key> = Queue::default();
     let changed = queue.clone();

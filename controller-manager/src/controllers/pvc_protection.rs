@@ -25,7 +25,7 @@ const DELETING: &str = "deleting";
 /// Starts the controller.
 pub fn start(context: &Context) {
     let claims = context.informer::<PersistentVolumeClaim>();
-    let pods = context.informer::<Pod>();
+    let pods = context.pods();
     pods.add_index(claims::INDEX, claims::index);
     claims.add_index(DELETING, |claim| {
         let meta = &claim.metadata;

@@ -25,7 +25,7 @@ const NAME: &str = "replicaset-controller";
 /// Starts the controller.
 pub fn start(context: &Context) {
     let sets = context.informer::<ReplicaSet>();
-    let pods = context.informer::<Pod>();
+    let pods = context.pods();
     sets.add_index(owner::INDEX, owner::index);
     pods.add_index(owner::INDEX, owner::index);
     let queue = Queue::default();

@@ -22,7 +22,7 @@ const NAME: &str = "replicationcontroller-controller";
 /// Starts the controller.
 pub fn start(context: &Context) {
     let controllers = context.informer::<ReplicationController>();
-    let pods = context.informer::<Pod>();
+    let pods = context.pods();
     pods.add_index(owner::INDEX, owner::index);
     let queue = Queue::default();
     triggers::on_self(&controllers, &queue);

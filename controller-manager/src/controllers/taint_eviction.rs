@@ -24,7 +24,7 @@ const NAME: &str = "taint-eviction-controller";
 /// Starts the controller.
 pub fn start(context: &Context) {
     let nodes = context.informer::<Node>();
-    let pods = context.informer::<Pod>();
+    let pods = context.pods();
     pods.add_index(BY_NODE, by_node);
     let queue = Queue::default();
     let first_seen: Arc<Mutex<HashMap<(String, String), Timestamp>>> = Arc::default();
@@ -201,7 +201,7 @@ fn evict(pod: &Pod, now: Timestamp) -> Plan {
             format!("Marking for deletion Pod {key}"),
         ));
         plan.actions
-            .push(Action::update_status(&marked).tolerating(&[404]));
+            .push(pods::write_conditions(&marked).tolerating(&[404]));
     }
     plan.actions.push(Action::delete(pod));
     plan

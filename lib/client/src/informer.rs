@@ -18,6 +18,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
 use crate::limits;
+use crate::projection::{Projected, Projection};
 use crate::store::{Event, IndexFn, Key, Store};
 use crate::subscription::{Shared as Queue, Subscription};
 use crate::watch_failures::WatchFailures;
@@ -76,12 +77,22 @@ pub fn informer<K: Object>(api: Api<K>, config: watcher::Config) -> Informer<K> 
 
 /// As [`informer`]; `trim` drops from each object what its users never read.
 pub fn informer_trimmed<K: Object>(api: Api<K>, config: watcher::Config, trim: fn(&mut K)) -> Informer<K> {
+    start(api, config, |object| object, trim)
+}
+
+/// Starts an informer whose objects are decoded as `W`.
+fn start<W: Object, K: Object>(
+    api: Api<W>,
+    config: watcher::Config,
+    convert: fn(W) -> K,
+    trim: fn(&mut K),
+) -> Informer<K> {
     let informer = Informer::detached(trim);
     let config = match config.page_size {
         Some(_) => config,
         None => config.page_size(limits::LIST_PAGE_SIZE),
     };
-    tokio::spawn(feed(informer.clone(), api, config));
+    tokio::spawn(feed(informer.clone(), api, config, convert));
     informer
 }
 
@@ -226,7 +237,12 @@ fn version<K: Object>(object: &K) -> u64 {
     version.and_then(|v| v.parse().ok()).unwrap_or(0)
 }
 
-async fn feed<K: Object>(informer: Informer<K>, api: Api<K>, config: watcher::Config) {
+async fn feed<W: Object, K: Object>(
+    informer: Informer<K>,
+    api: Api<W>,
+    config: watcher::Config,
+    convert: fn(W) -> K,
+) {
     let mut stream = std::pin::pin!(watcher::watcher(api, config));
     let mut failures = WatchFailures::new(K::kind(&()));
     while let Some(next) = stream.next().await {
@@ -235,7 +251,13 @@ async fn feed<K: Object>(informer: Informer<K>, api: Api<K>, config: watcher::Co
                 if !matches!(event, watcher::Event::Init) {
                     failures.succeeded();
                 }
-                informer.handle(event);
+                informer.handle(match event {
+                    watcher::Event::Init => watcher::Event::Init,
+                    watcher::Event::InitApply(object) => watcher::Event::InitApply(convert(object)),
+                    watcher::Event::InitDone => watcher::Event::InitDone,
+                    watcher::Event::Apply(object) => watcher::Event::Apply(convert(object)),
+                    watcher::Event::Delete(object) => watcher::Event::Delete(convert(object)),
+                });
             }
             Err(error) => failures.failed(&error).await,
         }
@@ -304,10 +326,22 @@ impl Informers {
 
     /// As `get`; `trim` counts only for the first who asks.
     pub fn get_trimmed<K: Object>(&self, trim: fn(&mut K)) -> Informer<K> {
+        self.get_or_start(|object| object, trim)
+    }
+
+    /// As `get_trimmed`, and the fields that `P` skips are not decoded.
+    pub fn get_projected<P: Projection<Object: Object>>(
+        &self,
+        trim: fn(&mut P::Object),
+    ) -> Informer<P::Object> {
+        self.get_or_start(|object: Projected<P>| object.0, trim)
+    }
+
+    fn get_or_start<W: Object, K: Object>(&self, convert: fn(W) -> K, trim: fn(&mut K)) -> Informer<K> {
         let mut entries = self.entries.lock();
         let entry = entries.entry(TypeId::of::<K>()).or_insert_with(|| {
             let api = Api::all(self.client.clone());
-            let informer = informer_trimmed::<K>(api, watcher::Config::default(), trim);
+            let informer = start(api, watcher::Config::default(), convert, trim);
             Entry {
                 informer: Box::new(informer.clone()),
                 cache: Arc::new(informer),

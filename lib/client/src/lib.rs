@@ -17,6 +17,7 @@ pub mod events;
 pub mod informer;
 mod limits;
 pub mod metrics;
+pub mod projection;
 pub mod store;
 pub mod subscription;
 mod token_file;

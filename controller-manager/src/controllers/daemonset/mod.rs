@@ -31,7 +31,7 @@ const FAILED_KEPT_S: i64 = 5;
 /// Starts the controller.
 pub fn start(context: &Context) {
     let sets = context.informer::<DaemonSet>();
-    let pods = context.informer::<Pod>();
+    let pods = context.pods();
     let nodes = context.informer::<Node>();
     let revisions = context.informer::<ControllerRevision>();
     pods.add_index(owner::INDEX, owner::index);

@@ -30,7 +30,7 @@ const NAME: &str = "deployment-controller";
 pub fn start(context: &Context) {
     let deployments = context.informer::<Deployment>();
     let sets = context.informer::<ReplicaSet>();
-    let pods = context.informer::<Pod>();
+    let pods = context.pods();
     sets.add_index(owner::INDEX, owner::index);
     pods.add_index(owner::INDEX, owner::index);
     let queue = Queue::default();

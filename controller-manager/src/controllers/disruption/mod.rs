@@ -35,7 +35,7 @@ const EVICTION_WAIT_S: i64 = 120;
 /// Starts the controller.
 pub fn start(context: &Context) {
     let budgets = context.informer::<PodDisruptionBudget>();
-    let pods = context.informer::<Pod>();
+    let pods = context.pods();
     let queue = Queue::default();
     triggers::on_self(&budgets, &queue);
     let (all, changed) = (budgets.clone(), queue.clone());

@@ -13,7 +13,7 @@ use crate::context::Context;
 use crate::{pods, triggers};
 
 pub(super) fn start(context: &Context) {
-    let (pods, queue) = (context.informer::<Pod>(), Queue::default());
+    let (pods, queue) = (context.pods(), Queue::default());
     triggers::on_self_if(&pods, &queue, |pod| announcement(pod).is_some());
     context.run_each("stale_pod_disruption", &pods, queue, 1, reconcile);
 }

@@ -41,7 +41,7 @@ const INDEX: &str = "service";
 /// Starts the controller.
 pub fn start(context: &Context) {
     let services = context.informer::<Service>();
-    let pods = context.informer::<Pod>();
+    let pods = context.pods();
     let slices = context.informer::<EndpointSlice>();
     let nodes = context.informer::<Node>();
     slices.add_index(INDEX, by_service);

@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use keelson_base::Shutdown;
 use keelson_client::WatchFailures;
+use keelson_client::projection::Projected;
 use kube::Client;
 use kube::api::{DynamicObject, PartialObjectMeta};
 use kube::runtime::watcher;
@@ -158,17 +159,17 @@ async fn feed(
                 }
                 continue;
             }
-            Ok(watcher::Event::InitApply(object)) => {
+            Ok(watcher::Event::InitApply(Projected(object))) => {
                 fresh.extend(object.metadata.uid.as_deref().map(Uid::from));
                 object
             }
-            Ok(watcher::Event::Apply(object)) => {
+            Ok(watcher::Event::Apply(Projected(object))) => {
                 if changes_discovery(&resource) {
                     let _ = changed.try_send(());
                 }
                 object
             }
-            Ok(watcher::Event::Delete(object)) => {
+            Ok(watcher::Event::Delete(Projected(object))) => {
                 if let Some(uid) = object.metadata.uid.as_deref() {
                     collector.gone(&uid.into());
                 }

@@ -50,7 +50,7 @@ const SCALED: [(&str, &str, &str); 4] = [
 /// Starts the controller.
 pub fn start(context: &Context) {
     let scalers = context.informer::<HorizontalPodAutoscaler>();
-    let pods = context.informer::<Pod>();
+    let pods = context.pods();
     let queue = Queue::default();
     let own = queue.clone();
     scalers.on(move |event| match event {

@@ -37,7 +37,7 @@ const BURST: usize = 500;
 /// Starts the controller.
 pub fn start(context: &Context) {
     let jobs = context.informer::<Job>();
-    let pods = context.informer::<Pod>();
+    let pods = context.pods();
     pods.add_index(owner::INDEX, owner::index);
     let queue = Queue::default();
     triggers::on_self(&jobs, &queue);

@@ -46,7 +46,7 @@ pub fn by_node(pod: &Pod) -> Vec<String> {
 /// Starts the controller.
 pub fn start(context: &Context) {
     let nodes = context.informer::<Node>();
-    let pods = context.informer::<Pod>();
+    let pods = context.pods();
     pods.add_index(BY_NODE, by_node);
     let leases: Api<Lease> = Api::namespaced(context.watch_client(), "kube-node-lease");
     let leases = context.filtered(leases, watcher::Config::default());
@@ -307,7 +307,7 @@ fn pod_not_ready(pod: &Pod, now: Timestamp) -> Option<Action> {
     ready.last_transition_time = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(now));
     let note = Note::warning(pod, "NodeNotReady", "Node is not ready");
     Some(
-        Action::update_status(&updated)
+        pods::write_conditions(&updated)
             .on_success(note)
             .tolerating(&[404]),
     )

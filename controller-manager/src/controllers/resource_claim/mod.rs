@@ -22,7 +22,7 @@ const BY_SOURCE: &str = "resource-claim";
 
 /// Starts the controller.
 pub fn start(context: &Context) {
-    let (pods, claims) = (context.informer::<Pod>(), context.informer::<ResourceClaim>());
+    let (pods, claims) = (context.pods(), context.informer::<ResourceClaim>());
     let (templates, queue) = (context.informer::<ResourceClaimTemplate>(), Queue::default());
     claims.add_index(owner::INDEX, owner::index);
     pods.add_index(BY_SOURCE, sources);

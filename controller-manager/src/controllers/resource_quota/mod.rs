@@ -91,7 +91,7 @@ pub fn start(context: &Context) {
 /// Has the quotas of a namespace counted when something in it went, ended, or came to use less.
 fn on_less(context: &Context, quotas: &Informer<ResourceQuota>, queue: &Queue<Key>, specs: Arc<Notify>) {
     let (counted, queue) = (quotas.clone(), queue.clone());
-    let all_pods = context.informer::<Pod>();
+    let all_pods = context.pods();
     let recount: Recount = Arc::new(move |namespace: Option<&str>| {
         let quotas = match namespace {
             Some(namespace) => counted.list_namespace(namespace),
@@ -103,7 +103,7 @@ fn on_less(context: &Context, quotas: &Informer<ResourceQuota>, queue: &Queue<Ke
             .for_each(|quota| queue.add_after(Key::of(quota.as_ref()), batch));
     });
     let pods = recount.clone();
-    context.informer::<Pod>().on(move |event| {
+    context.pods().on(move |event| {
         let less = match event {
             Event::Added(_) => false,
             Event::Modified { old, new } => may_use_less(old, new),

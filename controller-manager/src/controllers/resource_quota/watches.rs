@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::ResourceQuota;
+use keelson_client::projection::Projected;
 use keelson_client::{Informer, WatchFailures};
 use keelson_machinery::GroupResource;
 use kube::Client;
@@ -99,7 +100,7 @@ async fn feed(client: Client, resource: Resource, recount: Recount) {
             Ok(watcher::Event::Init) => continue,
             // Also the first time: the quota was counted before this watch began.
             Ok(watcher::Event::InitDone) => recount(None),
-            Ok(watcher::Event::Delete(object)) => {
+            Ok(watcher::Event::Delete(Projected(object))) => {
                 recount(Some(object.metadata.namespace.as_deref().unwrap_or_default()));
             }
             Ok(watcher::Event::InitApply(_) | watcher::Event::Apply(_)) => {}

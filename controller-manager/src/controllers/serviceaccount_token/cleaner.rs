@@ -6,7 +6,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
-use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret, ServiceAccount};
+use k8s_openapi::api::core::v1::{ConfigMap, Secret, ServiceAccount};
 use keelson_controller::{Action, Plan, Queue, Verb};
 use kube::Api;
 use kube::runtime::watcher;
@@ -26,7 +26,7 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// Starts the controller.
 pub fn start(context: &Context) {
     let (secrets, queue) = (token_secrets(context), Queue::default());
-    let (accounts, pods) = (context.informer::<ServiceAccount>(), context.informer::<Pod>());
+    let (accounts, pods) = (context.informer::<ServiceAccount>(), context.pods());
     let selected = watcher::Config::default().fields(&format!("metadata.name={TRACKING}"));
     let tracking =
         context.filtered::<ConfigMap>(Api::namespaced(context.watch_client(), "kube-system"), selected);

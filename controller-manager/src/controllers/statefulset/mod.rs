@@ -26,7 +26,7 @@ const NAME: &str = "statefulset-controller";
 /// Starts the controller.
 pub fn start(context: &Context) {
     let sets = context.informer::<StatefulSet>();
-    let pods = context.informer::<Pod>();
+    let pods = context.pods();
     let revisions = context.informer::<ControllerRevision>();
     let claims = context.informer::<PersistentVolumeClaim>();
     pods.add_index(owner::INDEX, owner::index);

@@ -1,0 +1,104 @@
+//! What the controllers' cache keeps of a pod. Cached pods are incomplete, so controllers change pods only by patches.
+//!
+//! References to claims and Secrets must stay: both are protected from deletion while a pod uses them.
+
+use k8s_openapi::api::core::v1::{EnvVar, Pod, Volume};
+use keelson_client::projection::{CONTAINER_RUNTIME_FIELDS, CONTAINER_STATUS_RUNTIME_FIELDS, Projection};
+
+#[derive(Clone, Debug)]
+pub struct CachedPod;
+
+impl Projection for CachedPod {
+    type Object = Pod;
+
+    fn skipped(type_name: &str) -> &'static [&'static str] {
+        match type_name {
+            "ObjectMeta" => &["managedFields"],
+            "Container" => CONTAINER_RUNTIME_FIELDS,
+            "ContainerStatus" => CONTAINER_STATUS_RUNTIME_FIELDS,
+            "EnvVar" => &["name", "value"],
+            "VolumeProjection" => &["configMap", "downwardAPI", "serviceAccountToken"],
+            _ => &[],
+        }
+    }
+}
+
+/// Drops unneeded list items and spare capacity. A `Volume` or `Container` takes kilobytes even if it is empty.
+pub fn trim(pod: &mut Pod) {
+    if let Some(spec) = &mut pod.spec {
+        retain(&mut spec.volumes, may_use_claim_or_secret);
+        for containers in spec.init_containers.iter_mut().chain([&mut spec.containers]) {
+            containers.shrink_to_fit();
+            for container in containers {
+                retain(&mut container.env, uses_secret);
+            }
+        }
+    }
+    if let Some(status) = &mut pod.status {
+        status.conditions.iter_mut().for_each(Vec::shrink_to_fit);
+        status.container_statuses.iter_mut().for_each(Vec::shrink_to_fit);
+        status
+            .init_container_statuses
+            .iter_mut()
+            .for_each(Vec::shrink_to_fit);
+    }
+}
+
+fn retain<T>(items: &mut Option<Vec<T>>, keep: fn(&T) -> bool) {
+    if let Some(items) = items {
+        items.retain(keep);
+        items.shrink_to_fit();
+    }
+}
+
+fn uses_secret(variable: &EnvVar) -> bool {
+    variable
+        .value_from
+        .as_ref()
+        .is_some_and(|source| source.secret_key_ref.is_some())
+}
+
+fn may_use_claim_or_secret(volume: &Volume) -> bool {
+    if let Some(projected) = &volume.projected {
+        return projected
+            .sources
+            .iter()
+            .flatten()
+            .any(|source| source.secret.is_some());
+    }
+    volume.config_map.is_none()
+        && volume.downward_api.is_none()
+        && volume.empty_dir.is_none()
+        && volume.host_path.is_none()
+}
+
+#[cfg(test)]
+mod tests {
+    use keelson_client::projection::Projected;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn keeps_references_to_claims_and_secrets() {
+        let pod = json!({"spec": {
+            "containers": [{"args": ["dropped"], "envFrom": [{"secretRef": {"name": "kept"}}], "env": [
+                {"value": "dropped"}, {"valueFrom": {"secretKeyRef": {"name": "kept"}}},
+            ]}],
+            "volumes": [
+                {"persistentVolumeClaim": {"claimName": "kept"}}, {"name": "kept", "ephemeral": {}},
+                {"secret": {"secretName": "kept"}}, {"csi": {"nodePublishSecretRef": {"name": "kept"}}},
+                {"projected": {"sources": [{"secret": {"name": "kept"}}]}},
+                {"name": "dropped", "projected": {"sources": [{"configMap": {}}]}}, {"name": "dropped", "emptyDir": {}},
+            ],
+        }});
+        let Projected::<CachedPod>(mut pod) = serde_json::from_str(&pod.to_string()).unwrap();
+        trim(&mut pod);
+        let text = json!(pod).to_string();
+        assert_eq!(
+            (text.matches("kept").count(), text.matches("dropped").count()),
+            (7, 0),
+            "{text}"
+        );
+    }
+}
