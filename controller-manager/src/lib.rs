@@ -78,7 +78,9 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
         Metrics::new(&registry),
         shutdown.clone(),
     );
-    let credentials = Credentials::new(&config, client.clone(), kubeconfig, &agent)?;
+    // Lease renewals must not queue behind watches and controller requests.
+    let lease_client = keelson_client::connect_config(kubeconfig.clone(), &agent)?;
+    let credentials = Credentials::new(&config, client, kubeconfig, &agent)?;
     keelson_base::notify::ready();
     let lead = || async move {
         table::run_enabled(&context, &credentials).await;
@@ -86,7 +88,7 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
     match config.leader_election.clone() {
         Some(lease) => {
             let recorder = Some(recorder.for_source(COMPONENT));
-            election::run(client, lease, recorder, shutdown.clone(), lead).await?;
+            election::run(lease_client, lease, recorder, shutdown.clone(), lead).await?;
         }
         None => lead().await,
     }

@@ -37,6 +37,8 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
     };
     let user_agent = concat!("kube-scheduler/", env!("CARGO_PKG_VERSION"));
     let config = keelson_client::load_config_at(kubeconfig.as_deref(), flags.master.as_deref()).await?;
+    // Lease renewals must not queue behind watches and bindings.
+    let lease_client = keelson_client::connect_config(config.clone(), user_agent)?;
     let client = keelson_client::connect_config(config, user_agent)?;
     let registry = Registry::default();
     keelson_client::metrics::register(&registry);
@@ -81,8 +83,14 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
         waiting.wait().await;
     };
     let config = election_config(&flags, &file)?;
-    let recorder = keelson_client::Recorder::new(client.clone(), "default-scheduler", None);
-    let mut electing = std::pin::pin!(election::run(client, config, Some(recorder), shutdown, lead));
+    let recorder = keelson_client::Recorder::new(client, "default-scheduler", None);
+    let mut electing = std::pin::pin!(election::run(
+        lease_client,
+        config,
+        Some(recorder),
+        shutdown,
+        lead
+    ));
     tokio::select! {
         result = &mut electing => result?,
         // The loop ends at shutdown; the lease is then given back, so that a successor need not wait for its end.

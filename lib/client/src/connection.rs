@@ -6,7 +6,6 @@
 //!
 //! Left out: protocol upgrades (exec, attach, port-forward need HTTP/1.1: use `kube::Client::try_from`), proxies.
 
-use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -26,6 +25,7 @@ use tower::{Service, ServiceBuilder};
 use crate::config::{certificate_files, with_current_certificate};
 pub use crate::config::{load_config, load_config_at};
 use crate::token_file::TokenFile;
+use crate::watch_spreading::Watches;
 use crate::{limits, metrics};
 
 /// Why no client could be made.
@@ -166,8 +166,7 @@ struct Shared {
 struct Current {
     /// One for requests and the first watches, and others as there are more.
     pools: Vec<Pool>,
-    /// Places of the paths that were watched, in the order they came.
-    watched: HashMap<String, usize>,
+    watched: Watches,
     modified: Vec<Option<SystemTime>>,
     checked: Instant,
 }
@@ -177,7 +176,7 @@ impl Transport {
         let files = certificate_files(&config.auth_info);
         let current = Current {
             pools: vec![pool(&config)?],
-            watched: HashMap::new(),
+            watched: Watches::default(),
             modified: modified(&files),
             checked: Instant::now(),
         };
@@ -190,7 +189,7 @@ impl Transport {
         })
     }
 
-    fn pool(&self, uri: &Uri) -> Pool {
+    fn pool(&self, request: &Request<Body>) -> Pool {
         let shared = &self.shared;
         let mut current = shared.current.lock();
         if !shared.files.is_empty() && current.checked.elapsed() >= limits::CERTIFICATE_CHECK_PERIOD {
@@ -210,29 +209,13 @@ impl Transport {
                 }
             }
         }
-        current.choose(uri, &shared.config)
+        current.choose(request, &shared.config)
     }
 }
 
 impl Current {
-    /// A server takes so many streams of a connection, and lets further requests wait for their end: a watch has none. So
-    /// many watches are spread over several connections.
-    fn choose(&mut self, uri: &Uri, config: &kube::Config) -> Pool {
-        let is_watch = uri.query().is_some_and(|query| {
-            query
-                .split('&')
-                .any(|part| matches!(part, "watch=true" | "watch=1"))
-        });
-        let next = self.watched.len();
-        let at = match self.watched.get(uri.path()) {
-            Some(at) if is_watch => *at,
-            None if is_watch && next < limits::WATCHED_PATHS_MAX => {
-                self.watched.insert(uri.path().to_owned(), next);
-                next
-            }
-            _ => 0,
-        };
-        let at = at / limits::WATCHES_PER_CONNECTION;
+    fn choose(&mut self, request: &Request<Body>, config: &kube::Config) -> Pool {
+        let at = self.watched.connection_for(request);
         while self.pools.len() <= at {
             match pool(config) {
                 Ok(pool) => self.pools.push(pool),
@@ -259,7 +242,7 @@ impl Service<Request<Body>> for Transport {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let (pool, start) = (self.pool(request.uri()), Instant::now());
+        let (pool, start) = (self.pool(&request), Instant::now());
         let method = request.method().clone();
         let host = request.uri().authority().map(|host| host.as_str().to_owned());
         Box::pin(async move {

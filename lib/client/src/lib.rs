@@ -22,6 +22,7 @@ pub mod store;
 pub mod subscription;
 mod token_file;
 pub mod watch_failures;
+mod watch_spreading;
 
 pub use connection::{ConnectError, Connection, Token, connect, connect_config, load_config, load_config_at};
 pub use events::{EventType, Recorder};

@@ -32,7 +32,7 @@ pub const CERTIFICATE_CHECK_PERIOD: Duration = Duration::from_secs(10);
 pub const ACQUIRE_BACKOFF_MIN: Duration = Duration::from_millis(50);
 /// How long giving a lease back may take at shutdown; the API server may be ending too.
 pub const RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
-/// Watches of different paths on one connection: upstream's API server takes 100 streams on each, and requests need some.
+/// Watches on one connection: upstream's API server takes 100 streams on each, and requests need some.
 pub const WATCHES_PER_CONNECTION: usize = 64;
-/// Paths whose watches have a place; further ones share the first connection.
+/// Watches whose connection is remembered.
 pub const WATCHED_PATHS_MAX: usize = 4096;
