@@ -14,7 +14,7 @@ use kube::{Api, Client, Resource};
 use tokio::sync::mpsc;
 
 use crate::correlator::{Correlator, Verdict};
-use crate::limits::EVENTS_QUEUED_MAX;
+use crate::limits::{EVENT_ATTEMPTS_MAX, EVENT_RETRY_STEP, EVENTS_QUEUED_MAX};
 
 /// How serious an event is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -151,8 +151,8 @@ async fn write_all(client: Client, mut waiting: mpsc::Receiver<Event>) {
             Verdict::Drop => continue,
             Verdict::Create(event) => create(&api, &event).await,
             Verdict::Patch { name, patch, instead } => {
-                let patch = Patch::Strategic(patch);
-                match api.patch(&name, &PatchParams::default(), &patch).await {
+                let (patch, params) = (Patch::Strategic(patch), PatchParams::default());
+                match retrying(|| api.patch(&name, &params, &patch)).await {
                     Err(kube::Error::Api(status)) if status.code == 404 => {
                         correlator.written(&renamed(&instead, &name), &name_of(&instead));
                         create(&api, &instead).await
@@ -168,7 +168,23 @@ async fn write_all(client: Client, mut waiting: mpsc::Receiver<Event>) {
 }
 
 async fn create(api: &Api<Event>, event: &Event) -> Result<(), kube::Error> {
-    api.create(&PostParams::default(), event).await.map(|_| ())
+    let params = PostParams::default();
+    retrying(|| api.create(&params, event)).await.map(drop)
+}
+
+/// Repeats the write of an event while the API server is unreachable or overloaded.
+async fn retrying<T, F: Future<Output = Result<T, kube::Error>>>(
+    mut write: impl FnMut() -> F,
+) -> Result<T, kube::Error> {
+    for attempt in 1..EVENT_ATTEMPTS_MAX {
+        match write().await {
+            Err(kube::Error::Api(status)) if matches!(status.code, 429 | 503 | 504) => {}
+            Err(kube::Error::Service(_) | kube::Error::HyperError(_)) => {}
+            outcome => return outcome,
+        }
+        tokio::time::sleep(EVENT_RETRY_STEP * attempt).await;
+    }
+    write().await
 }
 
 fn name_of(event: &Event) -> String {
@@ -179,4 +195,23 @@ fn renamed(event: &Event, name: &str) -> Event {
     let mut event = event.clone();
     event.metadata.name = Some(name.to_owned());
     event
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn retries_only_transient_errors() {
+        let status = |code| kube::Error::Api(kube::core::Status::failure("", "").with_code(code).boxed());
+        let mut outcomes = [
+            Err(kube::Error::Service("refused".into())),
+            Err(status(429)),
+            Err(status(403)),
+            Ok(()),
+        ]
+        .into_iter();
+        let outcome = retrying(|| std::future::ready(outcomes.next().unwrap())).await;
+        assert!(matches!(outcome, Err(kube::Error::Api(status)) if status.code == 403));
+    }
 }

@@ -18,6 +18,10 @@ pub const WATCH_REFUSED_PATIENCE: Duration = Duration::from_secs(30);
 pub const WATCH_BACKOFF_REFUSED: Duration = Duration::from_secs(10);
 /// Events waiting to be written; more are dropped (client-go's broadcaster: 1000).
 pub const EVENTS_QUEUED_MAX: usize = 1000;
+/// Attempts to write an event while the API server is unavailable (client-go: 12).
+pub const EVENT_ATTEMPTS_MAX: u32 = 12;
+/// The pause between those attempts grows by this much.
+pub const EVENT_RETRY_STEP: Duration = Duration::from_millis(500);
 /// Distinct event keys remembered for counting (client-go: 4096).
 pub const EVENT_KEYS_MAX: usize = 4096;
 /// How long establishing a TCP connection may take.
