@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use super::told;
+use super::api_message;
 use super::usage::{Sample, Subject};
 use crate::discovery;
 
@@ -194,7 +194,7 @@ async fn custom_version(client: &Client) -> Result<String, String> {
         Err(kube::Error::Api(status)) if status.code == 404 => {
             return Err(format!("no custom metrics API ({CUSTOM}) registered"));
         }
-        Err(error) => return Err(told(&error)),
+        Err(error) => return Err(api_message(&error)),
     };
     let offered = group.preferred_version.into_iter().chain(group.versions);
     let mut understood = offered.filter(|one| CUSTOM_VERSIONS.contains(&one.version.as_str()));
@@ -213,7 +213,9 @@ async fn resource(client: &Client, group: &str, kind: &str) -> Result<String, St
     if let Some(known) = known {
         return Ok(known);
     }
-    let found = discovery::fetch(client).await.map_err(|error| told(&error))?;
+    let found = discovery::fetch(client)
+        .await
+        .map_err(|error| api_message(&error))?;
     let mut resources = found.resources.into_iter();
     let resource = resources.find(|resource| resource.group == group && resource.kind == kind);
     let plural = resource.map(|resource| resource.plural);
@@ -243,7 +245,7 @@ async fn list<T: DeserializeOwned>(
     let request = http::Request::get(format!("{path}?{query}")).body(Vec::new());
     let request = request.map_err(|error| error.to_string())?;
     let list: Result<List<T>, kube::Error> = client.request(request).await;
-    list.map(|list| list.items).map_err(|error| told(&error))
+    list.map(|list| list.items).map_err(|error| api_message(&error))
 }
 
 fn some<T>(items: Vec<T>, api: &str) -> Result<Vec<T>, String> {

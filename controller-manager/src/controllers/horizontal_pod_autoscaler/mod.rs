@@ -122,7 +122,7 @@ impl Autoscaler {
         let request = http::Request::get(&path).body(Vec::new());
         let request = request.map_err(|error| error.to_string())?;
         let scale: Result<Scale, kube::Error> = self.client.request(request).await;
-        Ok((scale.map_err(|error| told(&error))?, path))
+        Ok((scale.map_err(|error| api_message(&error))?, path))
     }
 
     /// Where objects of the target's kind are; the server is asked only for kinds of custom resources.
@@ -142,7 +142,7 @@ impl Autoscaler {
         }
         let found = discovery::fetch(&self.client)
             .await
-            .map_err(|error| told(&error))?;
+            .map_err(|error| api_message(&error))?;
         let mut resources = found.resources.iter().filter(|resource| resource.namespaced);
         resources
             .find(|resource| resource.group == group && resource.kind == target.kind)
@@ -233,7 +233,7 @@ impl Autoscaler {
             .body(body)
             .map_err(|error| error.to_string())?;
         let set: Result<Scale, kube::Error> = self.client.request(request).await;
-        set.map(|_| ()).map_err(|error| told(&error))
+        set.map(|_| ()).map_err(|error| api_message(&error))
     }
 
     fn selected(&self, namespace: &str, selector: &str) -> Vec<Arc<Pod>> {
@@ -260,8 +260,12 @@ fn failures(scaler: &HorizontalPodAutoscaler, readings: &[Reading], error: Strin
 }
 
 /// What the server said; everything else with its causes.
-fn told(error: &kube::Error) -> String {
+fn api_message(error: &kube::Error) -> String {
     match error {
+        // An unknown API group gives plain text, which client-go words this way.
+        kube::Error::Api(status) if status.code == 404 && status.reason != "NotFound" => {
+            "the server could not find the requested resource".to_owned()
+        }
         kube::Error::Api(status) => status.message.clone(),
         other => keelson_base::error::chain(other),
     }
