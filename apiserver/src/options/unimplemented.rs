@@ -14,9 +14,6 @@ const SCRAPE: &str = "store metrics are computed when /metrics is read";
 const SHUTDOWN: &str = "use --shutdown-delay-duration to drain connections";
 const OFF: &[&str] = &["false"];
 
-/// The rest of `COMMON` is for API clients, or is a field of `Options`.
-const LOGS_METRICS_AND_VERSIONS: &[Flag] = COMMON.split_at(12).0;
-
 const OWN: &[Flag] = &[
     valued(
         "egress-selector-config-file",
@@ -43,7 +40,6 @@ const OWN: &[Flag] = &[
     switch("audit-webhook-truncate-enabled", AUDIT_TRUNCATE).harmless(OFF),
     valued("audit-webhook-truncate-max-batch-size", AUDIT_TRUNCATE),
     valued("audit-webhook-truncate-max-event-size", AUDIT_TRUNCATE),
-    switch("contention-profiling", PROFILES).harmless(OFF),
     valued("coordinated-leadership-lease-duration", ELECTION),
     valued("coordinated-leadership-renew-deadline", ELECTION),
     valued("coordinated-leadership-retry-period", ELECTION),
@@ -94,7 +90,14 @@ const OWN: &[Flag] = &[
 pub struct Unimplemented;
 
 impl Table for Unimplemented {
-    const FLAGS: &'static [&'static [Flag]] = &[LOGS_METRICS_AND_VERSIONS, OWN];
+    const FLAGS: &'static [&'static [Flag]] = &[COMMON, OWN];
+    const EXCLUDED: &'static [&'static str] = &[
+        "feature-gates",
+        "profiling",
+        "kube-api-qps",
+        "kube-api-burst",
+        "kube-api-content-type",
+    ];
 }
 
 impl super::Options {

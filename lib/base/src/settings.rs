@@ -68,6 +68,11 @@ impl Setting {
         self.name
     }
 
+    /// Why it is not implemented, or what to use instead.
+    pub const fn reason(&self) -> &'static str {
+        self.reason
+    }
+
     /// One line for help and reference pages.
     pub fn help(&self) -> String {
         let effect = if self.is_refused { "Refused" } else { "No effect" };
@@ -75,7 +80,10 @@ impl Setting {
     }
 
     /// Returns the warning for `value`, if it needs one. The value is never quoted, because it may be a secret.
-    fn check(&self, shown_as: &str, value: &str) -> Result<Option<String>, Refused> {
+    ///
+    /// # Errors
+    /// The setting is refused with this value.
+    pub fn check(&self, shown_as: &str, value: &str) -> Result<Option<String>, Refused> {
         if self.harmless.contains(&value) {
             return Ok(None);
         }

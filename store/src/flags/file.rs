@@ -1,4 +1,6 @@
 //! etcd's config file: YAML with the flags' names as keys, and two sections for TLS.
+//!
+//! Kubernetes' YAML reader is not used, because it would turn a member named `n` or `010` into another value.
 
 use std::path::Path;
 
@@ -6,7 +8,7 @@ use serde_yaml::{Mapping, Value};
 
 use super::names::Names;
 use super::read::{PassedOver, check, normalize};
-use super::table::{DURATIONS, WITHOUT_MEANING};
+use super::table::{DURATIONS, unimplemented};
 use super::{CLIENT_URL, FlagError};
 
 /// The file as arguments; keys that are no flag's are passed over.
@@ -88,7 +90,7 @@ fn shown(name: &str, value: &Value, names: &Names) -> Option<String> {
             _ => text.clone(),
         }),
         Value::String(text) => Some(text.clone()),
-        Value::Mapping(_) if WITHOUT_MEANING.contains(&name) => Some(String::new()),
+        Value::Mapping(_) if unimplemented(name).is_some() => Some("{}".to_owned()),
         _ => None,
     }
 }

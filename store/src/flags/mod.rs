@@ -26,7 +26,8 @@ const REVISION_BUMP_MAX: i64 = 1 << 62;
     name = "kube-store",
     version,
     disable_version_flag = true,
-    args_override_self = true
+    args_override_self = true,
+    after_help = table::help()
 )]
 pub struct Cli {
     #[command(subcommand)]

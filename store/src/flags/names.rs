@@ -3,7 +3,7 @@
 use clap::CommandFactory;
 
 use super::Cli;
-use super::table::{REFUSED, WITHOUT_MEANING};
+use super::table::UNIMPLEMENTED;
 
 /// Flags that only a command line has.
 const OF_THE_LINE: [&str; 2] = ["config-file", "version"];
@@ -32,12 +32,7 @@ impl Names {
             }
             all.extend(names);
         }
-        let others = WITHOUT_MEANING.iter().copied();
-        all.extend(
-            others
-                .chain(REFUSED.iter().map(|flag| flag.name))
-                .map(str::to_owned),
-        );
+        all.extend(UNIMPLEMENTED.iter().map(|flag| flag.name().to_owned()));
         Self { all, switches }
     }
 

@@ -4,9 +4,10 @@
 use std::iter::once;
 
 use clap::Parser;
+use keelson_base::settings::Flag;
 
 use super::names::Names;
-use super::table::{REFUSED, WITHOUT_MEANING};
+use super::table::unimplemented;
 use super::{Cli, FlagError, environment, file};
 
 /// What was read and changes nothing.
@@ -101,34 +102,33 @@ pub(super) fn normalize(arguments: impl Iterator<Item = String>) -> Result<Norma
         let (name, value) = bare
             .split_once('=')
             .map_or((bare, None), |(name, value)| (name, Some(value)));
-        let refused = REFUSED.iter().find(|flag| flag.name == name);
-        if refused.is_none() && !WITHOUT_MEANING.contains(&name) {
+        let Some(flag) = unimplemented(name) else {
             kept.push(if name.len() > 1 {
                 format!("--{bare}")
             } else {
                 argument
             });
             continue;
-        }
+        };
         ignored.push(name.to_owned());
         let separate = value.is_none();
         let next = arguments.next_if(|next| separate && !next.starts_with('-'));
         refuse(
-            name,
+            flag,
             &next.unwrap_or_else(|| value.unwrap_or_default().to_owned()),
         )?;
     }
     Ok((kept, ignored))
 }
 
-/// Refuses a value that asks for what is not done.
-fn refuse(name: &str, value: &str) -> Result<(), FlagError> {
-    match REFUSED.iter().find(|flag| flag.name == name) {
-        Some(flag) if !value.is_empty() && !flag.harmless.contains(&value) => Err(FlagError::Refused {
-            name: flag.name,
-            value: value.to_owned(),
-            instead: flag.instead,
-        }),
-        _ => Ok(()),
+/// Fails for a value that cannot safely be ignored.
+fn refuse(flag: &Flag, value: &str) -> Result<(), FlagError> {
+    if value.is_empty() || flag.check(flag.name(), value).is_ok() {
+        return Ok(());
     }
+    Err(FlagError::Refused {
+        name: flag.name(),
+        value: value.to_owned(),
+        instead: flag.reason(),
+    })
 }

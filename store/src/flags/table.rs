@@ -1,78 +1,123 @@
 //! Unimplemented etcd flags: ignored with a warning, or refused.
 
-/// Taken and named in a warning, so that an existing unit or manifest works unchanged.
-pub const WITHOUT_MEANING: &[&str] = &[
-    "max-snapshots",
-    "max-wals",
-    "backend-bbolt-freelist-type",
-    "backend-batch-interval",
-    "backend-batch-limit",
-    "grpc-keepalive-min-time",
-    "socket-reuse-port",
-    "socket-reuse-address",
-    "initial-election-tick-advance",
-    "enable-v2",
-    "enable-v2v3",
-    "client-cert-file",
-    "client-key-file",
-    "cors",
-    "enable-pprof",
-    "metrics",
-    "logger",
-    "enable-log-rotation",
-    "log-rotation-config-json",
-    "unsafe-no-fsync",
-    "experimental-compact-hash-check-enabled",
-    "experimental-compact-hash-check-time",
-    "experimental-compaction-batch-limit",
-    "experimental-compaction-sleep-interval",
-    "experimental-enable-lease-checkpoint",
-    "experimental-enable-lease-checkpoint-persist",
-    "experimental-warning-apply-duration",
-    "experimental-warning-unary-request-duration",
-    "experimental-bootstrap-defrag-threshold-megabytes",
-    "experimental-memory-mlock",
-    "experimental-txn-mode-write-with-shared-buffer",
-    "experimental-stop-grpc-service-on-defrag",
-    "experimental-snapshot-catchup-entries",
-    "compaction-batch-limit",
-    "compaction-sleep-interval",
-    "compact-hash-check-time",
-    "bootstrap-defrag-threshold-megabytes",
-    "memory-mlock",
-    "snapshot-catchup-entries",
-    "warning-apply-duration",
-    "warning-unary-request-duration",
-    "downgrade-check-time",
-    "discovery-fallback",
-    "v2-deprecation",
-    "socket-options",
-    "distributed-tracing-address",
-    "experimental-enable-distributed-tracing",
-    "experimental-distributed-tracing-address",
-    "enable-distributed-tracing",
-    "experimental-distributed-tracing-sampling-rate",
-    "distributed-tracing-sampling-rate",
-    "experimental-downgrade-check-time",
-    "experimental-wait-cluster-ready-timeout",
-    "experimental-enable-v2v3",
-    "discovery-failfast",
-    "discovery-dial-timeout",
-    "discovery-request-timeout",
-    "discovery-keepalive-time",
-    "discovery-keepalive-timeout",
-    "raft-read-timeout",
-    "raft-write-timeout",
-    "experimental-distributed-tracing-service-name",
-    "distributed-tracing-service-name",
-    "experimental-distributed-tracing-instance-id",
-    "distributed-tracing-instance-id",
-    "proxy-failure-wait",
-    "proxy-refresh-interval",
-    "proxy-dial-timeout",
-    "proxy-write-timeout",
-    "proxy-read-timeout",
+use keelson_base::settings::{Flag, valued};
+
+const TRACING: &str = "tracing is not implemented";
+const PROXY: &str = "proxy mode is not implemented";
+const DISCOVERY: &str = "member discovery is not implemented";
+const V2: &str = "the v2 API is not served";
+const ENGINE: &str = "it tunes etcd's storage engine";
+const RETENTION: &str = "the retention of log files and snapshots is fixed";
+const HASH: &str = "use --corrupt-check-time";
+const COMPACTION: &str = "the pace of compaction is fixed";
+const LEASES: &str = "lease checkpoints are not configurable";
+const LOGS: &str = "only the level, format and outputs of logs are configurable";
+const SOCKETS: &str = "socket options are fixed";
+const DOWNGRADE: &str = "etcd's downgrade protocol is not implemented";
+const TIMING: &str = "this timing is fixed";
+const CLIENT: &str = "a member does not connect to its own client port";
+const LIST: &str = "remove it and list the members in --initial-cluster";
+
+/// Known, so that an existing unit or manifest works unchanged.
+pub const UNIMPLEMENTED: &[Flag] = &[
+    valued("backend-batch-interval", ENGINE),
+    valued("backend-batch-limit", ENGINE),
+    valued("backend-bbolt-freelist-type", ENGINE),
+    valued("bootstrap-defrag-threshold-megabytes", ENGINE),
+    valued("client-cert-file", CLIENT),
+    valued("client-key-file", CLIENT),
+    valued("compact-hash-check-time", HASH),
+    valued("compaction-batch-limit", COMPACTION),
+    valued("compaction-sleep-interval", COMPACTION),
+    valued("cors", "CORS is not implemented"),
+    valued("discovery-dial-timeout", DISCOVERY),
+    valued("discovery-failfast", DISCOVERY),
+    valued("discovery-fallback", DISCOVERY),
+    valued("discovery-keepalive-time", DISCOVERY),
+    valued("discovery-keepalive-timeout", DISCOVERY),
+    valued("discovery-request-timeout", DISCOVERY),
+    valued("distributed-tracing-address", TRACING),
+    valued("distributed-tracing-instance-id", TRACING),
+    valued("distributed-tracing-sampling-rate", TRACING),
+    valued("distributed-tracing-service-name", TRACING),
+    valued("downgrade-check-time", DOWNGRADE),
+    valued("enable-distributed-tracing", TRACING),
+    valued("enable-log-rotation", LOGS),
+    valued("enable-pprof", "profiling endpoints are not served"),
+    valued("enable-v2", V2),
+    valued("enable-v2v3", V2),
+    valued("experimental-bootstrap-defrag-threshold-megabytes", ENGINE),
+    valued("experimental-compact-hash-check-enabled", HASH),
+    valued("experimental-compact-hash-check-time", HASH),
+    valued("experimental-compaction-batch-limit", COMPACTION),
+    valued("experimental-compaction-sleep-interval", COMPACTION),
+    valued("experimental-distributed-tracing-address", TRACING),
+    valued("experimental-distributed-tracing-instance-id", TRACING),
+    valued("experimental-distributed-tracing-sampling-rate", TRACING),
+    valued("experimental-distributed-tracing-service-name", TRACING),
+    valued("experimental-downgrade-check-time", DOWNGRADE),
+    valued("experimental-enable-distributed-tracing", TRACING),
+    valued("experimental-enable-lease-checkpoint", LEASES),
+    valued("experimental-enable-lease-checkpoint-persist", LEASES),
+    valued("experimental-enable-v2v3", V2),
+    valued("experimental-memory-mlock", ENGINE),
+    valued("experimental-snapshot-catchup-entries", RETENTION),
+    valued("experimental-stop-grpc-service-on-defrag", ENGINE),
+    valued("experimental-txn-mode-write-with-shared-buffer", ENGINE),
+    valued("experimental-wait-cluster-ready-timeout", TIMING),
+    valued("experimental-warning-apply-duration", LOGS),
+    valued("experimental-warning-unary-request-duration", LOGS),
+    valued("grpc-keepalive-min-time", TIMING),
+    valued("initial-election-tick-advance", TIMING),
+    valued("log-rotation-config-json", LOGS),
+    valued("logger", LOGS),
+    valued("max-snapshots", RETENTION),
+    valued("max-wals", RETENTION),
+    valued("memory-mlock", ENGINE),
+    valued("metrics", "all metrics are always exposed"),
+    valued("proxy-dial-timeout", PROXY),
+    valued("proxy-failure-wait", PROXY),
+    valued("proxy-read-timeout", PROXY),
+    valued("proxy-refresh-interval", PROXY),
+    valued("proxy-write-timeout", PROXY),
+    valued("raft-read-timeout", TIMING),
+    valued("raft-write-timeout", TIMING),
+    valued("snapshot-catchup-entries", RETENTION),
+    valued("socket-options", SOCKETS),
+    valued("socket-reuse-address", SOCKETS),
+    valued("socket-reuse-port", SOCKETS),
+    valued("unsafe-no-fsync", "writes are always synced"),
+    valued("v2-deprecation", V2),
+    valued("warning-apply-duration", LOGS),
+    valued("warning-unary-request-duration", LOGS),
+    valued(
+        "host-whitelist",
+        "remove it and restrict addresses with --listen-client-urls",
+    )
+    .harmless(&["*"])
+    .refused(),
+    valued("proxy", "remove it: proxy mode is not implemented")
+        .harmless(&["off"])
+        .refused(),
+    valued("discovery", LIST).refused(),
+    valued("discovery-token", LIST).refused(),
+    valued("discovery-endpoints", LIST).refused(),
+    valued("discovery-proxy", LIST).refused(),
+    valued("discovery-srv", LIST).refused(),
+    valued("discovery-srv-name", LIST).refused(),
 ];
+
+pub fn unimplemented(name: &str) -> Option<&'static Flag> {
+    UNIMPLEMENTED.iter().find(|flag| flag.name() == name)
+}
+
+/// The last section of `--help`.
+pub fn help() -> String {
+    let lines = UNIMPLEMENTED
+        .iter()
+        .map(|flag| format!("      --{}\n          {}\n", flag.name(), flag.help()));
+    format!("etcd compatibility:\n{}", lines.collect::<String>())
+}
 
 /// Flags whose value is a duration: a number in a config file is of nanoseconds.
 pub const DURATIONS: &[&str] = &[
@@ -97,41 +142,6 @@ pub const FEATURE_GATES: &[&str] = &[
     "StopGRPCServiceOnDefrag",
     "TxnModeWriteWithSharedBuffer",
 ];
-
-/// A flag that asks for something this program does not do. To start without it would be unsafe or would make another
-/// cluster than was asked for.
-pub struct Refused {
-    pub name: &'static str,
-    /// Values that ask for nothing.
-    pub harmless: &'static [&'static str],
-    pub instead: &'static str,
-}
-
-const fn refused(name: &'static str, harmless: &'static [&'static str], instead: &'static str) -> Refused {
-    Refused {
-        name,
-        harmless,
-        instead,
-    }
-}
-
-/// Refused unless their value is empty or harmless.
-pub const REFUSED: &[Refused] = &[
-    refused(
-        "host-whitelist",
-        &["*"],
-        "remove it and restrict addresses with --listen-client-urls",
-    ),
-    refused("discovery", &[], LIST),
-    refused("discovery-token", &[], LIST),
-    refused("discovery-endpoints", &[], LIST),
-    refused("discovery-proxy", &[], LIST),
-    refused("discovery-srv", &[], LIST),
-    refused("discovery-srv-name", &[], LIST),
-    refused("proxy", &["off"], "remove it: proxy mode is not implemented"),
-];
-
-const LIST: &str = "remove it and list the members in --initial-cluster";
 
 /// Suites that etcd takes and that are never offered here: broken ones, ones without forward secrecy, and those of TLS 1.3,
 /// which Go does not choose by name either.

@@ -40,12 +40,18 @@ pub const COMMON: &[Flag] = &[
 pub trait Table: Clone + std::fmt::Debug + Send + Sync + 'static {
     /// Grouped, because programs share some.
     const FLAGS: &'static [&'static [Flag]];
+    /// Flags of the shared groups that this program implements itself or does not have.
+    const EXCLUDED: &'static [&'static str] = &[];
     /// The gates that the program reads through [`Unused::gates`].
     const GATES: &'static [Gate] = &[];
 }
 
 fn all<T: Table>() -> impl Iterator<Item = &'static Flag> {
-    T::FLAGS.iter().copied().flatten()
+    T::FLAGS
+        .iter()
+        .copied()
+        .flatten()
+        .filter(|flag| !T::EXCLUDED.contains(&flag.name))
 }
 
 /// The flags of a [`Table`] that were given. Flatten it into the program's flags.
