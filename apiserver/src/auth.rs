@@ -70,14 +70,17 @@ pub fn admission(options: &Options) -> anyhow::Result<Chain> {
 
 /// The token issuer's discovery documents; `None` where there is no issuer with an https URL.
 pub fn oidc(options: &Options, auth: &Auth, address: &str) -> Option<Documents> {
-    let issuer = options.authn.service_account_issuer.first()?;
-    let keys = auth.verifier.keys();
+    let issuer = options.authn.service_account_issuer.first()?.clone();
+    let verifier = auth.verifier.clone();
     let jwks_uri = match options.authn.service_account_jwks_uri.as_str() {
         "" => format!("https://{address}/openid/v1/jwks"),
         given => given.to_owned(),
     };
-    Some(Documents::new(
-        &discovery::configuration(issuer, &jwks_uri, &keys),
-        &discovery::key_set(&keys),
-    ))
+    Some(Documents::current(move || {
+        let keys = verifier.keys();
+        (
+            discovery::configuration(&issuer, &jwks_uri, &keys),
+            discovery::key_set(&keys),
+        )
+    }))
 }

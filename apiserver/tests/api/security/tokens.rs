@@ -294,3 +294,15 @@ async fn a_new_token_works_on_a_server_whose_cache_lags() {
     drop(closed);
     assert_eq!(user.await["username"], "system:serviceaccount:default:new");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn published_key_set_follows_the_key_file() {
+    let (store, files) = (Store::start().await, Files::new());
+    let server = Secured::start_program(OURS.as_ref(), &store.url, &files, "").await;
+    let added = rcgen::KeyPair::generate().unwrap().serialize_pem();
+    files.write("sa.crt", files.read("sa.crt") + &added);
+    eventually("both keys are published", async || {
+        server.get("root", "/openid/v1/jwks").await.json["keys"][1].is_object()
+    })
+    .await;
+}
