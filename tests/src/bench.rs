@@ -4,6 +4,7 @@ pub mod api;
 pub mod chain;
 pub mod processes;
 pub mod rest;
+pub mod scale;
 pub mod start;
 pub mod steps;
 pub mod store;

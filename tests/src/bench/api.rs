@@ -3,17 +3,17 @@
 //! The client stays cheap, so that a machine shared with the server still measures the server: raw HTTP/2 over TLS,
 //! bodies counted and thrown away, nothing parsed but what a step needs to go on.
 
-mod connection;
+pub(super) mod connection;
 mod cost;
-mod fill;
+pub(super) mod fill;
 mod flood;
 mod lists;
-mod load;
-mod objects;
+pub(super) mod load;
+pub(super) mod objects;
 mod requests;
-mod watchers;
+pub(super) mod watchers;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 
@@ -90,8 +90,23 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
 }
 
 /// What every step works with.
-struct Bench {
-    cluster: Cluster,
-    connections: Vec<connection::Connection>,
+pub(super) struct Bench {
+    pub cluster: Cluster,
+    pub connections: Vec<connection::Connection>,
     processes: Processes,
+}
+
+impl Bench {
+    /// Opens four connections, and measures no process.
+    pub async fn connect(kubeconfig: &Path) -> anyhow::Result<Self> {
+        let cluster = Cluster::load(kubeconfig).await?;
+        Ok(Self {
+            connections: cluster.connect_many(4).await?,
+            cluster,
+            processes: Processes {
+                server: None,
+                store: None,
+            },
+        })
+    }
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use keelson_tests::bench::{api, chain, rest, start, store};
+use keelson_tests::bench::{api, chain, rest, scale, start, store};
 
 /// Measures a cluster.
 #[derive(Parser)]
@@ -21,6 +21,8 @@ enum What {
     Chain(chain::Options),
     /// Memory and CPU of processes at rest
     Rest(rest::Options),
+    /// Whole control planes with simulated nodes: beside upstream, at full size, and under churn
+    Scale(scale::Options),
     /// From nothing (certificates at hand) to /readyz and to the node's Ready
     Start(start::Options),
     /// kube-store beside etcd: speed, CPU, memory, restart, change of leader
@@ -57,6 +59,7 @@ async fn run(what: What) -> anyhow::Result<()> {
         What::Api(options) => api::run(&options).await,
         What::Chain(options) => chain::run(&options).await,
         What::Rest(options) => rest::run(&options),
+        What::Scale(options) => scale::run(&options).await,
         What::Start(options) => start::run(&options).await,
         What::Store(options) => store::run(&options).await,
         What::Where { dir } => {

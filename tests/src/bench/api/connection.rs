@@ -66,11 +66,8 @@ impl Cluster {
             .initial_connection_window_size(CONNECTION_WINDOW)
             .handshake(TokioIo::new(stream))
             .await?;
-        tokio::spawn(async move {
-            if let Err(error) = connection.await {
-                eprintln!("a connection ended: {error}");
-            }
-        });
+        // Its error also fails the requests on it.
+        tokio::spawn(connection);
         Ok(Connection {
             sender,
             base: format!("https://{}", self.address).into(),
@@ -124,6 +121,12 @@ impl Connection {
             bail!("GET {path}: {}", refusal(response).await);
         }
         Ok(response.into_body())
+    }
+
+    /// Reads an object or a list.
+    pub async fn get(&self, path: &str) -> anyhow::Result<serde_json::Value> {
+        let body = self.open(path, JSON).await?.collect().await?;
+        Ok(serde_json::from_slice(&body.to_bytes())?)
     }
 
     /// Sends a request, throws the answer's body away and returns its length.

@@ -27,6 +27,7 @@ use super::objects;
 
 /// Options of the fan-out.
 #[derive(Args, Clone, Debug)]
+#[group(skip)]
 pub struct Options {
     /// Watchers of all pods
     #[arg(long, default_value_t = 1_000)]
@@ -145,9 +146,7 @@ async fn one_rate(bench: &Bench, options: &Options, rate: u32) -> anyhow::Result
 
 /// The revision of the pods now.
 async fn revision_now(connection: &Connection) -> anyhow::Result<u64> {
-    let body = connection.open("/api/v1/pods?limit=1", JSON).await?;
-    let text = body.collect().await?.to_bytes();
-    let list: serde_json::Value = serde_json::from_slice(&text)?;
+    let list = connection.get("/api/v1/pods?limit=1").await?;
     let revision = list["metadata"]["resourceVersion"].as_str().unwrap_or_default();
     revision.parse().context("the list has no resourceVersion")
 }

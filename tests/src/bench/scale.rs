@@ -1,0 +1,67 @@
+//! Whole control planes on loopback, with simulated nodes.
+
+mod compare;
+mod growth;
+mod nodes;
+mod plane;
+mod workloads;
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use clap::{Args, Subcommand};
+
+/// How long a benchmark waits for the cluster to reach a state.
+const PATIENCE: Duration = Duration::from_secs(1800);
+
+/// Options of the control plane benchmarks.
+#[derive(Args, Debug)]
+pub struct Options {
+    /// Directory of Keelson's programs [default: that of this program]
+    #[arg(long, global = true)]
+    bin: Option<PathBuf>,
+    #[command(subcommand)]
+    run: Run,
+}
+
+#[derive(Debug, Subcommand)]
+enum Run {
+    /// Upstream and Keelson in alternation: CPU and memory per process, and their ratios
+    Compare(compare::Options),
+    /// A large cluster: memory, latency during a rollout, and node health after an API server restart
+    Capacity(workloads::Capacity),
+    /// Memory and disk while pods are replaced continuously
+    Churn(workloads::Churn),
+    /// CPU time for some objects and for ten times as many
+    Growth(growth::Options),
+}
+
+/// Runs one benchmark and prints its figures.
+///
+/// # Errors
+/// A program fails to start, or a request fails.
+pub async fn run(options: &Options) -> anyhow::Result<()> {
+    let own = std::env::current_exe()?;
+    let bin = options
+        .bin
+        .as_deref()
+        .or(own.parent())
+        .context("no directory of programs")?;
+    let programs = plane::Programs::keelson(&bin.canonicalize()?);
+    match &options.run {
+        Run::Compare(options) => compare::run(&programs, options).await,
+        Run::Capacity(options) => workloads::capacity(&programs, options).await,
+        Run::Growth(options) => growth::run(&programs, options).await,
+        Run::Churn(options) => workloads::churn(&programs, options).await,
+    }
+}
+
+async fn until(what: &str, mut condition: impl AsyncFnMut() -> anyhow::Result<bool>) -> anyhow::Result<()> {
+    let began = Instant::now();
+    while !condition().await? {
+        ensure!(began.elapsed() < PATIENCE, "timed out waiting until {what}");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    Ok(())
+}
