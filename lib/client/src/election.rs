@@ -71,6 +71,24 @@ struct Seen {
     changed: Instant,
 }
 
+impl Seen {
+    fn expiry(&self) -> Instant {
+        let seconds = self
+            .lease
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.lease_duration_seconds);
+        self.changed + Duration::from_secs(seconds.unwrap_or(0).max(0) as u64)
+    }
+}
+
+/// When a standby tries again: after `pause`, or when the lease expires if that is sooner.
+fn next_attempt(seen: Option<&Seen>, now: Instant, pause: Duration) -> Instant {
+    seen.map(Seen::expiry)
+        .filter(|expiry| now < *expiry && *expiry < now + pause)
+        .unwrap_or(now + pause)
+}
+
 /// The next write, if any.
 #[derive(Debug, PartialEq)]
 enum Step {
@@ -102,11 +120,10 @@ fn next_step(config: &Config, seen: Option<&Seen>, now: Instant, wall: Timestamp
     let spec = seen.lease.spec.clone().unwrap_or_default();
     let holder = spec.holder_identity.as_deref().unwrap_or_default();
     let transitions = spec.lease_transitions.unwrap_or(0);
-    let held_for = Duration::from_secs(spec.lease_duration_seconds.unwrap_or(0).max(0) as u64);
     let mut lease = seen.lease.clone();
     lease.spec = Some(if holder == config.identity {
         wanted(spec.acquire_time, transitions)
-    } else if holder.is_empty() || now >= seen.changed + held_for {
+    } else if holder.is_empty() || now >= seen.expiry() {
         wanted(None, transitions + 1)
     } else {
         return Step::Wait;
@@ -225,7 +242,8 @@ impl Candidate {
             } else {
                 failed
             };
-            tokio::time::sleep(pause.mul_f64(1.0 + rand::random::<f64>() / 5.0)).await;
+            let pause = pause.mul_f64(1.0 + rand::random::<f64>() / 5.0);
+            tokio::time::sleep_until(next_attempt(self.seen.as_ref(), Instant::now(), pause)).await;
         }
     }
 
@@ -341,6 +359,22 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn standby_tries_when_the_lease_expires() {
+        let lease = serde_json::from_str(r#"{"spec": {"leaseDurationSeconds": 15}}"#).unwrap();
+        let seen = Seen {
+            lease,
+            changed: Instant::now(),
+        };
+        let at = |seconds| seen.changed + Duration::from_secs(seconds);
+        for (now, next) in [(0, 2), (14, 15), (15, 17)] {
+            assert_eq!(
+                next_attempt(Some(&seen), at(now), Duration::from_secs(2)),
+                at(next)
+            );
+        }
+    }
 
     fn seen(holder: &str, changed: Instant) -> Seen {
         Seen {
