@@ -1,0 +1,212 @@
+//! The dashboard's server in front of a mock API server that echoes each request.
+
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+use std::path::{Path, PathBuf};
+
+use clap::Parser;
+use http::{Request, Response};
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::client::legacy::Client;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::server::conn::auto::Builder;
+use keelson_base::{Shutdown, accept, tls};
+use keelson_dashboard::{Flags, Server};
+use tokio::net::TcpListener;
+use tokio_rustls::TlsAcceptor;
+
+const TOKEN: (&str, &str) = ("authorization", "Bearer token");
+
+fn certificate(dir: &Path, name: &str) -> (PathBuf, PathBuf) {
+    tls::certificate_in(dir, name, vec!["127.0.0.1".to_owned()]).unwrap()
+}
+
+async fn echo(request: Request<Incoming>) -> http::Result<Response<String>> {
+    let (head, body) = request.into_parts();
+    let headers = head.headers.iter();
+    let mut lines: Vec<_> = headers
+        .map(|(name, value)| format!("{name}: {}", value.to_str().unwrap()))
+        .collect();
+    lines.sort();
+    lines.insert(
+        0,
+        format!("{} {}", head.method, head.uri.path_and_query().unwrap()),
+    );
+    lines.push(text(body).await);
+    Response::builder()
+        .status(201)
+        .header("set-cookie", "a=b")
+        .body(lines.join("\n"))
+}
+
+async fn text(body: Incoming) -> String {
+    String::from_utf8(body.collect().await.unwrap().to_bytes().into()).unwrap()
+}
+
+async fn start_api_server(dir: &Path) -> String {
+    let (cert, key) = certificate(dir, "api");
+    let acceptor = TlsAcceptor::from(
+        tls::ServerTls {
+            cert,
+            key,
+            client_ca: None,
+        }
+        .config(&["h2"])
+        .unwrap(),
+    );
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("https://{}", listener.local_addr().unwrap());
+    tokio::spawn(accept(listener, 8, Shutdown::default(), move |stream| {
+        let handshake = acceptor.accept(stream);
+        async move {
+            let Ok(stream) = handshake.await else { return };
+            let builder = Builder::new(TokioExecutor::new());
+            builder
+                .serve_connection(TokioIo::new(stream), service_fn(echo))
+                .await
+                .ok();
+        }
+    }));
+    url
+}
+
+struct Dashboard {
+    dir: tempfile::TempDir,
+    url: String,
+}
+
+impl Dashboard {
+    /// Starts a dashboard that trusts the CA of the named certificate.
+    async fn start(trusted: &str) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let (cert, key) = certificate(dir.path(), "dashboard");
+        let flags = Flags::parse_from([
+            "keelson-dashboard",
+            "--secure-port=0",
+            &format!("--server={}", start_api_server(dir.path()).await),
+            &format!(
+                "--certificate-authority={}",
+                certificate(dir.path(), trusted).0.display()
+            ),
+            &format!("--tls-cert-file={}", cert.display()),
+            &format!("--tls-private-key-file={}", key.display()),
+        ]);
+        let server = Server::bind(&flags).await.unwrap();
+        let url = format!("https://{}", server.address().unwrap());
+        tokio::spawn(server.serve(Shutdown::default()));
+        Self { dir, url }
+    }
+
+    async fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Response<String> {
+        let tls = tls::client_config(&self.dir.path().join("dashboard.crt"), None).unwrap();
+        let https = hyper_rustls::HttpsConnectorBuilder::new()
+            .with_tls_config(tls)
+            .https_only();
+        let client = Client::builder(TokioExecutor::new()).build(https.enable_http2().build());
+        let mut request = Request::builder()
+            .method(method)
+            .uri(format!("{}{path}", self.url));
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        let response = client.request(request.body(body.to_owned()).unwrap()).await;
+        let (head, body) = response.unwrap().into_parts();
+        Response::from_parts(head, text(body).await)
+    }
+}
+
+fn policy(response: &Response<String>) -> &str {
+    response.headers()["content-security-policy"].to_str().unwrap()
+}
+
+#[tokio::test]
+async fn forwards_the_token_and_no_other_identity() {
+    let dashboard = Dashboard::start("api").await;
+    let headers = [
+        TOKEN,
+        ("content-type", "application/merge-patch+json"),
+        ("cookie", "session=1"),
+        ("impersonate-user", "admin"),
+        ("x-remote-user", "admin"),
+        ("x-forwarded-for", "unknown"),
+    ];
+    let response = dashboard
+        .send("PATCH", "/kubernetes/api/v1/nodes/a%2Fb?pretty=1", &headers, "{}")
+        .await;
+    let expected = [
+        "PATCH /api/v1/nodes/a%2Fb?pretty=1",
+        "authorization: Bearer token",
+        "content-length: 2",
+        "content-type: application/merge-patch+json",
+        concat!("user-agent: keelson-dashboard/", env!("CARGO_PKG_VERSION")),
+        "x-forwarded-for: 127.0.0.1",
+        "{}",
+    ];
+    assert_eq!(response.body(), &expected.join("\n"));
+    assert_eq!(response.status(), 201);
+    assert!(!response.headers().contains_key("set-cookie"));
+    assert!(policy(&response).contains("sandbox"));
+}
+
+#[tokio::test]
+async fn refuses_and_counts_requests_without_a_token() {
+    let dashboard = Dashboard::start("api").await;
+    assert_eq!(
+        dashboard
+            .send("GET", "/kubernetes/version", &[], "")
+            .await
+            .status(),
+        401
+    );
+    let metrics = dashboard.send("GET", "/metrics", &[], "").await.into_body();
+    assert!(
+        metrics.contains("keelson_dashboard_api_requests_total{code=\"401\"} 1"),
+        "{metrics}"
+    );
+}
+
+#[tokio::test]
+async fn limits_request_bodies() {
+    let dashboard = Dashboard::start("api").await;
+    for (size, code) in [(16 * 1024, 201), (16 * 1024 + 1, 413)] {
+        let response = dashboard
+            .send("POST", "/kubernetes/api", &[TOKEN], &"x".repeat(size))
+            .await;
+        assert_eq!(response.status(), code);
+    }
+}
+
+#[tokio::test]
+async fn sends_nothing_to_an_untrusted_server() {
+    let dashboard = Dashboard::start("other").await;
+    assert_eq!(
+        dashboard
+            .send("GET", "/kubernetes/api", &[TOKEN], "")
+            .await
+            .status(),
+        503
+    );
+}
+
+#[tokio::test]
+async fn serves_only_the_embedded_files() {
+    let dashboard = Dashboard::start("api").await;
+    let page = dashboard.send("GET", "/", &[], "").await;
+    assert_eq!(page.body(), include_str!("../web/index.html"));
+    assert!(policy(&page).contains("trusted-types 'none'") && !policy(&page).contains("unsafe"));
+    for (method, path, code) in [
+        ("GET", "/api/client.js", 200),
+        ("HEAD", "/", 200),
+        ("GET", "/healthz", 200),
+        ("GET", "/types.d.ts", 404),
+        ("POST", "/", 405),
+    ] {
+        assert_eq!(
+            dashboard.send(method, path, &[], "").await.status(),
+            code,
+            "{method} {path}"
+        );
+    }
+}
