@@ -1,0 +1,118 @@
+// Describes elements as values and updates the document in place, which keeps focus, selection and scrolling.
+//
+// Invariant: strings become text nodes or attribute values. Nothing is parsed as HTML.
+
+const SVG = "http://www.w3.org/2000/svg";
+/** Form state, which the user changes without changing the attribute. */
+const PROPERTIES = ["value", "checked"];
+
+/** @type {WeakMap<Node, Attributes>} */
+const applied = new WeakMap();
+/** @type {WeakMap<Element, Map<string, Element | Text>>} */
+const childrenByKey = new WeakMap();
+
+/**
+ * Describes an element. The attribute `key` identifies it among siblings that come and go.
+ * @param {string} selector A tag with optional classes, such as `div.card`.
+ * @param {Attributes} attributes
+ * @param {Content[]} children
+ * @returns {VirtualElement}
+ */
+export function h(selector, attributes = {}, ...children) {
+  const [tag, ...classes] = selector.split(".");
+  return {
+    tag,
+    attributes: { class: classes.join(" ") || undefined, ...attributes },
+    children: flatten(children),
+  };
+}
+
+/**
+ * @param {Content} content
+ * @returns {(VirtualElement | string)[]}
+ */
+function flatten(content) {
+  if (Array.isArray(content)) return content.flatMap(flatten);
+  return content ? [content] : [];
+}
+
+/**
+ * Makes `content` the children of `parent`.
+ * @param {Element} parent
+ * @param {Content} content
+ */
+export function render(parent, content) {
+  const previous = childrenByKey.get(parent);
+  const wanted = withKeys(flatten(content));
+  previous?.forEach((node, key) => wanted.has(key) || node.remove());
+  const nodes = new Map();
+  let position = parent.firstChild;
+  for (const [key, child] of wanted) {
+    const node = previous?.get(key) ?? create(parent, child);
+    if (typeof child !== "string") update(/** @type {Element} */ (node), child);
+    else if (node.nodeValue !== child) node.nodeValue = child;
+    if (node === position) position = node.nextSibling;
+    else parent.insertBefore(node, position);
+    nodes.set(key, node);
+  }
+  childrenByKey.set(parent, nodes);
+}
+
+/**
+ * Identifies each child by its tag, its key or class, and its position among those that share them.
+ * @param {(VirtualElement | string)[]} children
+ */
+function withKeys(children) {
+  const seen = new Map();
+  return new Map(
+    children.map((child) => {
+      const name =
+        typeof child === "string" ? "" : `${child.tag} ${child.attributes.key ?? child.attributes.class}`;
+      seen.set(name, (seen.get(name) ?? 0) + 1);
+      return [`${name} ${seen.get(name)}`, child];
+    }),
+  );
+}
+
+/**
+ * @param {Element} parent
+ * @param {VirtualElement | string} child
+ */
+function create(parent, child) {
+  if (typeof child === "string") return document.createTextNode(child);
+  return document.createElementNS(child.tag === "svg" ? SVG : parent.namespaceURI, child.tag);
+}
+
+/**
+ * @param {Element} element
+ * @param {VirtualElement} description
+ */
+function update(element, { attributes, children }) {
+  render(element, children);
+  const previous = applied.get(element) ?? {};
+  for (const name of Object.keys({ ...previous, ...attributes })) {
+    const value = attributes[name];
+    if (name === "key" || value === previous[name]) continue;
+    if (name.startsWith("on") || PROPERTIES.includes(name)) Reflect.set(element, name, value);
+    else if (value === undefined || value === false) element.removeAttribute(name);
+    else element.setAttribute(name, String(value));
+  }
+  applied.set(element, attributes);
+}
+
+/**
+ * The value of the control that an event came from.
+ * @param {Event} event
+ */
+export function valueOf(event) {
+  return /** @type {HTMLInputElement} */ (event.target).value;
+}
+
+/**
+ * Keeps a form from navigating and returns its fields.
+ * @param {Event} event
+ */
+export function submitted(event) {
+  event.preventDefault();
+  return new FormData(/** @type {HTMLFormElement} */ (event.target));
+}

@@ -1,0 +1,59 @@
+// Keyboard shortcuts and their help.
+
+import { LISTED, RESOURCES } from "../model/resources.js";
+import { openDialog } from "./dialog.js";
+import { h, render } from "./dom.js";
+
+/** @type {Record<string, { title: string, run: () => void }>} */
+const SHORTCUTS = {
+  "/": { title: "Filter", run: () => document.getElementById("filter")?.focus() },
+  n: { title: "Choose a namespace", run: () => document.getElementById("namespace")?.focus() },
+  j: { title: "Next row", run: () => moveFocus(1) },
+  k: { title: "Previous row", run: () => moveFocus(-1) },
+  "?": { title: "This help", run: showShortcuts },
+};
+
+let previousKey = "";
+
+/** @param {KeyboardEvent} event */
+export function handleKey(event) {
+  if (event.ctrlKey || event.metaKey || event.altKey || document.querySelector("dialog[open]")) return;
+  const target = /** @type {HTMLElement} */ (event.target);
+  if (target.matches("input:not([type=checkbox]), select")) {
+    if (event.key === "Escape") target.blur();
+    if (target.id === "filter" && ["Enter", "ArrowDown"].includes(event.key)) {
+      event.preventDefault();
+      moveFocus(1);
+    }
+    return;
+  }
+  if (previousKey === "g") {
+    [...document.links].find((link) => link.dataset.key === event.key)?.click();
+  } else if (Object.hasOwn(SHORTCUTS, event.key)) {
+    event.preventDefault();
+    SHORTCUTS[event.key].run();
+  }
+  previousKey = event.key;
+}
+
+/** @param {number} step */
+function moveFocus(step) {
+  const rows = [...document.querySelectorAll("main tbody tr:has(a)")];
+  rows[rows.findIndex((row) => row.contains(document.activeElement)) + step]?.querySelector("a")?.focus();
+}
+
+export function showShortcuts() {
+  const pages = [{ key: "o", title: "Overview" }, ...LISTED.map((resource) => RESOURCES[resource])];
+  const rows = [
+    ...Object.entries(SHORTCUTS).map(([key, { title }]) => [key, title]),
+    ...pages.flatMap(({ key, title }) => (key ? [[`g ${key}`, title]] : [])),
+  ].map(([keys, title]) => [h("dt", {}, h("kbd", {}, keys)), h("dd", {}, title)]);
+  const title = "Keyboard shortcuts";
+  openDialog(title, (dialog) =>
+    render(dialog, [
+      h("h2", {}, title),
+      h("dl.shortcuts", {}, rows),
+      h("footer", {}, h("button", { onclick: () => dialog.close() }, "Close")),
+    ]),
+  );
+}
