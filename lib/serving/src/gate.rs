@@ -47,17 +47,20 @@ impl Gate {
         }
     }
 
-    /// Lets a request through, or says why not.
+    /// Authorizes a request for `resource`, or else for its method and path.
     pub(crate) async fn check(
         &self,
         certificates: &[CertificateDer<'static>],
         request: &Parts,
+        resource: Option<Attributes>,
     ) -> Result<(), Status> {
         let asked = Attributes {
             user: self.user(certificates, &request.headers).await?,
-            verb: request.method.as_str().to_ascii_lowercase().into(),
             path: request.uri.path().to_owned(),
-            ..Attributes::default()
+            ..resource.unwrap_or_else(|| Attributes {
+                verb: request.method.as_str().to_ascii_lowercase().into(),
+                ..Attributes::default()
+            })
         };
         if self.free.authorize(&asked).0 == Decision::Allow {
             return Ok(());
@@ -221,7 +224,7 @@ mod tests {
             ("/metrics", "good", Ok(())),
         ];
         for (path, token, expected) in table {
-            let outcome = gate.check(&[], &request(path, token)).await;
+            let outcome = gate.check(&[], &request(path, token), None).await;
             let told = outcome
                 .as_ref()
                 .copied()
@@ -240,8 +243,8 @@ mod tests {
     #[tokio::test]
     async fn serves_only_health_without_kubeconfigs() {
         let gate = Gate::new(flags(""), None, None, None);
-        assert!(gate.check(&[], &request("/livez", "")).await.is_ok());
-        let refused = gate.check(&[], &request("/metrics", "good")).await;
+        assert!(gate.check(&[], &request("/livez", ""), None).await.is_ok());
+        let refused = gate.check(&[], &request("/metrics", "good"), None).await;
         assert_eq!(refused.unwrap_err().code, 403, "tokens count as none");
     }
 
@@ -272,8 +275,8 @@ mod tests {
         let flags = flags(&format!("--client-ca-file={}", file.display()));
         let gate = Gate::new(flags, None, None, None);
         let metrics = request("/metrics", "");
-        assert!(gate.check(&[master(&own)], &metrics).await.is_ok());
-        let refused = gate.check(&[master(&other)], &metrics).await;
+        assert!(gate.check(&[master(&own)], &metrics, None).await.is_ok());
+        let refused = gate.check(&[master(&other)], &metrics, None).await;
         assert_eq!(refused.unwrap_err().code, 401);
         std::fs::remove_file(file).unwrap();
     }

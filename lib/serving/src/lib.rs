@@ -1,7 +1,7 @@
-//! The secure port of components without an API of their own: health and metrics over TLS.
+//! The secure port of components: health, metrics and further read-only [`Routes`] over TLS.
 //!
 //! Authentication and authorization are delegated to the API server. Client certificates are verified against the
-//! cluster CA, tokens by TokenReview and requests by SubjectAccessReview. Servers with their own routes, such as the
+//! cluster CA, tokens by TokenReview and requests by SubjectAccessReview. Servers that stream, such as the
 //! kubelet, use [`Reviews`] directly.
 #![warn(missing_docs)]
 
@@ -11,9 +11,11 @@ mod gate;
 mod limits;
 mod port;
 mod reviews;
+mod routes;
 
 pub use flags::{Flags, UNUSED};
-pub use port::{Component, listen};
+pub use port::{Component, listen, listen_with};
 pub use reviews::{Lifetimes, Reviews};
+pub use routes::{Reply, Routes, ok_response};
 
 pub use keelson_identity::{Attributes, UserInfo};

@@ -13,7 +13,7 @@ use http::{HeaderValue, Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use k8s_openapi::api::core::v1::ConfigMap;
 use keelson_base::health::{self, Checks};
@@ -34,6 +34,7 @@ use crate::flags::Flags;
 use crate::gate::Gate;
 use crate::limits;
 use crate::reviews::{Lifetimes, Reviews};
+use crate::routes::Routes;
 
 /// The task that serves.
 pub type Serving = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -56,6 +57,7 @@ struct Server {
     gate: Gate,
     checks: Checks,
     metrics: Registry,
+    routes: Arc<dyn Routes>,
 }
 
 /// Binds the port; the returned task serves until shutdown.
@@ -69,6 +71,21 @@ pub async fn listen(
     metrics: Registry,
     shutdown: Shutdown,
 ) -> anyhow::Result<Serving> {
+    listen_with(component, flags, checks, metrics, Arc::new(()), shutdown).await
+}
+
+/// Like [`listen`], with further routes.
+///
+/// # Errors
+/// As [`listen`].
+pub async fn listen_with(
+    component: &Component,
+    flags: Flags,
+    checks: Checks,
+    metrics: Registry,
+    routes: Arc<dyn Routes>,
+    shutdown: Shutdown,
+) -> anyhow::Result<Serving> {
     if component.port == 0 {
         return Ok(Box::pin(async {}));
     }
@@ -79,6 +96,7 @@ pub async fn listen(
         gate: gate(component, flags).await?,
         checks,
         metrics,
+        routes,
     });
     let listener = TcpListener::bind(address)
         .await
@@ -174,9 +192,10 @@ async fn published(client: &Client, tolerant: bool) -> anyhow::Result<Informer<C
 }
 
 async fn connection(stream: TcpStream, tls: TlsAcceptor, server: Arc<Server>, streams: u32) {
-    let stream = match tls.accept(stream).await {
-        Ok(stream) => stream,
-        Err(error) => return tracing::debug!(%error, "TLS handshake failed"),
+    let stream = match tokio::time::timeout(limits::HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
+        Ok(Ok(stream)) => stream,
+        Ok(Err(error)) => return tracing::debug!(%error, "TLS handshake failed"),
+        Err(_) => return tracing::debug!("TLS handshake timed out"),
     };
     let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let certificates: Arc<[CertificateDer<'static>]> = certificates.into();
@@ -185,6 +204,14 @@ async fn connection(stream: TcpStream, tls: TlsAcceptor, server: Arc<Server>, st
         async move { Ok::<_, Infallible>(answer(&server, &certificates, request).await) }
     });
     let mut builder = Builder::new(TokioExecutor::new());
+    builder
+        .http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(limits::IDLE_TIMEOUT);
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .keep_alive_interval(limits::IDLE_TIMEOUT);
     if streams > 0 {
         builder.http2().max_concurrent_streams(streams);
     }
@@ -200,12 +227,16 @@ async fn answer(
     request: Request<Incoming>,
 ) -> Response<Full<Bytes>> {
     let (request, _) = request.into_parts();
-    match server.gate.check(certificates, &request).await {
-        Ok(()) => {
-            let uri = &request.uri;
-            health::answer(uri.path(), uri.query(), &server.checks, &server.metrics)
-        }
-        Err(status) => refusal(&status),
+    let resource = server.routes.attributes(&request);
+    let is_resource = resource.is_some();
+    if let Err(status) = server.gate.check(certificates, &request, resource).await {
+        return refusal(&status);
+    }
+    let uri = &request.uri;
+    match server.routes.respond(&request) {
+        Some(reply) => reply.await.unwrap_or_else(|status| refusal(&status)),
+        None if is_resource => refusal(&Status::no_such_path()),
+        None => health::answer(uri.path(), uri.query(), &server.checks, &server.metrics),
     }
 }
 
