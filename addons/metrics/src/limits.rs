@@ -1,0 +1,19 @@
+//! Limits and timeouts.
+
+use std::time::Duration;
+
+/// Size of a kubelet's response.
+pub const SCRAPE_BYTES_MAX: usize = 8 << 20;
+/// Scrapes in flight.
+pub const SCRAPES_MAX: usize = 64;
+pub const SCRAPE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time between a node's first two scrapes, which yield its first CPU rate.
+pub const FIRST_WINDOW: Duration = Duration::from_secs(1);
+
+/// Time between health probes of the other instances.
+pub const PROBE_PERIOD: Duration = Duration::from_secs(1);
+pub const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout of a write to an EndpointSlice.
+pub const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long requests are still served after the endpoint is withdrawn at shutdown.
+pub const DRAIN: Duration = Duration::from_secs(1);
