@@ -1,0 +1,82 @@
+//! Creates and deletes the directories of volumes, and nothing outside the data directory.
+
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use crate::volume::Task;
+
+#[derive(Debug, thiserror::Error)]
+pub enum DirectoryError {
+    #[error("the path is not this volume's directory in {0} (--data-dir)")]
+    ForeignPath(PathBuf),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// Idempotent, and durable when it returns.
+pub fn execute(task: Task, data_dir: &Path, volume: &str, path: &Path) -> Result<(), DirectoryError> {
+    let owner = path.file_name().and_then(|name| name.to_str()?.split('_').next());
+    if path.parent() != Some(data_dir) || owner != Some(volume) {
+        return Err(DirectoryError::ForeignPath(data_dir.to_owned()));
+    }
+    // Without a trailing slash, which would make the calls below follow a symbolic link.
+    let path = path.components().as_path();
+    // Volumes are writable for any user ID, so their parent keeps the host's users out.
+    fs::create_dir_all(data_dir)?;
+    fs::set_permissions(data_dir, Permissions::from_mode(0o700))?;
+    match task {
+        Task::Create => create(data_dir, volume, path)?,
+        Task::Delete => match fs::remove_dir_all(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            outcome => outcome?,
+        },
+    }
+    Ok(File::open(data_dir)?.sync_all()?)
+}
+
+/// The directory appears with its final mode. An existing one keeps the mode that a pod gave it.
+fn create(data_dir: &Path, volume: &str, path: &Path) -> io::Result<()> {
+    if path.is_dir() {
+        return Ok(());
+    }
+    let staged = data_dir.join(format!(".{volume}"));
+    fs::create_dir_all(&staged)?;
+    fs::set_permissions(&staged, Permissions::from_mode(0o777))?;
+    fs::rename(staged, path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repeated_creation_keeps_the_mode() {
+        let root = tempfile::tempdir().unwrap();
+        let path = root.path().join("pvc-1_ns_db");
+        for expected in [0o777, 0o750] {
+            execute(Task::Create, root.path(), "pvc-1", &path).unwrap();
+            assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, expected);
+            fs::set_permissions(&path, Permissions::from_mode(0o750)).unwrap();
+        }
+    }
+
+    #[test]
+    fn deletion_stays_inside_the_volume() {
+        let root = tempfile::tempdir().unwrap();
+        let data = root.path().join("data");
+        let (own, other) = (data.join("pvc-1_ns_db"), data.join("pvc-10_ns_db"));
+        fs::create_dir_all(&own).unwrap();
+        fs::create_dir_all(other.join("kept")).unwrap();
+        std::os::unix::fs::symlink(&other, own.join("link")).unwrap();
+        for path in [&data, &other, &own.join(".."), &root.path().join("pvc-1_ns_db")] {
+            let outcome = execute(Task::Delete, &data, "pvc-1", path);
+            assert!(matches!(outcome, Err(DirectoryError::ForeignPath(_))), "{path:?}");
+        }
+        for _ in 0..2 {
+            execute(Task::Delete, &data, "pvc-1", &own).unwrap();
+        }
+        assert!(!own.exists() && other.join("kept").exists());
+    }
+}

@@ -1,0 +1,65 @@
+//! The state of a volume, as both the controller and the agents read it from its PersistentVolume.
+
+use k8s_openapi::api::core::v1::PersistentVolume;
+use kube::ResourceExt;
+
+pub const PROVISIONER: &str = "keelson.io/local-path";
+pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+/// Annotation: the node that holds the directory.
+pub const NODE: &str = "local-path.keelson.io/node";
+/// Annotation: the directory was created. If it is missing later, as with an unmounted disk, pods fail to start rather
+/// than get an empty one.
+pub const CREATED: &str = "local-path.keelson.io/created";
+/// Applies the reclaim policy even if the volume is deleted before its claim.
+pub const FINALIZER: &str = "local-path.keelson.io/reclaim";
+
+/// What an agent does with a directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Task {
+    Create,
+    Delete,
+}
+
+impl Task {
+    /// The task that is due for a volume.
+    pub fn of(volume: &PersistentVolume) -> Option<Self> {
+        match phase(volume) {
+            "Released" => has_delete_policy(volume).then_some(Self::Delete),
+            _ => (!volume.annotations().contains_key(CREATED)).then_some(Self::Create),
+        }
+    }
+
+    /// The reason of the Event that confirms the task.
+    pub fn confirmation(self) -> &'static str {
+        match self {
+            Self::Create => "DirectoryCreated",
+            Self::Delete => "DirectoryDeleted",
+        }
+    }
+}
+
+/// The volume's node; `None` for the volumes of other provisioners.
+pub fn node(volume: &PersistentVolume) -> Option<&str> {
+    let annotations = volume.annotations();
+    (annotations.get(PROVISIONED_BY)? == PROVISIONER).then_some(annotations.get(NODE)?)
+}
+
+pub fn path(volume: &PersistentVolume) -> Option<&str> {
+    Some(&volume.spec.as_ref()?.local.as_ref()?.path)
+}
+
+pub fn phase(volume: &PersistentVolume) -> &str {
+    volume
+        .status
+        .as_ref()
+        .and_then(|status| status.phase.as_deref())
+        .unwrap_or("Pending")
+}
+
+pub fn has_delete_policy(volume: &PersistentVolume) -> bool {
+    volume
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref())
+        == Some("Delete")
+}
