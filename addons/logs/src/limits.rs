@@ -1,0 +1,34 @@
+//! Limits and timeouts.
+
+use std::time::Duration;
+
+/// Bytes read from a file at once. A longer line is split.
+pub const CHUNK_BYTES: usize = 128 << 10;
+/// No further chunk is added to a batch with this many records or message bytes.
+pub const BATCH_RECORDS: usize = 1000;
+pub const BATCH_BYTES: usize = 512 << 10;
+/// Pod labels on a record.
+pub const LABELS_MAX: usize = 32;
+/// Open log files. Further ones wait until others are deleted.
+pub const FILES_MAX: usize = 8192;
+/// Deleted files that are kept open because they are not yet shipped, and the disk space that they hold.
+pub const DELETED_FILES_MAX: usize = 1024;
+pub const DELETED_BYTES_MAX: u64 = 256 << 20;
+/// Journal entries that are read ahead, and the size of one as JSON.
+pub const JOURNAL_QUEUE: usize = 256;
+pub const JOURNAL_ENTRY_BYTES_MAX: u64 = 256 << 10;
+/// Size of a sink's response.
+pub const RESPONSE_BYTES_MAX: usize = 4 << 20;
+/// Size of a syslog message over UDP.
+pub const DATAGRAM_BYTES_MAX: usize = 8192;
+
+/// How long lines are collected before a batch that is not full is sent.
+pub const LINGER: Duration = Duration::from_millis(500);
+/// An unfinished line is shipped once its file has not changed for this long.
+pub const SETTLE: Duration = Duration::from_secs(5);
+pub const SEND_TIMEOUT: Duration = Duration::from_secs(30);
+/// Bounds of the pause after a failure.
+pub const RETRY_MIN: Duration = Duration::from_millis(250);
+pub const RETRY_MAX: Duration = Duration::from_secs(10);
+/// How long a batch in flight may take at shutdown.
+pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);

@@ -1,0 +1,87 @@
+//! One open log file. It stays readable when it is renamed or deleted.
+
+use std::fs::{File, Metadata};
+use std::io;
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::path::Path;
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use nix::fcntl::OFlag;
+
+use crate::checkpoint::Position;
+use crate::limits::{CHUNK_BYTES, SETTLE};
+use crate::lines;
+use crate::record::{Origin, Record};
+
+/// Bytes that [`Position::head`] covers. They include the first line's timestamp.
+const HEAD_BYTES: u64 = 256;
+
+pub struct LogFile {
+    file: File,
+    /// As of the last `refresh`.
+    pub metadata: Metadata,
+    pub position: Position,
+}
+
+impl LogFile {
+    pub fn open(path: &Path) -> io::Result<Self> {
+        let flags = OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK;
+        let file = File::options().read(true).custom_flags(flags.bits()).open(path)?;
+        Ok(Self {
+            metadata: file.metadata()?,
+            position: Position::default(),
+            file,
+        })
+    }
+
+    /// Starts over if the content is no longer what was read.
+    pub fn refresh(&mut self) -> io::Result<()> {
+        self.metadata = self.file.metadata()?;
+        let offset = self.position.offset;
+        if self.metadata.len() < offset || self.position_at(offset)? != self.position {
+            self.position = Position::default();
+        }
+        Ok(())
+    }
+
+    pub fn is_deleted(&self) -> bool {
+        self.metadata.nlink() == 0
+    }
+
+    pub fn unread_bytes(&self) -> u64 {
+        self.metadata.len().saturating_sub(self.position.offset)
+    }
+
+    /// The next chunk's records; none while its only line is unfinished.
+    pub fn read(&mut self, origin: &Arc<Origin>) -> io::Result<Vec<Record>> {
+        let start = self.position.offset;
+        let mut chunk = vec![0; self.unread_bytes().min(CHUNK_BYTES as u64) as usize];
+        self.file.read_exact_at(&mut chunk, start)?;
+        let modified = self.metadata.modified()?;
+        let is_settled = modified.elapsed().unwrap_or_else(|ahead| ahead.duration()) >= SETTLE;
+        let (lines, taken) = lines::split(
+            &chunk,
+            is_settled || self.is_deleted() || chunk.len() == CHUNK_BYTES,
+        );
+        self.position = self.position_at(start + taken as u64)?;
+        let fallback = Timestamp::try_from(modified).unwrap_or_default();
+        let records = lines.into_iter().map(|line| Record {
+            origin: origin.clone(),
+            position: format!("{}:{}", self.metadata.ino(), start + line.offset as u64),
+            time: line.time.unwrap_or(fallback),
+            is_stderr: line.is_stderr,
+            message: String::from_utf8_lossy(&line.text).into_owned(),
+        });
+        Ok(records.collect())
+    }
+
+    fn position_at(&self, offset: u64) -> io::Result<Position> {
+        let mut head = vec![0; offset.min(HEAD_BYTES) as usize];
+        self.file.read_exact_at(&mut head, 0)?;
+        Ok(Position {
+            offset,
+            head: crc32fast::hash(&head),
+        })
+    }
+}

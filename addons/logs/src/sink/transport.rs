@@ -1,0 +1,114 @@
+//! Network I/O of the sinks. Each batch has its own connection; TLS sessions are resumed.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::{Request, StatusCode, header};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper_util::rt::TokioIo;
+use rustls::RootCertStore;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpStream, UdpSocket};
+use tokio::task::JoinSet;
+use tokio_rustls::TlsConnector;
+use url::Position;
+
+use super::SendError;
+use crate::config::{Config, ConfigError};
+use crate::limits::{DATAGRAM_BYTES_MAX, RESPONSE_BYTES_MAX};
+
+trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+pub struct Transport {
+    address: (String, u16),
+    tls: Option<TlsConnector>,
+}
+
+impl Transport {
+    pub fn new(config: &Config) -> Result<Self, ConfigError> {
+        let roots = config
+            .uses_tls()
+            .then(|| config.authorities.clone().unwrap_or_else(system_roots));
+        let tls = roots
+            .map(|roots| keelson_base::tls::client_config_trusting(roots, None))
+            .transpose()?;
+        let (host, port) = config.address();
+        Ok(Self {
+            address: (host.to_owned(), port),
+            tls: tls.map(|tls| Arc::new(tls).into()),
+        })
+    }
+
+    pub async fn post(
+        &self,
+        config: &Config,
+        content_type: &str,
+        body: String,
+    ) -> Result<(StatusCode, Bytes), SendError> {
+        let mut request = Request::post(&config.url[Position::BeforePath..Position::AfterQuery])
+            .header(header::HOST, config.url.authority())
+            .header(header::USER_AGENT, crate::PROGRAM)
+            .header(header::CONTENT_TYPE, content_type)
+            .body(Full::<Bytes>::from(body))
+            .map_err(io::Error::other)?;
+        request.headers_mut().extend(config.headers.clone());
+        let (mut sender, connection) =
+            hyper::client::conn::http1::handshake(TokioIo::new(self.connect().await?)).await?;
+        // Dropping the set closes the connection, also after a timeout.
+        let mut driver = JoinSet::new();
+        driver.spawn(connection);
+        let (head, body) = sender.send_request(request).await?.into_parts();
+        let body = Limited::new(body, RESPONSE_BYTES_MAX)
+            .collect()
+            .await
+            .map_err(io::Error::other)?;
+        Ok((head.status, body.to_bytes()))
+    }
+
+    /// Syslog has no acknowledgements. An orderly close stands in for one: a socket with unread data is reset instead.
+    pub async fn send_stream(&self, frames: &str) -> io::Result<()> {
+        let mut stream = self.connect().await?;
+        stream.write_all(frames.as_bytes()).await?;
+        stream.shutdown().await?;
+        match stream.read_u8().await {
+            Ok(_) => Err(io::Error::other(
+                "the server replied, so it is not a syslog receiver",
+            )),
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    pub async fn send_datagrams(&self, messages: impl Iterator<Item = String>) -> io::Result<()> {
+        let target = tokio::net::lookup_host(&self.address)
+            .await?
+            .next()
+            .ok_or(io::ErrorKind::NotFound)?;
+        let socket = UdpSocket::bind(if target.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).await?;
+        socket.connect(target).await?;
+        for message in messages {
+            socket
+                .send(&message.as_bytes()[..message.floor_char_boundary(DATAGRAM_BYTES_MAX)])
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn connect(&self) -> io::Result<Box<dyn Stream>> {
+        let stream = TcpStream::connect(&self.address).await?;
+        stream.set_nodelay(true)?;
+        let Some(tls) = &self.tls else {
+            return Ok(Box::new(stream));
+        };
+        let name = self.address.0.clone().try_into().map_err(io::Error::other)?;
+        Ok(Box::new(tls.connect(name, stream).await?))
+    }
+}
+
+fn system_roots() -> RootCertStore {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    roots
+}

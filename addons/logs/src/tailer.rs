@@ -1,0 +1,348 @@
+//! Reads all log files: the sources in turn, and the files of each source from oldest to newest.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::sync::Arc;
+
+use crate::checkpoint::Positions;
+use crate::discovery::{Discovery, Found};
+use crate::limits::{BATCH_BYTES, BATCH_RECORDS, DELETED_BYTES_MAX, DELETED_FILES_MAX, FILES_MAX, SETTLE};
+use crate::log_file::LogFile;
+use crate::metrics::Metrics;
+use crate::record::{Container, Origin, Record};
+
+/// Adds pod metadata to a container.
+pub type Describe = Box<dyn Fn(&mut Container)>;
+
+/// A container or component.
+struct Source {
+    origin: Arc<Origin>,
+    files: Vec<LogFile>,
+    /// When it was last read. The lowest goes first, so that a noisy source starves no other.
+    turn: u64,
+}
+
+pub struct Tailer {
+    discovery: Discovery,
+    describe: Describe,
+    metrics: Metrics,
+    sources: BTreeMap<String, Source>,
+    /// Positions from the last run, until one listing has succeeded.
+    stored: Positions,
+    turns: u64,
+    /// The failure that was last logged.
+    problem: Option<String>,
+}
+
+impl Tailer {
+    pub fn new(discovery: Discovery, stored: Positions, describe: Describe, metrics: Metrics) -> Self {
+        let mut tailer = Self {
+            discovery,
+            describe,
+            metrics,
+            sources: BTreeMap::new(),
+            stored,
+            turns: 0,
+            problem: None,
+        };
+        tailer.open_new_files();
+        tailer
+    }
+
+    /// Waits until `refresh` or `read` may have work.
+    pub async fn changed(&self) {
+        let needs_timer = self.problem.is_some() || self.files().any(|file| file.unread_bytes() > 0);
+        tokio::select! {
+            () = self.discovery.changed() => {}
+            () = tokio::time::sleep(SETTLE), if needs_timer => {}
+        }
+    }
+
+    /// Opens new files and closes deleted ones.
+    pub fn refresh(&mut self) {
+        if self.discovery.take_events() || self.problem.is_some() {
+            self.open_new_files();
+        }
+        for (name, source) in &mut self.sources {
+            for error in source.files.iter_mut().filter_map(|file| file.refresh().err()) {
+                tracing::debug!(%error, "cannot examine a log of {name}");
+            }
+            source
+                .files
+                .retain(|file| !file.is_deleted() || file.unread_bytes() > 0);
+            if source.files.iter().any(|file| file.unread_bytes() > 0)
+                && let Origin::Container(container) = Arc::make_mut(&mut source.origin)
+            {
+                (self.describe)(container);
+            }
+        }
+        while self.exceeds_deleted_limits() {
+            self.drop_deleted_file();
+        }
+        self.sources.retain(|_, source| !source.files.is_empty());
+        self.report_backlog();
+    }
+
+    /// Adds to `batch`, and returns whether more can be read at once.
+    pub fn read(&mut self, batch: &mut Vec<Record>) -> bool {
+        self.refresh();
+        let mut sources: Vec<_> = self.sources.iter_mut().collect();
+        sources.sort_by_key(|(_, source)| source.turn);
+        let (mut bytes, before) = (0, batch.len());
+        for (name, source) in sources {
+            if batch.len() >= BATCH_RECORDS || bytes >= BATCH_BYTES {
+                break;
+            }
+            self.turns += 1;
+            source.turn = self.turns;
+            let records = source.read(name);
+            bytes += records.iter().map(|record| record.message.len()).sum::<usize>();
+            batch.extend(records);
+        }
+        self.report_backlog() > 0 && batch.len() > before
+    }
+
+    /// The positions after everything that was read.
+    pub fn positions(&self) -> Positions {
+        let mut positions = self.stored.clone();
+        for (name, source) in &self.sources {
+            let files = source
+                .files
+                .iter()
+                .map(|file| (file.metadata.ino(), file.position));
+            positions.entry(name.clone()).or_default().extend(files);
+        }
+        positions
+    }
+
+    fn files(&self) -> impl Iterator<Item = &LogFile> {
+        self.sources.values().flat_map(|source| &source.files)
+    }
+
+    fn report_backlog(&self) -> u64 {
+        let bytes = self.files().map(LogFile::unread_bytes).sum();
+        self.metrics.backlog_bytes.set(bytes as i64);
+        bytes
+    }
+
+    fn open_new_files(&mut self) {
+        let mut found = self.discovery.list();
+        let mut problem = self.discovery.problem.take();
+        // Modification times are coarse. In a tie, a rotated file precedes the current one.
+        found.sort_by_cached_key(|Found { path, .. }| {
+            let modified = path.metadata().and_then(|metadata| metadata.modified()).ok();
+            (
+                modified,
+                path.extension().is_some_and(|extension| extension == "log"),
+                path.clone(),
+            )
+        });
+        for found in &found {
+            match self.open(found) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                    problem = Some(format!("cannot open {}: {error}", found.path.display()));
+                }
+                _ => {}
+            }
+        }
+        match &problem {
+            Some(problem) if self.problem.is_none() => tracing::warn!("{problem}; retrying"),
+            Some(_) => {}
+            None => self.stored.clear(),
+        }
+        self.problem = problem;
+    }
+
+    fn open(&mut self, found: &Found) -> io::Result<()> {
+        let mut file = LogFile::open(&found.path)?;
+        let inode = file.metadata.ino();
+        let mut known = self
+            .sources
+            .get(&found.source)
+            .into_iter()
+            .flat_map(|source| &source.files);
+        if known.any(|known| known.metadata.ino() == inode) {
+            return Ok(());
+        }
+        if self.files().count() >= FILES_MAX {
+            return Err(io::Error::other(format!("{FILES_MAX} log files are open")));
+        }
+        file.position = self
+            .stored
+            .get_mut(&found.source)
+            .and_then(|files| files.remove(&inode))
+            .unwrap_or_default();
+        let new = || Source {
+            origin: Arc::new(found.origin.clone()),
+            files: Vec::new(),
+            turn: 0,
+        };
+        self.sources
+            .entry(found.source.clone())
+            .or_insert_with(new)
+            .files
+            .push(file);
+        Ok(())
+    }
+
+    fn exceeds_deleted_limits(&self) -> bool {
+        self.files().filter(|file| file.is_deleted()).count() > DELETED_FILES_MAX
+            || self.sources.values().map(Source::deleted_bytes).sum::<u64>() > DELETED_BYTES_MAX
+    }
+
+    /// Gives up the oldest deleted file of the source that holds the most space.
+    fn drop_deleted_file(&mut self) {
+        if let Some((name, source)) = self
+            .sources
+            .iter_mut()
+            .max_by_key(|(_, source)| source.deleted_bytes())
+            && let Some(oldest) = source.files.iter().position(LogFile::is_deleted)
+        {
+            let bytes = source.files.remove(oldest).unread_bytes();
+            self.metrics.lost_bytes.inc_by(bytes);
+            tracing::warn!(
+                bytes,
+                "dropping a deleted log of {name} that was not shipped in time"
+            );
+        }
+    }
+}
+
+impl Source {
+    /// One chunk of the oldest readable file that has unread bytes.
+    fn read(&mut self, name: &str) -> Vec<Record> {
+        for file in self.files.iter_mut().filter(|file| file.unread_bytes() > 0) {
+            match file.read(&self.origin) {
+                Ok(records) => return records,
+                Err(error) => tracing::warn!(%error, "cannot read a log of {name}"),
+            }
+        }
+        Vec::new()
+    }
+
+    fn deleted_bytes(&self) -> u64 {
+        self.files
+            .iter()
+            .filter(|file| file.is_deleted())
+            .map(|file| file.metadata.len())
+            .sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::{self, File};
+    use std::io::Write;
+    use std::path::{Path, PathBuf};
+
+    use tempfile::tempdir;
+
+    use super::*;
+    use crate::limits::CHUNK_BYTES;
+
+    fn start(root: &Path, stored: Positions) -> Tailer {
+        Tailer::new(
+            Discovery::new(root.into(), None).unwrap(),
+            stored,
+            Box::new(|_| {}),
+            Metrics::default(),
+        )
+    }
+
+    fn append(root: &Path, file: &str, text: &str) -> PathBuf {
+        let path = root.join("ns_pod_uid").join(file);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        let mut file = File::options().create(true).append(true).open(&path).unwrap();
+        file.write_all(text.as_bytes()).unwrap();
+        path
+    }
+
+    fn next_batch(tailer: &mut Tailer) -> Vec<String> {
+        let mut batch = Vec::new();
+        tailer.read(&mut batch);
+        batch.into_iter().map(|record| record.message).collect()
+    }
+
+    fn drain(tailer: &mut Tailer) -> Vec<String> {
+        std::iter::repeat_with(|| next_batch(tailer))
+            .take_while(|batch| !batch.is_empty())
+            .flatten()
+            .collect()
+    }
+
+    #[tokio::test]
+    async fn resumes_in_order_after_rotations_with_and_without_a_restart() {
+        for restart in [false, true] {
+            let dir = tempdir().unwrap();
+            let mut tailer = start(dir.path(), Positions::new());
+            append(dir.path(), "c/0.log", "1\n");
+            assert_eq!(drain(&mut tailer), ["1"]);
+            for line in [2, 3] {
+                let path = append(dir.path(), "c/0.log", &format!("{line}\n"));
+                fs::rename(&path, path.with_extension(format!("log.20260101-00000{line}"))).unwrap();
+            }
+            append(dir.path(), "c/0.log", "4\n");
+            append(dir.path(), "c/1.log", "5\n");
+            if restart {
+                tailer = start(dir.path(), tailer.positions());
+            }
+            assert_eq!(drain(&mut tailer), ["2", "3", "4", "5"]);
+        }
+    }
+
+    #[tokio::test]
+    async fn starts_over_when_the_content_is_replaced() {
+        let dir = tempdir().unwrap();
+        let path = append(dir.path(), "c/0.log", "");
+        let mut tailer = start(dir.path(), Positions::new());
+        for line in ["first", "a", "b", "longer than before"] {
+            fs::write(&path, format!("{line}\n")).unwrap();
+            assert_eq!(drain(&mut tailer), [line]);
+        }
+    }
+
+    #[tokio::test]
+    async fn skips_links_and_compressed_files() {
+        let dir = tempdir().unwrap();
+        let compressed = append(dir.path(), "c/0.log.20260101-000000.gz", "hidden\n");
+        std::os::unix::fs::symlink(&compressed, compressed.with_file_name("0.log")).unwrap();
+        assert!(drain(&mut start(dir.path(), Positions::new())).is_empty());
+    }
+
+    #[tokio::test]
+    async fn keeps_deleted_files_up_to_the_limit() {
+        let dir = tempdir().unwrap();
+        append(dir.path(), "quiet/0.log", "last words");
+        File::create(append(dir.path(), "noisy/0.log", ""))
+            .unwrap()
+            .set_len(DELETED_BYTES_MAX)
+            .unwrap();
+        let mut tailer = start(dir.path(), Positions::new());
+        fs::remove_dir_all(dir.path().join("ns_pod_uid")).unwrap();
+        assert_eq!(drain(&mut tailer), ["last words"]);
+        assert_eq!(tailer.metrics.lost_bytes.get(), DELETED_BYTES_MAX);
+        assert!(tailer.positions().is_empty());
+    }
+
+    #[tokio::test]
+    async fn noisy_source_takes_turns_in_bounded_batches() {
+        let dir = tempdir().unwrap();
+        append(dir.path(), "a/0.log", &"noise\n".repeat(BATCH_RECORDS * 5));
+        append(dir.path(), "b/0.log", "quiet\n");
+        let mut tailer = start(dir.path(), Positions::new());
+        assert_eq!(next_batch(&mut tailer).len(), BATCH_RECORDS);
+        assert_eq!(next_batch(&mut tailer)[0], "quiet");
+    }
+
+    #[tokio::test]
+    async fn splits_an_overlong_line() {
+        let dir = tempdir().unwrap();
+        append(dir.path(), "c/0.log", &("x".repeat(CHUNK_BYTES + 5) + "\n"));
+        let lines = drain(&mut start(dir.path(), Positions::new()));
+        assert_eq!(
+            lines.iter().map(String::len).collect::<Vec<_>>(),
+            [CHUNK_BYTES, 5]
+        );
+    }
+}
