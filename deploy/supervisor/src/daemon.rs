@@ -240,7 +240,11 @@ fn read_units(dir: &Path) -> anyhow::Result<Vec<Service>> {
         else {
             continue;
         };
-        let text = std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
+        let text = match std::fs::read_to_string(&path) {
+            // kubeadm removed it during this reload.
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
+            read => read.with_context(|| format!("read {}", path.display()))?,
+        };
         services.push(parse(name, &text).map_err(anyhow::Error::msg)?);
     }
     Ok(ordered(services))
