@@ -50,7 +50,7 @@ pub fn render(unit: &Unit) -> String {
     lines.push(format!("LimitNOFILE=1048576\nOOMScoreAdjust={}", unit.oom_score));
     if unit.watchdog {
         // SIGABRT, the default, does not end a stopped process and would dump keys to disk.
-        lines.push("WatchdogSec=60s\nWatchdogSignal=SIGKILL".to_owned());
+        lines.push("WatchdogSec=180s\nWatchdogSignal=SIGKILL".to_owned());
     }
     lines.push(
         if unit.leaves_children {
