@@ -1,6 +1,10 @@
-//! The add-ons that run on every node, and their client certificates on workers.
+//! The essential add-ons, and the client certificates of all add-ons on workers.
 //!
 //! A worker requests each certificate with its kubelet's identity; the agent on a control node signs it.
+
+pub mod manifest;
+pub mod optional;
+pub mod switch;
 
 use std::time::Duration;
 
@@ -104,7 +108,24 @@ pub async fn obtain_credentials(settings: &Settings) -> anyhow::Result<()> {
 
 /// Obtains the certificates that a worker lacks or that are due for renewal.
 pub async fn refresh_credentials(kubelet: &Client, settings: &Settings) -> anyhow::Result<()> {
-    for addon in enabled(&settings.cluster) {
+    let mut addons = enabled(&settings.cluster);
+    addons.extend(
+        optional_on_workers()
+            .filter(|addon| !crate::services::present(&settings.layout, &[addon.unit]).is_empty()),
+    );
+    refresh(kubelet, settings, &addons).await
+}
+
+fn optional_on_workers() -> impl Iterator<Item = Addon> {
+    optional::ALL
+        .into_iter()
+        .filter(|addon| addon.on_workers)
+        .filter_map(|addon| addon.identity)
+}
+
+/// Like [`refresh_credentials`], for the given add-ons.
+pub(crate) async fn refresh(kubelet: &Client, settings: &Settings, addons: &[Addon]) -> anyhow::Result<()> {
+    for addon in addons {
         let path = settings.layout.conf(addon.conf);
         if certs::embedded_certificate(&path)
             .and_then(|pem| pki::Validity::of(&pem))
@@ -185,9 +206,9 @@ pub fn entitlement(spec: &CertificateSigningRequestSpec) -> anyhow::Result<Leaf>
         .iter_common_name()
         .next()
         .and_then(|name| name.as_str().ok());
-    let leaves = ALL.map(|addon| addon.leaf(node));
-    leaves
-        .into_iter()
+    ALL.into_iter()
+        .chain(optional_on_workers())
+        .map(|addon| addon.leaf(node))
         .find(|leaf| asked == Some(&leaf.subject.common_name))
         .context("the subject is not an add-on of the requesting node")
 }
@@ -220,5 +241,14 @@ mod tests {
         );
         assert!(ask("system:node:b", "system:nodes", &leaf).is_err());
         assert!(ask("system:node:a", "developers", &leaf).is_err());
+        let granted = [optional::INGRESS, optional::METRICS].map(|addon| {
+            ask(
+                "system:node:a",
+                "system:nodes",
+                &addon.identity.unwrap().leaf("a"),
+            )
+            .is_ok()
+        });
+        assert_eq!(granted, [true, false]);
     }
 }

@@ -1,8 +1,9 @@
 //! The node agent: kubeadm's recurring work. The cluster keeps running without it.
 //!
-//! On every node it renews certificates, tracks the control nodes and reports status. On control nodes it also signs
-//! add-on certificates, installs encryption keys, takes backups and may hold the virtual IP.
+//! On every node it renews certificates, tracks the control nodes, runs the enabled add-ons and reports status. On
+//! control nodes it also signs add-on certificates, installs encryption keys, takes backups and may hold the virtual IP.
 
+mod addon_units;
 mod signer;
 mod virtual_ip;
 
@@ -14,15 +15,19 @@ use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use keelson_base::Shutdown;
 use kube::Client;
 use kube::runtime::watcher::watch_object;
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
+use crate::addons::optional;
 use crate::balancer::Servers;
 use crate::pki::Policy;
 use crate::settings::Settings;
-use crate::status::Report;
+use crate::status::{Health, Problems, Report};
 use crate::{addons, api, backup, certs, cluster, encryption, upgrade};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(15);
+/// The interval while a unit is down, which usually means that it is starting.
+const REPORT_INTERVAL_DOWN: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Runs until shutdown.
@@ -36,13 +41,18 @@ pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
         Some(&settings.node_server()),
     )
     .await?;
+    let problems = &watch::Sender::new(Problems::new());
     let mut tasks = vec![
+        repeat("apply the add-ons", RETRY_DELAY * 3, async || {
+            track_addons(client, settings, problems).await
+        })
+        .boxed_local(),
         repeat("track the control nodes", RETRY_DELAY, async || {
             track_control_nodes(client, settings).await
         })
         .boxed_local(),
         repeat("report status", RETRY_DELAY, async || {
-            report(client, settings).await
+            report(client, settings, problems.subscribe()).await
         })
         .boxed_local(),
     ];
@@ -133,6 +143,23 @@ async fn track_control_nodes(client: &Client, settings: &Settings) -> anyhow::Re
     .await
 }
 
+async fn track_addons(
+    client: &Client,
+    settings: &Settings,
+    problems: &watch::Sender<Problems>,
+) -> anyhow::Result<()> {
+    on_change(client, optional::CONFIG_MAP, async |found| {
+        addon_units::reconcile(
+            client,
+            settings,
+            &optional::enabled_in(found.unwrap_or_default()),
+            problems,
+        )
+        .await
+    })
+    .await
+}
+
 async fn track_keys(client: &Client, settings: &Settings) -> anyhow::Result<()> {
     on_change(client, encryption::CONFIG_MAP, async |_| {
         encryption::fetch(client, settings).await
@@ -158,18 +185,32 @@ async fn renew(client: &Client, settings: &Arc<Settings>) -> anyhow::Result<()> 
 }
 
 /// Updates the Node's annotation whenever it differs from the local state.
-async fn report(client: &Client, settings: &Arc<Settings>) -> anyhow::Result<()> {
+async fn report(
+    client: &Client,
+    settings: &Arc<Settings>,
+    mut problems: watch::Receiver<Problems>,
+) -> anyhow::Result<()> {
     let nodes = kube::Api::<Node>::all(client.clone());
     let mut versions = std::pin::pin!(watch_object(nodes.clone(), &settings.node.name));
-    let mut node = None;
+    let (mut node, mut interval) = (None, REPORT_INTERVAL);
     loop {
-        if let Ok(next) = tokio::time::timeout(REPORT_INTERVAL, versions.try_next()).await {
-            let Some(next) = next? else { return Ok(()) };
-            node = next;
+        tokio::select! {
+            next = versions.try_next() => match next? {
+                Some(next) => node = next,
+                None => return Ok(()),
+            },
+            _ = tokio::time::timeout(interval, problems.changed()) => {}
         }
         let Some(node) = &node else { continue };
         let own = settings.clone();
-        let report = spawn_blocking(move || Report::collect(&own)).await??;
+        let mut report = spawn_blocking(move || Report::collect(&own)).await??;
+        report.problems.clone_from(&problems.borrow());
+        let down = report.components.values().any(|health| *health == Health::Down);
+        interval = if down {
+            REPORT_INTERVAL_DOWN
+        } else {
+            REPORT_INTERVAL
+        };
         if Report::of(node).as_ref() != Some(&report) {
             report.publish(&nodes, &settings.node.name).await?;
         }

@@ -18,6 +18,7 @@ use crate::settings::Settings;
 use crate::token::table;
 
 /// A renewable certificate.
+#[derive(Clone, Copy)]
 struct Entry {
     name: &'static str,
     /// The description that `renew` prints.
@@ -120,6 +121,22 @@ const ENTRIES: &[Entry] = &[
     ),
 ];
 
+/// [`ENTRIES`], and the certificates of the optional add-ons that this node runs.
+fn entries(layout: &Layout) -> Vec<Entry> {
+    let mut entries = ENTRIES.to_vec();
+    for addon in crate::addons::optional::ALL {
+        if !crate::services::present(layout, &[addon.unit]).is_empty() {
+            entries.extend(addon.identity.map(|_| embedded(addon.conf_file, addon.conf_file)));
+            entries.extend(
+                addon
+                    .serves_tls
+                    .then(|| leaf(addon.unit, addon.unit, "ca", addon.unit)),
+            );
+        }
+    }
+    entries
+}
+
 /// A CA's name: its file with dashes, `etcd-ca`.
 fn ca_name(file: &str) -> String {
     file.replace('/', "-")
@@ -137,7 +154,7 @@ pub fn render_expiration(layout: &Layout, now: Timestamp) -> anyhow::Result<Stri
         ]
         .map(str::to_owned),
     ];
-    for entry in ENTRIES {
+    for entry in &entries(layout) {
         let external = external(layout, entry.ca);
         rows.push(match present(layout, entry)? {
             Some(pem) => {
@@ -218,7 +235,9 @@ pub fn embedded_certificate(path: &Path) -> anyhow::Result<String> {
 
 /// The earliest expiry among this node's certificates and CAs.
 pub fn earliest_expiry(layout: &Layout) -> Option<Timestamp> {
-    let leaves = ENTRIES.iter().filter_map(|entry| present(layout, entry).ok()?);
+    let leaves = entries(layout)
+        .into_iter()
+        .filter_map(|entry| present(layout, &entry).ok()?);
     let cas = CAS
         .iter()
         .filter_map(|(file, _)| read(&layout.pki_file(&format!("{file}.crt"))).ok());
@@ -246,7 +265,10 @@ pub fn renew_due(layout: &Layout, policy: Policy, now: Timestamp) -> anyhow::Res
         }
     };
     let mut outcome = Ok(());
-    for entry in ENTRIES.iter().filter(|entry| external(layout, entry.ca) == "no") {
+    for entry in entries(layout)
+        .iter()
+        .filter(|entry| external(layout, entry.ca) == "no")
+    {
         outcome = outcome.and(renew(entry).with_context(|| format!("renew {}", entry.name)));
     }
     outcome
@@ -342,7 +364,10 @@ pub fn renew(layout: &Layout, name: &str) -> anyhow::Result<()> {
         Settings::load(layout)?.map_or_else(Policy::default, |settings| Policy::of(&settings.cluster));
     let _lock = lock(layout)?;
     let mut found = false;
-    for entry in ENTRIES.iter().filter(|entry| name == "all" || name == entry.name) {
+    for entry in entries(layout)
+        .iter()
+        .filter(|entry| name == "all" || name == entry.name)
+    {
         found = true;
         match present(layout, entry)? {
             Some(pem) => {

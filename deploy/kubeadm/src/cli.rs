@@ -1,5 +1,6 @@
 //! The command line: upstream's commands and flags, a file per command.
 
+mod addon;
 mod backup;
 mod certs;
 mod config;
@@ -72,6 +73,9 @@ enum Command {
     Version(version::VersionArgs),
     /// Show every component on every node; fail if any is unhealthy
     Status(status::StatusArgs),
+    /// List, enable and disable optional add-ons
+    #[command(subcommand, alias = "addons")]
+    Addon(addon::AddonCommand),
     /// Upgrade or reconfigure this node
     #[command(subcommand)]
     Upgrade(upgrade::UpgradeCommand),
@@ -164,6 +168,7 @@ async fn dispatch(command: Command) -> anyhow::Result<()> {
         Command::Config(command) => config::run(&command),
         Command::Reset(args) => reset::run(&args).await,
         Command::Version(args) => version::run(&args),
+        Command::Addon(command) => addon::run(command).await,
         Command::Status(args) => status::run(args).await,
         Command::Upgrade(command) => upgrade::run(&command).await,
         Command::Backup(args) => backup::save(args),

@@ -1,7 +1,7 @@
 //! `kubeadm init`: the phases that create the first control node.
 
 use crate::cluster::Cluster;
-use crate::phases::{self, Phase, Run, certs, preflight, services, table, upload};
+use crate::phases::{self, Phase, Run, addons, certs, preflight, services, table, upload};
 
 /// Every phase, in order.
 pub const PHASES: &[Phase] = table! {
@@ -40,6 +40,7 @@ pub const PHASES: &[Phase] = table! {
     "addon/coredns" => services::addon: "Start cluster DNS",
     "addon/kube-proxy" => services::addon: "Start kube-proxy",
     "addon/network" => services::addon: "Start the pod network",
+    "addon/optional" => addons::enable: "Enable the optional add-ons",
     "show-join-command" => upload::show_join: "Print the join commands",
 };
 

@@ -95,6 +95,11 @@ impl Layout {
         self.pick("releases", "/opt/keelson/releases")
     }
 
+    /// The data of an optional add-on.
+    pub fn addon_data(&self, name: &str) -> PathBuf {
+        self.pick("", "/var/lib/keelson").join(name)
+    }
+
     /// The default directory for backups.
     pub fn backups(&self) -> PathBuf {
         self.pick("backups", "/var/backups/keelson")

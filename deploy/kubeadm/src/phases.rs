@@ -1,5 +1,6 @@
 //! Phases: the steps of `init`, `join` and `restore`. Each can be skipped, run alone, or run again.
 
+pub mod addons;
 pub mod certs;
 pub mod preflight;
 pub mod runtime;
@@ -21,6 +22,8 @@ pub struct Options {
     pub discovery: Discovery,
     pub certificate_key: Option<Key>,
     pub upload_certs: bool,
+    /// The value of `--addons`.
+    pub addons: Option<Vec<crate::addons::optional::Optional>>,
     pub hide_token: bool,
     pub hide_key: bool,
     pub ignore_preflight_errors: Vec<String>,

@@ -73,6 +73,11 @@ pub fn configuration_rules() -> Vec<Value> {
     };
     [
         reader("kubeadm:nodes-kubeadm-config", "kubeadm-config", &["get"]),
+        reader(
+            "keelson:addons",
+            addons::optional::CONFIG_MAP,
+            &["get", "list", "watch"],
+        ),
         reader("kubeadm:kubelet-config", "kubelet-config", &["get"]),
         reader(
             "keelson:control-nodes",

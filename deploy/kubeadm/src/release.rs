@@ -28,6 +28,12 @@ const PROGRAMS: [&str; 9] = [
     "kube-controller-manager",
 ];
 
+fn programs() -> impl Iterator<Item = &'static str> {
+    PROGRAMS
+        .into_iter()
+        .chain(crate::addons::optional::ALL.map(|addon| addon.unit))
+}
+
 /// The directory that units written by this kubeadm name.
 ///
 /// Unpackaged binaries below /usr or /opt run in place. Elsewhere, non-root services might not reach them.
@@ -39,10 +45,7 @@ pub fn directory(layout: &Layout) -> anyhow::Result<PathBuf> {
         return Ok(source);
     }
     let mut hash = Sha256::new();
-    for file in PROGRAMS
-        .iter()
-        .filter_map(|name| source.join(name).metadata().ok())
-    {
+    for file in programs().filter_map(|name| source.join(name).metadata().ok()) {
         hash.update(format!("{} {} {};", file.ino(), file.len(), file.mtime()));
     }
     let id = format!("{:x}", hash.finalize());
@@ -58,7 +61,7 @@ pub fn stage(settings: &Settings) -> anyhow::Result<()> {
         return Ok(());
     }
     std::fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
-    for name in PROGRAMS {
+    for name in programs() {
         let (Ok(from), to) = (source.join(name).canonicalize(), dir.join(name)) else {
             continue;
         };

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 
+use crate::addons::optional;
 use crate::files::remove_file;
 use crate::layout::Layout;
 use crate::phases::say;
@@ -59,6 +60,7 @@ impl Reset<'_> {
             layout.kubelet(),
             layout.pod_logs(),
             layout.releases(),
+            layout.addon_data(optional::LOGS.name),
         ];
         if !layout.is_local() {
             dirs.extend([layout.run(), layout.log()]);
@@ -109,6 +111,14 @@ pub async fn run(reset: &Reset<'_>) -> anyhow::Result<()> {
     }
     note(remove_cgroups(reset.cgroup_root, &our_pods));
     note(remove_files(reset));
+    let volumes = layout.addon_data(optional::LOCAL_STORAGE.name);
+    remove_if_empty(&volumes);
+    if volumes.exists() {
+        say(
+            "reset",
+            format!("Keeping the persistent volumes in {}", volumes.display()),
+        );
+    }
     if !failed.is_empty() {
         bail!("{} steps failed, see above", failed.len());
     }
@@ -199,6 +209,11 @@ fn remove_files(reset: &Reset<'_>) -> anyhow::Result<()> {
 
 /// The record goes last, so that a repeated reset still knows the node's directories.
 fn remove_configuration(layout: &Layout, kubeconfigs: &[&str]) -> anyhow::Result<()> {
+    // These belong to the cluster, like the administrator's kubeconfig.
+    let addons = optional::ALL
+        .iter()
+        .filter(|_| kubeconfigs.contains(&"admin"))
+        .map(|addon| layout.conf(addon.unit));
     let others = [
         layout.proxy_config(),
         layout.api_servers(),
@@ -208,6 +223,7 @@ fn remove_configuration(layout: &Layout, kubeconfigs: &[&str]) -> anyhow::Result
     kubeconfigs
         .iter()
         .map(|name| layout.conf(name))
+        .chain(addons)
         .chain(others)
         .try_for_each(|file| remove_file(&file))?;
     if !layout.is_local() {

@@ -40,7 +40,7 @@ pub async fn run(run: &mut Run, manifest: &Manifest, snapshot: &Path, command: &
     let selected = phases::select(
         init::PHASES,
         &[],
-        &["upload-certs".to_owned(), "show-join-command".to_owned()],
+        &["upload-certs", "addon/optional", "show-join-command"].map(str::to_owned),
     )?;
     let (checks, steps) = phases::split_preflight(&selected);
     run.execute(checks).await?;

@@ -153,9 +153,16 @@ pub fn running(
     Ok(shown.split("\n\n").filter_map(active).collect())
 }
 
-/// The given units that have a unit file.
+/// The given units that have a unit file. An operator's own unit with an add-on's name does not count.
 pub fn present<'a>(layout: &Layout, names: &[&'a str]) -> Vec<&'a str> {
-    let exists = |name: &&str| unit_file(layout, name).exists();
+    let exists = |name: &&str| {
+        let file = unit_file(layout, name);
+        if crate::units::optional::is_unit(name) {
+            files::read(&file).is_ok_and(|text| text.starts_with(crate::units::HEADER))
+        } else {
+            file.exists()
+        }
+    };
     names.iter().copied().filter(exists).collect()
 }
 

@@ -35,6 +35,9 @@ pub enum Health {
     Unknown,
 }
 
+/// Why units could not be installed, by unit.
+pub type Problems = BTreeMap<String, String>;
+
 /// What a node says about itself.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -45,6 +48,8 @@ pub struct Report {
     pub components: BTreeMap<String, Health>,
     pub certificates_expire: Option<String>,
     pub last_backup: Option<String>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub problems: Problems,
 }
 
 impl Report {
@@ -67,6 +72,7 @@ impl Report {
                 .into_iter()
                 .map(health)
                 .collect(),
+            problems: Problems::new(),
             certificates_expire: certs::earliest_expiry(&settings.layout).map(|time| time.to_string()),
             last_backup: backup::latest(settings).map(|time| time.to_string()),
         })
@@ -137,6 +143,7 @@ impl NodeStatus {
 
     pub fn is_healthy(&self) -> bool {
         self.ready
+            && self.report.problems.is_empty()
             && self
                 .report
                 .components
@@ -212,7 +219,14 @@ pub fn render(status: &Status, now: Timestamp) -> String {
         vec![["NODE", "READY", "VERSION", "CERTIFICATES EXPIRE", "LAST BACKUP"].map(str::to_owned)];
     let mut components = vec![["NODE", "COMPONENT", "HEALTH", "LEADER"].map(str::to_owned)];
     let until = |time: &Option<String>| Some(time.as_ref()?.parse::<Timestamp>().ok()?.duration_since(now));
+    let mut problems = String::new();
     for (name, NodeStatus { ready, leads, report }) in status {
+        problems.extend(
+            report
+                .problems
+                .iter()
+                .map(|(unit, why)| format!("\n{name}: {unit}: {why:?}\n")),
+        );
         let expiry = until(&report.certificates_expire).map(short_duration);
         let backup = until(&report.last_backup).map(|age| format!("{} ago", short_duration(-age)));
         let [expiry, backup] = [expiry, backup].map(|text| text.unwrap_or_else(|| "-".to_owned()));
@@ -237,7 +251,7 @@ pub fn render(status: &Status, now: Timestamp) -> String {
             ]);
         }
     }
-    format!("{}\n{}", table(&nodes), table(&components))
+    format!("{}\n{}{problems}", table(&nodes), table(&components))
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 
 mod control_plane;
 mod node;
+pub mod optional;
 mod render;
 
 use std::path::Path;
@@ -12,7 +13,7 @@ use crate::configuration::{Arg, Volume};
 use crate::settings::Settings;
 use crate::{addons, patches};
 
-pub use render::{argument, render};
+pub use render::{HEADER, argument, render};
 
 pub const AGENT: &str = "keelson-agent";
 pub const BALANCER: &str = "keelson-balancer";
@@ -26,6 +27,12 @@ pub const CONTROL_PLANE: [&str; 4] = [
 /// Every unit a node can have, except the container runtime, in stop order.
 pub const ALL: &[&str] = &[
     AGENT,
+    addons::optional::DASHBOARD.unit,
+    addons::optional::INGRESS.unit,
+    addons::optional::LOAD_BALANCER.unit,
+    addons::optional::LOCAL_STORAGE.unit,
+    addons::optional::METRICS.unit,
+    addons::optional::LOGS.unit,
     "kubelet",
     "cluster-dns",
     "kube-scheduler",
@@ -77,7 +84,7 @@ impl Sandbox {
     }
 }
 
-/// The node's units in start order.
+/// The node's units in start order, without the optional add-ons, which the agent installs.
 pub fn of(settings: &Settings) -> anyhow::Result<Vec<Unit>> {
     let mut units = Vec::new();
     units.extend(settings.layout.is_local().then(|| node::containerd(settings)));
@@ -164,7 +171,8 @@ mod tests {
         settings.layout = crate::layout::Layout::default();
         settings.bin_dir = "/opt/keelson/releases/VERSION".into();
         settings.node.cri_socket = "unix:///run/containerd/containerd.sock".into();
-        for unit in control_plane(&settings) {
+        let optional = addons::optional::ALL.map(|addon| optional::unit(&settings, &addon));
+        for unit in control_plane(&settings).into_iter().chain(optional) {
             let path = format!("{}/../systemd/{}.service", env!("CARGO_MANIFEST_DIR"), unit.name);
             if std::env::var_os("UPDATE_UNITS").is_some() {
                 crate::files::write_public(path.as_ref(), &render(&unit)).unwrap();

@@ -72,9 +72,11 @@ impl Plan {
             refuse_unsafe_changes(&old, &new)?;
         }
         units::check(&new)?;
-        let wanted = units::of(&new)?;
+        let mut wanted = units::of(&new)?;
+        wanted.extend(running_addons(&new)?);
         let mut remove = services::present(&old.layout, units::ALL);
-        remove.retain(|name| !wanted.iter().any(|unit| unit.name == *name));
+        remove
+            .retain(|name| !units::optional::is_unit(name) && !wanted.iter().any(|unit| unit.name == *name));
         let restart = changed(&old, &new, wanted)?;
         Ok(Self {
             old,
@@ -174,6 +176,9 @@ impl Plan {
             addons::refresh_credentials(&self.client, new).await?;
         }
         if self.cluster_wide {
+            for addon in addons::optional::fetch(&self.client).await?.unwrap_or_default() {
+                addons::manifest::apply(&self.client, new, &addon).await?;
+            }
             let shared = legacy::rights_are_shared(&self.client).await?;
             for addon in addons::enabled(&new.cluster) {
                 addon.install(&self.client, new, shared).await?;
@@ -229,6 +234,19 @@ pub async fn roll_back(layout: &crate::layout::Layout) -> anyhow::Result<bool> {
         Some(journal) => journal.roll_back().await.map(|()| true),
         None => Ok(false),
     }
+}
+
+/// Running add-ons pass the health gate too. One that is already down must not block an upgrade; the agent updates it.
+fn running_addons(new: &Settings) -> anyhow::Result<Vec<Unit>> {
+    let (running, ours) = (
+        services::running(new.manager, &new.layout)?,
+        services::present(&new.layout, units::ALL),
+    );
+    Ok(addons::optional::ALL
+        .iter()
+        .filter(|addon| running.contains_key(addon.unit) && ours.contains(&addon.unit))
+        .map(|addon| units::optional::unit(new, addon))
+        .collect())
 }
 
 /// The units whose files or binaries differ from what is running.

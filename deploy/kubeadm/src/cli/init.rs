@@ -31,6 +31,10 @@ pub struct InitArgs {
     /// Upload the encrypted control plane keys to the kubeadm-certs Secret for two hours.
     #[arg(long, global = true, default_value_t = false, num_args = 0..=1, default_missing_value = "true")]
     upload_certs: bool,
+    /// The optional add-ons, separated by commas: names, 'default', 'all' or 'none'
+    /// [default: metrics,local-storage,load-balancer,ingress]
+    #[arg(long, global = true)]
+    addons: Option<String>,
     /// Do not print the certificate key.
     #[arg(long, global = true)]
     skip_certificate_key_print: bool,
@@ -83,6 +87,11 @@ pub async fn run(args: InitArgs) -> anyhow::Result<()> {
             .map(token::from_configuration)
             .collect::<Result<_, _>>()?,
         upload_certs: args.upload_certs,
+        addons: args
+            .addons
+            .as_deref()
+            .map(crate::addons::optional::parse_selection)
+            .transpose()?,
         hide_token: args.skip_token_print,
         hide_key: args.skip_certificate_key_print,
         ..Options::new(&file.init, &settings, place.interrupted("init")?.as_ref())?

@@ -125,6 +125,14 @@ async fn plan(args: &UpgradeArgs, cluster_wide: bool) -> anyhow::Result<Plan> {
         !file.has("UpgradeConfiguration"),
         "UpgradeConfiguration is not supported; use flags"
     );
+    if file
+        .keelson
+        .iter()
+        .flat_map(|keelson| keelson.addons.values())
+        .any(|addon| addon.enabled.is_some())
+    {
+        crate::phases::warn("addons.NAME.enabled is read by init only; use 'kubeadm addon'");
+    }
     let settings = if cluster_wide {
         args.place.control_node()?
     } else {

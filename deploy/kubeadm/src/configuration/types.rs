@@ -204,6 +204,14 @@ sections! {
         #[serde(rename = "virtualIP")]
         pub virtual_ip: Option<Ipv4Addr>,
         pub backup: BackupSchedule,
+        #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+        pub addons: BTreeMap<String, OptionalAddon>,
+    }
+
+    pub struct OptionalAddon {
+        /// Read by `init` only; `kubeadm addon` switches it afterwards.
+        pub enabled: Option<bool>,
+        pub extra_args: Vec<Arg>,
     }
 
     pub struct PodNetwork {

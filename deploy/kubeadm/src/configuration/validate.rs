@@ -67,7 +67,11 @@ pub fn validate(all: &Configuration) -> anyhow::Result<()> {
         &by_token.ca_cert_hashes,
         |text| pin(text),
     );
-    let backup = all.keelson.clone().unwrap_or_default().backup;
+    let super::KeelsonConfiguration { backup, addons, .. } = all.keelson.clone().unwrap_or_default();
+    errors.each("addons", &addons, |(name, addon)| {
+        crate::addons::optional::Optional::named(name)?;
+        addon.extra_args.iter().try_for_each(argument)
+    });
     errors.each("backup.directory", backup.directory.as_deref(), absolute);
     errors.each("backup.interval", backup.interval, positive);
     ensure!(errors.0.is_empty(), "{}", errors.0.join("\n"));

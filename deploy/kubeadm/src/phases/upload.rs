@@ -30,6 +30,14 @@ pub async fn cluster_config(run: &mut Run, _: &str) -> anyhow::Result<()> {
         "Storing the configuration used in ConfigMap \"kubeadm-config\" in the \"kube-system\" Namespace",
     );
     let (client, settings) = (admin(run).await?, &run.settings);
+    let stored = cluster::config_maps(&client).get_opt("kubeadm-config").await?;
+    if stored
+        .and_then(|stored| stored.data)
+        .is_some_and(|data| !data.contains_key("KeelsonConfiguration"))
+    {
+        // A cluster made by 0.1 does not get the default add-ons.
+        crate::addons::optional::record(&client, &[], true).await?;
+    }
     objects::ensure(&client, &rbac::admins()).await?;
     objects::ensure_all(&client, &rbac::configuration_rules()).await?;
     cluster::register(&client, &settings.node.name, settings.api_address()).await?;

@@ -2,6 +2,9 @@
 
 use super::{Sandbox, Unit};
 
+/// The start of every unit file.
+pub const HEADER: &str = "# Written by kubeadm and replaced on upgrade.";
+
 /// Restrictions shared by every sandboxed unit.
 const CONFINED: &str = "NoNewPrivileges=yes
 ProtectHome=read-only
@@ -49,6 +52,7 @@ pub fn render(unit: &Unit) -> String {
     lines.push("Restart=always\nRestartSec=200ms\nTimeoutStartSec=infinity\nTimeoutStopSec=30s".to_owned());
     lines.push(format!("LimitNOFILE=1048576\nOOMScoreAdjust={}", unit.oom_score));
     if unit.watchdog {
+        // Long enough for a starved host, where a restart only adds load. Failover does not wait for it.
         // SIGABRT, the default, does not end a stopped process and would dump keys to disk.
         lines.push("WatchdogSec=180s\nWatchdogSignal=SIGKILL".to_owned());
     }
@@ -62,7 +66,7 @@ pub fn render(unit: &Unit) -> String {
     );
     lines.extend(unit.sandbox.iter().flat_map(sandbox));
     format!(
-        "# Written by kubeadm and replaced on upgrade. Put local changes in a drop-in.\n\
+        "{HEADER} Put local changes in a drop-in.\n\
          [Unit]\nDescription={}\nDocumentation=man:kubeadm(1)\nWants=network-online.target\n\
          After=network-online.target{after}\nStartLimitIntervalSec=0\n\n\
          [Service]\nType=notify\nNotifyAccess=main\n{}\n\n[Install]\nWantedBy=multi-user.target\n",
@@ -91,6 +95,9 @@ fn sandbox(sandbox: &Sandbox) -> Vec<String> {
             ));
         }
         lines.push(UNPRIVILEGED.to_owned());
+        if sandbox.capabilities.contains(&"CAP_NET_RAW") {
+            lines.push("RestrictAddressFamilies=AF_PACKET".to_owned());
+        }
     } else {
         lines.push("ProtectSystem=yes".to_owned());
     }

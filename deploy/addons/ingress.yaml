@@ -1,0 +1,110 @@
+# The API objects of the ingress add-on. The Group is every node; the User is control nodes only.
+apiVersion: v1
+kind: Namespace
+metadata: {name: keelson-ingress}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata: {name: "keelson:ingress"}
+rules:
+  - {apiGroups: [networking.k8s.io], resources: [ingresses, ingressclasses], verbs: [list, watch]}
+  - {apiGroups: [""], resources: [services], verbs: [list, watch]}
+  - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch]}
+  - {apiGroups: [""], resources: [nodes], verbs: [get]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: {name: "keelson:ingress"}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: "keelson:ingress"}
+subjects: [{kind: Group, name: "keelson:ingress"}]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: {name: "keelson:ingress", namespace: kube-system}
+rules:
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [keelson-ingress], verbs: [list, watch]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {name: "keelson:ingress", namespace: kube-system}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: "keelson:ingress"}
+subjects: [{kind: Group, name: "keelson:ingress"}]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: {name: "keelson:ingress", namespace: keelson-ingress}
+rules:
+  - {apiGroups: [""], resources: [secrets, configmaps], verbs: [list, watch]}
+  - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [create, patch, delete]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {name: "keelson:ingress", namespace: keelson-ingress}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: "keelson:ingress"}
+subjects: [{kind: Group, name: "keelson:ingress"}]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata: {name: "keelson:ingress-controller"}
+rules:
+  - {apiGroups: [""], resources: [secrets], verbs: [list, watch]}
+  - {apiGroups: [networking.k8s.io], resources: [ingresses/status], verbs: [patch]}
+  - {apiGroups: [""], resources: [events], verbs: [create, patch]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: {name: "keelson:ingress-controller"}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: "keelson:ingress-controller"}
+subjects: [{kind: User, name: "keelson:ingress"}]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: {name: "keelson:ingress-controller", namespace: keelson-ingress}
+rules:
+  - {apiGroups: [""], resources: [secrets], verbs: [create, update, delete]}
+  - {apiGroups: [""], resources: [configmaps], verbs: [create, update]}
+  - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [get, create, update]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {name: "keelson:ingress-controller", namespace: keelson-ingress}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: "keelson:ingress-controller"}
+subjects: [{kind: User, name: "keelson:ingress"}]
+---
+apiVersion: v1
+kind: Service
+metadata: {name: keelson-ingress, namespace: keelson-ingress}
+spec:
+  type: LoadBalancer
+  externalTrafficPolicy: Local
+  allocateLoadBalancerNodePorts: false
+  ports: [{name: http, port: 80}, {name: https, port: 443}]
+---
+apiVersion: networking.k8s.io/v1
+kind: IngressClass
+metadata:
+  name: keelson
+  annotations: {ingressclass.kubernetes.io/is-default-class: "true"}
+spec: {controller: keelson.io/ingress}
+---
+# Confines a worker to the EndpointSlices of its own node, which RBAC cannot express.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata: {name: keelson-ingress}
+spec:
+  matchConstraints:
+    resourceRules:
+      - {apiGroups: [discovery.k8s.io], apiVersions: [v1], resources: [endpointslices], operations: [CREATE, UPDATE, DELETE]}
+  matchConditions: [{name: worker, expression: "request.userInfo.username.startsWith('keelson:ingress:')"}]
+  variables: [{name: node, expression: "request.userInfo.username.split(':')[2]"}]
+  validations:
+    - message: keelson-ingress may only publish the endpoint of its own node
+      expression: >-
+        (request.operation == 'DELETE' ? oldObject : object).metadata.name in [variables.node + '-ipv4', variables.node + '-ipv6'] &&
+        (request.operation == 'DELETE' ||
+        object.endpoints.all(e, e.nodeName == variables.node && e.hints.forNodes.map(n, n.name) == [variables.node]))
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata: {name: keelson-ingress}
+spec: {policyName: keelson-ingress, validationActions: [Deny]}

@@ -1,0 +1,137 @@
+//! `kubeadm addon`.
+
+use std::time::Duration;
+
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::{Args, Subcommand};
+use kube::Client;
+use serde_json::json;
+
+use super::node::Place;
+use super::token::Output;
+use crate::addons::manifest;
+use crate::addons::optional::{self, Optional};
+use crate::addons::switch::{self, State};
+use crate::phases::say;
+use crate::settings::Settings;
+use crate::{api, status, units, yaml};
+
+#[derive(Debug, Subcommand)]
+pub enum AddonCommand {
+    /// Show which add-ons are enabled, and on how many nodes they run
+    List {
+        #[command(flatten)]
+        place: Place,
+        /// Output format.
+        #[arg(short, long, value_enum, default_value = "text")]
+        output: Output,
+    },
+    /// Start add-ons on the whole cluster
+    Enable(SwitchArgs),
+    /// Stop add-ons on the whole cluster and delete their API objects; settings and volumes are kept
+    Disable(SwitchArgs),
+}
+
+#[derive(Args, Debug)]
+pub struct SwitchArgs {
+    /// The add-ons
+    #[arg(required = true, value_delimiter = ',', value_parser = addon_name())]
+    names: Vec<Optional>,
+    #[command(flatten)]
+    place: Place,
+    /// How long to wait for the nodes; 0 does not wait.
+    #[arg(long, default_value = "2m", value_parser = keelson_machinery::time::parse_std_duration)]
+    timeout: Duration,
+}
+
+fn addon_name() -> impl TypedValueParser<Value = Optional> {
+    PossibleValuesParser::new(optional::ALL.map(|addon| addon.name)).try_map(|name| Optional::named(&name))
+}
+
+pub async fn run(command: AddonCommand) -> anyhow::Result<()> {
+    match command {
+        AddonCommand::List { place, output } => list(&connect(&place).await?.1, output).await?,
+        AddonCommand::Enable(SwitchArgs {
+            names,
+            place,
+            timeout,
+        }) => {
+            let (settings, client) = connect(&place).await?;
+            switch::enable(&client, &settings, &names).await?;
+            for addon in &names {
+                say(
+                    "addons",
+                    format!("Enabled {}{}", addon.name, next_step(&settings, addon)),
+                );
+            }
+            if !timeout.is_zero() {
+                switch::wait(&client, &names, State::Running, timeout).await?;
+                manifest::wait_for_apis(&client, &names, timeout).await?;
+            }
+        }
+        AddonCommand::Disable(SwitchArgs {
+            names,
+            place,
+            timeout,
+        }) => {
+            switch::disable(&connect(&place).await?.1, &names, timeout).await?;
+            for addon in &names {
+                say("addons", format!("Disabled {}", addon.name));
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn connect(place: &Place) -> anyhow::Result<(Settings, Client)> {
+    let settings = place.control_node()?;
+    anyhow::ensure!(!settings.cluster.agentless, "run 'kubeadm upgrade apply' first");
+    let client = api::any_admin(&settings).await?;
+    Ok((settings, client))
+}
+
+fn next_step(settings: &Settings, addon: &Optional) -> String {
+    match *addon {
+        optional::DASHBOARD => format!(
+            ": open https://{} and sign in with a token (docs/dashboard.md)",
+            units::optional::dashboard_address(settings)
+        ),
+        optional::LOAD_BALANCER => ": it needs an address pool (docs/load-balancer.md)".to_owned(),
+        optional::LOGS => ": it needs a destination (docs/logging.md)".to_owned(),
+        _ => String::new(),
+    }
+}
+
+async fn list(client: &Client, output: Output) -> anyhow::Result<()> {
+    let (enabled, status) = (
+        optional::fetch(client).await?.unwrap_or_default(),
+        status::gather(client).await?,
+    );
+    let mut rows = vec![["NAME", "STATE", "RUNNING", "DESCRIPTION"].map(str::to_owned)];
+    let mut entries = Vec::new();
+    for addon in optional::ALL {
+        let (enabled, nodes) = (enabled.contains(&addon), switch::states(&addon, &status));
+        let running = nodes.values().filter(|state| **state == State::Running).count();
+        let (state, wanted) = if enabled {
+            ("enabled", nodes.len())
+        } else {
+            ("disabled", 0)
+        };
+        rows.push(
+            [
+                addon.name,
+                state,
+                &format!("{running}/{wanted}"),
+                addon.description,
+            ]
+            .map(str::to_owned),
+        );
+        entries.push(json!({"name": addon.name, "unit": addon.unit, "enabled": enabled, "nodes": nodes}));
+    }
+    match output {
+        Output::Text => print!("{}", crate::token::table(&rows)),
+        Output::Json => println!("{}", serde_json::to_string_pretty(&entries)?),
+        Output::Yaml => print!("{}", yaml::render(&entries)),
+    }
+    Ok(())
+}
