@@ -1,12 +1,15 @@
 #!/usr/bin/env bash
 # Starts a one-node cluster on this machine and deploys the sample application. Safe to run again.
-#   deploy/up.sh [--dir DIR] [--node-name NAME] [--runtime crun|runc] [--release | --no-build] [--no-sample]
+#   deploy/up.sh [--dir DIR] [--node-name NAME] [--runtime crun|runc] [--release | --no-build] [--no-sample] [--addons LIST]
+# --addons takes names, default, all or none (docs/addons.md). Without it, an existing cluster keeps its add-ons.
 # --release builds fully optimized programs, which takes much longer.
 # All state is below DIR (default /var/lib/keelson/local): DIR/admin.conf is the administrator's kubeconfig,
 # DIR/run/NAME.pid a process's id, DIR/log/NAME.log its log. deploy/down.sh removes it all.
 . "$(dirname "$0")/lib/local.sh"
+. "$repo/deploy/lib/build.sh"
 
 build=yes profile=local sample=yes runtime=crun crun= node=$(hostname | tr '[:upper:]' '[:lower:]')
+addons=()
 while [ $# -gt 0 ]; do
     case $1 in
         --dir) dir=${2:?--dir needs a directory}; shift ;;
@@ -15,10 +18,12 @@ while [ $# -gt 0 ]; do
         --node-name=*) node=${1#*=} ;;
         --runtime) runtime=${2:?--runtime needs a name}; shift ;;
         --runtime=*) runtime=${1#*=} ;;
+        --addons) addons=("--addons=${2:?--addons needs a list}"); shift ;;
+        --addons=*) addons=("$1") ;;
         --release) profile=release ;;
         --no-build) build=no ;;
         --no-sample) sample=no ;;
-        -h | --help) sed -n '2,6s/^# //p' "$0"; exit 0 ;;
+        -h | --help) sed -n '2,7s/^# //p' "$0"; exit 0 ;;
         *) fail "unknown option $1 (see --help)" ;;
     esac
     shift
@@ -101,18 +106,10 @@ RUNTIME
     done
 }
 
-# What the API server says of itself at /version, where this is a git tree.
-name_the_build() {
-    git rev-parse HEAD > /dev/null 2>&1 || return 0
-    KEELSON_GIT_COMMIT=$(git rev-parse HEAD)
-    KEELSON_GIT_TREE_STATE=$([ -z "$(git status --porcelain)" ] && echo clean || echo dirty)
-    KEELSON_BUILD_DATE=$(TZ=UTC git log -1 --date=format-local:%Y-%m-%dT%H:%M:%SZ --format=%cd)
-    export KEELSON_GIT_COMMIT KEELSON_GIT_TREE_STATE KEELSON_BUILD_DATE
-}
-
 build() {
     local programs=(kube-store kube-apiserver kube-controller-manager kube-scheduler kubelet kube-proxy
-        cluster-dns keelson-network kubeadm keelson-supervisor)
+        kubeadm keelson-supervisor)
+    mapfile -t -O ${#programs[@]} programs < <(addon_programs)
     say "building with the $profile profile"
     (cd "$repo" && name_the_build && cargo build --profile "$profile" --locked --bins "${programs[@]/#/--package=}") ||
         fail "the build failed"
@@ -179,7 +176,8 @@ start_cluster() {
     import_images &
     local importing=$!
     "$bin/kubeadm" init --skip-token-print --state-dir "$dir" --service-manager supervisor --node-name "$node" --skip-phases "$skip" \
-        > "$dir/log/kubeadm.log" 2>&1 || { tail -5 "$dir/log/kubeadm.log" >&2; fail "kubeadm init failed"; }
+        "${addons[@]}" > "$dir/log/kubeadm.log" 2>&1 || { tail -5 "$dir/log/kubeadm.log" >&2; fail "kubeadm init failed"; }
+    grep '^warning' "$dir/log/kubeadm.log" >&2 || true
     wait $importing || fail "the images could not be imported"
     say "the control plane is up"
     wait_for 60 "the node registers" kubectl get node "$node"

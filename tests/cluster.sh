@@ -1,28 +1,34 @@
 #!/usr/bin/env bash
 # Runs a command against a new one-node cluster on an isolated test host, then discards the cluster.
-#   tests/cluster.sh [--upstream COMPONENT,...] COMMAND...
+#   tests/cluster.sh [--upstream COMPONENT,...] [--addons NAME,...] COMMAND...
 # The named components are upstream's (see reference/mix.sh); the others come from KEELSON_BIN (default target/debug).
-# The command gets KUBECONFIG, KEELSON_DIR, KEELSON_UPSTREAM, and the pinned kubectl and helm in PATH.
+# Optional add-ons are off unless named.
+# The command gets KUBECONFIG, KEELSON_DIR, KEELSON_UPSTREAM, and the pinned clients in PATH.
 set -euo pipefail
 repo=$(cd "$(dirname "$0")/.." && pwd)
 
-if [ "${1:?usage: cluster.sh [--upstream COMPONENT,...] COMMAND...}" = --inside ]; then
-    "$repo/deploy/up.sh" --dir "$KEELSON_DIR" --no-build --no-sample > /dev/null && "${@:2}" && exit
+if [ "${1:?usage: cluster.sh [--upstream COMPONENT,...] [--addons NAME,...] COMMAND...}" = --inside ]; then
+    "$repo/deploy/up.sh" --dir "$KEELSON_DIR" --no-build --no-sample --addons "$KEELSON_ADDONS" > /dev/null && "${@:2}" && exit
     tail -n 12 "$KEELSON_DIR"/log/*.log | cut -c 1-400
     exit 1
 fi
 
 upstream=()
-if [ "$1" = --upstream ]; then
-    IFS=, read -ra upstream <<< "$2"
+export KEELSON_ADDONS=none
+while :; do
+    case $1 in
+        --upstream) IFS=, read -ra upstream <<< "$2" ;;
+        --addons) KEELSON_ADDONS=$2 ;;
+        *) break ;;
+    esac
     shift 2
-fi
+done
 mkdir -p /var/lib/keelson
 work=$(mktemp -d /var/lib/keelson/test.XXXX)
 trap 'rm -rf --one-file-system "$work"' EXIT
 chmod 755 "$work"
 KEELSON_BIN=${KEELSON_BIN:-${CARGO_TARGET_DIR:-$repo/target}/debug} "$repo/tests/reference/mix.sh" "$work/bin" "${upstream[@]}"
 mkdir "$work/clients"
-ln -s "$("$repo/tests/reference/fetch.sh" kubernetes)"/{kubectl,helm} "$work/clients/"
+ln -s "$("$repo/tests/reference/fetch.sh" kubernetes)"/{kubectl,helm,kustomize,k9s} "$work/clients/"
 export KEELSON_BIN=$work/bin KEELSON_DIR=$work/node KUBECONFIG=$work/node/admin.conf KEELSON_UPSTREAM=${upstream[*]}
 PATH=$work/clients:$PATH "$repo/tests/isolated.sh" "$0" --inside "$@"

@@ -7,7 +7,7 @@ say() { printf '[%3ds] %s\n' "$SECONDS" "$*"; }
 fail() { printf 'error: %s\n' "$*" >&2; exit 1; }
 
 target=${CARGO_TARGET_DIR:-$repo/target}
-installed=$(dirname "$(command -v kube-store || echo "$target/none/kube-store")")
+installed=$(dirname "$(realpath -m "$(command -v kube-store || echo "$target/none/kube-store")")")
 
 # The directory of the programs: KEELSON_BIN, else the most recent build of this tree, else an installed package.
 binaries() {

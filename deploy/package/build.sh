@@ -10,7 +10,10 @@ set -euo pipefail
 umask 022
 here=$(cd "$(dirname "$0")" && pwd)
 repo=$(cd "$here/../.." && pwd)
-target=${CARGO_TARGET_DIR:-$repo/target}
+target=$(realpath -m "${CARGO_TARGET_DIR:-$repo/target}")
+export CARGO_TARGET_DIR=$target
+# shellcheck source=deploy/lib/build.sh
+. "$repo/deploy/lib/build.sh"
 fail() { echo "error: $*" >&2; exit 1; }
 
 host=$(dpkg --print-architecture)
@@ -38,6 +41,10 @@ tools=$cpu-linux-gnu emulator=()
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' "$repo/Cargo.toml")
 programs=(kubeadm kubelet kube-proxy keelson-network cluster-dns kube-store kube-apiserver kube-scheduler
     kube-controller-manager keelson-supervisor)
+for name in $(addon_programs); do
+    [[ " ${programs[*]} " != *" $name "* ]] || continue
+    if [ -z "$bin" ] || [ -e "$bin/$name" ]; then programs+=("$name"); else echo "warning: packaging without $name" >&2; fi
+done
 
 need() { command -v "$1" > /dev/null || fail "$1 is missing: install $2"; }
 if [ "$arch" = "$host" ]; then
@@ -53,13 +60,15 @@ compile() {
     local triple=$cpu-unknown-linux-gnu options=()
     need cargo "Rust with rustup"
     need protoc protobuf-compiler
+    [ -e "$(dirname "$(command -v protoc)")/../include/google/protobuf/descriptor.proto" ] ||
+        [ -e /usr/include/google/protobuf/descriptor.proto ] || fail "descriptor.proto is missing: install libprotobuf-dev"
     bin=$target/release
     if [ "$arch" != "$host" ]; then
         [ -d "$(rustc --print target-libdir --target "$triple")" ] || fail "run 'rustup target add $triple' first"
         options=(--target "$triple" --config "target.$triple.linker=\"$tools-gcc\"")
         bin=$target/$triple/release
     fi
-    cargo build --manifest-path "$repo/Cargo.toml" --release --locked "${options[@]}" "${programs[@]/#/--bin=}"
+    (cd "$repo" && name_the_build && cargo build --release --locked "${options[@]}" --bins "${programs[@]/#/--package=}")
 }
 
 run() { "${emulator[@]}" "$lib/bin/$1" "${@:2}"; }

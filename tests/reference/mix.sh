@@ -8,7 +8,7 @@ bin=${KEELSON_BIN:?KEELSON_BIN must name the directory of our programs}
 fetch=$(dirname "$0")/fetch.sh
 mkdir -p "$out"
 # Not symbolic links, because kubeadm looks for the other programs beside its own file.
-for program in "$bin"/{kube,cluster-dns,keelson-}*; do
+for program in "$bin"/{kube,cloud-,cluster-dns,keelson-}*; do
     [ ! -x "$program" ] || [ -d "$program" ] || ln -f "$program" "$out/" 2> /dev/null || cp --remove-destination "$program" "$out/"
 done
 
