@@ -1,10 +1,13 @@
-//! Access to the host's network stack, shared by kube-proxy and the pod network: nftables, addresses and change
-//! notifications. Nothing here knows Kubernetes.
+//! Access to the host's network stack: nftables, addresses, routes, ARP and NDP, and change notifications.
+//! Nothing here knows Kubernetes.
 
 pub mod command;
 pub mod interfaces;
+pub mod link;
 pub mod monitor;
+pub mod neighbour;
 pub mod nft;
+pub mod routes;
 
 /// A failed operation on the host's network.
 #[derive(Debug, thiserror::Error)]
