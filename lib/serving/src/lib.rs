@@ -8,6 +8,7 @@
 mod authorities;
 mod flags;
 mod gate;
+pub mod leader;
 mod limits;
 mod port;
 mod reviews;
