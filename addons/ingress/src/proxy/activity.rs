@@ -1,0 +1,107 @@
+//! Inactivity timeouts. Progress only moves a deadline; timers read it again when they fire.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep_until};
+
+use super::{Error, Shared};
+
+/// The activity of one client connection.
+pub struct Activity {
+    shared: Arc<Shared>,
+    state: Mutex<State>,
+}
+
+struct State {
+    exchanges: usize,
+    /// The latest deadline of the open exchanges, or the time of the last progress if there are none.
+    busy_until: Instant,
+}
+
+impl Activity {
+    pub fn new(shared: Arc<Shared>) -> Arc<Self> {
+        Arc::new(Self {
+            shared,
+            state: Mutex::new(State {
+                exchanges: 0,
+                busy_until: Instant::now(),
+            }),
+        })
+    }
+
+    /// Keeps the connection from counting as idle before `deadline`.
+    pub fn extend(&self, deadline: Instant) {
+        let mut state = self.state.lock();
+        state.busy_until = state.busy_until.max(deadline);
+    }
+
+    /// Returns when the client has stopped sending requests or reading responses.
+    pub async fn idle(&self) {
+        let timeout = self.shared.idle_timeout;
+        loop {
+            let (since, now) = (self.state.lock().busy_until, Instant::now());
+            if since + timeout <= now {
+                return;
+            }
+            sleep_until(since.min(now) + timeout).await;
+        }
+    }
+
+    pub fn begin(self: &Arc<Self>, timeout: Duration) -> Result<Arc<Exchange>, Error> {
+        let now = Instant::now();
+        self.state.lock().exchanges += 1;
+        self.extend(now + timeout);
+        let others = self.shared.metrics.in_flight.inc();
+        let exchange = Exchange {
+            activity: self.clone(),
+            timeout,
+            progressed: Mutex::new(now),
+            too_large: AtomicBool::new(false),
+        };
+        if others >= self.shared.requests_max {
+            return Err(Error::Overloaded);
+        }
+        Ok(Arc::new(exchange))
+    }
+}
+
+/// A request and its response. It times out when neither direction makes progress.
+pub struct Exchange {
+    activity: Arc<Activity>,
+    timeout: Duration,
+    progressed: Mutex<Instant>,
+    /// Set when the request body exceeds its limit, which HTTP/2 reports only as a reset stream.
+    pub too_large: AtomicBool,
+}
+
+impl Exchange {
+    pub fn progress(&self) {
+        let now = Instant::now();
+        *self.progressed.lock() = now;
+        self.activity.extend(now + self.timeout);
+    }
+
+    pub async fn timed_out(&self) {
+        loop {
+            let progressed = *self.progressed.lock();
+            sleep_until(progressed + self.timeout).await;
+            if *self.progressed.lock() == progressed {
+                return;
+            }
+        }
+    }
+}
+
+impl Drop for Exchange {
+    fn drop(&mut self) {
+        self.activity.shared.metrics.in_flight.dec();
+        let mut state = self.activity.state.lock();
+        state.exchanges -= 1;
+        if state.exchanges == 0 {
+            state.busy_until = *self.progressed.get_mut();
+        }
+    }
+}

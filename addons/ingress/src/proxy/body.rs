@@ -1,0 +1,112 @@
+//! Request and response bodies, streamed with a size limit and an inactivity timeout.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use http_body::{Body as _, Frame, SizeHint};
+use hyper::body::Incoming;
+
+use super::Error;
+use super::activity::Exchange;
+use super::pool::Lease;
+
+pub enum Body {
+    Empty,
+    Text(Bytes),
+    Relay(Relay),
+}
+
+pub struct Relay {
+    source: Incoming,
+    exchange: Arc<Exchange>,
+    bytes_left: u64,
+    /// Created when the source first has to be waited for, which small bodies never need.
+    timeout: Option<Pin<Box<dyn Future<Output = ()> + Send + Sync>>>,
+    _connection: Option<Lease>,
+}
+
+impl Body {
+    /// `connection` returns to its pool when the body is dropped.
+    pub fn relay(
+        source: Incoming,
+        exchange: &Arc<Exchange>,
+        bytes_max: u64,
+        connection: Option<Lease>,
+    ) -> Self {
+        if source.is_end_stream() {
+            return Self::Empty;
+        }
+        Self::Relay(Relay {
+            source,
+            exchange: exchange.clone(),
+            bytes_left: bytes_max,
+            timeout: None,
+            _connection: connection,
+        })
+    }
+}
+
+impl Relay {
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
+        if let Poll::Ready(frame) = Pin::new(&mut self.source).poll_frame(context) {
+            return Poll::Ready(frame.map(|frame| self.count(frame?)));
+        }
+        let mut timeout = self.timeout.take().unwrap_or_else(|| {
+            let exchange = self.exchange.clone();
+            Box::pin(async move { exchange.timed_out().await })
+        });
+        if timeout.as_mut().poll(context).is_ready() {
+            return Poll::Ready(Some(Err(Error::Timeout)));
+        }
+        self.timeout = Some(timeout);
+        Poll::Pending
+    }
+
+    fn count(&mut self, frame: Frame<Bytes>) -> Result<Frame<Bytes>, Error> {
+        self.exchange.progress();
+        let Some(left) = self
+            .bytes_left
+            .checked_sub(frame.data_ref().map_or(0, Bytes::len) as u64)
+        else {
+            self.exchange.too_large.store(true, Ordering::Relaxed);
+            return Err(Error::TooLarge);
+        };
+        self.bytes_left = left;
+        Ok(frame)
+    }
+}
+
+impl http_body::Body for Body {
+    type Data = Bytes;
+    type Error = Error;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
+        match self.get_mut() {
+            Self::Text(text) if !text.is_empty() => Poll::Ready(Some(Ok(Frame::data(std::mem::take(text))))),
+            Self::Empty | Self::Text(_) => Poll::Ready(None),
+            Self::Relay(relay) => relay.poll(context),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match self {
+            Self::Empty => true,
+            Self::Text(text) => text.is_empty(),
+            Self::Relay(relay) => relay.source.is_end_stream(),
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match self {
+            Self::Empty => SizeHint::with_exact(0),
+            Self::Text(text) => SizeHint::with_exact(text.len() as u64),
+            Self::Relay(relay) => relay.source.size_hint(),
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! The reverse proxy.
+//!
+//! `server` hands each connection to a worker thread, which has its own runtime and its own `pool` of backend
+//! connections, so a request never changes threads. `connection` speaks to the client and `request` handles one
+//! request. Each request reads the current table, so configuration changes close no connection.
+
+mod activity;
+mod body;
+mod connection;
+mod headers;
+mod metrics;
+mod pool;
+mod request;
+mod server;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::StatusCode;
+use keelson_base::metrics::Registry;
+use keelson_base::self_signed::{self, SelfSignedError};
+use keelson_client::Key;
+use parking_lot::RwLock;
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+
+use crate::Flags;
+use crate::routing::Table;
+use metrics::Metrics;
+pub use server::Server;
+
+/// The state that all workers read.
+pub struct Shared {
+    table: RwLock<Arc<Table>>,
+    /// By the key of the original Secret.
+    pub certificates: RwLock<HashMap<Key, Arc<CertifiedKey>>>,
+    self_signed: Arc<dyn ResolvesServerCert>,
+    metrics: Metrics,
+    connections_max: usize,
+    requests_max: i64,
+    idle_timeout: Duration,
+}
+
+impl Shared {
+    pub fn new(flags: &Flags, registry: &Registry) -> Result<Self, SelfSignedError> {
+        Ok(Self {
+            table: RwLock::default(),
+            certificates: RwLock::default(),
+            self_signed: self_signed::certificate(vec!["ingress.local".to_owned()])?,
+            metrics: Metrics::new(registry),
+            connections_max: flags.max_connections.get() as usize,
+            requests_max: flags.max_requests.get().into(),
+            idle_timeout: flags.idle_timeout,
+        })
+    }
+
+    pub fn table(&self) -> Arc<Table> {
+        self.table.read().clone()
+    }
+
+    pub fn set_table(&self, table: Table) {
+        // The old table is freed after the lock is released.
+        let _previous = std::mem::replace(&mut *self.table.write(), Arc::new(table));
+    }
+}
+
+impl ResolvesServerCert for Shared {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let host = hello.server_name().unwrap_or_default();
+        let found = self
+            .table()
+            .secrets_for(host)
+            .find_map(|key| self.certificates.read().get(key).cloned());
+        found.or_else(|| self.self_signed.resolve(hello))
+    }
+}
+
+impl std::fmt::Debug for Shared {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_struct("Shared").finish_non_exhaustive()
+    }
+}
+
+/// Why a request was not proxied. Clients see the message, but not its source.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("invalid host or path")]
+    BadRequest,
+    #[error("access denied")]
+    Forbidden,
+    #[error("no Ingress matches this host and path")]
+    NoRoute,
+    #[error("the request body is too large")]
+    TooLarge,
+    #[error("the Service has no available endpoint")]
+    NoEndpoint,
+    #[error("too many requests in progress")]
+    Overloaded,
+    #[error("cannot connect to the backend")]
+    Connect(#[from] std::io::Error),
+    #[error("the request to the backend failed")]
+    Http(#[from] hyper::Error),
+    #[error("the backend switched protocols without being asked")]
+    UnexpectedUpgrade,
+    #[error("the request timed out")]
+    Timeout,
+}
+
+impl Error {
+    fn status(&self) -> StatusCode {
+        match self {
+            Self::BadRequest => StatusCode::BAD_REQUEST,
+            Self::Forbidden => StatusCode::FORBIDDEN,
+            Self::NoRoute => StatusCode::NOT_FOUND,
+            Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+            Self::NoEndpoint | Self::Overloaded => StatusCode::SERVICE_UNAVAILABLE,
+            Self::Connect(_) | Self::Http(_) | Self::UnexpectedUpgrade => StatusCode::BAD_GATEWAY,
+            Self::Timeout => StatusCode::GATEWAY_TIMEOUT,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

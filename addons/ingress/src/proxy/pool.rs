@@ -1,0 +1,273 @@
+//! One worker's connections to backends: endpoint selection, reuse and retries.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use http::{Request, Response};
+use hyper::body::Incoming;
+use hyper::client::conn::{http1, http2};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use keelson_base::tls::TlsError;
+use parking_lot::Mutex;
+use prometheus_client::metrics::counter::Counter;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+use super::Error;
+use super::body::Body;
+use crate::limits::{
+    ATTEMPTS_MAX, CONNECT_TIMEOUT, ENDPOINT_PENALTY, HEAD_BYTES_MAX, IDLE_CONNECTIONS_MAX, POOL_IDLE_TIMEOUT,
+};
+use crate::routing::backend::Protocol;
+
+/// Connections with equal targets are interchangeable.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Target {
+    address: SocketAddr,
+    protocol: Protocol,
+    /// The connection fails as soon as data goes unacknowledged, so a dead node is noticed within seconds. The kernel
+    /// applies that limit to a slow reader too, so uploads and tunnels use other connections.
+    fail_fast: bool,
+}
+
+enum Sender {
+    Http1(http1::SendRequest<Body>),
+    Http2(http2::SendRequest<Body>),
+}
+
+impl Sender {
+    fn is_ready(&self) -> bool {
+        match self {
+            Self::Http1(sender) => sender.is_ready(),
+            Self::Http2(sender) => sender.is_ready(),
+        }
+    }
+}
+
+struct Idle {
+    sender: Sender,
+    /// Unused since the last sweep.
+    stale: bool,
+}
+
+pub struct Pool {
+    idle: Mutex<BTreeMap<Target, Vec<Idle>>>,
+    /// When each endpoint was last found unreachable.
+    unreachable: Mutex<BTreeMap<SocketAddr, Instant>>,
+    tls_http1: TlsConnector,
+    tls_http2: TlsConnector,
+    retries: Counter,
+}
+
+/// An HTTP/1 connection that returns to the pool when dropped.
+pub struct Lease {
+    pool: Arc<Pool>,
+    target: Target,
+    sender: Option<http1::SendRequest<Body>>,
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        if let Some(sender) = self.sender.take().filter(|sender| !sender.is_closed()) {
+            self.pool.put(self.target, Sender::Http1(sender));
+        }
+    }
+}
+
+impl Pool {
+    pub fn new(retries: Counter) -> Result<Self, TlsError> {
+        // The Ingress API has no way to name a backend's CA.
+        let connector = |alpn: &str| {
+            let mut config = keelson_base::any_server_config(None)?;
+            config.alpn_protocols = vec![alpn.into()];
+            Ok::<_, TlsError>(TlsConnector::from(Arc::new(config)))
+        };
+        Ok(Self {
+            idle: Mutex::default(),
+            unreachable: Mutex::default(),
+            tls_http1: connector("http/1.1")?,
+            tls_http2: connector("h2")?,
+            retries,
+        })
+    }
+
+    /// Sends a request, starting with the endpoint whose `turn` it is.
+    ///
+    /// A request that may have reached a backend is repeated only if it is idempotent and has no body.
+    pub async fn send(
+        self: &Arc<Self>,
+        mut request: Request<Body>,
+        addresses: &[SocketAddr],
+        turn: usize,
+        protocol: Protocol,
+    ) -> Result<(Response<Incoming>, Option<Lease>), Error> {
+        let repeatable = request.method().is_idempotent() && matches!(request.body(), Body::Empty);
+        let fail_fast = repeatable && !request.headers().contains_key(http::header::UPGRADE);
+        let mut failure = Error::NoEndpoint;
+        for attempt in 0..ATTEMPTS_MAX {
+            let target = Target {
+                address: self.choose(addresses, turn.wrapping_add(attempt)),
+                protocol,
+                fail_fast,
+            };
+            // After a failure, other idle connections are likely to be broken too.
+            let idle = if attempt == 0 {
+                self.take(target)
+            } else {
+                self.retries.inc();
+                None
+            };
+            let sender = match idle {
+                Some(sender) => sender,
+                // Boxed to keep the future small in the common case.
+                None => match Box::pin(self.connect(target)).await {
+                    Ok(sender) => sender,
+                    Err(error) => {
+                        self.penalize(target.address, &error);
+                        failure = error;
+                        continue;
+                    }
+                },
+            };
+            let spare = repeatable.then(|| copy_head(&request));
+            let (sent, lease) = match sender {
+                Sender::Http2(mut sender) => (sender.try_send_request(request).await, None),
+                Sender::Http1(mut sender) => {
+                    let sent = sender.try_send_request(request).await;
+                    (
+                        sent,
+                        Some(Lease {
+                            pool: self.clone(),
+                            target,
+                            sender: Some(sender),
+                        }),
+                    )
+                }
+            };
+            let mut error = match sent {
+                Ok(response) => return Ok((response, lease)),
+                Err(error) => error,
+            };
+            let again = error.take_message().or(spare);
+            failure = error.into_error().into();
+            if is_unacknowledged(&failure) {
+                self.penalize(target.address, &failure);
+            }
+            let Some(again) = again else { break };
+            request = again;
+        }
+        Err(failure)
+    }
+
+    fn choose(&self, addresses: &[SocketAddr], turn: usize) -> SocketAddr {
+        let unreachable = self.unreachable.lock();
+        let (before, from) = addresses.split_at(turn % addresses.len());
+        let usable = |address: &&SocketAddr| {
+            unreachable
+                .get(address)
+                .is_none_or(|at| at.elapsed() > ENDPOINT_PENALTY)
+        };
+        *from.iter().chain(before).find(usable).unwrap_or(&from[0])
+    }
+
+    fn penalize(&self, address: SocketAddr, error: &Error) {
+        if self.unreachable.lock().insert(address, Instant::now()).is_none() {
+            tracing::warn!(%address, error = keelson_base::error::chain(error), "endpoint is unreachable");
+        }
+    }
+
+    fn take(&self, target: Target) -> Option<Sender> {
+        let mut pools = self.idle.lock();
+        let idle = pools.get_mut(&target)?;
+        let position = idle.iter().rposition(|idle| idle.sender.is_ready())?;
+        idle[position].stale = false;
+        match &idle[position].sender {
+            Sender::Http2(shared) => Some(Sender::Http2(shared.clone())),
+            Sender::Http1(_) => Some(idle.remove(position).sender),
+        }
+    }
+
+    fn put(&self, target: Target, sender: Sender) {
+        let mut pools = self.idle.lock();
+        let idle = pools.entry(target).or_default();
+        if idle.len() == IDLE_CONNECTIONS_MAX {
+            idle.remove(0);
+        }
+        idle.push(Idle { sender, stale: false });
+    }
+
+    /// Closes unused connections. Never returns.
+    pub async fn sweep(&self) {
+        loop {
+            tokio::time::sleep(POOL_IDLE_TIMEOUT / 2).await;
+            self.unreachable
+                .lock()
+                .retain(|_, at| at.elapsed() <= ENDPOINT_PENALTY);
+            self.idle.lock().retain(|_, idle| {
+                idle.retain_mut(|idle| !std::mem::replace(&mut idle.stale, true));
+                !idle.is_empty()
+            });
+        }
+    }
+
+    async fn connect(&self, target: Target) -> Result<Sender, Error> {
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(target.address)).await;
+        let stream = connected.map_err(std::io::Error::from)??;
+        if target.fail_fast {
+            stream.set_nodelay(true)?;
+            socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(CONNECT_TIMEOUT))?;
+        } else {
+            keelson_base::socket::long_lived(&stream);
+        }
+        if !target.protocol.tls {
+            return self.handshake(target, stream).await;
+        }
+        let tls = if target.protocol.http2 {
+            &self.tls_http2
+        } else {
+            &self.tls_http1
+        };
+        self.handshake(target, tls.connect(target.address.ip().into(), stream).await?)
+            .await
+    }
+
+    async fn handshake(
+        &self,
+        target: Target,
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    ) -> Result<Sender, Error> {
+        let stream = TokioIo::new(stream);
+        if target.protocol.http2 {
+            let (sender, connection) = http2::handshake(TokioExecutor::new(), stream).await?;
+            tokio::spawn(connection);
+            self.put(target, Sender::Http2(sender.clone()));
+            return Ok(Sender::Http2(sender));
+        }
+        let (sender, connection) = http1::Builder::new()
+            .max_buf_size(HEAD_BYTES_MAX)
+            .handshake(stream)
+            .await?;
+        tokio::spawn(connection.with_upgrades());
+        Ok(Sender::Http1(sender))
+    }
+}
+
+fn copy_head(request: &Request<Body>) -> Request<Body> {
+    let mut copy = Request::new(Body::Empty);
+    *copy.method_mut() = request.method().clone();
+    *copy.uri_mut() = request.uri().clone();
+    *copy.version_mut() = request.version();
+    *copy.headers_mut() = request.headers().clone();
+    copy
+}
+
+fn is_unacknowledged(error: &(dyn std::error::Error + 'static)) -> bool {
+    match error.downcast_ref::<std::io::Error>() {
+        Some(error) => matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::HostUnreachable),
+        None => error.source().is_some_and(is_unacknowledged),
+    }
+}

@@ -1,0 +1,135 @@
+//! Accepts connections, spreads them over the worker threads, and closes them when idle or at shutdown.
+
+use std::num::NonZeroUsize;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use keelson_base::Shutdown;
+use keelson_base::tls::{self, Offer};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::oneshot;
+use tokio_rustls::TlsAcceptor;
+use tokio_util::task::TaskTracker;
+
+use super::Shared;
+use super::activity::Activity;
+use super::connection::Connection;
+use super::headers::Origin;
+use super::pool::Pool;
+use crate::limits::{DEFAULT_WORKERS_MAX, DRAIN_TIMEOUT};
+
+pub struct Server {
+    shared: Arc<Shared>,
+    tls: TlsAcceptor,
+    workers: Vec<Worker>,
+    turn: AtomicUsize,
+    connections: TaskTracker,
+    draining: Shutdown,
+}
+
+/// A thread with a runtime of its own, which lives as long as the process.
+struct Worker {
+    runtime: Handle,
+    pool: Arc<Pool>,
+}
+
+impl Worker {
+    fn start(shared: &Shared) -> anyhow::Result<Self> {
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let pool = Arc::new(Pool::new(shared.metrics.retries.clone())?);
+        let worker = Self {
+            runtime: runtime.handle().clone(),
+            pool: pool.clone(),
+        };
+        std::thread::Builder::new()
+            .name("proxy".to_owned())
+            .spawn(move || runtime.block_on(pool.sweep()))?;
+        Ok(worker)
+    }
+}
+
+impl Server {
+    pub fn start(shared: &Arc<Shared>, workers: Option<NonZeroUsize>) -> anyhow::Result<Arc<Self>> {
+        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+        let workers = workers.map_or(cpus.min(DEFAULT_WORKERS_MAX), usize::from);
+        let alpn = ["h2", "http/1.1", "http/1.0"];
+        Ok(Arc::new(Self {
+            shared: shared.clone(),
+            tls: tls::server_config(
+                shared.clone(),
+                tls::client_verifier(None)?,
+                &alpn,
+                &Offer::default(),
+            )?
+            .into(),
+            workers: (0..workers)
+                .map(|_| Worker::start(shared))
+                .collect::<Result<_, _>>()?,
+            turn: AtomicUsize::new(0),
+            connections: TaskTracker::new(),
+            draining: Shutdown::default(),
+        }))
+    }
+
+    /// Accepts connections in the background until `drain` is called.
+    pub fn listen(self: &Arc<Self>, listener: TcpListener, https: bool) {
+        let server = self.clone();
+        let serve = move |stream| {
+            server
+                .connections
+                .track_future(server.clone().supervise(stream, https))
+        };
+        self.connections.spawn(keelson_base::accept(
+            listener,
+            self.shared.connections_max,
+            self.draining.clone(),
+            serve,
+        ));
+    }
+
+    /// Closes the listeners and waits for open requests, at most for `DRAIN_TIMEOUT`.
+    pub async fn drain(&self) {
+        self.draining.set();
+        self.connections.close();
+        self.connections.wait().await;
+    }
+
+    async fn supervise(self: Arc<Self>, stream: TcpStream, https: bool) {
+        let (Ok(peer), Ok(stream)) = (stream.peer_addr(), stream.into_std()) else {
+            return;
+        };
+        let worker = &self.workers[self.turn.fetch_add(1, Ordering::Relaxed) % self.workers.len()];
+        let activity = Activity::new(self.shared.clone());
+        let connection = Connection {
+            shared: self.shared.clone(),
+            pool: worker.pool.clone(),
+            peer: Origin::new(peer.ip(), https),
+            activity: activity.clone(),
+            tunnel: None.into(),
+        };
+        let (close, closing) = oneshot::channel();
+        let mut task =
+            worker
+                .runtime
+                .spawn(connection.serve(stream, https.then(|| self.tls.clone()), closing));
+        let expired = async {
+            let grace = tokio::select! {
+                () = activity.idle() => DRAIN_TIMEOUT.min(self.shared.idle_timeout),
+                () = self.draining.wait() => DRAIN_TIMEOUT,
+            };
+            drop(close);
+            tokio::time::sleep(grace).await;
+        };
+        self.shared.metrics.connections.inc();
+        tokio::select! {
+            outcome = &mut task => {
+                if let Ok(Err(error)) = outcome {
+                    tracing::debug!(%peer, %error, "client connection failed");
+                }
+            }
+            () = expired => task.abort(),
+        }
+        self.shared.metrics.connections.dec();
+    }
+}

@@ -1,0 +1,114 @@
+//! Publishes this node as an endpoint of the `keelson-ingress` Service, which has no selector.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use keelson_base::error::chain;
+use keelson_client::{Event, Key};
+use kube::api::{DeleteParams, Patch, PatchParams};
+use kube::{Api, Resource};
+use serde_json::json;
+use tokio::sync::Notify;
+
+use crate::limits::RETRY_INTERVAL;
+use crate::watches::{SERVICE_LABEL, Watches};
+use crate::{COMPONENT, Flags};
+
+/// This node's EndpointSlices, one per address family.
+pub struct Publication<'a> {
+    pub node: &'a str,
+    pub flags: &'a Flags,
+    pub watches: &'a Watches,
+}
+
+fn family(address: &IpAddr) -> &'static str {
+    if address.is_ipv4() { "IPv4" } else { "IPv6" }
+}
+
+impl Publication<'_> {
+    fn api(&self) -> Api<EndpointSlice> {
+        Api::namespaced(self.watches.informers.client().clone(), COMPONENT)
+    }
+
+    fn name(&self, address: &IpAddr) -> String {
+        format!("{}-{}", self.node, family(address).to_lowercase())
+    }
+
+    /// Writes the slices now and whenever one is deleted. Never returns.
+    pub async fn maintain(&self) {
+        let own: Vec<_> = self
+            .flags
+            .node_ip
+            .iter()
+            .map(|address| Key::new(COMPONENT, &self.name(address)))
+            .collect();
+        let deleted = Arc::new(Notify::new());
+        let notify = deleted.clone();
+        self.watches.slices.on(move |event| {
+            if matches!(event, Event::Deleted(slice) if own.contains(&Key::of(slice.as_ref()))) {
+                notify.notify_one();
+            }
+        });
+        loop {
+            while let Err(error) = self.write().await {
+                tracing::warn!(
+                    error = chain(&error),
+                    "cannot publish this node's endpoint; retrying"
+                );
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+            deleted.notified().await;
+        }
+    }
+
+    async fn write(&self) -> Result<(), kube::Error> {
+        let node = Api::<Node>::all(self.watches.informers.client().clone())
+            .get(self.node)
+            .await?;
+        for address in &self.flags.node_ip {
+            let name = self.name(address);
+            let slice = json!({
+                "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
+                "metadata": {
+                    "name": name,
+                    "labels": {SERVICE_LABEL: COMPONENT, "endpointslice.kubernetes.io/managed-by": COMPONENT},
+                    "ownerReferences": [node.owner_ref(&())],
+                },
+                "addressType": family(address),
+                "ports": [
+                    {"name": "http", "port": self.flags.http_port},
+                    {"name": "https", "port": self.flags.https_port},
+                ],
+                // The hint keeps clients inside the cluster on their own node, away from failed ones.
+                "endpoints": [{
+                    "addresses": [address], "conditions": {"ready": true},
+                    "nodeName": self.node, "hints": {"forNodes": [{"name": self.node}]},
+                }],
+            });
+            self.api()
+                .patch(
+                    &name,
+                    &PatchParams::apply(COMPONENT).force(),
+                    &Patch::Apply(slice),
+                )
+                .await?;
+        }
+        Ok(())
+    }
+
+    pub async fn withdraw(&self) {
+        for address in &self.flags.node_ip {
+            match self
+                .api()
+                .delete(&self.name(address), &DeleteParams::default())
+                .await
+            {
+                Err(kube::Error::Api(status)) if status.code == 404 => {}
+                Err(error) => tracing::warn!(error = chain(&error), "cannot withdraw this node's endpoint"),
+                Ok(_) => {}
+            }
+        }
+    }
+}

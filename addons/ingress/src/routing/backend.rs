@@ -1,0 +1,162 @@
+//! Resolves a Service port to the addresses of its pods.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use keelson_client::Key;
+use parking_lot::RwLock;
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Port {
+    Name(String),
+    Number(i32),
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Protocol {
+    pub http2: bool,
+    pub tls: bool,
+}
+
+impl Protocol {
+    /// From an `appProtocol` or the `backend-protocol` annotation.
+    pub fn named(name: &str) -> Option<Self> {
+        let (http2, tls) = match name.to_ascii_lowercase().trim_start_matches("kubernetes.io/") {
+            "http" | "ws" => (false, false),
+            "https" | "wss" => (false, true),
+            "grpc" | "h2c" => (true, false),
+            "grpcs" => (true, true),
+            _ => return None,
+        };
+        Some(Self { http2, tls })
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BackendError {
+    #[error("does not exist")]
+    NoService,
+    #[error("has no TCP port {0}")]
+    NoPort(String),
+    /// The proxy runs in the node's network, where a name could lead to the node's private services.
+    #[error("has type ExternalName, which is not supported")]
+    ExternalName,
+    #[error("has no ready endpoints")]
+    NoEndpoints,
+}
+
+pub struct Endpoints {
+    /// Never empty.
+    pub addresses: Vec<SocketAddr>,
+    pub protocol: Protocol,
+}
+
+pub struct Backend {
+    pub service: Key,
+    port: Port,
+    endpoints: RwLock<Result<Arc<Endpoints>, BackendError>>,
+    turn: AtomicUsize,
+}
+
+impl Backend {
+    pub fn new(service: Key, port: Port) -> Self {
+        Self {
+            service,
+            port,
+            endpoints: RwLock::new(Err(BackendError::NoService)),
+            turn: AtomicUsize::new(0),
+        }
+    }
+
+    pub fn endpoints(&self) -> Result<Arc<Endpoints>, BackendError> {
+        self.endpoints.read().clone()
+    }
+
+    /// Advances the round-robin counter.
+    pub fn next_turn(&self) -> usize {
+        self.turn.fetch_add(1, Ordering::Relaxed)
+    }
+
+    pub fn update(&self, service: Option<&Service>, slices: &[Arc<EndpointSlice>]) {
+        let resolved = self.resolve(service, slices).map(Arc::new);
+        *self.endpoints.write() = resolved;
+    }
+
+    fn resolve(
+        &self,
+        service: Option<&Service>,
+        slices: &[Arc<EndpointSlice>],
+    ) -> Result<Endpoints, BackendError> {
+        let spec = service
+            .and_then(|service| service.spec.as_ref())
+            .ok_or(BackendError::NoService)?;
+        if spec.type_.as_deref() == Some("ExternalName") {
+            return Err(BackendError::ExternalName);
+        }
+        let mut ports = spec
+            .ports
+            .iter()
+            .flatten()
+            .filter(|port| matches!(port.protocol.as_deref(), None | Some("TCP")));
+        let port = match &self.port {
+            Port::Name(name) => ports
+                .find(|port| port.name.as_ref() == Some(name))
+                .ok_or_else(|| name.clone()),
+            Port::Number(number) => ports
+                .find(|port| port.port == *number)
+                .ok_or_else(|| number.to_string()),
+        };
+        let port = port.map_err(BackendError::NoPort)?;
+        // A dual-stack pod is listed once per family, and may listen on the primary one only.
+        let primary = spec
+            .ip_families
+            .iter()
+            .flatten()
+            .next()
+            .map_or("IPv4", String::as_str);
+        let addresses = [primary, "IPv4", "IPv6"]
+            .into_iter()
+            .map(|family| addresses(slices, family, port.name.as_deref().unwrap_or_default()))
+            .find(|addresses| !addresses.is_empty());
+        Ok(Endpoints {
+            addresses: addresses.ok_or(BackendError::NoEndpoints)?,
+            protocol: port
+                .app_protocol
+                .as_deref()
+                .and_then(Protocol::named)
+                .unwrap_or_default(),
+        })
+    }
+}
+
+/// The ready endpoints, or else the terminating ones that still serve.
+fn addresses(slices: &[Arc<EndpointSlice>], family: &str, port_name: &str) -> Vec<SocketAddr> {
+    let (mut ready, mut serving) = (BTreeSet::new(), BTreeSet::new());
+    for slice in slices.iter().filter(|slice| slice.address_type == family) {
+        let port = slice
+            .ports
+            .iter()
+            .flatten()
+            .find(|port| port.name.as_deref().unwrap_or_default() == port_name);
+        let Some(port) = port.and_then(|port| u16::try_from(port.port?).ok()) else {
+            continue;
+        };
+        for endpoint in slice.endpoints.iter().flatten() {
+            let address = endpoint
+                .addresses
+                .first()
+                .and_then(|ip| Some(SocketAddr::new(ip.parse().ok()?, port)));
+            let conditions = endpoint.conditions.clone().unwrap_or_default();
+            if conditions.ready != Some(false) {
+                ready.extend(address);
+            } else if conditions.serving == Some(true) {
+                serving.extend(address);
+            }
+        }
+    }
+    Vec::from_iter(if ready.is_empty() { serving } else { ready })
+}

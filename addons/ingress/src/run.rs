@@ -1,0 +1,133 @@
+//! Startup and shutdown.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use anyhow::Context;
+use keelson_base::Shutdown;
+use keelson_base::health::{self, Checks};
+use keelson_base::metrics::Registry;
+use socket2::{Domain, Socket, Type};
+use tokio::net::TcpListener;
+
+use crate::limits::{LISTEN_BACKLOG, RETRY_INTERVAL, WITHDRAWAL_DELAY};
+use crate::proxy::{Server, Shared};
+use crate::publish::Publication;
+use crate::watches::Watches;
+use crate::{Flags, controller};
+
+/// Runs until shutdown, then lets open requests finish.
+pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
+    let user_agent = concat!("keelson-ingress/", env!("CARGO_PKG_VERSION"));
+    let client = keelson_client::connect(flags.kubeconfig.as_deref(), user_agent).await?;
+    let registry = Registry::default();
+    let shared = Arc::new(Shared::new(&flags, &registry)?);
+    let server = Server::start(&shared, flags.workers)?;
+    let serving = serve_health(&flags, &registry, &shutdown).await?;
+    keelson_base::notify::ready();
+
+    let watches = Arc::new(Watches::start(&client));
+    tokio::select! {
+        () = watches.clone().feed(shared.clone()) => {}
+        () = shutdown.wait() => return Ok(()),
+    }
+    let control = async {
+        if flags.controller {
+            controller::run(watches.clone(), shared.clone(), &registry, &shutdown).await;
+        }
+    };
+    let publication = flags.node_name.as_deref().map(|node| Publication {
+        node,
+        flags: &flags,
+        watches: &watches,
+    });
+    let serve = async {
+        server.listen(bind(flags.bind_address, flags.http_port).await, false);
+        server.listen(bind(flags.bind_address, flags.https_port).await, true);
+        serving.store(true, Ordering::Relaxed);
+        match &publication {
+            Some(publication) => publication.maintain().await,
+            None => std::future::pending().await,
+        }
+    };
+    let serve_and_drain = async {
+        tokio::select! {
+            () = serve => {}
+            () = shutdown.wait() => {}
+        }
+        if let Some(publication) = &publication {
+            let withdraw = tokio::time::timeout(WITHDRAWAL_DELAY, publication.withdraw());
+            _ = tokio::join!(withdraw, tokio::time::sleep(WITHDRAWAL_DELAY));
+        }
+        server.drain().await;
+    };
+    tokio::join!(control, serve_and_drain);
+    Ok(())
+}
+
+/// Returns the flag that makes `/readyz` succeed.
+async fn serve_health(
+    flags: &Flags,
+    registry: &Registry,
+    shutdown: &Shutdown,
+) -> anyhow::Result<Arc<AtomicBool>> {
+    let serving = Arc::new(AtomicBool::new(false));
+    if flags.metrics_port != 0 {
+        let ip = flags
+            .node_ip
+            .first()
+            .copied()
+            .unwrap_or(Ipv4Addr::LOCALHOST.into());
+        let listener = TcpListener::bind((ip, flags.metrics_port))
+            .await
+            .context("cannot listen on --metrics-port")?;
+        let serving = serving.clone();
+        let checks = Checks::default()
+            .live("ping", || Ok(()))
+            .ready("serving", move || match serving.load(Ordering::Relaxed) {
+                true => Ok(()),
+                false => Err("waiting for the API server or for a port that is in use".to_owned()),
+            });
+        tokio::spawn(health::serve(
+            listener,
+            checks,
+            registry.clone(),
+            shutdown.clone(),
+        ));
+    }
+    Ok(serving)
+}
+
+/// Waits until the port is free: a web server on one node must not keep that node from joining.
+async fn bind(ip: Option<IpAddr>, port: u16) -> TcpListener {
+    let ip = ip.unwrap_or_else(|| match Socket::new(Domain::IPV6, Type::STREAM, None) {
+        Ok(_) => Ipv6Addr::UNSPECIFIED.into(),
+        Err(_) => Ipv4Addr::UNSPECIFIED.into(),
+    });
+    let address = SocketAddr::new(ip, port);
+    let mut reported = false;
+    loop {
+        match listener(address) {
+            Ok(listener) => {
+                tracing::info!(%address, "listening");
+                return listener;
+            }
+            Err(error) if !reported => tracing::error!(%address, %error, "cannot listen; retrying"),
+            Err(_) => {}
+        }
+        reported = true;
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}
+
+fn listener(address: SocketAddr) -> std::io::Result<TcpListener> {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM.nonblocking(), None)?;
+    if address.is_ipv6() {
+        socket.set_only_v6(false)?;
+    }
+    socket.set_reuse_address(true)?;
+    socket.bind(&address.into())?;
+    socket.listen(LISTEN_BACKLOG)?;
+    TcpListener::from_std(socket.into())
+}
