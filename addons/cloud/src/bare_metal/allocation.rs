@@ -1,0 +1,224 @@
+//! Chooses a Service's addresses. No I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Node, Service};
+use keelson_client::Key;
+use kube::ResourceExt;
+
+use super::SETTINGS;
+use super::pools::{self, InvalidPool, Pools, Range};
+use crate::objects::{load_balancer_ips, node_ips};
+
+const POOL_ANNOTATIONS: [&str; 3] = [
+    "keelson.io/address-pool",
+    "metallb.io/address-pool",
+    "metallb.universe.tf/address-pool",
+];
+const ADDRESS_ANNOTATIONS: [&str; 3] = [
+    "keelson.io/load-balancer-ips",
+    "metallb.io/loadBalancerIPs",
+    "metallb.universe.tf/loadBalancerIPs",
+];
+const SOURCE_RANGES_ANNOTATION: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
+const DEFAULT_POOL: &str = "default";
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    #[error(
+        "there is no address pool {0:?}; add one to ConfigMap kube-system/{SETTINGS}, as in {0}=FIRST_IP-LAST_IP"
+    )]
+    NoPool(String),
+    #[error(transparent)]
+    InvalidPool(#[from] InvalidPool),
+    #[error("address pool {pool:?} has no free {family} address")]
+    Exhausted { pool: String, family: String },
+    #[error("the requested address {0} is in use")]
+    InUse(IpAddr),
+    #[error("the requested address {0} is not in a pool that this Service uses")]
+    NotInPool(IpAddr),
+    #[error("the request must be at most one address for each of the Service's IP families")]
+    InvalidRequest,
+    #[error("annotation {SOURCE_RANGES_ANNOTATION} is not enforced; use spec.loadBalancerSourceRanges")]
+    SourceRanges,
+}
+
+/// The addresses that `service` may not have. Of two Services with the same address, the older keeps it.
+pub fn taken(
+    service: &Service,
+    services: &[Arc<Service>],
+    nodes: &[Arc<Node>],
+    reserved: &BTreeMap<Key, Vec<IpAddr>>,
+) -> BTreeSet<IpAddr> {
+    let seniority = |service: &Service| (service.creation_timestamp(), Key::of(service));
+    let (key, own) = (Key::of(service), BTreeSet::from_iter(load_balancer_ips(service)));
+    let mut taken = BTreeSet::new();
+    for other in services {
+        taken.extend(
+            load_balancer_ips(other).filter(|ip| !own.contains(ip) || seniority(other) < seniority(service)),
+        );
+    }
+    taken.extend(
+        reserved
+            .iter()
+            .filter(|(holder, _)| **holder != key)
+            .flat_map(|(_, ips)| ips),
+    );
+    taken.extend(
+        nodes
+            .iter()
+            .flat_map(|node| node_ips(node, "InternalIP").chain(node_ips(node, "ExternalIP"))),
+    );
+    taken
+}
+
+/// One address per IP family: the requested one, or else the current one, or else the first free one.
+pub fn allocate(service: &Service, pools: &Pools, taken: &BTreeSet<IpAddr>) -> Result<Vec<IpAddr>, Error> {
+    let spec = service.spec.clone().unwrap_or_default();
+    if service.annotations().contains_key(SOURCE_RANGES_ANNOTATION)
+        && spec.load_balancer_source_ranges.is_none()
+    {
+        return Err(Error::SourceRanges);
+    }
+    let annotation = |keys: [&str; 3]| keys.into_iter().find_map(|key| service.annotations().get(key));
+    let named = annotation(POOL_ANNOTATIONS).map(|name| name.trim());
+    let requested = annotation(ADDRESS_ANNOTATIONS).or(spec.load_balancer_ip.as_ref());
+    let requested = pools::addresses(requested.map_or("", String::as_str)).ok_or(Error::InvalidRequest)?;
+    let in_pool = |ip| {
+        let usable = pools
+            .valid
+            .iter()
+            .filter(|(name, _)| named.is_none_or(|named| named == *name));
+        usable
+            .flat_map(|(_, ranges)| ranges)
+            .any(|range| range.contains(ip))
+    };
+    let mut chosen = Vec::new();
+    for family in spec.ip_families.iter().flatten() {
+        let of_family = |ip: &IpAddr| ip.is_ipv6() == (family == "IPv6");
+        // A typing error in a pool must not renumber its Services.
+        let keepable = |ip: &IpAddr| !taken.contains(ip) && (in_pool(*ip) || !pools.invalid.is_empty());
+        let current = load_balancer_ips(service).find(of_family).filter(keepable);
+        let optional = !chosen.is_empty() && spec.ip_family_policy.as_deref() == Some("PreferDualStack");
+        chosen.push(match (requested.iter().copied().find(of_family), current) {
+            (Some(ip), _) if taken.contains(&ip) => return Err(Error::InUse(ip)),
+            (Some(ip), _) if !in_pool(ip) => return Err(Error::NotInPool(ip)),
+            (Some(ip), _) | (None, Some(ip)) => ip,
+            (None, None) => match first_free(pools, named.unwrap_or(DEFAULT_POOL), family, taken) {
+                Err(_) if optional => continue,
+                found => found?,
+            },
+        });
+    }
+    if requested.iter().any(|ip| !chosen.contains(ip)) {
+        return Err(Error::InvalidRequest);
+    }
+    Ok(chosen)
+}
+
+fn first_free(pools: &Pools, pool: &str, family: &str, taken: &BTreeSet<IpAddr>) -> Result<IpAddr, Error> {
+    if let Some(invalid) = pools.invalid.iter().find(|invalid| invalid.pool == pool) {
+        return Err(invalid.clone().into());
+    }
+    let ranges: &[Range] = pools
+        .valid
+        .get(pool)
+        .ok_or_else(|| Error::NoPool(pool.to_owned()))?;
+    let mut addresses = ranges
+        .iter()
+        .filter(|range| range.is_ipv6() == (family == "IPv6"))
+        .flat_map(|range| range.all);
+    addresses
+        .find(|ip| !taken.contains(ip))
+        .ok_or_else(|| Error::Exhausted {
+            pool: pool.to_owned(),
+            family: family.to_owned(),
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, from_value, json};
+
+    use super::*;
+
+    fn service(name: &str, current: &str, mut spec: Value) -> Service {
+        spec["ipFamilies"] = if spec["ipFamilyPolicy"].is_null() {
+            json!(["IPv4"])
+        } else {
+            json!(["IPv4", "IPv6"])
+        };
+        from_value(json!({"metadata": {"name": name}, "spec": spec, "status": {"loadBalancer": {"ingress": [{"ip": current}]}}})).unwrap()
+    }
+
+    /// Service `m` has 10.0.0.1, a Node has 10.0.0.2, and 10.0.0.3 is reserved.
+    #[track_caller]
+    fn check(subject: &Service, default_pool: &str, expected: &str) {
+        let services = [service("m", "10.0.0.1", json!({})), subject.clone()].map(Arc::new);
+        let node =
+            from_value(json!({"status": {"addresses": [{"type": "InternalIP", "address": "10.0.0.2"}]}}))
+                .unwrap();
+        let reserved = BTreeMap::from([(Key::new("", "r"), vec!["10.0.0.3".parse().unwrap()])]);
+        let pools = Pools::read(
+            &from_value(json!({"data": {"default": default_pool, "public": "192.0.2.1"}})).unwrap(),
+        );
+        let outcome = allocate(
+            subject,
+            &pools,
+            &taken(subject, &services, &[Arc::new(node)], &reserved),
+        );
+        let outcome = outcome.map_or_else(|error| error.to_string(), |ips| format!("{ips:?}"));
+        assert!(outcome.contains(expected), "{outcome}");
+    }
+
+    #[test]
+    fn assigns_the_first_free_address_of_each_family() {
+        let with_policy = |policy: Option<&str>| service("a", "", json!({"ipFamilyPolicy": policy}));
+        check(&with_policy(None), "fd00::/64, 10.0.0.0/24", "[10.0.0.4]");
+        check(&with_policy(None), "10.0.0.0/30", "no free IPv4");
+        check(&with_policy(None), "10.0.0", "is not a unicast address");
+        check(
+            &with_policy(Some("RequireDualStack")),
+            "fd00::/64, 10.0.0.9",
+            "[10.0.0.9, fd00::1]",
+        );
+        check(&with_policy(Some("RequireDualStack")), "10.0.0.9", "no free IPv6");
+        check(&with_policy(Some("PreferDualStack")), "10.0.0.9", "[10.0.0.9]");
+    }
+
+    #[test]
+    fn keeps_an_address_unless_it_left_the_pools_or_an_older_service_has_it() {
+        check(&service("a", "10.0.0.9", json!({})), "10.0.0.0/24", "[10.0.0.9]");
+        check(&service("a", "10.0.0.9", json!({})), "mistyped", "[10.0.0.9]");
+        check(&service("a", "10.0.0.9", json!({})), "10.0.1.0/24", "[10.0.1.1]");
+        check(&service("a", "10.0.0.1", json!({})), "10.0.0.0/24", "[10.0.0.1]");
+        check(&service("z", "10.0.0.1", json!({})), "10.0.0.0/24", "[10.0.0.4]");
+    }
+
+    #[test]
+    fn honours_or_rejects_requests() {
+        for (ip, expected) in [
+            ("192.0.2.1", "[192.0.2.1]"),
+            ("10.0.0.1", "in use"),
+            ("10.0.1.1", "not in a pool"),
+            ("fd00::1", "at most one"),
+        ] {
+            check(
+                &service("a", "10.0.0.9", json!({"loadBalancerIP": ip})),
+                "10.0.0.0/24",
+                expected,
+            );
+        }
+        for (key, value, expected) in [
+            ("metallb.io/address-pool", "public", "[192.0.2.1]"),
+            ("keelson.io/address-pool", "other", "no address pool \"other\""),
+            (SOURCE_RANGES_ANNOTATION, "10.0.0.0/8", "not enforced"),
+        ] {
+            let mut service = service("a", "10.0.0.9", json!({}));
+            service.annotations_mut().insert(key.into(), value.into());
+            check(&service, "10.0.0.0/24", expected);
+        }
+    }
+}

@@ -1,0 +1,14 @@
+//! cloud-controller-manager: the binary.
+
+use std::process::ExitCode;
+
+use clap::Parser;
+use cloud_controller_manager::{COMPONENT, Flags, run};
+use keelson_base::{logging, runtime};
+
+fn main() -> ExitCode {
+    let flags = Flags::parse();
+    logging::init(&flags.logging);
+    flags.unused.warn();
+    runtime::main(COMPONENT, runtime::WORKERS_FEW, |shutdown| run(flags, shutdown))
+}
