@@ -9,6 +9,7 @@ import { tail } from "./logs.js";
 import { repeat } from "./streams.js";
 import { mirror } from "./watch.js";
 
+const METRICS_API = "metrics.k8s.io/v1beta1";
 /** For metrics and health checks, which cannot be watched. */
 const POLL_MS = 10_000;
 const ACCESS_POLL_MS = 60_000;
@@ -58,9 +59,14 @@ export class Cluster {
    * @param {Scope} scope
    */
   usage(resource, scope) {
-    const path = collectionPath(resource, scope, "metrics.k8s.io/v1beta1");
+    const path = collectionPath(resource, scope, METRICS_API);
     return this.#poll(path, POLL_MS, async (signal) => {
-      const current = usageByName((await this.client.get(path, signal)).items ?? []);
+      const { items } = await this.client.get(path, signal).catch(async (error) => {
+        // Without the add-on, limited users get 403 instead of 404. Discovery tells the two cases apart.
+        if (ApiError.from(error).code === 403) await this.client.get(`/apis/${METRICS_API}`, signal);
+        throw error;
+      });
+      const current = usageByName(items ?? []);
       const sample = { time: this.client.now(), ...sum([...current.values()]) };
       return { current, samples: current.size > 0 ? this.#history.add(path, sample) : [] };
     });
