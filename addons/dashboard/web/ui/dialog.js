@@ -23,6 +23,7 @@ export function openDialog(title, fill) {
   dialog.onclose = () => dialog.remove();
   fill(dialog);
   dialog.showModal();
+  dialog.querySelector("input")?.select();
 }
 
 /**

@@ -52,10 +52,22 @@ export function render(parent, content) {
     if (typeof child !== "string") update(/** @type {Element} */ (node), child);
     else if (node.nodeValue !== child) node.nodeValue = child;
     if (node === position) position = node.nextSibling;
-    else parent.insertBefore(node, position);
+    else insert(parent, node, position);
     nodes.set(key, node);
   }
   childrenByKey.set(parent, nodes);
+}
+
+/**
+ * Inserts or moves a node. Moving would otherwise drop the focus, as when a sorted row changes its place.
+ * @param {Element} parent
+ * @param {Node} node
+ * @param {Node | null} position
+ */
+function insert(parent, node, position) {
+  const focused = document.activeElement;
+  parent.insertBefore(node, position);
+  if (focused instanceof HTMLElement && node.contains(focused)) focused.focus({ preventScroll: true });
 }
 
 /**

@@ -151,6 +151,7 @@ function recentWarnings(context, events) {
   if (events.length === 0) return placeholder("No recent warnings");
   const columns = { ...COLUMNS.events };
   delete columns.Type;
+  delete columns.Count;
   return excerpt(
     context,
     columns,

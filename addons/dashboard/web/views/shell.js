@@ -15,7 +15,7 @@ import { overviewPage } from "./overview.js";
  * @param {{ user: string, home: string, signOut: () => void }} session
  */
 export function shell(context, { user, home, signOut }) {
-  const main = h("main", { key: context.route.path.join("/"), tabindex: -1 }, page(context));
+  const main = h("main", { key: context.route.path.join("/"), tabindex: -1 }, pageOrError(context));
   const picker = namespacePicker(context, !home);
   const outage = context.cluster.outage();
   const header = h(
@@ -39,6 +39,19 @@ export function shell(context, { user, home, signOut }) {
     navigation(context),
     h("div.workspace", {}, header, banner, main),
   );
+}
+
+/**
+ * A view that throws must not leave old data on a page that says it is live.
+ * @param {Context} context
+ */
+function pageOrError(context) {
+  try {
+    return page(context);
+  } catch (error) {
+    reportError(error);
+    return placeholder("This page cannot be displayed", String(error));
+  }
 }
 
 /** @param {Context} context */
