@@ -44,6 +44,9 @@ pub async fn handle(
     });
     let (mut response, refusal) = match outcome {
         Ok(response) => (response, None),
+        Err(status) if status == Status::no_such_path() && !is_built_in(&server, &context.info.path) => {
+            (page_not_found(), None)
+        }
         Err(status) => (
             refuse(&context.parts.headers, &context.query, &status),
             Some(status),
@@ -166,6 +169,25 @@ async fn route(server: &Arc<Server>, context: &mut Context) -> Result<Response, 
         return outcome;
     }
     Err(Status::no_such_path())
+}
+
+/// Whether the path is below a built-in API group. Only there is an unknown path answered with a Status.
+fn is_built_in(server: &Server, path: &str) -> bool {
+    let mut segments = path.split('/').skip(1);
+    match (segments.next(), segments.next()) {
+        (Some("api" | "version"), _) => true,
+        (Some("apis"), Some(group)) => discovery::serves_built_in_group(&server.api.registry, group),
+        _ => false,
+    }
+}
+
+fn page_not_found() -> Response {
+    let mut response = body::text(StatusCode::NOT_FOUND, "404 page not found\n");
+    response.headers_mut().insert(
+        header::X_CONTENT_TYPE_OPTIONS,
+        HeaderValue::from_static("nosniff"),
+    );
+    response
 }
 
 fn redirects_to_own_path(context: &Context, response: &Response) -> bool {

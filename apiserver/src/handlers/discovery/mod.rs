@@ -243,7 +243,14 @@ fn is_served(registry: &Registry, info: &ResourceInfo) -> bool {
                 .is_some())
 }
 
-/// Whether custom resources are among what the path tells of.
+/// Whether any built-in resource of the group is enabled.
+pub(crate) fn serves_built_in_group(registry: &Registry, group: &str) -> bool {
+    resources::all()
+        .iter()
+        .any(|info| info.group == group && is_served(registry, info))
+}
+
+/// Whether the document at this path depends on custom resources.
 pub fn tells_resources(path: &str) -> bool {
     path == "/" || ["/apis", "/openapi"].iter().any(|start| path.starts_with(start))
 }

@@ -46,7 +46,10 @@ async fn post_binding(api: &Api, context: &mut Context) -> Result<Response, Stat
 /// Answers a request for a subresource.
 pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<Response, Status> {
     let Some(info) = target.served.info.subresource(&target.subresource) else {
-        return Err(Status::no_such_path());
+        return Err(match target.served.def.custom {
+            Some(_) => target.not_found(),
+            None => Status::no_such_path(),
+        });
     };
     let verb = context.info.verb.clone();
     // A proxy takes every method, also OPTIONS, which has no verb.

@@ -20,7 +20,7 @@ mod write_options;
 
 use std::sync::Arc;
 
-use keelson_machinery::Status;
+use keelson_machinery::{Status, names};
 
 use crate::handlers::Api;
 use crate::handlers::encoding::{IncludeObject, View};
@@ -115,6 +115,13 @@ fn check_path(served: &Served, info: &RequestInfo) -> Result<(), Status> {
     let is_misplaced = !served.info.namespaced && !info.namespace.is_empty() && !is_itself;
     if is_misplaced || !info.rest.is_empty() && info.subresource != "proxy" {
         return Err(Status::no_such_path());
+    }
+    let problems = names::is_valid_path_segment_name(&info.name).join(";");
+    if !problems.is_empty() && matches!(&*info.verb, "get" | "update" | "patch" | "delete") {
+        return Err(Status::bad_request(format!(
+            "Name parameter invalid: {:?}: {problems}",
+            info.name
+        )));
     }
     if info.name.is_empty() && matches!(&*info.verb, "update" | "patch") {
         return Err(method_not_allowed());
