@@ -39,10 +39,21 @@ impl<'a> Definitions<'a> {
             let kind = &custom.info.kind;
             [
                 (name(kind), (custom, false)),
-                (name(&format!("{kind}List")), (custom, true)),
+                (name(custom.list_kind), (custom, true)),
             ]
         });
         Self(names.collect())
+    }
+
+    /// The kind of a resource's lists. A CRD can choose its own.
+    pub(crate) fn list_kind(&self, info: &ResourceInfo) -> String {
+        match self
+            .0
+            .get(&definition_name(&info.group, &info.version, &info.kind))
+        {
+            Some((custom, _)) => custom.list_kind.to_owned(),
+            None => format!("{}List", info.kind),
+        }
     }
 
     /// The schema of a definition, where it is of a custom resource.
@@ -326,5 +337,20 @@ mod tests {
         }
         let index = String::from_utf8(v3_index("v1", &custom("1"))).unwrap();
         assert!(index.contains(&format!("/openapi/v3/{own}?hash=")));
+    }
+
+    #[test]
+    fn publishes_a_custom_list_kind() {
+        let (info, schema) = (info(), json!({"type": "object"}));
+        let customs = [Custom {
+            info: &info,
+            list_kind: "Schedule",
+            schema: &schema,
+            stamp: String::new(),
+        }];
+        let text = String::from_utf8(v3("apis/stable.example.com/v1", "v1", &customs).unwrap()).unwrap();
+        assert!(text.contains(r#""com.example.stable.v1.Schedule":"#));
+        assert!(text.contains("#/components/schemas/com.example.stable.v1.Schedule"));
+        assert!(!text.contains("CronTabList"));
     }
 }

@@ -45,8 +45,8 @@ fn swagger(mut out: impl Writer, version: &str, customs: &[Custom<'_>], others: 
     out.entry("swagger", &"2.0".into());
     out.entry("info", &info(version));
     let (items, names) = (
-        paths::items(&served, Form::V2),
-        schema::closure(&paths::roots(&served)),
+        paths::items(&served, &made, Form::V2),
+        schema::closure(&paths::roots(&served, &made)),
     );
     let definition = |name: &str| {
         let schema = made.get(name, &descriptions, Form::V2);
@@ -97,7 +97,7 @@ fn versioned(mut out: impl Writer, path: &str, version: &str, customs: &[Custom<
     out.entry("info", &info(version));
     out.section("paths");
     let items = if known {
-        paths::items(&served, Form::V3)
+        paths::items(&served, &made, Form::V3)
     } else {
         vec![paths::root_item(path)]
     };
@@ -108,7 +108,7 @@ fn versioned(mut out: impl Writer, path: &str, version: &str, customs: &[Custom<
     out.section("components");
     out.section("schemas");
     let roots = if known {
-        paths::roots(&served)
+        paths::roots(&served, &made)
     } else {
         BTreeSet::new()
     };

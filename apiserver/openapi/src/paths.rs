@@ -7,11 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use keelson_schema::resources::{ResourceInfo, SubresourceInfo};
 use serde_json::{Value, json};
 
+use crate::custom::Definitions;
 use crate::schema::{self, Form, META, PATCH};
 use operation::{Operation, parameter};
 
 /// Definitions that the operations of these resources name.
-pub(crate) fn roots(resources: &[&ResourceInfo]) -> BTreeSet<String> {
+pub(crate) fn roots(resources: &[&ResourceInfo], customs: &Definitions<'_>) -> BTreeSet<String> {
     let mut roots: BTreeSet<String> = ["APIResourceList", "DeleteOptions", "Status", "WatchEvent"]
         .map(|kind| format!("{META}.{kind}"))
         .into();
@@ -21,7 +22,7 @@ pub(crate) fn roots(resources: &[&ResourceInfo]) -> BTreeSet<String> {
     };
     for one in resources {
         add(&one.group, &one.version, &one.kind);
-        add(&one.group, &one.version, &format!("{}List", one.kind));
+        add(&one.group, &one.version, &customs.list_kind(one));
         for sub in one.subresources.iter().filter(|sub| !is_connect(sub)) {
             add(&sub.group, &sub.version, &sub.kind);
         }
@@ -33,14 +34,18 @@ pub(crate) fn roots(resources: &[&ResourceInfo]) -> BTreeSet<String> {
 }
 
 /// Every path with its operations.
-pub(crate) fn items(resources: &[&ResourceInfo], form: Form) -> Vec<(String, Value)> {
+pub(crate) fn items(
+    resources: &[&ResourceInfo],
+    customs: &Definitions<'_>,
+    form: Form,
+) -> Vec<(String, Value)> {
     let mut items: BTreeMap<String, Value> = BTreeMap::new();
     for one in resources {
         let root = root(one);
         items
             .entry(format!("{root}/"))
             .or_insert_with(|| operation::resource_list(one, form));
-        let kind = Names::of(one);
+        let kind = Names::of(one, customs.list_kind(one));
         if one.namespaced {
             let base = format!("{root}/namespaces/{{namespace}}/{}", one.resource);
             add_resource(&mut items, one, &base, &kind, form);
@@ -54,7 +59,7 @@ pub(crate) fn items(resources: &[&ResourceInfo], form: Form) -> Vec<(String, Val
                 let path = format!("{root}/{}", one.resource);
                 items.insert(
                     path,
-                    json!({"get": everywhere.list(), "parameters": [parameter("pretty", "query", form)]}),
+                    json!({"get": everywhere.list(&kind.list_kind), "parameters": [parameter("pretty", "query", form)]}),
                 );
             }
         } else {
@@ -87,15 +92,17 @@ struct Names {
     /// `NamespacedPod`, `Node`.
     scoped: String,
     kind: String,
+    list_kind: String,
 }
 
 impl Names {
-    fn of(resource: &ResourceInfo) -> Self {
+    fn of(resource: &ResourceInfo, list_kind: String) -> Self {
         let scope = if resource.namespaced { "Namespaced" } else { "" };
         Self {
             api: operation::api_name(&resource.group, &resource.version),
             scoped: format!("{scope}{}", resource.kind),
             kind: resource.kind.to_string(),
+            list_kind,
         }
     }
 }
@@ -124,7 +131,7 @@ fn add_resource(
     let mut single = json!({"parameters": shared(true)});
     for verb in &one.verbs {
         match &**verb {
-            "list" => many["get"] = operation("list", format!("list{api}{scoped}")).list(),
+            "list" => many["get"] = operation("list", format!("list{api}{scoped}")).list(&names.list_kind),
             "create" => many["post"] = operation("create", format!("create{api}{scoped}")).create(),
             "deletecollection" => {
                 let id = format!("delete{api}Collection{scoped}");

@@ -281,9 +281,8 @@ impl<'a> Operation<'a> {
         }
     }
 
-    fn definition(&self, suffix: &str) -> Option<String> {
-        let kind = format!("{}{suffix}", self.kind);
-        schema::name_of(self.group, self.version, &kind)
+    fn definition(&self) -> Option<String> {
+        schema::name_of(self.group, self.version, self.kind)
     }
 
     fn made(
@@ -345,19 +344,19 @@ impl<'a> Operation<'a> {
         made
     }
 
-    pub(super) fn list(&self) -> Value {
+    pub(super) fn list(&self, list_kind: &str) -> Value {
         self.made(
             "list or watch objects of",
             LIST,
             None,
             &[("200", "OK")],
-            self.definition("List").as_deref(),
+            schema::name_of(self.group, self.version, list_kind).as_deref(),
         )
     }
 
     pub(super) fn get(&self) -> Value {
         let log = self.subresource == "log";
-        let answer = if log { None } else { self.definition("") };
+        let answer = if log { None } else { self.definition() };
         let mut made = self.made("read", &[], None, &[("200", "OK")], answer.as_deref());
         if log {
             made["parameters"] = self.options("PodLogOptions").into();
@@ -366,7 +365,7 @@ impl<'a> Operation<'a> {
     }
 
     pub(super) fn create(&self) -> Value {
-        let name = self.definition("").unwrap_or_default();
+        let name = self.definition().unwrap_or_default();
         let codes = [("200", "OK"), ("201", "Created"), ("202", "Accepted")];
         self.made(
             "create",
@@ -378,7 +377,7 @@ impl<'a> Operation<'a> {
     }
 
     pub(super) fn replace(&self) -> Value {
-        let name = self.definition("").unwrap_or_default();
+        let name = self.definition().unwrap_or_default();
         let codes = [("200", "OK"), ("201", "Created")];
         self.made(
             "replace",
@@ -392,7 +391,7 @@ impl<'a> Operation<'a> {
     pub(super) fn patch(&self) -> Value {
         let query = [WRITE, &["force"]].concat();
         let codes = [("200", "OK"), ("201", "Created")];
-        let name = self.definition("");
+        let name = self.definition();
         // kubectl sends what is said to be taken: custom resources take no strategic merge patches.
         let types = match schema::is_custom(&self.resource.group) {
             true => &PATCH_TYPES[..3],
