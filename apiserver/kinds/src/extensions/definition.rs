@@ -10,7 +10,7 @@ use keelson_machinery::{Cursor, FieldErrors, Value, names};
 use serde_json::json;
 
 use super::approval::Approval;
-use super::{beta, lifecycle, schema};
+use super::{beta, ca_bundle, lifecycle, schema};
 use crate::admissionregistration::{client_config, review_versions};
 use crate::kind::{Column, Kind, Subresource, resource};
 use crate::strategy::{self, Status};
@@ -93,6 +93,7 @@ impl Kind for CustomResourceDefinition {
             Some(old) => {
                 e.extend(introduced_errors(new, old));
                 unchanged(&mut e, &spec, old);
+                ca_bundle::validate_update(&mut e, new, old);
             }
         }
         stored_versions(&mut e, new);

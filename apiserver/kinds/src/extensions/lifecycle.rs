@@ -10,6 +10,7 @@ use keelson_machinery::{Value, meta, time};
 use serde_json::json;
 
 use super::approval::Approval;
+use super::ca_bundle;
 use crate::cells::list;
 use crate::set;
 
@@ -83,6 +84,9 @@ pub fn named(definition: &Value, all: &[Arc<Value>], now: Timestamp) -> Option<V
     if !is_true(definition, "Established") {
         let (reason, message) = match refusal {
             Some(_) => ("NotAccepted", "not all names are accepted"),
+            None if ca_bundle::check(definition).is_err() => {
+                ("InvalidCABundle", "The conversion webhook CABundle is invalid")
+            }
             None => ("Installing", ACCEPTED),
         };
         put(status, "Established", "False", reason, message, now);
@@ -94,7 +98,10 @@ const ACCEPTED: &str = "the initial names have been accepted";
 
 /// Says that instances are served, once they are.
 pub fn established(definition: &Value, now: Timestamp) -> Option<Value> {
-    if !is_true(definition, "NamesAccepted") || is_true(definition, "Established") {
+    if !is_true(definition, "NamesAccepted")
+        || is_true(definition, "Established")
+        || ca_bundle::check(definition).is_err()
+    {
         return None;
     }
     let mut new = definition.clone();

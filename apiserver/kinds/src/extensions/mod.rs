@@ -3,6 +3,7 @@
 mod api_service;
 mod approval;
 pub mod beta;
+mod ca_bundle;
 mod definition;
 pub mod lifecycle;
 mod schema;
