@@ -2,7 +2,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 use keelson_machinery::gvk::GroupKind;
-use keelson_machinery::{FieldErrors, GroupResource, ObjectReader, Path, Status, time};
+use keelson_machinery::{FieldErrors, GroupResource, ObjectReader, Path, Status, meta, time};
 use serde_json::{Value, json};
 
 use crate::token::{Binding, Claims, Issuer, Reference};
@@ -52,6 +52,7 @@ pub fn create(
         text(&account["metadata"]["namespace"]),
     );
     check_metadata(&request["metadata"], &name, &namespace)?;
+    check_uid(request, account)?;
     let mut response = request.clone();
     let spec = &mut response["spec"];
     if spec["audiences"].as_array().is_none_or(Vec::is_empty) {
@@ -109,29 +110,49 @@ pub fn create(
         .checked_add(SignedDuration::from_secs(expiration_s))
         .map_err(|error| Status::internal(error.to_string()))?;
     response["metadata"]["name"] = name.into();
+    response["metadata"]["uid"] = meta::uid(account).into();
     response["metadata"]["namespace"] = namespace.into();
     response["metadata"]["creationTimestamp"] = time::format_rfc3339(now).into();
     response["status"] = json!({"token": token, "expirationTimestamp": time::format_rfc3339(expires)});
     Ok(Issued { response, warnings })
 }
 
+/// A UID in the request is a precondition, so that a recreated account's token is not issued by mistake.
+fn check_uid(request: &Value, account: &Value) -> Result<(), Status> {
+    let (given, own) = (meta::uid(request), meta::uid(account));
+    if given.is_empty() || given == own {
+        return Ok(());
+    }
+    let why = format!(
+        "the UID in the token request ({given}) does not match the UID of the service account ({own})"
+    );
+    Err(Status::conflict(
+        &GroupResource::new("authentication.k8s.io", "TokenRequest"),
+        meta::name(account),
+        &why,
+    ))
+}
+
 fn check_metadata(metadata: &Value, name: &str, namespace: &str) -> Result<(), Status> {
-    for (field, given, own) in [
-        ("name", &metadata["name"], name),
-        ("namespace", &metadata["namespace"], namespace),
-    ] {
-        let given = given.as_str().unwrap_or("");
+    let mut errors = FieldErrors::default();
+    for (field, own) in [("name", name), ("namespace", namespace)] {
+        let given = metadata[field].as_str().unwrap_or("");
         if !given.is_empty() && given != own {
-            let what = match field {
-                "name" => "the service account name",
-                _ => "the service account namespace",
-            };
-            return Err(Status::bad_request(format!(
-                "must match {what} if specified: metadata.{field} is {given:?}"
-            )));
+            errors.invalid(
+                &Path::new("metadata").child(field),
+                given,
+                format!("must match the service account {field} if specified"),
+            );
         }
     }
-    Ok(())
+    if errors.is_empty() {
+        return Ok(());
+    }
+    Err(Status::invalid(
+        &GroupKind::new("authentication.k8s.io", "TokenRequest"),
+        name,
+        &errors,
+    ))
 }
 
 fn validate(expiration_s: i64) -> Result<(), Status> {

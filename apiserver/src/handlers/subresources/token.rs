@@ -9,7 +9,7 @@ use keelson_schema::types;
 use crate::handlers::Api;
 use crate::handlers::encoding::object::respond_value;
 use crate::handlers::verbs::admit::Write;
-use crate::handlers::verbs::{Target, decode, get};
+use crate::handlers::verbs::{Target, decode, get, rules};
 use crate::options::Options;
 use crate::request::context::Context;
 use crate::wire::Response;
@@ -41,9 +41,7 @@ pub async fn create(api: &Api, context: &mut Context, target: &Target) -> Result
     if meta::name(&request).is_empty() {
         meta::set_str(&mut request, "name", &target.name);
     }
-    if meta::namespace(&request).is_empty() {
-        meta::set_str(&mut request, "namespace", &target.namespace);
-    }
+    rules::place(&mut request, target)?;
     let mut write = Write::new(target, Operation::Create, None, context.dry_run()?);
     write.kind = TOKEN_REQUEST;
     write.mutate(api, context, &mut request).await?;
