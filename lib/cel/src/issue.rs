@@ -44,6 +44,10 @@ impl fmt::Display for CompileError {
             if index > 0 {
                 f.write_str("\n")?;
             }
+            if self.source_text.is_empty() {
+                write!(f, "ERROR: <input>:1:0: {}", issue.message)?;
+                continue;
+            }
             let (line, column, text) = place(&self.source_text, issue.at);
             let (shown, dots) = (text.replace('\t', " "), ".".repeat(column));
             write!(
