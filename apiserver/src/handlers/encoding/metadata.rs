@@ -25,9 +25,7 @@ pub fn write_partial(entry: &Entry, out: &mut Rope) {
     out.put(b"}");
 }
 
-/// Appends an item of a `PartialObjectMetadataList`, whose items carry no type.
+/// Appends an item of a `PartialObjectMetadataList`.
 pub fn write_item(entry: &Entry, out: &mut Rope) {
-    out.put(b"{\"metadata\":");
-    entry.write_metadata(out);
-    out.put(b"}");
+    write_partial(entry, out);
 }
