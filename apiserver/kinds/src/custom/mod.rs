@@ -27,14 +27,14 @@ use rules::Rules;
 use scaling::Scaling;
 
 pub(crate) use expressions::rule_environment;
-pub(crate) use rules::embedded::validate_kind;
+pub(crate) use rules::embedded::{validate as validate_embedded, validate_kind};
 pub(crate) use rules::recognized_format;
 
 /// One served version of a custom resource.
 pub struct CustomResource {
     info: ResourceInfo,
     schema: Arc<Structural>,
-    rules: Arc<Rules>,
+    rules: Rules,
     expressions: Option<Arc<Expressions>>,
     status: Option<Status>,
     scaling: Option<Scaling>,
@@ -63,7 +63,7 @@ impl CustomResource {
         let schema = &version["schema"]["openAPIV3Schema"];
         let subresources = &version["subresources"];
         let has_status = subresources["status"].is_object();
-        let rules = Arc::new(Rules::of(schema));
+        let rules = Rules::of(schema);
         let expressions = Expressions::new(schema, true).map(Arc::new);
         let selectable: Vec<&str> = cells::list(&version["selectableFields"])
             .iter()
@@ -82,7 +82,7 @@ impl CustomResource {
         Self {
             schema: Arc::new(Structural::of_resource(kept, has_status)),
             status: has_status.then(|| Status {
-                rules: rules.clone(),
+                rules: Rules::of_status(schema),
                 expressions: expressions.clone(),
                 scaling: Scaling::of(&subresources["scale"]),
             }),
@@ -333,7 +333,7 @@ impl Kind for CustomResource {
 
 /// The status subresource: of what is written there only the status is taken.
 struct Status {
-    rules: Arc<Rules>,
+    rules: Rules,
     expressions: Option<Arc<Expressions>>,
     scaling: Option<Scaling>,
 }
@@ -352,8 +352,8 @@ impl Subresource for Status {
 
     fn validate(&self, new: &Value, old: &Value) -> FieldErrors {
         let mut e = metadata::validate_update(new, old);
-        if let (Some(rules), Some(status)) = (self.rules.property("status"), new.get("status")) {
-            rules.check("status", status, old.get("status"), &mut e);
+        if let Some(status) = new.get("status") {
+            self.rules.check("status", status, old.get("status"), &mut e);
             // Upstream validates the status on its own, so its messages use paths relative to it.
             for error in &mut e.0 {
                 if let Some(relative) = error.detail.strip_prefix("status.") {

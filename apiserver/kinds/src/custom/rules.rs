@@ -6,7 +6,7 @@ pub(super) mod embedded;
 mod junctors;
 mod numbers;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use keelson_cel::{Pattern, formats};
 use keelson_machinery::field::ErrorType;
@@ -142,9 +142,20 @@ impl Rules {
         }
     }
 
-    /// The rules of a field.
-    pub(super) fn property(&self, name: &str) -> Option<&Self> {
-        self.properties.get(name)
+    /// The rules for a write through the status subresource, which does not validate embedded resources.
+    pub(super) fn of_status(root: &Value) -> Self {
+        fn relax(rules: &mut Rules) {
+            rules.embedded = false;
+            rules
+                .properties
+                .values_mut()
+                .chain(rules.additional.as_deref_mut())
+                .chain(rules.items.as_deref_mut())
+                .for_each(relax);
+        }
+        let mut rules = Self::of(&root["properties"]["status"]);
+        relax(&mut rules);
+        rules
     }
 
     /// Adds every error of a value at `path`; `old` is what an update found there.
@@ -161,7 +172,10 @@ impl Rules {
         match value {
             Value::String(text) => self.check_text(path, text, e),
             Value::Number(number) => self.range.check(path, number, e),
-            Value::Array(items) => self.check_items(path, items, old, e),
+            Value::Array(items) => {
+                self.check_items(path, items, old, e);
+                self.check_unique(path, items, e);
+            }
             _ => {}
         }
         if !self.allowed.is_empty() && !self.allowed.iter().any(|allowed| is_same(allowed, value)) {
@@ -248,23 +262,41 @@ impl Rules {
             }
             _ => BTreeMap::new(),
         };
-        let mut seen = std::collections::HashSet::new();
+
         for (index, item) in items.iter().enumerate() {
             if e.0.len() >= ERRORS_MAX {
                 return;
             }
             let path = format!("{path}[{index}]");
-            let identity = self.list_type.map(|_| self.identity(item));
+            let identity = (!before.is_empty()).then(|| self.identity(item));
             if let Some(rules) = &self.items {
                 let old = identity
                     .as_ref()
                     .and_then(|key| before.get(&key.to_string()).copied());
                 rules.check(&path, item, old, e);
             }
-            if let Some(identity) = identity
-                && !seen.insert(identity.to_string())
-            {
-                e.duplicate(&Path::new(&path), identity);
+        }
+    }
+
+    /// Reports the second occurrence of each item of a set or key of a map list.
+    fn check_unique(&self, path: &str, items: &[Value], e: &mut FieldErrors) {
+        let Some(list_type) = self.list_type else { return };
+        let at = |index| Path::new(path).index(index);
+        if list_type == ListType::Map
+            && let Some(index) = items.iter().position(|item| !item.is_object() && !item.is_null())
+        {
+            return e.invalid(
+                &at(index),
+                items[index].clone(),
+                "must be an object for an array of list-type map",
+            );
+        }
+        let mut counts: HashMap<Value, usize> = HashMap::new();
+        for (index, item) in items.iter().enumerate() {
+            let count = counts.entry(self.identity(item)).or_default();
+            *count += 1;
+            if *count == 2 && e.0.len() < ERRORS_MAX {
+                e.duplicate(&at(index), self.identity(item));
             }
         }
     }

@@ -190,6 +190,6 @@ fn root_with_status(e: &mut FieldErrors, root: &Cursor) {
              Pattern MaxItems MinItems UniqueItems MultipleOf Required Items Properties ExternalDocs Example \
              XPreserveUnknownFields XValidations] fields are allowed {WHERE}"
         );
-        check::invalid_unshown(e, root, detail);
+        check::invalid(e, root, detail);
     }
 }

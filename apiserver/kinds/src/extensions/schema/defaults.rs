@@ -1,37 +1,62 @@
 //! Checks that each `default` in a schema is a valid value with no unknown fields.
 
 use keelson_machinery::{Cursor, FieldErrors, Value};
+use keelson_schema::{decode, types};
+use serde_json::json;
 
 use super::{EMBEDDED, PRESERVE, RESOURCE_FIELDS, is_set, subschema};
 use crate::{check, custom};
 
 pub(super) fn validate(e: &mut FieldErrors, root: &Cursor) {
-    node(e, root, true, false);
+    node(e, root, true, &[]);
 }
 
 /// Defaults inside a resource's metadata are pruned as `ObjectMeta`, not by the schema. As upstream, defaults under
-/// `additionalProperties` are not checked.
-fn node(e: &mut FieldErrors, c: &Cursor, is_root: bool, in_metadata: bool) {
+/// `additionalProperties` are not checked. `in_metadata` is the path from the resource, with `None` for a list item.
+fn node(e: &mut FieldErrors, c: &Cursor, is_root: bool, in_metadata: &[Option<&str>]) {
     let schema = c.value();
     let is_resource = is_root || is_set(schema, EMBEDDED);
     if is_set(schema, "default") {
         let default = c.child("default");
-        if !in_metadata && has_unknown_fields(default.value(), schema, is_resource, false) {
+        if in_metadata.is_empty() && has_unknown_fields(default.value(), schema, is_resource, false) {
             check::invalid(e, &default, "must not have unknown fields");
         }
-        e.extend(custom::validate_default(schema, &default, is_resource));
+        match metadata_errors(default.value(), in_metadata) {
+            found if found.is_empty() => e.extend(custom::validate_default(schema, &default, is_resource)),
+            found => check::invalid(e, &default, format!("must result in valid metadata: {found}")),
+        }
     }
-    if let Some(items) = subschema(c, "items") {
-        node(e, &items, false, in_metadata);
+    let properties = c
+        .child("properties")
+        .entries()
+        .map(|(name, field)| (Some(name), field));
+    for (step, child) in subschema(c, "items")
+        .map(|items| (None, items))
+        .into_iter()
+        .chain(properties)
+    {
+        let mut path = in_metadata.to_vec();
+        if !path.is_empty() || is_resource && step.is_some_and(|name| RESOURCE_FIELDS.contains(&name)) {
+            path.push(step);
+        }
+        node(e, &child, false, &path);
     }
-    for (name, field) in c.child("properties").entries() {
-        node(
-            e,
-            &field,
-            false,
-            in_metadata || is_resource && RESOURCE_FIELDS.contains(&name),
-        );
+}
+
+/// Validates a resource that has `default` at `path`.
+fn metadata_errors(default: &Value, path: &[Option<&str>]) -> FieldErrors {
+    let mut e = FieldErrors::default();
+    let [Some(field), below @ ..] = path else { return e };
+    let mut resource = json!({"apiVersion": "v1", "kind": "Default", "metadata": {}});
+    resource[*field] = below.iter().rfold(default.clone(), |value, step| match step {
+        Some(name) => json!({*name: value}),
+        None => json!([value]),
+    });
+    match decode::normalize(&mut resource["metadata"].clone(), &types::object_meta()) {
+        Ok(()) => custom::validate_embedded(&mut e, &Cursor::root(&resource)),
+        Err(why) => check::invalid(&mut e, &Cursor::root(&resource).child("metadata"), why),
     }
+    e
 }
 
 /// `preserved`: an enclosing list preserves unknown fields.
