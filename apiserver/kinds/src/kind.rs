@@ -65,6 +65,11 @@ pub trait Kind: Send + Sync + 'static {
     /// Versioned defaulting: on create, on update, and on reading old stored objects.
     fn set_defaults(&self, _obj: &mut Value) {}
 
+    /// A new object with the defaults that [`Kind::canonicalize`] will add, if any. Its creator owns them too.
+    fn with_deferred_defaults(&self, _obj: &Value) -> Option<Value> {
+        None
+    }
+
     /// Before validation of a create: drops what the client may not set, sets the generation. Name, namespace and
     /// uid are filled in by then.
     fn prepare_create(&self, _obj: &mut Value) {}

@@ -64,6 +64,12 @@ impl Kind for Job {
         }
     }
 
+    fn with_deferred_defaults(&self, obj: &Value) -> Option<Value> {
+        let mut job = obj.clone();
+        inherit_labels(&mut job);
+        Some(job)
+    }
+
     fn prepare_create(&self, obj: &mut Value) {
         generate_selector(obj);
         strategy::start(obj);

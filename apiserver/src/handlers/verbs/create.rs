@@ -59,7 +59,17 @@ pub(super) async fn from_defaulted(
     for field in ["deletionTimestamp", "deletionGracePeriodSeconds"] {
         meta::of_mut(&mut value).remove(field);
     }
-    owners::record(api, context, target, None, &mut value);
+    match target.served.kind.with_deferred_defaults(&value) {
+        Some(mut complete) => {
+            owners::record(api, context, target, None, &mut complete);
+            meta::set(
+                &mut value,
+                "managedFields",
+                complete["metadata"]["managedFields"].take(),
+            );
+        }
+        None => owners::record(api, context, target, None, &mut value),
+    }
     store_new(api, context, target, value).await
 }
 
@@ -113,6 +123,7 @@ async fn attempt_once(
     rules::place(&mut object, target)?;
     rules::fill_metadata(&mut object, context.now, &uuid::Uuid::new_v4().to_string());
 
+    rules::drop_disabled(context, target, &mut object, None);
     let hooks = hooks::of(&served.hub);
     hooks.prepare(api, &mut object, None, &context.user, &|new| {
         served.kind.prepare_create(new)

@@ -5,6 +5,7 @@ use keelson_schema::managed;
 
 use super::Target;
 pub use crate::registry::metadata::{fill_metadata, is_finished, is_held, is_namespace, keep_metadata};
+use crate::request::context::Context;
 
 /// Checks the namespace against the path's, and sets it.
 ///
@@ -59,6 +60,15 @@ pub(super) fn check_identity(object: &mut Value, target: &Target) -> Result<(), 
         )));
     }
     name(object, target)
+}
+
+/// Drops the fields of disabled features, with a warning.
+pub(super) fn drop_disabled(context: &mut Context, target: &Target, new: &mut Value, old: Option<&Value>) {
+    if target.served.def.custom.is_none() {
+        for warning in keelson_kinds::gated::drop_disabled(new, old) {
+            context.warn(warning);
+        }
+    }
 }
 
 /// A name out of `generateName`: the prefix, cut to 58 bytes, and five letters that spell no words.

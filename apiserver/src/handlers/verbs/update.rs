@@ -142,6 +142,7 @@ impl Change<'_> {
         let hooks = hooks::of(&served.hub);
         match target.subresource.is_empty() {
             true => {
+                rules::drop_disabled(context, target, &mut new, Some(old));
                 let strategy = |new: &mut Value| served.kind.prepare_update(new, old);
                 hooks.prepare(api, &mut new, Some(old), &context.user, &strategy)?;
                 served.kind.stamp(&mut new, context.now);
