@@ -230,7 +230,6 @@ fn configuration(applied: &Value) -> Result<Value, Status> {
     let mut config = applied.clone();
     if config.get("metadata").is_some_and(Value::is_object) {
         meta::set(&mut config, "managedFields", Value::Null);
-        meta::set(&mut config, "creationTimestamp", Value::Null);
     }
     Ok(config)
 }
@@ -249,6 +248,20 @@ fn describe(object: &Value) -> String {
         meta::name(object),
         kind_of(object)
     )
+}
+
+fn unconvertible(config: &Value, why: &str) -> Status {
+    let (object, kind) = (describe(config), kind_of(config));
+    let stage = if why.starts_with("illegal base64") {
+        "error decoding from json: "
+    } else {
+        ""
+    };
+    let message = format!(
+        "failed to convert new object ({object}) to proper version: \
+         unable to convert unstructured object to {kind}: {stage}{why}"
+    );
+    Status::new(500, "", message, Value::Null)
 }
 
 fn owned_fields(config: &Value, applied: &Value, def: &TypeDef, subresource: &str) -> Result<Set, Status> {
@@ -322,15 +335,25 @@ fn merged(
         false => request.now.to_owned(),
     };
     // Ownership is decided on the values as they were sent, so `0.5` conflicts with `500m`.
-    decode::normalize(&mut result, def).map_err(|why| { let message = format!("failed to convert new object ({}) to proper version: unable to convert unstructured object to {}: {why}", describe(config), kind_of(config)); Status::new(500, "", message, Value::Null) })?;
+    decode::normalize(&mut result, def).map_err(|why| unconvertible(config, &why))?;
+
     if writer.api_version.is_empty() {
         meta::api_version(&result).clone_into(&mut writer.api_version);
     }
     owners.push(writer);
     owners.retain(|owner| !owner.fields.is_empty());
+    restore_creation_time(&mut result, live);
     refresh_last_applied(&mut result, live, config, request.manager);
     entries::write(&mut result, owners);
     Ok(result)
+}
+
+/// An applied `creationTimestamp`, even a null one, renews the manager's time but is not stored.
+fn restore_creation_time(result: &mut Value, live: &Value) {
+    let stored = meta::field(live, "creationTimestamp");
+    if meta::field(result, "creationTimestamp") != stored {
+        meta::set(result, "creationTimestamp", stored.clone());
+    }
 }
 
 /// Compares objects without what they say of their owners, and without a copy of either.

@@ -1,5 +1,7 @@
 //! Metadata rules for every create and update (upstream's `rest.BeforeCreate` and `rest.BeforeUpdate`).
 
+use std::collections::HashSet;
+
 use keelson_machinery::{FieldErrors, GroupKind, Path, Status, Value, meta};
 use keelson_schema::managed;
 
@@ -135,20 +137,23 @@ pub fn ignore_managed_times(object: &mut Value, old: &Value) {
     let (Some(new_list), Some(old_list)) = (new_fields.as_array(), old_fields.as_array()) else {
         return;
     };
-    let same_but_times = new_list.len() == old_list.len()
-        && new_list.iter().zip(old_list).all(|(new, old)| {
-            [
-                "manager",
-                "operation",
-                "apiVersion",
-                "fieldsType",
-                "fieldsV1",
-                "subresource",
-            ]
-            .iter()
-            .all(|field| new.get(field) == old.get(field))
-        });
-    if same_but_times && managed::same_but_for_owners(object, old) {
+    // Entries are sorted by time, so a new time can also move one.
+    fn untimed(entry: &Value) -> [&Value; 6] {
+        [
+            "manager",
+            "operation",
+            "apiVersion",
+            "fieldsType",
+            "subresource",
+            "fieldsV1",
+        ]
+        .map(|field| &entry[field])
+    }
+    let same_but_times = || {
+        new_list.iter().map(untimed).collect::<HashSet<_>>()
+            == old_list.iter().map(untimed).collect::<HashSet<_>>()
+    };
+    if managed::same_but_for_owners(object, old) && same_but_times() {
         let kept = old_fields.clone();
         meta::set(object, "managedFields", kept);
     }
@@ -211,5 +216,16 @@ mod tests {
         ] {
             assert_eq!(is_finished(&object), finished, "{object}");
         }
+    }
+
+    #[test]
+    fn entries_reordered_by_time_are_no_change() {
+        let object = |entries: [(&str, &str); 2]| {
+            let entries = entries.map(|(manager, time)| json!({"manager": manager, "time": time}));
+            json!({"metadata": {"managedFields": entries}})
+        };
+        let (old, mut new) = (object([("a", "1"), ("b", "2")]), object([("b", "2"), ("a", "3")]));
+        ignore_managed_times(&mut new, &old);
+        assert_eq!(new, old);
     }
 }

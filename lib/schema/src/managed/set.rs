@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use keelson_machinery::go;
 use serde_json::{Map, Value};
 
 use crate::decode::DEPTH_MAX;
@@ -183,12 +184,12 @@ pub(crate) fn field_element(name: &str) -> String {
 
 /// The element of an item of a set.
 pub(crate) fn value_element(value: &Value) -> String {
-    format!("v:{value}")
+    format!("v:{}", go::json(value))
 }
 
 /// The element of an item of a list of type map.
 pub(crate) fn key_element(keys: Map<String, Value>) -> String {
-    format!("k:{}", Value::Object(keys))
+    format!("k:{}", go::json(&Value::Object(keys)))
 }
 
 /// An element with its JSON rewritten in canonical form.
@@ -214,7 +215,7 @@ fn is_plain_key(text: &str) -> bool {
     };
     let plain = |part: &str| {
         part.bytes()
-            .all(|byte| byte >= 0x20 && byte != b'"' && byte != b'\\')
+            .all(|byte| (0x20..0x80).contains(&byte) && !b"\"\\<>&".contains(&byte))
     };
     plain(key) && plain(value)
 }
@@ -224,7 +225,11 @@ fn push_element(path: &mut String, element: &str) {
     let (kind, rest) = element.split_at(2.min(element.len()));
     let written = match kind {
         "f:" => write!(path, ".{rest}"),
-        "v:" => write!(path, "[={rest}]"),
+        "v:" => write!(
+            path,
+            "[={}]",
+            serde_json::from_str::<Value>(rest).unwrap_or_default()
+        ),
         "k:" => {
             let keys: Map<String, Value> = serde_json::from_str(rest).unwrap_or_default();
             let listed: Vec<String> = keys
