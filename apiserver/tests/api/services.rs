@@ -124,3 +124,20 @@ async fn a_server_that_starts_frees_nothing_that_another_one_has_just_taken() {
     assert_eq!(reasons, ["ClusterIPNotAllocated", "PortNotAllocated"]);
     server.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refuses_node_ports_that_are_not_port_numbers() {
+    let store = Store::start().await;
+    let server = Server::start(&store).await;
+    let client = server.client().await;
+    for number in [-1, 65_536, 300_080] {
+        let spec = json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": number}]});
+        let (code, status) = client
+            .post(SERVICES, &json!({"metadata": {"name": "a"}, "spec": spec}))
+            .await;
+        assert_eq!(code, StatusCode::UNPROCESSABLE_ENTITY, "{status}");
+        let expected = format!("{number}: provided port is not in the valid range");
+        assert!(status.to_string().contains(&expected), "{status}");
+    }
+    server.stop().await;
+}

@@ -162,15 +162,28 @@ impl Allocators {
         if !needs_ports(&service["spec"]) {
             return Ok(Ok(()));
         }
+        for (index, port) in service["spec"]["ports"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .enumerate()
+        {
+            if let Some(number) = port["nodePort"]
+                .as_i64()
+                .filter(|number| u16::try_from(*number).is_err())
+            {
+                return Ok(Err(Refused::Port(index, number, self.ports.out_of_range())));
+            }
+        }
         let given = self.ports.give(backend, service, before, dry_run, taken).await?;
-        Ok(given.map_err(|(index, port, why)| Refused::Port(index, port, why)))
+        Ok(given.map_err(|(index, port, why)| Refused::Port(index, port.into(), why)))
     }
 }
 
 /// A failed allocation.
 enum Refused {
     Ip(String),
-    Port(usize, u16, String),
+    Port(usize, i64, String),
 }
 
 impl Refused {

@@ -1,5 +1,6 @@
 //! Node ports: a bitmap over the range, in one key that upstream's servers use too.
 
+use std::collections::HashMap;
 use std::ops::RangeInclusive;
 
 use base64::Engine;
@@ -17,7 +18,9 @@ use crate::storage::Written;
 /// A refused port: its index in `spec.ports` (past the end for the health check), its number, and the reason.
 pub type Refused = (usize, u16, String);
 
-/// Gives out node ports.
+const ALLOCATED: &str = "provided port is already allocated";
+
+/// Allocates node ports.
 #[derive(Debug)]
 pub struct NodePorts {
     low: u16,
@@ -67,6 +70,13 @@ impl NodePorts {
     /// `30000-32767`.
     pub fn range(&self) -> String {
         format!("{}-{}", self.low, self.high)
+    }
+
+    pub(super) fn out_of_range(&self) -> String {
+        format!(
+            "provided port is not in the valid range. The range of valid ports is {}",
+            self.range()
+        )
     }
 
     /// Every port of the range.
@@ -189,17 +199,10 @@ impl NodePorts {
                 })?,
                 port => match self.bit(port) {
                     None => {
-                        return Err((
-                            index,
-                            port,
-                            format!(
-                                "provided port is not in the valid range. The range of valid ports is {}",
-                                self.range()
-                            ),
-                        ));
+                        return Err((index, port, self.out_of_range()));
                     }
                     Some(bit) if bitmap.has(bit) => {
-                        return Err((index, port, "provided port is already allocated".to_owned()));
+                        return Err((index, port, ALLOCATED.to_owned()));
                     }
                     Some(_) => port,
                 },
@@ -211,13 +214,21 @@ impl NodePorts {
             taken.push(port);
             Ok(port)
         };
+        let is_new = *before == Held::default();
+        if is_new {
+            check_sharing(spec)?;
+        }
         let count = spec["ports"].as_array().map_or(0, Vec::len);
         // Requested ports go first, so that a random choice cannot take them.
         for asked in [true, false] {
             for index in (0..count).filter(|_| takes_ports || asked) {
                 let wanted = node_port(&spec["ports"][index]);
                 if (wanted != 0) == asked {
-                    let wanted = if asked { wanted } else { shared_port(spec, index) };
+                    let wanted = if asked || !is_new {
+                        wanted
+                    } else {
+                        shared_port(spec, index)
+                    };
                     spec["ports"][index]["nodePort"] = take(bitmap, wanted, index)?.into();
                 }
             }
@@ -274,6 +285,18 @@ fn shared_port(spec: &Value, index: usize) -> u16 {
         .map(node_port)
         .find(is_free)
         .unwrap_or(0)
+}
+
+/// In a new Service, only entries with the same port number can share a node port.
+fn check_sharing(spec: &Value) -> Result<(), Refused> {
+    let mut users = HashMap::new();
+    for (index, port) in spec["ports"].as_array().into_iter().flatten().enumerate() {
+        let number = node_port(port);
+        if number != 0 && *users.entry(number).or_insert(&port["port"]) != &port["port"] {
+            return Err((index, number, ALLOCATED.to_owned()));
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]
