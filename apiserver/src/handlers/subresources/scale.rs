@@ -159,6 +159,13 @@ fn checked(target: &Target, object: &Value, wanted: &Value) -> Result<Value, Sta
     if !errors.is_empty() {
         return Err(Status::invalid(&SCALE.group_kind(), &target.name, &errors));
     }
+    let (uid, stored) = (meta::uid(wanted), meta::uid(object));
+    if !uid.is_empty() && uid != stored {
+        let mut resource = target.served.group_resource();
+        resource.resource.to_mut().push_str("/scale");
+        let why = format!("Precondition failed: UID in precondition: {uid}, UID in object meta: {stored}");
+        return Err(Status::conflict(&resource, &target.name, &why));
+    }
     Ok(target.served.kind.apply_scale(object, wanted))
 }
 
