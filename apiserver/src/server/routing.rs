@@ -209,22 +209,56 @@ fn refuse(headers: &HeaderMap, query: &Query, status: &Status) -> Response {
     respond_status(status, form)
 }
 
-/// `Warning: 299 - "text"`, at most 4 KiB of them, as upstream.
-fn add_warnings(context: &Context, response: &mut Response) {
+/// Once warnings exceed 4,096 characters, each is cut to 256 and later ones are sent only while there is room.
+fn bounded(warnings: &[String]) -> Vec<String> {
     const TOTAL_MAX: usize = 4 * 1024;
+    const EACH_MAX: usize = 256;
     let mut total = 0;
-    for warning in &context.warnings {
+    let Some(overflow) = warnings.iter().position(|text| {
+        total += text.chars().count();
+        total > TOTAL_MAX
+    }) else {
+        return warnings.to_vec();
+    };
+    let (mut kept, mut total) = (Vec::new(), 0);
+    for (index, text) in warnings.iter().enumerate() {
+        if index > overflow && total >= TOTAL_MAX {
+            break;
+        }
+        total += text.chars().count().min(EACH_MAX);
+        kept.push(text.chars().take(EACH_MAX).collect());
+    }
+    kept
+}
+
+fn add_warnings(context: &Context, response: &mut Response) {
+    for warning in bounded(&context.warnings) {
         let escaped = warning
             .replace('\\', "\\\\")
             .replace('"', "\\\"")
             .replace(['\n', '\r'], " ");
         let line = format!("299 - \"{escaped}\"");
-        total += line.len();
-        if total > TOTAL_MAX {
-            return;
-        }
+
         if let Ok(value) = HeaderValue::from_bytes(line.as_bytes()) {
             response.headers_mut().append(header::WARNING, value);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shortens_warnings_only_beyond_the_total_limit() {
+        let lengths = |count, length| -> Vec<usize> {
+            bounded(&vec!["w".repeat(length); count])
+                .iter()
+                .map(String::len)
+                .collect()
+        };
+        assert_eq!(lengths(4, 1000), [1000; 4]);
+        assert_eq!(lengths(1, 5000), [256]);
+        assert_eq!(lengths(50, 1000), [256; 16]);
     }
 }
