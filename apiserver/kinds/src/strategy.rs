@@ -6,8 +6,21 @@ use crate::check::NameRule;
 use crate::kind::{Kind, Name, Subresource};
 use crate::{equal, metadata, set};
 
+/// Kinds whose name rule does not apply to a `generateName` that an update changes.
+#[rustfmt::skip]
+const LENIENT_UPDATES: &[&str] = &[
+    "CSIDriver", "CronJob", "DaemonSet", "Deployment", "HorizontalPodAutoscaler", "Lease", "PodTemplate",
+    "PriorityClass", "ReplicaSet", "ResourceQuota", "ResourceSlice", "Service", "ServiceCIDR", "StatefulSet",
+];
+
 /// Metadata of a create or an update of a built-in kind, by its scope and its rule of names.
 pub fn metadata_errors(kind: &dyn Kind, new: &Value, old: Option<&Value>, rule: NameRule) -> FieldErrors {
+    let is_lenient = old.is_some() && LENIENT_UPDATES.contains(&&*kind.info().kind);
+    let rule = if is_lenient {
+        metadata::path_segment_name
+    } else {
+        rule
+    };
     let mut e = metadata::validate(new, old, kind.info().namespaced, rule);
     metadata::added_finalizers(&mut e, new, old);
     e
@@ -69,7 +82,23 @@ pub const STATUS: Status = Status {
 };
 
 /// For a status that cannot change metadata.
-pub const USER_METADATA: &[&str] = &["labels", "annotations", "finalizers", "ownerReferences"];
+pub const USER_METADATA: &[&str] = &[
+    "labels",
+    "annotations",
+    "finalizers",
+    "ownerReferences",
+    "deletionTimestamp",
+];
+/// For a status that ignores all metadata in the request.
+pub const ALL_METADATA: &[&str] = &[
+    "labels",
+    "annotations",
+    "finalizers",
+    "ownerReferences",
+    "deletionTimestamp",
+    "deletionGracePeriodSeconds",
+    "generateName",
+];
 
 impl Subresource for Status {
     fn prepare_update(&self, new: &mut Value, old: &Value) {

@@ -38,7 +38,7 @@ pub fn rules(e: &mut FieldErrors, spec: &Cursor) {
     check::one_of_or_absent(e, &mode, &["NonIndexed", "Indexed"]);
     match mode.str() {
         "Indexed" => indexed(e, spec),
-        "NonIndexed" | "" => {
+        other if other == "NonIndexed" || mode.is_absent() => {
             for c in [per_index, spec.child("maxFailedIndexes")] {
                 if !c.is_absent() {
                     check::invalid_int(e, &c, "requires indexed completion mode");

@@ -45,9 +45,11 @@ impl Update<'_> {
     /// Any of these fields of the status.
     fn changes(&self, fields: &[&str]) -> bool {
         let (new, old) = (&self.new["status"], &self.old["status"]);
-        fields
-            .iter()
-            .any(|field| !equal::unchanged(&new[*field], &old[*field]))
+        fields.iter().any(|field| match *field {
+            // An empty value differs from an absent one here.
+            "failedIndexes" => new[*field] != old[*field],
+            _ => !equal::unchanged(&new[*field], &old[*field]),
+        })
     }
 
     /// Any of these conditions.

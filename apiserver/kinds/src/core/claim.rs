@@ -18,9 +18,9 @@ pub fn template(e: &mut FieldErrors, c: &Cursor) {
     check::annotations(e, &meta.child("annotations"));
     check::labels(e, &meta.child("labels"));
     for (key, _) in meta.entries() {
-        let field = meta.child(key);
-        if !["annotations", "labels"].contains(&key) && !field.is_zero() {
-            e.forbidden(field.path(), "cannot be set");
+        if !["annotations", "labels"].contains(&key) && !meta.child(key).is_absent() {
+            // Upstream derives the path from the Go field name.
+            e.forbidden(&meta.path().child(&key.replace("uid", "uID")), "cannot be set");
         }
     }
     spec(e, &c.child("spec"));

@@ -297,11 +297,11 @@ fn counted_only(e: &mut FieldErrors, event: &Cursor, old: &Cursor) {
         "count",
         "reason",
         "type",
-        "eventTime",
         "action",
     ] {
         check::immutable(e, &event.child(key), &old.child(key));
     }
+    check::immutable_option(e, &event.child("eventTime"), &old.child("eventTime"));
     check::immutable_option(e, &event.child("related"), &old.child("related"));
     let reporter = event.child("reportingComponent");
     if !equal::unchanged(reporter.value(), old.child("reportingComponent").value()) {

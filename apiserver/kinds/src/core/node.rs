@@ -54,6 +54,9 @@ impl Kind for Node {
 
     fn validate(&self, new: &Value, old: Option<&Value>) -> FieldErrors {
         let mut e = strategy::metadata_errors(self, new, old, names::is_dns1123_subdomain);
+        if old.is_none() {
+            swap_capacity(&mut e, new);
+        }
         let node = Cursor::root(new);
         taints(&mut e, &node.child("spec").child("taints"));
         status(&mut e, &node);
@@ -206,10 +209,7 @@ fn status(e: &mut FieldErrors, node: &Cursor) {
             resources::amount(e, &at, name);
         }
     }
-    // Upstream looks for swap in the metadata.
-    let swap = status.child("nodeInfo").child("swap").child("capacity");
-    let at = Path::new("metadata").child("nodeSwapStatus").child("capacity");
-    check::positive(e, &Cursor::at(swap.value(), at));
+
     features(e, &status.child("declaredFeatures"));
 }
 
@@ -341,6 +341,18 @@ impl Subresource for NodeStatus {
     fn validate(&self, new: &Value, old: &Value) -> FieldErrors {
         Subresource::validate(&STATUS, new, old)
     }
+}
+
+/// Status updates do not check this. Upstream reports it under `metadata`.
+fn swap_capacity(e: &mut FieldErrors, node: &Value) {
+    let capacity = &node["status"]["nodeInfo"]["swap"]["capacity"];
+    check::positive(
+        e,
+        &Cursor::at(
+            capacity,
+            Path::new("metadata").child("nodeSwapStatus").child("capacity"),
+        ),
+    );
 }
 
 #[cfg(test)]

@@ -154,7 +154,7 @@ fn backend(e: &mut FieldErrors, spec: &Cursor) {
 
 const STATUS: Status = Status {
     kept: &["spec"],
-    kept_metadata: &["labels", "annotations", "finalizers", "ownerReferences"],
+    kept_metadata: crate::strategy::USER_METADATA,
     validate: |new, _, e| {
         let list = Cursor::root(new).child("status").child("conditions");
         for condition in list.items() {

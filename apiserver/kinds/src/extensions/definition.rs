@@ -307,7 +307,7 @@ fn stored_versions(e: &mut FieldErrors, obj: &Value) {
 
 const STATUS: Status = Status {
     kept: &["spec"],
-    kept_metadata: &["labels", "annotations", "finalizers", "ownerReferences"],
+    kept_metadata: &[],
     validate: |new, _, e| stored_versions(e, new),
 };
 

@@ -257,7 +257,7 @@ fn subject(e: &mut FieldErrors, c: &Cursor) {
 
 const STATUS: Status = Status {
     kept: &["spec"],
-    kept_metadata: strategy::USER_METADATA,
+    kept_metadata: strategy::ALL_METADATA,
     validate: |new, _, e| {
         let list = Cursor::root(new).child("status").child("conditions");
         check::unique(e, &list, "type");

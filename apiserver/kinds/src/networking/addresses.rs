@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use jiff::Timestamp;
 use keelson_machinery::{Cursor, FieldErrors, Value, names};
+use serde_json::json;
 
 use crate::kind::{Column, Kind, Subresource, resource};
 use crate::{cells, check, metadata, strategy};
@@ -103,7 +104,11 @@ fn ranges(e: &mut FieldErrors, list: &Cursor) {
         return;
     }
     if list.len() > 2 {
-        check::invalid(e, list, "may only hold up to 2 values");
+        e.invalid(
+            list.path(),
+            json!({"cidrs": list.value()}),
+            "may only hold up to 2 values",
+        );
         return;
     }
     for range in list.items() {

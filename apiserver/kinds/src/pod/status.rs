@@ -1,7 +1,5 @@
 //! The `status` subresource of pods: what kubelets and schedulers write.
 
-use std::net::IpAddr;
-
 use keelson_machinery::{Cursor, FieldErrors, Value, names};
 
 use super::{annotations, container_status};
@@ -13,7 +11,7 @@ pub struct PodStatus;
 impl Subresource for PodStatus {
     fn prepare_update(&self, new: &mut Value, old: &Value) {
         set::copy(new, old, "spec");
-        for key in ["ownerReferences", "generation"] {
+        for key in ["ownerReferences", "generation", "deletionTimestamp"] {
             set::copy(set::object(new, "metadata"), &old["metadata"], key);
         }
         let class = old["status"]["qosClass"].clone();
@@ -138,7 +136,7 @@ fn ips(e: &mut FieldErrors, list: &Cursor) {
         let ip = item.child("ip").str();
         check::ip(e, &Cursor::at(item.child("ip").value(), item.path().clone()));
 
-        families.extend(ip.parse::<IpAddr>().ok().map(|ip| ip.is_ipv6()));
+        families.extend(names::parse_ip_sloppy(ip).map(|ip| ip.to_canonical().is_ipv6()));
     }
     if list.len() > 1 && (list.len() > 2 || families.len() != 2 || families[0] == families[1]) {
         check::invalid(e, list, "may specify no more than one IP for each IP family");

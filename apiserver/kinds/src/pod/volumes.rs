@@ -44,6 +44,14 @@ const SOURCES: &[(&str, &[&str])] = &[
     ("image", &[]),
 ];
 
+/// The order in which a PersistentVolume's sources are checked. All but the first are reported as surplus.
+#[rustfmt::skip]
+const PERSISTENT_ORDER: &[&str] = &[
+    "hostPath", "gcePersistentDisk", "awsElasticBlockStore", "glusterfs", "flocker", "nfs", "rbd", "quobyte",
+    "cephfs", "iscsi", "cinder", "fc", "flexVolume", "azureFile", "vsphereVolume", "photonPersistentDisk",
+    "portworxVolume", "azureDisk", "scaleIO", "local", "storageos", "csi",
+];
+
 /// Validates `volumes`; returns those without errors, which mounts may name. `pod` is there for those of a pod.
 pub fn list<'a>(e: &mut FieldErrors, list: &Cursor<'a>, pod: Option<&Value>) -> Vec<(&'a str, Cursor<'a>)> {
     let mut valid: Vec<(&str, Cursor)> = Vec::new();
@@ -112,11 +120,15 @@ fn one(e: &mut FieldErrors, volume: &Cursor, pod: Option<&Value>) {
 /// The sources of a pod's volume or of a persistent volume; whether there is one.
 pub fn sources(e: &mut FieldErrors, volume: &Cursor, persistent: bool) -> bool {
     let mut found = false;
-    for (kind, required) in SOURCES {
+    let mut given: Vec<_> = SOURCES
+        .iter()
+        .filter(|(kind, _)| !volume.value()[kind].is_null())
+        .collect();
+    if persistent {
+        given.sort_by_key(|(kind, _)| PERSISTENT_ORDER.iter().position(|other| other == kind));
+    }
+    for (kind, required) in given {
         let source = volume.child(kind);
-        if source.is_absent() {
-            continue;
-        }
         if found {
             e.forbidden(&volume.path().child(misspelt(kind)), ONE_TYPE);
             continue;

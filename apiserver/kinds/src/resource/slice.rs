@@ -54,7 +54,7 @@ impl Kind for ResourceSlice {
         if let Some(old) = old {
             let before = Cursor::root(old).child("spec");
             for key in ["driver", "nodeName"] {
-                check::immutable(&mut e, &spec.child(key), &before.child(key));
+                check::immutable_option(&mut e, &spec.child(key), &before.child(key));
             }
             let name = spec.child("pool").child("name");
             check::immutable(&mut e, &name, &before.child("pool").child("name"));

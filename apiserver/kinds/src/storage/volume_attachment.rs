@@ -148,5 +148,8 @@ fn status(e: &mut FieldErrors, c: &Cursor) {
 const STATUS: Status = Status {
     kept: &["spec"],
     kept_metadata: strategy::USER_METADATA,
-    validate: |new, _, e| status(e, &Cursor::root(new).child("status")),
+    validate: |new, old, e| {
+        crate::metadata::changed_prefix(e, new, old, names::is_dns1123_subdomain);
+        status(e, &Cursor::root(new).child("status"));
+    },
 };

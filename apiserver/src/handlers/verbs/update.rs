@@ -181,15 +181,15 @@ impl Change<'_> {
 
     /// Changes to metadata that only the server sets, found before the stored values are restored.
     fn metadata_errors(&self, new: &Value, old: &Value) -> FieldErrors {
-        // The subresources of pods and custom resources ignore the deletion fields.
-        let hub = &self.target.served.hub;
-        let is_ignored =
-            !self.target.subresource.is_empty() && (hub.def.custom.is_some() || meta::kind(old) == "Pod");
-        let mut errors = if is_ignored {
-            FieldErrors::default()
-        } else {
-            deletion_errors(new, old)
-        };
+        let mut errors = deletion_errors(new, old);
+        // Some subresources ignore the deletion fields.
+        if !errors.is_empty()
+            && let Ok(part) = self.subresource()
+        {
+            let mut prepared = new.clone();
+            part.prepare_update(&mut prepared, old);
+            errors = deletion_errors(&prepared, old);
+        }
         let uid = meta::uid(new);
         if !uid.is_empty() && uid != meta::uid(old) {
             errors.invalid(&Path::new("metadata").child("uid"), uid, "field is immutable");
