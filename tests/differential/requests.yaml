@@ -196,3 +196,47 @@ autoscaler-versions:
   - [GET /apis/autoscaling/v1/~/horizontalpodautoscalers/both, ""]
   - [MERGE /apis/autoscaling/v1/~/horizontalpodautoscalers/both, {spec: {maxReplicas: 3}}]
   - [GET /apis/autoscaling/v2/~/horizontalpodautoscalers/both, ""]
+unknown-paths:
+  - [GET /none?dryRun=All, ""]
+  - [GET /apis/none.example/v1/things?dryRun=All, ""]
+  - [GET /apis/extensions/v1beta1?dryRun=All, ""]
+  - [GET /apis/apps/v9/deployments?dryRun=All, ""]
+  - [GET /api/v1/things?dryRun=All, ""]
+  - [GET /api/v1/~/configmaps/a%25b?dryRun=All, ""]
+preconditions:
+  - [POST /api/v1/~/serviceaccounts, {metadata: {name: guarded}}]
+  - [POST /api/v1/~/replicationcontrollers, {metadata: {name: guarded}, spec: {template: {metadata: {labels: {a: b}}, spec: {containers: *containers}}}}]
+  - [POST /api/v1/~/serviceaccounts/guarded/token?dryRun=All, {metadata: {uid: a}}, {metadata: {name: a}}, {metadata: {namespace: a}}]
+  - [MERGE /api/v1/~/replicationcontrollers/guarded/scale?dryRun=All, {metadata: {uid: a}, spec: {replicas: 2}}]
+ownership:
+  - [POST /api/v1/~/configmaps, {metadata: {name: owned}, data: {a: b}}]
+  - - APPLY /api/v1/~/configmaps/owned?dryRun=All&fieldManager=other
+    - {apiVersion: v1, kind: ConfigMap, metadata: {name: owned}, data: {a: b}}
+    - {apiVersion: v1, kind: ConfigMap, metadata: {name: owned, creationTimestamp: null}, data: {a: b}}
+    - {apiVersion: v1, kind: ConfigMap, metadata: {name: owned}, binaryData: {b: a!}}
+  - - POST /apis/batch/v1/~/jobs?dryRun=All
+    - {metadata: {name: a}, spec: {template: {metadata: {labels: {a: b}}, spec: {restartPolicy: Never, containers: *containers}}}}
+  - - POST /api/v1/~/pods?dryRun=All
+    - {metadata: {name: a}, spec: {containers: [{name: a, image: a, env: [{name: <a&b>}]}]}}
+node-ports:
+  - [POST /api/v1/~/services, {metadata: {name: shared}, spec: {type: NodePort, ports: [&tcp {name: a, port: 53, nodePort: 30030}]}}]
+  - [MERGE /api/v1/~/services/shared, {spec: {ports: [*tcp, {name: b, port: 53, protocol: UDP}]}}]
+  - - POST /api/v1/~/services?dryRun=All
+    - {metadata: {name: a}, spec: {type: NodePort, ports: [{name: a, port: 1, nodePort: 30031}, {name: b, port: 2, protocol: UDP, nodePort: 30031}]}}
+validation:
+  - [POST /api/v1/nodes, {metadata: {name: checked}}]
+  - [POST /api/v1/~/pods, {metadata: {name: checked}, spec: {containers: *containers}}]
+  - [POST /apis/batch/v1/~/jobs, {metadata: {name: checked}, spec: {template: &once {spec: {restartPolicy: Never, containers: *containers}}}}]
+  - [POST /apis/coordination.k8s.io/v1/~/leases, {metadata: {name: checked}, spec: {preferredHolder: a}}]
+  - [MERGE /apis/coordination.k8s.io/v1/~/leases/checked?dryRun=All, {metadata: {generateName: A_}}]
+  - [MERGE /api/v1/nodes/checked/status?dryRun=All, {status: {nodeInfo: {swap: {capacity: 0}}}}]
+  - [MERGE /apis/batch/v1/~/jobs/checked/status?dryRun=All, {status: {failedIndexes: ""}}]
+  - [POST /apis/batch/v1/~/jobs?dryRun=All, {metadata: {name: a}, spec: {template: *once, completionMode: "", backoffLimitPerIndex: 1}}]
+  - - MERGE /api/v1/~/pods/checked/status?dryRun=All
+    - {metadata: {deletionGracePeriodSeconds: 1}}
+    - {status: {podIPs: [{ip: 192.0.2.1}, {ip: "::ffff:192.0.2.2"}]}}
+  - [POST /api/v1/persistentvolumes?dryRun=All, {metadata: {name: a}, spec: {nfs: {}, glusterfs: {}}}]
+  - [POST /apis/resource.k8s.io/v1/deviceclasses?dryRun=All, {metadata: {name: a}, spec: {selectors: [{cel: {expression: ""}}]}}]
+  - - POST /api/v1/~/pods?dryRun=All
+    - metadata: {name: a}
+      spec: {containers: *containers, volumes: [{name: a, ephemeral: {volumeClaimTemplate: {metadata: {uid: a, deletionGracePeriodSeconds: 0}}}}]}

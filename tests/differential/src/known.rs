@@ -1,4 +1,4 @@
-//! The list of explained differences, `known-differences.yaml`.
+//! The lists of explained differences: `known-differences.yaml` and `deviations.yaml`.
 
 use std::path::Path;
 
@@ -9,9 +9,17 @@ use serde::Deserialize;
 use crate::case::Request;
 use crate::compare::Difference;
 
+pub struct Known {
+    /// What changed in Kubernetes after the reference version.
+    pub versions: List,
+    /// Where Keelson deliberately differs.
+    pub deviations: List,
+}
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub struct Known {
+pub struct List {
+    #[serde(default)]
     pub upstream_flags: Vec<String>,
     /// Parts of messages that are removed from both sides before they are compared.
     wording: Vec<Pattern>,
@@ -28,11 +36,21 @@ struct Entry {
     at: Option<Pattern>,
     upstream: Option<Pattern>,
     keelson: Option<Pattern>,
+    /// The text of at least one side.
+    either: Option<Pattern>,
+    /// Either side of any difference of the same request: the cause of this one.
+    alongside: Option<Pattern>,
 }
 
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 #[serde(try_from = "String")]
 struct Pattern(Regex);
+
+impl Pattern {
+    fn matches_a_side(&self, difference: &Difference) -> bool {
+        self.0.is_match(&difference.upstream) || self.0.is_match(&difference.keelson)
+    }
+}
 
 impl TryFrom<String> for Pattern {
     type Error = regex::Error;
@@ -43,7 +61,17 @@ impl TryFrom<String> for Pattern {
 }
 
 impl Known {
-    pub fn load(path: &Path) -> Result<Self> {
+    pub fn load(directory: &Path) -> Result<Self> {
+        let versions = List::load(&directory.join("known-differences.yaml"))?;
+        let mut deviations = List::load(&directory.join("deviations.yaml"))?;
+        // One message can differ for both reasons.
+        deviations.wording.extend_from_slice(&versions.wording);
+        Ok(Self { versions, deviations })
+    }
+}
+
+impl List {
+    fn load(path: &Path) -> Result<Self> {
         let read = || Ok::<_, anyhow::Error>(keelson_machinery::yaml::from_slice(&std::fs::read(path)?)?);
         read().with_context(|| format!("read {}", path.display()))
     }
@@ -70,9 +98,13 @@ impl Known {
             })
         });
         differences.retain(|_| mirrored.next() != Some(true));
+        let entries: Vec<&Entry> = self
+            .differences
+            .iter()
+            .filter(|entry| entry.has_cause_in(differences))
+            .collect();
         differences.retain(|difference| {
-            !self
-                .differences
+            !entries
                 .iter()
                 .any(|entry| entry.explains(difference, case, request))
         });
@@ -80,6 +112,12 @@ impl Known {
 }
 
 impl Entry {
+    fn has_cause_in(&self, differences: &[Difference]) -> bool {
+        self.alongside
+            .as_ref()
+            .is_none_or(|cause| differences.iter().any(|one| cause.matches_a_side(one)))
+    }
+
     fn explains(&self, difference: &Difference, case: &str, request: &Request) -> bool {
         [
             (&self.case, case),
@@ -90,5 +128,9 @@ impl Entry {
         ]
         .iter()
         .all(|(pattern, text)| pattern.as_ref().is_none_or(|pattern| pattern.0.is_match(text)))
+            && self
+                .either
+                .as_ref()
+                .is_none_or(|pattern| pattern.matches_a_side(difference))
     }
 }

@@ -44,8 +44,8 @@ async fn main() -> Result<()> {
 }
 
 async fn run(options: &Options) -> Result<()> {
-    let known = known::Known::load(&options.data.join("known-differences.yaml"))?;
-    let servers = servers::Servers::start(options.bin.as_deref(), &known.upstream_flags).await?;
+    let known = known::Known::load(&options.data)?;
+    let servers = servers::Servers::start(options.bin.as_deref(), &known.versions.upstream_flags).await?;
     let suites = match &options.replay {
         Some(report) => serde_json::from_slice(&std::fs::read(report)?)?,
         None => generators::suites(options, &servers.upstream).await?,
@@ -63,8 +63,13 @@ async fn run(options: &Options) -> Result<()> {
     }
     let totals = runner.totals();
     println!(
-        "seed {}: {} requests, {} accepted by upstream, {} with a known difference, {} with an unexplained one",
-        options.seed, totals.requests, totals.accepted, totals.known, totals.unexplained
+        "seed {}: {} requests, {} accepted by upstream, {} version differences, {} deviations, {} unexplained",
+        options.seed,
+        totals.requests,
+        totals.accepted,
+        totals.versions,
+        totals.deviations,
+        totals.unexplained
     );
     ensure!(totals.requests > 0, "no suite matches --only");
     ensure!(failed.is_empty(), "the API servers differ");

@@ -17,7 +17,8 @@ const CONCURRENT_CASES: usize = 4;
 pub struct Totals {
     pub requests: usize,
     pub accepted: usize,
-    pub known: usize,
+    pub versions: usize,
+    pub deviations: usize,
     pub unexplained: usize,
 }
 
@@ -125,9 +126,15 @@ impl<'a> Runner<'a> {
         totals.requests += 1;
         totals.accepted += usize::from(upstream.code < 300);
         let mut differences = compare::responses(upstream, keelson);
-        let differs = !differences.is_empty();
-        self.known.remove_from(&mut differences, case, request);
-        totals.known += usize::from(differs && differences.is_empty());
+        for (list, count) in [
+            (&self.known.versions, &mut totals.versions),
+            (&self.known.deviations, &mut totals.deviations),
+        ] {
+            if !differences.is_empty() {
+                list.remove_from(&mut differences, case, request);
+                *count += usize::from(differences.is_empty());
+            }
+        }
         totals.unexplained += usize::from(!differences.is_empty());
         self.totals.set(totals);
         differences
