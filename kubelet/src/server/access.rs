@@ -2,14 +2,21 @@
 
 use crate::config::ServerConfig;
 use http::{Method, Request, StatusCode};
+use keelson_base::tls::Followed;
+use keelson_identity::authn::{
+    Authenticator, Credentials, client_ca::ClientCa, union::with_group, x509::X509,
+};
 use keelson_serving::{Attributes, Reviews, UserInfo};
 use rustls_pki_types::CertificateDer;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// The gate before every route.
 pub(super) struct Access {
     reviews: Reviews,
+    /// TLS accepts any certificate; this verifies it for each request.
+    client_ca: Option<(PathBuf, Followed<X509>)>,
     node: String,
     anonymous: bool,
     token_webhook: bool,
@@ -17,14 +24,18 @@ pub(super) struct Access {
 }
 
 impl Access {
-    pub(super) fn new(client: kube::Client, settings: &ServerConfig, node: String) -> Self {
-        Access {
+    pub(super) fn new(client: kube::Client, settings: &ServerConfig, node: String) -> io::Result<Self> {
+        let follow = |path: &PathBuf| {
+            load_client_ca(path).map(|ca| (path.clone(), Followed::new(vec![path.clone()], ca)))
+        };
+        Ok(Access {
+            client_ca: settings.client_ca.as_ref().map(follow).transpose()?,
             reviews: Reviews::new(client, settings.cache_lifetimes),
             node,
             anonymous: settings.anonymous,
             token_webhook: settings.token_webhook,
             authorize: settings.webhook_authorization,
-        }
+        })
     }
 
     /// Authenticates and authorizes a request.
@@ -71,8 +82,23 @@ impl Access {
         certs: &[CertificateDer<'static>],
         request: &Request<B>,
     ) -> Option<Arc<UserInfo>> {
-        if let Some(user) = certs.first().and_then(from_certificate) {
-            return Some(user);
+        let mut anonymous = self.anonymous;
+        if let Some((path, ca)) = &self.client_ca {
+            let given = Credentials {
+                client_certificates: certs,
+                headers: request.headers(),
+            };
+            match ca
+                .get(|| load_client_ca(path))
+                .authenticate(&given, jiff::Timestamp::now())
+            {
+                Ok(Some(user)) => return Some(with_group(user)),
+                Ok(None) => {}
+                Err(error) => {
+                    tracing::debug!(%error, "client certificate rejected");
+                    anonymous = false;
+                }
+            }
         }
         let header = request
             .headers()
@@ -86,7 +112,7 @@ impl Access {
                 None
             });
         }
-        (self.anonymous && header.is_none()).then(|| Arc::new(UserInfo::anonymous()))
+        (anonymous && header.is_none()).then(|| Arc::new(UserInfo::anonymous()))
     }
 
     async fn allowed(
@@ -109,21 +135,9 @@ impl Access {
     }
 }
 
-/// Common name and organizations.
-fn from_certificate(cert: &CertificateDer<'static>) -> Option<Arc<UserInfo>> {
-    let (_, cert) = X509Certificate::from_der(cert).ok()?;
-    let subject = cert.subject();
-    let name = subject.iter_common_name().next()?.as_str().ok()?.to_owned();
-    let mut groups: Vec<String> = subject
-        .iter_organization()
-        .filter_map(|o| o.as_str().ok().map(str::to_owned))
-        .collect();
-    groups.push("system:authenticated".into());
-    Some(Arc::new(UserInfo {
-        name,
-        groups,
-        ..UserInfo::default()
-    }))
+fn load_client_ca(path: &Path) -> io::Result<X509> {
+    let ca = ClientCa::from_pem(&std::fs::read(path)?).map_err(io::Error::other)?;
+    Ok(X509(Arc::new(ca)))
 }
 
 fn verb(method: &Method) -> &'static str {
@@ -167,21 +181,5 @@ mod tests {
         ] {
             assert_eq!(subresources(path), want, "{path}");
         }
-    }
-
-    #[test]
-    fn certificates_name_users() {
-        let mut params = rcgen::CertificateParams::new(vec![]).unwrap();
-        params.distinguished_name = rcgen::DistinguishedName::new();
-        params
-            .distinguished_name
-            .push(rcgen::DnType::CommonName, "kube-apiserver-kubelet-client");
-        params
-            .distinguished_name
-            .push(rcgen::DnType::OrganizationName, "system:masters");
-        let cert = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
-        let user = from_certificate(cert.der()).unwrap();
-        assert_eq!(user.name, "kube-apiserver-kubelet-client");
-        assert_eq!(user.groups, ["system:masters", "system:authenticated"]);
     }
 }

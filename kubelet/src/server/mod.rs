@@ -29,7 +29,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use keelson_base::health::Checks;
-use keelson_base::tls::{self, ClientAuth};
+use keelson_base::tls;
 use keelson_base::{Shutdown, accept};
 use rustls_pki_types::CertificateDer;
 use std::convert::Infallible;
@@ -68,7 +68,8 @@ pub async fn start(
     }
     let handshake = handshake(config, &host).context("cannot serve TLS")?;
     let listener = bind(&settings.address, settings.port).await?;
-    let access = Access::new(host.client.clone(), settings, config.node_name.clone());
+    let access = Access::new(host.client.clone(), settings, config.node_name.clone())
+        .context("cannot load authentication.x509.clientCAFile")?;
     let server = Arc::new(Server {
         checks,
         volumes: Default::default(),
@@ -86,8 +87,10 @@ pub async fn start(
 /// The certificate the server shows: one the control plane signs, one that is configured, or one of its own making.
 fn handshake(config: &Config, host: &Arc<Host>) -> anyhow::Result<Handshake> {
     let (settings, dir, node) = (&config.server, &config.cert_dir, &config.node_name);
-    let client_ca = settings.client_ca.as_deref().map(|ca| (ca, ClientAuth::Optional));
-    let verifier = tls::client_verifier(client_ca)?;
+    let verifier = match settings.client_ca {
+        Some(_) => keelson_base::any_client(),
+        None => tls::client_verifier(None)?,
+    };
     let port = tls::SecurePort {
         cipher_suites: &settings.cipher_suites,
         min_version: &settings.min_version,

@@ -278,7 +278,7 @@ fn with_own(
 
 /// A value made from files, made anew when one of them changed.
 #[derive(Debug)]
-struct Followed<T> {
+pub struct Followed<T> {
     files: Vec<PathBuf>,
     /// Guards the value and its age; held while files are read, so one handshake at a time reloads.
     state: Mutex<FollowedState<T>>,
@@ -292,7 +292,8 @@ struct FollowedState<T> {
 }
 
 impl<T> Followed<T> {
-    fn new(files: Vec<PathBuf>, value: T) -> Self {
+    /// Starts with the value that `files` give now.
+    pub fn new(files: Vec<PathBuf>, value: T) -> Self {
         let stamps = stamps(&files);
         let state = FollowedState {
             value: Arc::new(value),
@@ -305,7 +306,8 @@ impl<T> Followed<T> {
         }
     }
 
-    fn get(&self, load: impl FnOnce() -> Result<T, TlsError>) -> Arc<T> {
+    /// Calls `load` if a file has changed. The old value stays if that fails.
+    pub fn get<E: std::error::Error + 'static>(&self, load: impl FnOnce() -> Result<T, E>) -> Arc<T> {
         let mut state = self
             .state
             .lock()
