@@ -238,6 +238,7 @@ fn match_text(d: Dialect, m: &Match) -> String {
         Match::SaddrOutside(nets) => format!("{ip} saddr != {}", nets_text(nets)),
         Match::SaddrLocal => "fib saddr type local".to_owned(),
         Match::L4(protocol) => format!("meta l4proto {}", protocol.as_str()),
+        Match::Share { index, count } => format!("numgen random mod {} == 0", count - index),
         Match::Unmarked => format!("meta mark & {:#010x} == 0", d.mark()),
     }
 }

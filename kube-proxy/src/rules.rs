@@ -29,6 +29,11 @@ pub enum Match {
     L4(Protocol),
     /// The packet is not marked for masquerading.
     Unmarked,
+    /// The rule at `index` of `count` consecutive rules, which each take an equal random share of the connections.
+    Share {
+        index: usize,
+        count: usize,
+    },
 }
 
 /// What a rule does.

@@ -115,11 +115,20 @@ impl PortRules<'_> {
         let cluster = self.chosen.cluster.iter().filter(|_| cluster);
         let mut used: Vec<Endpoint> = cluster
             .chain(self.chosen.local.iter().filter(|_| local))
+            .filter(|endpoint| self.needs_chain(endpoint))
             .cloned()
             .collect();
         used.sort_by_key(|e| (e.ip, e.port));
         used.dedup_by_key(|e| (e.ip, e.port));
         used
+    }
+
+    /// Only affinity and hairpin traffic need a chain per endpoint. Every chain slows down each later run of `nft`.
+    fn needs_chain(&self, endpoint: &Endpoint) -> bool {
+        let mut own_ranges = self.context.node.pod_cidrs.iter();
+        self.info.affinity_s.is_some()
+            || endpoint.local
+            || own_ranges.any(|range| range.contains(&endpoint.ip))
     }
 
     /// Hairpin, affinity, DNAT.
@@ -152,9 +161,22 @@ impl PortRules<'_> {
                     Action::Goto(self.name("endpoint", Some(e))),
                 )
             }));
+            let chains = endpoints.iter().map(|e| self.name("endpoint", Some(e))).collect();
+            rules.push(rule([], Action::Spread(chains)));
+            return rules;
         }
-        let chains = endpoints.iter().map(|e| self.name("endpoint", Some(e))).collect();
-        rules.push(rule([], Action::Spread(chains)));
+        // Not a map: the kernel needs quadratic time to load one anonymous map per Service.
+        let count = endpoints.len();
+        for (index, endpoint) in endpoints.iter().enumerate() {
+            let mut matches = Vec::from_iter((index + 1 < count).then_some(Match::Share { index, count }));
+            let action = if self.needs_chain(endpoint) {
+                Action::Goto(self.name("endpoint", Some(endpoint)))
+            } else {
+                matches.push(Match::L4(self.port.protocol));
+                Action::Dnat(endpoint.ip, endpoint.port)
+            };
+            rules.push(rule(matches, action));
+        }
         rules
     }
 

@@ -153,6 +153,7 @@ impl Tracer {
             Match::SaddrOutside(nets) => !nets.iter().any(|n| n.contains(&p.saddr)),
             Match::SaddrLocal => self.host.contains(&p.saddr),
             Match::L4(protocol) => p.protocol == *protocol,
+            Match::Share { index, count } => self.choice % count == *index,
             Match::Unmarked => !self.marked,
         }
     }

@@ -257,3 +257,30 @@ fn the_first_of_two_services_keeps_a_shared_address() {
     let mut tracer = Tracer::new(table.pieces(), &[HOST.parse().unwrap()]);
     assert_eq!(fate(&mut tracer, OUTSIDE, to), "10.244.0.3:8080 masq");
 }
+
+#[test]
+fn remote_endpoints_get_equal_shares_without_chains_of_their_own() {
+    let endpoints = ["10.244.1.1", "10.244.1.2", "10.244.1.3"].map(|ip| (ip, "there", true));
+    let (table, mut transaction) = (
+        table(service(json!({}), json!({})), &endpoints),
+        crate::render::Transaction::default(),
+    );
+    let dialect = Dialect {
+        family: Family::V4,
+        masquerade_bit: MASQUERADE_BIT,
+    };
+    table
+        .pieces()
+        .for_each(|piece| transaction.change(dialect, &Piece::default(), piece));
+    let text = transaction.text();
+    let rules = text.lines().filter(|line| line.contains("dnat to"));
+    assert_eq!(
+        Vec::from_iter(rules.filter_map(|line| Some(line.split_once("/tcp/http ")?.1))),
+        [
+            "numgen random mod 3 == 0 meta l4proto tcp dnat to 10.244.1.1:8080",
+            "numgen random mod 2 == 0 meta l4proto tcp dnat to 10.244.1.2:8080",
+            "meta l4proto tcp dnat to 10.244.1.3:8080",
+        ]
+    );
+    assert!(!text.contains(" endpoint-"), "{text}");
+}
