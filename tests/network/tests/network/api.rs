@@ -15,6 +15,8 @@ pub struct Api {
     appended: Condvar,
     /// A resource and the status code with which requests for it fail.
     pub failing: Mutex<Option<(&'static str, u16)>>,
+    /// The resources that a client has listed and then watched.
+    pub watched: Mutex<Vec<String>>,
 }
 
 impl Api {
@@ -77,6 +79,7 @@ impl Api {
                 .collect();
             return send(&json!({"metadata": {"resourceVersion": events.len().to_string()}, "items": items}));
         }
+        self.watched.lock().push(resource.into());
         let mut sent: usize = parameter("resourceVersion=")?.parse().ok()?;
         loop {
             events[sent..]

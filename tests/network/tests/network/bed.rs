@@ -33,6 +33,22 @@ pub fn service_ips(number: usize) -> Vec<IpAddr> {
 pub struct Process(Child);
 
 impl Process {
+    /// The scheduler's counters of each thread; `None` if one is runnable.
+    pub fn counters_if_asleep(&self) -> Option<Vec<String>> {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", self.0.id())).unwrap();
+        threads
+            .map(|thread| {
+                let status = std::fs::read_to_string(thread.ok()?.path().join("status")).ok()?;
+                status.contains("S (sleeping)").then(|| {
+                    status
+                        .lines()
+                        .filter(|line| line.contains("ctxt_switches"))
+                        .collect()
+                })
+            })
+            .collect()
+    }
+
     pub fn wait(mut self) {
         assert!(self.0.wait().unwrap().success());
     }

@@ -111,3 +111,18 @@ fn local_traffic_policy_drains_terminating_endpoints_and_serves_other_nodes() {
         eventually([true; 2], || bed.nodes[1].netns.reaches(&external, 8));
     }
 }
+
+#[test]
+fn sleeps_while_an_initial_list_is_missing() {
+    let bed = Bed::new();
+    *bed.api.failing.lock() = Some(("endpointslices", 500));
+    let proxy = bed.nodes[0].proxy(&[]);
+    eventually(true, || {
+        bed.api.watched.lock().iter().any(|resource| resource == "nodes")
+    });
+    eventually(true, || {
+        let before = proxy.counters_if_asleep();
+        std::thread::sleep(std::time::Duration::from_millis(100));
+        before.is_some() && before == proxy.counters_if_asleep()
+    });
+}
