@@ -82,13 +82,31 @@ pub async fn follow(cri: Cri, listener: Told) {
     }
 }
 
+/// Awaits an event stream and slows the periodic listing down.
+///
+/// Go servers send their response headers with the first event, so a call that is not refused soon counts as accepted.
+async fn subscribe<T>(
+    call: impl Future<Output = Result<T, Status>>,
+    relist: &tokio::sync::watch::Sender<Duration>,
+) -> Result<T, Status> {
+    let mut call = std::pin::pin!(call);
+    let early = tokio::time::timeout(limits::RELIST_WITHOUT_EVENTS, &mut call)
+        .await
+        .ok()
+        .transpose()?;
+    relist.send_replace(limits::RELIST_WITH_EVENTS);
+    match early {
+        Some(stream) => Ok(stream),
+        None => call.await,
+    }
+}
+
 async fn cri_events(
     cri: &Cri,
     listener: &Told,
     relist: &tokio::sync::watch::Sender<Duration>,
 ) -> Result<(), Status> {
-    let mut stream = cri.events().await?;
-    relist.send_replace(limits::RELIST_WITH_EVENTS);
+    let mut stream = subscribe(cri.events(), relist).await?;
     while let Some(event) = stream.message().await? {
         if event.container_event_type() == ContainerEventType::ContainerStoppedEvent {
             let metadata = event.pod_sandbox_status.and_then(|s| s.metadata);
@@ -121,8 +139,9 @@ async fn containerd_events(
     let request = tonic::Request::new(wire::SubscribeRequest {
         filters: vec![filter],
     });
-    let mut stream = client.server_streaming(request, path, codec).await?.into_inner();
-    relist.send_replace(limits::RELIST_WITH_EVENTS);
+    let mut stream = subscribe(client.server_streaming(request, path, codec), relist)
+        .await?
+        .into_inner();
     while let Some(envelope) = stream.message().await? {
         let Some(deleted) = envelope
             .event
@@ -233,5 +252,21 @@ mod wire {
         pub container_id: String,
         #[prost(string, tag = "5")]
         pub id: String,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn listing_slows_down_before_the_first_event() {
+        let (relist, mut period) = tokio::sync::watch::channel(limits::RELIST_WITHOUT_EVENTS);
+        tokio::spawn(async move { subscribe::<()>(std::future::pending(), &relist).await });
+        tokio::time::timeout(Duration::from_secs(60), period.changed())
+            .await
+            .unwrap()
+            .unwrap();
+        assert_eq!(*period.borrow(), limits::RELIST_WITH_EVENTS);
     }
 }
