@@ -80,7 +80,10 @@ impl Guard {
         self.host
             .event(node, EventType::Warning, "EvictionThresholdMet", message);
         if starved.signal.is_disk() {
-            images::collect::free(&self.host, &self.pods, u64::MAX).await?;
+            // On a full disk the runtime may be unable to record the removal.
+            if let Err(status) = images::collect::free(&self.host, &self.pods, u64::MAX).await {
+                tracing::warn!(error = %cri::describe(&status), "failed to remove unused images");
+            }
             if self.look().is_none() {
                 return Ok(false);
             }
