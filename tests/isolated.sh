@@ -54,7 +54,7 @@ shadow() {
 mount_private_files() {
     local path resolv_conf
     resolv_conf=$(realpath -m /etc/resolv.conf)
-    for path in /run /var/log /var/lib/cni; do
+    for path in /run /var/log /var/lib/cni /var/lib/kubelet; do
         mkdir -p "$path"
         mount -t tmpfs -o mode=755 tmpfs "$path"
     done

@@ -1,6 +1,7 @@
 //! A device plugin and DRA driver for scenarios.
 //!
 //! The plugin offers the devices `a` and `b`, which are `/dev/zero`, and an unhealthy `c`. DRA calls are printed.
+//! A prepared claim has the CDI device `NAME/test=a`.
 
 use std::path::{Path, PathBuf};
 
@@ -181,9 +182,18 @@ impl dra::dra_plugin_server::DraPlugin for Driver {
         &self,
         request: Request<dra::NodePrepareResourcesRequest>,
     ) -> Answer<dra::NodePrepareResourcesResponse> {
-        Ok(Response::new(dra::NodePrepareResourcesResponse {
+        let mut response = dra::NodePrepareResourcesResponse {
             claims: succeed("prepare", request.into_inner().claims),
-        }))
+        };
+        for claim in response.claims.values_mut() {
+            claim.devices.push(dra::Device {
+                pool_name: "pool".into(),
+                device_name: "a".into(),
+                cdi_device_ids: vec![format!("{}/test=a", self.name)],
+                request_names: Vec::new(),
+            });
+        }
+        Ok(Response::new(response))
     }
 
     async fn node_unprepare_resources(
