@@ -5,6 +5,7 @@
 
 pub mod cron;
 pub mod devices;
+pub mod iscsi;
 mod json;
 pub mod node_affinity;
 pub mod quota;

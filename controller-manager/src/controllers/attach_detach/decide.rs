@@ -88,18 +88,23 @@ fn attach(seen: &Observed, source: &CSIPersistentVolumeSource, plan: &mut Plan) 
             is_free = !volume.is_some_and(is_exclusive);
             continue;
         }
-        let text = format!(
-            "Multi-Attach error for volume \"{}\" Volume is already exclusively attached to one node and can't be \
-             attached to another",
-            volume.map_or("", |volume| volume.metadata.name.as_deref().unwrap_or_default())
-        );
-        let note = |pod: &Arc<Pod>| Note::warning(pod.as_ref(), "FailedAttachVolume", text.clone());
-        plan.report.notes.extend(wanted.pods.iter().map(note));
+        refuse(volume, wanted, plan);
     }
 }
 
+/// Tells pods that another node has their volume.
+pub fn refuse(volume: Option<&PersistentVolume>, wanted: &Wanted, plan: &mut Plan) {
+    let text = format!(
+        "Multi-Attach error for volume \"{}\" Volume is already exclusively attached to one node and can't be \
+             attached to another",
+        volume.map_or("", |volume| volume.metadata.name.as_deref().unwrap_or_default())
+    );
+    let note = |pod: &Arc<Pod>| Note::warning(pod.as_ref(), "FailedAttachVolume", text.clone());
+    plan.report.notes.extend(wanted.pods.iter().map(note));
+}
+
 /// Whether the volume is for one node at a time.
-fn is_exclusive(volume: &PersistentVolume) -> bool {
+pub fn is_exclusive(volume: &PersistentVolume) -> bool {
     let modes = volume.spec.as_ref().and_then(|spec| spec.access_modes.as_deref());
     let modes = modes.unwrap_or_default();
     !modes.is_empty()
@@ -149,8 +154,7 @@ fn tell(seen: &Observed, attachment: &Attachment, node: &Node) -> Option<Action>
 
 fn detach(seen: &Observed, attachment: &Attachment, now: Timestamp, plan: &mut Plan) {
     let delete = Action::delete(attachment.object.as_ref());
-    let idle_for = Duration::try_from(now.duration_since(attachment.idle_since)).unwrap_or_default();
-    let left = UNMOUNT_WAIT.checked_sub(idle_for).filter(|left| !left.is_zero());
+    let left = unmount_wait_left(attachment.idle_since, now);
     let Some(node) = &attachment.node else {
         // Nobody says any more whether it is used there, and containers may run on.
         return match left {
@@ -165,18 +169,8 @@ fn detach(seen: &Observed, attachment: &Attachment, now: Timestamp, plan: &mut P
         Some(volume) => name == volume,
         None => name.starts_with(&volumes),
     };
-    let in_use = node
-        .status
-        .as_ref()
-        .and_then(|status| status.volumes_in_use.as_deref());
-    if in_use.unwrap_or_default().iter().any(is_it) && !is_out_of_service(node) {
-        if ready(node) == "True" || !seen.forces {
-            plan.report.waiting = Some("the node still uses the volume".into());
-            return;
-        }
-        if let Some(left) = left {
-            return plan.again_after(left);
-        }
+    if !may_detach(node, is_it, seen.forces, left, plan) {
+        return;
     }
     let mut attached = attached(node);
     let before = attached.len();
@@ -187,13 +181,44 @@ fn detach(seen: &Observed, attachment: &Attachment, now: Timestamp, plan: &mut P
     plan.actions.push(delete);
 }
 
+/// The time until an unready node loses a volume; `None` once it is over.
+pub fn unmount_wait_left(idle_since: Timestamp, now: Timestamp) -> Option<Duration> {
+    let idle_for = Duration::try_from(now.duration_since(idle_since)).unwrap_or_default();
+    UNMOUNT_WAIT.checked_sub(idle_for).filter(|left| !left.is_zero())
+}
+
+/// Whether a node may lose an unwanted volume now. If not, the plan waits.
+pub fn may_detach(
+    node: &Node,
+    is_it: impl Fn(&String) -> bool,
+    forces: bool,
+    left: Option<Duration>,
+    plan: &mut Plan,
+) -> bool {
+    let mut in_use = node
+        .status
+        .iter()
+        .flat_map(|status| status.volumes_in_use.iter().flatten());
+    if !in_use.any(is_it) || is_out_of_service(node) {
+        return true;
+    }
+    match left {
+        _ if ready(node) == "True" || !forces => {
+            plan.report.waiting = Some("the node still uses the volume".into())
+        }
+        Some(left) => plan.again_after(left),
+        None => return true,
+    }
+    false
+}
+
 fn is_out_of_service(node: &Node) -> bool {
     taints::of_node(node)
         .iter()
         .any(|taint| taint.key == OUT_OF_SERVICE)
 }
 
-fn attached(node: &Node) -> Vec<String> {
+pub fn attached(node: &Node) -> Vec<String> {
     let status = node.status.as_ref();
     let attached = status
         .and_then(|status| status.volumes_attached.as_ref())
@@ -203,7 +228,7 @@ fn attached(node: &Node) -> Vec<String> {
 }
 
 /// Refused if the node has changed since: it may have begun to use the volume.
-fn write(node: &Node, attached: Vec<String>) -> Action {
+pub fn write(node: &Node, attached: Vec<String>) -> Action {
     let attached: Vec<_> = attached
         .iter()
         .map(|name| json!({"name": name, "devicePath": ""}))
@@ -246,18 +271,18 @@ pub fn news(attachment: &VolumeAttachment, pods: &[Arc<Pod>]) -> Vec<Note> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use serde_json::Value;
 
     use super::*;
 
     const VOLUME: &str = "kubernetes.io/csi/d^h";
 
-    fn read<T: serde::de::DeserializeOwned>(value: Value) -> Arc<T> {
+    pub fn read<T: serde::de::DeserializeOwned>(value: Value) -> Arc<T> {
         Arc::new(serde_json::from_value(value).unwrap())
     }
 
-    fn node(name: &str, ready: &str, in_use: &[&str], attached: &[&str]) -> Arc<Node> {
+    pub fn node(name: &str, ready: &str, in_use: &[&str], attached: &[&str]) -> Arc<Node> {
         let attached: Vec<_> = attached
             .iter()
             .map(|name| json!({"name": name, "devicePath": ""}))
@@ -277,7 +302,7 @@ mod tests {
         }
     }
 
-    fn wanted(node: &Arc<Node>) -> Wanted {
+    pub fn wanted(node: &Arc<Node>) -> Wanted {
         Wanted {
             node: node.clone(),
             pods: vec![read(json!({"metadata": {"name": "p"}}))],
@@ -296,7 +321,7 @@ mod tests {
     }
 
     /// Verbs and what they are done to; for nodes, how many volumes they are told of.
-    fn told(plan: &Plan) -> Vec<String> {
+    pub fn told(plan: &Plan) -> Vec<String> {
         let action = |action: &Action| match action.target.kind.as_str() {
             "Node" => {
                 assert_eq!(action.body["metadata"]["resourceVersion"], "7");

@@ -1,9 +1,10 @@
 //! Attach-detach controller: creates and deletes VolumeAttachments for the CSI volumes of scheduled pods.
 //!
 //! Kubelets report `volumesInUse` and mount only what `volumesAttached` lists. Node status is patched at the
-//! resourceVersion that the decision used, so a detach cannot race with a mount. In-tree volumes are not handled.
+//! resourceVersion that the decision used, so a detach cannot race with a mount. The only in-tree type is iSCSI.
 
 mod decide;
+mod iscsi;
 mod names;
 
 use std::collections::{BTreeMap, HashMap};
@@ -43,6 +44,7 @@ pub fn start(context: &Context) {
         drivers: context.informer(),
         forces: !context.config.disable_force_detach_on_timeout,
         idle: Mutex::default(),
+        holders: Mutex::default(),
     };
     attacher.volumes.add_index(binder::BY_CLAIM, binder::by_claim);
     attacher.pods.add_index(claims::INDEX, claims::index);
@@ -53,7 +55,14 @@ pub fn start(context: &Context) {
     attacher.attachments.add_index(BY_NODE, node);
     let queue = Queue::default();
     attacher.wake(&queue);
+    attacher.wake_iscsi(&queue);
     context.run(Arc::new(attacher), queue, SOURCE, WORKERS);
+}
+
+fn queue_iscsi(queue: &Queue<Key>, names: Vec<String>) {
+    names
+        .iter()
+        .for_each(|name| queue.add(Key::new(iscsi::INDEX, name)));
 }
 
 fn volume_of(attachment: &VolumeAttachment) -> Option<&str> {
@@ -70,6 +79,8 @@ struct Attacher {
     forces: bool,
     /// Guards since when attachments are wanted by no pod, by name.
     idle: Mutex<HashMap<String, Timestamp>>,
+    /// The nodes that had each iSCSI volume when it was last planned.
+    holders: Mutex<HashMap<String, Vec<iscsi::Holder>>>,
 }
 
 impl Attacher {
@@ -79,6 +90,7 @@ impl Attacher {
         let of_claim = move |claim: &Key| {
             for volume in volumes.by_index(binder::BY_CLAIM, &claim.to_string()) {
                 own.add(Key::of(volume.as_ref()));
+                queue_iscsi(&own, iscsi::of_volume(&volume));
             }
         };
         let of_pod = of_claim.clone();
@@ -114,6 +126,65 @@ impl Attacher {
             let of_driver = volumes.iter().filter(|volume| name == driver_of(volume));
             of_driver.for_each(|volume| own.add(Key::of(volume.as_ref())));
         });
+    }
+
+    fn wake_iscsi(&self, queue: &Queue<Key>) {
+        self.volumes.add_index(iscsi::INDEX, iscsi::of_volume);
+        self.pods.add_index(iscsi::INDEX, iscsi::of_pod);
+        self.nodes.add_index(iscsi::INDEX, iscsi::of_node);
+        let own = queue.clone();
+        self.volumes
+            .on(move |event| queue_iscsi(&own, iscsi::of_volume(event.object())));
+        let own = queue.clone();
+        self.pods
+            .on(move |event| queue_iscsi(&own, iscsi::of_pod(event.object())));
+        let own = queue.clone();
+        self.nodes.on(move |event| {
+            match event {
+                Event::Modified { old, new } if concerns(old) == concerns(new) => return,
+                Event::Modified { old, .. } => queue_iscsi(&own, iscsi::of_node(old)),
+                _ => {}
+            }
+            queue_iscsi(&own, iscsi::of_node(event.object()));
+            // A kubelet asks for a volume by reporting it in use.
+            let mut asked = event
+                .object()
+                .status
+                .as_ref()
+                .and_then(|status| status.volumes_in_use.clone())
+                .unwrap_or_default();
+            asked.retain(|name| name.starts_with(keelson_rules::iscsi::PREFIX));
+            queue_iscsi(&own, asked);
+        });
+    }
+
+    fn plan_iscsi(&self, name: &str, now: Timestamp) -> Plan {
+        let volumes = self.volumes.by_index(iscsi::INDEX, name);
+        let mut pods = self.pods.by_index(iscsi::INDEX, name);
+        pods.extend(
+            volumes
+                .iter()
+                .flat_map(|volume| self.wanted(volume))
+                .flat_map(|wanted| wanted.pods),
+        );
+        let seen = iscsi::Observed {
+            name: name.into(),
+            volumes,
+            wanted: self.by_node(pods),
+            attached: self.nodes.by_index(iscsi::INDEX, name),
+            forces: self.forces,
+        };
+        let mut holders = self.holders.lock().remove(name).unwrap_or_default();
+        for holder in &mut holders {
+            let current = self.nodes.get_key(&Key::of(holder.node.as_ref()));
+            holder.is_deleted = current.is_none_or(|node| node.metadata.uid != holder.node.metadata.uid);
+        }
+        let holders = iscsi::next_holders(&seen, &holders, now);
+        let plan = iscsi::reconcile(&seen, &holders, now);
+        if !holders.is_empty() {
+            self.holders.lock().insert(name.into(), holders);
+        }
+        plan
     }
 
     fn observe(&self, name: &str, now: Timestamp) -> Observed {
@@ -169,10 +240,14 @@ impl Attacher {
         let Some(claim) = claim.filter(|claim| binder::are_bound(volume, claim)) else {
             return Vec::new();
         };
+        self.by_node(
+            self.pods
+                .by_index(claims::INDEX, &Key::of(claim.as_ref()).to_string()),
+        )
+    }
+
+    fn by_node(&self, pods: Vec<Arc<Pod>>) -> Vec<Wanted> {
         let mut by_node: BTreeMap<String, Vec<Arc<Pod>>> = BTreeMap::new();
-        let pods = self
-            .pods
-            .by_index(claims::INDEX, &Key::of(claim.as_ref()).to_string());
         for pod in pods.into_iter().filter(|pod| !pods::is_over(pod)) {
             by_node
                 .entry(pods::node_name(&pod).to_owned())
@@ -208,6 +283,7 @@ impl Controller for Attacher {
 
     fn plan(&self, key: &Key, now: Timestamp, _: Option<&Failure>) -> Plan {
         match key.namespace.as_str() {
+            iscsi::INDEX => self.plan_iscsi(&key.name, now),
             NEWS => self.tell_pods(&key.name),
             _ => decide::reconcile(&self.observe(&key.name, now), now),
         }
