@@ -32,6 +32,7 @@ pub mod pod;
 pub mod pods;
 pub mod preemption;
 pub mod probes;
+pub mod program;
 pub mod quantity;
 pub mod run;
 pub mod runtime;

@@ -291,6 +291,10 @@ fn assemble(
         cgroups,
         metrics,
     };
+    host.volumes
+        .iscsi
+        .restore()
+        .context("cannot restore the iSCSI volumes")?;
     Ok((Arc::new(host), slot))
 }
 

@@ -36,6 +36,11 @@ const PUBLISHED: &str = "mount";
 
 type Texts = HashMap<String, String>;
 
+/// The attach-detach controller has not given the volume to this node.
+#[derive(Debug, thiserror::Error)]
+#[error("Volume not attached according to node status")]
+pub(crate) struct NotAttached;
+
 /// The parameters of one publish call.
 struct Publish {
     /// Empty where the driver stages nothing.
@@ -310,15 +315,19 @@ impl Csi {
         Ok(())
     }
 
+    /// Waits until the node's status lists a volume of any plugin as attached and in use.
+    pub(crate) async fn wait_attached(&self, name: &str) -> Result<(), NotAttached> {
+        let mut attached = self.attached.clone();
+        match tokio::time::timeout(ATTACH_WAIT, attached.wait_for(|volumes| volumes.contains(name))).await {
+            Ok(Ok(_)) => Ok(()),
+            _ => Err(NotAttached),
+        }
+    }
+
     /// Waits until the volume is attached, and returns its publish context.
     async fn attachment(&self, id: &Id) -> Result<Texts, String> {
-        let name = names::volume(&id.driver, &id.handle);
-        let mut attached = self.attached.clone();
-        let there = attached.wait_for(|volumes| volumes.contains(&name));
-        match tokio::time::timeout(ATTACH_WAIT, there).await {
-            Ok(Ok(_)) => {}
-            _ => return Err("Volume not attached according to node status".into()),
-        }
+        let attached = self.wait_attached(&names::volume(&id.driver, &id.handle)).await;
+        attached.map_err(|error| error.to_string())?;
         let name = names::attachment(&id.driver, &id.handle, &self.node_name);
         let attachments: Api<VolumeAttachment> = Api::all(self.client.clone());
         let found = attachments.get(&name).await.map_err(|error| {
@@ -344,7 +353,7 @@ impl Csi {
         Ok(driver.map(|driver| driver.spec).unwrap_or_default())
     }
 
-    pub(super) async fn secrets(
+    pub(crate) async fn secrets(
         &self,
         what: &str,
         reference: Option<&SecretReference>,

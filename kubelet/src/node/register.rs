@@ -91,6 +91,7 @@ pub async fn keep(host: Arc<Host>, facts: object::Facts, schedule: Schedule) {
     });
     let mut pressure = host.pressure.subscribe();
     let mut in_use = host.volumes.csi.held.in_use();
+    let mut iscsi = host.volumes.iscsi.subscribe();
     let mut devices = host.devices.subscribe();
     let mut last: Option<Posted> = None;
     let mut cidr = facts.pod_cidr.clone();
@@ -107,6 +108,7 @@ pub async fn keep(host: Arc<Host>, facts: object::Facts, schedule: Schedule) {
                     // The sender lives in the host.
                     _ = pressure.changed() => {}
                     _ = in_use.changed() => {}
+                    _ = iscsi.changed() => {}
                     _ = devices.changed() => {}
                 }
             }
@@ -209,7 +211,8 @@ async fn update(
             .get_or_insert_default()
             .insert(name, Quantity(healthy.to_string()));
     }
-    let in_use = host.volumes.csi.held.in_use().borrow().clone();
+    let mut in_use = host.volumes.csi.held.in_use().borrow().clone();
+    in_use.extend(host.volumes.iscsi.in_use());
     status.volumes_in_use = (!in_use.is_empty()).then_some(in_use);
     let due = last
         .as_ref()

@@ -1,6 +1,6 @@
 //! Resolves a PersistentVolumeClaim to the source of its volume. Pure.
 
-use super::nfs::Export;
+use super::{iscsi, nfs::Export};
 use crate::csi::source::Source;
 use crate::pod;
 use k8s_openapi::api::core::v1::{
@@ -44,6 +44,7 @@ pub enum Place {
     /// Something a CSI driver brings.
     Driver(Box<Source>),
     Nfs(Export),
+    Iscsi(Box<iscsi::Source>),
 }
 
 /// Where the volume of a claim is; `local` ones must be there already.
@@ -68,6 +69,9 @@ pub fn place(
     if let Some(source) = Source::persistent(volume, claim, read_only) {
         return Ok(Place::Driver(Box::new(source)));
     }
+    if let Some(source) = iscsi::Source::persistent(volume, read_only) {
+        return Ok(Place::Iscsi(Box::new(source)));
+    }
     match (spec.host_path, spec.local) {
         (Some(source), _) => Ok(Place::Directory(source)),
         (None, Some(source)) => Ok(Place::Directory(HostPathVolumeSource {
@@ -82,7 +86,7 @@ pub fn place(
             ),
         })),
         _ => Err(format!(
-            "PV {name}: only csi, nfs, hostPath and local volumes are supported by this kubelet"
+            "PV {name}: only csi, nfs, iscsi, hostPath and local volumes are supported by this kubelet"
         )),
     }
 }
@@ -162,6 +166,7 @@ mod tests {
             let volume = read(json!({"metadata": {"name": "pv"}, "spec": spec}));
             place(&claim("Bound", "x"), &volume, true).map(|place| match place {
                 Place::Directory(source) => (source.path, source.type_),
+                Place::Iscsi(source) => (source.lun.name, None),
                 Place::Nfs(export) => (export.address, None),
                 Place::Driver(source) => (source.handle, source.read_only.then(|| "read-only".into())),
             })

@@ -168,7 +168,8 @@ fn is_read_only(volume: &Volume) -> bool {
         .as_ref()
         .and_then(|claim| claim.read_only)
         .or_else(|| volume.csi.as_ref()?.read_only)
-        .or_else(|| volume.nfs.as_ref()?.read_only);
+        .or_else(|| volume.nfs.as_ref()?.read_only)
+        .or_else(|| volume.iscsi.as_ref()?.read_only);
     declared == Some(true) || is_projection(volume)
 }
 

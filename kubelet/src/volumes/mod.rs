@@ -7,6 +7,8 @@ pub mod beneath;
 pub mod claims;
 pub mod container_mounts;
 mod empty_dir;
+pub mod filesystem;
+pub mod iscsi;
 pub mod mount;
 pub mod nfs;
 pub mod ownership;
@@ -38,6 +40,7 @@ pub fn plugin(volume: &Volume) -> Option<&'static str> {
         v if v.csi.is_some() => names::DIRECTORY,
         v if v.persistent_volume_claim.is_some() || v.ephemeral.is_some() => "kubernetes.io~local-volume",
         v if v.nfs.is_some() => nfs::DIRECTORY,
+        v if v.iscsi.is_some() => iscsi::DIRECTORY,
         v if v.image.is_some() => "kubernetes.io~image",
         // A volume without a source is an emptyDir.
         v if source_name(v).is_none() => "kubernetes.io~empty-dir",

@@ -42,6 +42,30 @@ pub fn bind(source: &Path, target: &Path) -> io::Result<()> {
     .map_err(io::Error::from)
 }
 
+/// Creates `target` and bind-mounts `source` on it, unless that is done.
+pub fn ensure_bound(source: &Path, target: &Path, read_only: bool) -> io::Result<()> {
+    if mounts_below(target)?.is_empty() {
+        fs::create_dir_all(target)?;
+        bind(source, target)?;
+    }
+    if read_only {
+        // A remount clears the flags that it does not repeat. statvfs uses the same bits for these.
+        let current = MsFlags::from_bits_truncate(nix::sys::statvfs::statvfs(target)?.flags().bits());
+        let kept = current & (MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC);
+        let flags = kept | MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY;
+        mount(None::<&str>, target, None::<&str>, flags, None::<&str>)?;
+    }
+    Ok(())
+}
+
+/// Removes the former mount points in `dir` without recursion: a mount that completes late makes this fail and loses no data.
+pub(super) fn remove_mount_points(dir: &Path) -> io::Result<()> {
+    fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .try_for_each(|entry| fs::remove_dir(entry?.path()))
+}
+
 /// The mount points at or below `dir`, deepest first.
 pub fn mounts_below(dir: &Path) -> io::Result<Vec<String>> {
     // The kernel lists real paths. The last component is not resolved, because it may be a hung mount.
@@ -110,5 +134,14 @@ mod tests {
                 .unwrap()
                 .contains(&"/proc".to_owned())
         );
+    }
+
+    #[test]
+    fn teardown_never_deletes_files_in_a_mount_point() {
+        let volumes = tempfile::tempdir().unwrap();
+        let data = volumes.path().join("v/data");
+        fs::create_dir_all(&data).unwrap();
+        assert!(remove_mount_points(volumes.path()).is_err());
+        assert!(data.exists());
     }
 }

@@ -74,14 +74,6 @@ impl Export {
     }
 }
 
-/// Removes a pod's NFS mount points without recursion: a mount that completes late makes this fail and loses no data.
-pub(super) fn remove_mount_points(pod_dir: &Path) -> io::Result<()> {
-    fs::read_dir(pod_dir.join("volumes").join(DIRECTORY))
-        .into_iter()
-        .flatten()
-        .try_for_each(|entry| fs::remove_dir(entry?.path()))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -96,14 +88,5 @@ mod tests {
         let export = Export::new(&source, vec!["hard".into()], false);
         assert_eq!(export.address, "[fd00::1]:/data");
         assert_eq!(export.options, ["hard", "ro"]);
-    }
-
-    #[test]
-    fn teardown_never_deletes_files_in_a_mount_point() {
-        let pod = tempfile::tempdir().unwrap();
-        let data = pod.path().join("volumes").join(DIRECTORY).join("v/data");
-        fs::create_dir_all(&data).unwrap();
-        assert!(remove_mount_points(pod.path()).is_err());
-        assert!(data.exists());
     }
 }

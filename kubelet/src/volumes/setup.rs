@@ -3,6 +3,7 @@
 use super::atomic_writer::{self, Owner};
 use super::claims::{self, Place};
 use super::empty_dir::Medium;
+use super::iscsi::{self, Iscsi};
 use super::nfs::{self, Export};
 use super::payload::{self, Payload, Select};
 use super::tokens::Tokens;
@@ -49,6 +50,9 @@ pub struct Volumes {
     objects: Arc<Objects>,
     tokens: Arc<Tokens>,
     pub csi: Arc<Csi>,
+    pub iscsi: Iscsi,
+    /// The results of `mount_iscsi`, by pod uid and volume name.
+    iscsi_paths: parking_lot::Mutex<BTreeMap<(String, String), PathBuf>>,
 }
 
 impl Volumes {
@@ -62,6 +66,8 @@ impl Volumes {
         let tokens = Arc::new(Tokens::new(client.clone()));
         let csi = Csi::new(root.clone(), node_name, client.clone(), node, tokens.clone());
         Volumes {
+            iscsi: Iscsi::new(root.clone()),
+            iscsi_paths: Default::default(),
             root,
             client,
             objects,
@@ -73,8 +79,12 @@ impl Volumes {
     /// Whether others have a part in a pod's volumes: they may take minutes.
     pub fn wait_for_others(pod: &Pod) -> bool {
         let mut volumes = pod::spec(pod).volumes.iter().flatten();
-        volumes
-            .any(|volume| volume.csi.is_some() || volume.nfs.is_some() || claims::name(pod, volume).is_some())
+        volumes.any(|volume| {
+            volume.csi.is_some()
+                || volume.nfs.is_some()
+                || volume.iscsi.is_some()
+                || claims::name(pod, volume).is_some()
+        })
     }
 
     /// Makes or refreshes every volume; answers when contents must be refreshed at the latest.
@@ -103,19 +113,17 @@ impl Volumes {
         self.csi.unmount_all(pod_uid).await?;
         self.objects.release(pod_uid);
         self.tokens.forget(pod_uid);
-        let dir = pod_dir(&self.root, pod_uid);
-        let remove = move || {
-            if !dir.exists() {
-                return Ok(());
-            }
-            mount::unmount_below(&dir)?;
-            nfs::remove_mount_points(&dir)?;
-            // Never follows links and never crosses into a mount: a hostPath is not below this directory.
-            fs::remove_dir_all(&dir)
+        self.iscsi_paths.lock().retain(|(uid, _), _| uid != pod_uid);
+        let off_thread = |step: fn(&Path) -> std::io::Result<()>| {
+            let dir = pod_dir(&self.root, pod_uid);
+            tokio::task::spawn_blocking(move || step(&dir))
         };
-        let removed = tokio::task::spawn_blocking(remove).await;
-        let removed = removed.map_err(|error| error.to_string())?;
-        removed.map_err(|error| error.to_string())
+        let remove = async {
+            off_thread(unmount_pod).await??;
+            self.iscsi.release(pod_uid).await?;
+            Ok::<_, iscsi::Error>(off_thread(remove_tree).await??)
+        };
+        remove.await.map_err(|error| error.to_string())
     }
 
     /// Uids of the pods that have a directory here.
@@ -142,6 +150,9 @@ impl Volumes {
             let source = Source::inline(pod, &volume.name, source);
             return (self.csi.mount(pod, &source, group(pod)).await).map(|(_, again)| again);
         }
+        if let Some(source) = volume.iscsi.clone().map(iscsi::Source::inline) {
+            return self.mount_iscsi(pod, volume, source).await.map(|_| None);
+        }
         let Some(claim) = claims::name(pod, volume) else {
             return self.own(pod, volume, context).await.map_err(failed);
         };
@@ -158,6 +169,7 @@ impl Volumes {
                     .map_err(|error| failed(error.to_string()))?;
                 (dir, None)
             }
+            Place::Iscsi(source) => (self.mount_iscsi(pod, volume, *source).await?, None),
             Place::Driver(source) => self.csi.mount(pod, &source, group(pod)).await?,
         };
         // Removing the pod's directory does not follow this link.
@@ -165,6 +177,53 @@ impl Volumes {
         let placed = place_link(&link, &place);
         placed.map_err(|error| failed(format!("{}: {error}", link.display())))?;
         Ok(again)
+    }
+
+    /// Returns the pod's mount point, or the device of a raw block volume.
+    async fn mount_iscsi(
+        &self,
+        pod: &Pod,
+        volume: &Volume,
+        source: iscsi::Source,
+    ) -> Result<PathBuf, MountError> {
+        let failed = |step, why: &dyn std::fmt::Display| MountError {
+            step,
+            volume: volume.name.clone(),
+            why: why.to_string(),
+        };
+        let uid = pod::uid(pod);
+        let key = (uid.to_owned(), volume.name.clone());
+        if let Some(path) = self.iscsi_paths.lock().get(&key) {
+            return Ok(path.clone());
+        }
+        self.iscsi
+            .reserve(uid, &source)
+            .map_err(|error| failed("SetUp", &error))?;
+        let attached = self.csi.wait_attached(&source.lun.name).await;
+        attached.map_err(|error| failed("WaitForAttach", &error))?;
+        let mut secret = source.secret.clone();
+        if let Some(secret) = &mut secret {
+            secret.namespace.get_or_insert_with(|| pod::namespace(pod).into());
+        }
+        let credentials = self.csi.secrets("secretRef", secret.as_ref()).await;
+        let credentials = credentials.map_err(|error| failed("MountDevice", &error))?;
+        let staged = self.iscsi.stage(source.clone(), credentials).await;
+        let mut path = staged.map_err(|error| failed("MountDevice", &error))?;
+        if let Some(filesystem) = source.filesystem {
+            if let Some(group) = group(pod).filter(|_| !filesystem.read_only) {
+                let given = ownership::give_for(pod, path.clone(), group).await;
+                given.map_err(|error| failed("SetUp", &error))?;
+            }
+            let own = pod_dir(&self.root, uid)
+                .join("volumes")
+                .join(iscsi::DIRECTORY)
+                .join(&volume.name);
+            mount::ensure_bound(&path, &own, filesystem.read_only)
+                .map_err(|error| failed("SetUp", &error))?;
+            path = own;
+        }
+        self.iscsi_paths.lock().insert(key, path.clone());
+        Ok(path)
     }
 
     /// A volume that the kubelet makes.
@@ -328,6 +387,9 @@ impl Volumes {
                 Some(held.renew_at),
             ));
         }
+        if *projection == VolumeProjection::default() {
+            return Ok((Payload::new(), None));
+        }
         Err(
             "projected volume source is not supported by this kubelet (clusterTrustBundle, podCertificate)"
                 .into(),
@@ -379,9 +441,30 @@ fn group(pod: &Pod) -> Option<u32> {
     u32::try_from(group).ok()
 }
 
+/// Removes a pod's mounts and mount points, which also drops their copies in other mount namespaces.
+fn unmount_pod(dir: &Path) -> std::io::Result<()> {
+    mount::unmount_below(dir)?;
+    for plugin in [nfs::DIRECTORY, iscsi::DIRECTORY] {
+        mount::remove_mount_points(&dir.join("volumes").join(plugin))?;
+    }
+    remove_tree(&dir.join("volume-subpaths"))
+}
+
+/// Follows no links, so the data of hostPath and local volumes stays.
+fn remove_tree(dir: &Path) -> std::io::Result<()> {
+    if dir.exists() {
+        fs::remove_dir_all(dir)
+    } else {
+        Ok(())
+    }
+}
+
 fn place_link(link: &Path, target: &Path) -> std::io::Result<()> {
-    if fs::read_link(link).is_ok_and(|old| old == target) {
-        return Ok(());
+    match fs::read_link(link) {
+        Ok(old) if old == target => return Ok(()),
+        // A disk can have another name after a reboot.
+        Ok(_) => fs::remove_file(link)?,
+        Err(_) => {}
     }
     if let Some(parent) = link.parent() {
         fs::create_dir_all(parent)?;
