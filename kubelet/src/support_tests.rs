@@ -86,6 +86,20 @@ fn every_configuration_field_is_classified() {
 }
 
 #[test]
+fn every_upstream_configuration_field_is_known() {
+    let mut known = leaves("", &json!(KubeletConfiguration::default()));
+    known.extend(unimplemented::FIELDS.iter().map(|field| field.name().to_owned()));
+    for path in include_str!("configuration/upstream_fields.txt").lines().skip(1) {
+        assert!(
+            known
+                .iter()
+                .any(|name| path == name || path.starts_with(&format!("{name}."))),
+            "{path}"
+        );
+    }
+}
+
+#[test]
 fn documented_tables_are_current() {
     let mut text = "\n## Pod fields\n\nFields that are not listed are implemented.\n\n| Type | Fields | Support |\n|---|---|---|\n".to_owned();
     for [name, support, fields] in rows().filter(|[_, support, _]| *support != "Implemented") {
