@@ -37,6 +37,8 @@ pub struct Cgroups {
     driver: Driver,
     /// `cpuCFSQuota`.
     enforces_cpu_limits: bool,
+    /// Whether the static CPU policy is on. Pods with exclusive CPUs need no quota.
+    exclusive_cpus: bool,
     v2: bool,
     /// Roots to make directories under: one on v2, one per controller on v1.
     trees: Vec<PathBuf>,
@@ -73,6 +75,7 @@ impl Cgroups {
             others,
             driver,
             enforces_cpu_limits: config.cpu_cfs_quota,
+            exclusive_cpus: config.cpu_policy.is_some(),
             root: config
                 .cgroup_root
                 .split('/')
@@ -136,7 +139,10 @@ impl Cgroups {
     /// Creates the pod's cgroup, or updates its limits.
     pub fn create_pod(&self, pod: &Pod) -> io::Result<()> {
         let (path, mut limits) = (self.pod_parent(pod), resources::of_pod(pod));
-        limits.cpu_quota_us = limits.cpu_quota_us.filter(|_| self.enforces_cpu_limits);
+        let is_pinned = self.exclusive_cpus && crate::cpus::policy::has_exclusive(pod);
+        limits.cpu_quota_us = limits
+            .cpu_quota_us
+            .filter(|_| self.enforces_cpu_limits && !is_pinned);
         self.apply(&path, limits, self.pids_max)?;
         for (name, limit) in resources::totals(pod).limits().iter().filter(|_| self.enabled) {
             if let Some(size) = resources::huge_page_bytes(name).map(resources::huge_page_cgroup_name) {

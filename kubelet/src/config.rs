@@ -5,12 +5,17 @@ mod sections;
 pub use sections::{ImageConfig, RuntimeConfig, ServerConfig};
 
 use crate::configuration::{self, Error, KubeletConfiguration, invalid};
+use crate::cpus::{
+    policy::Policy,
+    topology::{self, Topology},
+};
 use crate::flags::Flags;
 use crate::images::{collect::Marks, providers};
 use crate::limits;
 use crate::node::{kernel::KernelConfig, machine, resolver, thresholds::Thresholds};
 use crate::plan::backoff::Bounds;
 use crate::runtime::dns::ClusterDns;
+use crate::shutdown::stages::{self, Stage};
 use crate::sysctls;
 use k8s_openapi::api::core::v1::Taint;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -77,6 +82,11 @@ pub struct Config {
     pub image_marks: Marks,
     pub credential_providers: Vec<providers::config::Provider>,
     pub thresholds: Thresholds,
+    /// Set for `cpuManagerPolicy: static`.
+    pub cpu_policy: Option<Policy>,
+    pub shutdown_stages: Vec<Stage>,
+    /// `syncFrequency`.
+    pub sync_period: Duration,
 }
 
 impl TryFrom<&Flags> for Config {
@@ -139,12 +149,12 @@ impl TryFrom<&Flags> for Config {
                 Some(most) => usize::try_from(most).unwrap_or(usize::MAX),
             },
             lease_duration_s: file.node_lease_duration_seconds.filter(|s| *s > 0).unwrap_or(40),
-            log_bytes_max: (file.container_log_max_size.clone())
-                .map(|s| crate::quantity::value(&Quantity(s)))
-                .filter(|b| *b > 0)
-                .unwrap_or(DEFAULT_LOG_BYTES),
+            log_bytes_max: log_bytes_max(&file),
             image_marks: image_marks(&file)?,
             credential_providers: credential_providers(flags)?,
+            cpu_policy: cpu_policy(&file)?,
+            shutdown_stages: stages::from_file(&file)?,
+            sync_period: period("syncFrequency", &file.sync_frequency, 60)?,
             thresholds: Thresholds::new(&file)?,
             log_files_max: file.container_log_max_files.filter(|f| *f > 1).unwrap_or(5),
             rotate_certificates: file.rotate_certificates.unwrap_or(true),
@@ -297,23 +307,36 @@ fn enforces_allocatable(file: &KubeletConfiguration) -> bool {
 
 /// How many CPUs a list like `0-3,8` names.
 fn cpus_listed(list: &str) -> Result<i64, Error> {
-    let invalid = || {
-        invalid(
-            "reservedSystemCPUs",
-            format!("{list:?} is not a list of CPUs such as 0-3,8"),
-        )
-    };
-    let mut count = 0;
-    for part in list.split(',') {
-        let (first, last) = part.split_once('-').unwrap_or((part, part));
-        let number = |text: &str| text.trim().parse::<u16>().map_err(|_| invalid());
-        let (first, last) = (number(first)?, number(last)?);
-        if first > last {
-            return Err(invalid());
+    let reason = || format!("{list:?} is not a list of CPUs such as 0-3,8");
+    Ok(topology::parse(list)
+        .ok_or_else(|| invalid("reservedSystemCPUs", reason()))?
+        .len() as i64)
+}
+
+fn cpu_policy(file: &KubeletConfiguration) -> Result<Option<Policy>, Error> {
+    match file.cpu_manager_policy.as_str() {
+        "" | "none" | "None" => {
+            if !file.cpu_manager_policy_options.is_empty() {
+                tracing::warn!("cpuManagerPolicyOptions has no effect without cpuManagerPolicy: static");
+            }
+            Ok(None)
         }
-        count += i64::from(last - first) + 1;
+        "static" => {
+            let topology =
+                Topology::read(topology::SYSFS.as_ref()).map_err(|error| invalid(topology::SYSFS, error))?;
+            let reserved_milli = reserved(file)?.get("cpu").map_or(0, crate::quantity::milli);
+            Policy::new(file, reserved_milli, topology).map(Some)
+        }
+        _ => Err(invalid("cpuManagerPolicy", "must be none or static")),
     }
-    Ok(count)
+}
+
+fn log_bytes_max(file: &KubeletConfiguration) -> i64 {
+    let size = file.container_log_max_size.clone().map(Quantity);
+    size.as_ref()
+        .map(crate::quantity::value)
+        .filter(|bytes| *bytes > 0)
+        .unwrap_or(DEFAULT_LOG_BYTES)
 }
 
 /// `0.0.0.0` and `::` choose the family of the default route's address.
@@ -451,7 +474,8 @@ mod tests {
         for (flag, why) in [
             ("--cluster-dns=nope", "not an IP address"),
             ("--cgroup-driver=other", "must be cgroupfs or systemd"),
-            ("--cpu-manager-policy=static", "is not supported"),
+            ("--cpu-manager-policy=static", "requires reservedSystemCPUs"),
+            ("--memory-manager-policy=Static", "is not supported"),
             ("--runonce", "runs until it is stopped"),
             ("--tls-min-version=TLS1", "tlsMinVersion"),
         ] {

@@ -123,6 +123,12 @@ pub struct KubeletConfiguration {
     pub preloaded_images_verification_allowlist: Vec<String>,
     pub serialize_image_pulls: bool,
     pub max_parallel_image_pulls: Option<u16>,
+    pub sync_frequency: Option<String>,
+    pub cpu_manager_policy: String,
+    pub cpu_manager_policy_options: BTreeMap<String, String>,
+    pub shutdown_grace_period: Option<String>,
+    pub shutdown_grace_period_critical_pods: Option<String>,
+    pub shutdown_grace_period_by_pod_priority: Vec<crate::shutdown::stages::Stage>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]

@@ -59,6 +59,10 @@ pub struct Host {
     pub volumes: Volumes,
     pub devices: Arc<DevicePlugins>,
     pub claims: Claims,
+    /// Set for `cpuManagerPolicy: static`.
+    pub cpus: Option<Arc<crate::cpus::Cpus>>,
+    /// Whether a graceful node shutdown is in progress.
+    pub shutting_down: watch::Sender<bool>,
     pub objects: Arc<Objects>,
     pub sender: StatusSender,
     pub cgroups: Cgroups,
@@ -81,8 +85,11 @@ pub enum ReleaseError {
 }
 
 impl Host {
-    /// Releases a stopped pod's claims and volumes. Removing its directory frees its devices and user ids.
+    /// Releases a stopped pod's CPUs, claims and volumes. Removing its directory frees its devices and user ids.
     pub async fn release(&self, pod_uid: &str) -> Result<(), ReleaseError> {
+        if let Some(cpus) = &self.cpus {
+            cpus.release(pod_uid);
+        }
         self.claims.unprepare(pod_uid).await?;
         self.volumes.remove(pod_uid).await.map_err(ReleaseError::Volumes)
     }

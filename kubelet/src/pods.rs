@@ -247,7 +247,11 @@ impl Pods {
         }
         let others = active(workers, pod::uid(new));
         let refs: Vec<&Pod> = others.iter().map(Arc::as_ref).collect();
-        match allocation::check(given, new, &refs, &self.host.settings.allocatable) {
+        let mut fits = allocation::check(given, new, &refs, &self.host.settings.allocatable);
+        if self.host.cpus.is_some() {
+            fits = crate::cpus::policy::check_resize(given, new).and(fits);
+        }
+        match fits {
             Ok(()) => (new.clone(), None),
             Err(pending) => (Arc::new(allocation::keep(given, new)), Some(pending)),
         }
@@ -273,6 +277,15 @@ impl Pods {
         let settled = pod::is_terminal_phase(pod::phase(pod)) || pod::deletion_time(pod).is_some();
         if settled || self.adopted.contains(pod::uid(pod)) {
             return Ok(Vec::new());
+        }
+        if *self.host.shutting_down.borrow() {
+            return Err(Refusal {
+                reason: "NodeShutdown".into(),
+                message: "Pod was rejected as the node is shutting down.".into(),
+            });
+        }
+        if let Some(cpus) = &self.host.cpus {
+            cpus.policy.admit(pod)?;
         }
         let settings = &self.host.settings;
         let node = self.host.node.get("", &settings.node_name).unwrap_or_default();

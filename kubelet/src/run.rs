@@ -2,6 +2,7 @@
 
 use crate::certificates;
 use crate::config::Config;
+use crate::cpus::Cpus;
 use crate::cri::Cri;
 use crate::devices::{self, claims::Claims, plugins::DevicePlugins};
 use crate::eviction::{self, pressure::Pressure, usage};
@@ -121,6 +122,10 @@ fn make_directories(config: &Config) -> anyhow::Result<()> {
 /// which may be a static pod itself.
 fn follow_machine(config: &Config, host: &Arc<Host>, pods: &Arc<Pods>) {
     tokio::spawn(runtime_events::follow(host.cri.clone(), pods.clone()));
+    tokio::spawn(crate::shutdown::run(host.clone(), pods.clone()));
+    if let Some(cpus) = host.cpus.clone() {
+        tokio::spawn(cpus.enforce(host.cri.clone()));
+    }
     if let Some(path) = config.static_pods.clone() {
         tokio::spawn(static_pods::follow(path, host.clone(), pods.clone()));
     }
@@ -145,6 +150,7 @@ async fn feed(host: &Arc<Host>, pods: &Arc<Pods>) {
 fn start_chores(config: &Config, host: &Arc<Host>, pods: &Arc<Pods>) {
     tokio::spawn(garbage::collect(host.clone(), pods.clone()));
     tokio::spawn(eviction::run(host.clone(), pods.clone()));
+    tokio::spawn(crate::csi::growth::follow(host.clone(), pods.clone()));
     tokio::spawn(log_rotation::run(host.clone()));
     tokio::spawn(images::collect::run(host.clone(), pods.clone()));
     let registry = config.root_dir.join(PLUGINS_REGISTRY);
@@ -228,15 +234,8 @@ impl Runtime {
     }
 }
 
-fn assemble(
-    config: &Config,
-    facts: &object::Facts,
-    cri: Cri,
-    client: kube::Client,
-    metrics: Metrics,
-    runtime: Runtime,
-) -> anyhow::Result<(Arc<Host>, PodsSlot)> {
-    let cgroups = Cgroups::detect(config, runtime.cgroup_driver);
+fn prepare_cgroups(config: &Config, facts: &object::Facts, driver: Driver) -> anyhow::Result<Cgroups> {
+    let cgroups = Cgroups::detect(config, driver);
     anyhow::ensure!(
         cgroups.is_v2() || !config.fail_cgroup_v1,
         "this host uses cgroup v1 and failCgroupV1 is set: boot it with cgroup v2, or set failCgroupV1 to false"
@@ -247,6 +246,22 @@ fn assemble(
     cgroups
         .prepare(all, pids_max)
         .context("cannot create the kubepods cgroup")?;
+    Ok(cgroups)
+}
+
+fn assemble(
+    config: &Config,
+    facts: &object::Facts,
+    cri: Cri,
+    client: kube::Client,
+    metrics: Metrics,
+    runtime: Runtime,
+) -> anyhow::Result<(Arc<Host>, PodsSlot)> {
+    let cgroups = prepare_cgroups(config, facts, runtime.cgroup_driver)?;
+    let cpus = config
+        .cpu_policy
+        .clone()
+        .map(|policy| Cpus::load(policy, config.root_dir.clone()));
     let slot: PodsSlot = Arc::default();
     let told = slot.clone();
     let objects = Arc::new(Objects::new(
@@ -266,6 +281,8 @@ fn assemble(
         config: config.clone(),
         devices: DevicePlugins::load(config.root_dir.clone()),
         claims: Claims::new(config.root_dir.clone(), client.clone()),
+        cpus: cpus.transpose().context("cannot restore the exclusive CPUs")?,
+        shutting_down: watch::Sender::new(false),
         settings,
         images: Images::new(
             config,
@@ -328,6 +345,7 @@ fn settings(config: &Config, facts: &object::Facts, runtime: Runtime, cgroups: &
             memory_bytes: facts.machine.memory_bytes,
             oom_score_adj_min: facts.machine.oom_score_adj,
             cpu_cfs_quota: config.cpu_cfs_quota,
+            exclusive_cpus: config.cpu_policy.is_some(),
         },
         security: security::Defaults {
             seccomp_default: config.seccomp_default,

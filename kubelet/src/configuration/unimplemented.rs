@@ -13,7 +13,7 @@ const fn off(name: &'static str, reason: &'static str) -> Setting {
 }
 
 const CADVISOR: &str = "cAdvisor is not embedded";
-const CPU_MANAGER: &str = "the CPU, memory and topology managers are not implemented";
+const NUMA: &str = "the memory and topology managers are not implemented";
 const DAEMON_CGROUPS: &str = "the cgroups of system daemons are left to systemd";
 const DEAD_CONTAINERS: &str = "the two newest instances of each container are kept";
 const IPTABLES: &str = "the kubelet creates no iptables rules";
@@ -23,7 +23,6 @@ const MEMORY_QOS: &str = "memory QoS is not implemented";
 const PROFILING: &str = "debug and profiling endpoints are not served";
 const RATE: &str = "requests are limited by concurrency, not by rate";
 const ROTATION: &str = "one task rotates logs at a fixed interval";
-const SHUTDOWN: &str = "graceful node shutdown is not implemented; drain the node first";
 const URL: &str = "static pods are read only from staticPodPath";
 const WATCHED: &str = "changes are watched, not polled";
 
@@ -35,9 +34,7 @@ pub const FIELDS: &[Setting] = &[
     field("containerLogMonitorInterval", ROTATION),
     valued("contentType", "API requests always use JSON").harmless(&["application/json"]),
     valued("cpuCFSQuotaPeriod", "the period is always 100ms").harmless(&["0s", "100ms"]),
-    valued("cpuManagerPolicy", CPU_MANAGER).harmless(&["none", "None"]).refused(),
-    field("cpuManagerPolicyOptions", CPU_MANAGER),
-    field("cpuManagerReconcilePeriod", CPU_MANAGER),
+    field("cpuManagerReconcilePeriod", WATCHED),
     field("draManagerReconcilePeriod", WATCHED),
     off("enableContentionProfiling", PROFILING),
     valued("enableControllerAttachDetach", "the controller manager attaches all volumes").harmless(&["true"]),
@@ -67,28 +64,24 @@ pub const FIELDS: &[Setting] = &[
     field("logging.vmodule", LOGGING),
     off("makeIPTablesUtilChains", IPTABLES),
     field("maxOpenFiles", "set LimitNOFILE in the systemd unit"),
-    valued("memoryManagerPolicy", CPU_MANAGER).harmless(&["none", "None"]).refused(),
+    valued("memoryManagerPolicy", NUMA).harmless(&["none", "None"]).refused(),
     valued("memoryReservationPolicy", MEMORY_QOS).harmless(&["None"]),
     field("memoryThrottlingFactor", MEMORY_QOS),
     field("qosReserved", MEMORY_QOS),
     field("readOnlyPort", "the unauthenticated port is never opened"),
     field("registryBurst", RATE),
     field("registryPullQPS", RATE),
-    field("reservedMemory", CPU_MANAGER),
+    field("reservedMemory", NUMA),
     off("runOnce", "this kubelet runs until it is stopped").refused(),
     field("showHiddenMetricsForVersion", "all metrics are always exposed"),
-    field("shutdownGracePeriod", SHUTDOWN),
-    field("shutdownGracePeriodByPodPriority", SHUTDOWN),
-    field("shutdownGracePeriodCriticalPods", SHUTDOWN),
     field("staticPodURL", URL).refused(),
     field("staticPodURLHeader", URL),
     field("streamingConnectionIdleTimeout", "the container runtime closes idle streams"),
-    field("syncFrequency", WATCHED),
     field("systemCgroups", DAEMON_CGROUPS),
     field("systemReservedCgroup", DAEMON_CGROUPS),
-    valued("topologyManagerPolicy", CPU_MANAGER).harmless(&["none", "None"]).refused(),
-    field("topologyManagerPolicyOptions", CPU_MANAGER),
-    field("topologyManagerScope", CPU_MANAGER),
+    valued("topologyManagerPolicy", NUMA).harmless(&["none", "None"]).refused(),
+    field("topologyManagerPolicyOptions", NUMA),
+    field("topologyManagerScope", NUMA),
     field("tracing", "tracing is not implemented"),
     valued("userNamespaces.idsPerPod", "each pod gets 65536 ids").harmless(&["65536"]),
     field("volumePluginDir", "FlexVolume is not implemented"),
@@ -133,7 +126,7 @@ impl Table for UnimplementedFlags {
             "pod-infra-container-image",
             "the container runtime chooses the sandbox image",
         ),
-        valued("reserved-memory", CPU_MANAGER),
+        valued("reserved-memory", NUMA),
         valued("runtime-cgroups", DAEMON_CGROUPS),
         valued("storage-driver-buffer-duration", CADVISOR),
         valued("storage-driver-db", CADVISOR),

@@ -1,18 +1,21 @@
 //! Expands the file system of a resized volume and updates its claim.
 //!
-//! This happens when a pod mounts the volume, because kubelets cannot watch claims.
+//! Kubelets may not watch claims, so the claims of mounted volumes are read every `syncFrequency`.
 
 use super::driver::Driver;
 use super::mounter::{Csi, text};
 use super::source::Source;
-use crate::quantity;
+use crate::{host::Host, pod, pods::Pods, quantity, volumes::claims};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use keelson_base::error::chain;
+use keelson_client::EventType;
 use keelson_proto::csi::v1::{CapacityRange, NodeExpandVolumeRequest};
+use kube::Resource;
 use kube::api::{Api, Patch, PatchParams};
 use serde_json::{Value, json};
 use std::path::Path;
+use std::sync::Arc;
 
 /// A pending expansion of a claim.
 #[derive(Clone, Debug, PartialEq)]
@@ -46,8 +49,36 @@ fn status(growth: &Growth) -> Value {
     }})
 }
 
+/// Whether the resizer has enlarged the volume and waits for the node.
+fn awaits_node(claim: &PersistentVolumeClaim) -> bool {
+    let mut conditions = claim
+        .status
+        .iter()
+        .flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == "FileSystemResizePending")
+}
+
+/// Refreshes the volumes of pods whose claims wait for an expansion.
+pub async fn follow(host: Arc<Host>, pods: Arc<Pods>) {
+    loop {
+        tokio::time::sleep(host.config.sync_period).await;
+        let mut users = pods.staying();
+        users.retain(|pod| !host.volumes.csi.held.of_pod(pod::uid(pod)).is_empty());
+        for pod in users {
+            let api: Api<PersistentVolumeClaim> = Api::namespaced(host.client.clone(), pod::namespace(&pod));
+            for volume in pod::spec(&pod).volumes.as_deref().unwrap_or_default() {
+                if let Some(name) = claims::name(&pod, volume)
+                    && api.get(&name).await.is_ok_and(|claim| awaits_node(&claim))
+                {
+                    pods.volumes_changed(&[pod::uid(&pod).to_owned()].into());
+                }
+            }
+        }
+    }
+}
+
 impl Csi {
-    /// Has the driver do it, if the volume grew and that is the driver's to do on the node.
+    /// Calls `NodeExpandVolume` if the volume grew and the driver supports it.
     pub(super) async fn expand(
         &self,
         source: &Source,
@@ -59,6 +90,16 @@ impl Csi {
         let Some(growth) = source.growth.as_ref().filter(|_| driver.capabilities.expands) else {
             return Ok(());
         };
+        let claims: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), &growth.namespace);
+        let claim = claims.get(&growth.claim).await.map_err(|error| chain(&error))?;
+        let reported = claim
+            .status
+            .as_ref()
+            .and_then(|status| quantity::get(&status.capacity, "storage"));
+        if reported.map(quantity::value) >= Some(quantity::value(&growth.capacity)) {
+            // Another pod's worker has expanded it meanwhile.
+            return Ok(());
+        }
         let range = CapacityRange {
             required_bytes: quantity::value(&growth.capacity),
             limit_bytes: 0,
@@ -74,12 +115,22 @@ impl Csi {
                 .await?,
         };
         driver.expand(request).await?;
-        let claims: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), &growth.namespace);
         let patch = Patch::Strategic(status(growth));
         let told = claims
             .patch_status(&growth.claim, &PatchParams::default(), &patch)
             .await;
-        told.map(drop).map_err(|error| chain(&error))
+        told.map_err(|error| chain(&error))?;
+        let message = format!(
+            "MountVolume.NodeExpandVolume succeeded for volume {:?} {}",
+            source.name, self.node_name
+        );
+        self.recorder.event_on(
+            claim.object_ref(&()),
+            EventType::Normal,
+            "FileSystemResizeSuccessful",
+            message,
+        );
+        Ok(())
     }
 }
 

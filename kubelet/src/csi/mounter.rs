@@ -13,7 +13,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, Pod, Secret, SecretReference};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSIDriverSpec, VolumeAttachment};
 use keelson_base::error::chain;
-use keelson_client::Informer;
+use keelson_client::{Informer, Recorder};
 use keelson_proto::csi::v1::{
     NodePublishVolumeRequest, NodeStageVolumeRequest, NodeUnpublishVolumeRequest, NodeUnstageVolumeRequest,
 };
@@ -55,8 +55,9 @@ struct Publish {
 /// The CSI volumes of one node.
 pub struct Csi {
     root: PathBuf,
-    node_name: String,
+    pub(super) node_name: String,
     pub(super) client: kube::Client,
+    pub(super) recorder: Recorder,
     tokens: Arc<Tokens>,
     pub drivers: Arc<Drivers>,
     pub held: Held,
@@ -85,6 +86,7 @@ impl Csi {
         });
         Csi {
             drivers: Arc::new(Drivers::new(client.clone(), node_name.to_owned())),
+            recorder: Recorder::new(client.clone(), "kubelet", Some(node_name)),
             held: Held::load(&root),
             root,
             node_name: node_name.to_owned(),
@@ -119,7 +121,7 @@ impl Csi {
             .flatten();
         let target = names::target(&self.root, pod::uid(pod), &source.name);
         let is_done = self.done.lock().contains(&target);
-        if is_done && again.is_none() {
+        if is_done && again.is_none() && source.growth.is_none() {
             return Ok((target, None));
         }
         let id = Id::new(&source.driver, &source.handle);
@@ -144,12 +146,12 @@ impl Csi {
             group,
             is_new: !is_done,
         };
-        let published = self.publish(pod, source, &driver, &spec, publish).await;
-        published.map_err(failed("SetUp"))?;
-        if !is_done {
-            let expanded = self.expand(source, &driver, &staging, &target, group).await;
-            expanded.map_err(failed("NodeExpandVolume"))?;
+        if !is_done || again.is_some() {
+            let published = self.publish(pod, source, &driver, &spec, publish).await;
+            published.map_err(failed("SetUp"))?;
         }
+        let expanded = self.expand(source, &driver, &staging, &target, group).await;
+        expanded.map_err(failed("NodeExpandVolume"))?;
         self.done.lock().insert(target.clone());
         Ok((target, again))
     }

@@ -35,7 +35,13 @@ impl Lister {
         let assignments = self.host.devices.assignments(pod)?;
         let describe = |container: &Container| {
             let held = assignments.iter().filter(|held| held.container == container.name);
+            let cpus = self
+                .host
+                .cpus
+                .as_ref()
+                .and_then(|cpus| cpus.exclusive(pod::uid(pod), &container.name));
             Ok(pb::ContainerResources {
+                cpu_ids: cpus.into_iter().flatten().map(i64::from).collect(),
                 name: container.name.clone(),
                 devices: held
                     .map(|held| pb::ContainerDevices {
@@ -126,6 +132,16 @@ impl PodResourcesLister for Lister {
                 device_ids: resource.healthy(),
             })
             .collect();
-        Ok(Response::new(pb::AllocatableResourcesResponse { devices }))
+        let cpu_ids = self
+            .host
+            .cpus
+            .iter()
+            .flat_map(|cpus| cpus.policy.allocatable())
+            .map(i64::from)
+            .collect();
+        Ok(Response::new(pb::AllocatableResourcesResponse {
+            devices,
+            cpu_ids,
+        }))
     }
 }

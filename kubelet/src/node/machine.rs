@@ -52,7 +52,12 @@ pub fn read() -> Machine {
 
 /// CPUs that work can be put on.
 pub fn cpus() -> usize {
-    std::thread::available_parallelism().map_or(1, usize::from)
+    use crate::cpus::topology::{SYSFS, read_list};
+    // The kubelet itself may be confined to the reserved CPUs.
+    match read_list(&std::path::Path::new(SYSFS).join("online")) {
+        Ok(online) => online.len(),
+        Err(_) => std::thread::available_parallelism().map_or(1, usize::from),
+    }
 }
 
 /// Bytes of a field of /proc/meminfo.

@@ -22,6 +22,9 @@ use tokio::sync::Notify;
 const CLOSE_LOOK_EVERY: Duration = Duration::from_millis(150);
 const CLOSE_LOOKS_FOR: Duration = Duration::from_secs(60);
 
+/// A runtime that takes longer to report its status counts as down.
+const RUNTIME_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Pauses after a failed write.
 const RETRY_MIN: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(7);
@@ -92,6 +95,7 @@ pub async fn keep(host: Arc<Host>, facts: object::Facts, schedule: Schedule) {
     let mut pressure = host.pressure.subscribe();
     let mut in_use = host.volumes.csi.held.in_use();
     let mut iscsi = host.volumes.iscsi.subscribe();
+    let mut shutting_down = host.shutting_down.subscribe();
     let mut devices = host.devices.subscribe();
     let mut last: Option<Posted> = None;
     let mut cidr = facts.pod_cidr.clone();
@@ -109,6 +113,7 @@ pub async fn keep(host: Arc<Host>, facts: object::Facts, schedule: Schedule) {
                     _ = pressure.changed() => {}
                     _ = in_use.changed() => {}
                     _ = iscsi.changed() => {}
+                    _ = shutting_down.changed() => {}
                     _ = devices.changed() => {}
                 }
             }
@@ -141,7 +146,7 @@ async fn runtime_changed(
     while began.elapsed() < look_every {
         tokio::time::sleep(close_look(since.elapsed(), look_every)).await;
         let assigned = pod_cidr(host, name).is_some_and(|assigned| assigned != cidr);
-        if assigned || runtime_problems(&host.cri.status().await) != not_ready {
+        if assigned || observe(host).await.not_ready != not_ready {
             return;
         }
     }
@@ -183,7 +188,7 @@ async fn update(
         *cidr = assigned;
     }
     let health = observe(host).await;
-    let images = host.cri.list_images().await.unwrap_or_default();
+    let images = in_time(host.cri.list_images()).await.unwrap_or_default();
     let (mut status, events) = object::status(
         &old,
         facts,
@@ -264,14 +269,25 @@ fn own_conditions(status: &NodeStatus) -> Vec<&k8s_openapi::api::core::v1::NodeC
         .collect()
 }
 
+/// Bounds a runtime call, so that a hung runtime is reported long before `runtimeRequestTimeout`.
+async fn in_time<T>(call: impl Future<Output = Result<T, tonic::Status>>) -> Result<T, tonic::Status> {
+    let timed_out = |_| tonic::Status::deadline_exceeded("the status request timed out");
+    tokio::time::timeout(RUNTIME_TIMEOUT, call)
+        .await
+        .map_err(timed_out)?
+}
+
 async fn observe(host: &Host) -> Health {
     let pressure = *host.pressure.borrow();
-    let answer = host.cri.status().await;
+    let mut not_ready = runtime_problems(&in_time(host.cri.status()).await);
+    if *host.shutting_down.borrow() {
+        not_ready.push("node is shutting down".into());
+    }
     Health {
         memory_pressure: pressure.memory,
         disk_pressure: pressure.disk,
         pid_pressure: pressure.pids,
-        not_ready: runtime_problems(&answer),
+        not_ready,
     }
 }
 

@@ -29,6 +29,8 @@ pub struct NodeLimits {
     /// The kubelet's own score: the lowest it can give where lowering is forbidden.
     pub oom_score_adj_min: i64,
     pub cpu_cfs_quota: bool,
+    /// Whether the static CPU policy is on. Containers with exclusive CPUs need no quota.
+    pub exclusive_cpus: bool,
 }
 
 /// The pod's requests and limits, for totals.
@@ -138,9 +140,14 @@ pub fn of_container(pod: &Pod, container: &Container, node: &NodeLimits) -> Linu
             .map_or(0, quantity::value)
             .unsigned_abs(),
     });
+    let is_pinned = node.exclusive_cpus && crate::cpus::policy::exclusive_count(pod, container) > 0;
     LinuxContainerResources {
         cpu_shares: shares(cpu_request.map_or(0, quantity::milli)),
-        cpu_quota: if node.cpu_cfs_quota { quota(cpu_limit) } else { 0 },
+        cpu_quota: if node.cpu_cfs_quota && !is_pinned {
+            quota(cpu_limit)
+        } else {
+            0
+        },
         cpu_period: CPU_PERIOD_US,
         memory_limit_in_bytes: memory_limit,
         oom_score_adj: oom_score_adj(pod, container, node.memory_bytes).max(node.oom_score_adj_min),

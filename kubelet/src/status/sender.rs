@@ -102,6 +102,8 @@ pub struct StatusSender {
     /// By pod uid. Guards bookkeeping only; never held across an await.
     slots: Arc<Mutex<HashMap<String, Slot>>>,
     permits: Arc<Semaphore>,
+    /// The `drain` tasks.
+    tasks: tokio_util::task::TaskTracker,
 }
 
 /// One request about one object.
@@ -124,6 +126,7 @@ impl StatusSender {
         StatusSender {
             client,
             slots: Arc::default(),
+            tasks: Default::default(),
             permits: Arc::new(Semaphore::new(limits::STATUS_PATCHES_MAX)),
         }
     }
@@ -142,7 +145,7 @@ impl StatusSender {
         slot.learn(pod);
         if !slot.busy && slot.patch(uid).is_some() {
             slot.busy = true;
-            tokio::spawn(self.clone().drain(uid.to_owned()));
+            self.tasks.spawn(self.clone().drain(uid.to_owned()));
         }
     }
 
@@ -162,6 +165,12 @@ impl StatusSender {
         });
     }
 
+    /// Waits until nothing is left to send.
+    pub async fn flushed(&self) {
+        self.tasks.close();
+        self.tasks.wait().await;
+    }
+
     /// The status last generated for a pod.
     pub fn latest(&self, uid: &str) -> Option<PodStatus> {
         self.slots.lock().get(uid)?.wanted.clone()
@@ -179,7 +188,7 @@ impl StatusSender {
         change(slot);
         if !slot.busy {
             slot.busy = true;
-            tokio::spawn(self.clone().drain(uid));
+            self.tasks.spawn(self.clone().drain(uid));
         }
     }
 

@@ -97,6 +97,29 @@ impl Worker {
         Ok(config)
     }
 
+    /// Confines the container to its exclusive CPUs or to the shared pool.
+    pub(super) async fn pin(
+        &self,
+        name: &str,
+        config: &mut ContainerConfig,
+    ) -> Result<(), crate::cpus::Error> {
+        let Some(cpus) = &self.host.cpus else {
+            return Ok(());
+        };
+        let (shared, pod) = (cpus.clone(), self.pod.clone());
+        self.in_flight
+            .spawn_blocking(move || shared.assign(&pod))
+            .await
+            .map_err(std::io::Error::from)??;
+        let resources = config
+            .linux
+            .get_or_insert_default()
+            .resources
+            .get_or_insert_default();
+        resources.cpuset_cpus = cpus.allowed(pod::uid(&self.pod), name);
+        Ok(())
+    }
+
     /// Everything the container's environment names, fetched.
     async fn env_sources(&self, container: &Container) -> Result<env::Sources, String> {
         let mut sources = env::Sources {

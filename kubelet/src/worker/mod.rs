@@ -138,16 +138,17 @@ impl Worker {
                 Phase::Syncing => {
                     let mailbox = self.mailbox.clone();
                     tokio::select! {
-                                            biased;
-                                            () = mailbox.termination() => {
-                                                self.note_eviction(mailbox.take_eviction());
-                                                self.phase = next_phase(self.phase, PodEvent::DeleteRequested);
-                                                self.in_flight.close(); self.in_flight.wait().await;
-                    self.adopted &= !self.executing;
-                                                Next::Again
-                                            }
-                                            next = self.sync() => next,
-                                        }
+                        biased;
+                        () = mailbox.termination() => {
+                            self.note_eviction(mailbox.take_eviction());
+                            self.phase = next_phase(self.phase, PodEvent::DeleteRequested);
+                            self.in_flight.close();
+                            self.in_flight.wait().await;
+                            self.adopted &= !self.executing;
+                            Next::Again
+                        }
+                        next = self.sync() => next,
+                    }
                 }
                 Phase::Terminating => self.terminate().await,
                 Phase::Terminated => self.release().await,
@@ -202,13 +203,16 @@ impl Worker {
         }
     }
 
-    /// An eviction is why a pod ends that was to run; one that ends anyway keeps its own reason.
+    /// Records an eviction. A pod that is already terminating keeps its own reason.
     fn note_eviction(&mut self, eviction: Option<Eviction>) {
-        if let Some(eviction) = eviction.filter(|_| self.phase == Phase::Syncing) {
+        let Some(eviction) = eviction.filter(|_| self.phase != Phase::Released) else {
+            return;
+        };
+        if self.phase == Phase::Syncing {
             self.known.disrupted = eviction.disrupted.then(|| eviction.message.clone());
             self.known.failed = Some((eviction.reason.into(), eviction.message));
-            self.evicted = Some(eviction.held);
         }
+        self.evicted = Some(eviction.held);
     }
 
     fn note_verdict(&mut self, verdict: &Verdict) {

@@ -4,7 +4,7 @@ use super::Worker;
 use crate::plan::actions::{Start, Waiting};
 use crate::pod;
 use crate::runtime::{container_config, sandbox_config};
-use crate::{handlers, images};
+use crate::{handlers, images, volumes::Volumes};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container, Secret};
 use keelson_client::EventType;
@@ -88,7 +88,10 @@ impl Worker {
                 .await
                 .map_err(|error| self.creation_failed(start, CONFIG_ERROR, &error.to_string()))?;
         }
-        let turn = host.turns.start().await;
+        let pinned = self.pin(&start.name, &mut config).await;
+        pinned.map_err(|error| self.creation_failed(start, CONFIG_ERROR, &error.to_string()))?;
+        // The runtime can hang on a network volume, and must not keep a start slot from other pods then.
+        let turn = Some(host.turns.start().await).filter(|_| !Volumes::wait_for_others(&self.pod));
         let began = Instant::now();
         let id = self.create(start, config).await?;
         let (cri, created) = (host.cri.clone(), id.clone());
@@ -120,6 +123,10 @@ impl Worker {
         self.observe_container(&id).await;
         host.metrics.step("container", began.elapsed());
         drop(turn);
+        if let Some(cpus) = &host.cpus {
+            // The shared pool may have changed since the container was configured.
+            cpus.recheck();
+        }
         self.run_post_start(start, container, &id).await
     }
 

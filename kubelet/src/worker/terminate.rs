@@ -61,8 +61,10 @@ impl Worker {
             return Next::Again;
         }
         self.host.images.forget(uid);
-        if let Some(waiting) = self.evicted.take() {
-            // The node needs the space of the containers' writable layers back.
+        if let Some(waiting) = self.evicted.take()
+            && !*self.host.shutting_down.borrow()
+        {
+            // The node needs the space of the containers' writable layers back. A shutdown keeps the logs.
             crate::garbage::remove_pod(&self.host, uid).await;
             drop(waiting);
         }
