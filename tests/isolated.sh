@@ -64,6 +64,9 @@ mount_private_files() {
     for path in /proc/sys/{vm/{overcommit_memory,panic_on_oom},kernel/{panic,panic_on_oops,keys/root_max{keys,bytes}}}; do
         [ ! -e "$path" ] || shadow "$path" "$(cat "$path")"
     done
+    # A pod in a user namespace can mount /proc only if the host has an instance without such covered files.
+    mkdir /run/proc
+    mount -t proc proc /run/proc
     mount --make-rshared /
 }
 

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Unpacks the conda-forge packages pinned in conda.sha256 into DIR and prints DIR/bin. Needs no conda installation.
-#   conda.sh DIR
+#   conda.sh DIR [PINS]      PINS replaces conda.sha256
 # KEELSON_CONDA_CHANNEL may give the URL of a mirror of the channel.
 set -euo pipefail
 out=${1:?usage: conda.sh DIR}
-pins=$(realpath "$(dirname "$0")/conda.sha256")
+pins=$(realpath "${2:-$(dirname "$0")/conda.sha256}")
 mkdir -p "$out"
 exec 9> "$out/lock"
 flock 9
@@ -21,6 +21,7 @@ if ! cmp -s "$pins" "$out/installed"; then
         sha256sum --check --quiet <<< "$sum  $work/$package" >&2
         "$python" -c 'import rattler.package_streaming as p, sys; p.extract(*sys.argv[1:])' "$work/$package" "$work/$sum"
         cp -a "$work/$sum/bin" "$out/"
+        [ ! -d "$work/$sum/lib" ] || cp -a "$work/$sum/lib" "$out/"
     done < "$pins"
     cp "$pins" "$out/installed"
 fi
