@@ -183,7 +183,12 @@ impl Worker {
                 return remains;
             }
         };
-        remains.undiscovered.clone_from(&found.failed);
+        // Resource metrics are not stored, so an outage of their server cannot hide content.
+        let failed = found
+            .failed
+            .iter()
+            .filter(|version| !version.starts_with("metrics.k8s.io/"));
+        remains.undiscovered.extend(failed.cloned());
         let deletable = |r: &&Resource| {
             r.namespaced
                 && r.can(&["delete", "list"])
