@@ -19,7 +19,6 @@ use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
-use prometheus_client::metrics::info::Info;
 
 use crate::build_info;
 use crate::cache::ResourceCache;
@@ -124,9 +123,9 @@ impl Default for Metrics {
             metrics.in_flight.clone(),
         );
         registry.register(
-            "kubernetes_build",
+            "kubernetes_build_info",
             "A metric with a constant '1' value labeled by major, minor, git version, git commit, git tree state, build date, compiler and platform",
-            Info::new(build_info::labels()),
+            build_gauge(),
         );
         registry.register(
             "apiserver_storage_objects",
@@ -140,6 +139,13 @@ impl Default for Metrics {
         );
         metrics
     }
+}
+
+/// A gauge, because parsers of the Prometheus text format reject the type `info`.
+fn build_gauge() -> Family<[(&'static str, &'static str); 9], Gauge> {
+    let family = Family::<_, Gauge>::default();
+    family.get_or_create(&build_info::labels()).set(1);
+    family
 }
 
 impl Metrics {

@@ -14,12 +14,6 @@ pub(super) async fn own(server: &Server) -> Answer {
     let mut gauges = Exposition::default();
     gauges.volumes(&server.volumes.get(&settings.root_dir, &pods).await);
     gauges.add("kubelet_node_name", &[("node", &settings.node_name)], 1.0, None);
-    gauges.add(
-        "kubernetes_build_info",
-        &[("git_version", keelson_base::version::FULL)],
-        1.0,
-        None,
-    );
     let statuses = pods
         .iter()
         .filter_map(|pod| server.host.sender.latest(pod::uid(pod)));

@@ -1,4 +1,4 @@
-//! The `rest_client_*` and `leader_election_*` metrics.
+//! The metrics that all client components have: `kubernetes_build_info`, `rest_client_*` and `leader_election_*`.
 //!
 //! One set per process: a component's clients and elections are made in many places, and talk to one server.
 
@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use http::Method;
 use keelson_base::metrics::Registry;
+use keelson_base::version;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -45,8 +46,32 @@ static METRICS: LazyLock<Metrics> = LazyLock::new(|| Metrics {
     leads: Family::default(),
 });
 
-/// Has the process's metrics shown.
+fn build_info() -> Family<[(&'static str, &'static str); 5], Gauge> {
+    let mut numbers = version::KUBERNETES.trim_start_matches('v').split('.');
+    let platform = if cfg!(target_arch = "aarch64") {
+        "linux/arm64"
+    } else {
+        "linux/amd64"
+    };
+    let labels = [
+        ("major", numbers.next().unwrap_or_default()),
+        ("minor", numbers.next().unwrap_or_default()),
+        ("git_version", version::FULL),
+        ("compiler", "rustc"),
+        ("platform", platform),
+    ];
+    let info = Family::<_, Gauge>::default();
+    info.get_or_create(&labels).set(1);
+    info
+}
+
+/// Adds these metrics to `registry`.
 pub fn register(registry: &Registry) {
+    registry.register(
+        "kubernetes_build_info",
+        "Always 1; the labels describe the build",
+        build_info(),
+    );
     registry.register(
         "rest_client_requests",
         "Number of HTTP requests, partitioned by status code, method, and host",
