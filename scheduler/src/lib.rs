@@ -27,6 +27,7 @@ pub mod profile;
 pub mod queue;
 pub mod recorder;
 pub mod reservation;
+mod resource_metrics;
 pub mod run;
 pub mod scheduler;
 #[cfg(test)]

@@ -21,6 +21,7 @@ use crate::limits::VOLUME_WAITS_MAX;
 use crate::metrics::Metrics;
 use crate::queue::Backoff;
 use crate::recorder::Recorder;
+use crate::resource_metrics::ResourceMetrics;
 use crate::scheduler::Scheduler;
 
 /// Runs kube-scheduler until shutdown.
@@ -44,14 +45,7 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
     keelson_client::metrics::register(&registry);
     let metrics = Metrics::new(&registry);
     let synced = Arc::new(AtomicBool::new(false));
-    let component = Component {
-        user_agent: user_agent.to_owned(),
-        port: flags.secure_port,
-        tolerates_lookup_failure: true,
-    };
-    let serving = flags.serving.clone();
-    let listening = keelson_serving::listen(&component, serving, checks(&synced), registry, shutdown.clone());
-    tokio::spawn(listening.await?);
+    serve(&flags, user_agent, &client, checks(&synced), registry, &shutdown).await?;
     keelson_base::notify::ready();
 
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
@@ -96,6 +90,30 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
         // The loop ends at shutdown; the lease is then given back, so that a successor need not wait for its end.
         () = looping => electing.await?,
     }
+    Ok(())
+}
+
+/// Starts the secure port.
+async fn serve(
+    flags: &Flags,
+    user_agent: &str,
+    client: &kube::Client,
+    checks: Checks,
+    registry: Registry,
+    shutdown: &Shutdown,
+) -> Result<()> {
+    let component = Component {
+        user_agent: user_agent.to_owned(),
+        port: flags.secure_port,
+        tolerates_lookup_failure: true,
+    };
+    let (serving, routes) = (
+        flags.serving.clone(),
+        Arc::new(ResourceMetrics::new(client.clone())),
+    );
+    let listening =
+        keelson_serving::listen_with(&component, serving, checks, registry, routes, shutdown.clone());
+    tokio::spawn(listening.await?);
     Ok(())
 }
 
