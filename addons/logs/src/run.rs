@@ -86,7 +86,7 @@ async fn follow_config(
 ) {
     let named = watcher::Config::default().fields(&format!("metadata.name={PROGRAM}"));
     let maps = informer::<ConfigMap>(Api::namespaced(client.clone(), NAMESPACE), named.clone());
-    let secrets = informer::<Secret>(Api::namespaced(client, NAMESPACE), named);
+    let secrets = informer::<Secret>(Api::namespaced(client.clone(), NAMESPACE), named);
     tokio::join!(maps.synced(), secrets.synced());
     let (mut map_changes, mut secret_changes) = (maps.subscribe(), secrets.subscribe());
     loop {
@@ -96,6 +96,7 @@ async fn follow_config(
                 &config_map,
                 &secrets.get(NAMESPACE, PROGRAM).unwrap_or_default(),
                 &node,
+                &client,
             ) {
                 Ok(sink) => {
                     tracing::info!("applied ConfigMap {NAMESPACE}/{PROGRAM}");
@@ -122,7 +123,7 @@ async fn follow_config(
     }
 }
 
-fn sink(config_map: &ConfigMap, secret: &Secret, node: &str) -> Result<Sink, ConfigError> {
+fn sink(config_map: &ConfigMap, secret: &Secret, node: &str, client: &Client) -> Result<Sink, ConfigError> {
     if let Some((key, _)) = config_map.binary_data.iter().flatten().next() {
         return Err(ConfigError::Encoding(key.clone()));
     }
@@ -138,5 +139,5 @@ fn sink(config_map: &ConfigMap, secret: &Secret, node: &str) -> Result<Sink, Con
         config_map.data.clone().unwrap_or_default(),
         &secret.collect::<Result<_, _>>()?,
     )?;
-    Sink::new(config, node.to_owned())
+    Sink::new(config, node.to_owned(), Some(client.clone()))
 }

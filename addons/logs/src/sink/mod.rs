@@ -1,5 +1,6 @@
 //! Sends batches. The protocol modules encode them and interpret responses; `transport` does the I/O.
 
+mod address;
 mod elasticsearch;
 mod loki;
 mod syslog;
@@ -44,9 +45,9 @@ pub struct Sink {
 }
 
 impl Sink {
-    pub fn new(config: Config, node: String) -> Result<Self, ConfigError> {
+    pub fn new(config: Config, node: String, client: Option<kube::Client>) -> Result<Self, ConfigError> {
         Ok(Self {
-            transport: Transport::new(&config)?,
+            transport: Transport::new(&config, client)?,
             config,
             node,
         })
@@ -73,7 +74,11 @@ impl Sink {
                     }
                     count => records = &records[..count / 2],
                 },
-                outcome => return Ok((records.len(), outcome?)),
+                Err(error) => {
+                    self.transport.address.forget();
+                    return Err(error);
+                }
+                Ok(rejection) => return Ok((records.len(), rejection)),
             }
         }
     }
@@ -126,7 +131,7 @@ mod tests {
     use crate::record::tests::record;
 
     fn sink(settings: &str, secret: &str) -> Sink {
-        Sink::new(parse(settings, secret).unwrap(), "one".into()).unwrap()
+        Sink::new(parse(settings, secret).unwrap(), "one".into(), None).unwrap()
     }
 
     async fn accept_small_pushes(

@@ -15,6 +15,7 @@ use tokio_rustls::TlsConnector;
 use url::Position;
 
 use super::SendError;
+use super::address::Address;
 use crate::config::{Config, ConfigError};
 use crate::limits::{DATAGRAM_BYTES_MAX, RESPONSE_BYTES_MAX};
 
@@ -22,21 +23,20 @@ trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 pub struct Transport {
-    address: (String, u16),
+    pub address: Address,
     tls: Option<TlsConnector>,
 }
 
 impl Transport {
-    pub fn new(config: &Config) -> Result<Self, ConfigError> {
+    pub fn new(config: &Config, client: Option<kube::Client>) -> Result<Self, ConfigError> {
         let roots = config
             .uses_tls()
             .then(|| config.authorities.clone().unwrap_or_else(system_roots));
         let tls = roots
             .map(|roots| keelson_base::tls::client_config_trusting(roots, None))
             .transpose()?;
-        let (host, port) = config.address();
         Ok(Self {
-            address: (host.to_owned(), port),
+            address: Address::new(config.address(), client),
             tls: tls.map(|tls| Arc::new(tls).into()),
         })
     }
@@ -82,7 +82,7 @@ impl Transport {
     }
 
     pub async fn send_datagrams(&self, messages: impl Iterator<Item = String>) -> io::Result<()> {
-        let target = tokio::net::lookup_host(&self.address)
+        let target = tokio::net::lookup_host(self.address.resolve().await?)
             .await?
             .next()
             .ok_or(io::ErrorKind::NotFound)?;
@@ -97,12 +97,12 @@ impl Transport {
     }
 
     async fn connect(&self) -> io::Result<Box<dyn Stream>> {
-        let stream = TcpStream::connect(&self.address).await?;
+        let stream = TcpStream::connect(self.address.resolve().await?).await?;
         stream.set_nodelay(true)?;
         let Some(tls) = &self.tls else {
             return Ok(Box::new(stream));
         };
-        let name = self.address.0.clone().try_into().map_err(io::Error::other)?;
+        let name = self.address.host.clone().try_into().map_err(io::Error::other)?;
         Ok(Box::new(tls.connect(name, stream).await?))
     }
 }
