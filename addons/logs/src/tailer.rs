@@ -212,8 +212,14 @@ impl Tailer {
 impl Source {
     /// One chunk of the oldest readable file that has unread bytes.
     fn read(&mut self, name: &str) -> Vec<Record> {
-        for file in self.files.iter_mut().filter(|file| file.unread_bytes() > 0) {
-            match file.read(&self.origin) {
+        let mut unread = self
+            .files
+            .iter_mut()
+            .filter(|file| file.unread_bytes() > 0)
+            .peekable();
+        while let Some(file) = unread.next() {
+            let next = unread.peek_mut().filter(|next| file.is_continued_by(next));
+            match file.read(&self.origin, next.map(|next| &mut **next)) {
                 Ok(records) => return records,
                 Err(error) => tracing::warn!(%error, "cannot read a log of {name}"),
             }
@@ -289,6 +295,27 @@ mod tests {
             }
             assert_eq!(drain(&mut tailer), ["2", "3", "4", "5"]);
         }
+    }
+
+    #[tokio::test]
+    async fn joins_a_line_across_a_rotation_but_not_across_a_container_restart() {
+        let dir = tempdir().unwrap();
+        for (file, entry) in [
+            ("0.log.1", "F a"),
+            ("0.log.1", "P b"),
+            ("0.log", "F c"),
+            ("0.log", "P d"),
+            ("1.log", "F e"),
+        ] {
+            append(
+                dir.path(),
+                &format!("c/{file}"),
+                &format!("2026-01-01T00:00:00Z stdout {entry}\n"),
+            );
+        }
+        let mut tailer = start(dir.path(), Positions::new());
+        fs::remove_dir_all(dir.path().join("ns_pod_uid")).unwrap();
+        assert_eq!(drain(&mut tailer), ["a", "bc", "d", "e"]);
     }
 
     #[tokio::test]
