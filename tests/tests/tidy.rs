@@ -50,6 +50,12 @@ const PROGRAMS: &[&str] = &[
     "keelson-network",
     "kubeadm",
     "keelson-supervisor",
+    "keelson-metrics",
+    "keelson-local-storage",
+    "keelson-logs",
+    "keelson-ingress",
+    "keelson-dashboard",
+    "cloud-controller-manager",
 ];
 
 fn root() -> PathBuf {
