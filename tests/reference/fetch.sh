@@ -6,10 +6,12 @@
 #   fetch.sh containerd   containerd 2 from a newer suite              -> target/reference/containerd/usr/bin
 #   fetch.sh etcd-old     etcd 3.4 of Debian 12                        -> target/reference/etcd-old/usr/bin
 #   fetch.sh docker-registry  the registry of Debian 12                -> target/reference/docker-registry/usr/bin
+#   fetch.sh prometheus   Prometheus of Debian 13                      -> target/reference/prometheus/usr/bin
+#   fetch.sh rsyslog      rsyslog of Debian 12                         -> target/reference/rsyslog/usr/sbin
 #   fetch.sh kubernetes   Kubernetes and Helm from conda-forge         -> target/reference/kubernetes/bin
 # Prints the directory of the programs.
 set -euo pipefail
-name=${1:?usage: fetch.sh etcd|etcd-old|kubectl|kubectl-old|containerd|docker-registry|kubernetes}
+name=${1:?usage: fetch.sh etcd|etcd-old|kubectl|kubectl-old|containerd|docker-registry|prometheus|rsyslog|kubernetes}
 root=$(cd "$(dirname "$0")/../.." && pwd)
 out=${CARGO_TARGET_DIR:-$root/target}/reference
 case $name in
@@ -19,6 +21,8 @@ case $name in
     kubectl) suite=trixie packages=kubectl ;;
     kubectl-old) suite=bookworm packages=kubernetes-client ;;
     etcd-old) suite=bookworm packages="etcd-server etcd-client" ;;
+    prometheus) suite=trixie packages="prometheus promtool" ;;
+    rsyslog) suite=bookworm packages="rsyslog rsyslog-openssl libestr0 libfastjson4" ;;
     docker-registry) suite=bookworm packages=docker-registry ;;
     *) echo "unknown reference $name" >&2; exit 2 ;;
 esac

@@ -1,4 +1,5 @@
 //! Runs every transcript of `tests/scenarios` and `tests/faults` as a test of its own.
+//! `KEELSON_SUITES` names other directories instead.
 //!
 //! Needs a cluster: `KEELSON_DIR` is the directory of one that `deploy/up.sh` started (`tests/run.sh` does). Without
 //! it every test fails: none is skipped in silence.
@@ -18,7 +19,8 @@ fn main() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let upstream = std::env::var("KEELSON_UPSTREAM").unwrap_or_default();
     let mut trials = Vec::new();
-    for suite in ["scenarios", "faults"] {
+    let suites = std::env::var("KEELSON_SUITES").unwrap_or_else(|_| "scenarios faults".to_owned());
+    for suite in suites.split_whitespace() {
         let mut files: Vec<PathBuf> = std::fs::read_dir(root.join(suite))
             .expect("the suite's directory is part of the tree")
             .map(|entry| entry.expect("a readable directory entry").path())
