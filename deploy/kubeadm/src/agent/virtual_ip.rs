@@ -3,14 +3,14 @@
 //! The address is added with a short lifetime and refreshed, so the kernel removes it if the agent freezes or dies.
 
 use std::net::Ipv4Addr;
-use std::os::fd::AsRawFd;
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Context;
 use keelson_base::Shutdown;
 use keelson_client::election;
-use nix::sys::socket::{AddressFamily, LinkAddr, MsgFlags, SockFlag, SockType, sendto, socket};
+use keelson_hostnet::interfaces;
+use keelson_hostnet::link::Link;
 
 use crate::settings::Settings;
 use crate::{api, process};
@@ -51,11 +51,13 @@ pub async fn run(settings: &Settings, shutdown: Shutdown) -> anyhow::Result<()> 
 }
 
 async fn hold(settings: &Settings, address: Ipv4Addr, shutdown: &Shutdown) -> anyhow::Result<()> {
-    let held = Held::on_interface_of(settings, address)?;
+    let held = Held::on_interface_of(settings, address).await?;
     let lifetime = LEASE_SECONDS.to_string();
     while !shutdown.is_set() {
         held.ip("replace", &["valid_lft", &lifetime, "preferred_lft", &lifetime])?;
-        held.announce()?;
+        held.link
+            .announce(address.into())
+            .context("send an ARP announcement")?;
         _ = tokio::time::timeout(Duration::from_secs(1), shutdown.wait()).await;
     }
     Ok(())
@@ -64,31 +66,20 @@ async fn hold(settings: &Settings, address: Ipv4Addr, shutdown: &Shutdown) -> an
 /// The address on an interface; dropping it removes the address.
 struct Held {
     address: Ipv4Addr,
-    interface: String,
-    link: LinkAddr,
+    link: Link,
 }
 
 impl Held {
-    fn on_interface_of(settings: &Settings, address: Ipv4Addr) -> anyhow::Result<Self> {
-        let all: Vec<_> = nix::ifaddrs::getifaddrs()?
-            .filter_map(|one| Some((one.interface_name, one.address?)))
-            .collect();
-        let own = all.iter().find(|(_, one)| {
-            one.as_sockaddr_in()
-                .is_some_and(|one| one.ip() == settings.node.address)
-        });
-        let interface = own
-            .context("no interface has this node's IPv4 address")?
-            .0
-            .clone();
-        let link = all
+    async fn on_interface_of(settings: &Settings, address: Ipv4Addr) -> anyhow::Result<Self> {
+        let addresses = interfaces::addresses(&interfaces::connect()?).await?;
+        let own = addresses
             .iter()
-            .filter(|(name, _)| *name == interface)
-            .find_map(|(_, one)| one.as_link_addr());
+            .find(|(net, _)| net.addr() == settings.node.address);
+        let (_, index) = own.context("no interface has this node's address")?;
+        let link = Link::all()?.into_iter().find(|link| link.index == *index);
         Ok(Self {
             address,
-            link: *link.context("the interface has no link address")?,
-            interface,
+            link: link.context("this node's address is not on an Ethernet interface")?,
         })
     }
 
@@ -100,35 +91,10 @@ impl Held {
                     verb,
                     &format!("{}/32", self.address),
                     "dev",
-                    &self.interface,
+                    &self.link.name,
                 ])
                 .args(more),
         )
-    }
-
-    /// Broadcasts an ARP announcement (RFC 5227), so that neighbours update their caches.
-    fn announce(&self) -> anyhow::Result<()> {
-        const ARP_ETHERTYPE: [u8; 2] = [8, 6];
-        const IPV4_REQUEST: [u8; 8] = [0, 1, 8, 0, 6, 4, 0, 1];
-        let (mac, ip) = (
-            self.link.addr().context("the interface has no MAC address")?,
-            self.address.octets(),
-        );
-        let frame = [
-            &[0xff; 6][..],
-            &mac,
-            &ARP_ETHERTYPE,
-            &IPV4_REQUEST,
-            &mac,
-            &ip,
-            &[0; 6],
-            &ip,
-        ]
-        .concat();
-        let raw = socket(AddressFamily::Packet, SockType::Raw, SockFlag::SOCK_CLOEXEC, None)?;
-        sendto(raw.as_raw_fd(), &frame, &self.link, MsgFlags::MSG_DONTWAIT)
-            .map(drop)
-            .context("send an ARP announcement")
     }
 }
 
