@@ -8,11 +8,10 @@ use std::net::IpAddr;
 use anyhow::{Context, Result};
 use futures::TryStreamExt;
 use ipnet::IpNet;
-use keelson_hostnet::interfaces;
+use keelson_hostnet::{interfaces, routes};
 use rtnetlink::packet_route::address::AddressHeaderFlags;
 use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
 use rtnetlink::packet_route::neighbour::NeighbourFlags;
-use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage};
 use rtnetlink::{Handle, LinkUnspec, LinkVxlan, RouteMessageBuilder};
 
 use crate::plan::{Desired, Link, Tunnel, Via};
@@ -152,11 +151,9 @@ impl Netlink {
 
     /// Deletes our routes unless `keep` accepts their destination and gateway. Returns the remaining destinations.
     pub async fn retain_routes(&self, keep: impl Fn(IpNet, IpAddr) -> bool) -> Result<BTreeSet<IpNet>> {
-        let all = self.0.route().get(RouteMessage::default()).execute();
-        let ours = all.try_filter(|route| std::future::ready(u8::from(route.header.protocol) == PROTOCOL));
         let mut kept = BTreeSet::new();
-        for route in ours.try_collect::<Vec<_>>().await? {
-            match destination_and_gateway(&route) {
+        for route in routes::with_protocol(&self.0, PROTOCOL).await? {
+            match routes::destination_and_gateway(&route) {
                 Some((net, gateway)) if keep(net, gateway) => _ = kept.insert(net),
                 _ => self
                     .0
@@ -176,23 +173,4 @@ fn mtu(link: &LinkMessage) -> Option<u32> {
         LinkAttribute::Mtu(mtu) => Some(*mtu),
         _ => None,
     })
-}
-
-fn destination_and_gateway(route: &RouteMessage) -> Option<(IpNet, IpAddr)> {
-    let ip = |address: &RouteAddress| match address {
-        RouteAddress::Inet(ip) => Some(IpAddr::from(*ip)),
-        RouteAddress::Inet6(ip) => Some(IpAddr::from(*ip)),
-        _ => None,
-    };
-    let (mut destination, mut gateway) = (None, None);
-    for attribute in &route.attributes {
-        match attribute {
-            RouteAttribute::Destination(address) => destination = ip(address),
-            RouteAttribute::Gateway(address) => gateway = ip(address),
-            _ => {}
-        }
-    }
-    IpNet::new(destination?, route.header.destination_prefix_length)
-        .ok()
-        .zip(gateway)
 }
