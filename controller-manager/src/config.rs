@@ -9,6 +9,7 @@ use clap::{ArgAction, Args, Parser};
 use keelson_base::settings::Unused;
 use keelson_client::election;
 use keelson_identity::keys::PrivateKey;
+use keelson_serving::leader::LeaderFlags;
 
 use crate::duration;
 use crate::table;
@@ -81,32 +82,6 @@ pub struct Flags {
     /// Logging.
     #[command(flatten)]
     pub logging: keelson_base::logging::Options,
-}
-
-/// Leader election.
-#[derive(Debug, Args)]
-struct LeaderFlags {
-    /// Run controllers only while holding the leader lease.
-    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = true)]
-    leader_elect: bool,
-    /// Time after which another replica may take over a lease that was not renewed.
-    #[arg(long, value_parser = duration::parse, default_value = "15s")]
-    leader_elect_lease_duration: Duration,
-    /// Time after which a leader that cannot renew its lease exits.
-    #[arg(long, value_parser = duration::parse, default_value = "10s")]
-    leader_elect_renew_deadline: Duration,
-    /// Interval between attempts to acquire or renew the lease.
-    #[arg(long, value_parser = duration::parse, default_value = "2s")]
-    leader_elect_retry_period: Duration,
-    /// Lock type; must be "leases".
-    #[arg(long, default_value = "leases")]
-    leader_elect_resource_lock: String,
-    /// Name of the lease.
-    #[arg(long, default_value = "kube-controller-manager")]
-    leader_elect_resource_name: String,
-    /// Namespace of the lease.
-    #[arg(long, default_value = "kube-system")]
-    leader_elect_resource_namespace: String,
 }
 
 /// Pod and service networks.
@@ -405,7 +380,7 @@ impl TryFrom<Flags> for Config {
             kubeconfig: flags.kubeconfig,
             master: flags.master,
             controllers,
-            leader_election: leader_election(flags.leader)?,
+            leader_election: flags.leader.config(crate::COMPONENT)?,
             use_service_account_credentials: flags.use_service_account_credentials,
             root_ca: root_ca.transpose()?,
             secure_port: flags.secure_port,
@@ -433,29 +408,6 @@ impl TryFrom<Flags> for Config {
             autoscaling: flags.autoscaling,
         })
     }
-}
-
-fn leader_election(flags: LeaderFlags) -> anyhow::Result<Option<election::Config>> {
-    if !flags.leader_elect {
-        return Ok(None);
-    }
-    if flags.leader_elect_resource_lock != "leases" {
-        bail!("--leader-elect-resource-lock must be \"leases\"");
-    }
-    let mut config = election::Config::new(
-        &flags.leader_elect_resource_namespace,
-        &flags.leader_elect_resource_name,
-    );
-    config.lease_duration = flags.leader_elect_lease_duration;
-    config.renew_deadline = flags.leader_elect_renew_deadline;
-    config.retry_period = flags.leader_elect_retry_period;
-    if config.lease_duration <= config.renew_deadline {
-        bail!("--leader-elect-lease-duration must be longer than --leader-elect-renew-deadline");
-    }
-    if config.renew_deadline <= config.retry_period {
-        bail!("--leader-elect-renew-deadline must be longer than --leader-elect-retry-period");
-    }
-    Ok(Some(config))
 }
 
 fn node_ranges(flags: &NetworkFlags) -> anyhow::Result<Vec<(ipnet::IpNet, u8)>> {
