@@ -176,7 +176,7 @@ impl Node {
         self.dir.path().join("net.d/10-keelson.conflist")
     }
 
-    fn spawn(&self, program: &str, own: &[&str], flags: &[&str]) -> Process {
+    pub fn spawn(&self, program: &str, own: &[&str], flags: &[&str]) -> Process {
         let built = std::env::current_exe().unwrap().with_file_name("..");
         let path = std::env::var_os("KEELSON_BIN")
             .map_or(built, PathBuf::from)

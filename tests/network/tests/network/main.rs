@@ -5,6 +5,7 @@
 
 mod api;
 mod bed;
+mod load_balancer;
 mod model;
 mod netns;
 mod policy;
