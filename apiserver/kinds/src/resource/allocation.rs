@@ -1,12 +1,15 @@
 //! The status of a ResourceClaim: allocation, reservations and device status.
 
+use std::collections::HashSet;
+
 use keelson_machinery::{Cursor, FieldErrors, Value, names};
 
 use super::request::{CONFIG_MAX, Requests};
 use super::rules;
+use crate::kind::Subresource;
 use crate::pod::{affinity, drivers};
 use crate::strategy::Status;
-use crate::{cells, check, equal};
+use crate::{cells, check, equal, set};
 
 const RESERVED_MAX: usize = 256;
 const RESULTS_MAX: usize = 32;
@@ -16,18 +19,38 @@ const ADDRESSES_MAX: usize = 16;
 const INTERFACE_BYTES_MAX: usize = 256;
 const HARDWARE_ADDRESS_BYTES_MAX: usize = 128;
 
-pub const STATUS: Status = Status {
+pub struct ClaimStatus;
+
+impl Subresource for ClaimStatus {
+    /// Deallocating a device removes what its driver reported, so that controllers need not know that field.
+    fn prepare_update(&self, new: &mut Value, old: &Value) {
+        STATUS.prepare_update(new, old);
+        let released = &allocated_ids(old) - &allocated_ids(new);
+        let status = set::object(new, "status");
+        if let Some(Value::Array(devices)) = status.get_mut("devices") {
+            devices.retain(|device| !released.contains(&id(&Cursor::root(device))));
+        }
+        set::remove_if_zero(status, "devices");
+    }
+
+    fn validate(&self, new: &Value, old: &Value) -> FieldErrors {
+        Subresource::validate(&STATUS, new, old)
+    }
+}
+
+fn allocated_ids(claim: &Value) -> HashSet<String> {
+    let results = Cursor::root(&claim["status"]["allocation"]["devices"]["results"]);
+    results.items().map(|result| id(&result)).collect()
+}
+
+const STATUS: Status = Status {
     kept: &["spec"],
     kept_metadata: crate::strategy::USER_METADATA,
     validate: |new, old, e| {
         let status = Cursor::root(new).child("status");
         let allocation = status.child("allocation");
         reserved(e, &status.child("reservedFor"));
-        devices(
-            e,
-            &status.child("devices"),
-            &allocation.child("devices").child("results"),
-        );
+        devices(e, &status.child("devices"), &allocated_ids(new));
         reservation(e, new, old);
         let before = Cursor::root(old).child("status").child("allocation");
         if allocation.is_absent() {
@@ -110,16 +133,12 @@ fn device_name(e: &mut FieldErrors, c: &Cursor) {
 
 fn id(c: &Cursor) -> String {
     let parts = ["driver", "pool", "device", "shareID"].map(|key| c.child(key));
-    let parts = parts
-        .iter()
-        .map(|part| part.str())
-        .filter(|part| !part.is_empty());
+    let parts = parts.iter().filter(|part| !part.is_absent()).map(Cursor::str);
     parts.collect::<Vec<_>>().join("/")
 }
 
 /// What drivers say of devices that were allocated.
-fn devices(e: &mut FieldErrors, list: &Cursor, results: &Cursor) {
-    let allocated: Vec<String> = results.items().map(|result| id(&result)).collect();
+fn devices(e: &mut FieldErrors, list: &Cursor, allocated: &HashSet<String>) {
     for device in list.items() {
         device_name(e, &device);
         rules::share_id(e, &device.child("shareID"));

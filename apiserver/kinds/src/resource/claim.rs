@@ -58,7 +58,7 @@ impl Kind for ResourceClaim {
     }
 
     fn subresource(&self, name: &str) -> Option<&dyn Subresource> {
-        (name == "status").then_some(&allocation::STATUS)
+        (name == "status").then_some(&allocation::ClaimStatus)
     }
 
     fn columns(&self) -> &[Column] {
