@@ -240,3 +240,29 @@ validation:
   - - POST /api/v1/~/pods?dryRun=All
     - metadata: {name: a}
       spec: {containers: *containers, volumes: [{name: a, ephemeral: {volumeClaimTemplate: {metadata: {uid: a, deletionGracePeriodSeconds: 0}}}}]}
+deallocation:
+  - - POST /apis/resource.k8s.io/v1/~/resourceclaims
+    - {metadata: {name: released}, spec: {devices: {requests: [{name: a, exactly: {deviceClassName: a}}]}}}
+  - - MERGE /apis/resource.k8s.io/v1/~/resourceclaims/released/status
+    - status:
+        devices: [&device {driver: a.example, pool: a, device: a}]
+        allocation: {devices: {results: [{<<: *device, request: a}]}}
+    - {status: {allocation: null}}
+schemas:
+  - - POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions?dryRun=All
+    - metadata: {name: things.b.example}
+      spec:
+        <<: &definition {group: b.example, scope: Cluster, names: {plural: things, kind: Thing}}
+        versions:
+          - <<: &version {name: v1, served: true, storage: true}
+            schema:
+              openAPIV3Schema:
+                type: object
+                properties:
+                  metadata: {type: object, properties: {name: {type: string, default: 1.5}}}
+                  a: {type: "null", default: 1}
+                  b: {type: array, x-kubernetes-list-type: map, items: {type: object}, default: [1]}
+    - metadata: {name: things.b.example}
+      spec:
+        <<: *definition
+        versions: [{<<: *version, selectableFields: [{jsonPath: ""}], schema: {openAPIV3Schema: {type: object, id: a}}}]

@@ -12,7 +12,6 @@ mod scaling;
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use keelson_machinery::field::ErrorType;
 use keelson_machinery::{Cursor, FieldErrors, Value, meta, names};
 use keelson_schema::resources::{ResourceInfo, SubresourceInfo};
 use keelson_schema::structural::Structural;
@@ -133,11 +132,7 @@ pub(crate) fn validate_default(schema: &Value, default: &Cursor, is_resource: bo
         rules::embedded::validate(&mut e, &Cursor::root(value));
     }
     if e.is_empty() {
-        Rules::of(schema).check("", value, None, &mut e);
-        // Upstream checks neither list uniqueness nor int-or-string in defaults.
-        e.0.retain(|error| {
-            error.kind != ErrorType::Duplicate && !error.detail.contains("type integer,string")
-        });
+        Rules::of_default(schema).check("", value, None, &mut e);
     }
     if e.is_empty()
         && let Some(expressions) = Expressions::new(schema, is_resource)

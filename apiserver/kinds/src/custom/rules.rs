@@ -27,8 +27,9 @@ const EXACT_INTEGER_MAX: f64 = 9_007_199_254_740_992.0;
 /// The rules of one value.
 #[derive(Debug, Default)]
 pub(super) struct Rules {
-    /// No type: any will do.
-    kinds: Vec<Kind>,
+    /// Without a type, any value is allowed.
+    kind: Option<&'static str>,
+    int_or_string: bool,
     nullable: bool,
     format: Option<String>,
     pattern: Option<Box<Pattern>>,
@@ -102,17 +103,14 @@ impl Rules {
             let texts = list(&schema[name]).iter().filter_map(Value::as_str);
             texts.map(str::to_owned).collect()
         };
-        let kinds = match flag("x-kubernetes-int-or-string") {
-            true => vec![Kind::Integer, Kind::String],
-            false => schema["type"]
-                .as_str()
-                .and_then(Kind::parse)
-                .into_iter()
-                .collect(),
+        let kind = match schema["type"].as_str() {
+            Some("null") => Some("null"),
+            other => other.and_then(Kind::parse).map(Kind::as_str),
         };
         let properties = schema["properties"].as_object().into_iter().flatten();
         Self {
-            kinds,
+            kind,
+            int_or_string: flag("x-kubernetes-int-or-string"),
             nullable: flag("nullable"),
             format: recognized_format(schema).map(str::to_owned),
             pattern: schema["pattern"]
@@ -144,18 +142,28 @@ impl Rules {
 
     /// The rules for a write through the status subresource, which does not validate embedded resources.
     pub(super) fn of_status(root: &Value) -> Self {
-        fn relax(rules: &mut Rules) {
-            rules.embedded = false;
-            rules
-                .properties
-                .values_mut()
-                .chain(rules.additional.as_deref_mut())
-                .chain(rules.items.as_deref_mut())
-                .for_each(relax);
-        }
         let mut rules = Self::of(&root["properties"]["status"]);
-        relax(&mut rules);
+        rules.relax(|rules| rules.embedded = false);
         rules
+    }
+
+    /// The rules for a default value, for which upstream checks neither list types nor int-or-string.
+    pub(super) fn of_default(schema: &Value) -> Self {
+        let mut rules = Self::of(schema);
+        rules.relax(|rules| (rules.list_type, rules.int_or_string) = (None, false));
+        rules
+    }
+
+    fn relax(&mut self, change: fn(&mut Self)) {
+        change(self);
+        let elements = self
+            .additional
+            .as_deref_mut()
+            .into_iter()
+            .chain(self.items.as_deref_mut());
+        for child in self.properties.values_mut().chain(elements) {
+            child.relax(change);
+        }
     }
 
     /// Adds every error of a value at `path`; `old` is what an update found there.
@@ -205,15 +213,19 @@ impl Rules {
         let is_whole = value
             .as_f64()
             .is_some_and(|number| number.fract() == 0.0 && number.abs() < EXACT_INTEGER_MAX);
-        let fits = |kind: &Kind| match kind {
-            Kind::Integer => found == "integer" || found == "number" && is_whole,
-            Kind::Number => found == "integer" || found == "number",
-            kind => found == kind.as_str(),
+        let fits = |kind: &&str| match *kind {
+            "integer" => found == "integer" || found == "number" && is_whole,
+            "number" => found == "integer" || found == "number",
+            kind => found == kind,
         };
-        if self.kinds.is_empty() || value.is_null() && self.nullable || self.kinds.iter().any(fits) {
+        let wanted: &[&str] = if self.int_or_string {
+            &["integer", "string"]
+        } else {
+            self.kind.as_slice()
+        };
+        if wanted.is_empty() || value.is_null() && self.nullable || wanted.iter().any(fits) {
             return;
         }
-        let wanted: Vec<&str> = self.kinds.iter().map(|kind| kind.as_str()).collect();
         match (&self.format, found) {
             (Some(format), "integer") => wrong_type(e, path, format, "int64"),
             (Some(format), "number") => wrong_type(e, path, format, "float64"),

@@ -53,11 +53,7 @@ pub fn validate(root: &Cursor, has_status: bool) -> FieldErrors {
         );
     }
     let uses = |keyword: &str| nodes.iter().any(|node| is_set(node, keyword));
-    let readable = !uses("$schema")
-        && !UNSUPPORTED.iter().any(|keyword| uses(keyword))
-        && !nodes
-            .iter()
-            .any(|node| node["items"].is_array() || node[PRESERVE] == false);
+    let readable = nodes.iter().all(|node| unsupported(node).is_none());
     let before = e.0.len();
     if readable {
         e.extend(structure::validate(root));
@@ -76,6 +72,31 @@ pub fn validate(root: &Cursor, has_status: bool) -> FieldErrors {
         e.invalid(root.path(), "", "OpenAPIV3Schema 'schema' is not supported");
     }
     e
+}
+
+/// Why a schema cannot be read as a structural one.
+pub(super) fn why_unreadable(root: &Cursor) -> Option<String> {
+    all_nodes(root)?.into_iter().find_map(unsupported)
+}
+
+fn unsupported(node: &Value) -> Option<String> {
+    match UNSUPPORTED
+        .iter()
+        .chain(&["$schema"])
+        .find(|keyword| is_set(node, keyword))
+    {
+        Some(keyword) => Some(format!(
+            "OpenAPIV3Schema '{}' is not supported",
+            keyword.replace("$schema", "schema")
+        )),
+        None if node["items"].is_array() => {
+            Some("OpenAPIV3Schema 'items' must be a schema, but is an array".to_owned())
+        }
+        None if node[PRESERVE] == false => {
+            Some(format!("internal error: '{PRESERVE}' must be true or undefined"))
+        }
+        None => None,
+    }
 }
 
 /// The formats in a schema that validation ignores.

@@ -72,7 +72,16 @@ pub(super) fn validate(e: &mut FieldErrors, spec: &Cursor) {
         &shared_schema,
         has_status(spec) || versions.items().any(|version| has_status(&version)),
     );
-    let fields = spec.child("selectableFields");
+    shared_selectable_fields(e, spec, &shared_schema);
+}
+
+fn shared_selectable_fields(e: &mut FieldErrors, spec: &Cursor, shared_schema: &Cursor) {
+    let (versions, fields) = (spec.child("versions"), spec.child("selectableFields"));
+    if !fields.is_empty()
+        && let Some(why) = schema::why_unreadable(shared_schema)
+    {
+        e.invalid(&spec.path().child("schema.openAPIV3Schema"), "", why);
+    }
     let has_schema = !spec.child("validation").is_absent()
         || versions
             .items()
