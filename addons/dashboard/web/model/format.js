@@ -20,7 +20,7 @@ export function count(value) {
 export function amount(metric, value) {
   if (metric === "cpu") {
     if (value > 0 && value < 0.001) return "<1m";
-    return value < 1 ? `${Math.round(value * 1000)}m` : `${Number(value.toFixed(2))} CPU`;
+    return value < 1 ? `${Math.round(value * 1000)}m` : `${value.toFixed(2)} cores`;
   }
   const power = Math.min(4, Math.floor(Math.log2(Math.max(value, 1)) / 10));
   return `${Number((value / 1024 ** power).toFixed(1))} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
