@@ -66,20 +66,27 @@ pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
         );
     }
     if control_plane {
-        tasks.push(
-            repeat("install encryption keys", RETRY_DELAY, async || {
-                track_keys(client, settings).await
-            })
-            .boxed_local(),
-        );
-        tasks.push(
-            repeat("revoke shared add-on rights", RETRY_DELAY, async || {
-                upgrade::legacy::revoke_when_unused(client, settings).await
-            })
-            .boxed_local(),
-        );
+        tasks.push(control_node_tasks(client, settings).boxed_local());
     }
-    if control_plane && !settings.node.external_ca {
+    keelson_base::notify::ready();
+    tokio::select! {
+        _ = futures::future::join_all(tasks) => Ok(()),
+        ended = virtual_ip::run(settings, shutdown) => ended,
+    }
+}
+
+async fn control_node_tasks(client: &Client, settings: &Arc<Settings>) {
+    let mut tasks = vec![
+        repeat("install encryption keys", RETRY_DELAY, async || {
+            track_keys(client, settings).await
+        })
+        .boxed_local(),
+        repeat("revoke shared add-on rights", RETRY_DELAY, async || {
+            upgrade::legacy::revoke_when_unused(client, settings).await
+        })
+        .boxed_local(),
+    ];
+    if !settings.node.external_ca {
         tasks.push(
             repeat("sign add-on certificates", RETRY_DELAY, async || {
                 signer::run(client, settings).await
@@ -94,11 +101,7 @@ pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
         };
         tasks.push(repeat("take a backup", (interval / 4).min(Duration::from_secs(60)), take).boxed_local());
     }
-    keelson_base::notify::ready();
-    tokio::select! {
-        _ = futures::future::join_all(tasks) => Ok(()),
-        ended = virtual_ip::run(settings, shutdown) => ended,
-    }
+    futures::future::join_all(tasks).await;
 }
 
 /// Runs a task again and again. A failure that repeats is logged once.
