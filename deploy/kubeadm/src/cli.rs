@@ -166,7 +166,7 @@ async fn dispatch(command: Command) -> anyhow::Result<()> {
         Command::Token(command) => token::run(command).await,
         Command::Certs(command) => certs::run(command),
         Command::Config(command) => config::run(&command),
-        Command::Reset(args) => reset::run(&args).await,
+        Command::Reset(args) => reset::run(args).await,
         Command::Version(args) => version::run(&args),
         Command::Addon(command) => addon::run(command).await,
         Command::Status(args) => status::run(args).await,

@@ -49,6 +49,7 @@ pub struct Configuration {
     pub init: InitConfiguration,
     pub cluster: ClusterConfiguration,
     pub join: JoinConfiguration,
+    pub reset: ResetConfiguration,
     pub keelson: Option<KeelsonConfiguration>,
     pub kubelet: Option<Value>,
     pub proxy: Option<Value>,
@@ -78,6 +79,14 @@ impl Configuration {
             "InitConfiguration" => self.init = yaml::from_value(value)?,
             "ClusterConfiguration" => self.cluster = yaml::from_value(value)?,
             "JoinConfiguration" => self.join = yaml::from_value(value)?,
+            "ResetConfiguration" => {
+                for field in ["timeouts", "unmountFlags", "ignorePreflightErrors"] {
+                    let ignored = take(&mut value, &format!("/{field}"));
+                    self.without_effect
+                        .extend(ignored.map(|_| format!("{kind}.{field}")));
+                }
+                self.reset = yaml::from_value(value)?;
+            }
             "KeelsonConfiguration" => self.keelson = Some(yaml::from_value(value)?),
             "KubeletConfiguration" => self.kubelet = Some(value),
             "KubeProxyConfiguration" => self.proxy = Some(value),

@@ -3,43 +3,82 @@
 use std::path::PathBuf;
 
 use anyhow::Context;
-use clap::Args;
+use clap::{Args, Subcommand};
 
 use super::node::{NodeArgs, warn_without_effect};
+use crate::configuration::{self, ResetConfiguration};
 use crate::layout::bin_dir;
 use crate::phases::{runtime, say, warn};
 use crate::reset;
 use crate::services::ServiceManager;
 
+const PHASES: [&str; 3] = ["preflight", "remove-etcd-member", "cleanup-node"];
+
+#[derive(Debug, Subcommand)]
+enum PhaseCommand {
+    /// Run a single phase; only 'preflight' asks for confirmation
+    Phase {
+        /// The phase
+        #[arg(value_parser = PHASES)]
+        name: String,
+    },
+}
+
 #[derive(Args, Debug)]
 pub struct ResetArgs {
+    #[command(subcommand)]
+    phase: Option<PhaseCommand>,
+    /// Path to a file with a ResetConfiguration.
+    #[arg(long, global = true)]
+    config: Option<PathBuf>,
     #[command(flatten)]
     node: NodeArgs,
     /// Do not ask for confirmation.
-    #[arg(short, long)]
+    #[arg(short, long, global = true)]
     force: bool,
     /// Keep certificates, administrators' kubeconfigs and the store, so that 'init' resumes the same cluster.
-    #[arg(long)]
+    #[arg(long, global = true)]
     keep_data: bool,
     /// Phases to skip.
-    #[arg(long, value_delimiter = ',', value_parser = ["preflight", "remove-etcd-member", "cleanup-node"])]
+    #[arg(long, value_delimiter = ',', value_parser = PHASES)]
     skip_phases: Vec<String>,
     /// Print what would be done without changing anything.
-    #[arg(long)]
+    #[arg(long, global = true)]
     dry_run: bool,
     /// No effect: there is no such directory.
-    #[arg(long)]
+    #[arg(long, global = true)]
     cleanup_tmp_dir: bool,
     /// No effect: the node's own credentials are used.
-    #[arg(long)]
+    #[arg(long, global = true)]
     kubeconfig: Option<PathBuf>,
 }
 
-pub async fn run(args: &ResetArgs) -> anyhow::Result<()> {
-    warn_without_effect(&[
-        ("cleanup-tmp-dir", args.cleanup_tmp_dir),
-        ("kubeconfig", args.kubeconfig.is_some()),
-    ]);
+impl ResetArgs {
+    /// Takes from the file what no flag sets, and expresses `phase` by skipping the others.
+    fn merge(&mut self, file: ResetConfiguration) -> anyhow::Result<()> {
+        for name in &file.skip_phases {
+            anyhow::ensure!(PHASES.contains(&name.as_str()), "invalid phase name: {name}");
+        }
+        warn_without_effect(&[
+            ("cleanup-tmp-dir", self.cleanup_tmp_dir || file.cleanup_tmp_dir),
+            ("kubeconfig", self.kubeconfig.is_some()),
+        ]);
+        self.force |= file.force;
+        self.dry_run |= file.dry_run;
+        self.node.cri_socket = self.node.cri_socket.take().or(file.cri_socket);
+        self.node.place.cert_dir = self.node.place.cert_dir.take().or(file.certificates_dir);
+        self.skip_phases.extend(file.skip_phases);
+        if let Some(PhaseCommand::Phase { name }) = &self.phase {
+            self.skip_phases = PHASES.map(str::to_owned).into();
+            self.skip_phases.retain(|other| other != name);
+            self.force |= name != "preflight";
+        }
+        Ok(())
+    }
+}
+
+pub async fn run(mut args: ResetArgs) -> anyhow::Result<()> {
+    args.merge(configuration::read(args.config.as_deref())?.reset)?;
     let layout = args.node.place.layout();
     let recorded = crate::settings::Settings::load(&layout).unwrap_or_else(|error| {
         warn(format!("{error:#}; assuming default settings"));
@@ -103,5 +142,26 @@ pub async fn run(args: &ResetArgs) -> anyhow::Result<()> {
         reset::run(&reset).await
     } else {
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::FromArgMatches;
+
+    #[test]
+    fn flags_and_phases_win_over_the_file() {
+        let file =
+            "{apiVersion: kubeadm.k8s.io/v1beta4, kind: ResetConfiguration, dryRun: true, criSocket: /a}";
+        let command = ResetArgs::augment_args(clap::Command::new("reset"));
+        let matches = command.get_matches_from(["reset", "phase", "remove-etcd-member", "--cri-socket=/b"]);
+        let mut args = ResetArgs::from_arg_matches(&matches).unwrap();
+        args.merge(configuration::parse(file).unwrap().reset).unwrap();
+        assert_eq!(args.skip_phases, ["preflight", "cleanup-node"]);
+        assert_eq!(
+            (args.dry_run, args.node.cri_socket.as_deref()),
+            (true, Some("/b"))
+        );
     }
 }

@@ -192,6 +192,16 @@ sections! {
         pub unsafe_skip_ca_verification: bool,
     }
 
+    /// Settings of `kubeadm reset`.
+    pub struct ResetConfiguration {
+        pub certificates_dir: Option<PathBuf>,
+        pub cri_socket: Option<String>,
+        pub cleanup_tmp_dir: bool,
+        pub dry_run: bool,
+        pub force: bool,
+        pub skip_phases: Vec<String>,
+    }
+
     /// Cluster-wide settings that upstream does not have.
     pub struct KeelsonConfiguration {
         pub network: PodNetwork,
