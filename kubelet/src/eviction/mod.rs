@@ -4,6 +4,7 @@
 
 pub mod pressure;
 pub mod rank;
+mod reserve;
 pub mod usage;
 
 use crate::host::Host;
@@ -15,8 +16,11 @@ use k8s_openapi::api::core::v1::Pod;
 use keelson_client::EventType;
 use pressure::{Pressure, Starved};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
+
+/// How long after its grace period a pod is certain to have been killed.
+const KILL_DELAY: Duration = Duration::from_secs(5);
 
 /// A request to a worker to evict its pod.
 pub struct Eviction {
@@ -38,6 +42,7 @@ pub async fn run(host: Arc<Host>, pods: Arc<Pods>) {
         pods,
         pressure: Pressure::default(),
         limits_seen: Instant::now(),
+        reserve: None,
     };
     loop {
         match guard.round().await {
@@ -59,6 +64,8 @@ struct Guard {
     own_image_fs: bool,
     /// When the pods' own limits were last looked at.
     limits_seen: Instant,
+    /// `None` until there is room to allocate it.
+    reserve: Option<Vec<std::fs::File>>,
 }
 
 impl Guard {
@@ -72,6 +79,12 @@ impl Guard {
             }
         }
         let Some(starved) = starved else {
+            self.reserve.get_or_insert_with(|| {
+                reserve::allocate(&self.host.settings.image_root).unwrap_or_else(|error| {
+                    tracing::warn!(%error, "cannot reserve disk space; evictions may stall on a full disk");
+                    Vec::new()
+                })
+            });
             return Ok(false);
         };
         let resource = starved.signal.resource();
@@ -121,7 +134,7 @@ impl Guard {
     }
 
     /// Pods that use more storage than their own limits allow go whatever the node has left.
-    async fn enforce_limits(&self) -> Result<bool, tonic::Status> {
+    async fn enforce_limits(&mut self) -> Result<bool, tonic::Status> {
         let mut limited = self.candidates();
         limited.retain(|pod| rank::has_limit(pod));
         if limited.is_empty() {
@@ -149,11 +162,11 @@ impl Guard {
     }
 
     /// Evicts a pod and waits, with a timeout, until its resources are released.
-    async fn evict(&self, pod: &Pod, message: String, grace_s: i64, disrupted: bool) {
+    async fn evict(&mut self, pod: &Pod, message: String, grace_s: i64, disrupted: bool) {
         tracing::warn!(pod = %pod::full_name(pod), why = message, "evicting pod");
         self.host
             .pod_event(pod, EventType::Warning, "Evicted", message.clone());
-        let (held, gone) = oneshot::channel();
+        let (held, mut gone) = oneshot::channel();
         let eviction = Eviction {
             reason: "Evicted",
             message,
@@ -162,6 +175,12 @@ impl Guard {
             held,
         };
         self.pods.evict(pod::uid(pod), eviction);
+        let killed = Duration::from_secs(grace_s.unsigned_abs()).min(limits::EVICTION_WAIT) + KILL_DELAY;
+        if tokio::time::timeout(killed, &mut gone).await.is_ok() {
+            return;
+        }
+        // Not earlier, or the pod would fill this space too.
+        self.reserve = None;
         if tokio::time::timeout(limits::EVICTION_WAIT, gone).await.is_err() {
             tracing::warn!(pod = %pod::full_name(pod), "timed out waiting for an evicted pod to stop");
         }
