@@ -186,13 +186,21 @@ async fn digested(cri: Cri, listener: Told, id: String) {
 
 /// Lists periodically, and whenever the event source changes, because events may have been missed.
 async fn relist_on_time(cri: Cri, listener: Told, mut period: tokio::sync::watch::Receiver<Duration>) {
+    let mut failed = false;
     loop {
-        let wait = *period.borrow_and_update();
+        // A restarted containerd accepts subscriptions before it can list.
+        let wait = if failed {
+            limits::RELIST_WITHOUT_EVENTS
+        } else {
+            *period.borrow_and_update()
+        };
         tokio::select! {
             () = tokio::time::sleep(wait) => {}
             changed = period.changed() => if changed.is_err() { return },
         }
-        match list(&cri).await {
+        let listed = list(&cri).await;
+        failed = listed.is_err();
+        match listed {
             Ok(all) => listener.hear(News::Listed(all)),
             Err(status) => {
                 tracing::warn!(error = %crate::cri::describe(&status), "failed to list containers")
