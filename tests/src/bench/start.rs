@@ -115,7 +115,7 @@ async fn one_round(options: &Options) -> anyhow::Result<Seen> {
     let log = std::fs::File::create(options.dir.join("log/kubeadm.log")).context("write kubeadm's log")?;
     let began = Instant::now();
     let kubeadm = tokio::process::Command::new(options.bin.join("kubeadm"))
-        .args(["init", "--service-manager", "supervisor"])
+        .args(["init", "--service-manager", "supervisor", "--addons", "none"])
         .args(["--skip-phases", "mark-control-plane,show-join-command"])
         .args(["--node-name", &options.node_name])
         .arg("--state-dir")
