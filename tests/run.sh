@@ -31,6 +31,7 @@ command -v iptables > /dev/null || missing+=(iptables)
 command -v jq > /dev/null || missing+=(jq)
 command -v shellcheck > /dev/null || missing+=(shellcheck)
 command -v npm > /dev/null || missing+=(nodejs npm)
+command -v chromium > /dev/null || missing+=(chromium fonts-liberation)
 python3 -c 'import ensurepip' 2> /dev/null || missing+=(python3-venv)
 if [ ${#missing[@]} -gt 0 ]; then
     say "installing ${missing[*]}"
@@ -45,7 +46,7 @@ prepare() {
     local reference
     for reference in kubernetes etcd; do tests/reference/fetch.sh $reference; done
     [ $cluster = yes ] || return 0
-    for reference in etcd-old kubectl-old docker-registry; do tests/reference/fetch.sh $reference; done
+    for reference in etcd-old kubectl-old docker-registry prometheus rsyslog; do tests/reference/fetch.sh $reference; done
     tests/clients/install.sh
     tests/machines/base.sh "${KEELSON_MACHINES:-/var/lib/keelson/machines}/base"
 }
@@ -69,6 +70,7 @@ nextest=(cargo nextest run --workspace --locked --run-ignored "$ignored" -E)
 say "formatting and lints"
 cargo fmt --all --check
 git ls-files '*.sh' | grep -vxFf tests/shellcheck-exempt.txt | xargs shellcheck --external-sources --source-path=SCRIPTDIR
+addons/dashboard/tests/check.sh
 cargo clippy --workspace --all-targets --locked -- -D warnings
 say "build"
 cargo build --workspace --all-targets --locked
@@ -95,6 +97,10 @@ say "two machines"
 tests/machines/two.sh "$KEELSON_BIN"
 say "scenarios and faults"
 tests/cluster.sh "${nextest[@]}" 'binary(scenarios)' -j 6
+say "add-ons"
+tests/addons/run.sh local-storage metrics
+say "dashboard in Chromium"
+addons/dashboard/tests/browser.sh
 say "scenarios with upstream's components"
 tests/swaps.sh ours:kube-apiserver upstream:kube-apiserver upstream:etcd-old
 say "all tests passed"
