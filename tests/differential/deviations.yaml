@@ -19,10 +19,12 @@ differences:
   # An empty list, map or byte string equals an absent one. Upstream tells them apart until it stores the object.
   - {case: &empty '[A-Za-z]"?[=:](\[\]|\{\}|\{"[^"]+":null\})|caBundle"?[=:]""', at: '^/metadata/(managedFields|generation)'}
   - {case: *empty, upstream: 'cannot be set|claims may not be set|Overhead set without|binaryData: Forbidden|at least one Policy'}
+  - {case: '^PersistentVolumeClaim/bound.*/requests(=\{\}|/storage=null)', at: ^error, keelson: spec is immutable}
   - {at: ^code, upstream: ^500 no elements in any of the given slices}
   # Invalid input gets 4xx where upstream panics or answers 500.
   - {at: ^code, upstream: '^500 (\[target|duplicate nodePort|(invalid )?resource name)', keelson: ^4}
   - {body: selectableFields, at: ^code, upstream: ^599, keelson: ^422}
+  - {case: ^Job/indexed, at: ^code, upstream: ^599, keelson: '^422.*spec.completions: Required'}
   # A dry run predicts the real request: it checks the node port range and does not echo selfLink.
   - {case: '^Service.*[nN]odePort=(-?1|101|65536|2147483647)\b', either: 'port is not in the valid range|healthCheckNodePort: .* must be between'}
   - {at: ^/metadata/selfLink, keelson: ^$}
@@ -32,6 +34,9 @@ differences:
   - {case: ^Service, at: ^error, alongside: 'failed to allocate IP|port is already allocated'}
   - {at: ^error, upstream: 'nodePort: Duplicate value|adminAccess: Forbidden|failed to check for dual stack'}
   - {case: ^Pod/metadata Create, at: warning, upstream: deprecated since v1.30}
+  # A refused change of uid or deletionTimestamp is undone before the rest is validated.
+  - {case: '^Job [^C].*/metadata/uid=', at: ^error, upstream: controller-uid}
+  - {case: '^Namespace [^C].*/metadata/deletionTimestamp=', at: ^error, either: 'status.Phase: '}
   # If no alternative matches, each server picks the closest one to report in its own way.
   - {case: '^custom (schemas|versions)', body: '"(anyOf|oneOf)"', at: ^error, either: '\.default'}
   # Upstream skips this check when the schema has certain other errors.
@@ -46,6 +51,8 @@ differences:
   # An error names the wrong limit, and flexVolume is not counted as a second source.
   - {case: ^VolumeAttachment, at: ^error, either: 'Error.message: Too long'}
   - {alongside: '[sS]pec.flexVolume: Forbidden', either: '[sS]pec.flexVolume'}
+  # It takes an emptied node affinity key for the renaming of a beta label, and reports only the invalid key.
+  - {case: '^PersistentVolume/local.*/key=(""|null)', at: ^error, keelson: 'nodeAffinity: .*field is immutable'}
   # It cannot print a ResourceClaim's status as a table, and adds a cell without a column to IPAddresses.
   - {case: '^ResourceClaim Table.*/status', upstream: ^406}
   - {case: ^IPAddress, at: ^/rows/0/cells$}

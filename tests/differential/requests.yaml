@@ -235,6 +235,9 @@ validation:
   - - MERGE /api/v1/~/pods/checked/status?dryRun=All
     - {metadata: {deletionGracePeriodSeconds: 1}}
     - {status: {podIPs: [{ip: 192.0.2.1}, {ip: "::ffff:192.0.2.2"}]}}
+  - [POST /api/v1/nodes?dryRun=All, {metadata: {name: a}, status: {nodeInfo: {swap: {capacity: 0}}}}]
+  - [POST /api/v1/~/pods?dryRun=All, {metadata: {name: a}, spec: {containers: *containers, volumes: [{name: a, storageos: {volumeName: a}}]}}]
+  - [MERGE /api/v1/~/pods/checked/ephemeralcontainers?dryRun=All, {spec: {ephemeralContainers: [{name: e, image: a, lifecycle: {}}]}}]
   - [POST /api/v1/persistentvolumes?dryRun=All, {metadata: {name: a}, spec: {nfs: {}, glusterfs: {}}}]
   - [POST /apis/resource.k8s.io/v1/deviceclasses?dryRun=All, {metadata: {name: a}, spec: {selectors: [{cel: {expression: ""}}]}}]
   - - POST /api/v1/~/pods?dryRun=All
@@ -266,3 +269,15 @@ schemas:
       spec:
         <<: *definition
         versions: [{<<: *version, selectableFields: [{jsonPath: ""}], schema: {openAPIV3Schema: {type: object, id: a}}}]
+repeated-owners:
+  - - POST /api/v1/~/configmaps
+    - &repeating {metadata: {name: repeating, ownerReferences: [&owner {apiVersion: v1, kind: Pod, name: a, uid: a}, *owner]}}
+  - [PUT /api/v1/~/configmaps/repeating?dryRun=All, *repeating]
+  - [MERGE /api/v1/~/configmaps/repeating?dryRun=All, *repeating]
+tables:
+  - [POST /api/v1/~/services, {metadata: {name: printed}, spec: {type: LoadBalancer, ports: [{port: 80}]}}]
+  - - TABLE-MERGE /api/v1/~/services/printed/status?dryRun=All
+    - {status: {loadBalancer: {ingress: [{ip: 192.0.2.2}, {ip: 192.0.2.1}, {ip: 192.0.2.2}]}}}
+  - [TABLE-POST /apis/discovery.k8s.io/v1/~/endpointslices?dryRun=All, {metadata: {name: a}, addressType: IPv4, ports: [{name: http}]}]
+  - [TABLE-POST /api/v1/nodes?dryRun=All, {metadata: {name: a}, status: {addresses: [{type: InternalIP}]}}]
+  - [TABLE-POST /api/v1/~/events?dryRun=All, {metadata: {name: a}, count: -1}]

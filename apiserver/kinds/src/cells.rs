@@ -145,3 +145,15 @@ pub fn joined(items: &[String], max: usize) -> String {
 pub fn list(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
+
+/// The distinct addresses in the status of a Service or an Ingress, sorted.
+pub fn load_balancer_addresses(obj: &Value) -> Vec<String> {
+    let ingress = list(&obj["status"]["loadBalancer"]["ingress"]).iter();
+    let mut addresses: Vec<String> = ingress
+        .filter_map(|one| one["ip"].as_str().or(one["hostname"].as_str()))
+        .map(str::to_owned)
+        .collect();
+    addresses.sort_unstable();
+    addresses.dedup();
+    addresses
+}

@@ -9,7 +9,7 @@ use crate::{equal, metadata, set};
 /// Kinds whose name rule does not apply to a `generateName` that an update changes.
 #[rustfmt::skip]
 const LENIENT_UPDATES: &[&str] = &[
-    "CSIDriver", "CronJob", "DaemonSet", "Deployment", "HorizontalPodAutoscaler", "Lease", "PodTemplate",
+    "CSIDriver", "CronJob", "DaemonSet", "Deployment", "Event", "HorizontalPodAutoscaler", "Lease", "PodTemplate",
     "PriorityClass", "ReplicaSet", "ResourceQuota", "ResourceSlice", "Service", "ServiceCIDR", "StatefulSet",
 ];
 

@@ -97,7 +97,11 @@ pub fn node_selector_term(out: &mut Vec<String>, term: &Cursor) {
 pub fn volume_source(out: &mut Vec<String>, volume: &Cursor) {
     for (source, text) in VOLUMES {
         if volume.value().get(source).is_some() {
-            add(out, &volume.child(source), text);
+            add(
+                out,
+                &volume.child(&source.replace("storageos", "storageOS")),
+                text,
+            );
         }
     }
 }

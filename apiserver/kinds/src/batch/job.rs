@@ -89,7 +89,7 @@ impl Kind for Job {
                 || meta::labels(&new["spec"]["template"]) != meta::labels(&old["spec"]["template"])
         }) && !spec.child("selector").is_absent()
         {
-            generated_selector(&mut e, new);
+            generated_selector(&mut e, new, old);
         }
         job_spec::rules(&mut e, &spec);
         selector(&mut e, &spec);
@@ -220,7 +220,7 @@ fn generate_selector(obj: &mut Value) {
     set::absent(set::object(selector, "matchLabels"), CONTROLLER_UID, uid);
 }
 
-fn generated_selector(e: &mut FieldErrors, obj: &Value) {
+fn generated_selector(e: &mut FieldErrors, obj: &Value, old: Option<&Value>) {
     if obj["spec"]["manualSelector"] == true {
         return;
     }
@@ -240,7 +240,16 @@ fn generated_selector(e: &mut FieldErrors, obj: &Value) {
         (CONTROLLER_UID, meta::uid(obj)),
         (JOB_NAME, meta::name(obj)),
     ];
-    for (key, wanted) in expected {
+    // A Job that was stored without the prefixed labels does not need them.
+    let is_prefixed = old.is_none_or(|old| {
+        [CONTROLLER_UID, JOB_NAME]
+            .iter()
+            .all(|key| meta::label(&old["spec"]["template"], key).is_some())
+    });
+    for (key, wanted) in expected
+        .into_iter()
+        .filter(|(key, _)| is_prefixed || OLD_LABELS.contains(key))
+    {
         let at = labels.path().key(key);
         match labels.value()[key].as_str() {
             None => e.required(&at, format!("must be '{wanted}'")),

@@ -179,7 +179,7 @@ fn row(event: &Value, now: Timestamp) -> Vec<Value> {
         true => first.clone(),
         false => time(&event["lastTimestamp"]),
     };
-    let mut count = event["count"].as_i64().unwrap_or(0).max(1);
+    let mut count = event["count"].as_i64().filter(|count| *count != 0).unwrap_or(1);
     if event["series"].is_object() {
         last = time(&event["series"]["lastObservedTime"]);
         count = event["series"]["count"].as_i64().unwrap_or(0);

@@ -172,7 +172,10 @@ fn address(node: &Value, kind: &str) -> String {
     let address = cells::list(&node["status"]["addresses"])
         .iter()
         .find(|address| address["type"] == kind);
-    cells::or_none(address.and_then(|a| a["address"].as_str()).unwrap_or(""))
+    address
+        .and_then(|a| a["address"].as_str())
+        .unwrap_or("<none>")
+        .to_owned()
 }
 
 /// Upstream reports taints under `metadata.taints`.
@@ -345,14 +348,14 @@ impl Subresource for NodeStatus {
 
 /// Status updates do not check this. Upstream reports it under `metadata`.
 fn swap_capacity(e: &mut FieldErrors, node: &Value) {
-    let capacity = &node["status"]["nodeInfo"]["swap"]["capacity"];
-    check::positive(
-        e,
-        &Cursor::at(
+    let capacity = node["status"]["nodeInfo"]["swap"]["capacity"].as_i64();
+    if let Some(capacity @ ..=0) = capacity {
+        e.invalid(
+            &Path::new("metadata.nodeSwapStatus.capacity"),
             capacity,
-            Path::new("metadata").child("nodeSwapStatus").child("capacity"),
-        ),
-    );
+            "must be greater than zero",
+        );
+    }
 }
 
 #[cfg(test)]

@@ -184,16 +184,7 @@ fn external_ip(obj: &Value) -> String {
         "ClusterIP" | "NodePort" => cells::or_none(&external.join(",")),
         "ExternalName" => spec["externalName"].as_str().unwrap_or("").to_owned(),
         "LoadBalancer" => {
-            let mut all: Vec<String> = cells::list(&obj["status"]["loadBalancer"]["ingress"])
-                .iter()
-                .filter_map(|i| {
-                    i["ip"]
-                        .as_str()
-                        .filter(|ip| !ip.is_empty())
-                        .or(i["hostname"].as_str())
-                })
-                .map(str::to_owned)
-                .collect();
+            let mut all = cells::load_balancer_addresses(obj);
             all.extend(external);
             match all.as_slice() {
                 [] => "<pending>".to_owned(),

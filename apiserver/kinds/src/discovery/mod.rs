@@ -96,9 +96,10 @@ impl Kind for EndpointSlice {
         let ports: Vec<String> = cells::list(&obj["ports"])
             .iter()
             .map(|port| {
-                port["port"]
-                    .as_i64()
-                    .map_or("*".to_owned(), |number| number.to_string())
+                port["port"].as_i64().map_or_else(
+                    || port["name"].as_str().unwrap_or("*").to_owned(),
+                    |number| number.to_string(),
+                )
             })
             .collect();
         let addresses: Vec<String> = cells::list(&obj["endpoints"])
@@ -106,9 +107,9 @@ impl Kind for EndpointSlice {
             .flat_map(|endpoint| cells::list(&endpoint["addresses"]))
             .map(|address| address.as_str().unwrap_or("").to_owned())
             .collect();
-        let shown = |items: &[String]| match items {
-            [] => "<unset>".to_owned(),
-            items => cells::joined(items, SHOWN_MAX),
+        let shown = |items: &[String]| match cells::joined(items, SHOWN_MAX) {
+            text if text.is_empty() => "<unset>".to_owned(),
+            text => text,
         };
         vec![
             cells::name(obj),

@@ -99,15 +99,7 @@ impl Kind for Ingress {
             [] => "*".to_owned(),
             hosts => cells::joined(hosts, HOSTS_SHOWN_MAX),
         };
-        let addresses: Vec<&str> = cells::list(&obj["status"]["loadBalancer"]["ingress"])
-            .iter()
-            .filter_map(|i| {
-                i["ip"]
-                    .as_str()
-                    .filter(|ip| !ip.is_empty())
-                    .or(i["hostname"].as_str())
-            })
-            .collect();
+        let addresses = cells::load_balancer_addresses(obj);
         let ports = if cells::list(&spec["tls"]).is_empty() {
             "80"
         } else {

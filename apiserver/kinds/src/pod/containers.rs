@@ -88,7 +88,8 @@ pub fn ephemeral(e: &mut FieldErrors, list: &Cursor, spec: &Cursor, ctx: &Contex
             e.not_found(target.path(), target.str());
         }
         for key in REFUSED {
-            if !c.child(key).is_zero() {
+            // Decoding fills in empty resources.
+            if !c.child(key).is_absent() && (*key != "resources" || !c.child(key).is_zero()) {
                 e.forbidden(c.child(key).path(), NOT_HERE);
             }
         }

@@ -119,6 +119,7 @@ async fn attempt_once(
     let served = &target.served;
     let write = Write::new(target, Operation::Create, None, dry_run);
     write.mutate(api, context, &mut object).await?;
+    rules::dedup_admitted_owners(context, &mut object);
     // A webhook may have changed the namespace to one that was not authorized.
     rules::place(&mut object, target)?;
     rules::fill_metadata(&mut object, context.now, &uuid::Uuid::new_v4().to_string());

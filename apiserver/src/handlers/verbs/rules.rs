@@ -64,6 +64,13 @@ pub(super) fn check_identity(object: &mut Value, target: &Target) -> Result<(), 
     name(object, target)
 }
 
+/// Removes the owner references that a patch or a mutating webhook repeated, with a warning.
+pub(super) fn dedup_admitted_owners(context: &mut Context, object: &mut Value) {
+    if let Some(warning) = keelson_kinds::metadata::dedup_owner_references(object) {
+        context.warn(warning.replacen(';', " after mutating admission happens;", 1));
+    }
+}
+
 /// Drops the fields of disabled features, with a warning.
 pub(super) fn drop_disabled(context: &mut Context, target: &Target, new: &mut Value, old: Option<&Value>) {
     if target.served.def.custom.is_none() {

@@ -22,6 +22,9 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
         (conversion.to_hub)(&mut value);
     }
     served.kind.set_defaults(&mut value);
+    if let Some(warning) = keelson_kinds::metadata::dedup_owner_references(&mut value) {
+        context.warn(warning);
+    }
     let dry_run = context.dry_run()?;
     let mut transaction = Transaction::begin(api, &served.hub, target.key());
     loop {
@@ -127,9 +130,7 @@ impl Change<'_> {
         let old: &Value = &current.value;
         rules::check_version(&new, old, target)?;
         keelson_kinds::upgrade::keep_stored_quantities(&mut new, old, &served.hub.def);
-        if let Some(warning) = keelson_kinds::metadata::dedup_owner_references(&mut new) {
-            context.warn(warning);
-        }
+
         if self.managed == Managed::Update {
             owners::updated(api, context, target, old, &mut new).await?;
         }
@@ -137,6 +138,7 @@ impl Change<'_> {
         if !self.admitted {
             write.mutate(api, context, &mut new).await?;
         }
+        rules::dedup_admitted_owners(context, &mut new);
         let refused = self.metadata_errors(&new, old);
         rules::keep_metadata(&mut new, old);
         let hooks = hooks::of(&served.hub);

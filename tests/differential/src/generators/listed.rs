@@ -37,6 +37,9 @@ pub fn suites(path: &Path) -> Result<Vec<Suite>> {
 }
 
 fn request(line: &str, body: &Value) -> Result<Request> {
+    if let Some(plain) = line.strip_prefix("TABLE-") {
+        return request(plain, body).map(Request::table);
+    }
     let (form, path) = line
         .split_once(' ')
         .with_context(|| format!("no path in {line:?}"))?;
