@@ -7,11 +7,39 @@ set -uo pipefail
 . /test/assert.sh
 # shellcheck source=tests/node/steps.sh
 . /test/steps.sh
-export KUBECONFIG=/etc/kubernetes/admin.conf
-# Go programs, including the CNI plugins, are slow to emulate.
-export GOGC=off
+# Go programs are slow to emulate, so this script avoids kubectl and the CNI plugins.
 host_network=true
 out=/srv/out limit=300 poll=4 server=192.0.2.10 second=192.0.2.11 iqn=iqn.2026-01.com.example
+
+# api PATH [CURL_OPTION...]
+api() {
+    local scope=namespaces/default/
+    case $1 in nodes* | persistentvolumes*) scope= ;; esac
+    curl -sS --fail-with-body -A test --cacert /etc/kubernetes/pki/ca.crt --cert /test/admin.pem "https://$server:6443/api/v1/$scope$1" "${@:2}"
+}
+
+create() {
+    local object answer
+    tr -d '\n' | sed 's/---/\n/g; s/$/\n/' | while read -r object; do
+        [[ $object =~ kind:\ ([A-Za-z]+) ]] || continue
+        answer=$(api "${BASH_REMATCH[1],,}s" -H 'Content-Type: application/yaml' --data-binary $'---\n'"$object") || { echo "$answer"; return 1; }
+    done
+}
+
+delete_pods() {
+    local name
+    for name; do api "pods/$name" -X DELETE > /dev/null; done
+    for name; do is_gone "$name"; done
+}
+
+is_gone() { until_true $limit "$1 is gone" fails_with NotFound api "pods/$1"; }
+
+# has PATH TEXT
+has() { until_true $limit "$1 has '$2'" shows "$2" api "$1"; }
+
+lacks() { local answer; answer=$(api "$1") && [[ $answer != *"$2"* ]]; }
+
+diagnose() { journalctl --no-pager -n 15 -u kubelet; api 'events?fieldSelector=type=Warning' | grep -oP '"message":.*?[^\\]",'; }
 
 prepare_host() {
     mkdir -m 777 "$out"
@@ -39,7 +67,11 @@ shutdownGracePeriod: 240s
 shutdownGracePeriodCriticalPods: 120s
 YAML
     kubeadm init --config /test/node.yaml --skip-phases addon/kube-proxy,addon/coredns > /dev/null
-    until_true $limit "the service account exists" kubectl get serviceaccount default
+}
+
+connect() {
+    awk '/client-(certificate|key)-data/ { print $2 }' /etc/kubernetes/admin.conf | base64 -d > /test/admin.pem
+    has serviceaccounts default
 }
 
 start_servers() {
@@ -68,6 +100,8 @@ claim() {
         "PersistentVolumeClaim, $common, volumeName: $1, resources: {requests: {storage: 1Mi}}"
 }
 
+process_of() { echo "/proc/$(pgrep -of "cat /out/$1.exit")"; }
+
 kill_kubelet() {
     kill -9 "$(pidof kubelet)"
     until_true $limit "the kubelet is back" curl -sf http://127.0.0.1:10248/healthz
@@ -80,7 +114,7 @@ nfs_data_outlives_pod_and_kubelet() {
     } | create
     reports nfs-writer vers=3
     kill_kubelet
-    delete pod nfs-writer
+    delete_pods nfs-writer
     test -z "$(findmnt -t nfs)"
     data_pod nfs-reader 'cat /data/file; touch /data/new' "nfs: {server: $second, path: /srv/nfs, readOnly: true}" | create
     reports nfs-reader kept Read-only
@@ -90,14 +124,15 @@ hung_nfs_server_blocks_only_its_pods() {
     nft 'table inet outage { chain input { type filter hook input priority 0; tcp dport 2049 drop; }; }'
     data_pod nfs-waiter 'cat /data/file' 'persistentVolumeClaim: {claimName: nfs}' | create
     until_true $limit "a mount hangs" pidof mount.nfs
-    shows nfs-reader kubectl get --raw /api/v1/nodes/node1/proxy/stats/summary
-    delete pod nfs-reader --wait=false
+    shows nfs-reader api nodes/node1/proxy/stats/summary
+    api pods/nfs-reader -X DELETE > /dev/null
     pod unrelated true | create
     reports unrelated
-    delete pod unrelated
+    delete_pods unrelated
     nft delete table inet outage
     reports nfs-waiter kept
-    delete pod nfs-waiter nfs-reader --ignore-not-found
+    delete_pods nfs-waiter
+    is_gone nfs-reader
     equals kept cat /srv/nfs/file
 }
 
@@ -111,14 +146,14 @@ chap_disk() { echo "iscsi: {targetPortal: $server, iqn: '$iqn:chap', lun: $1, ch
 
 nothing_is_attached() {
     equals '' ls /sys/class/iscsi_session
-    becomes node/node1 '{.status.volumesInUse[*]}{.status.volumesAttached[*]}' ''
+    until_true $limit "the node lists no volume" lacks nodes/node1 kubernetes.io/iscsi
 }
 
 iscsi_reports_a_wrong_password() {
     { chap_secret wrong not-the-password; data_pod refused true "$(chap_disk 1 wrong)"; } | create
-    has_event refused 'authorization failure'
-    delete pod refused
-    test "$({ journalctl -u kubelet; kubectl get events; } | grep -c not-the-password)" = 0
+    has events 'authorization failure'
+    delete_pods refused
+    test "$({ journalctl -u kubelet; api events; } | grep -c not-the-password)" = 0
 }
 
 iscsi_data_outlives_pod_and_kubelet() {
@@ -134,16 +169,16 @@ iscsi_data_outlives_pod_and_kubelet() {
     reports writer 'ext4 rw,noatime'
     reports raw
     kill_kubelet
-    delete pod raw
+    delete_pods raw
     equals raw head -c 3 /srv/lun1-2
     # The session that both LUNs shared is still open.
-    kubectl exec writer -- sh -c 'echo later >> /data/file && sync /data/file'
-    until_true $limit "the volume has statistics" shows 'persistentvolumeclaim="files"' kubectl get --raw /api/v1/nodes/node1/proxy/metrics
-    delete pod writer
+    echo later | dd "of=$(process_of writer)/root/data/file" oflag=append conv=notrunc,fsync status=none
+    until_true $limit "the volume has statistics" shows 'persistentvolumeclaim="files"' api nodes/node1/proxy/metrics
+    delete_pods writer
     nothing_is_attached
     data_pod reader 'cat /data/file; touch /data/new' "$(chap_disk 1 chap 'readOnly: true')" | create
     reports reader kept later Read-only
-    delete pod reader
+    delete_pods reader
 }
 
 iscsi_uses_multipath_and_the_initiator_name() {
@@ -152,7 +187,7 @@ iscsi_uses_multipath_and_the_initiator_name() {
     data_pod paths 'grep /data /proc/mounts' \
         "iscsi: {targetPortal: $server, portals: [$second], iqn: '$iqn:named', lun: 1, fsType: xfs, initiatorName: '$iqn:client'}" | create
     reports paths /dev/mapper/ xfs
-    delete pod paths
+    delete_pods paths
     nothing_is_attached
 }
 
@@ -161,11 +196,11 @@ huge_pages_are_mounted_and_limited() {
         '' 'resources: {limits: {hugepages-2Mi: 4Mi, memory: 64Mi}}' '{name: data, mountPath: /data}' \
         '{name: data, emptyDir: {medium: HugePages}}' | create
     reports huge 4194304 fits limited
-    delete pod huge
+    delete_pods huge
     shows ' 8' grep HugePages_Free /proc/meminfo
 }
 
-cpus_of() { awk '/Cpus_allowed_list/ { print $2 }' "/proc/$(pgrep -of "cat /out/$1.exit")/status"; }
+cpus_of() { awk '/Cpus_allowed_list/ { print $2 }' "$(process_of "$1")/status"; }
 
 guaranteed_pod_has_an_exclusive_cpu() {
     pod shared true | create
@@ -179,9 +214,9 @@ guaranteed_pod_has_an_exclusive_cpu() {
     reports late
     equals 0 cpus_of late
     equals 1 cpus_of pinned
-    delete pod pinned late
+    delete_pods pinned late
     until_true $limit "the CPU returns to the pool" equals 0-1 cpus_of shared
-    delete pod shared
+    delete_pods shared
 }
 
 # halt.target is replaced by a unit that only records when logind starts it. That also ends the shutdown.
@@ -197,16 +232,17 @@ shutdown_stops_pods_in_order() {
     reports critical
     equals 1 grep -c kubelet <(systemd-inhibit --list)
     systemctl halt
-    becomes node/node1 '{.status.conditions[?(@.type=="Ready")].message}' 'node is shutting down'
+    has nodes/node1 'node is shutting down'
     pod rejected true 'nodeName: node1' | create
-    becomes pod/rejected '{.status.reason}' NodeShutdown
+    has pods/rejected NodeShutdown
     touch "$out/proceed"
     until_true $limit "the host halts last" equals 'regular critical halt' xargs -a "$out/order"
-    becomes pod/critical '{.status.phase} {.status.reason}' 'Failed Terminated'
-    node_condition Ready True
+    has pods/critical '"phase":"Failed"'
+    has pods/critical 'imminent node shutdown'
+    has nodes/node1 KubeletReady
 }
 
-[ $# -gt 0 ] || set -- prepare_host start_servers start_cluster \
+[ $# -gt 0 ] || set -- prepare_host start_servers start_cluster connect \
     nfs_data_outlives_pod_and_kubelet hung_nfs_server_blocks_only_its_pods \
     iscsi_reports_a_wrong_password iscsi_data_outlives_pod_and_kubelet iscsi_uses_multipath_and_the_initiator_name \
     huge_pages_are_mounted_and_limited guaranteed_pod_has_an_exclusive_cpu shutdown_stops_pods_in_order

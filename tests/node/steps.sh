@@ -18,10 +18,6 @@ YAML
 # data_pod NAME SCRIPT VOLUME_SOURCE [SPEC_FIELDS]: a pod with a volume at /data.
 data_pod() { pod "$1" "$2" "${4:-}" '' '{name: data, mountPath: /data}' "{name: data, $3}"; }
 
-create() { kubectl create --validate=false -f - > /dev/null; }
-
-delete() { kubectl delete --timeout="${limit}s" "$@" > /dev/null; }
-
 # reports POD TEXT...: the pod's script ends, and has printed each text.
 reports() {
     local text
@@ -29,23 +25,14 @@ reports() {
     for text in "${@:2}"; do shows "$text" cat "$out/$1"; done
 }
 
-field() { kubectl get "$1" -o "jsonpath=$2"; }
-
-# becomes OBJECT JSONPATH VALUE
-becomes() { until_true "$limit" "$1 has $2 = '$3'" equals "$3" field "$1" "$2"; }
-
-node_condition() { becomes node/node1 "{.status.conditions[?(@.type==\"$1\")].status}" "$2"; }
-
-has_event() { until_true "$limit" "$1 has the event '$2'" shows "$2" kubectl get events --field-selector "involvedObject.name=$1"; }
-
-# run_steps STEP...: runs them all, and fails if one did.
+# run_steps STEP...: runs them all, and fails if one did. The caller defines diagnose.
 run_steps() {
     local step code failed=0
     for step; do
         (set -e; "$step")
         code=$?
         say "$step: exit status $code"
-        [ $code = 0 ] || { failed=1; kubectl get pods; kubectl get events | tail -n 15; }
+        [ $code = 0 ] || { failed=1; diagnose; }
     done
     return $failed
 }
