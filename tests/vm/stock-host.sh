@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Runs inside the virtual machine: a host prepared as Kubernetes' installation guide says, from package to reset.
+# Runs inside the virtual machine: a host prepared as Kubernetes' installation guide says, with Docker, swap and
+# systemd-resolved, from package to reset.
 # A boot is expensive, so a failed step is reported and the others still run.
 # shellcheck disable=SC2317
 set -uo pipefail
@@ -7,7 +8,7 @@ set -uo pipefail
 # shellcheck source=tests/machines/assert.sh
 . /test/assert.sh
 export KUBECONFIG=/etc/kubernetes/admin.conf
-poll=8 config=/etc/containerd/config.toml
+poll=3 config=/etc/containerd/config.toml
 
 install_package() {
     equals cgroup2fs stat -fc %T /sys/fs/cgroup
@@ -15,7 +16,16 @@ install_package() {
     ip address add 192.0.2.10/24 dev lan
     ip link set lan up
     ip route add default via 192.0.2.1
-    dpkg -i /test/*.deb > /dev/null
+    mkdir -p /etc/systemd/resolved.conf.d
+    printf '[Resolve]\nDNS=192.0.2.53\n' > /etc/systemd/resolved.conf.d/test.conf
+    systemctl restart systemd-resolved
+    ln -sf /run/systemd/resolve/stub-resolv.conf /etc/resolv.conf
+    (umask 077; fallocate -l 128M /swap)
+    mkswap -q /swap
+    swapon /swap
+    systemctl start docker
+    shows '-P FORWARD DROP' iptables -S FORWARD
+    apt-get install -y -qq /test/*.deb > /dev/null
     containerd config dump | sed 's/SystemdCgroup = false/SystemdCgroup = true/; /^imports/d' > /test/containerd.toml
 }
 
@@ -29,13 +39,11 @@ init_with_systemd_cgroups() {
     cp /test/containerd.toml "$config"
     systemctl restart containerd
     ctr -n k8s.io images import /test/web.tar > /dev/null
-    # Emulation is too slow for the usual limits; see also init.yaml.
-    systemctl service-watchdogs no
     kubeadm init --config /test/init.yaml > /dev/null
     until_true 480 "every component is healthy" kubeadm status
 }
 
-service_answers() { curl -sSf --max-time 5 http://10.96.0.80; }
+service_answers() { curl -sSf --connect-timeout 1 --max-time 5 http://10.96.0.80; }
 
 pod_and_service_work() {
     until_true 300 "a pod is created" kubectl run web --image=keelson.local/web:1 --overrides='{"spec": {"containers":
@@ -45,6 +53,23 @@ pod_and_service_work() {
     shows kubepods.slice cat "/proc/$(pidof pause)/cgroup"
     until_true 180 "its name resolves" shows "Hello from web" kubectl exec web -- fetch web
 }
+
+pods_work_beside_docker_and_resolved() {
+    kubectl run client --image=keelson.local/web:1 --overrides='{"spec": {"dnsPolicy": "Default"}}'
+    until_true 300 "one pod reaches another" shows "Hello from web" kubectl exec client -- fetch 10.96.0.80
+    shows 'nameserver 192.0.2.53' kubectl exec client -- cat /etc/resolv.conf
+    equals $'0\n1000' kubectl exec client -- cat /sys/fs/cgroup/memory.swap.max /proc/1/oom_score_adj
+    kubectl delete pod client --grace-period=1
+}
+
+out_of_memory_ends_the_container() {
+    kubectl exec web -- tail /dev/zero 2> /dev/null || true
+    until_true 180 "a child process's OOM kill restarts the container" \
+        equals OOMKilled kubectl get pod web -o jsonpath='{.status.containerStatuses[0].lastState.terminated.reason}'
+    until_true 180 "it serves again" service_answers
+}
+
+no_unit_crashed() { equals "" journalctl --quiet --grep '^(k|cluster-|cloud-).*Scheduled restart job' _PID=1 || return; }
 
 units_are_protected() {
     local unit
@@ -56,7 +81,8 @@ units_are_protected() {
 
 rules_survive_firewall_reload() {
     systemctl restart nftables
-    until_true 180 "the Service answers after a firewall reload" service_answers
+    say "the firewall is reloaded"
+    poll=0.2 until_true 180 "the Service answers after a firewall reload" service_answers
 }
 
 pod_cgroup_follows_the_pod() {
@@ -79,7 +105,8 @@ reset_and_remove() {
 
 failed=0
 for step in install_package preflight_names_disabled_cri init_with_systemd_cgroups pod_and_service_work \
-    units_are_protected rules_survive_firewall_reload pod_cgroup_follows_the_pod reset_and_remove; do
+    pods_work_beside_docker_and_resolved out_of_memory_ends_the_container units_are_protected \
+    rules_survive_firewall_reload pod_cgroup_follows_the_pod no_unit_crashed reset_and_remove; do
     (set -e; $step)
     code=$?
     say "$step: exit status $code"
