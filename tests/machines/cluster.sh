@@ -38,11 +38,14 @@ finish() {
 # quietly COMMAND...: shows the output only on failure.
 quietly() { "$@" > "$work/output" 2>&1 || { tail -n 20 "$work/output" >&2; return 1; }; }
 
+# milliseconds_since TIME, which is in microseconds.
+milliseconds_since() { echo $(((${EPOCHREALTIME/./} - $1) / 1000)); }
+
 # timed WHAT COMMAND...
 timed() {
     local began=${EPOCHREALTIME/./}
     quietly "${@:2}"
-    say "$1 took $(((${EPOCHREALTIME/./} - began) / 1000)) ms"
+    say "$1 took $(milliseconds_since "$began") ms"
 }
 
 # prepare FORMAT: the network, images and packages. Machines see the packages in /usr/local/bin/packages.
@@ -81,6 +84,9 @@ deploy_application() {
     quietly k apply -f "$repo/deploy/sample/web.yaml"
     quietly k rollout status deployment/web --timeout=180s
 }
+
+# unchanged NAME WHAT: a machine's inventory is the one saved in NAME.before.
+unchanged() { same "$2" "$work/$1.before" <(inventory "$1"); }
 
 containers() { machine "$1" ctr -n k8s.io tasks list | sort; }
 

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Three control nodes and two workers, installed from the Debian package: refused joins, failover under load, loss of
-# quorum, key rotation, replacing control nodes, a restore onto a new address, and an external etcd.
+# Three control nodes and two workers, installed from the Debian package: refused joins, add-ons, failover under load,
+# loss of quorum, key rotation, replacing control nodes, a restore onto a new address, and an external etcd.
 # Times are printed, not asserted.
 #   ha.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
 # shellcheck disable=SC2317
@@ -20,8 +20,6 @@ install_machines() {
         inventory $name > "$work/$name.before"
     done
 }
-
-unchanged() { same "$2" "$work/$1.before" <(inventory "$1"); }
 
 init_cluster() {
     timed "init" machine c1 kubeadm init --control-plane-endpoint $vip --virtual-ip $vip --token $token \
@@ -58,6 +56,31 @@ rights_are_minimal() {
     new_pod_works
 }
 
+volumes() { find "$work"/w?/var/lib/keelson/local-storage -name private | wc -l; }
+
+addons_are_switched() {
+    local ingress=(--as keelson:ingress:w1 --as-group keelson:ingress)
+    timed "enabling two add-ons" machine c2 kubeadm addon enable logs dashboard
+    equals "" machine c1 pgrep -u root 'keelson-(metr|ingr|lo|dash)|cloud-contr' || return
+    shows keelson-metrics.conf machine c1 kubeadm certs check-expiration
+    quietly outside curl --noproxy '*' -sSf --cacert "$work/c1/etc/kubernetes/pki/ca.crt" https://$vip:10443
+    until_true 120 "kubectl top works" k top node w1
+    fails_with Forbidden k "${ingress[@]}" get secrets
+    fails_with 'its own node' k "${ingress[@]}" delete endpointslice -n keelson-ingress w2-ipv4
+    quietly k apply -f "$here/claim.yaml"
+    until_true 120 "a pod writes to a local volume" equals 1 volumes
+    timed "disabling five" machine c3 kubeadm addon disable logs dashboard metrics local-storage ingress
+    equals "" machine w1 pgrep 'keelson-(ingr|lo)' || return
+    equals 1 volumes
+    quietly k create service clusterip -n kube-system keelson-metrics --tcp 443
+    fails_with 'belongs to another installation' machine c1 kubeadm addon enable metrics
+    quietly machine c1 kubeadm addon disable metrics
+    quietly k delete service -n kube-system keelson-metrics
+    quietly machine c1 kubeadm addon enable metrics local-storage ingress
+    quietly k delete -f "$here/claim.yaml"
+    until_true 120 "the volume is deleted with its claim" equals 0 volumes
+}
+
 leaders_are_not() {
     local holders
     holders=$(k --request-timeout=2s get leases -n kube-system kube-scheduler kube-controller-manager \
@@ -66,7 +89,7 @@ leaders_are_not() {
 
 # survive NAME FAULT REPAIR
 survive() {
-    local began since
+    local began since address_ms
     # Make the writer's balancer use the node that is about to fail.
     sed -i "s/ balancer.* \\\\$/ balancer --prefer=10.98.7.${1#c}:6443 \\\\/" "$work/w1/etc/systemd/system/keelson-balancer.service"
     machine w1 sh -c 'systemctl daemon-reload && systemctl restart keelson-balancer'
@@ -75,10 +98,13 @@ survive() {
     "$2" "$1"
     since=${EPOCHREALTIME/./}
     say "$2 $1"
-    until_true 60 "the virtual IP answers" k --request-timeout=1s get --raw /readyz
+    poll=0.1 until_true 60 "the virtual IP answers" outside curl --noproxy '*' -ksf --max-time 0.5 \
+        https://$vip:6443/api/v1/namespaces/kube-public/configmaps/cluster-info
+    address_ms=$(milliseconds_since "$began")
     until_true 60 "writes succeed" first_write_after "$since"
-    say "the API was back after $(($(first_write_after "$since") + (since - began) / 1000)) ms"
-    until_true 90 "the leaders are on other nodes" leaders_are_not "$1"
+    poll=0.3 until_true 90 "the leaders are on other nodes" leaders_are_not "$1"
+    say "back after: writes $(($(first_write_after "$since") + (since - began) / 1000)) ms," \
+        "virtual IP $address_ms ms, leaders $(milliseconds_since "$began") ms"
     "$3" "$1"
     healthy "$1"
 }
@@ -198,5 +224,6 @@ external_etcd_is_used() {
     test -s "$work/w2/var/log/api audit/audit.log"
 }
 
-run_steps install_machines init_cluster refuse_bad_joins join_nodes rights_are_minimal control_nodes_fail_in_turn \
-    quorum_is_lost key_is_rotated control_node_is_replaced cluster_is_restored failed_join_is_undone external_etcd_is_used
+run_steps install_machines init_cluster refuse_bad_joins join_nodes rights_are_minimal addons_are_switched \
+    control_nodes_fail_in_turn quorum_is_lost key_is_rotated control_node_is_replaced cluster_is_restored \
+    failed_join_is_undone external_etcd_is_used

@@ -14,7 +14,7 @@ collect_programs() {
     local name
     rm -rf "$programs" && mkdir -p "$programs"
     for name in kubeadm kubelet kube-proxy keelson-network cluster-dns kube-store kube-apiserver kube-scheduler \
-        kube-controller-manager; do
+        kube-controller-manager keelson-local-storage; do
         ln "$bin/$name" "$programs/" 2> /dev/null || cp "$bin/$name" "$programs/"
     done
 }
@@ -87,6 +87,18 @@ machine_joins() {
     say "kubeadm join is done"
     until_true 60 "both nodes are Ready" equals 2 ready_nodes
     fails_with '[ERROR FileAvailable--etc-kubernetes-kubelet.conf]: /etc/kubernetes/kubelet.conf already exists' machine two "${join[@]}"
+}
+
+# Only one optional add-on's program is installed.
+addons_are_switched() {
+    grep -qF 'skipping the ingress add-on' "$work/init.log"
+    fails_with 'keelson-ingress is not installed' machine one kubeadm addon enable ingress
+    until_true 60 "the default add-on runs on both machines" shows 2/2 machine one kubeadm addon list
+    machine one kubeadm addon disable local-storage
+    fails_with NotFound k get storageclass local-path
+    test ! -e "$work/two/etc/systemd/system/keelson-local-storage.service"
+    machine one kubeadm addon enable local-storage
+    until_true 60 "it runs again, as its own user" machine two pgrep -u keelson-local-storage
 }
 
 pods_on() { k get pods -l "app=$2" --field-selector "spec.nodeName=$1,status.phase=Running" -o name; }

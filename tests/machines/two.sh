@@ -42,6 +42,7 @@ secrets_are_private
 tokens_are_managed
 wrong_tokens_are_refused
 machine_joins
+addons_are_switched
 pods_run_on_both
 traffic_flows
 streams_reach_the_joined_machine

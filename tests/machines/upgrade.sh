@@ -57,6 +57,8 @@ nodes_are_upgraded() {
     healthy u1
     until_true 60 "kubelets have lost the add-ons' rights" \
         fails_with Forbidden k --as system:node:worker --as-group system:nodes get endpointslices
+    equals "" k get storageclasses,ingressclasses -o name
+    quietly machine u1 kubeadm addon enable metrics local-storage
     shows node-monitor-grace-period=20s units
     equals "7 7" k get nodes -o jsonpath='{.items[*].status.capacity.pods}'
     no_container_restarted
@@ -93,12 +95,13 @@ certificates_renew_under_load() {
     machine u1 kubeadm kubeconfig user --client-name test --org kubeadm:cluster-admins --validity-period 1h > "$work/admin.conf"
     before=$(processes)
     start_load worker
-    rm "$work"/worker/etc/kubernetes/{kube-proxy,cluster-dns,network}.conf
+    rm "$work"/worker/etc/kubernetes/{kube-proxy,cluster-dns,network,keelson-local-storage}.conf
     for name in u1 u2 u3; do quietly machine $name kubeadm certs renew all; done
     cp "$work/u3/etc/kubernetes/pki/apiserver.crt" "$work/first.crt"
     until_true 180 "the first short-lived certificates have expired" expired "$work/first.crt"
     new_pod_works
     healthy u2
+    quietly k top node worker
     stop_load
     equals "" cat "$work/write-errors"
     equals "$before" processes
