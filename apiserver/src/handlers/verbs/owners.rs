@@ -112,7 +112,7 @@ pub async fn applied(
     }
 }
 
-fn in_request_version<'a>(target: &Target, cached: &'a Value) -> Cow<'a, Value> {
+pub(super) fn in_request_version<'a>(target: &Target, cached: &'a Value) -> Cow<'a, Value> {
     let mut object = Cow::Borrowed(cached);
     if let Some(conversion) = target.served.conversion {
         (conversion.from_hub)(object.to_mut());

@@ -1,7 +1,7 @@
 //! PATCH in its four forms.
 
 use bytes::Bytes;
-use keelson_machinery::{FieldErrors, GroupKind, Path, Status, Value, meta};
+use keelson_machinery::{FieldErrors, GroupKind, Path, Status, Value, go, meta};
 use keelson_schema::decode::{self as schema_decode, Strictness};
 use keelson_schema::{json, patch, yaml};
 use serde_json::json;
@@ -188,10 +188,7 @@ async fn patched(
         served.kind.set_defaults(&mut new);
         return Ok(new);
     }
-    let mut original = live.clone();
-    if let Some(conversion) = &served.conversion {
-        (conversion.from_hub)(&mut original);
-    }
+    let original = owners::in_request_version(target, live);
     let merge = || match patch.form {
         Form::Json => patch::json_patch(&original, &patch.body),
         Form::Merge => patch::merge_patch(&original, &patch.body),
@@ -219,7 +216,7 @@ fn fit(
 ) -> Result<(), Status> {
     let def = &*target.served.def;
     let shown = || match (patch.form, merge()) {
-        (Form::Strategic, _) | (_, Err(_)) => go_text(&patch.body),
+        (Form::Strategic, _) | (_, Err(_)) => go::plain(&patch.body),
         (_, Ok(merged)) => String::from_utf8_lossy(&json::to_vec(&merged, def)).into_owned(),
     };
     let unknown = schema_decode::fit_noting_unknown(new, def).map_err(|why| refuse(&shown(), &why))?;
@@ -261,27 +258,6 @@ fn note_applied_twice(context: &mut Context, patch: &Patch) -> Result<(), Status
     }
     context.warn(why);
     Ok(())
-}
-
-/// A value as Go's `%+v` prints it: a refused strategic merge patch is shown so.
-fn go_text(value: &Value) -> String {
-    match value {
-        Value::Null => "<nil>".to_owned(),
-        Value::String(text) => text.clone(),
-        Value::Array(items) => {
-            let items: Vec<String> = items.iter().map(go_text).collect();
-            format!("[{}]", items.join(" "))
-        }
-        Value::Object(map) => {
-            let sorted: std::collections::BTreeMap<_, _> = map.iter().collect();
-            let pairs: Vec<String> = sorted
-                .iter()
-                .map(|(key, value)| format!("{key}:{}", go_text(value)))
-                .collect();
-            format!("map[{}]", pairs.join(" "))
-        }
-        other => other.to_string(),
-    }
 }
 
 /// Apply to a name that does not exist creates it.
@@ -350,7 +326,7 @@ mod tests {
     #[test]
     fn patches_are_shown_as_go_prints_maps() {
         let patch = json!({"spec": {"b": [1, "x"], "a": null}});
-        assert_eq!(go_text(&patch), "map[spec:map[a:<nil> b:[1 x]]]");
+        assert_eq!(go::plain(&patch), "map[spec:map[a:<nil> b:[1 x]]]");
         let status = refuse("{}", "why");
         assert_eq!(
             (status.code, status.message.as_str()),

@@ -55,14 +55,15 @@ impl Entry {
         text
     }
 
-    fn to_value(&self) -> Value {
+    fn into_value(self) -> Value {
         let mut entry = json!({
             "manager": self.manager,
             "operation": if self.applied { "Apply" } else { "Update" },
             "apiVersion": self.api_version,
             "fieldsType": "FieldsV1",
-            "fieldsV1": self.fields.to_value(),
         });
+        // `json!` would copy the tree.
+        entry["fieldsV1"] = self.fields.into_value();
         for (name, text) in [("time", &self.time), ("subresource", &self.subresource)] {
             if !text.is_empty() {
                 entry[name] = text.as_str().into();
@@ -121,7 +122,7 @@ pub(super) fn write(object: &mut Value, mut entries: Vec<Entry>) {
         (!entry.applied, time, manager, api_version, subresource)
     }
     entries.sort_by(|a, b| place(a).cmp(&place(b)));
-    let listed: Vec<Value> = entries.iter().map(Entry::to_value).collect();
+    let listed: Vec<Value> = entries.into_iter().map(Entry::into_value).collect();
     meta::set(
         object,
         "managedFields",

@@ -144,13 +144,13 @@ impl Set {
     }
 
     /// `FieldsV1`.
-    pub fn to_value(&self) -> Value {
+    pub fn into_value(self) -> Value {
         let mut map = Map::new();
         if self.member && !self.children.is_empty() {
             map.insert(".".to_owned(), Value::Object(Map::new()));
         }
-        for (element, child) in &self.children {
-            map.insert(element.clone(), child.to_value());
+        for (element, child) in self.children {
+            map.insert(element, child.into_value());
         }
         Value::Object(map)
     }
@@ -179,7 +179,7 @@ impl Set {
 
 /// The element of a field or map key.
 pub(crate) fn field_element(name: &str) -> String {
-    format!("f:{name}")
+    ["f:", name].concat()
 }
 
 /// The element of an item of a set.
@@ -189,7 +189,10 @@ pub(crate) fn value_element(value: &Value) -> String {
 
 /// The element of an item of a list of type map.
 pub(crate) fn key_element(keys: Map<String, Value>) -> String {
-    format!("k:{}", go::json(&Value::Object(keys)))
+    let mut element = Vec::with_capacity(64);
+    element.extend_from_slice(b"k:");
+    crate::json::write_untyped(&mut element, &Value::Object(keys));
+    String::from_utf8(element).expect("JSON is UTF-8")
 }
 
 /// An element with its JSON rewritten in canonical form.
@@ -252,7 +255,7 @@ mod tests {
     fn fields_v1_reads_and_writes() {
         let text = json!({"f:a": {".": {}, "f:b": {}}, "f:c": {"k:{\"x\":1,\"y\":\"z\"}": {".": {}, "f:d": {}}}, "f:e": {"v:\"w\"": {}}});
         let set = Set::from_value(&text).unwrap();
-        assert_eq!(set.to_value(), text);
+        assert_eq!(set.clone().into_value(), text);
         let mut paths = Vec::new();
         set.each_path(&mut |path| paths.push(path.to_owned()));
         assert_eq!(
@@ -311,10 +314,16 @@ mod tests {
     fn sets_combine_path_by_path() {
         let left = Set::from_value(&json!({"f:a": {".": {}, "f:b": {}}, "f:c": {}})).unwrap();
         let right = Set::from_value(&json!({"f:a": {"f:b": {}}, "f:d": {}})).unwrap();
-        assert_eq!(left.intersection(&right).to_value(), json!({"f:a": {"f:b": {}}}));
-        assert_eq!(left.difference(&right).to_value(), json!({"f:a": {}, "f:c": {}}));
         assert_eq!(
-            left.union(&right).to_value(),
+            left.intersection(&right).into_value(),
+            json!({"f:a": {"f:b": {}}})
+        );
+        assert_eq!(
+            left.difference(&right).into_value(),
+            json!({"f:a": {}, "f:c": {}})
+        );
+        assert_eq!(
+            left.union(&right).into_value(),
             json!({"f:a": {".": {}, "f:b": {}}, "f:c": {}, "f:d": {}})
         );
     }

@@ -85,8 +85,8 @@ pub(super) struct Change {
 impl Change {
     fn between(live: &Value, new: &Value, def: &TypeDef) -> Self {
         let difference = typed::compare_objects(live, new, def);
-        let mut taken = difference.modified;
-        taken.add(&difference.added);
+        let mut taken = difference.added;
+        taken.add(&difference.modified);
         Self {
             taken,
             removed: difference.removed,
