@@ -19,6 +19,9 @@ pub fn write_object(out: &mut Vec<u8>, value: &Value, def: &TypeDef) {
     out.push(b'{');
     let mut written = 0;
     for field in &def.fields {
+        if written == map.len() {
+            break;
+        }
         if let Some(value) = map.get(&*field.name) {
             separate(out, &mut written, &field.name);
             write_shape(out, value, &field.shape);
@@ -113,6 +116,16 @@ fn write_number(out: &mut Vec<u8>, number: &Number) {
     }
 }
 
+/// For each byte, whether it can start an escaped character.
+static MAY_NEED_ESCAPE: [bool; 256] = {
+    let (mut table, mut byte) = ([false; 256], 0_u8);
+    while byte < u8::MAX {
+        table[byte as usize] = matches!(byte, ..0x20 | b'"' | b'\\' | b'<' | b'>' | b'&' | 0xe2);
+        byte += 1;
+    }
+    table
+};
+
 /// A quoted string, escaped as Go's encoder does.
 pub fn write_string(out: &mut Vec<u8>, text: &str) {
     const HEX: &[u8; 16] = b"0123456789abcdef";
@@ -120,9 +133,8 @@ pub fn write_string(out: &mut Vec<u8>, text: &str) {
     let bytes = text.as_bytes();
     let mut plain_from = 0;
     for (index, &byte) in bytes.iter().enumerate() {
-        let line_separator =
-            byte == 0xe2 && matches!(bytes.get(index + 1..index + 3), Some([0x80, 0xa8 | 0xa9]));
-        if byte >= 0x20 && !matches!(byte, b'"' | b'\\' | b'<' | b'>' | b'&') && !line_separator {
+        let is_line_separator = || matches!(bytes.get(index + 1..index + 3), Some([0x80, 0xa8 | 0xa9]));
+        if !MAY_NEED_ESCAPE[usize::from(byte)] || (byte == 0xe2 && !is_line_separator()) {
             continue;
         }
         out.extend_from_slice(&bytes[plain_from..index]);

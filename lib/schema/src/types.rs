@@ -152,6 +152,11 @@ impl std::fmt::Debug for TypeRef {
     }
 }
 
+/// Orders names by length first, so that most comparisons read no text.
+fn search_key(name: &str) -> (usize, &str) {
+    (name.len(), name)
+}
+
 impl TypeDef {
     /// A definition made at run time; it has no protobuf form.
     pub fn new(name: Name, has_kind: bool, fields: Vec<FieldDef>) -> Self {
@@ -160,7 +165,7 @@ impl TypeDef {
 
     fn assembled(name: Name, has_kind: bool, fields: Vec<FieldDef>, wire: Vec<WireField>) -> Self {
         let mut by_name: Vec<u16> = (0..fields.len()).map(|index| index as u16).collect();
-        by_name.sort_by(|a, b| fields[*a as usize].name.cmp(&fields[*b as usize].name));
+        by_name.sort_by_key(|index| search_key(&fields[*index as usize].name));
         Self {
             name,
             has_kind,
@@ -182,9 +187,9 @@ impl TypeDef {
 
     /// A field by its JSON name.
     pub fn field(&self, name: &str) -> Option<&FieldDef> {
-        let found = self
-            .by_name
-            .binary_search_by(|index| (*self.fields[*index as usize].name).cmp(name));
+        let found = self.by_name.binary_search_by_key(&search_key(name), |index| {
+            search_key(&self.fields[*index as usize].name)
+        });
         found.ok().map(|at| &self.fields[self.by_name[at] as usize])
     }
 
