@@ -12,7 +12,7 @@ use keelson_schema::{decode, json, protobuf};
 
 use crate::registry::Hub;
 use crate::registry::convert;
-use crate::storage::codec::CodecError;
+use crate::storage::codec::{self, CodecError};
 
 /// Hashes of values that this process defaulted recently. It saves parsing them when they return through the watch.
 static DEFAULTED: [AtomicU64; 4_096] = [const { AtomicU64::new(0) }; 4_096];
@@ -36,6 +36,14 @@ pub(super) fn is_known_defaulted(value: &[u8]) -> bool {
 
 /// Adds the defaults that an earlier release may not have had. Types are not checked again: what was accepted stays readable.
 pub(super) fn defaulted(stored: &[u8], hub: &Hub) -> Result<Bytes, CodecError> {
+    // Usually no default is missing. Checking that does not need managedFields, which are half of the parsing.
+    match codec::without_managed_fields(stored) {
+        Some(short) if with_defaults(&short, hub)? == short => Ok(Bytes::copy_from_slice(stored)),
+        _ => with_defaults(stored, hub),
+    }
+}
+
+fn with_defaults(stored: &[u8], hub: &Hub) -> Result<Bytes, CodecError> {
     let mut value = parse(stored, hub)?;
     hub.kind.set_defaults(&mut value);
     decode::complete(&mut value, &hub.def);

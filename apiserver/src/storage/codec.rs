@@ -94,8 +94,8 @@ pub fn with_revision(text: &[u8], revision: i64) -> Option<Served> {
     })
 }
 
-/// The top-level parts of an object that `paths` (`part.key`, ...) lie in, without its metadata; the whole object where
-/// a path is of one part, which may stand for others.
+/// The top-level parts of an object that `paths` (`part.key`, ...) lie in, without the lists that no path names.
+/// A path of one part may be an alias, so it yields the whole object.
 pub fn parts(served: &Served, paths: &[impl AsRef<str>]) -> Value {
     let text = &served.json[..];
     let parse = |range: Range<usize>| serde_json::from_slice(&text[range]).unwrap_or(Value::Null);
@@ -111,10 +111,29 @@ pub fn parts(served: &Served, paths: &[impl AsRef<str>]) -> Value {
     };
     while let Some((part, _, value)) = members.next() {
         if let Some(part) = wanted.iter().find(|wanted| wanted.as_bytes() == part) {
-            found.insert((*part).to_owned(), parse(value));
+            let is_selected = |key: &[u8]| paths.iter().any(|path| path.as_ref().as_bytes().ends_with(key));
+            let pruned = without_lists(text, value.start, is_selected);
+            found.insert((*part).to_owned(), pruned.unwrap_or_else(|| parse(value)));
         }
     }
     Value::Object(found)
+}
+
+/// Parses the object that starts at `at`, skipping its lists unless `keep` accepts their key.
+fn without_lists(text: &[u8], at: usize, keep: impl Fn(&[u8]) -> bool) -> Option<Value> {
+    let (mut members, mut kept) = (Members::of(text, at)?, Vec::new());
+    while let Some((key, whole, value)) = members.next() {
+        if text[value.start] != b'[' || keep(key) {
+            kept.push(&text[whole]);
+        }
+    }
+    serde_json::from_slice(&[b"{", &kept.join(&b',')[..], b"}"].concat()).ok()
+}
+
+/// The object with an empty `managedFields`; `None` if it has none.
+pub(crate) fn without_managed_fields(text: &[u8]) -> Option<Vec<u8>> {
+    let list = member(text, member(text, 0, "metadata")?.start, "managedFields")?;
+    Some([&text[..list.start], b"[]", &text[list.end..]].concat())
 }
 
 /// The value of a member of the object that starts at `at`.
@@ -284,7 +303,11 @@ mod tests {
         let text = br#"{"kind":"A","metadata":{"name":"x"},"spec":{"big":[1,{"spec":2}],"a":"b","c":{"d":1}},"status":{"e":true},"z":1}"#;
         let served = with_revision(text, 7).unwrap();
         let want = json!({"spec": {"big": [1, {"spec": 2}], "a": "b", "c": {"d": 1}}});
-        assert_eq!(parts(&served, &["spec.a", "spec.none", "none.x"]), want);
+        assert_eq!(parts(&served, &["spec.a", "spec.big", "none.x"]), want);
+        assert_eq!(
+            parts(&served, &["spec.a"]),
+            json!({"spec": {"a": "b", "c": {"d": 1}}})
+        );
         let whole: Value = serde_json::from_slice(&served.json).unwrap();
         assert_eq!(parts(&served, &["spec.a", "z"]), whole, "a path of one part");
     }
