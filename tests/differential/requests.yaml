@@ -203,6 +203,7 @@ unknown-paths:
   - [GET /apis/apps/v9/deployments?dryRun=All, ""]
   - [GET /api/v1/things?dryRun=All, ""]
   - [GET /api/v1/~/configmaps/a%25b?dryRun=All, ""]
+  - [GET /api/v1/~/configmaps/a%2fb?dryRun=All, ""]
 preconditions:
   - [POST /api/v1/~/serviceaccounts, {metadata: {name: guarded}}]
   - [POST /api/v1/~/replicationcontrollers, {metadata: {name: guarded}, spec: {template: {metadata: {labels: {a: b}}, spec: {containers: *containers}}}}]
@@ -281,3 +282,7 @@ tables:
   - [TABLE-POST /apis/discovery.k8s.io/v1/~/endpointslices?dryRun=All, {metadata: {name: a}, addressType: IPv4, ports: [{name: http}]}]
   - [TABLE-POST /api/v1/nodes?dryRun=All, {metadata: {name: a}, status: {addresses: [{type: InternalIP}]}}]
   - [TABLE-POST /api/v1/~/events?dryRun=All, {metadata: {name: a}, count: -1}]
+apply-type-errors:
+  - - APPLY /api/v1/~/pods/a?dryRun=All&fieldManager=a
+    - {apiVersion: v1, kind: Pod, metadata: {name: a}, spec: {containers: [{name: a, ports: [text]}]}}
+    - {apiVersion: v1, kind: Pod, metadata: {name: a}, spec: {overhead: {cpu: text}}}

@@ -223,7 +223,7 @@ async fn what_is_broken_is_refused_with_a_status() {
         ("/api/v1/pods?fieldSelector=nope%3D1", 400),
         ("/api/v1/pods?resourceVersion=x", 400),
         ("/api/v1/nothings", 404),
-        ("/apis/nothing.io/v1/things", 404),
+        ("/apis/apps/v1/things", 404),
         ("/api/v1/namespaces/default/pods/../secrets", 404),
     ] {
         let (status, answer) = client.get(path).await;

@@ -235,7 +235,11 @@ fn changed(mut sent: Sent, rng: &mut StdRng) -> Sent {
 }
 
 /// Texts with which upstream answers 500 too.
-const INTERNAL: &[&str] = &["failed to create typed patch object"];
+const INTERNAL: &[&str] = &[
+    "failed to create typed patch object",
+    "failed to convert new object",
+    "resourceVersion should not be set",
+];
 
 /// What is wrong with the answer.
 async fn check(client: &Client, sent: &Sent) -> Result<(), String> {

@@ -113,7 +113,7 @@ fn check_path(served: &Served, info: &RequestInfo) -> Result<(), Status> {
     // Below a namespace, a cluster-scoped resource would be authorized by that namespace's roles.
     let is_itself = served.info.resource == "namespaces" && info.namespace == info.name;
     let is_misplaced = !served.info.namespaced && !info.namespace.is_empty() && !is_itself;
-    if is_misplaced || !info.rest.is_empty() && info.subresource != "proxy" {
+    if is_misplaced || info.name.contains('/') || !info.rest.is_empty() && info.subresource != "proxy" {
         return Err(Status::no_such_path());
     }
     let problems = names::is_valid_path_segment_name(&info.name).join(";");

@@ -119,6 +119,9 @@ fn item_element(item: &Value, list: Type<'_>) -> Result<String, String> {
     let Type::Keyed(shape, field) = list else {
         return Ok(value_element(item));
     };
+    if !item.is_object() {
+        return Err("associative list with keys may not have non-map elements".to_owned());
+    }
     let mut keys = Map::new();
     for key in &field.map_keys {
         let default = || {
@@ -132,17 +135,9 @@ fn item_element(item: &Value, list: Type<'_>) -> Result<String, String> {
                 .clone()
                 .or_else(|| always_written.then(|| crate::decode::zero(&key.shape)))
         };
-        match item
-            .get(&**key)
-            .filter(|value| !value.is_null())
-            .cloned()
-            .or_else(default)
-        {
-            Some(value) => {
-                keys.insert(key.to_string(), value);
-            }
-            None if item.is_object() => {}
-            None => return Err("associative list with keys may not have non-map elements".to_owned()),
+        let given = item.get(&**key).filter(|value| !value.is_null());
+        if let Some(value) = given.cloned().or_else(default) {
+            keys.insert(key.to_string(), value);
         }
     }
     if keys.is_empty() {
@@ -345,9 +340,15 @@ fn compare_but(old: Option<&Value>, new: Option<&Value>, of: Type<'_>, but: Opti
 
 impl Comparison {
     fn put(&mut self, element: String, child: Comparison) {
-        self.added.put(element.clone(), child.added);
-        self.modified.put(element.clone(), child.modified);
-        self.removed.put(element, child.removed);
+        for (set, child) in [
+            (&mut self.modified, child.modified),
+            (&mut self.removed, child.removed),
+        ] {
+            if !child.is_empty() {
+                set.put(element.clone(), child);
+            }
+        }
+        self.added.put(element, child.added);
     }
 }
 

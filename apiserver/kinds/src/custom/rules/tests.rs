@@ -149,7 +149,7 @@ fn int32_has_a_range() {
 
 #[test]
 fn errors_are_bounded() {
-    let items = vec![1; 3 * ERRORS_MAX];
+    let items: Vec<usize> = (0..3 * ERRORS_MAX).map(|index| index / 2).collect();
     for schema in [
         json!({"type": "array", "items": {"type": "string"}}),
         json!({"type": "array", "x-kubernetes-list-type": "set", "items": {"type": "integer"}}),
