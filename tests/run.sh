@@ -102,5 +102,7 @@ tests/addons/run.sh local-storage metrics
 say "dashboard in Chromium"
 addons/dashboard/tests/browser.sh
 say "scenarios with upstream's components"
-tests/swaps.sh ours:kube-apiserver upstream:kube-apiserver upstream:etcd-old
+tests/swaps.sh ours:kube-apiserver upstream:kube-apiserver
+say "watches and lists on etcd 3.4"
+tests/cluster.sh --upstream etcd-old "${nextest[@]}" 'binary(scenarios) & test(/::(apply|chain|clients|custom-resources)$/)' -j 6
 say "all tests passed"

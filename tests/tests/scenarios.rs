@@ -72,6 +72,8 @@ fn scenario(name: &str, text: &str) -> anyhow::Result<()> {
         ("CHURN", env!("CARGO_BIN_EXE_churn").to_owned()),
         ("HOME", work.display().to_string()),
         ("LC_ALL", "C".to_owned()),
+        // Garbage collection is a quarter of a short kubectl run.
+        ("GOGC", "1000".to_owned()),
     ]
     .map(|(key, value)| (key.to_owned(), value))
     .into();
