@@ -96,7 +96,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Stream<S> {
             return Poll::Ready(Err(error));
         }
         if self.held >= GATHERED_BYTES_MAX {
-            ready!(self.poll_send(cx))?;
+            ready!(self.poll_send_all(cx))?;
+            // A large response resumes only after the worker has checked its other sockets and tasks.
+            ready!(std::pin::pin!(tokio::task::yield_now()).poll(cx));
         }
         Poll::Ready(self.take_in(slices))
     }
