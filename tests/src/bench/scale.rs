@@ -13,7 +13,7 @@ use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
 
 /// How long a benchmark waits for the cluster to reach a state.
-const PATIENCE: Duration = Duration::from_secs(1800);
+const PATIENCE: Duration = Duration::from_secs(600);
 
 /// Options of the control plane benchmarks.
 #[derive(Args, Debug)]

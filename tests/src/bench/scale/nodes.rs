@@ -101,7 +101,10 @@ impl Nodes {
         load::run(&bench, 0..count, 16, |connection, number| async move {
             let name = format!("node-{number}");
             connection.ensure("/api/v1/nodes", objects::bytes(&node(&name))).await?;
-            let lease = json!({"metadata": {"name": name}, "spec": {"holderIdentity": name, "leaseDurationSeconds": 40}});
+            // Upstream ignores the renewals of a Lease that it first saw without a time.
+            let lease = json!({"metadata": {"name": name}, "spec": {
+                "holderIdentity": name, "leaseDurationSeconds": 40, "renewTime": MicroTime(Timestamp::now()),
+            }});
             connection.ensure(LEASES, objects::bytes(&lease)).await
         })
         .await?;
