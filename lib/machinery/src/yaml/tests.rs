@@ -152,3 +152,9 @@ fn typed_reading_is_lenient_and_names_the_field() {
         "files[0].mode: invalid type: string \"x\", expected u32"
     );
 }
+
+#[test]
+fn writes_a_long_value_on_the_line_of_its_key() {
+    let long = "QUJD".repeat(500);
+    assert_eq!(to_string(&json!({"data": long})), format!("data: {long}\n"));
+}
