@@ -97,8 +97,10 @@ where
 /// Libraries stay at warnings until one asks for very much.
 fn directives(verbosity: u8) -> &'static str {
     match verbosity {
+        // The TLS libraries warn once per connection, which would let any client fill the log.
         0..=3 => {
-            "info,hyper=warn,h2=warn,tower=warn,kube_client=warn,kube_runtime=error,rustls=warn,sled=warn,raft=warn,hickory=warn"
+            "info,hyper=warn,h2=warn,tower=warn,kube_client=warn,kube_client::client::tls=error,kube_runtime=error,\
+             rustls=error,sled=warn,raft=warn,hickory=warn"
         }
         4..=5 => "debug,hyper=info,h2=info,tower=info,rustls=info,sled=info",
         _ => "trace,h2=info",
