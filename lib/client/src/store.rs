@@ -188,9 +188,15 @@ impl<K: Resource> Store<K> {
     }
 
     pub(crate) fn list_item(&mut self, object: Arc<K>) {
+        let key = Key::of(object.as_ref());
+        // Sharing unchanged objects keeps a relist from doubling the cache's memory.
+        let unchanged = self
+            .objects
+            .get(&key)
+            .filter(|old| same(old.as_ref(), object.as_ref()));
         self.listing
             .get_or_insert_default()
-            .insert(Key::of(object.as_ref()), object);
+            .insert(key, unchanged.cloned().unwrap_or(object));
     }
 
     /// Ends a list: what differs from before, deletions first.
@@ -288,6 +294,16 @@ mod tests {
             })
             .collect();
         assert_eq!(seen, ["-gone", "~changed", "+new"]);
+    }
+
+    #[test]
+    fn relist_keeps_one_copy_of_an_unchanged_object() {
+        let (mut store, cached) = (Store::default(), pod("a", "1", "n"));
+        store.apply(cached.clone());
+        store.list_start();
+        store.list_item(pod("a", "1", "n"));
+        store.list_done();
+        assert!(Arc::ptr_eq(&store.list()[0], &cached));
     }
 
     #[test]
