@@ -22,8 +22,10 @@ use crate::token::Token;
 
 /// The maximum size of `cluster-info`.
 const BODY_MAX: usize = 1 << 20;
-/// How long to wait for the token's signature.
-const SIGNATURE_WAIT: Duration = Duration::from_secs(3);
+/// How long to wait for the token's signature. It covers a failover of the controller manager, which signs.
+const SIGNATURE_WAIT: Duration = Duration::from_secs(20);
+/// How long to retry a failing request.
+const SERVER_WAIT: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(200);
 const PATH: &str = "/api/v1/namespaces/kube-public/configmaps/cluster-info";
 
@@ -150,7 +152,12 @@ async fn fetch_signed(endpoint: &str, token: &Token) -> anyhow::Result<Value> {
         let complete = fetched
             .as_ref()
             .is_ok_and(|info| info["data"][signature_key(token)].is_string());
-        if complete || began.elapsed() > SIGNATURE_WAIT {
+        let wait = if fetched.is_ok() {
+            SIGNATURE_WAIT
+        } else {
+            SERVER_WAIT
+        };
+        if complete || began.elapsed() > wait {
             return fetched;
         }
         tokio::time::sleep(PAUSE).await;
