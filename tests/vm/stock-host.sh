@@ -88,9 +88,9 @@ rules_survive_firewall_reload() {
 pod_cgroup_follows_the_pod() {
     local slice
     slice=/sys/fs/cgroup$(dirname "$(cut -d: -f3 "/proc/$(pidof pause)/cgroup")")
+    shows 1 cat "$slice"/*.scope/memory.oom.group
     systemctl daemon-reload
     equals $((64 << 20)) cat "$slice/memory.max"
-    shows 1 cat "$slice"/*.scope/memory.oom.group
     shows workingSetBytes kubectl get --raw /api/v1/nodes/node1/proxy/stats/summary
     kubectl delete pod web --grace-period=1
     until_true 180 "the pod's slice is removed" test ! -e "$slice"
