@@ -66,11 +66,11 @@ reservedSystemCPUs: "0"
 shutdownGracePeriod: 240s
 shutdownGracePeriodCriticalPods: 120s
 YAML
-    kubeadm init --config /test/node.yaml --skip-phases addon/kube-proxy,addon/coredns > /dev/null
+    kubeadm init --config /test/node.yaml --addons none --skip-phases addon/kube-proxy,addon/coredns > /dev/null
 }
 
 connect() {
-    awk '/client-(certificate|key)-data/ { print $2 }' /etc/kubernetes/admin.conf | base64 -d > /test/admin.pem
+    sed -n '/client-certificate-data/,$p' /etc/kubernetes/admin.conf | grep -o 'LS0t.*' | base64 -d > /test/admin.pem
     has serviceaccounts default
 }
 
