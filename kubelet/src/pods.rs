@@ -95,13 +95,13 @@ impl Pods {
         let fresh = !self.adopted.contains(pod::uid(pod))
             && !pod::is_static(pod)
             && pod.status.as_ref().is_none_or(|s| s.start_time.is_none());
-        let worker = Worker::new(self.host.clone(), mailbox, rejected, fresh);
+        let worker = Box::pin(Worker::new(self.host.clone(), mailbox, rejected, fresh).run());
         let (pods, pod) = (self.clone(), pod.clone());
         tokio::spawn(async move {
             // A victim that is slow to stop must not hold a critical pod back for long.
             let _ = tokio::time::timeout(limits::EVICTION_WAIT, futures::future::join_all(preempted)).await;
-            worker.run().await;
-            pods.finish(&pod).await;
+            worker.await;
+            Box::pin(pods.finish(&pod)).await;
         });
     }
 

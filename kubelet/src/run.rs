@@ -137,7 +137,9 @@ async fn feed(host: &Arc<Host>, pods: &Arc<Pods>) {
     host.services.synced().await;
     host.node.synced().await;
     let own = watcher::Config::default().fields(&format!("spec.nodeName={}", host.settings.node_name));
-    let watched = informer::<Pod>(Api::all(host.client.clone()), own);
+    // A clone has no spare capacity in its lists, whose items take kilobytes each.
+    let watched =
+        informer::informer_trimmed::<Pod>(Api::all(host.client.clone()), own, |pod| *pod = Pod::clone(pod));
     let feed = pods.clone();
     watched.on(move |event| match event {
         Event::Added(pod) | Event::Modified { new: pod, .. } => feed.put(pod),

@@ -130,8 +130,9 @@ impl Worker {
         if self.known.failed.is_some() {
             self.phase = next_phase(self.phase, PodEvent::Rejected);
         }
+        // The steps are boxed, so that an idle pod's task does not hold their memory.
         loop {
-            self.take_mail().await;
+            Box::pin(self.take_mail()).await;
             let next = match self.phase {
                 // Acting on an unknown state could duplicate containers, or remove volumes under running ones.
                 Phase::Syncing | Phase::Terminating if !self.adopted => Next::Wait(None),
@@ -147,11 +148,11 @@ impl Worker {
                             self.adopted &= !self.executing;
                             Next::Again
                         }
-                        next = self.sync() => next,
+                        next = Box::pin(self.sync()) => next,
                     }
                 }
-                Phase::Terminating => self.terminate().await,
-                Phase::Terminated => self.release().await,
+                Phase::Terminating => Box::pin(self.terminate()).await,
+                Phase::Terminated => Box::pin(self.release()).await,
                 Phase::Released => self.released(),
             };
             match next {
