@@ -100,7 +100,9 @@ impl Nodes {
         let bench = plane.connect().await?;
         load::run(&bench, 0..count, 16, |connection, number| async move {
             let name = format!("node-{number}");
-            connection.ensure("/api/v1/nodes", objects::bytes(&node(&name))).await?;
+            connection
+                .ensure("/api/v1/nodes", objects::bytes(&node(&name)))
+                .await?;
             // Upstream ignores the renewals of a Lease that it first saw without a time.
             let lease = json!({"metadata": {"name": name}, "spec": {
                 "holderIdentity": name, "leaseDurationSeconds": 40, "renewTime": MicroTime(Timestamp::now()),
