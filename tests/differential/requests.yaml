@@ -204,6 +204,7 @@ unknown-paths:
   - [GET /api/v1/things?dryRun=All, ""]
   - [GET /api/v1/~/configmaps/a%25b?dryRun=All, ""]
   - [GET /api/v1/~/configmaps/a%2fb?dryRun=All, ""]
+  - [GET /api/v1/~/pods/a%25b/unknown?dryRun=All, ""]
 preconditions:
   - [POST /api/v1/~/serviceaccounts, {metadata: {name: guarded}}]
   - [POST /api/v1/~/replicationcontrollers, {metadata: {name: guarded}, spec: {template: {metadata: {labels: {a: b}}, spec: {containers: *containers}}}}]

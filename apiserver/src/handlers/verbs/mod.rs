@@ -117,7 +117,9 @@ fn check_path(served: &Served, info: &RequestInfo) -> Result<(), Status> {
         return Err(Status::no_such_path());
     }
     let problems = names::is_valid_path_segment_name(&info.name).join(";");
-    if !problems.is_empty() && matches!(&*info.verb, "get" | "update" | "patch" | "delete") {
+    // An unknown subresource is 404, whatever the name.
+    let is_known = info.subresource.is_empty() || served.kind.subresource(&info.subresource).is_some();
+    if !problems.is_empty() && is_known && matches!(&*info.verb, "get" | "update" | "patch" | "delete") {
         return Err(Status::bad_request(format!(
             "Name parameter invalid: {:?}: {problems}",
             info.name
