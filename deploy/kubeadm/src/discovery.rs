@@ -24,7 +24,7 @@ use crate::token::Token;
 const BODY_MAX: usize = 1 << 20;
 /// How long to wait for the token's signature. It covers a failover of the controller manager, which signs.
 const SIGNATURE_WAIT: Duration = Duration::from_secs(20);
-/// How long to retry a failing request.
+/// How long to retry a server that has not responded yet.
 const SERVER_WAIT: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(200);
 const PATH: &str = "/api/v1/namespaces/kube-public/configmaps/cluster-info";
@@ -143,21 +143,28 @@ pub async fn discover(
     Ok(cluster)
 }
 
-/// Fetches `cluster-info` anonymously, waiting briefly for a new token's signature
-/// to appear.
+/// Fetches `cluster-info` anonymously, waiting briefly for a new token's signature to appear.
 async fn fetch_signed(endpoint: &str, token: &Token) -> anyhow::Result<Value> {
+    let config = keelson_base::any_server_config(None)?;
+    wait_for_signature(token, || fetch(endpoint, config.clone())).await
+}
+
+/// Repeats `fetch` until its result is signed. Once the server has responded, a failure does not shorten the wait.
+async fn wait_for_signature<F>(token: &Token, mut fetch: impl FnMut() -> F) -> anyhow::Result<Value>
+where
+    F: Future<Output = anyhow::Result<Value>>,
+{
     let began = Instant::now();
+    let mut wait = SERVER_WAIT;
     loop {
-        let fetched = fetch(endpoint, keelson_base::any_server_config(None)?).await;
-        let complete = fetched
-            .as_ref()
-            .is_ok_and(|info| info["data"][signature_key(token)].is_string());
-        let wait = if fetched.is_ok() {
-            SIGNATURE_WAIT
-        } else {
-            SERVER_WAIT
-        };
-        if complete || began.elapsed() > wait {
+        let fetched = fetch().await;
+        if let Ok(info) = &fetched {
+            if info["data"][signature_key(token)].is_string() {
+                return fetched;
+            }
+            wait = SIGNATURE_WAIT;
+        }
+        if began.elapsed() > wait {
             return fetched;
         }
         tokio::time::sleep(PAUSE).await;
@@ -276,6 +283,25 @@ mod tests {
         let mac =
             jsonwebtoken::crypto::sign(message.as_bytes(), &key, jsonwebtoken::Algorithm::HS256).unwrap();
         json!({"data": {"kubeconfig": text, format!("jws-kubeconfig-{}", token.id): format!("{header}..{mac}")}})
+    }
+
+    #[tokio::test]
+    async fn late_failure_does_not_end_the_wait_for_a_signature() {
+        let token: Token = "abcdef.0123456789abcdef".parse().unwrap();
+        let mut responses = [
+            (Duration::ZERO, Ok(json!({"data": {}}))),
+            (SERVER_WAIT, Err(anyhow::anyhow!("connection reset"))),
+            (Duration::ZERO, Ok(signed(&token, "text"))),
+        ]
+        .into_iter();
+        let info = wait_for_signature(&token, || {
+            let (delay, response) = responses.next().unwrap();
+            async move {
+                tokio::time::sleep(delay).await;
+                response
+            }
+        });
+        assert_eq!(info.await.unwrap(), signed(&token, "text"));
     }
 
     #[test]
