@@ -3,12 +3,14 @@
 //! It accepts what kubectl accepts and normalizes it: paths are absolute, base64 has no line breaks, empty strings are unset
 //! and the server has a scheme. These types have no `Debug`, because they hold secrets.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::Uri;
 use keelson_machinery::yaml;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -79,10 +81,14 @@ struct Context {
 }
 
 impl Kubeconfig {
-    /// Reads the file at `path`.
+    /// Reads the file at `path`, and warns if it disables TLS verification.
     pub fn load(path: &Path) -> Result<Self, Error> {
         let absolute = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-        Self::parse(&read(path)?, absolute.parent().unwrap_or(&absolute))
+        let config = Self::parse(&read(path)?, absolute.parent().unwrap_or(&absolute))?;
+        if config.cluster.insecure_skip_tls_verify {
+            warn_unverified(&absolute);
+        }
+        Ok(config)
     }
 
     /// Parses a kubeconfig whose relative paths start at `directory`.
@@ -166,6 +172,14 @@ pub fn server_url(server: &str, default_scheme: &str) -> Result<Uri, Error> {
         .ok_or_else(|| Error::Server(server.to_owned()))
 }
 
+/// Warns once per file, because programs read their kubeconfig for several clients and after each renewal.
+fn warn_unverified(path: &Path) {
+    static REPORTED: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
+    if REPORTED.lock().insert(path.to_owned()) {
+        tracing::warn!(path = %path.display(), "insecure-skip-tls-verify is set: the server's certificate is not verified");
+    }
+}
+
 /// Finds a named context, cluster or user. An empty name needs no entry.
 fn entry<T: DeserializeOwned>(file: &Value, kind: &'static str, name: &str) -> Result<T, Error> {
     let mut entries = file[format!("{kind}s")].as_array().into_iter().flatten();
@@ -208,6 +222,22 @@ mod tests {
              contexts: [{{name: x, context: {{cluster: c, user: u}}}}]\ncurrent-context: x\n"
         );
         Kubeconfig::parse(text.as_bytes(), Path::new("/etc/k"))
+    }
+
+    #[test]
+    fn warns_once_if_verification_is_skipped() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = dir.path().join("log");
+        let writer = std::fs::File::create(&log).unwrap();
+        let _guard = tracing::subscriber::set_default(tracing_subscriber::fmt().with_writer(writer).finish());
+        let path = dir.path().join("config");
+        for (skip, warnings) in [(false, 0), (true, 1), (true, 1)] {
+            let text = format!("clusters: [{{cluster: {{server: a, insecure-skip-tls-verify: {skip}}}}}]");
+            std::fs::write(&path, text).unwrap();
+            Kubeconfig::load(&path).unwrap();
+            let logged = std::fs::read_to_string(&log).unwrap();
+            assert_eq!(logged.matches("is not verified").count(), warnings, "{logged}");
+        }
     }
 
     #[test]
