@@ -83,6 +83,7 @@ impl Held {
         })
     }
 
+    /// Runs `ip address`. rtnetlink is asynchronous, and `drop` must remove the address before it returns.
     fn ip(&self, verb: &str, more: &[&str]) -> anyhow::Result<String> {
         process::output(
             Command::new("ip")
