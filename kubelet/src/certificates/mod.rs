@@ -15,6 +15,7 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use keelson_base::error::chain;
+use keelson_identity::user::{NODE_USER_PREFIX, NODES};
 use kube::api::{Api, PostParams};
 use kube::runtime::watcher;
 use rustls_pki_types::CertificateDer;
@@ -61,7 +62,7 @@ impl Purpose {
         params.distinguished_name = rcgen::DistinguishedName::new();
         params
             .distinguished_name
-            .push(rcgen::DnType::OrganizationName, "system:nodes");
+            .push(rcgen::DnType::OrganizationName, NODES);
         params
             .distinguished_name
             .push(rcgen::DnType::CommonName, common_name(node));
@@ -96,7 +97,7 @@ impl Purpose {
 
 /// The user a node is.
 fn common_name(node: &str) -> String {
-    format!("system:node:{node}")
+    format!("{NODE_USER_PREFIX}{node}")
 }
 
 /// Waits by watch until the request is signed, denied or failed.

@@ -2,11 +2,9 @@
 
 use std::sync::Arc;
 
-use keelson_auth::authz::SelectorRequirement;
 use keelson_auth::{Attributes, Authorizer, Decision, UserInfo, user};
 use keelson_cel::{Authorize, Question};
 use keelson_machinery::fields;
-use keelson_machinery::labels::{Operator, Selector};
 
 use crate::handlers::Api;
 use crate::request::context::Context;
@@ -44,7 +42,7 @@ impl Authorize for Asked {
             is_resource: question.path.is_empty(),
             path: question.path.clone(),
             field_selector,
-            label_selector: label_requirements(&question.label_selector),
+            label_selector: Attributes::label_requirements(&question.label_selector),
         };
         let (decision, reason) = self.authorizer.authorize(&attributes);
         (decision == Decision::Allow, reason)
@@ -56,27 +54,4 @@ fn service_account(namespace: &str, name: &str) -> UserInfo {
     let own = format!("{}:{namespace}", user::ALL_SERVICE_ACCOUNTS);
     let groups = [user::ALL_SERVICE_ACCOUNTS, &own, user::ALL_AUTHENTICATED];
     UserInfo::new(format!("{prefix}{namespace}:{name}"), &groups)
-}
-
-/// One that does not parse, or compares numbers, restricts nothing.
-fn label_requirements(selector: &str) -> Vec<SelectorRequirement> {
-    let Ok(selector) = Selector::parse(selector) else {
-        return Vec::new();
-    };
-    let requirements = selector.requirements().unwrap_or_default().iter();
-    let known = requirements.filter_map(|requirement| {
-        let operator = match requirement.operator {
-            Operator::In | Operator::Equals | Operator::DoubleEquals => "In",
-            Operator::NotIn | Operator::NotEquals => "NotIn",
-            Operator::Exists => "Exists",
-            Operator::DoesNotExist => "DoesNotExist",
-            Operator::GreaterThan | Operator::LessThan => return None,
-        };
-        Some(SelectorRequirement {
-            key: requirement.key.clone(),
-            operator,
-            values: requirement.values.clone(),
-        })
-    });
-    known.collect()
 }

@@ -6,6 +6,7 @@ mod issue;
 pub mod signing;
 
 use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition};
+use keelson_identity::user::{NODE_USER_PREFIX, NODES};
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::prelude::FromDer;
@@ -18,9 +19,6 @@ pub const KUBELET_SERVING: &str = "kubernetes.io/kubelet-serving";
 pub const APISERVER_CLIENT: &str = "kubernetes.io/kube-apiserver-client";
 /// Signer of what the beta API allowed.
 pub const LEGACY_UNKNOWN: &str = "kubernetes.io/legacy-unknown";
-
-const NODES_GROUP: &str = "system:nodes";
-const NODE_PREFIX: &str = "system:node:";
 
 /// What a request asks to be certified.
 #[derive(Debug, Default, PartialEq)]
@@ -79,13 +77,13 @@ impl Request {
             &["client auth", "digital signature", "key encipherment"],
             &["client auth", "digital signature"],
         ];
-        if self.organizations != [NODES_GROUP] {
+        if self.organizations != [NODES] {
             Some("subject organization is not system:nodes")
         } else if self.dns || self.ips {
             Some("DNS and IP subjectAltNames are not allowed")
         } else if self.emails || self.uris {
             Some("email and URI subjectAltNames are not allowed")
-        } else if !self.common_name.starts_with(NODE_PREFIX) {
+        } else if !self.common_name.starts_with(NODE_USER_PREFIX) {
             Some("subject common name does not begin with system:node:")
         } else if !one_of(usages, &allowed) {
             Some("usages did not match expected values")
@@ -100,7 +98,7 @@ impl Request {
             &["digital signature", "key encipherment", "server auth"],
             &["digital signature", "server auth"],
         ];
-        if self.organizations != [NODES_GROUP] {
+        if self.organizations != [NODES] {
             Some("subject organization is not system:nodes")
         } else if !self.dns && !self.ips {
             Some("DNS or IP subjectAltName is required")
@@ -108,7 +106,7 @@ impl Request {
             Some("email and URI subjectAltNames are not allowed")
         } else if !one_of(usages, &allowed) {
             Some("usages did not match expected values")
-        } else if !self.common_name.starts_with(NODE_PREFIX) {
+        } else if !self.common_name.starts_with(NODE_USER_PREFIX) {
             Some("subject common name does not begin with system:node:")
         } else {
             None
@@ -166,9 +164,9 @@ mod tests {
         let client = usages(&["digital signature", "key encipherment", "client auth"]);
         let serving = usages(&["digital signature", "server auth"]);
         let table = [
-            (request("system:node:n1", NODES_GROUP, &[]), true, false),
-            (request("system:node:n1", NODES_GROUP, &["n1"]), false, true),
-            (request("n1", NODES_GROUP, &[]), false, false),
+            (request("system:node:n1", NODES, &[]), true, false),
+            (request("system:node:n1", NODES, &["n1"]), false, true),
+            (request("n1", NODES, &[]), false, false),
             (request("system:node:n1", "system:masters", &[]), false, false),
         ];
         for (request, is_client, is_serving) in table {

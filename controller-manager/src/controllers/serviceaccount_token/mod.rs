@@ -9,6 +9,7 @@ use keelson_controller::runtime::WorkError;
 use keelson_controller::{Action, Plan, Queue};
 use keelson_identity::jws;
 use keelson_identity::keys::{KeyError, PrivateKey};
+use keelson_identity::user::SERVICE_ACCOUNT_USER_PREFIX;
 use kube::Api;
 use kube::runtime::watcher;
 use serde_json::json;
@@ -152,7 +153,7 @@ fn reconcile(
     if !data.contains_key("token") {
         let claims = json!({
             "iss": "kubernetes/serviceaccount",
-            "sub": format!("system:serviceaccount:{namespace}:{name}"),
+            "sub": format!("{SERVICE_ACCOUNT_USER_PREFIX}{namespace}:{name}"),
             "kubernetes.io/serviceaccount/namespace": namespace,
             "kubernetes.io/serviceaccount/secret.name": secret.metadata.name,
             "kubernetes.io/serviceaccount/service-account.name": name,
