@@ -18,3 +18,9 @@ pub mod run;
 mod sysctl;
 mod table;
 mod wake;
+
+/// The earlier path of `run`, kept for code outside this crate.
+#[doc(hidden)]
+pub mod execute {
+    pub use keelson_hostnet::command::run;
+}

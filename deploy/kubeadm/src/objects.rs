@@ -6,6 +6,8 @@ use kube::core::{ApiResource, GroupVersionKind};
 use serde_json::{Value, json};
 
 use crate::configuration::overlay;
+#[doc(hidden)]
+pub use crate::rbac::{admins, bootstrap_rules};
 use crate::settings::Settings;
 use crate::{kubeconfig, yaml};
 

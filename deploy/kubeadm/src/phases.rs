@@ -11,6 +11,8 @@ use anyhow::{Context, ensure};
 use futures::future::LocalBoxFuture;
 
 use crate::configuration::Discovery;
+#[doc(hidden)]
+pub use crate::init::PHASES;
 use crate::sealing::Key;
 use crate::settings::Settings;
 use crate::token::{Terms, Token};

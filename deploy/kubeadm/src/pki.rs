@@ -19,6 +19,10 @@ use crate::files::read;
 pub use crate::files::{write_public, write_secret};
 use crate::settings::{Settings, split_endpoint};
 
+/// Default validity of a leaf certificate.
+pub const LEAF_DAYS: i32 = 365;
+/// Default validity of a CA.
+pub const CA_DAYS: i32 = 3650;
 const DAY: u64 = 24 * 60 * 60;
 
 /// Key type and lifetimes of new certificates.
@@ -39,8 +43,11 @@ impl Policy {
     pub fn of(cluster: &Cluster) -> Self {
         Self {
             algorithm: cluster.config.encryption_algorithm,
-            leaf: or_seconds(cluster.config.certificate_validity_period, 365 * DAY),
-            ca: or_seconds(cluster.config.ca_certificate_validity_period, 3650 * DAY),
+            leaf: or_seconds(cluster.config.certificate_validity_period, LEAF_DAYS as u64 * DAY),
+            ca: or_seconds(
+                cluster.config.ca_certificate_validity_period,
+                CA_DAYS as u64 * DAY,
+            ),
         }
     }
 

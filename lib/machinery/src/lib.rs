@@ -24,3 +24,11 @@ pub use quantity::Quantity;
 pub use reader::ObjectReader;
 pub use serde_json::Value;
 pub use status::Status;
+
+/// Earlier names in the scheduler, which re-exports this type.
+#[doc(hidden)]
+#[expect(non_upper_case_globals, reason = "used like variants")]
+impl labels::Operator {
+    pub const Gt: Self = Self::GreaterThan;
+    pub const Lt: Self = Self::LessThan;
+}
