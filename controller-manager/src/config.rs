@@ -315,7 +315,7 @@ pub struct Config {
     pub root_ca: Option<String>,
     /// 0 is off.
     pub secure_port: u16,
-    /// How it is served, and to whom.
+    /// TLS, authentication and authorization of that port.
     pub serving: keelson_serving::Flags,
     /// Node ranges are cut from these, with these mask sizes; empty: not allocated.
     pub node_ranges: Vec<(ipnet::IpNet, u8)>,

@@ -23,7 +23,7 @@ wait_for() {
     shift 2
     end=$((SECONDS + limit))
     until "$@" > /dev/null 2>&1; do
-        [ "$SECONDS" -lt "$end" ] || fail "$what: not within $limit s; logs are in $dir/log"
+        [ "$SECONDS" -lt "$end" ] || fail "$what: timed out after $limit s; logs are in $dir/log"
         sleep 0.1
     done
 }

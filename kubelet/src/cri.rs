@@ -184,7 +184,7 @@ impl Cri {
         };
         call!(self, runtime.pod_sandbox_status, request, self.timeout)?
             .status
-            .ok_or_else(|| Status::internal("the container runtime answered without a sandbox status"))
+            .ok_or_else(|| Status::internal("the container runtime returned no sandbox status"))
     }
 
     pub async fn list_pod_sandbox(
@@ -258,7 +258,7 @@ impl Cri {
         };
         call!(self, runtime.container_status, request, self.timeout)?
             .status
-            .ok_or_else(|| Status::internal("the container runtime answered without a container status"))
+            .ok_or_else(|| Status::internal("the container runtime returned no container status"))
     }
 
     pub async fn reopen_container_log(&self, id: &str) -> Result<(), Status> {

@@ -82,7 +82,7 @@ impl Recorder {
     /// Records an occurrence; dropped when too many wait.
     pub fn record(&self, occurrence: Occurrence) {
         if self.sender.try_send(occurrence).is_err() {
-            tracing::debug!("too many events wait to be written; dropped one");
+            tracing::debug!("the event queue is full; dropped an event");
         }
     }
 }

@@ -26,7 +26,7 @@ pub enum JwtError {
     )]
     Option { what: String },
     #[error(
-        "sign-method={name} is not known: give one of RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, HS256, \
+        "sign-method={name} is not supported: use one of RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, HS256, \
          HS384, HS512, EdDSA"
     )]
     Method { name: String },
@@ -40,7 +40,7 @@ pub enum JwtError {
         #[source]
         source: std::io::Error,
     },
-    #[error("{} holds no key for {method}: {instead}", path.display())]
+    #[error("{} contains no key for {method}: {instead}", path.display())]
     Key {
         path: PathBuf,
         method: String,

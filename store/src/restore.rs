@@ -35,7 +35,7 @@ pub fn restore(config: &Config, asked: &Restore) -> anyhow::Result<()> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     if !snapshot::check(disk.as_ref(), file)? && !asked.skip_hash_check {
         bail!(
-            "{} has no hash; if it was copied from a data directory, give --skip-hash-check",
+            "{} has no hash; if it was copied from a data directory, pass --skip-hash-check",
             file.display()
         );
     }

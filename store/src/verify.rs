@@ -27,7 +27,7 @@ pub fn verify(dir: &Path, wal_dir: Option<&Path>) -> anyhow::Result<()> {
     let _lock = DirLock::take(dir)?;
     if !layout.has_member(&disk) {
         anyhow::bail!(
-            "there is no log in {}: give the data directory of a member, and --wal-dir if its log is elsewhere",
+            "there is no log in {}: specify the data directory of a member, and --wal-dir if its log is elsewhere",
             layout.wal.display()
         );
     }
@@ -49,7 +49,7 @@ pub fn verify(dir: &Path, wal_dir: Option<&Path>) -> anyhow::Result<()> {
         snapshot::check_own(&disk, &file.path)?;
         newest = newest.max(file.index);
         println!(
-            "snapshot: {} holds everything up to entry {}",
+            "snapshot: {} covers entries up to {}",
             file.path.display(),
             file.index
         );
@@ -80,7 +80,7 @@ fn check_entries(layout: &Layout) -> anyhow::Result<()> {
             let entry: Entry = keelson_store_raft::decode(&data).with_context(|| format!("entry {index}"))?;
             anyhow::ensure!(
                 entry.index == index,
-                "entry {index} says it is entry {}",
+                "entry {index} contains the index {}",
                 entry.index
             );
             if entry.get_entry_type() == EntryType::EntryNormal && !entry.data.is_empty() {

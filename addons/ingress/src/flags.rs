@@ -21,7 +21,7 @@ pub struct Flags {
     /// Address of this node; comma-separated for dual stack.
     #[arg(long, value_delimiter = ',')]
     pub node_ip: Vec<IpAddr>,
-    /// Stand for election as the instance that writes status and events and distributes certificates.
+    /// Take part in leader election. The leader writes status and events and distributes certificates.
     #[arg(long)]
     pub controller: bool,
     /// Address to accept requests on. Defaults to all IPv4 and IPv6 addresses.

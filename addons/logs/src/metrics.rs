@@ -33,7 +33,7 @@ impl Metrics {
             ),
             (
                 "keelson_logs_lost_bytes",
-                "Unread bytes of deleted files that were given up",
+                "Unread bytes of deleted files that were dropped",
                 &metrics.lost_bytes,
             ),
         ] {

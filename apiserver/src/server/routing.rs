@@ -92,7 +92,7 @@ pub async fn handle(
 
 /// Refuses what is asked on a connection for which there is no room.
 pub fn no_room(request: &http::Request<Incoming>, most: usize, asked: Asked) -> http::Response<Sending> {
-    let message = format!("too many connections: {most} are open, and this server takes no more");
+    let message = format!("too many connections: the limit of {most} is reached");
     let status = Status::too_many_requests(message, 1);
     let query = Query::parse(request.uri().query());
     let mut response = refuse(request.headers(), &query, &status);
@@ -131,7 +131,7 @@ async fn wait_for_policy(server: &Server, context: &Context) -> Result<(), Statu
         return Ok(());
     }
     Err(Status::service_unavailable(
-        "this server is starting and has not yet read the store: try again, and see /readyz?verbose if it stays so",
+        "this server is starting and has not yet read the store: retry, and check /readyz?verbose if this persists",
     ))
 }
 

@@ -38,7 +38,7 @@ pub enum StoreError {
     Compacted,
     #[error("the store request timed out after {}s", STORE_TIMEOUT.as_secs())]
     Timeout,
-    #[error("the store answered a transaction with the wrong number of responses")]
+    #[error("the store returned the wrong number of responses for a transaction")]
     Malformed,
 }
 

@@ -85,7 +85,7 @@ pub async fn wait_for(socket: &str) -> anyhow::Result<()> {
     while let Err(error) = answers(path.clone()).await {
         if began.elapsed() > START_LIMIT {
             return Err(error)
-                .with_context(|| format!("the container runtime at {} does not answer", path.display()));
+                .with_context(|| format!("the container runtime at {} is not responding", path.display()));
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }

@@ -192,12 +192,12 @@ pub fn checked(config_map: &Value, token: &Token, pins: &[String]) -> anyhow::Re
     let entry = &config["clusters"][0]["cluster"];
     let encoded = entry["certificate-authority-data"]
         .as_str()
-        .context("cluster-info names no CA")?;
+        .context("cluster-info has no CA certificate")?;
     let ca_pem =
         String::from_utf8(STANDARD.decode(encoded).context("decode the CA")?).context("the CA is not PEM")?;
     let server = entry["server"]
         .as_str()
-        .context("cluster-info names no server")?
+        .context("cluster-info has no server address")?
         .to_owned();
     let hash = spki_hash(&ca_der(&ca_pem)?)?;
     if !pins.is_empty() && !pins.iter().any(|pin| pin.eq_ignore_ascii_case(&hash)) {
@@ -265,7 +265,7 @@ async fn fetch(endpoint: &str, config: ClientConfig) -> anyhow::Result<Value> {
         .to_bytes();
     if !status.is_success() {
         bail!(
-            "{endpoint} answered {status} for the cluster-info ConfigMap: is this a cluster made by kubeadm?"
+            "{endpoint} returned {status} for the cluster-info ConfigMap: was this cluster created by kubeadm?"
         );
     }
     serde_json::from_slice(&body).context("parse cluster-info")

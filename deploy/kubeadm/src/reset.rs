@@ -164,7 +164,7 @@ fn remove_cgroups(root: &Path, our_pods: &[String]) -> anyhow::Result<()> {
                 break;
             };
             if began.elapsed() > CGROUP_LIMIT {
-                bail!("something still runs in the cgroup {}", left.display());
+                bail!("processes are still running in the cgroup {}", left.display());
             }
             std::thread::sleep(Duration::from_millis(20));
         }

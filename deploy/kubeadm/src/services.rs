@@ -277,7 +277,11 @@ fn wait_for_ends(layout: &Layout, names: &[&str]) -> anyhow::Result<()> {
             return Ok(());
         }
         if began.elapsed() > END_LIMIT {
-            bail!("{} did not end within {} s", left.join(", "), END_LIMIT.as_secs());
+            bail!(
+                "{} did not stop within {} s",
+                left.join(", "),
+                END_LIMIT.as_secs()
+            );
         }
         std::thread::sleep(Duration::from_millis(20));
     }

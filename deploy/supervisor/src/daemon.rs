@@ -63,7 +63,7 @@ pub fn stop(run_dir: &Path) -> anyhow::Result<()> {
     while alive(pid) {
         if began.elapsed() > STOP_LIMIT {
             bail!(
-                "the supervisor (pid {pid}) still runs after {} s",
+                "the supervisor (pid {pid}) is still running after {} s",
                 STOP_LIMIT.as_secs()
             );
         }

@@ -110,11 +110,11 @@ impl Tokens {
             .create_token_request(account, &PostParams::default(), &request)
             .await
             .map_err(|e| keelson_base::error::chain(&e))?;
-        let status = answer.status.ok_or("the API server answered without a token")?;
-        let token = status.token.ok_or("the API server answered without a token")?;
+        let status = answer.status.ok_or("the API server returned no token")?;
+        let token = status.token.ok_or("the API server returned no token")?;
         let expires = status
             .expiration_timestamp
-            .ok_or("the API server answered without an expiration")?;
+            .ok_or("the API server returned no expiration time")?;
         Ok((token, expires.0))
     }
 }

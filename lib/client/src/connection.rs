@@ -68,7 +68,7 @@ pub enum ConnectError {
     #[error("tls-server-name {0:?} is not a DNS name or an IP address")]
     ServerName(String),
     /// `--master` is no address.
-    #[error("--master {0:?} is not the address of a server: give https://HOST:PORT")]
+    #[error("--master {0:?} is not a server address: use https://HOST:PORT")]
     Address(String),
     /// The user agent holds bytes a header may not.
     #[error("user agent {0:?} cannot be a header value")]

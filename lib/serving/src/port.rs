@@ -182,7 +182,7 @@ async fn published(client: &Client, tolerant: bool) -> anyhow::Result<Informer<C
         let looked_up = found.map_err(anyhow::Error::from).and_then(|found| Ok(found?));
         looked_up.with_context(|| {
             format!(
-                "cannot look up client CAs in the ConfigMap {namespace}/{name}: give --client-ca-file and \
+                "cannot look up client CAs in the ConfigMap {namespace}/{name}: set --client-ca-file and \
                  --requestheader-client-ca-file, or --authentication-tolerate-lookup-failure"
             )
         })?;

@@ -133,7 +133,7 @@ fn shape(ratio: Option<RatioFile>) -> Result<Vec<(i64, i64)>, String> {
         .all(|(u, s)| (0..=100).contains(u) && (0..=100).contains(s));
     if points.is_empty() || !sorted || !inside {
         return Err(
-            "requestedToCapacityRatio.shape: points must rise in utilization, 0..=100, score 0..=10".into(),
+            "requestedToCapacityRatio.shape: needs points with increasing utilization (0 to 100) and scores from 0 to 10".into(),
         );
     }
     Ok(points)

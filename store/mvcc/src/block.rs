@@ -74,7 +74,7 @@ impl Block {
             .map(u32::from_le_bytes);
         let count = count.ok_or("a block is too short")? as usize;
         if count == 0 || bytes.len() < 4 + ELEMENT_BYTES.saturating_mul(count) {
-            return Err("a block's number of records is wrong".to_owned());
+            return Err("a block has an invalid record count".to_owned());
         }
         Ok(Self { bytes, count })
     }

@@ -103,7 +103,7 @@ pub fn decode_dead(bytes: &[u8]) -> Result<Vec<Revision>, String> {
         .chunks(12)
         .map(|piece| (piece.len() == 12).then(|| Revision::from_bytes(piece)).flatten())
         .collect();
-    let mut dead = dead.ok_or("a list of dead records has a wrong length")?;
+    let mut dead = dead.ok_or("a list of dead records has an invalid length")?;
     dead.sort_unstable();
     Ok(dead)
 }

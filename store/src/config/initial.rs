@@ -93,7 +93,7 @@ impl Initial {
             return Ok(());
         }
         let what = format!(
-            "names {listed:?} for this member, --initial-advertise-peer-urls {:?}",
+            "lists {listed:?} for this member, but --initial-advertise-peer-urls is {:?}",
             self.peer_urls
         );
         refuse("initial-cluster", &self.cluster, what)

@@ -114,7 +114,7 @@ impl<'a> Enforcer<'a> {
         self.table.ensure(&render::table(&rules)).await?;
         self.is_active = true;
         if let Err(error) = followed {
-            tracing::warn!("new pods stay closed until their status has an address: {error:#}");
+            tracing::warn!("traffic of new pods is blocked until their status has an address: {error:#}");
         }
         let dir = &self.flags.cni_conf_dir;
         let marker = dir.join(MARKER);

@@ -93,7 +93,7 @@ fn check_loop(headers: &HeaderMap, pseudonym: &str) -> Result<(), Status> {
     match passed.any(|via| via.to_str().is_ok_and(|via| via.contains(pseudonym))) {
         false => Ok(()),
         true => {
-            let message = "the APIService of this group and version leads back to this server";
+            let message = "the APIService of this group and version points back to this server";
             let code = StatusCode::LOOP_DETECTED.as_u16();
             Err(Status::new(code, "ServiceUnavailable", message, Value::Null))
         }

@@ -256,7 +256,7 @@ fn some<T>(items: Vec<T>, api: &str) -> Result<Vec<T>, String> {
 }
 
 fn milli(value: &str) -> Result<i64, String> {
-    let quantity = Quantity::parse(value).map_err(|why| format!("the value {value:?} of a metric: {why}"))?;
+    let quantity = Quantity::parse(value).map_err(|why| format!("invalid metric value {value:?}: {why}"))?;
     Ok(quantity.milli_value())
 }
 

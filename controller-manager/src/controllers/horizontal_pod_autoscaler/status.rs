@@ -78,7 +78,7 @@ pub fn highest(readings: &[Reading], current: i32) -> Result<(i32, String), Stri
             readings.len(),
             failure.of_all
         )),
-        (None, None) => Err("no metrics are given".to_owned()),
+        (None, None) => Err("no metrics are specified".to_owned()),
     }
 }
 

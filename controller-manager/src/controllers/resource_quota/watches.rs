@@ -65,7 +65,7 @@ pub(super) async fn follow(
                 }
                 Err(error) => {
                     let error = keelson_base::error::chain(&error);
-                    tracing::warn!(error, "resource quota: discovery failed; trying again");
+                    tracing::warn!(error, "resource quota: discovery failed; retrying");
                     tokio::time::sleep(RETRY).await;
                     continue;
                 }

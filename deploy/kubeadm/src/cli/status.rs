@@ -53,7 +53,7 @@ pub async fn run(args: StatusArgs) -> anyhow::Result<()> {
     }
     ensure!(
         status.values().all(NodeStatus::is_healthy),
-        "not everything is healthy"
+        "some components are unhealthy"
     );
     Ok(())
 }

@@ -26,7 +26,7 @@ pub enum TokenCommand {
     },
     /// Delete bootstrap tokens on the server
     Delete {
-        /// Tokens, whole or by id
+        /// Tokens or token IDs
         #[arg(required = true)]
         tokens: Vec<String>,
         #[command(flatten)]

@@ -32,7 +32,7 @@ fn put_object(out: &mut Writer<'_>, value: &Value, def: &TypeDef, depth: usize) 
     let map = match value {
         Value::Object(map) => map,
         Value::Null => &empty,
-        _ => return Err(misfit(&def.name, "is no object")),
+        _ => return Err(misfit(&def.name, "is not an object")),
     };
     for entry in &def.wire {
         match &entry.target {
@@ -82,7 +82,7 @@ fn put_value(
     field: &str,
     depth: usize,
 ) -> Result<(), Error> {
-    let wrong = || misfit(field, &format!("{value} is no {}", shape.go_type()));
+    let wrong = || misfit(field, &format!("{value} is not of type {}", shape.go_type()));
     match shape {
         Shape::String => {
             let text = if value.is_null() {
@@ -144,7 +144,7 @@ fn put_special(
     field: &str,
     depth: usize,
 ) -> Result<(), Error> {
-    let wrong = || misfit(field, &format!("{value} is no {}", shape.go_type()));
+    let wrong = || misfit(field, &format!("{value} is not of type {}", shape.go_type()));
     let depth = depth.checked_sub(1).ok_or(Error::TooDeep(DEPTH_MAX))?;
     match (shape, value) {
         (Shape::Quantity, Value::Null) => wire::put_bytes(out, 1, b"0"),
@@ -207,7 +207,10 @@ fn put_schema(
             wire::put_int(out, 1, i64::from(value == &Value::Bool(true)));
             Ok(())
         }
-        _ => Err(misfit(field, &format!("{value} is no {}", shape.go_type()))),
+        _ => Err(misfit(
+            field,
+            &format!("{value} is not of type {}", shape.go_type()),
+        )),
     }
 }
 

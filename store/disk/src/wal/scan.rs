@@ -146,10 +146,7 @@ impl Scan {
                 Err(broken) => return Err(DiskError::corrupt(&path, offset as u64, broken.what())),
             };
             if self.next_frame.is_some_and(|expected| expected != found.number) {
-                let what = format!(
-                    "frame {} follows where {:?} is expected",
-                    found.number, self.next_frame
-                );
+                let what = format!("found frame {}, expected {:?}", found.number, self.next_frame);
                 return Err(DiskError::corrupt(&path, offset as u64, what));
             }
             let place = (number, offset as u64, found.length);
@@ -219,7 +216,7 @@ impl Scan {
             self.last_index = last_index;
         } else if last_index != self.last_index {
             return Err(format!(
-                "the segment follows entry {last_index}, the one before ends at {}",
+                "the segment follows entry {last_index}, but the previous segment ends at {}",
                 self.last_index
             ));
         }

@@ -100,7 +100,7 @@ fn encode_field(schema: &Schema, field: &Field, value: &Value, out: &mut Vec<u8>
                 Value::String(text) => text.parse().ok(),
                 other => other.as_u64(),
             };
-            number.ok_or_else(|| wrong("a whole number that is not negative"))?
+            number.ok_or_else(|| wrong("a non-negative integer"))?
         }
     };
     encode_key(field.number, WireType::Varint, out);
@@ -135,7 +135,7 @@ fn decode(
     out: &mut String,
 ) -> Result<(), String> {
     if depth > DEPTH_MAX {
-        return Err(format!("{message} is nested too deep"));
+        return Err(format!("{message} is nested too deeply"));
     }
     let fields = schema.fields(message);
     // A repeated field's values may lie apart.
@@ -174,11 +174,11 @@ fn wire_fields(message: &str, mut bytes: Bytes) -> Result<Vec<(u32, Content)>, S
                 let length = decode_varint(&mut bytes).map_err(wrong)?;
                 let length = usize::try_from(length).unwrap_or(usize::MAX);
                 if length > bytes.len() {
-                    return Err(format!("{message} is cut off"));
+                    return Err(format!("{message} is truncated"));
                 }
                 Content::Bytes(bytes.split_to(length))
             }
-            other => return Err(format!("{message}: the wire type {other:?} is not etcd's")),
+            other => return Err(format!("{message}: unsupported wire type {other:?}")),
         };
         fields.push((number, content));
     }
@@ -249,7 +249,7 @@ fn value(
             out.push('"');
         }
         (Kind::Message(name), Content::Bytes(bytes)) => decode(schema, name, bytes, depth + 1, out)?,
-        _ => return Err(format!("{} has another wire type", field.name)),
+        _ => return Err(format!("{} has an unexpected wire type", field.name)),
     }
     Ok(())
 }

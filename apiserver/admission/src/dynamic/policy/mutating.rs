@@ -132,7 +132,7 @@ fn apply(mutation: &Mutation, shown: &Value, value: &Cel, def: Option<&TypeDef>)
     // First: it bounds how much there is to look at.
     let mut configuration = value
         .to_json()
-        .ok_or("type mismatch: the configuration has parts that are no JSON, or too many")?;
+        .ok_or("type mismatch: the configuration is too large or contains values that are not JSON")?;
     well_named(value, "Object").map_err(|why| format!("type mismatch: {why}"))?;
     configuration["apiVersion"] = shown["apiVersion"].clone();
     configuration["kind"] = shown["kind"].clone();
