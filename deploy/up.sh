@@ -63,8 +63,8 @@ choose_runtime() {
     runtime=runc
 }
 
-# Sets `crun` to the program that runs containers here: crun itself, or what starts it beside cgroups of both versions, which
-# it refuses. Left empty where neither does.
+# Sets `crun` to the program that runs containers here: crun itself, or a wrapper on hybrid cgroup hosts, which crun
+# rejects. Leaves it empty if neither works.
 find_crun() {
     local program both=$dir/bin/crun
     program=$(command -v crun) || return 0

@@ -1,11 +1,10 @@
 #!/usr/bin/env bash
-# Builds the fuzz targets of a component and lets each run for so long, two at a time, as far as nobody else wants the machine:
+# Builds the fuzz targets of a component and runs each for SECONDS, two at a time, at low priority:
 #   tests/fuzz.sh store|apiserver SECONDS [TARGET...]
-# It does by hand what `cargo fuzz run --sanitizer none` does, so neither cargo-fuzz nor a nightly compiler is needed: our code is
-# safe Rust, where the address sanitizer finds little and costs half of the speed.
-# All of it is below $CARGO_TARGET_DIR, or target/fuzz: corpora, which the next run goes on with, logs, and findings. An input that
-# fails ends its target, and the script's outcome is an error then. Inputs to begin with are in COMPONENT/fuzz/seeds/TARGET, for
-# targets that find nothing deep by chance.
+# It is equivalent to `cargo fuzz run --sanitizer none`, but needs neither cargo-fuzz nor a nightly compiler. Our code is safe Rust,
+# in which the address sanitizer finds little and halves the speed.
+# Logs, findings and corpora are below $CARGO_TARGET_DIR, or target/fuzz; the next run reuses the corpora. A failing input stops its
+# target and makes the script fail. Seed inputs are in COMPONENT/fuzz/seeds/TARGET, for targets that random input does not exercise.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 component=${1:?usage: tests/fuzz.sh store|apiserver SECONDS [TARGET...]}
