@@ -1,7 +1,7 @@
 //! kube-store: etcd's v3 API over Raft.
 //!
 //! Layers, one direction: `server` and `service` (the wire) -> `api` -> `member` (Raft, log, apply) -> the crates below.
-//! `member` has no threads, sockets or clock; `driver`, `keeper` and `peer` lend it theirs.
+//! `member` has no threads, sockets or clock; `driver`, `keeper` and `peer` provide them.
 
 mod abort_on_panic;
 pub mod admin;

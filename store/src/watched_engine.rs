@@ -1,4 +1,4 @@
-//! For tests: an engine in memory that does something before each read.
+//! For tests: an in-memory engine that runs a hook before each read.
 
 use std::sync::OnceLock;
 

@@ -1,4 +1,4 @@
-//! Every form of name of the schema, asked as clients ask.
+//! Tests of every name form in the DNS schema.
 
 use serde_json::json;
 

@@ -1,7 +1,7 @@
-//! Cluster DNS: one process per node, answering from its own watch of services and endpoints.
+//! Cluster DNS: one process per node, which answers from its own watch of Services and EndpointSlices.
 //!
-//! `zone` holds what is known, `answer` decides (pure), `server` and `forward` move packets, `publish` tells the
-//! cluster where to ask. Schema: Kubernetes DNS-Based Service Discovery 1.1.0.
+//! `zone` holds the records, `answer` resolves queries (pure), `server` and `forward` do the I/O, and `publish`
+//! maintains this node's EndpointSlice. Schema: Kubernetes DNS-Based Service Discovery 1.1.0.
 
 pub mod answer;
 mod cache;

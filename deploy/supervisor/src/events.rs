@@ -1,4 +1,4 @@
-//! What the supervisor waits for: signals, readiness messages, or a restart falling due.
+//! The supervisor's events: signals, readiness messages and restart timers.
 
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixDatagram;

@@ -1,6 +1,6 @@
 //! Runs the systemd units of a node on a host without systemd.
 //!
-//! `start` puts itself in the background, starts every unit of a directory, restarts what ends, and writes
+//! `start` puts itself in the background, starts every unit of a directory, restarts those that exit, and writes
 //! `NAME.pid` and `NAME.log`; `stop` ends them all in reverse order. It supports ExecStart, Environment,
 //! EnvironmentFile, After, Restart, RestartSec and TimeoutStopSec. Users, sandboxes and watchdogs need systemd.
 //!

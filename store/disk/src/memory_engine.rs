@@ -1,4 +1,4 @@
-//! An engine in memory: for tests, for simulation and as the model the real one is compared with.
+//! An in-memory engine for tests and simulation, and the reference model for the sled engine.
 
 use std::collections::BTreeMap;
 

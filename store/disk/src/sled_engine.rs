@@ -1,9 +1,10 @@
-//! The state engine on sled 0.34, with the guards it needs.
+//! The storage engine on sled 0.34, with workarounds for its limits.
 //!
-//! Guards: long values are cut into chunks, so that a leaf of 16 stays below 128 KiB (sled keeps larger pages in side files it never syncs);
-//! `flush` is followed by `fdatasync` of sled's file (sled itself only starts write-back); a panic while opening counts as
-//! damage; all keys live in one tree, so a batch is atomic. Damage is an error here and a rebuild above, never fatal.
-//! After one failed write (a full disk) sled answers every later one with the same error: `is_writable` tells.
+//! Long values are split into chunks, so that a leaf of 16 stays below 128 KiB (sled keeps larger pages in side files
+//! that it never syncs). `flush` is followed by `fdatasync`, because sled only starts write-back. A panic while opening
+//! counts as corruption. All keys are in one tree, so a batch is atomic. Corruption is returned as an error, and the
+//! caller rebuilds the engine. After one failed write, such as on a full disk, sled fails all later ones; `is_writable`
+//! reports this.
 
 use std::fs::File;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -1,4 +1,4 @@
-//! What peers send.
+//! Frames of the peer protocol.
 
 #![no_main]
 
@@ -6,6 +6,7 @@ use std::sync::LazyLock;
 
 use tokio::runtime::{Builder, Runtime};
 
-static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Builder::new_current_thread().build().expect("a runtime"));
+static RUNTIME: LazyLock<Runtime> =
+    LazyLock::new(|| Builder::new_current_thread().build().expect("a runtime"));
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| keelson_store_tests::decode::peer_frames(&RUNTIME, bytes));

@@ -1,12 +1,12 @@
-//! Where the record of each revision is: recent ones in memory, the others in blocks of the engine.
+//! Locates the record of each revision: recent ones in memory, the others in blocks of the engine.
 //!
-//! Invariant: every revision the key index holds is in `recent`, or in the block with the greatest first revision not
-//! above it. Recent records stay a while after they were written to a block, for watchers slightly behind.
+//! Invariant: every revision in the key index is in `recent`, or in the block with the greatest first revision not
+//! above it. Records stay in `recent` for a while after they are flushed, for watchers that lag slightly.
 //!
-//! A record the index no longer holds stays in its block until the block is rewritten, and is known as dead until then.
-//! A deletion must not go, by a rewritten block or a stored list of dead records, while an older record of its key is
-//! left: that would come to life again when the engine is next opened or copied. So every step goes on from the oldest
-//! block: those with few live records are rewritten, and the lists of those between them stored.
+//! A record that has left the index is marked dead and stays in its block until the block is rewritten. A tombstone
+//! must not be dropped, by a rewritten block or a stored list of dead records, while an older record of its key
+//! remains: that record would reappear when the engine is next opened or copied. So every step proceeds from the oldest
+//! block: blocks with few live records are rewritten, and the dead lists of the blocks between them are stored.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

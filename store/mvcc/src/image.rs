@@ -1,7 +1,7 @@
 //! Images of the whole state: snapshot files in etcd's backend format, written from and loaded into an engine.
 //!
-//! An image of ours carries in the bucket `keelson` what Raft needs. An image made by etcd has none; it is a state of the
-//! key space, users and leases without members, to start a new cluster from.
+//! Our images hold Raft's metadata in the bucket `keelson`. etcd's have no such bucket; they provide keys, users and
+//! leases, without members, to start a new cluster from.
 
 use std::collections::BTreeMap;
 

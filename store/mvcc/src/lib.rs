@@ -1,11 +1,11 @@
 //! Deterministic multi-version state: revisions, watch, leases, compaction, users, members.
 //!
-//! `Mvcc::apply` takes committed commands in log order and gives answers and events: the same commands give the same
-//! state and the same answers on every member, so nothing here reads a clock, draws a random number, or depends on how
-//! far background work has come. Keys and values are bytes; nothing here knows Raft, files or connections.
+//! `Mvcc::apply` takes committed commands in log order and returns responses and events. These must be the same on
+//! every member, so nothing here reads a clock, draws a random number, or depends on the progress of background work.
+//! Keys and values are bytes; this crate has no Raft, files or connections.
 //!
-//! Where a revision's record lives: first in `history`'s recent records (memory), then in blocks in the state engine.
-//! The driver moves it there (`Mvcc::flush_job`, `backend`), off the write path; the log covers what is not yet moved.
+//! A revision's record is first in `history`'s recent records in memory, then in a block of the storage engine. The
+//! driver flushes it (`Mvcc::flush_job`, `backend`) off the write path; the log covers unflushed records.
 
 pub mod alarm;
 pub mod auth;

@@ -1,6 +1,6 @@
-//! The cluster's members as clients see them, and what else describes the cluster.
+//! The cluster's members and metadata.
 //!
-//! Stored as etcd stores them (JSON by hexadecimal id), so that its tools can read our snapshots.
+//! They are stored as in etcd (JSON by hexadecimal ID), so that its tools can read our snapshots.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,9 +1,9 @@
-//! Delivering changes to watchers.
+//! Delivers changes to watchers.
 //!
-//! The hub knows the watchers that have seen everything up to its revision. They are grouped by what they watch, so that
-//! one list of events is made, and later encoded, for all of a group. A watcher whose stream cannot take more is removed
-//! (`Outlet::push` says so); it reads what it missed from history (`Mvcc::missed`) and joins again. So a slow watcher
-//! costs writers nothing, and nobody misses or repeats an event.
+//! The hub holds the watchers that are synced to its revision. They are grouped by key range, so that one list of
+//! events is built and encoded per group. A watcher whose stream is full, as reported by `Outlet::push`, is removed. It
+//! catches up from history (`Mvcc::missed`) and rejoins. A slow watcher therefore does not delay writers, and no event
+//! is lost or repeated.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};

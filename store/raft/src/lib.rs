@@ -1,8 +1,8 @@
 //! Raft as a sans-I/O state machine around raft-rs' RawNode.
 //!
-//! `Node` consumes messages, ticks and proposals and says in `Ready` what to make durable, what to send before and after
-//! that, and what is committed. It reads old entries through `Log`, which its owner also writes; it knows no clock, no
-//! connection and no meaning of entries. Election jitter comes from a seed, so a simulation can replay a run.
+//! `Node` consumes messages, ticks and proposals. Its `Ready` lists the state to persist, the messages to send before
+//! and after that, and the committed entries. It reads old entries through `Log`, which its owner writes. It has no
+//! clock or connections, and entries are opaque. Election jitter comes from a seed, so a simulation can replay a run.
 
 mod bridge;
 pub mod limits;

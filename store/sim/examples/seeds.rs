@@ -1,7 +1,7 @@
-//! Runs a range of seeds and names those that do not hold: `seeds FIRST COUNT`.
+//! Runs a range of seeds and lists those that fail: `seeds FIRST COUNT`.
 //!
-//! Ends with an error if there are any. For long runs in an optimised build; the tests run few. With `KEELSON_TRACE` set, what
-//! members log is shown too.
+//! Exits with an error if any fail. It is meant for long runs in an optimized build; the tests run only a few seeds.
+//! With `KEELSON_TRACE` set, it also prints the members' logs.
 
 use std::process::ExitCode;
 

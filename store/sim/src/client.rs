@@ -1,4 +1,4 @@
-//! Simulated clients of the key space: what they ask, as the store's commands, and what the answers mean.
+//! Simulated key-value clients: their operations as store commands, and the interpretation of responses.
 
 use bytes::Bytes;
 use keelson_proto::etcd::etcdserverpb as pb;

@@ -1,7 +1,8 @@
-//! A simulated disk: what was not synced may be lost or torn at a crash, a bit may flip, room may run out.
+//! A simulated disk: unsynced data may be lost or torn in a crash, bits may flip, and space may run out.
 //!
-//! A crash can come at any step that changes something (`arm`): the step fails, and everything after it, until `crash`
-//! decides what is left, or `kill` leaves it all. Writes are torn by sectors of 512 bytes; names are lost from the last one on, per directory.
+//! `arm` schedules a crash at any mutating step. That step and all later ones fail until `crash` decides which data
+//! survives, or `kill` keeps all of it. Writes are torn at 512-byte sectors. Directory entries are lost newest first,
+//! per directory.
 
 use std::collections::BTreeMap;
 use std::io;

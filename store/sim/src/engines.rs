@@ -1,4 +1,4 @@
-//! Engines in memory that a crash keeps, loses, sets back to an earlier state, or damages.
+//! In-memory engines that a crash keeps, loses, rolls back or corrupts.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! One simulated machine: a disk, engines, and the member that runs on them or does not.
+//! One simulated machine: a disk, engines, and a member that may be running.
 
 use std::path::Path;
 use std::sync::Arc;

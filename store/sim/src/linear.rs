@@ -1,7 +1,8 @@
-//! Linearizability, checked by Wing and Gong's search with Lowe's memory of visited states.
+//! Checks linearizability by Wing and Gong's search, with Lowe's cache of visited states.
 //!
-//! Operations touch one group of two keys each, so groups are checked apart. Across groups, revisions are checked against
-//! real time: whoever starts after another has ended sees no older revision, and each write has its own.
+//! Each operation touches one group of two keys, so groups are checked separately. Across groups, revisions are checked
+//! against real time: an operation that starts after another has ended sees no older revision, and each write has its
+//! own.
 
 use std::collections::HashSet;
 

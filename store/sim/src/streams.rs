@@ -1,8 +1,8 @@
-//! Watch streams whose clients ask all a client can: many watchers on one stream, cancelled and made again under their
-//! ids, responses in pieces, progress on request and by the clock, and all that slower than what is written.
+//! Watch streams with slow clients that use every feature: many watchers per stream, cancellation and reuse of IDs,
+//! fragmented responses, and requested and periodic progress notifications.
 //!
-//! The store's own streams (`kube_store::service::watches`) run on one state, with small bounds; what their clients
-//! receive is judged by `watching::Truth`. Watching over crashes and members is the world's part.
+//! The store's streams (`kube_store::service::watches`) run on one state with small limits, and `watching::Truth`
+//! checks the deliveries. `world` covers watches across crashes and members.
 
 use std::sync::Arc;
 

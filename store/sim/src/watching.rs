@@ -1,9 +1,9 @@
-//! Simulated watch clients, and what they were owed.
+//! Simulated watch clients and their expected events.
 //!
-//! `Stream` is the server's part of a watch with a small queue: it lags, catches up from history and joins again as the
-//! store's own stream does. `Watcher` is the client: it resumes at another member after what it has seen. `Truth` is the
-//! history itself, read from members' state as it grows, and decides whether a watcher's deliveries keep etcd's promises:
-//! ordered, unique, reliable, atomic, resumable, bookmarkable.
+//! `Stream` is the server side of a watch with a small queue: it lags, catches up from history and rejoins, like the
+//! store's stream. `Watcher` is the client, which resumes at another member after its last revision. `Truth` is the
+//! history read from the members' state. It checks deliveries against etcd's guarantees: ordered, unique, reliable,
+//! atomic, resumable, bookmarkable.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Members whose disk is full, alone and among others: whoever asks one is answered at once, and no lease ends because
-//! nobody could keep it alive.
+//! Members with a full disk, alone and in a cluster: requests get an immediate response, and no lease expires because
+//! it could not be renewed.
 
 use std::collections::VecDeque;
 

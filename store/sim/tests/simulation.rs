@@ -1,6 +1,6 @@
-//! Runs of the simulation: fixed seeds, fresh ones, one that is replayed, and broken guarantees that must be noticed.
+//! Simulation runs: fixed seeds, random seeds, a replay, and injected bugs that must be detected.
 //!
-//! `KEELSON_SEED` replays one seed, `KEELSON_SEEDS` says how many fresh ones to try.
+//! `KEELSON_SEED` replays one seed; `KEELSON_SEEDS` sets the number of random seeds.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

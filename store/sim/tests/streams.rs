@@ -1,4 +1,4 @@
-//! Watch streams by seeds: they hold, they do all that is to be seen, and a broken promise is noticed.
+//! Seeded watch streams: the guarantees hold, all features are exercised, and violations are detected.
 //!
 //! `KEELSON_SEED` replays one seed.
 

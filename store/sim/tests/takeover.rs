@@ -1,5 +1,5 @@
-//! A crash at every step of taking over a leader's snapshot, at a member that has entries of its own where the snapshot ends:
-//! it led, was cut off, and nobody else has them.
+//! Crashes at every step of installing a leader's snapshot, on a partitioned former leader that has uncommitted entries
+//! at the snapshot's index.
 
 use std::collections::VecDeque;
 

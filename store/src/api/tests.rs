@@ -1,4 +1,4 @@
-//! Requests while the disk is slow: of the log, and of the state.
+//! Tests of requests while the log's or the storage engine's disk is slow.
 
 use std::io;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Linearizable reads: they wait until this member is known to have applied all that was committed when it was asked.
+//! Linearizable reads: each waits until this member has applied all entries that were committed when the read arrived.
 
 use keelson_store_mvcc::ApiError;
 

@@ -1,8 +1,7 @@
-//! Other members: one long-lived stream to each, requests for the leader, snapshots in pieces.
+//! Peer transport: one long-lived stream per member, requests forwarded to the leader, and chunked snapshots.
 //!
-//! A stream starts with `Hello`, which names cluster, sender and receiver, and its answer; a member of another cluster,
-//! or one that was removed, is refused there with a text that says so. Messages to a member that cannot be reached are
-//! dropped: Raft repeats what matters.
+//! A stream starts with `Hello`, which identifies cluster, sender and receiver. The response rejects a removed member
+//! or one of another cluster, with the reason. Messages to an unreachable member are dropped, because Raft retries.
 
 mod arrival;
 mod client;

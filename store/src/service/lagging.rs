@@ -1,4 +1,4 @@
-//! The watchers of a stream that are behind; a gauge shows those of all streams.
+//! The lagging watchers of a stream, with a gauge over all streams.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
-//! `KV.Range`, apart from the other calls: its answer may be long, so it is encoded piece by piece as the connection
-//! takes it, and pairs go out as they are stored, without being decoded.
+//! `KV.Range`. Its response may be large, so it is encoded incrementally as the connection accepts it, and stored pairs
+//! are sent without decoding.
 //!
-//! The body of the answer is what gRPC wants: one length-prefixed message, then trailers with the status.
+//! The body follows gRPC's framing: one length-prefixed message, then trailers with the status.
 
 use std::convert::Infallible;
 use std::pin::Pin;

@@ -1,12 +1,12 @@
-//! The watchers of one stream: many, with one queue, and without clock or client (`watch_stream` lends it those).
+//! The watchers of one stream, which share a queue. `watch_stream` provides the clock and the client.
 //!
-//! Events come from the hub into the queue (`Queue`, an `Outlet`). When it is full the hub drops the watcher and the
-//! watcher is noted as lagging; once the queue has been sent, the stream reads what the watcher missed from history and
-//! lets it join again under the state's lock. Order per watcher: what was queued, then history, then the hub again.
+//! The hub pushes events into the queue (`Queue`, an `Outlet`). When it is full, the hub drops the watcher, which is
+//! marked as lagging. Once the queue is drained, the stream reads the missed events from history and re-registers the
+//! watcher under the state lock. Order per watcher: queued events, then history, then the hub again.
 //!
-//! A progress request is answered when no watcher of the stream lags and all have begun, by a marker in the queue put there
-//! while the state is locked for reading: everything up to that revision is before it. A watcher that was asked to start at
-//! a revision yet to come is told of none before that: its client would take it for where to go on.
+//! A progress request is answered when all watchers of the stream have started and none lags. The response is a marker
+//! queued under the state's read lock, so all events up to that revision precede it. A watcher that starts at a future
+//! revision gets no progress notification before it, because its client would resume from there.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -1,6 +1,6 @@
-//! Decoders of bytes from outside, one function each: what the tests' mutations and the fuzzer's inputs go through.
+//! One function per decoder of untrusted input, shared by the mutation tests and the fuzzer.
 //!
-//! A function may do anything with its bytes but panic, work without end, or take more memory than they account for.
+//! A function must not panic, loop forever, or allocate out of proportion to its input.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! A small disk of its own: an ext4 image behind a loop device, mounted while the value lives.
+//! A small private disk: an ext4 image on a loop device, unmounted on drop.
 
 use std::fs::File;
 use std::io::{ErrorKind, Write};

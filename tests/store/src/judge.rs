@@ -1,4 +1,4 @@
-//! The end of every fault test: members are equal, on the wire and on disk, and the history holds.
+//! Final checks of every fault test: members agree through the API and on disk, and the history is valid.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,7 +1,7 @@
-//! Store members as real processes: how tests start, hurt and judge them.
+//! Store members as real processes: starting them, injecting faults and checking the results.
 //!
-//! What is recorded is judged by the checkers of the simulation (`keelson_store_sim::linear` and `watching`), so a
-//! history of real processes and one of simulated members mean the same. Nothing here knows a test.
+//! Recorded histories go through the simulation's checkers (`keelson_store_sim::linear` and `watching`), so real and
+//! simulated members are held to the same rules.
 
 pub mod certificates;
 pub mod cluster;

@@ -1,7 +1,7 @@
-//! Hosts as network namespaces on one bridge; packets between them dropped by nftables, links slowed by tc.
+//! Hosts as network namespaces on one bridge. nftables drops packets between them, and tc delays links.
 //!
-//! The bridge's own address is the clients': they reach every host, also one that is cut off from the others, so a stale
-//! answer would be seen. Everything made here is named after the process and goes with the value.
+//! Clients use the bridge's address and reach every host, even a partitioned one, so stale reads would be detected. All
+//! resources are named after the process and removed on drop.
 
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};

@@ -1,8 +1,7 @@
-//! What clients of real processes did and saw, and whether it keeps the store's promises.
+//! The history recorded by clients of real processes, and its check against the store's guarantees.
 //!
-//! The checks are pure and the simulation's own; this file only says what a history is. Times of operations are steps of
-//! one counter, taken before a request is sent and after its answer has come, so their order is sound. Times of leases
-//! are the clock's.
+//! The checks are the simulation's; this file only defines a history. Operations are timed by one counter, read before
+//! each request and after its response, so their order is sound. Leases are timed by the clock.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};

@@ -1,8 +1,7 @@
-//! Every decoder of bytes from outside, given bytes that are nearly right: no panic, no endless work, and no more memory
-//! than the input can account for.
+//! Feeds mutated input to every decoder: none may panic, loop forever, or allocate out of proportion to its input.
 //!
-//! The inputs are mutations of real ones by a fixed and a fresh seed; a failure prints the seed. `KEELSON_SEED` replays
-//! one. `KEELSON_CORPUS` names a directory where the real ones are left for the fuzzer.
+//! Valid inputs are mutated with a fixed and a random seed; a failure prints the seed, and `KEELSON_SEED` replays it.
+//! If `KEELSON_CORPUS` names a directory, the valid inputs are written there for the fuzzer.
 
 mod inputs;
 

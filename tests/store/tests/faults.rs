@@ -1,8 +1,8 @@
-//! Faults of real members: killed, paused, cut off, slowed, with a full disk, while clients go on and record.
+//! Faults on real members under client load: kills, pauses, partitions, slow links and full disks.
 //!
-//! Each test hurts a cluster again and again, heals it, and has everything judged by `keelson_store_tests::judge`:
-//! linearizability of keys and transactions, the promises of watches and leases, equal members on the wire and on disk,
-//! and `kube-store verify` of every directory. Needs root, for network namespaces and a loop mount.
+//! Each test injects faults repeatedly, heals the cluster and calls `keelson_store_tests::judge`. That checks
+//! linearizability, the guarantees of watches and leases, agreement between members through the API and on disk, and
+//! `kube-store verify` of every directory. Needs root, for network namespaces and a loop mount.
 
 use std::path::Path;
 use std::process::Command;

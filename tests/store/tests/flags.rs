@@ -1,6 +1,6 @@
-//! What etcd's flags do, each with real processes: TLS, tokens, bounds, logs, and a member that goes on alone.
+//! etcd's flags on real processes: TLS, tokens, limits, logs and `--force-new-cluster`.
 //!
-//! Flags that other suites use all the time (addresses, TLS files, timings, quotas) are not repeated here.
+//! Flags that the other suites already use (addresses, TLS files, timings, quotas) are not repeated here.
 
 use std::fs::Permissions;
 use std::io::{BufRead, BufReader, Read, Write};

@@ -1,5 +1,5 @@
-//! What members do for each other and for their disks, each alone: a majority of seven, leadership given away by a slow disk,
-//! clients sent away by a full one, snapshots that go on where they broke off, and space that is used again.
+//! Member behaviour: quorum with seven members, leadership transfer on a slow disk, failover on a full disk, resumed
+//! snapshot transfers and reuse of disk space.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! What an operator meets who comes from etcd: its flags, its data directories, its rules for changes of members.
+//! Migration from etcd: its flags, its data directories and its rules for membership changes.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,7 +1,7 @@
-//! The power goes while a member writes: whatever it has acknowledged is there when the power is back.
+//! Power loss during writes: every acknowledged write survives.
 //!
-//! The member is alone, so nobody else has it, and runs on a file system that is shut down under it: log, snapshots and
-//! state engine are found as a machine finds them that has lost its power. Needs root, for a loop mount.
+//! A single member runs on a file system that is shut down abruptly, which leaves log, snapshots and storage engine as
+//! a power loss would. Needs root, for a loop mount.
 
 use std::collections::BTreeMap;
 use std::process::Command;

@@ -1,5 +1,5 @@
-//! Snapshots between clusters: ours by etcdctl, ours again, etcd's into ours, ours into etcd; always under new names and
-//! addresses, and always with the same content afterwards.
+//! Restores snapshots within kube-store, from etcd and into etcd, under new names and addresses, and compares the
+//! content.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

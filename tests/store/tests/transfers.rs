@@ -1,5 +1,5 @@
-//! A snapshot on its way from a leader to a new member, while that member is killed and while the way itself breaks: it goes on
-//! with what has come already. What each end does with single pieces is tested beside them (`store/src/peer/tests.rs`).
+//! A snapshot transfer to a new member resumes after the member is killed or the link fails. `store/src/peer/tests.rs`
+//! covers the handling of single chunks.
 
 use std::time::Duration;
 

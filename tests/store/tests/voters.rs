@@ -1,5 +1,5 @@
-//! What keeps a majority at work: learners become voters, who was alone disturbs nobody, a leader without followers knows
-//! it, members keep their streams, and writes that come together share a sync.
+//! Quorum behaviour: learner promotion, rejoining after a partition, a leader that loses its followers, stable peer
+//! streams and group commit.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What a joining machine learns and verifies before it changes anything.
+//! Discovery and checks that a joining machine runs before it changes anything.
 
 use anyhow::{Context, ensure};
 use jiff::Timestamp;

@@ -4,10 +4,10 @@
 //! fill (4), number of the frame's sectors that are zeros (4), CRC-32 of the header up to here (4). Fill: at least one
 //! byte, up to a multiple of `UNIT_BYTES`. Record: kind (1), length (4), payload. All numbers little-endian.
 //!
-//! A frame a crash has torn must be told from one that was whole and is damaged: only the first may be cut. A disk writes
-//! a sector whole or not at all, and there were zeros before, so a frame is torn if the file ends in it, or if a sector is
-//! zeros that was not. This can be seen because a header lies in one sector and is never zeros, the last sector ends with
-//! fill, and of those between the header says how many are zeros by themselves.
+//! A frame torn by a crash must be distinguished from a corrupt one, because only the former may be truncated. A disk
+//! writes a sector completely or not at all, over zeros. So a frame is torn if the file ends in it, or if a sector that
+//! should hold data is all zeros. This is detectable: a header lies in one sector and is never zeros, the last sector ends
+//! with fill, and the header records how many of the sectors between are legitimately zeros.
 
 use bytes::Bytes;
 

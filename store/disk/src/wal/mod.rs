@@ -1,14 +1,13 @@
-//! The log: segments of checksummed frames, one frame and one fsync per batch.
+//! The write-ahead log: segments of checksummed frames, with one frame and one fsync per batch.
 //!
-//! A frame is what one `append` made durable: a header and records (`frame` says how). Frames are numbered without gaps
-//! across segments, so a missing, swapped or foreign one is noticed. Only the last frame of the last segment can be
-//! incomplete after a crash, because each append waits for the one before: it is cut when the file ends in it or one of
-//! its sectors was never written. Anything else that does not check is damage and is named, not repaired: it may have
-//! been acknowledged. A segment may end with zeros: room that was reserved, so that an append changes the file's content
-//! alone.
+//! A frame holds the records of one `append`; `frame` describes the layout. Frames are numbered without gaps across
+//! segments, so a missing, swapped or foreign one is detected. Each append waits for the previous one, so only the last
+//! frame of the last segment can be incomplete after a crash. It is truncated if the file ends in it or one of its
+//! sectors was never written. Any other mismatch is reported as corruption and not repaired, because the data may have
+//! been acknowledged. A segment may end with preallocated zeros, so that an append changes no file metadata.
 //!
-//! Payloads are opaque: the genesis record, the hard state and entries are whatever the Raft layer encodes. An entry
-//! whose index is not above the last one replaces the log from there, as Raft's conflict rule wants.
+//! Payloads are opaque: the Raft layer encodes the genesis record, the hard state and entries. An entry whose index is
+//! not above the last one replaces the log from there, as Raft's conflict rule requires.
 
 mod frame;
 mod scan;

@@ -1,4 +1,4 @@
-//! Reading a log from the start: at recovery, where a torn tail is cut, and for verification, where nothing is changed.
+//! Reads a log from the start. Recovery truncates a torn tail; verification changes nothing.
 
 use std::collections::VecDeque;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! What goes wrong, and how it is put right in the end.
+//! Fault injection, and healing at the end of a run.
 
 use kube_store::member::Input;
 use tokio::sync::oneshot;

@@ -1,4 +1,4 @@
-//! What is checked: while the world runs, that members at the same entry are the same; at the end, everything else.
+//! Checks: during a run, that members at the same entry have the same state; at the end, all other invariants.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,6 @@
-//! Clients of leases: they grant, keep alive, revoke, and write keys that move from lease to lease.
+//! Lease clients: they grant, renew and revoke leases, and move keys between them.
 //!
-//! Nobody deletes those keys but the end of the lease they are attached to, so each deletion says which lease ended.
+//! Those keys are deleted only when their lease ends, so each deletion identifies that lease.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
-//! The simulated world: machines, network, clients, watchers, an operator, faults, and the judgement at the end.
+//! The simulated world: machines, network, clients, watchers, an operator, faults and final checks.
 //!
-//! Time goes in steps of ten milliseconds. Faults come for a while; then everything is healed, and members must agree,
-//! watchers must have seen everything, and the history must be linearizable. One seed gives one run. With the
-//! environment variable `KEELSON_TRACE` a run says what happens in it.
+//! Time advances in steps of ten milliseconds. Faults are injected for a while and then healed. Afterwards members must
+//! agree, watchers must have seen every event, and the history must be linearizable. One seed gives one run. Set
+//! `KEELSON_TRACE` to print a trace.
 
 mod clients;
 mod faults;

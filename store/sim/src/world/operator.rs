@@ -1,4 +1,4 @@
-//! Whoever changes the membership: adds, promotes, removes and replaces members, and starts or stops their machines.
+//! The simulated operator: adds, promotes, removes and replaces members, and starts or stops their machines.
 
 use std::collections::BTreeSet;
 

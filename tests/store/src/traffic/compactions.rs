@@ -1,4 +1,5 @@
-//! Who compacts. All of history is wanted in the end, so what will be gone is read from a member's snapshot before.
+//! The compacting client. The final checks need the whole history, so it first saves the affected revisions from a
+//! snapshot.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,7 +1,7 @@
-//! Concurrent clients of a cluster: of keys and transactions, of leases, watchers, and one that compacts.
+//! Concurrent clients of a cluster: keys and transactions, leases, watchers, and compaction.
 //!
-//! They go on through every fault, turn to another member when one does not answer, and record what they asked and what
-//! came back. `calm` ends those that write, `finish` waits until watchers have seen everything and gives the history.
+//! They continue through every fault, fail over when a member does not respond, and record requests and responses.
+//! `calm` stops the writers; `finish` waits until watchers have caught up and returns the history.
 
 mod compactions;
 mod keys;

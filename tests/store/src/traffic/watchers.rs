@@ -1,4 +1,4 @@
-//! Watchers over the wire: they resume at any member after what they have seen, and record every delivery.
+//! Watch clients: they resume at any member after their last revision, and record every delivery.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};

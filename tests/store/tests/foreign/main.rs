@@ -1,7 +1,7 @@
-//! The etcd-client crate as a foreign client: the same code against kube-store and against etcd, with equal answers.
+//! Runs the same calls of the etcd-client crate against kube-store and etcd.
 //!
-//! Every answer is written down as the client shows it, without what two clusters cannot have in common (identities, the
-//! Raft term, sizes, versions, what time has left of a lease). The two transcripts must be the same, line by line.
+//! Each response is recorded without the values that differ between clusters (IDs, the Raft term, sizes, versions,
+//! remaining TTLs). The two transcripts must match line by line.
 
 mod users;
 

@@ -1,4 +1,4 @@
-//! Users, roles and what they may do, with authentication switched on and off again.
+//! Users, roles and permissions, with authentication enabled and then disabled.
 
 use etcd_client::{Client, ConnectOptions, GetOptions, Permission, Txn, TxnOp};
 

@@ -1,6 +1,7 @@
-//! What happens at each of the store's limits: refused with etcd's text or held back, counted by a metric, and over as
-//! soon as there is room; and that a watcher who does not read costs a writer nothing. `table` sees to it that no limit is
-//! without metric and test; `readers` has those of slow readers, `wire` those that only bytes of one's own meet.
+//! Behaviour at each of the store's limits: requests are rejected with etcd's text or delayed, a metric counts them,
+//! and service resumes below the limit. A stalled watcher does not delay writers.
+//!
+//! `table` checks that every limit has a metric and a test; `readers` covers slow readers, and `wire` raw connections.
 
 mod readers;
 mod table;

@@ -1,4 +1,4 @@
-//! Limits that are met by clients who ask much and read little.
+//! Limits reached by clients that do not read their responses.
 
 use anyhow::{Context, ensure};
 use keelson_proto::etcd::etcdserverpb as pb;

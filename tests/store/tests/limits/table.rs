@@ -1,4 +1,4 @@
-//! Every limit of the store is in the table that operators read, with a metric that a member shows and a test that is there.
+//! Checks that every limit is in the documented table, with an exported metric and an existing test.
 
 use std::collections::BTreeMap;
 use std::net::TcpStream;

@@ -1,4 +1,4 @@
-//! Limits that no client library meets: connections of which every byte is written here.
+//! Limits that client libraries never reach, tested over raw connections.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

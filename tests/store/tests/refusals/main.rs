@@ -1,5 +1,5 @@
-//! Members that must not take part, and disks that are not what was written: refused with a text that says what to do,
-//! mended, or left alone; never a wrong answer.
+//! Members that must not join, and corrupt data directories: each is rejected with recovery instructions, repaired, or
+//! left unchanged. None serves wrong data.
 
 mod damage;
 
