@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn those_on_the_disk_are_asked_and_those_of_the_flags_if_it_may_be_anothers() {
+    fn asks_stored_peers_and_flag_peers_if_the_data_may_be_foreign() {
         let known = [member(1, "http://a:1"), member(2, "http://b:1")];
         let asked = |initial: &[pb::Member]| -> Vec<u64> {
             let initial = Members {

@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_follower_is_wrong_when_it_is_ahead_or_has_another_hash_at_the_same_place() {
+    fn follower_is_corrupt_if_ahead_or_its_hash_differs() {
         let hash = |hash, compact_revision, revision| KvHash {
             hash,
             compact_revision,

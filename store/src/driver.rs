@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_batch_waits_only_where_many_inputs_come_together() {
+    fn batch_waits_only_under_concurrent_input() {
         let mut gather = Gather::default();
         for _ in 0..100 {
             assert!(!gather.waits(1, 0), "one client after the other");

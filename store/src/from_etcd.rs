@@ -48,7 +48,7 @@ mod tests {
     use crate::member::{Genesis, open};
 
     #[test]
-    fn a_directory_of_etcd_is_told_from_ours() {
+    fn recognizes_etcd_data_directories() {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::new(dir.path());
         let refused = || refuse(&RealDisk, dir.path(), &layout).is_err();

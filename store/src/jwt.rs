@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_signed_is_read_until_it_ends_and_by_nobody_elses_key() {
+    fn token_verifies_until_expiry_and_only_with_its_key() {
         let keys = Keys::new("pairs");
         for (name, algorithm) in [
             ("ES256", &rcgen::PKCS_ECDSA_P256_SHA256),
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_public_key_is_no_secret_for_another_method() {
+    fn public_key_is_not_accepted_as_an_hmac_secret() {
         let keys = Keys::new("confusion");
         let own = KeyPair::generate().unwrap();
         let private = keys.write("private", &own.serialize_pem());
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn options_that_cannot_be_meant_are_refused() {
+    fn rejects_invalid_options() {
         let keys = Keys::new("options");
         let secret = keys.write("secret", "s3cret");
         for (options, part) in [

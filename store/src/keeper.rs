@@ -508,7 +508,7 @@ mod tests {
 
     /// The test starts itself once for each thread: that ends by the panic, or well.
     #[test]
-    fn a_panic_beside_the_member_ends_the_process() {
+    fn background_thread_panic_aborts_the_process() {
         const PANICS: &str = "KEELSON_THREAD_THAT_PANICS";
         const SIGABRT: i32 = 6;
         let Ok(panics) = std::env::var(PANICS) else {
@@ -516,7 +516,7 @@ mod tests {
                 let mut again = Process::new(std::env::current_exe().unwrap());
                 again.args([
                     "--exact",
-                    "keeper::tests::a_panic_beside_the_member_ends_the_process",
+                    "keeper::tests::background_thread_panic_aborts_the_process",
                 ]);
                 let ended = again.env(PANICS, thread).output().unwrap();
                 assert_eq!(ended.status.signal(), Some(SIGABRT), "{thread}: {ended:?}");

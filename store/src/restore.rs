@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restored_cluster_is_another_one_and_the_same_for_all_its_members() {
+    fn restored_members_share_a_new_cluster_id() {
         let dir = tempfile::tempdir().unwrap();
         let [old, new] = [3, 4].map(|writes| {
             let place = dir.path().join(writes.to_string());

@@ -84,7 +84,7 @@ mod tests {
     const TTL: Duration = Duration::from_secs(10);
 
     #[test]
-    fn use_prolongs_a_life_and_the_end_is_final() {
+    fn use_extends_a_token_and_expiry_is_final() {
         let (tokens, start) = (Tokens::new(TTL), Instant::now());
         assert!(tokens.used("a", start));
         assert!(tokens.used("a", start + TTL - Duration::from_secs(1)));
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_made_may_be_a_token_and_little_else() {
+    fn recognizes_the_token_format() {
         let token = Tokens::make(7);
         assert!(Tokens::may_be(&token), "{token}");
         assert_ne!(token, Tokens::make(7));

@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_elsewhere_is_checked() {
+    fn verifies_a_separate_wal_dir() {
         let dir = tempfile::tempdir().unwrap();
         let (data, wal) = member(dir.path());
         verify(&data, Some(&wal)).unwrap();
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn the_copy_of_the_state_is_for_its_owner_alone_and_does_not_stay() {
+    fn state_copy_is_private_and_temporary() {
         let dir = tempfile::tempdir().unwrap();
         let (data, wal) = member(dir.path());
         let engine = layout(&data, Some(&wal)).engine(0);
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_that_cannot_be_copied_is_not_called_well() {
+    fn verification_fails_if_the_state_cannot_be_copied() {
         let dir = tempfile::tempdir().unwrap();
         let (data, wal) = member(dir.path());
         let engine = layout(&data, Some(&wal)).engine(0);

@@ -135,7 +135,7 @@ fn every_name_of_the_schema_is_answered() {
 }
 
 #[test]
-fn what_goes_is_forgotten() {
+fn deleted_objects_leave_the_zone() {
     let mut zone = zone();
     zone.set_slice(("ns".into(), "db".into()), "db-x", None);
     zone.set_service(("ns".into(), "web".into()), None);

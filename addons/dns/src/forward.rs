@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn resolv_conf_is_read_without_ourselves() {
+    fn resolv_conf_excludes_own_addresses() {
         let own = [IpAddr::from([10, 96, 0, 10])].into();
         let text = "# nameserver 9.9.9.9\nnameserver 10.96.0.10\nnameserver 1.1.1.1 \nsearch x\nnameserver fd00::1\n";
         let read: Vec<String> = nameservers(text, &own).iter().map(ToString::to_string).collect();

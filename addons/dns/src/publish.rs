@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_published_is_well_formed() {
+    fn published_objects_are_well_formed() {
         let publication = Publication {
             node: "n1".into(),
             address: "10.0.0.1".parse().unwrap(),

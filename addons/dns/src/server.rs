@@ -322,7 +322,7 @@ mod tests {
     const DB: &str = "db.ns.svc.cluster.local.";
 
     #[tokio::test]
-    async fn large_answers_are_cut_by_udp_and_whole_by_tcp() {
+    async fn truncates_large_responses_over_udp_only() {
         let server = server(60);
         for (payload, by_tcp, expected) in [(None, false, 0), (Some(4096), false, 60), (None, true, 60)] {
             let answer = ask(&server, &query(DB, payload), "10.1.1.1", by_tcp).await;
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn strangers_and_nonsense_are_refused() {
+    async fn rejects_unlisted_clients_and_malformed_queries() {
         let server = server(1);
         let code = |answer: Message| answer.metadata.response_code;
         assert_eq!(

@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_this_networks_state_goes() {
+    fn removes_only_this_networks_state() {
         let dir = tempfile::tempdir().unwrap();
         let state = dir.path().join("cni");
         let write = |name: &str| {

@@ -81,12 +81,12 @@ mod tests {
     }
 
     #[test]
-    fn a_table_of_the_plugin_alone_goes() {
+    fn removes_a_table_used_only_by_the_plugin() {
         assert_eq!(plan_removal("ip", &listed(&[])), ["delete table ip nat"]);
     }
 
     #[test]
-    fn others_rules_and_chains_stay() {
+    fn keeps_foreign_rules_and_chains() {
         let rule =
             json!({"rule": {"chain": "PREROUTING", "handle": 9, "expr": [{"jump": {"target": "DOCKER"}}]}});
         let chain = json!({"chain": {"name": "DOCKER"}});
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_goes_while_a_pod_has_ports_or_where_the_plugin_never_was() {
+    fn removes_nothing_with_active_host_ports_or_without_plugin_chains() {
         assert!(plan_removal("ip", &listed(&[json!({"chain": {"name": "CNI-DN-1234"}})])).is_empty());
         let chain = json!({"chain": {"name": "PREROUTING", "hook": "prerouting"}});
         let rule = json!({"rule": {"chain": "PREROUTING", "handle": 4, "expr": [{"accept": null}]}});

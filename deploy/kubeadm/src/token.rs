@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn the_secret_says_when_it_ends() {
+    fn secret_contains_the_expiration() {
         let token: Token = "abcdef.0123456789abcdef".parse().unwrap();
         let now: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
         let secret = secret_object(&token, &Terms::default(), now);
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_reads_as_upstreams() {
+    fn table_matches_upstream() {
         let token: Token = "abcdef.0123456789abcdef".parse().unwrap();
         let now: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
         let mut secret = secret_object(&token, &Terms::default(), now);
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn terms_the_server_would_not_take_are_refused() {
+    fn rejects_invalid_usages_and_groups() {
         let refused = |usages: &[&str], groups: &[&str]| {
             let own = |texts: &[&str]| texts.iter().map(|&text| text.to_owned()).collect();
             check(&Terms {

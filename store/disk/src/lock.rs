@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_is_used_once() {
+    fn directory_lock_is_exclusive() {
         let dir = tempfile::tempdir().unwrap();
         let held = DirLock::take(dir.path()).unwrap();
         assert!(matches!(DirLock::take(dir.path()), Err(DiskError::Locked { .. })));

@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_whose_values_never_came_are_no_keys() {
+    fn ignores_keys_without_values() {
         let dir = tempfile::tempdir().unwrap();
         let engine = SledEngine::open(&dir.path().join("state")).unwrap();
         let keys: Vec<_> = (0..100_u8).map(|key| vec![key]).collect();
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_system_refuses_is_no_damage() {
+    fn system_errors_are_not_corruption() {
         let io =
             |error: std::io::Error| failure("open", Path::new("state"), sled::Error::Io(error)).is_damage();
         for refused in [libc::EMFILE, libc::EACCES, libc::ENOSPC, libc::EIO, libc::ENOMEM] {

@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_of_either_seal_is_checked_and_its_damage_named() {
+    fn verifies_both_snapshot_checksums_and_reports_corruption() {
         for seal in [Seal::Crc32, Seal::Sha256] {
             let dir = tempfile::tempdir().unwrap();
             two(dir.path(), seal);

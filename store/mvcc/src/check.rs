@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_is_damaged_is_found_and_never_read() {
+    fn detects_corruption_and_never_serves_it() {
         let good = engine();
         checked(good.clone()).unwrap();
         let expected = read_all(&Mvcc::open(good.clone()).unwrap());

@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_seen_as_it_was() {
+    fn reads_a_key_at_past_revisions() {
         let index = example();
         let seen: Vec<_> = (1..7)
             .map(|at| {
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn deleting_what_is_not_there_changes_nothing() {
+    fn deleting_a_missing_key_changes_nothing() {
         let mut index = example();
         assert!(index.delete(b"c", rev(7)).is_none());
         index.delete(b"b", rev(7)).unwrap();
@@ -333,7 +333,7 @@ mod tests {
 
     /// Compaction at every revision, with a model that keeps all versions.
     #[test]
-    fn compaction_keeps_exactly_what_can_be_asked_for() {
+    fn compaction_keeps_exactly_the_readable_revisions() {
         for compacted in 1..9 {
             let mut index = example();
             index.delete(b"b", rev(7));

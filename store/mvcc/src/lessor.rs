@@ -128,7 +128,7 @@ mod tests {
     use crate::Mvcc;
 
     #[test]
-    fn leases_end_when_nobody_renews_them_and_are_offered_until_gone() {
+    fn unrenewed_leases_expire_and_are_reported_until_revoked() {
         let mut lessor = Lessor::default();
         lessor.renew(7, 5, 0);
         assert_eq!(lessor.next_ms(), None, "only the leader counts");
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn leases_that_nobody_could_renew_run_anew_but_not_those_that_are_being_revoked() {
+    fn restarts_ttls_after_an_outage_unless_already_revoking() {
         let mut lessor = Lessor::default();
         let mut state = Mvcc::open(Arc::new(MemoryEngine::default())).unwrap();
         for id in [7, 8, 9] {

@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everything_comes_in_order_and_a_scan_may_stop_anywhere() {
+    fn scan_is_ordered_and_can_stop_anywhere() {
         let engine = MemoryEngine::default();
         let mut batch = Batch::default();
         let count = BATCH_PAIRS as u32 * 10 + 7;

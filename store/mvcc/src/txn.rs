@@ -504,7 +504,7 @@ mod tests {
 
     /// As etcd answers, for a key that is there and one that is not.
     #[test]
-    fn a_comparison_reads_what_belongs_to_its_target() {
+    fn comparison_reads_its_target_field() {
         let mut state = Mvcc::open(Arc::new(MemoryEngine::default())).unwrap();
         apply(&mut state, Op::Put(put("other", "")));
         apply(&mut state, Op::Put(put("there", "v")));
@@ -593,7 +593,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_changes_twice_in_one_revision_is_seen_alike_by_everybody() {
+    fn key_changed_twice_in_one_revision_reads_consistently() {
         let interest = Interest {
             key: "k".into(),
             range_end: "".into(),

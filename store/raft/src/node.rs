@@ -480,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_takes_only_so_much_that_is_not_committed() {
+    fn leader_limits_uncommitted_entries() {
         const PIECES: u64 = 4;
         let mut leader = node(1);
         leader.campaign();

@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_log_is_there_as_a_whole_or_not_at_all() {
+    fn log_creation_is_atomic() {
         let layout = Layout::new(Path::new("/data"));
         for seed in 0..SEEDS {
             for steps in 0.. {
@@ -484,7 +484,7 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_append_is_cut_and_nothing_that_was_acknowledged() {
+    fn truncates_a_torn_append_but_no_acknowledged_data() {
         let layout = Layout::new(Path::new("/data"));
         for (seed, steps, flips) in (0..SEEDS)
             .flat_map(|seed| (0..24).flat_map(move |steps| [false, true].map(|flips| (seed, steps, flips))))
@@ -504,7 +504,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_killed_process_has_written_is_durable_once_it_is_read() {
+    fn writes_of_a_killed_process_are_durable_once_recovered() {
         let layout = Layout::new(Path::new("/data"));
         let mut unsynced = 0;
         for (seed, steps, free_bytes) in (0..SEEDS)

@@ -136,7 +136,7 @@ fn a_sole_member_keeps_leases_alive_while_its_disk_is_full() -> Result<(), Strin
 }
 
 #[test]
-fn a_leader_whose_disk_is_full_sends_clients_elsewhere_and_ends_no_lease_for_it() -> Result<(), String> {
+fn leader_with_a_full_disk_fails_over_without_expiring_leases() -> Result<(), String> {
     let mut members = Members::new(3)?;
     members.grant(LEASE)?;
     members.hosts[0].disk.set_full(true);

@@ -173,7 +173,7 @@ fn crash_after(steps: u64) -> Result<bool, String> {
 }
 
 #[test]
-fn what_was_never_committed_is_gone_after_a_crash_at_any_step() {
+fn uncommitted_entries_are_dropped_after_a_crash_at_any_step() {
     let mut steps = 0;
     while crash_after(steps).unwrap_or_else(|error| panic!("a crash after {steps} steps: {error}")) {
         steps += 1;

@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_lease_is_told_of_by_a_member_that_has_yet_to_learn_of_it() {
+    async fn lagging_member_reports_a_new_lease() {
         let state = Mvcc::open(Arc::new(MemoryEngine::default())).unwrap();
         let shared = Arc::new(Shared::new(state, 1, 1, &Default::default()));
         shared.leader.send_replace(LEADER);

@@ -277,7 +277,7 @@ fn everything() -> pb::RangeRequest {
 
 /// The runtime of this test has one thread.
 #[tokio::test]
-async fn a_long_range_leaves_its_thread_to_others_while_the_disk_is_read() {
+async fn long_range_does_not_block_its_thread_on_disk_reads() {
     let dir = tempfile::tempdir().unwrap();
     let (engine, shared) = cold();
     let (api, _received) = api(&shared, &Layout::new(dir.path()));
@@ -293,7 +293,7 @@ async fn a_long_range_leaves_its_thread_to_others_while_the_disk_is_read() {
 }
 
 #[tokio::test]
-async fn a_read_of_what_is_current_is_not_refused_for_a_compaction_that_overtakes_it() {
+async fn current_read_survives_a_concurrent_compaction() {
     let dir = tempfile::tempdir().unwrap();
     let (engine, shared) = cold();
     let layout = Layout::new(dir.path());

@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn names_and_addresses_may_mean_the_same_place() {
+    fn host_names_match_their_addresses() {
         let look_up = |place: &str| match place {
             "node:1" => vec!["10.0.0.1:1".parse().unwrap(), "[fd::1]:1".parse().unwrap()],
             other => other.parse().into_iter().collect(),

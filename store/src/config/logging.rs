@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn levels_formats_and_places_are_etcds() {
+    fn log_levels_formats_and_outputs_match_etcd() {
         let logging = |line: &str| {
             let arguments = std::iter::once("kube-store").chain(line.split_whitespace());
             let (cli, _) = crate::flags::parse(arguments.map(str::to_owned)).unwrap();

@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_for_clients_are_told_to_them() {
+    fn client_urls_are_advertised() {
         let urls = |line: &str| config(line).map(|config| (config.client_urls, config.advertise_client_urls));
         let (served, told) = urls("").unwrap();
         assert_eq!(
@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_may_be_as_long_as_members_can_tell_each_other() {
+    fn request_size_is_bounded_by_the_peer_protocol() {
         let with = |bytes: usize| config(&format!("--max-request-bytes {bytes}"));
         assert!(with(LONGEST_REQUEST_BYTES).is_ok());
         let refused = with(LONGEST_REQUEST_BYTES + 1).unwrap_err().to_string();
@@ -408,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn members_compare_when_a_flag_or_a_gate_asks_for_it() {
+    fn flag_or_gate_enables_the_corruption_check() {
         for (line, at_start, interval) in [
             ("", false, None),
             ("--experimental-initial-corrupt-check=true", true, None),

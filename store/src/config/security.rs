@@ -287,7 +287,7 @@ mod tests {
     const AUTHORITIES: &str = "--trusted-ca-file=/ca --peer-trusted-ca-file=/ca";
 
     #[test]
-    fn an_authority_for_certificates_means_that_they_are_asked_for() {
+    fn trusted_ca_requires_client_certificates() {
         let required = |tls: Option<ListenerTls>| tls.is_some_and(|tls| tls.server.client_ca.is_some());
         let with = config(&format!("{PAIR} {AUTHORITIES}")).unwrap().tls;
         assert!(required(with.clients) && required(with.peers));
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn certificates_of_its_own_making_stand_in_for_given_ones() {
+    fn auto_tls_substitutes_for_certificate_files() {
         let tls = config("--data-dir=/d --auto-tls --peer-auto-tls").unwrap().tls;
         assert_eq!(tls.automatic.len(), 2);
         let made = Path::new("/d/fixtures/peer/cert.pem");
@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn peers_without_an_authority_of_their_own_are_judged_by_the_machines() {
+    fn peer_ca_defaults_to_system_roots() {
         let dial = |line: &str| config(line).unwrap().tls.dial;
         assert!(matches!(dial(""), Dial::Plain));
         assert!(matches!(

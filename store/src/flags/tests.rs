@@ -26,7 +26,7 @@ fn read_file(text: &str) -> Result<(Cli, PassedOver), FlagError> {
 }
 
 #[test]
-fn flags_are_taken_as_go_takes_them() {
+fn parses_flags_like_go() {
     let line = "-name a --data-dir=/d --client-cert-auth --peer-client-cert-auth=True --pre-vote=0 --logger zap \
                 --max-wals=3 --snapshot-count 5 --quota-backend-bytes -10 --wal-dir= --cert-file=";
     let (cli, passed_over) = read(line, "").unwrap();
@@ -47,7 +47,7 @@ fn flags_are_taken_as_go_takes_them() {
 }
 
 #[test]
-fn what_would_be_unsafe_without_is_refused_and_harmless_values_are_not() {
+fn rejects_flags_that_are_unsafe_to_ignore() {
     for line in ["--host-whitelist=a.example", "--proxy on", "-discovery=http://d"] {
         let refused = read(line, "").unwrap_err().to_string();
         assert!(refused.contains("is not supported: "), "{line}: {refused}");
@@ -88,7 +88,7 @@ fn the_environment_is_read_as_etcd_reads_it() {
 }
 
 #[test]
-fn a_config_file_stands_for_flags_and_environment_and_leaves_the_command() {
+fn config_file_replaces_flags_and_environment_but_not_the_subcommand() {
     let file = file("name: file\ndata-dir: /file\n");
     let (flag, variable) = (
         format!("--config-file={} --snapshot-count=7", file.display()),
@@ -119,7 +119,7 @@ fn a_config_file_stands_for_flags_and_environment_and_leaves_the_command() {
 }
 
 #[test]
-fn a_revision_is_raised_by_half_of_what_there_is_at_most() {
+fn revision_bump_is_limited_to_half_the_range() {
     let takes = |bump: i64| {
         let line = format!("restore f --mark-compacted --bump-revision {bump}");
         read(&line, "").is_ok()

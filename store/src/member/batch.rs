@@ -25,7 +25,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_are_as_long_as_may_be_and_keep_the_order() {
+    fn fills_messages_to_the_limit_in_order() {
         let half = PROPOSAL_BYTES / 2;
         for (lengths, expected) in [
             (vec![], vec![]),

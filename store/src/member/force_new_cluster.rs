@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everybody_else_is_removed_and_a_learner_votes() {
+    fn removes_other_members_and_promotes_a_learner() {
         let member = |id: u64, is_learner: bool| pb::Member {
             id,
             is_learner,

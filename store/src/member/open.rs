@@ -546,7 +546,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_state_stays_until_there_is_another() {
+    fn keeps_corrupt_state_until_it_is_rebuilt() {
         // Of a restored member the log does not tell everything, and here is no snapshot.
         for (restored, rebuilt) in [(false, true), (true, false)] {
             let dir = tempfile::tempdir().unwrap();
@@ -568,7 +568,7 @@ mod tests {
 
     /// What is behind `index` was written by a leader that no majority followed, as is the entry at the snapshot's end.
     #[test]
-    fn a_log_at_odds_with_the_leaders_snapshot_starts_over_behind_it() {
+    fn conflicting_log_restarts_after_the_leaders_snapshot() {
         const SNAPSHOT: u64 = 4;
         const LAST: u64 = 6;
         let genesis = Genesis {

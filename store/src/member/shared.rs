@@ -355,7 +355,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_of_leader_is_one_to_a_leader() {
+    fn losing_the_leader_is_not_a_leader_change() {
         let state = Mvcc::open(Arc::new(MemoryEngine::default())).unwrap();
         let shared = Shared::new(state, 1, 1, &Default::default());
         for (leader, changes) in [(0, 0), (2, 1), (2, 1), (0, 1), (2, 2), (3, 3)] {

@@ -196,7 +196,7 @@ fn a_lease_has_not_ended_before_its_keys_are_gone() {
 }
 
 #[test]
-fn a_read_that_a_compaction_overtakes_is_made_again() {
+fn retries_a_read_overtaken_by_compaction() {
     let state = Mvcc::open(Arc::new(MemoryEngine::default())).unwrap();
     let shared = Shared::new(state, 1, 1, &Default::default());
     let compact = || {
@@ -294,7 +294,7 @@ fn a_snapshot_that_failed_is_not_tried_again_at_once() {
 }
 
 #[test]
-fn room_that_is_kept_for_the_log_stays_while_it_is_written() {
+fn low_disk_state_survives_a_successful_log_write() {
     let dir = tempfile::tempdir().unwrap();
     let mut member = alone(dir.path(), &Idle::default());
     member.process().unwrap();

@@ -252,7 +252,7 @@ mod tests {
     use crate::service::kv;
 
     #[test]
-    fn every_method_is_counted_and_those_of_kv_are_where_they_are_looked_for() {
+    fn counts_every_method_and_indexes_kv_methods() {
         let calls = Calls::default();
         for name in SCHEMA.methods() {
             let method = calls.find(&format!("/{name}")).expect(name);
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_are_shown_by_what_came_of_them() {
+    fn labels_calls_by_status_code() {
         let (registry, calls) = (Registry::default(), Calls::default());
         calls.register(&registry);
         let put = calls.find("/etcdserverpb.KV/Put").unwrap();

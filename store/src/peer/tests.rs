@@ -159,7 +159,7 @@ async fn until(mut condition: impl FnMut() -> bool) {
 
 /// Nobody reads what is sent: the peer's task does not run before this test waits for something.
 #[tokio::test]
-async fn messages_to_a_peer_wait_only_so_many_and_raft_is_told_of_the_rest() {
+async fn bounds_the_peer_queue_and_reports_drops_to_raft() {
     const BEYOND: usize = 10;
     let end = End::new(1, &[member(2, "127.0.0.1:1")]);
     let message = Message {
@@ -177,7 +177,7 @@ async fn messages_to_a_peer_wait_only_so_many_and_raft_is_told_of_the_rest() {
 
 /// The answer to a keep-alive waits for a message that comes after it.
 #[tokio::test]
-async fn questions_hold_up_no_message_and_wait_only_so_many() {
+async fn peer_requests_are_bounded_and_do_not_delay_messages() {
     const BEYOND: usize = 10;
     let end = End::new(1, &[]);
     let (mut stream, _) = end.welcome(Hello::default()).await;
@@ -217,7 +217,7 @@ async fn questions_hold_up_no_message_and_wait_only_so_many() {
 }
 
 #[tokio::test]
-async fn a_removed_members_stream_ends_and_it_is_told_why() {
+async fn closes_a_removed_members_stream_with_the_reason() {
     let end = End::new(1, &[]);
     let (mut stream, welcome) = end.welcome(Hello::default()).await;
     assert_eq!(welcome.refused, "");
@@ -238,7 +238,7 @@ async fn a_removed_members_stream_ends_and_it_is_told_why() {
 }
 
 #[tokio::test]
-async fn a_member_with_a_leader_does_not_believe_that_it_was_removed() {
+async fn member_with_a_leader_ignores_a_removal_notice() {
     let end = End::new(1, &[]);
     let inner = &end.peers.inner;
     assert!(inner.believes_removal(), "it has just started");
@@ -303,7 +303,7 @@ impl Way {
 }
 
 #[tokio::test]
-async fn a_snapshot_goes_on_where_its_way_broke() {
+async fn resumes_an_interrupted_snapshot_transfer() {
     const KEPT: usize = 2 * SNAPSHOT_PIECE_BYTES;
     let (listener, address) = listen();
     let [leader, follower] = [End::new(1, &[member(2, &address)]), End::new(2, &[])];
@@ -361,7 +361,7 @@ async fn a_snapshot_that_is_sent_again_ends_its_first_transfer() {
 }
 
 #[tokio::test]
-async fn a_snapshot_without_room_is_refused_and_leaves_nothing() {
+async fn rejects_a_snapshot_without_disk_space_and_cleans_up() {
     let end = End::new(1, &[]);
     let other = snapshot::part(&snapshot::path(end.dir.path(), 1, 1));
     for part in [&other, &snapshot::part(&end.path())] {

@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn who_watches_health_hears_once_and_stays() {
+    fn health_watch_responds_once_and_stays_open() {
         assert_eq!(answered("Check"), (2, true), "a message and trailers");
         assert_eq!(answered("Watch"), (1, false), "a message alone");
     }

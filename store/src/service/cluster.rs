@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_added_only_if_the_others_can_go_on_without_it() {
+    fn adding_a_member_must_keep_quorum() {
         for (letters, expect) in [
             ("a", Ok(())),
             ("aa", Ok(())),
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_goes_only_if_the_others_can_go_on() {
+    fn removing_a_voter_must_keep_quorum() {
         // The first one is to go.
         for (letters, expect) in [
             ("a", Err(ApiError::MemberNotEnoughStarted)),

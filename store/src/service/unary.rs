@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_message_is_read_however_it_is_cut_and_refused_at_the_bound() {
+    async fn reads_fragmented_messages_up_to_the_limit() {
         for piece in [1, 4, 5, 6, 100, 10_000] {
             assert_eq!(
                 send(1_000, piece, 1_010, 0).await.unwrap().value.len(),

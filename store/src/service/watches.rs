@@ -655,7 +655,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_above_the_bound_goes_out_alone() {
+    fn sends_an_oversized_batch_alone() {
         let queue = queue();
         assert!(queue.push(7, &events(2, 1, WATCH_QUEUE_BYTES_MAX + 1)));
         assert!(!queue.push(7, &events(3, 1, 1)));
@@ -702,7 +702,7 @@ mod tests {
     }
 
     #[test]
-    fn progress_is_told_once_every_watch_has_begun() {
+    fn reports_progress_once_every_watch_has_started() {
         let mut watches = watches(Mvcc::open(Arc::new(MemoryEngine::default())).unwrap());
         let shared = watches.shared.clone();
         watches.request_progress();
@@ -724,7 +724,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_that_is_refused_says_why_as_etcd_does() {
+    fn rejected_watch_has_etcds_reason() {
         let mut watches = watches(Mvcc::open(Arc::new(MemoryEngine::default())).unwrap());
         for (start_revision, reason) in [
             (-1, "etcdserver: mvcc: required revision has been compacted"),

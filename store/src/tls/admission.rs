@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revoked_serial_is_found_in_either_form_and_no_list_lets_nobody_in() {
+    fn finds_revoked_serials_in_pem_and_der_and_fails_closed() {
         let (good, bad) = (certificate("good", &[], 7), certificate("bad", &[], 0x1234));
         let list = list(&[1, 0x1234]);
         let path = Path::new("/crl");
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_certificate_comes_from_its_own_address() {
+    async fn certificate_must_match_the_peer_address() {
         let address = |text: &str| text.parse::<IpAddr>().unwrap();
         for (names, from, admitted) in [
             (&[][..], "10.0.0.9", true),
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_without_a_certificate_has_a_name() {
+    async fn allowed_names_require_a_certificate() {
         let named = Admission {
             names: Names::Common(vec!["ann".to_owned()]),
             ..Default::default()

@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_made_once_and_its_key_is_nobody_elses() {
+    fn generates_one_certificate_with_a_private_key_file() {
         let dir = std::env::temp_dir().join(format!("kube-store-automatic-{}", std::process::id()));
         let automatic = Automatic::new(&dir.join("deep"), "https://127.0.0.1:1,https://[::1]:2", 1);
         assert_eq!(automatic.hosts, ["127.0.0.1", "::1"]);

@@ -32,12 +32,9 @@ const MEMORY_MAX: usize = 32 << 20;
 const TARGETS: [(&str, &str); 9] = [
     ("requests_are_decoded_and_checked", "requests"),
     ("commands_are_applied_or_refused", "commands"),
-    ("tokens_are_believed_when_they_were_signed", "tokens"),
+    ("accepts_only_signed_tokens", "tokens"),
     ("json_is_transcoded", "json"),
-    (
-        "revocation_lists_are_read_or_nobody_is_let_in",
-        "revocation_lists",
-    ),
+    ("revocation_lists_are_read_or_fail_closed", "revocation_lists"),
     ("peers_frames_are_read", "peer_frames"),
     ("blocks_are_read", "blocks"),
     ("logs_are_recovered_or_refused", "logs"),
@@ -193,19 +190,14 @@ fn commands_are_applied_or_refused() {
 }
 
 #[test]
-fn tokens_are_believed_when_they_were_signed() {
+fn accepts_only_signed_tokens() {
     let dir = tempfile::tempdir().unwrap();
     let tokens = decode::Tokens::new(dir.path()).unwrap();
     let signed: Vec<Vec<u8>> = tokens.signed.iter().map(|token| token.clone().into()).collect();
     assert!(signed.iter().all(|token| tokens.read(token) == 1));
-    feed(
-        "tokens_are_believed_when_they_were_signed",
-        &signed,
-        5 * ROUNDS,
-        &mut |bytes| {
-            tokens.read(bytes);
-        },
-    );
+    feed("accepts_only_signed_tokens", &signed, 5 * ROUNDS, &mut |bytes| {
+        tokens.read(bytes);
+    });
 }
 
 #[test]
@@ -222,14 +214,14 @@ fn json_is_transcoded() {
 }
 
 #[test]
-fn revocation_lists_are_read_or_nobody_is_let_in() {
+fn revocation_lists_are_read_or_fail_closed() {
     let dir = tempfile::tempdir().unwrap();
     let lists = decode::RevocationLists::new(dir.path()).unwrap();
     let list = Authority::new(dir.path()).unwrap().revoke(&[1, 0x1234]).unwrap();
     let list = std::fs::read(list).unwrap();
     assert!(lists.admits(&list) && !lists.admits(&list[..list.len() / 2]));
     feed(
-        "revocation_lists_are_read_or_nobody_is_let_in",
+        "revocation_lists_are_read_or_fail_closed",
         &[list],
         5 * ROUNDS,
         &mut |bytes| {

@@ -253,7 +253,7 @@ fn links_are_slow_and_lose_packets() -> anyhow::Result<()> {
 }
 
 #[test]
-fn five_members_suffer_everything() -> anyhow::Result<()> {
+fn five_members_survive_all_faults() -> anyhow::Result<()> {
     let mut world = World::new(5, Links::Network, 5)?.compacting();
     for _ in 0..4 {
         let victim = world.chance.place(5);
@@ -333,7 +333,7 @@ fn a_full_disk_refuses_writes_and_recovers_by_itself() -> anyhow::Result<()> {
 
 /// sled takes nothing any more once a write has failed.
 #[test]
-fn a_state_engine_that_found_the_disk_full_is_opened_anew() -> anyhow::Result<()> {
+fn reopens_the_storage_engine_after_a_full_disk() -> anyhow::Result<()> {
     const KEYS: usize = 50;
     let dir = tempfile::tempdir()?;
     let disk = SmallDisk::mount(dir.path(), 96)?;

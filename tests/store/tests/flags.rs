@@ -213,7 +213,7 @@ fn a_peer_needs_an_allowed_name_and_its_own_address() -> anyhow::Result<()> {
 }
 
 #[test]
-fn peers_are_judged_by_the_machines_authorities_without_others() -> anyhow::Result<()> {
+fn verifies_peers_with_system_roots_by_default() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let mut authority = Authority::new(&dir.path().join("tls"))?;
     let pair = authority.sign("peer", "member", &["127.0.0.1"])?;
@@ -241,7 +241,7 @@ fn peers_are_judged_by_the_machines_authorities_without_others() -> anyhow::Resu
 }
 
 #[test]
-fn certificates_are_made_for_those_who_have_none() -> anyhow::Result<()> {
+fn auto_tls_generates_missing_certificates() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let mut cluster = plan(
         dir.path(),
@@ -341,7 +341,7 @@ fn metrics_have_an_address_of_their_own_and_the_gateway_can_be_off() -> anyhow::
 }
 
 #[test]
-fn requests_have_the_size_of_the_flag() -> anyhow::Result<()> {
+fn max_request_bytes_limits_requests() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let mut cluster = plan(dir.path(), 1, &["--max-request-bytes=2000"])?;
     cluster.start_all()?;
@@ -369,7 +369,7 @@ fn frame(stream: &mut TcpStream) -> anyhow::Result<(u8, u8, Vec<u8>)> {
 }
 
 #[test]
-fn a_silent_client_is_asked_and_dropped_and_streams_are_so_many() -> anyhow::Result<()> {
+fn keepalive_drops_silent_clients_and_streams_are_limited() -> anyhow::Result<()> {
     const SETTINGS: u8 = 4;
     const PING: u8 = 6;
     const MAX_CONCURRENT_STREAMS: [u8; 2] = [0, 3];
@@ -450,7 +450,7 @@ fn progress_comes_at_the_interval_of_the_flag() -> anyhow::Result<()> {
 }
 
 #[test]
-fn logs_go_where_the_flags_say_and_as_they_say() -> anyhow::Result<()> {
+fn logging_flags_select_output_and_format() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let file = dir.path().join("store.json");
     let outputs = format!("--log-outputs={},stderr", file.display());
@@ -484,7 +484,7 @@ fn logs_go_where_the_flags_say_and_as_they_say() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_member_goes_on_alone_with_what_it_has() -> anyhow::Result<()> {
+fn force_new_cluster_keeps_the_local_data() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let mut cluster = plan(dir.path(), 3, &[])?;
     cluster.start_all()?;

@@ -71,7 +71,7 @@ async fn leader(cluster: &Cluster) -> anyhow::Result<usize> {
 }
 
 #[test]
-fn seven_members_go_on_without_three() -> anyhow::Result<()> {
+fn seven_members_tolerate_three_failures() -> anyhow::Result<()> {
     let (dir, runtime) = (tempfile::tempdir()?, Runtime::new()?);
     let mut cluster = cluster(7, dir.path(), &[])?;
     cluster.start_all()?;
@@ -91,7 +91,7 @@ fn seven_members_go_on_without_three() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_leader_whose_disk_stalls_gives_its_office_away() -> anyhow::Result<()> {
+fn stalled_disk_transfers_leadership() -> anyhow::Result<()> {
     /// Longer than half the election timeout, and shorter than all of it: nobody else would take over.
     const STALL: Duration = Duration::from_millis(2_400);
     let (dir, runtime) = (tempfile::tempdir()?, Runtime::new()?);
@@ -155,7 +155,7 @@ fn page(url: &str, path: &str) -> anyhow::Result<String> {
 }
 
 #[test]
-fn a_member_whose_disk_is_full_sends_readers_elsewhere_at_once() -> anyhow::Result<()> {
+fn member_with_a_full_disk_fails_reads_immediately() -> anyhow::Result<()> {
     const AT_ONCE: Duration = Duration::from_secs(2);
     let (dir, runtime) = (tempfile::tempdir()?, Runtime::new()?);
     let disk = SmallDisk::mount(dir.path(), 96)?;
@@ -187,7 +187,7 @@ fn a_member_whose_disk_is_full_sends_readers_elsewhere_at_once() -> anyhow::Resu
 }
 
 #[test]
-fn a_full_disk_of_the_state_counts_though_the_log_has_its_own() -> anyhow::Result<()> {
+fn detects_a_full_data_disk_with_a_separate_wal_dir() -> anyhow::Result<()> {
     let (dir, runtime) = (tempfile::tempdir()?, Runtime::new()?);
     let disk = SmallDisk::mount(dir.path(), 96)?;
     let log = format!("--wal-dir={}", dir.path().join("wal").display());
@@ -210,7 +210,7 @@ fn a_full_disk_of_the_state_counts_though_the_log_has_its_own() -> anyhow::Resul
 }
 
 #[test]
-fn a_leader_that_ends_hands_over_and_writes_go_on() -> anyhow::Result<()> {
+fn stopping_leader_transfers_leadership_and_writes_continue() -> anyhow::Result<()> {
     const ELECTION: Duration = Duration::from_secs(4);
     const WRITERS: usize = 8;
     /// Writes that show that everybody is at work.
@@ -330,7 +330,7 @@ async fn offer(
 }
 
 #[test]
-fn a_snapshot_goes_on_where_it_broke_off_and_a_damaged_one_is_not_kept() -> anyhow::Result<()> {
+fn resumes_snapshot_transfers_and_discards_corrupt_ones() -> anyhow::Result<()> {
     let (dir, runtime) = (tempfile::tempdir()?, Runtime::new()?);
     let mut cluster = cluster(1, dir.path(), &[])?;
     cluster.start_all()?;
@@ -431,7 +431,7 @@ fn a_leader_whose_own_snapshot_is_damaged_writes_another() -> anyhow::Result<()>
 }
 
 #[test]
-fn learners_are_as_many_as_the_flag_of_who_is_asked_says() -> anyhow::Result<()> {
+fn learner_limit_is_that_of_the_contacted_member() -> anyhow::Result<()> {
     let (dir, runtime) = (tempfile::tempdir()?, Runtime::new()?);
     let mut cluster = cluster(3, dir.path(), &[])?;
     cluster.start_with(0, &["--max-learners=2"])?;
@@ -499,7 +499,7 @@ fn alter(data: &Path, key: &str) -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_member_that_holds_something_else_is_found_at_its_start_and_by_the_clock() -> anyhow::Result<()> {
+fn detects_a_diverged_member_at_startup_and_periodically() -> anyhow::Result<()> {
     let (dir, runtime) = (tempfile::tempdir()?, Runtime::new()?);
     let mut cluster = cluster(3, dir.path(), &["--corrupt-check-time=500ms"])?;
     cluster.start_all()?;

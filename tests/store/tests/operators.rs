@@ -129,7 +129,7 @@ fn listing(dir: &Path) -> anyhow::Result<String> {
 }
 
 #[test]
-fn a_directory_of_etcd_is_left_alone_and_taken_over_by_what_its_refusal_says() -> anyhow::Result<()> {
+fn etcd_directory_is_unchanged_and_the_suggested_migration_works() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let mut etcd = Cluster::local(&programs::reference()?.join("etcd"), dir.path(), 1, &[])?;
     etcd.start_all()?;
@@ -194,7 +194,7 @@ fn a_directory_of_etcd_is_left_alone_and_taken_over_by_what_its_refusal_says() -
 
 /// Flags of a member's birth may be old when it starts again.
 #[test]
-fn the_initial_cluster_is_not_judged_where_there_is_data() -> anyhow::Result<()> {
+fn initial_cluster_is_not_validated_with_existing_data() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     for (server, program) in both()? {
         let mut cluster = Cluster::local(&program, &dir.path().join(server), 1, &[])?;
@@ -250,7 +250,7 @@ fn changed(program: &Path, dir: &Path) -> anyhow::Result<Vec<String>> {
 }
 
 #[test]
-fn no_change_of_members_costs_the_majority_unless_that_is_wanted() -> anyhow::Result<()> {
+fn membership_changes_keep_quorum_unless_the_check_is_off() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     for (server, program) in both()? {
         let seen = changed(&program, &dir.path().join(server))?;

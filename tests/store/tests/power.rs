@@ -100,7 +100,7 @@ fn check(found: &BTreeMap<Bytes, Bytes>, acknowledged: &[(String, u64)]) -> anyh
 }
 
 #[test]
-fn what_was_acknowledged_survives_a_power_cut() -> anyhow::Result<()> {
+fn acknowledged_writes_survive_power_loss() -> anyhow::Result<()> {
     let (dir, runtime) = (tempfile::tempdir()?, Runtime::new()?);
     let disk = SmallDisk::mount(dir.path(), 1_024)?;
     let mut cluster = Cluster::new(Plan {

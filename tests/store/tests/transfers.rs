@@ -88,7 +88,7 @@ async fn hash(url: &str, revision: i64) -> anyhow::Result<u32> {
 }
 
 #[test]
-fn a_snapshot_goes_on_after_its_receiver_was_killed_and_its_link_has_broken() -> anyhow::Result<()> {
+fn resumes_a_snapshot_after_receiver_restart_and_link_failure() -> anyhow::Result<()> {
     const JOINS: &[&str] = &["--initial-cluster-state=existing"];
     let (dir, runtime) = (tempfile::tempdir()?, Runtime::new()?);
     let mut cluster = Cluster::new(Plan {

@@ -110,7 +110,7 @@ fn a_learner_of_kube_store_becomes_a_voter() -> anyhow::Result<()> {
 }
 
 #[test]
-fn who_was_alone_disturbs_nobody_and_leads_nobody() -> anyhow::Result<()> {
+fn isolated_member_neither_disrupts_nor_leads() -> anyhow::Result<()> {
     let (dir, runtime) = (tempfile::tempdir()?, Runtime::new()?);
     let network = Some(Network::new(3)?);
     let mut cluster = cluster(programs::kube_store()?, 3, dir.path(), network)?;

@@ -35,7 +35,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_back_from_many_levels_and_long_values() {
+    fn round_trips_deep_trees_and_long_values() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("db");
         let mut buckets = BTreeMap::new();

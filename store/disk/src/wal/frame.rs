@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_frame_is_told_from_a_damaged_one() {
+    fn distinguishes_torn_from_corrupt_frames() {
         for (offset, records) in [0, 32, 480]
             .into_iter()
             .flat_map(|offset| samples().into_iter().map(move |records| (offset, records)))

@@ -528,7 +528,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_of_every_byte_is_found_and_in_reserved_room_harmless() {
+    fn detects_corruption_of_any_byte_outside_preallocated_space() {
         let dir = tempfile::tempdir().unwrap();
         let (path, whole, _) = with_long_frame(dir.path());
         for reserved in [0, 2_000] {
@@ -585,7 +585,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_of_the_former_form_is_refused_as_such() {
+    fn reports_an_older_log_format() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(segment_path(dir.path(), 1), b"KSF1 and more").unwrap();
         let refused = reopen(dir.path()).map(drop).unwrap_err().to_string();

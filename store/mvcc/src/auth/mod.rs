@@ -574,7 +574,7 @@ mod tests {
     }
 
     #[test]
-    fn roles_decide_and_root_may_everything() {
+    fn roles_grant_access_and_root_has_all_permissions() {
         let store = store();
         assert_eq!(store.check_range(&caller(&store, "ann"), b"a", b"b"), Ok(()));
         assert_eq!(
@@ -631,7 +631,7 @@ mod tests {
     }
 
     #[test]
-    fn a_put_may_not_join_keys_of_others_on_a_lease_however_deep_it_lies() {
+    fn nested_put_needs_permission_for_all_keys_of_its_lease() {
         let mut store = store();
         store.apply(grant("w", "", "app"), &mut Dirty::default()).unwrap();
         let leases = leases();
@@ -665,7 +665,7 @@ mod tests {
     }
 
     #[test]
-    fn leases_belong_to_who_may_touch_all_of_their_keys() {
+    fn lease_access_needs_permission_for_all_its_keys() {
         let mut store = store();
         store.apply(grant("w", "", "app"), &mut Dirty::default()).unwrap();
         let leases = leases();
@@ -683,7 +683,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_ends_leases_and_a_client_without_a_name_changes_nothing() {
+    fn members_revoke_leases_but_anonymous_clients_cannot_write() {
         let store = store();
         let revoke = Op::LeaseRevoke(pb::LeaseRevokeRequest { id: 2 });
         let ops = [
@@ -705,7 +705,7 @@ mod tests {
     }
 
     #[test]
-    fn a_login_does_not_outlive_what_its_password_was_checked_against() {
+    fn login_fails_if_its_password_check_is_stale() {
         let mut store = store();
         let checked = store.revision();
         let login = Op::Authenticate(crate::command::Authenticate {
@@ -723,7 +723,7 @@ mod tests {
     }
 
     #[test]
-    fn permissions_are_about_keys_that_can_be() {
+    fn permissions_need_valid_key_ranges() {
         let mut store = store();
         for (key, range_end, is_range) in [
             ("a", "", true),

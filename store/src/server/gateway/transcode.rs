@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_refused_by_name() {
+    fn errors_name_the_invalid_field() {
         for (value, part) in [
             (json!([]), "expected an object"),
             (json!({"key": 1}), "key: expected base64"),

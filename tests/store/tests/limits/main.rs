@@ -186,7 +186,7 @@ async fn watch(channel: &Channel) -> Result<(Requests, Streaming<pb::WatchRespon
 }
 
 #[test]
-fn requests_and_transactions_have_a_size() -> anyhow::Result<()> {
+fn limits_request_and_transaction_size() -> anyhow::Result<()> {
     let world = world(1)?;
     let url = world.url();
     world.runtime.block_on(async {
@@ -225,7 +225,7 @@ fn requests_and_transactions_have_a_size() -> anyhow::Result<()> {
 }
 
 #[test]
-fn leases_have_a_longest_time_and_learners_a_number() -> anyhow::Result<()> {
+fn limits_lease_ttl_and_learner_count() -> anyhow::Result<()> {
     let world = world(1)?;
     let url = world.url();
     world.runtime.block_on(async {
@@ -281,7 +281,7 @@ async fn refuses(mut asked: Asked) -> anyhow::Result<()> {
 }
 
 #[test]
-fn requests_wait_only_so_many() -> anyhow::Result<()> {
+fn limits_pending_requests() -> anyhow::Result<()> {
     let mut world = world(3)?;
     // A request may wait for two of these and some seconds: for longer than it takes to ask so often, however slowly.
     world.cluster.stop(0)?;
@@ -324,7 +324,7 @@ fn requests_wait_only_so_many() -> anyhow::Result<()> {
 }
 
 #[test]
-fn connections_are_so_many() -> anyhow::Result<()> {
+fn limits_client_connections() -> anyhow::Result<()> {
     // With few files to open, so that a test can fill them.
     let scripts = tempfile::tempdir()?;
     let script = scripts.path().join("few-files");
@@ -368,7 +368,7 @@ fn connections_are_so_many() -> anyhow::Result<()> {
 }
 
 #[test]
-fn streams_of_a_connection_are_so_many() -> anyhow::Result<()> {
+fn limits_streams_per_connection() -> anyhow::Result<()> {
     let world = world(1)?;
     let url = world.url();
     world.runtime.block_on(async {
@@ -395,7 +395,7 @@ fn streams_of_a_connection_are_so_many() -> anyhow::Result<()> {
 }
 
 #[test]
-fn watchers_of_a_stream_are_so_many() -> anyhow::Result<()> {
+fn limits_watchers_per_stream() -> anyhow::Result<()> {
     let world = world(1)?;
     let url = world.url();
     world.runtime.block_on(async {

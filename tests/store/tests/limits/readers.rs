@@ -10,7 +10,7 @@ use tonic::transport::Endpoint;
 use super::{ANSWER, create, put, watch, world};
 
 #[test]
-fn answers_to_a_watcher_wait_only_so_many() -> anyhow::Result<()> {
+fn limits_queued_watch_responses() -> anyhow::Result<()> {
     /// So little that the member soon waits for the client to read.
     const WINDOW_BYTES: u32 = 1 << 10;
     const ASKED: usize = 8 * WATCH_RESPONSES_MAX;
@@ -55,7 +55,7 @@ fn answers_to_a_watcher_wait_only_so_many() -> anyhow::Result<()> {
 }
 
 #[test]
-fn snapshots_are_sent_so_many_at_a_time() -> anyhow::Result<()> {
+fn limits_concurrent_snapshots() -> anyhow::Result<()> {
     /// More than is on its way to a client that does not read.
     const VALUES: usize = 12;
     let world = world(1)?;

@@ -68,7 +68,7 @@ fn call(out: &mut Vec<u8>, stream: u32, method: &str, message: &impl Message) {
 }
 
 #[test]
-fn headers_have_a_size() -> anyhow::Result<()> {
+fn limits_header_size() -> anyhow::Result<()> {
     let world = world(1)?;
     let long = "x".repeat(REQUEST_HEADERS_BYTES_MAX);
     let mut plain = TcpStream::connect(world.address())?;
@@ -211,7 +211,7 @@ fn peer_address(world: &World) -> &str {
 }
 
 #[test]
-fn frames_of_peers_have_a_size() -> anyhow::Result<()> {
+fn limits_peer_frame_size() -> anyhow::Result<()> {
     let world = world(1)?;
     let mut stranger = TcpStream::connect(peer_address(&world))?;
     stranger.write_all(MAGIC)?;
@@ -227,7 +227,7 @@ fn frames_of_peers_have_a_size() -> anyhow::Result<()> {
 }
 
 #[test]
-fn streams_to_the_peer_port_are_so_many() -> anyhow::Result<()> {
+fn limits_peer_streams() -> anyhow::Result<()> {
     let world = world(1)?;
     let streams: Vec<_> = (0..PEER_STREAMS_MAX)
         .map(|_| peer(&world))

@@ -38,7 +38,7 @@ fn written(segment: &Path) -> anyhow::Result<Vec<u8>> {
 }
 
 #[test]
-fn a_torn_tail_is_cut_and_damage_of_the_log_is_named() -> anyhow::Result<()> {
+fn truncates_a_torn_tail_and_reports_log_corruption() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let mut cluster = cluster(1, dir.path(), &[])?;
     write(&cluster, 0, 30)?;
@@ -80,7 +80,7 @@ fn a_torn_tail_is_cut_and_damage_of_the_log_is_named() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_member_with_a_damaged_log_comes_back_by_the_commands_its_refusal_names() -> anyhow::Result<()> {
+fn suggested_commands_recover_a_member_with_a_corrupt_log() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let mut cluster = cluster(3, dir.path(), &[])?;
     write(&cluster, 0, 20)?;
@@ -113,7 +113,7 @@ fn a_member_with_a_damaged_log_comes_back_by_the_commands_its_refusal_names() ->
 }
 
 #[test]
-fn damage_of_the_applied_state_is_mended_or_refused() -> anyhow::Result<()> {
+fn corrupt_applied_state_is_rebuilt_or_rejected() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let mut cluster = cluster(1, dir.path(), &[])?;
     write(&cluster, 0, 200)?;
@@ -144,7 +144,7 @@ fn damage_of_the_applied_state_is_mended_or_refused() -> anyhow::Result<()> {
 
 /// More than a start looks at: what is damaged behind that is found by whoever reads it.
 #[test]
-fn damage_that_a_start_has_not_looked_for_is_mended_while_it_serves() -> anyhow::Result<()> {
+fn repairs_corruption_found_after_startup() -> anyhow::Result<()> {
     const KEYS: u8 = 60;
     /// Behind what is checked at once, and not so late that the engine takes it for a write a crash has torn.
     const DAMAGED: u8 = 40;

@@ -311,7 +311,7 @@ fn join_anew(cluster: &mut Cluster, place: usize, id: &str) -> anyhow::Result<()
 }
 
 #[test]
-fn a_removed_member_ends_well_and_says_what_it_is_now() -> anyhow::Result<()> {
+fn removed_member_exits_cleanly_and_logs_why() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let mut cluster = cluster(3, dir.path(), &[])?;
     write(&cluster, 0, 5)?;
@@ -404,7 +404,7 @@ fn an_old_disk_does_not_come_back_into_a_restored_cluster() -> anyhow::Result<()
 }
 
 #[test]
-fn a_member_that_goes_alone_by_mistake_does_not_end_the_others() -> anyhow::Result<()> {
+fn mistaken_force_new_cluster_does_not_stop_other_members() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let mut cluster = cluster(3, dir.path(), &[])?;
     write(&cluster, 0, 20)?;
