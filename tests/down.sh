@@ -50,6 +50,7 @@ run_pods
 kept=$(kubectl get namespace default -o jsonpath='{.metadata.uid}')
 say "a cluster runs pods"
 down --keep-data
+if grep 'did not stop in time' "$dir/log/supervisor.log"; then exit 1; fi
 nothing_is_left "down.sh --keep-data"
 up
 [ "$(kubectl get namespace default -o jsonpath='{.metadata.uid}')" = "$kept" ] || { echo "it is another cluster"; exit 1; }

@@ -152,15 +152,14 @@ impl Supervisor {
     /// Reads the units: new ones start, changed ones restart, vanished ones stop.
     fn reload(&mut self) -> anyhow::Result<()> {
         let services = read_units(&self.options.units)?;
-        let mut kept = Vec::new();
-        for mut one in std::mem::take(&mut self.running) {
-            if services.contains(&one.service) {
-                kept.push(one);
-            } else {
-                end(&mut one, &self.options.run_dir);
-            }
-        }
+        let (kept, mut outdated): (Vec<_>, Vec<_>) = std::mem::take(&mut self.running)
+            .into_iter()
+            .partition(|one| services.contains(&one.service));
         self.running = kept;
+        // Clients stop before the API server, so that they can release their leases and endpoints.
+        for one in outdated.iter_mut().rev() {
+            end(one, &self.options.run_dir);
+        }
         for service in services {
             if !self.running.iter().any(|one| one.service == service) {
                 self.running.push(Running {

@@ -1,6 +1,6 @@
-//! The supervisor's events: signals, readiness messages and restart timers.
+//! The supervisor's events: signals and restart timers.
 
-use std::os::fd::{AsFd, BorrowedFd};
+use std::os::fd::AsFd;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::time::Duration;
@@ -13,8 +13,6 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 /// Signals arrive as data, so no handler runs at a bad moment.
 pub struct Events {
     signals: SignalFd,
-    /// Kept open so that services can say they are ready; what they say is not needed.
-    notify: UnixDatagram,
 }
 
 /// Why `wait` returned.
@@ -23,7 +21,7 @@ pub enum Event {
     ChildEnded,
     Reload,
     Stop,
-    /// A readiness message, or the time was up.
+    /// The time was up.
     Nothing,
 }
 
@@ -40,10 +38,12 @@ impl Events {
             std::fs::remove_file(socket).with_context(|| format!("remove {}", socket.display()))?;
         }
         let notify = UnixDatagram::bind(socket).with_context(|| format!("bind {}", socket.display()))?;
-        notify
-            .set_nonblocking(true)
-            .context("make the socket non-blocking")?;
-        Ok(Self { signals, notify })
+        // Senders block once the socket's queue is full, so it is drained even while the supervisor waits for a service to stop.
+        let discard = move || while notify.recv(&mut [0; 1024]).is_ok() {};
+        std::thread::Builder::new()
+            .spawn(discard)
+            .context("start a thread")?;
+        Ok(Self { signals })
     }
 
     /// Waits for the next event, at most `limit`.
@@ -51,14 +51,11 @@ impl Events {
         let timeout = limit.map_or(PollTimeout::NONE, |limit| {
             PollTimeout::try_from(limit + Duration::from_millis(1)).unwrap_or(PollTimeout::MAX)
         });
-        let fds: [BorrowedFd<'_>; 2] = [self.signals.as_fd(), self.notify.as_fd()];
-        let mut polled = fds.map(|fd| PollFd::new(fd, PollFlags::POLLIN));
+        let mut polled = [PollFd::new(self.signals.as_fd(), PollFlags::POLLIN)];
         match poll(&mut polled, timeout) {
             Ok(_) | Err(nix::errno::Errno::EINTR) => {}
             Err(error) => return Err(error).context("wait for signals"),
         }
-        let mut message = [0_u8; 1024];
-        while self.notify.recv(&mut message).is_ok() {}
         let Some(signal) = self.signals.read_signal().context("read a signal")? else {
             return Ok(Event::Nothing);
         };
@@ -69,5 +66,22 @@ impl Events {
             Ok(Signal::SIGTERM | Signal::SIGINT) => Event::Stop,
             _ => Event::Nothing,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn notifications_do_not_block_while_the_supervisor_is_busy() {
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("notify.sock");
+        let _events = Events::new(&socket).unwrap();
+        let service = UnixDatagram::unbound().unwrap();
+        service.set_write_timeout(Some(Duration::from_secs(30))).unwrap();
+        for _ in 0..10_000 {
+            assert_eq!(service.send_to(b"STOPPING=1", &socket).unwrap(), 10);
+        }
     }
 }
