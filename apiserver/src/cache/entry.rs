@@ -249,6 +249,11 @@ impl Event {
         }
     }
 
+    /// The same change with a frame cache of its own.
+    pub(super) fn for_watchers(&self) -> Arc<Self> {
+        Arc::new(Self::new(self.revision, self.old.clone(), self.new.clone()))
+    }
+
     /// Fails if either state is unreadable.
     pub fn check(&self) -> Result<(), Status> {
         self.old

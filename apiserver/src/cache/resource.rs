@@ -365,7 +365,7 @@ impl ResourceCache {
                 });
             }
             Some(from) => {
-                backlog.extend(state.window.after(from).cloned());
+                backlog.extend(state.window.after(from).map(Event::for_watchers));
                 from
             }
         };
@@ -468,8 +468,8 @@ fn take_in(state: &mut State, changes: impl IntoIterator<Item = Change>) {
         }
         // Every new generation comes with an event, so controllers that follow it wake up.
         state.generation += 1;
-        let event = Arc::new(Event::new(change.revision, old, new));
-        state.figures.terminated += state.watchers.send(&event);
+        let event = Event::new(change.revision, old, new);
+        state.figures.terminated += state.watchers.send(&event.for_watchers());
         state.window.push(event, now);
     }
     state.window.trim(now);

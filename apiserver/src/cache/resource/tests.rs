@@ -232,3 +232,17 @@ async fn pages_show_one_revision_while_objects_change() {
     }
     assert_eq!(seen, (1..=20).collect::<Vec<_>>());
 }
+
+#[tokio::test]
+async fn frames_are_freed_once_every_watcher_has_them() {
+    use crate::cache::entry::{EventType, FrameKind};
+    let cache = cache();
+    let mut live = cache.watch(None, &Selection::all(None)).unwrap();
+    put(&cache, "ns/a", "", 1);
+    let mut resumed = cache.watch(Some(0), &Selection::all(None)).unwrap();
+    for event in [live.events.try_recv().unwrap(), resumed.backlog.remove(0)] {
+        let frame = event.frame(FrameKind::Json, EventType::Added, || Ok(vec![0; 8].into()));
+        drop(event);
+        assert!(frame.unwrap().is_unique());
+    }
+}

@@ -1,7 +1,6 @@
 //! A resource's recent changes, from which watches resume and earlier states are listed.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::time::Instant;
 
 use crate::cache::entry::Event;
@@ -14,7 +13,8 @@ use crate::limits::{
 pub struct Window {
     /// The window holds every change after this revision.
     pub floor: i64,
-    events: VecDeque<(Instant, Arc<Event>)>,
+    /// Watchers get copies, so that the frames encoded for them are freed once they are sent.
+    events: VecDeque<(Instant, Event)>,
     bytes: usize,
 }
 
@@ -26,13 +26,13 @@ impl Window {
         }
     }
 
-    pub fn push(&mut self, event: Arc<Event>, now: Instant) {
+    pub fn push(&mut self, event: Event, now: Instant) {
         self.bytes += event.weight();
         self.events.push_back((now, event));
     }
 
     /// The changes after a revision, oldest first.
-    pub fn after(&self, revision: i64) -> impl Iterator<Item = &Arc<Event>> {
+    pub fn after(&self, revision: i64) -> impl Iterator<Item = &Event> {
         let start = self
             .events
             .partition_point(|(_, event)| event.revision <= revision);
