@@ -35,17 +35,8 @@ pub async fn run(
     target: &Target,
     mut value: Value,
 ) -> Result<Done, Status> {
-    let served = &target.served;
     rules::place(&mut value, target)?;
-
-    if let Some(conversion) = &served.conversion {
-        (conversion.to_hub)(&mut value);
-    }
-    served.kind.set_defaults(&mut value);
-    if let Some(warning) = keelson_kinds::metadata::dedup_owner_references(&mut value) {
-        context.warn(warning);
-    }
-
+    rules::normalize(context, target, &mut value);
     from_defaulted(api, context, target, value).await
 }
 

@@ -64,6 +64,17 @@ pub(super) fn check_identity(object: &mut Value, target: &Target) -> Result<(), 
     name(object, target)
 }
 
+/// Converts a request's object to the cached version, defaults it and removes repeated owner references.
+pub(super) fn normalize(context: &mut Context, target: &Target, object: &mut Value) {
+    if let Some(conversion) = &target.served.conversion {
+        (conversion.to_hub)(object);
+    }
+    target.served.kind.set_defaults(object);
+    if let Some(warning) = keelson_kinds::metadata::dedup_owner_references(object) {
+        context.warn(warning);
+    }
+}
+
 /// Removes the owner references that a patch or a mutating webhook repeated, with a warning.
 pub(super) fn dedup_admitted_owners(context: &mut Context, object: &mut Value) {
     if let Some(warning) = keelson_kinds::metadata::dedup_owner_references(object) {

@@ -18,13 +18,7 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
     let served = &target.served;
     let mut value = decode::object(context, &served.gvk, &served.def).await?;
     rules::check_identity(&mut value, target)?;
-    if let Some(conversion) = &served.conversion {
-        (conversion.to_hub)(&mut value);
-    }
-    served.kind.set_defaults(&mut value);
-    if let Some(warning) = keelson_kinds::metadata::dedup_owner_references(&mut value) {
-        context.warn(warning);
-    }
+    rules::normalize(context, target, &mut value);
     let dry_run = context.dry_run()?;
     let mut transaction = Transaction::begin(api, &served.hub, target.key());
     loop {
