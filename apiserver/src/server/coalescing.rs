@@ -136,13 +136,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Stream<S> {
         Ok(total)
     }
 
-    /// Sends the records there are.
-    fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(Pin::new(&mut self.tls).poll_flush(cx))?;
-        self.held = self.tail.len();
-        Poll::Ready(Ok(()))
-    }
-
     /// Sends everything.
     fn poll_send_all(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !self.tail.is_empty() {
@@ -150,7 +143,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Stream<S> {
             let tail = std::mem::take(&mut self.tail);
             self.tls.get_mut().1.writer().write_all(&tail)?;
         }
-        self.poll_send(cx)
+        ready!(Pin::new(&mut self.tls).poll_flush(cx))?;
+        self.held = 0;
+        Poll::Ready(Ok(()))
     }
 }
 
