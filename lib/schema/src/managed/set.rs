@@ -7,7 +7,6 @@
 
 use std::collections::BTreeMap;
 
-use keelson_machinery::go;
 use serde_json::{Map, Value};
 
 use crate::decode::DEPTH_MAX;
@@ -184,14 +183,18 @@ pub(crate) fn field_element(name: &str) -> String {
 
 /// The element of an item of a set.
 pub(crate) fn value_element(value: &Value) -> String {
-    format!("v:{}", go::json(value))
+    element("v:", value)
 }
 
 /// The element of an item of a list of type map.
 pub(crate) fn key_element(keys: Map<String, Value>) -> String {
+    element("k:", &Value::Object(keys))
+}
+
+fn element(prefix: &str, value: &Value) -> String {
     let mut element = Vec::with_capacity(64);
-    element.extend_from_slice(b"k:");
-    crate::json::write_untyped(&mut element, &Value::Object(keys));
+    element.extend_from_slice(prefix.as_bytes());
+    crate::json::write_untyped(&mut element, value);
     String::from_utf8(element).expect("JSON is UTF-8")
 }
 
