@@ -22,6 +22,7 @@ use crate::projection::{Projected, Projection};
 use crate::store::{Event, IndexFn, Key, Store};
 use crate::subscription::{Shared as Queue, Subscription};
 use crate::watch_failures::WatchFailures;
+use crate::watching;
 
 /// What an informer can hold: any k8s-openapi kind.
 pub trait Object:
@@ -243,7 +244,7 @@ async fn feed<W: Object, K: Object>(
     config: watcher::Config,
     convert: fn(W) -> K,
 ) {
-    let mut stream = std::pin::pin!(watcher::watcher(api, config));
+    let mut stream = std::pin::pin!(watching::watch(api, config));
     let mut failures = WatchFailures::new(K::kind(&()));
     while let Some(next) = stream.next().await {
         match next {
@@ -251,13 +252,7 @@ async fn feed<W: Object, K: Object>(
                 if !matches!(event, watcher::Event::Init) {
                     failures.succeeded();
                 }
-                informer.handle(match event {
-                    watcher::Event::Init => watcher::Event::Init,
-                    watcher::Event::InitApply(object) => watcher::Event::InitApply(convert(object)),
-                    watcher::Event::InitDone => watcher::Event::InitDone,
-                    watcher::Event::Apply(object) => watcher::Event::Apply(convert(object)),
-                    watcher::Event::Delete(object) => watcher::Event::Delete(convert(object)),
-                });
+                informer.handle(watching::map_event(event, convert));
             }
             Err(error) => failures.failed(&error).await,
         }

@@ -23,6 +23,7 @@ pub mod subscription;
 mod token_file;
 pub mod watch_failures;
 mod watch_spreading;
+mod watching;
 
 pub use connection::{ConnectError, Connection, Token, connect, connect_config, load_config, load_config_at};
 pub use events::{EventType, Recorder};
