@@ -8,6 +8,7 @@
 //! Sets are kept as written. Where versions of a kind have other fields than each other, what an owner wrote in another
 //! version is compared and pruned in that one ([`Versions`]).
 
+mod compare;
 mod entries;
 mod set;
 mod typed;

@@ -1,4 +1,4 @@
-//! Values seen through their definition: the fields they hold, how two differ, how one merges into another, and what
+//! Values seen through their definition: the fields they hold, how one merges into another, and what
 //! is left when fields are removed (`sigs.k8s.io/structured-merge-diff`).
 
 use std::collections::{BTreeMap, HashSet};
@@ -54,7 +54,7 @@ impl<'a> Type<'a> {
     }
 
     /// The type of a field or entry, and whether it is a declared field.
-    fn child(self, name: &str) -> Option<(Type<'a>, bool)> {
+    pub(super) fn child(self, name: &str) -> Option<(Type<'a>, bool)> {
         match self {
             Self::Struct(def) => match def.field(name) {
                 Some(FieldDef {
@@ -80,7 +80,7 @@ impl<'a> Type<'a> {
     }
 
     /// The type of an item of a list.
-    fn item(self) -> Type<'a> {
+    pub(super) fn item(self) -> Type<'a> {
         match self {
             Self::Keyed(_, field) if field.item_atomic => Self::Leaf,
             Self::Keyed(item, _) => Self::of_shape(item),
@@ -89,7 +89,7 @@ impl<'a> Type<'a> {
     }
 
     /// Taken apart as a map; lists are not.
-    fn is_map(self, value: &Value) -> bool {
+    pub(super) fn is_map(self, value: &Value) -> bool {
         match self {
             Self::Struct(_) | Self::Map(..) => true,
             Self::Untyped => value.is_object(),
@@ -97,7 +97,7 @@ impl<'a> Type<'a> {
         }
     }
 
-    fn is_list(self) -> bool {
+    pub(super) fn is_list(self) -> bool {
         matches!(self, Self::Set | Self::Keyed(..))
     }
 }
@@ -106,7 +106,7 @@ impl<'a> Type<'a> {
 ///
 /// # Errors
 /// The missing key, where it has no default.
-fn item_element(item: &Value, list: Type<'_>) -> Result<String, String> {
+pub(super) fn item_element(item: &Value, list: Type<'_>) -> Result<String, String> {
     match list {
         Type::Set if item.is_null() => {
             return Err("associative list without keys has an element that's an explicit null".to_owned());
@@ -151,7 +151,7 @@ fn item_element(item: &Value, list: Type<'_>) -> Result<String, String> {
     Ok(key_element(keys))
 }
 
-fn items(value: &Value) -> &[Value] {
+pub(super) fn items(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
 
@@ -277,138 +277,6 @@ fn type_error(value: &Value, shape: &Shape) -> Option<String> {
             crate::decode::go_kind(value)
         )),
         _ => None,
-    }
-}
-
-/// How a new value differs from an old one.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Comparison {
-    pub added: Set,
-    pub modified: Set,
-    pub removed: Set,
-}
-
-/// Compares two objects as if neither had `managedFields`, without a copy of either.
-pub(super) fn compare_objects(old: &Value, new: &Value, def: &TypeDef) -> Comparison {
-    let of = Type::Struct(def);
-    let mut found = Comparison::default();
-    let metadata = (old.get("metadata"), new.get("metadata"));
-    let metadata_type = of.child("metadata").map_or(Type::Untyped, |(child, _)| child);
-    compare_maps(&mut found, Some(old), Some(new), of, Some("metadata"));
-    if metadata.0 != metadata.1 {
-        let between = compare_but(metadata.0, metadata.1, metadata_type, Some("managedFields"));
-        found.put(field_element("metadata"), between);
-    }
-    found
-}
-
-/// Compares two values of a type; items without their key are passed over.
-pub(super) fn compare(old: Option<&Value>, new: Option<&Value>, of: Type<'_>) -> Comparison {
-    compare_but(old, new, of, None)
-}
-
-/// Compares two values; of maps without the entry `but`.
-fn compare_but(old: Option<&Value>, new: Option<&Value>, of: Type<'_>, but: Option<&str>) -> Comparison {
-    let mut found = Comparison::default();
-    let (old, new) = match (old, new) {
-        (None, None) => return found,
-        pair => pair,
-    };
-    let shown = new.or(old).unwrap_or(&Value::Null);
-    let opposite =
-        matches!((of, old, new), (Type::Untyped, Some(old), Some(new)) if old.is_object() != new.is_object());
-    let hollow = |value: Option<&Value>| match value {
-        Some(Value::Object(map)) => map.is_empty(),
-        Some(Value::Array(items)) => items.is_empty(),
-        None | Some(Value::Null) => true,
-        Some(_) => false,
-    };
-    let apart = (of.is_map(shown) || of.is_list()) && !opposite && !(hollow(old) && hollow(new));
-    if apart && of.is_list() {
-        compare_lists(&mut found, old, new, of);
-    } else if apart {
-        compare_maps(&mut found, old, new, of, but);
-    }
-    match (old, new) {
-        (None, _) => found.added.member = true,
-        (_, None) => found.removed.member = true,
-        (Some(old), Some(new)) if !apart && old != new => found.modified.member = true,
-        _ => {}
-    }
-    found
-}
-
-impl Comparison {
-    fn put(&mut self, element: String, child: Comparison) {
-        for (set, child) in [
-            (&mut self.modified, child.modified),
-            (&mut self.removed, child.removed),
-        ] {
-            if !child.is_empty() {
-                set.put(element.clone(), child);
-            }
-        }
-        self.added.put(element, child.added);
-    }
-}
-
-fn compare_maps(
-    found: &mut Comparison,
-    old: Option<&Value>,
-    new: Option<&Value>,
-    of: Type<'_>,
-    but: Option<&str>,
-) {
-    let none = Map::new();
-    let old = old.and_then(Value::as_object).unwrap_or(&none);
-    let new = new.and_then(Value::as_object).unwrap_or(&none);
-    let names = old
-        .keys()
-        .chain(new.keys().filter(|name| !old.contains_key(*name)));
-    for name in names {
-        let (before, after) = (old.get(name), new.get(name));
-        if Some(name.as_str()) == but || before == after {
-            continue;
-        }
-        let child_type = of.child(name).map_or(Type::Untyped, |(child, _)| child);
-        found.put(field_element(name), compare(before, after, child_type));
-    }
-}
-
-/// A list's items by their elements; items without their key are passed over.
-fn keyed<'a>(value: Option<&'a Value>, of: Type<'_>) -> BTreeMap<String, Vec<&'a Value>> {
-    let mut by_element: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for item in value.map(items).unwrap_or_default() {
-        if let Ok(element) = item_element(item, of) {
-            by_element.entry(element).or_default().push(item);
-        }
-    }
-    by_element
-}
-
-fn compare_lists(found: &mut Comparison, old: Option<&Value>, new: Option<&Value>, of: Type<'_>) {
-    if old == new {
-        return;
-    }
-    let (old, new) = (keyed(old, of), keyed(new, of));
-    let elements = old
-        .keys()
-        .chain(new.keys().filter(|element| !old.contains_key(*element)));
-    for element in elements {
-        let sides = [&old, &new].map(|side| side.get(element).map_or(&[][..], Vec::as_slice));
-        if sides[0] == sides[1] {
-            continue;
-        }
-        let [before, after] = sides.map(|items| (items.len() == 1).then(|| items[0]));
-        let mut difference = compare(before, after, of.item());
-        // Items that share a key are owned together, as one atomic value.
-        match sides.map(|items| items.len() > 1) {
-            [true, true] => difference.modified.member = true,
-            [true, false] => difference.removed.member = true,
-            [false, true] => difference.added.member = true,
-            [false, false] => {}
-        }
-        found.put(element.clone(), difference);
     }
 }
 

@@ -9,9 +9,10 @@ use std::collections::BTreeMap;
 use keelson_machinery::meta;
 use serde_json::Value;
 
+use super::compare::compare_objects;
 use super::entries::Entry;
 use super::set::Set;
-use super::typed::{self, Type};
+use super::typed::Type;
 use crate::types::{TypeDef, TypeRef};
 
 /// The versions of a kind that have other fields than each other.
@@ -84,7 +85,7 @@ pub(super) struct Change {
 
 impl Change {
     fn between(live: &Value, new: &Value, def: &TypeDef) -> Self {
-        let difference = typed::compare_objects(live, new, def);
+        let difference = compare_objects(live, new, def);
         let mut taken = difference.added;
         taken.add(&difference.modified);
         Self {
