@@ -365,8 +365,7 @@ fn may_be_equal(bytes: &[u8], current: &Current) -> bool {
 
 /// The object's bytes with its revision in place.
 fn served(bytes: &[u8], revision: i64) -> Result<Bytes, Status> {
-    codec::with_revision(bytes, revision)
-        .map(|served| served.json)
+    codec::json_with_revision(bytes, revision)
         .ok_or_else(|| Status::internal("an object without metadata cannot be stored"))
 }
 

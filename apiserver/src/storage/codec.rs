@@ -43,20 +43,42 @@ pub fn serve(own: &[u8], revision: i64) -> Result<Served, CodecError> {
 
 /// Puts `resourceVersion` where upstream's encoder writes it: after the name, namespace and uid; or where one stands.
 pub fn with_revision(text: &[u8], revision: i64) -> Option<Served> {
-    let metadata = member(text, 0, "metadata")?;
-    let mut cursor = Members::of(text, metadata.start)?;
-    let mut insert_at = metadata.start + 1;
+    let (json, start, labels) = insert_revision(text, revision)?;
+    let metadata = u32::try_from(start).ok()?..u32::try_from(value_end(&json, start)?).ok()?;
+    Some(Served {
+        json,
+        metadata,
+        labels,
+    })
+}
+
+/// The JSON of [`with_revision`], without the scan for the end of the metadata.
+pub(crate) fn json_with_revision(text: &[u8], revision: i64) -> Option<Bytes> {
+    insert_revision(text, revision).map(|(json, ..)| json)
+}
+
+/// The new text, the start of its metadata, and the place of its labels.
+fn insert_revision(text: &[u8], revision: i64) -> Option<(Bytes, usize, Range<u32>)> {
+    let start = member_start(text, 0, "metadata")?;
+    let mut cursor = Members::of(text, start)?;
+    let mut insert_at = start + 1;
     let (mut old, mut labels) = (None, None);
-    while let Some((key, whole, value)) = cursor.next() {
+    while let Some(key) = cursor.key() {
+        // Fields stand in upstream's order: labels come before these.
+        if matches!(
+            key,
+            b"annotations" | b"ownerReferences" | b"finalizers" | b"managedFields"
+        ) {
+            break;
+        }
+        let value = cursor.value()?;
         match key {
-            b"name" | b"generateName" | b"namespace" | b"selfLink" | b"uid" => insert_at = whole.end,
+            b"name" | b"generateName" | b"namespace" | b"selfLink" | b"uid" => insert_at = value.end,
             b"resourceVersion" => old = Some(value),
             b"labels" => {
                 labels = Some(value);
                 break;
             }
-            // Fields stand in upstream's order: labels come before these.
-            b"annotations" | b"ownerReferences" | b"finalizers" | b"managedFields" => break,
             _ => {}
         }
     }
@@ -69,7 +91,7 @@ pub fn with_revision(text: &[u8], revision: i64) -> Option<Served> {
             out.extend_from_slice(&text[old.end..]);
         }
         None => {
-            let first = insert_at == metadata.start + 1;
+            let first = insert_at == start + 1;
             let rest = &text[insert_at..];
             out.extend_from_slice(&text[..insert_at]);
             if !first {
@@ -86,12 +108,7 @@ pub fn with_revision(text: &[u8], revision: i64) -> Option<Served> {
     let (before, after) = (text.len(), out.len());
     let shift = |at: usize| u32::try_from(at + after - before).unwrap_or(0);
     let labels = labels.map_or(0..0, |range| shift(range.start)..shift(range.end));
-    let metadata = u32::try_from(metadata.start).unwrap_or(0)..shift(metadata.end);
-    Some(Served {
-        json: out.into(),
-        metadata,
-        labels,
-    })
+    Some((out.into(), start, labels))
 }
 
 /// The top-level parts of an object that `paths` (`part.key`, ...) lie in, without the lists that no path names.
@@ -109,51 +126,58 @@ pub fn parts(served: &Served, paths: &[impl AsRef<str>]) -> Value {
         text,
         at: served.metadata.end as usize,
     };
-    while let Some((part, _, value)) = members.next() {
-        if let Some(part) = wanted.iter().find(|wanted| wanted.as_bytes() == part) {
-            let is_selected = |key: &[u8]| paths.iter().any(|path| path.as_ref().as_bytes().ends_with(key));
-            let pruned = without_lists(text, value.start, is_selected);
-            found.insert((*part).to_owned(), pruned.unwrap_or_else(|| parse(value)));
-        }
+    let is_selected = |key: &[u8]| paths.iter().any(|path| path.as_ref().as_bytes().ends_with(key));
+    while let Some(key) = members.key() {
+        let part = wanted.iter().find(|wanted| wanted.as_bytes() == key);
+        let pruned = part.and_then(|_| without_lists(&mut members, is_selected));
+        let value = pruned.or_else(|| members.value().filter(|_| part.is_some()).map(parse));
+        found.extend(part.map(|part| (*part).to_owned()).zip(value));
     }
     Value::Object(found)
 }
 
-/// Parses the object that starts at `at`, skipping its lists unless `keep` accepts their key.
-fn without_lists(text: &[u8], at: usize, keep: impl Fn(&[u8]) -> bool) -> Option<Value> {
-    let (mut members, mut kept) = (Members::of(text, at)?, Vec::new());
+/// Takes the next value of `parent` if it is an object, skipping its lists unless `keep` accepts their key.
+fn without_lists(parent: &mut Members, keep: impl Fn(&[u8]) -> bool) -> Option<Value> {
+    let text = parent.text;
+    let (mut members, mut kept) = (Members::of(text, parent.at)?, Vec::new());
     while let Some((key, whole, value)) = members.next() {
         if text[value.start] != b'[' || keep(key) {
             kept.push(&text[whole]);
         }
     }
-    serde_json::from_slice(&[b"{", &kept.join(&b',')[..], b"}"].concat()).ok()
+    let object = serde_json::from_slice(&[b"{", &kept.join(&b',')[..], b"}"].concat()).ok()?;
+    parent.at = members.at + 1;
+    Some(object)
 }
 
 /// The object with an empty `managedFields`; `None` if it has none.
 pub(crate) fn without_managed_fields(text: &[u8]) -> Option<Vec<u8>> {
-    let list = member(text, member(text, 0, "metadata")?.start, "managedFields")?;
+    let list = member(text, member_start(text, 0, "metadata")?, "managedFields")?;
     Some([&text[..list.start], b"[]", &text[list.end..]].concat())
 }
 
 /// The value of a member of the object that starts at `at`.
 pub fn member(text: &[u8], at: usize, name: &str) -> Option<Range<usize>> {
+    let start = member_start(text, at, name)?;
+    Some(start..value_end(text, start)?)
+}
+
+/// The start of [`member`], which is found without reading the value.
+fn member_start(text: &[u8], at: usize, name: &str) -> Option<usize> {
     let mut members = Members::of(text, at)?;
-    while let Some((key, _, value)) = members.next() {
-        if key == name.as_bytes() {
-            return Some(value);
-        }
+    while members.key()? != name.as_bytes() {
+        members.value()?;
     }
-    None
+    Some(members.at)
 }
 
 /// Where the objects of `managedFields` that name the owned fields stand, in metadata that stand at `metadata`.
 pub fn owned_fields(text: &[u8], metadata: Range<usize>) -> Vec<Range<usize>> {
     let mut found = Vec::new();
-    let Some(list) = member(text, metadata.start, "managedFields") else {
+    let Some(list) = member_start(text, metadata.start, "managedFields") else {
         return found;
     };
-    let mut at = list.start + 1;
+    let mut at = list + 1;
     while let Some(mut members) = Members::of(text, at) {
         while let Some((key, _, value)) = members.next() {
             if key == b"fieldsV1" {
@@ -179,6 +203,12 @@ impl<'a> Members<'a> {
 
     /// Key (as written), place of the whole member, place of its value.
     fn next(&mut self) -> Option<(&'a [u8], Range<usize>, Range<usize>)> {
+        let (key, value) = (self.key()?, self.value()?);
+        Some((key, value.start - key.len() - r#""":"#.len()..value.end, value))
+    }
+
+    /// The next key as written. Its value must be taken before another key.
+    fn key(&mut self) -> Option<&'a [u8]> {
         if self.text.get(self.at) == Some(&b',') {
             self.at += 1;
         }
@@ -190,14 +220,14 @@ impl<'a> Members<'a> {
         if self.text.get(key_end) != Some(&b':') {
             return None;
         }
-        let value_start = key_end + 1;
-        let value_end = value_end(self.text, value_start)?;
-        self.at = value_end;
-        Some((
-            &self.text[start + 1..key_end - 1],
-            start..value_end,
-            value_start..value_end,
-        ))
+        self.at = key_end + 1;
+        Some(&self.text[start + 1..key_end - 1])
+    }
+
+    fn value(&mut self) -> Option<Range<usize>> {
+        let start = self.at;
+        self.at = value_end(self.text, start)?;
+        Some(start..self.at)
     }
 }
 
