@@ -1,7 +1,7 @@
 //! Enforces `--allow-privileged=false` on every container that the kind's schema can hold.
 
 use keelson_machinery::{Cursor, FieldErrors, Value};
-use keelson_schema::types::{Shape, TypeDef};
+use keelson_schema::types::{FieldDef, Shape, TypeDef};
 
 /// The security context of a container; a pod's own has nothing to refuse.
 const CONTEXT: &str = "io.k8s.api.core.v1.SecurityContext";
@@ -19,10 +19,10 @@ fn walk(errors: &mut FieldErrors, at: &Cursor, definition: &TypeDef) {
         }
         return;
     }
-    for field in &definition.fields {
+    let is_set = |field: &&FieldDef| field.shape.object().is_some() && !at.value()[&*field.name].is_null();
+    for field in definition.fields.iter().filter(is_set) {
         let value = at.child(&field.name);
         match &field.shape {
-            _ if value.is_absent() => {}
             Shape::Object(inner) => walk(errors, &value, inner),
             Shape::List(item) => {
                 if let Shape::Object(inner) = &**item {
