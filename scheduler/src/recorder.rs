@@ -87,6 +87,9 @@ impl Recorder {
     }
 }
 
+/// The least time between two scans of a full table for idle series.
+const SWEEP_PERIOD: Duration = Duration::from_secs(1);
+
 struct Series {
     /// The Event's name.
     name: String,
@@ -96,7 +99,12 @@ struct Series {
 
 async fn write_all(client: Client, host: String, mut receiver: mpsc::Receiver<Occurrence>) {
     let mut series: HashMap<Occurrence, Series> = HashMap::new();
+    let mut swept = Instant::now();
     while let Some(occurrence) = receiver.recv().await {
+        if series.len() >= SERIES_MAX && swept.elapsed() >= SWEEP_PERIOD {
+            series.retain(|_, one| one.last.elapsed() < Duration::from_secs(30));
+            swept = Instant::now();
+        }
         let api: Api<Event> = Api::namespaced(client.clone(), &occurrence.namespace);
         let now = Timestamp::now();
         let known = series
@@ -138,9 +146,6 @@ async fn write_all(client: Client, host: String, mut receiver: mpsc::Receiver<Oc
 }
 
 fn remember(series: &mut HashMap<Occurrence, Series>, occurrence: Occurrence, one: Series) {
-    if series.len() >= SERIES_MAX {
-        series.retain(|_, s| s.last.elapsed() < Duration::from_secs(30));
-    }
     if series.len() < SERIES_MAX {
         series.insert(occurrence, one);
     }
