@@ -18,7 +18,7 @@ use crate::diagnosis::Diagnosis;
 use crate::evaluate::{self, Input};
 use crate::extenders::Advice;
 use crate::hint::Change;
-use crate::model::class::Classes;
+use crate::model::class::{ClassId, Classes};
 use crate::model::node::Node;
 use crate::model::pod::{Pod, Uid};
 use crate::nominations::Nominations;
@@ -238,22 +238,24 @@ impl Scheduler {
 
     /// The nodes that the extenders are asked about.
     pub fn feasible_nodes(&mut self, pod: &Pod) -> Vec<Box<str>> {
-        let (at, columns) = self.take_columns(pod);
+        let (at, id, columns) = self.take_columns(pod);
         let nodes = evaluate::feasible_nodes(self.input(at, &columns, None), pod);
-        self.columns[at].put(pod.class.id, columns);
+        self.columns[at].put(id, columns);
         nodes
     }
 
-    /// The position of the pod's profile, and the refreshed columns of its class.
-    fn take_columns(&mut self, pod: &Pod) -> (usize, Columns) {
+    /// The position of the pod's profile, and the refreshed columns of its class with their key.
+    fn take_columns(&mut self, pod: &Pod) -> (usize, ClassId, Columns) {
         let at = self
             .profiles
             .iter()
             .position(|p| p.name == pod.class.scheduler_name);
         let at = at.expect("only pods of known profiles are queued");
-        let mut columns = self.columns[at].take(pod.class.id);
-        columns.refresh(&self.cluster, &self.profiles[at], &pod.class);
-        (at, columns)
+        // Pods of a StatefulSet or an indexed Job each have a class of their own, but share their columns.
+        let class = self.classes.intern(pod.class.node_scoped());
+        let mut columns = self.columns[at].take(class.id);
+        columns.refresh(&self.cluster, &self.profiles[at], &class);
+        (at, class.id, columns)
     }
 
     fn input<'a>(&'a self, profile: usize, columns: &'a Columns, advice: Option<&'a Advice>) -> Input<'a> {
@@ -271,7 +273,7 @@ impl Scheduler {
     pub fn decide_on(&mut self, popped: Popped, advice: Option<&Advice>, now: Millis) -> Decision {
         let pod = popped.pod.clone();
         self.decisions += 1;
-        let (at, columns) = self.take_columns(&pod);
+        let (at, id, columns) = self.take_columns(&pod);
         let input = self.input(at, &columns, advice);
         let result = evaluate::evaluate(input, &pod);
         let decision = match result {
@@ -301,7 +303,7 @@ impl Scheduler {
                 self.refuse(popped, diagnosis, preempted, now)
             }
         };
-        self.columns[at].put(decision.pod().class.id, columns);
+        self.columns[at].put(id, columns);
         decision
     }
 

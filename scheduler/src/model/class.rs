@@ -149,6 +149,17 @@ impl Requirements {
         }
     }
 
+    /// Without what no plugin of `Scope::Node` reads and what often differs between the pods of one workload.
+    pub(crate) fn node_scoped(&self) -> Self {
+        Self {
+            namespace: Box::default(),
+            labels: Labels::default(),
+            controller: None,
+            volumes: Box::default(),
+            ..self.clone()
+        }
+    }
+
     /// Whether pods of this class say anything about pods near them.
     pub fn has_pod_affinity(&self) -> bool {
         !self.affinity.is_empty()

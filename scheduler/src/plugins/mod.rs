@@ -1,8 +1,8 @@
 //! Filters and scores: their contract, and the one table that lists them.
 //!
 //! A plugin is one file with a plain type that implements the points it needs. Plugins of `Scope::Node` look at the
-//! pod's class and one node only: what they say is kept per class and node (`columns`) and worked out again only when
-//! that node changes. Plugins of `Scope::Cluster` look at other nodes too; they prepare themselves once per pod.
+//! pod's class, without its namespace, labels, controller and volumes, and at one node only. Their results are cached
+//! (`columns`) until that node changes. Plugins of `Scope::Cluster` look at other nodes too; they prepare once per pod.
 
 use std::borrow::Cow;
 
