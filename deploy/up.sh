@@ -33,6 +33,14 @@ as_root
 bin=$(binaries)
 socket=$dir/run/containerd/containerd.sock
 
+apt_install() {
+    say "installing $*"
+    export DEBIAN_FRONTEND=noninteractive
+    [ -n "${apt_updated:-}" ] || apt-get -qq update || return
+    apt_updated=yes
+    apt-get -qq install -y --no-install-recommends "$@" > /dev/null
+}
+
 install_missing() {
     local missing=() pair
     for pair in gcc:build-essential protoc:protobuf-compiler containerd:containerd runc:runc nft:nftables ip:iproute2 \
@@ -41,11 +49,7 @@ install_missing() {
     done
     [ $build = no ] || [ -e /usr/include/google/protobuf/descriptor.proto ] || missing+=(libprotobuf-dev)
     [ -x /usr/lib/cni/bridge ] || missing+=(containernetworking-plugins)
-    [ ${#missing[@]} -gt 0 ] || return 0
-    say "installing ${missing[*]}"
-    export DEBIAN_FRONTEND=noninteractive
-    apt-get -qq update && apt-get -qq install -y --no-install-recommends "${missing[@]}" > /dev/null ||
-        fail "apt could not install ${missing[*]}"
+    [ ${#missing[@]} = 0 ] || apt_install "${missing[@]}" || fail "apt could not install ${missing[*]}"
 }
 
 # crun starts pods faster than runc (docs/decisions/0007-crun-on-the-local-cluster.md), but nothing
@@ -53,9 +57,7 @@ install_missing() {
 choose_runtime() {
     mkdir -p "$dir/log"
     if [ "$runtime" = crun ] && ! command -v crun > /dev/null; then
-        say "installing crun"
-        export DEBIAN_FRONTEND=noninteractive
-        { apt-get -qq update && apt-get -qq install -y --no-install-recommends crun; } > "$dir/log/crun.log" 2>&1
+        apt_install crun 2> "$dir/log/crun.log"
     fi
     find_crun > "$dir/log/crun.log" 2>&1
     [ "$runtime" = crun ] && [ -z "$crun" ] || return 0
