@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Less common setups and interrupted commands: dual stack on containerd 2, clock skew, five control nodes, killed
-# init, join, upgrade and restore, a restore without a virtual IP, etcd over TLS, and the tarball's installer.
+# Less common setups and interrupted commands: dual stack on containerd 2, clock skew, five and seven control nodes,
+# killed init, join, upgrade and restore, a restore without a virtual IP, etcd over TLS, and the tarball's installer.
 #   setups.sh [BIN_DIR]      programs from BIN_DIR (default target/release); needs libfaketime
 # shellcheck disable=SC2317
 set -euo pipefail
@@ -15,7 +15,7 @@ install_machines() {
     local number root
     prepare all
     cp /usr/lib/*/faketime/libfaketimeMT.so.1 "$("$repo/tests/reference/fetch.sh" etcd)/etcd" "$programs/"
-    for number in 1 2 3 4 5 6; do
+    for number in {1..8}; do
         root=$work/v$number
         machine_create v$number $number
         printf 'Address=fd98::%s/64\nGateway=fd98::fe\n' $number >> "$root/etc/systemd/network/10-host0.network"
@@ -82,24 +82,35 @@ both_families_work() {
     quietly k delete pod client --grace-period=1
 }
 
-five_members_survive_two_losses() {
+# grow_to MEMBERS NAME...: the machines join at the same time.
+grow_to() {
     local name pid joins=()
-    for name in v3 v4 v5; do
-        join_control $name $first > /dev/null &
+    for name in "${@:2}"; do
+        join_control "$name" $first > /dev/null &
         joins+=($!)
     done
     for pid in "${joins[@]}"; do wait "$pid"; done
-    healthy v5
-    equals 5 voters v1
-    start_load v6
-    machine_off v1
-    machine_off v2
-    until_true 60 "three of five members accept writes" first_write_after "${EPOCHREALTIME/./}"
-    machine_boot v1
-    machine_boot v2
+    healthy "$name"
+    equals "$1" voters v1
+}
+
+survives_loss_of() {
+    local name
+    for name; do machine_off "$name"; done
+    until_true 60 "writes are accepted without $*" first_write_after "${EPOCHREALTIME/./}"
+    for name; do machine_boot "$name"; done
     healthy v1
+}
+
+large_clusters_survive_losses() {
+    local name
+    grow_to 5 v3 v4 v5
+    start_load v6
+    survives_loss_of v1 v2
+    grow_to 7 v7 v8
+    survives_loss_of v1 v3 v7
     stop_load
-    for name in v5 v4 v3 v2; do
+    for name in v8 v7 v5 v4 v3 v2; do
         quietly machine $name kubeadm reset --force
         until_true 30 "$name is removed" k delete node $name
     done
@@ -166,5 +177,5 @@ etcd_with_tls_is_used() {
 }
 
 run_steps install_machines interrupted_init_resumes clock_skew_is_refused interrupted_joins_resume both_families_work \
-    five_members_survive_two_losses interrupted_upgrade_resumes interrupted_restore_resumes installer_is_reversed \
+    large_clusters_survive_losses interrupted_upgrade_resumes interrupted_restore_resumes installer_is_reversed \
     etcd_with_tls_is_used
