@@ -46,6 +46,8 @@ struct State {
     /// The newest change of this resource.
     last: i64,
     generation: u64,
+    /// Every generation after this one came with an event.
+    continuous_since: u64,
     watchers: Watchers,
     figures: Figures,
     /// Changes buffered while the initial list is in progress.
@@ -117,6 +119,13 @@ impl State {
             self.unreadable.insert(ByKey(entry.clone()));
         }
         self.objects.insert(ByKey(entry.clone()));
+    }
+
+    /// Notes a change that has no event, which ends the running watches.
+    fn interrupt(&mut self) {
+        self.generation += 1;
+        self.continuous_since = self.generation;
+        self.watchers.clear();
     }
 
     fn remove(&mut self, key: &str) -> Option<Arc<Entry>> {
@@ -294,8 +303,7 @@ impl ResourceCache {
         {
             state.remove(&entry.key);
             state.insert(&Arc::new(entry));
-            state.generation += 1;
-            state.watchers.clear();
+            state.interrupt();
         }
     }
 
@@ -307,6 +315,17 @@ impl ResourceCache {
     /// Grows with every change.
     pub fn generation(&self) -> u64 {
         self.state.read().generation
+    }
+
+    /// The entries written since a generation, oldest first; `None` if the window does not have them all.
+    pub fn written_since(&self, generation: u64) -> Option<Vec<Arc<Entry>>> {
+        let state = self.state.read();
+        let count = state
+            .generation
+            .checked_sub(generation)
+            .filter(|_| generation >= state.continuous_since)?;
+        let events = state.window.last(usize::try_from(count).ok()?)?;
+        Some(events.filter_map(|event| event.new.clone()).collect())
     }
 
     /// Number of objects.
@@ -443,8 +462,7 @@ fn restart(state: &mut State, entries: Vec<Entry>, revision: i64) {
     }
     state.window = Window::starting_at(revision);
     state.last = revision;
-    state.generation += 1;
-    state.watchers.clear();
+    state.interrupt();
     state.figures.initializations += 1;
     state.held = None;
 }

@@ -38,6 +38,11 @@ impl CacheReader {
     }
 }
 
+fn readable(entries: &[Arc<Entry>]) -> Vec<Arc<Value>> {
+    let readable = entries.iter().filter(|entry| entry.unreadable().is_none());
+    readable.map(|entry| entry.value()).collect()
+}
+
 impl ObjectReader for CacheReader {
     fn get(&self, resource: &GroupResource, namespace: Option<&str>, name: &str) -> Option<Arc<Value>> {
         let key = keys::local(namespace.unwrap_or_default(), name);
@@ -52,13 +57,7 @@ impl ObjectReader for CacheReader {
             return Vec::new();
         };
         let selection = Selection::all(namespace.map(str::to_owned));
-        let listing = cache.list(&selection, &Page::default());
-        listing
-            .entries
-            .iter()
-            .filter(|entry| entry.unreadable().is_none())
-            .map(|entry| entry.value())
-            .collect()
+        readable(&cache.list(&selection, &Page::default()).entries)
     }
 
     fn pods_on_node(&self, namespace: &str, node: &str, mention: &str) -> Vec<Arc<Value>> {
@@ -72,5 +71,11 @@ impl ObjectReader for CacheReader {
 
     fn generation(&self, resource: &GroupResource) -> u64 {
         self.cache(resource).map_or(0, |cache| cache.generation())
+    }
+
+    fn written_since(&self, resource: &GroupResource, generation: u64) -> Option<Vec<Arc<Value>>> {
+        // The cache of a custom resource can be replaced, and its generation with it.
+        let entries = self.built_in.get(resource)?.written_since(generation)?;
+        Some(readable(&entries))
     }
 }

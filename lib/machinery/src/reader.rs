@@ -28,4 +28,100 @@ pub trait ObjectReader: Send + Sync {
     /// Grows with every change of the resource: equal numbers mean equal contents, so what was computed from
     /// a list can be kept until the number moves.
     fn generation(&self, resource: &GroupResource) -> u64;
+
+    /// The object versions written since the resource had this generation; `None` if they are no longer known.
+    fn written_since(&self, resource: &GroupResource, generation: u64) -> Option<Vec<Arc<Value>>> {
+        let _ = (resource, generation);
+        None
+    }
+}
+
+/// Updates that an index takes between two rebuilds, at least.
+const UPDATES_MIN: usize = 1_024;
+
+/// Feeds an index that only adds entries and whose user checks each one against the current object.
+///
+/// The index is rebuilt after as many updates as it had objects. That bounds its stale entries at a constant cost per update.
+#[derive(Debug, Default)]
+pub struct IndexFeed {
+    generation: Option<u64>,
+    updates_left: usize,
+}
+
+/// What to add to an index.
+pub struct IndexUpdate {
+    /// Clear the index first.
+    pub rebuild: bool,
+    pub objects: Vec<Arc<Value>>,
+}
+
+impl IndexFeed {
+    pub fn is_current(&self, reader: &dyn ObjectReader, resource: &GroupResource) -> bool {
+        self.generation == Some(reader.generation(resource))
+    }
+
+    /// The objects that the index may lack.
+    pub fn advance(&mut self, reader: &dyn ObjectReader, resource: &GroupResource) -> IndexUpdate {
+        let seen = self.generation.replace(reader.generation(resource));
+        let written = seen.and_then(|seen| reader.written_since(resource, seen));
+        if let Some(objects) = written.filter(|objects| objects.len() <= self.updates_left) {
+            self.updates_left -= objects.len();
+            return IndexUpdate {
+                rebuild: false,
+                objects,
+            };
+        }
+        let objects = reader.list(resource, None);
+        self.updates_left = objects.len().max(UPDATES_MIN);
+        IndexUpdate {
+            rebuild: true,
+            objects,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Two objects, and this many writes between any two reads.
+    struct Writes(Option<usize>);
+
+    impl ObjectReader for Writes {
+        fn get(&self, _: &GroupResource, _: Option<&str>, _: &str) -> Option<Arc<Value>> {
+            None
+        }
+
+        fn list(&self, _: &GroupResource, _: Option<&str>) -> Vec<Arc<Value>> {
+            vec![Arc::default(); 2]
+        }
+
+        fn generation(&self, _: &GroupResource) -> u64 {
+            1
+        }
+
+        fn written_since(&self, _: &GroupResource, _: u64) -> Option<Vec<Arc<Value>>> {
+            self.0.map(|count| vec![Arc::default(); count])
+        }
+    }
+
+    #[test]
+    fn an_index_is_rebuilt_at_first_after_many_updates_and_without_history() {
+        let mut feed = IndexFeed::default();
+        let updates = [Some(1), Some(1), Some(UPDATES_MIN - 1), Some(1), Some(1), None].map(|writes| {
+            let update = feed.advance(&Writes(writes), &GroupResource::new("", "things"));
+            (update.rebuild, update.objects.len())
+        });
+        assert_eq!(
+            updates,
+            [
+                (true, 2),
+                (false, 1),
+                (false, UPDATES_MIN - 1),
+                (true, 2),
+                (false, 1),
+                (true, 2)
+            ]
+        );
+    }
 }

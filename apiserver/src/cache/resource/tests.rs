@@ -246,3 +246,19 @@ async fn frames_are_freed_once_every_watcher_has_them() {
         assert!(frame.unwrap().is_unique());
     }
 }
+
+#[tokio::test]
+async fn writes_since_a_generation_are_known_until_a_relist() {
+    let cache = cache();
+    put(&cache, "ns/a", "", 1);
+    let generation = cache.generation();
+    put(&cache, "ns/b", "", 2);
+    remove(&cache, "ns/a", 3);
+    put(&cache, "ns/c", "", 4);
+    assert_eq!(keys(&cache.written_since(generation).unwrap()), ["ns/b", "ns/c"]);
+    let generation = cache.generation();
+    assert!(cache.written_since(generation).unwrap().is_empty());
+    cache.replace(vec![entry("ns/d", "", 5, 0)], 5);
+    put(&cache, "ns/e", "", 6);
+    assert!(cache.written_since(generation).is_none());
+}

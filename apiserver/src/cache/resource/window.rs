@@ -39,6 +39,12 @@ impl Window {
         self.events.range(start..).map(|(_, event)| event)
     }
 
+    /// The newest `count` changes, oldest first, if there are that many.
+    pub fn last(&self, count: usize) -> Option<impl Iterator<Item = &Event>> {
+        let start = self.events.len().checked_sub(count)?;
+        Some(self.events.range(start..).map(|(_, event)| event))
+    }
+
     pub fn trim(&mut self, now: Instant) {
         while self.events.len() > WINDOW_EVENTS_MIN
             && let Some((arrived, oldest)) = self.events.front()
