@@ -1,11 +1,11 @@
 //! Finds the PersistentVolumes that refer to a Secret without reading every volume on every request.
 //!
-//! The index only suggests candidates, and each is checked against the current object. It is rebuilt when it
+//! The index only suggests candidates, and each is checked against the current object. It is updated when it
 //! yields nothing and the volumes have changed.
 
-use std::collections::HashMap;
-use std::sync::Arc;
+use std::collections::{BTreeSet, HashMap};
 
+use keelson_machinery::reader::IndexFeed;
 use keelson_machinery::{ObjectReader, meta};
 use parking_lot::RwLock;
 use serde_json::Value;
@@ -28,40 +28,40 @@ const REFERENCES: [(&str, &str); 10] = [
 ];
 
 /// Claim and volume names, by the claim's namespace.
-type Claims = HashMap<String, Vec<(String, String)>>;
+type Claims = HashMap<String, BTreeSet<(String, String)>>;
 
 #[derive(Default)]
 struct Index {
-    generation: Option<u64>,
+    feed: IndexFeed,
     by_secret: HashMap<(String, String), Claims>,
 }
 
 #[derive(Default)]
-pub struct VolumeSecrets(RwLock<Arc<Index>>);
+pub struct VolumeSecrets(RwLock<Index>);
 
 impl VolumeSecrets {
     /// Whether a pod on the node uses a volume that refers to the Secret.
     pub fn is_used_on(&self, reader: &dyn ObjectReader, node: &str, namespace: &str, name: &str) -> bool {
-        let index = self.0.read().clone();
+        let index = self.0.read();
         if index.finds(reader, node, (namespace, name)) {
             return true;
         }
-        if index.generation == Some(reader.generation(&VOLUMES)) {
+        if index.feed.is_current(reader, &VOLUMES) {
             return false;
         }
-        let index = Arc::new(Index::build(reader));
-        *self.0.write() = index.clone();
-        index.finds(reader, node, (namespace, name))
+        drop(index);
+        self.0.write().update(reader);
+        self.0.read().finds(reader, node, (namespace, name))
     }
 }
 
 impl Index {
-    fn build(reader: &dyn ObjectReader) -> Self {
-        let mut index = Self {
-            generation: Some(reader.generation(&VOLUMES)),
-            by_secret: HashMap::new(),
-        };
-        for volume in reader.list(&VOLUMES, None) {
+    fn update(&mut self, reader: &dyn ObjectReader) {
+        let update = self.feed.advance(reader, &VOLUMES);
+        if update.rebuild {
+            self.by_secret.clear();
+        }
+        for volume in update.objects {
             let claim = |field: &str| {
                 volume["spec"]["claimRef"][field]
                     .as_str()
@@ -69,17 +69,16 @@ impl Index {
                     .to_owned()
             };
             for (namespace, name) in secrets(&volume) {
-                let claims = index
+                let claims = self
                     .by_secret
                     .entry((namespace.to_owned(), name.to_owned()))
                     .or_default();
                 claims
                     .entry(claim("namespace"))
                     .or_default()
-                    .push((claim("name"), meta::name(&volume).to_owned()));
+                    .insert((claim("name"), meta::name(&volume).to_owned()));
             }
         }
-        index
     }
 
     fn finds(&self, reader: &dyn ObjectReader, node: &str, secret: (&str, &str)) -> bool {
