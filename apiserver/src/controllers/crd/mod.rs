@@ -3,6 +3,7 @@
 //! Every API server runs this. Each step updates the stored CRD and does nothing if another server has already taken it.
 
 mod cleanup;
+mod names;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use keelson_kinds::extensions::lifecycle;
 use keelson_machinery::{ObjectReader, Status, Value, meta};
+use parking_lot::Mutex;
 
 use crate::registry::Backend;
 use crate::registry::changes::Changes;
@@ -33,6 +35,7 @@ async fn follow(backend: Arc<Backend>) {
         backend: backend.clone(),
         looked_at: HashMap::new(),
         emptied: HashSet::new(),
+        holders: Mutex::default(),
     };
     loop {
         let outcome = follower.sync().await;
@@ -46,6 +49,7 @@ struct Follower {
     looked_at: HashMap<String, String>,
     /// Definitions whose instances are being deleted, by uid.
     emptied: HashSet<String>,
+    holders: Mutex<names::Holders>,
 }
 
 impl Follower {
@@ -67,7 +71,7 @@ impl Follower {
             if self.looked_at.get(name).is_some_and(|seen| seen == version) {
                 continue;
             }
-            if let Err(error) = self.advance(definition, &all).await {
+            if let Err(error) = self.advance(definition).await {
                 outcome = Err(error);
                 continue;
             }
@@ -80,14 +84,17 @@ impl Follower {
     }
 
     /// The next step in a definition's life.
-    async fn advance(&mut self, definition: &Arc<Value>, all: &[Arc<Value>]) -> Result<(), Status> {
+    async fn advance(&mut self, definition: &Arc<Value>) -> Result<(), Status> {
         let now = Timestamp::now();
         let name = meta::name(definition);
-        if lifecycle::named(definition, all, now).is_some() {
+        let named = |stored: &Value| {
+            let rivals = self.holders.lock().rivals(&*self.backend.reader, stored);
+            lifecycle::named(stored, &rivals, now)
+        };
+        if named(definition).is_some() {
             // Another one may have got the same names since, from the last step here or from another server.
             self.backend.progress.wait_current().await?;
-            let all = self.backend.reader.list(&DEFINITIONS, None);
-            return write(&self.backend, name, |stored| lifecycle::named(stored, &all, now)).await;
+            return write(&self.backend, name, named).await;
         }
         if lifecycle::established(definition, now).is_some() {
             return write(&self.backend, name, |stored| lifecycle::established(stored, now)).await;

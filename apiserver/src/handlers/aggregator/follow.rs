@@ -22,6 +22,8 @@ use crate::registry::changes::{Changes, PAUSE, PAUSE_MAX};
 use crate::registry::crd::DEFINITIONS;
 use crate::tasks;
 
+const PAUSE_PER_CRD: Duration = Duration::from_micros(100);
+
 /// Runs until shutdown.
 pub async fn run(api: Arc<Api>) {
     let shutdown = api.shutdown.clone();
@@ -41,6 +43,9 @@ async fn follow(api: Arc<Api>) {
     };
     loop {
         let outcome = follower.sync().await;
+        // A pass reads every CRD, so the more there are, the more changes each pass should cover.
+        let definitions = api.registry.custom_resources().0.len();
+        tokio::time::sleep(PAUSE_PER_CRD.saturating_mul(definitions.try_into().unwrap_or(u32::MAX))).await;
         changes.next_look(outcome, "APIServices").await;
     }
 }
