@@ -15,7 +15,7 @@ install_machines() {
     local number root
     prepare all
     cp /usr/lib/*/faketime/libfaketimeMT.so.1 "$("$repo/tests/reference/fetch.sh" etcd)/etcd" "$programs/"
-    for number in {1..8}; do
+    for number in 1 2 3 4 5 6 7 8; do
         root=$work/v$number
         machine_create v$number $number
         printf 'Address=fd98::%s/64\nGateway=fd98::fe\n' $number >> "$root/etc/systemd/network/10-host0.network"
