@@ -347,7 +347,7 @@ mod tests {
         let secret = keys.write("secret", "s3cret");
         for (options, part) in [
             (String::new(), "sign-method="),
-            ("sign-method=ES512".to_owned(), "ES512 is not known"),
+            ("sign-method=ES512".to_owned(), "ES512 is not supported"),
             (
                 "sign-method=RS256".to_owned(),
                 "RS256 needs pub-key=FILE or priv-key=FILE",

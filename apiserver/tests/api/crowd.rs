@@ -105,7 +105,7 @@ async fn ten_thousand_idle_connections_and_watches_keep_nobody_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_comes_when_all_places_are_taken_is_told_so() {
+async fn connections_over_the_limit_receive_429() {
     const PLACES: usize = 40;
     let store = Store::start().await;
     let server = Program::start(&store, FILES_RESERVED + PLACES).await;
@@ -128,7 +128,7 @@ async fn who_comes_when_all_places_are_taken_is_told_so() {
         refused["message"]
             .as_str()
             .unwrap()
-            .contains(&format!("{PLACES} are open")),
+            .contains(&format!("the limit of {PLACES} is reached")),
         "{refused}"
     );
     assert_eq!(served[0].get(MAPS).await.0, StatusCode::OK, "who is in is served");
