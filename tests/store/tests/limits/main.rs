@@ -287,7 +287,9 @@ fn limits_pending_requests() -> anyhow::Result<()> {
     world.cluster.stop(0)?;
     world.cluster.start_with(0, &["--election-timeout=30000"])?;
     let url = world.url();
-    let serves = || eventually(SERVE, || world.runtime.block_on(put(&url, "serves", 1)));
+    // A put that is lost in a leader change would wait for that whole time, so each attempt has its own limit.
+    let attempt = || async { tokio::time::timeout(SERVE / 3, put(&url, "serves", 1)).await? };
+    let serves = || eventually(ANSWER, || world.runtime.block_on(attempt()));
     serves().with_context(|| world.cluster.tails())?;
     for place in [1, 2] {
         world.cluster.signal(place, Signal::SIGSTOP)?;
