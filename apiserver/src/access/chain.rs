@@ -181,7 +181,7 @@ impl AuthorizerChain {
         for link in links.iter() {
             let verdict = match &link.source {
                 Source::Local(authorizer, _) => authorizer.authorize(request).into(),
-                Source::Webhook(webhook) => webhook.authorize(request).await,
+                Source::Webhook(webhook) => Box::pin(webhook.authorize(request)).await,
             };
             if let Some(error) = &verdict.error {
                 tracing::warn!(authorizer = link.name, error, "authorization webhook failed");

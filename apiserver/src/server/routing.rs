@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::panic::AssertUnwindSafe;
+use std::pin::pin;
 use std::sync::Arc;
 
 use futures::FutureExt;
@@ -33,7 +34,7 @@ pub async fn handle(
     request: http::Request<Incoming>,
 ) -> Result<http::Response<Sending>, Infallible> {
     let mut context = Context::new(request, peer, Timestamp::now());
-    let outcome = AssertUnwindSafe(answer(&server, &mut context))
+    let outcome = AssertUnwindSafe(pin!(answer(&server, &mut context)))
         .catch_unwind()
         .await;
     let has_panicked = outcome.is_err();
@@ -107,14 +108,20 @@ async fn answer(server: &Arc<Server>, context: &mut Context) -> Result<Response,
     wait_for_policy(server, context).await?;
     filters::apply(&server.filters, context).await?;
     if let Some(record) = &mut context.audit
-        && !record.received(&context.user).await
+        && !Box::pin(record.received(&context.user)).await
     {
         return Err(Status::internal("failed to store audit event"));
     }
-    let Some(deadline) = context.deadline else {
-        return route(server, context).await;
+    let deadline = context.deadline;
+    let mut routed = pin!(route(server, context));
+    // A read from the cache finishes at once and needs no timer.
+    if let Some(outcome) = routed.as_mut().now_or_never() {
+        return outcome;
+    }
+    let Some(deadline) = deadline else {
+        return routed.await;
     };
-    match tokio::time::timeout_at(deadline.into(), route(server, context)).await {
+    match tokio::time::timeout_at(deadline.into(), routed).await {
         Ok(outcome) => outcome,
         Err(_) => Err(filters::timed_out()),
     }
@@ -141,7 +148,7 @@ async fn route(server: &Arc<Server>, context: &mut Context) -> Result<Response, 
         .aggregator
         .find(&*server.api.reader, &context.info.path)
     {
-        let response = aggregator::proxy::serve(&server.api, context, &remote).await?;
+        let response = Box::pin(aggregator::proxy::serve(&server.api, context, &remote)).await?;
         // A client would follow the redirect with its credentials. OpenAPI documents redirect to their current hash.
         let is_redirect =
             response.status().is_redirection() && response.headers().contains_key(header::LOCATION);
@@ -156,7 +163,7 @@ async fn route(server: &Arc<Server>, context: &mut Context) -> Result<Response, 
     if context.info.is_resource {
         return verbs::serve(&server.api, context).await;
     }
-    if let Some(response) = health::serve(server, context).await {
+    if let Some(response) = Box::pin(health::serve(server, context)).await {
         return Ok(response);
     }
     if let Some(outcome) = server.zpages.serve(context) {

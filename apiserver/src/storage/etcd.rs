@@ -198,7 +198,8 @@ impl Etcd {
         loop {
             let (number, channel) = self.endpoints.current();
             attempt += 1;
-            let pending = self.unless_abandoned(number, call(channel));
+            // A gRPC call's state takes kilobytes, which would otherwise be copied into every caller's future.
+            let pending = self.unless_abandoned(number, Box::pin(call(channel)));
             let Ok(answer) = tokio::time::timeout(STORE_TIMEOUT, pending).await else {
                 self.endpoints.failed(number);
                 return Err(StoreError::Timeout);

@@ -68,7 +68,7 @@ pub async fn mutate(
             webhooks.start_again(object);
         }
         let state = (&mut policies, &mut webhooks);
-        if !round(
+        let round = round(
             api,
             context,
             (&seen, &versions),
@@ -76,9 +76,8 @@ pub async fn mutate(
             object,
             state,
             number,
-        )
-        .await?
-        {
+        );
+        if !Box::pin(round).await? {
             break;
         }
     }

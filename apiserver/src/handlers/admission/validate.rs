@@ -30,7 +30,7 @@ pub async fn validate(
 ) -> Result<(), Status> {
     if let Some(images) = &api.remotes.image_policy {
         let attributes = write.attributes(api, context);
-        images.admit(context, &attributes, object).await?;
+        Box::pin(images.admit(context, &attributes, object)).await?;
     }
     let (reader, chain) = (&*api.reader, &api.admission);
     let policies = api.configured.validating_policies(reader);
@@ -57,7 +57,7 @@ pub async fn validate(
         let authorizer = authorizer::of(api, context);
         let verdict = loop {
             let verdict = aside(|| policy::validate(&policies, &seen, object, reader, &authorizer));
-            if !versions.complete(api).await? {
+            if !Box::pin(versions.complete(api)).await? {
                 break verdict;
             }
         };
@@ -79,7 +79,7 @@ pub async fn validate(
     }
     let mut questions = Vec::new();
     for webhook in webhooks.iter() {
-        questions.extend(question(api, context, (&seen, &versions), webhook, object).await?);
+        questions.extend(Box::pin(question(api, context, (&seen, &versions), webhook, object)).await?);
     }
     call_webhooks(api, context, &seen, &questions).await
 }

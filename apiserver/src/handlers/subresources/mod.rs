@@ -21,10 +21,10 @@ pub async fn virtual_resource(api: &Api, context: &mut Context) -> Option<Result
     let info = &context.info;
     match (info.group.as_str(), info.version.as_str(), info.resource.as_str()) {
         ("authentication.k8s.io" | "authorization.k8s.io", "v1", _) => {
-            Some(reviews::create(api, context).await)
+            Some(Box::pin(reviews::create(api, context)).await)
         }
-        ("", "v1", "bindings") => Some(post_binding(api, context).await),
-        ("", "v1", "componentstatuses") => component_status::refresh(api).await.err().map(Err),
+        ("", "v1", "bindings") => Some(Box::pin(post_binding(api, context)).await),
+        ("", "v1", "componentstatuses") => Box::pin(component_status::refresh(api)).await.err().map(Err),
         _ => None,
     }
 }
@@ -58,12 +58,12 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
     }
     match (target.subresource.as_str(), verb.as_str()) {
         ("exec" | "attach" | "portforward" | "log" | "proxy", _) => {
-            streams::serve(api, context, target).await
+            Box::pin(streams::serve(api, context, target)).await
         }
-        ("scale", _) => scale::serve(api, context, target).await,
+        ("scale", _) => Box::pin(scale::serve(api, context, target)).await,
         ("binding", "create") => binding::create(api, context, target).await,
-        ("eviction", "create") => eviction::create(api, context, target).await,
-        ("token", "create") => token::create(api, context, target).await,
+        ("eviction", "create") => Box::pin(eviction::create(api, context, target)).await,
+        ("token", "create") => Box::pin(token::create(api, context, target)).await,
         (_, "get") => get::serve(api, context, target).await,
         (_, "update") => update::serve(api, context, target).await,
         (_, "patch") => patch::serve(api, context, target).await,

@@ -87,7 +87,7 @@ impl<'a> Write<'a> {
         };
         if !self.dry_run {
             for effect in early {
-                effects::execute(api, effect).await?;
+                Box::pin(effects::execute(api, effect)).await?;
             }
         }
         {
@@ -140,11 +140,10 @@ impl<'a> Write<'a> {
         if self.dry_run || effects.is_empty() {
             return Ok(());
         }
-        api.batches
-            .commit(api, &self.target.namespace, |reader| {
-                api.admission.charge(&attributes, object, reader)
-            })
-            .await
+        Box::pin(api.batches.commit(api, &self.target.namespace, |reader| {
+            api.admission.charge(&attributes, object, reader)
+        }))
+        .await
     }
 
     /// Fails closed while an object that could deny this write is unreadable.

@@ -61,7 +61,8 @@ impl Target {
     }
 }
 
-/// Answers a request for a resource.
+/// Answers a request for a resource. A future is as large as its largest branch and is copied when it moves, so all but
+/// the cheapest verb are boxed.
 pub async fn serve(api: &Api, context: &mut Context) -> Result<Response, Status> {
     if let Some(answer) = subresources::virtual_resource(api, context).await {
         return answer;
@@ -80,23 +81,23 @@ pub async fn serve(api: &Api, context: &mut Context) -> Result<Response, Status>
         context.warn(text);
     }
     if !target.subresource.is_empty() {
-        return subresources::serve(api, context, &target).await;
+        return Box::pin(subresources::serve(api, context, &target)).await;
     }
     if !target.served.info.has_verb(&info_verb) {
         return Err(method_not_allowed());
     }
     match info_verb.as_str() {
         "get" => get::serve(api, context, &target).await,
-        "list" => list::serve(api, context, &target).await,
-        "watch" => watch::serve(api, context, &target).await,
+        "list" => Box::pin(list::serve(api, context, &target)).await,
+        "watch" => Box::pin(watch::serve(api, context, &target)).await,
         "create" if context.info.name.is_empty() => {
             api.registry.custom_resources().refuse_create(&target.served)?;
-            create::serve(api, context, &target).await
+            Box::pin(create::serve(api, context, &target)).await
         }
-        "update" => update::serve(api, context, &target).await,
-        "patch" => patch::serve(api, context, &target).await,
-        "delete" => delete::serve(api, context, &target).await,
-        "deletecollection" => delete_collection::serve(api, context, &target).await,
+        "update" => Box::pin(update::serve(api, context, &target)).await,
+        "patch" => Box::pin(patch::serve(api, context, &target)).await,
+        "delete" => Box::pin(delete::serve(api, context, &target)).await,
+        "deletecollection" => Box::pin(delete_collection::serve(api, context, &target)).await,
         _ => Err(method_not_allowed()),
     }
 }
@@ -137,7 +138,7 @@ async fn find(api: &Api, info: &RequestInfo) -> Result<Option<Arc<Served>>, Stat
     match find() {
         // Groups of definitions are domains.
         None if info.group.contains('.') => {
-            crd::settle(api).await?;
+            Box::pin(crd::settle(api)).await?;
             let found = find();
             if found.is_none() {
                 api.reader.check(&crd::DEFINITIONS, None)?;

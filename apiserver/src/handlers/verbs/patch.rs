@@ -68,7 +68,7 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
         let decided = match transaction.current() {
             None if patch.form == Form::Apply && target.subresource.is_empty() => {
                 if !transaction.reconsider().await? {
-                    match create_applied(api, context, target, &patch).await {
+                    match Box::pin(create_applied(api, context, target, &patch)).await {
                         // Another request created it first: apply to that object.
                         Err(status) if status.reason == "AlreadyExists" => {
                             transaction = Transaction::begin(api, &served.hub, target.key());

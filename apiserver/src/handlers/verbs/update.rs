@@ -26,7 +26,7 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
             None if served.kind.create_on_update() && target.subresource.is_empty() => {
                 if !transaction.reconsider().await? {
                     check_uid(api, target, &value, "")?;
-                    match create::from_defaulted(api, context, target, value.clone()).await {
+                    match Box::pin(create::from_defaulted(api, context, target, value.clone())).await {
                         // Another request created it first: update that object.
                         Err(status) if status.reason == "AlreadyExists" => {
                             transaction = Transaction::begin(api, &served.hub, target.key());
