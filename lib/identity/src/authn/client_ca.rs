@@ -43,9 +43,8 @@ pub struct ClientCa {
 struct Bundle {
     verifier: Arc<dyn ClientCertVerifier>,
     roots: Vec<CertificateDer<'static>>,
-    /// Verified leaves by their SHA-256. Bounded by
-    /// `VERIFIED_CERTIFICATES_MAX`.
-    verified: Mutex<HashMap<[u8; 32], Verified>>,
+    /// Verified leaves by their DER encoding, at most `VERIFIED_CERTIFICATES_MAX`.
+    verified: Mutex<HashMap<Box<[u8]>, Verified>>,
 }
 
 impl ClientCa {
@@ -77,10 +76,9 @@ impl ClientCa {
         let [leaf, intermediates @ ..] = chain else {
             return Err(AuthError::Certificate("no certificate".to_owned()));
         };
-        let hash: [u8; 32] = Sha256::digest(leaf).into();
         let now_s = now.as_second();
         let bundle = self.bundle.read().clone();
-        if let Some((subject, until_s)) = bundle.verified.lock().get(&hash)
+        if let Some((subject, until_s)) = bundle.verified.lock().get(leaf.as_ref())
             && now_s < *until_s
         {
             return Ok(subject.clone());
@@ -91,14 +89,14 @@ impl ClientCa {
         {
             return Err(AuthError::Certificate(error.to_string()));
         }
-        let (subject, not_after_s) = read(leaf, &hash)?;
+        let (subject, not_after_s) = read(leaf)?;
         let subject = Arc::new(subject);
         let mut verified = bundle.verified.lock();
         if verified.len() >= VERIFIED_CERTIFICATES_MAX {
             verified.clear();
         }
         let until_s = (now_s + VERIFIED_CERTIFICATE_S).min(not_after_s);
-        verified.insert(hash, (subject.clone(), until_s));
+        verified.insert(leaf.as_ref().into(), (subject.clone(), until_s));
         Ok(subject)
     }
 }
@@ -129,7 +127,7 @@ fn bundle(pem: &[u8]) -> Result<Arc<Bundle>, AuthError> {
     }))
 }
 
-fn read(leaf: &CertificateDer<'_>, hash: &[u8; 32]) -> Result<(Subject, i64), AuthError> {
+fn read(leaf: &CertificateDer<'_>) -> Result<(Subject, i64), AuthError> {
     let unreadable = |_| AuthError::Certificate("the certificate cannot be read".to_owned());
     let (_, cert) = X509Certificate::from_der(leaf).map_err(unreadable)?;
     let text = |attribute: &x509_parser::x509::AttributeTypeAndValue<'_>| {
@@ -144,7 +142,7 @@ fn read(leaf: &CertificateDer<'_>, hash: &[u8; 32]) -> Result<(Subject, i64), Au
         common_name: name.iter_common_name().last().map(text).unwrap_or_default(),
         organizations: name.iter_organization().map(text).collect(),
         uid: uid.map(text).unwrap_or_default(),
-        sha256: hash.iter().map(|byte| format!("{byte:02x}")).collect(),
+        sha256: format!("{:x}", Sha256::digest(leaf)),
     };
     Ok((subject, cert.validity().not_after.timestamp()))
 }
