@@ -487,7 +487,7 @@ fn take_in(state: &mut State, changes: impl IntoIterator<Item = Change>) {
         // Every new generation comes with an event, so controllers that follow it wake up.
         state.generation += 1;
         let event = Event::new(change.revision, old, new);
-        state.figures.terminated += state.watchers.send(&event.for_watchers());
+        state.figures.terminated += state.watchers.send(&event);
         state.window.push(event, now);
     }
     state.window.trim(now);

@@ -1,5 +1,6 @@
 //! The watchers of a resource, indexed by key, node or namespace so that a change wakes only those it may concern.
 
+use std::cell::LazyCell;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -29,20 +30,21 @@ pub struct Watchers {
 }
 
 impl Watchers {
-    /// How many did not keep up.
-    pub fn send(&mut self, event: &Arc<Event>) -> u64 {
-        let mut terminated = tell(&mut self.all, event);
+    /// Returns the number of watchers that were ended because their queue is full.
+    pub fn send(&mut self, event: &Event) -> u64 {
+        let copy = LazyCell::new(|| event.for_watchers());
+        let deliver = |senders: &mut Senders| {
+            let before = senders.len();
+            senders.retain(|_, sender| sender.try_send(Arc::clone(&copy)).is_ok());
+            (before - senders.len()) as u64
+        };
+        let mut terminated = deliver(&mut self.all);
         if self.indexed.is_empty() {
             return terminated;
         }
         if event.check().is_err() {
             // The node of an unreadable object is unknown.
-            return terminated
-                + self
-                    .indexed
-                    .values_mut()
-                    .map(|senders| tell(senders, event))
-                    .sum::<u64>();
+            return terminated + self.indexed.values_mut().map(deliver).sum::<u64>();
         }
         let entries = [&event.old, &event.new].map(Option::as_ref);
         let mut triggers: Vec<Trigger> = Vec::with_capacity(6);
@@ -56,7 +58,7 @@ impl Watchers {
             if !triggers[..position].contains(trigger)
                 && let Some(senders) = self.indexed.get_mut(trigger)
             {
-                terminated += tell(senders, event);
+                terminated += deliver(senders);
             }
         }
         terminated
@@ -66,11 +68,4 @@ impl Watchers {
         self.all.clear();
         self.indexed.clear();
     }
-}
-
-/// A full queue ends its watcher: the receiver sees the queue's rest, then the end. How many that were.
-fn tell(senders: &mut Senders, event: &Arc<Event>) -> u64 {
-    let before = senders.len();
-    senders.retain(|_, sender| sender.try_send(event.clone()).is_ok());
-    (before - senders.len()) as u64
 }
