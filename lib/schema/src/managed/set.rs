@@ -67,29 +67,34 @@ impl Set {
 
     #[must_use]
     pub fn intersection(&self, other: &Set) -> Set {
-        self.combine(other, |mine, theirs| mine && theirs)
+        let mut common = Set {
+            member: self.member && other.member,
+            children: BTreeMap::new(),
+        };
+        for (element, child) in &self.children {
+            if let Some(theirs) = other.children.get(element) {
+                common.put(element.clone(), child.intersection(theirs));
+            }
+        }
+        common
     }
 
     /// The paths of this set that `other` does not have, each path for itself.
     #[must_use]
     pub fn difference(&self, other: &Set) -> Set {
-        self.combine(other, |mine, theirs| mine && !theirs)
-    }
-
-    fn combine(&self, other: &Set, keep: fn(bool, bool) -> bool) -> Set {
         static EMPTY: Set = Set {
             member: false,
             children: BTreeMap::new(),
         };
-        let mut combined = Set {
-            member: keep(self.member, other.member),
+        let mut rest = Set {
+            member: self.member && !other.member,
             children: BTreeMap::new(),
         };
         for (element, child) in &self.children {
             let theirs = other.children.get(element).unwrap_or(&EMPTY);
-            combined.put(element.clone(), child.combine(theirs, keep));
+            rest.put(element.clone(), child.difference(theirs));
         }
-        combined
+        rest
     }
 
     /// Drops a path and all below it.
