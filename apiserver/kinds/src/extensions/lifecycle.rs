@@ -165,6 +165,15 @@ pub fn released(definition: &Value, now: Timestamp) -> Option<Value> {
     Some(new)
 }
 
+const RESOURCE_NAMES: &[&str] = &["plural", "singular", "shortNames"];
+const KIND_NAMES: &[&str] = &["kind", "listKind"];
+
+/// The names in a CRD's `spec.names` or `status.acceptedNames` that can conflict within its group.
+pub fn exclusive_names(names: &Value) -> impl Iterator<Item = String> {
+    let fields = RESOURCE_NAMES.iter().chain(KIND_NAMES);
+    fields.flat_map(|field| texts(&names[*field]))
+}
+
 /// Names that the other definitions of a group were given.
 struct Used {
     resources: HashSet<String>,
@@ -185,8 +194,8 @@ impl Used {
             found.flat_map(texts).collect()
         };
         Self {
-            resources: of(&["plural", "singular", "shortNames"]),
-            kinds: of(&["kind", "listKind"]),
+            resources: of(RESOURCE_NAMES),
+            kinds: of(KIND_NAMES),
         }
     }
 }

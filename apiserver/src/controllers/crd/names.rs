@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
+use keelson_kinds::extensions::lifecycle;
 use keelson_machinery::reader::IndexFeed;
 use keelson_machinery::{ObjectReader, Value, meta};
 
@@ -42,12 +43,5 @@ impl Holders {
 /// The group with each name that must be unique in it.
 fn keys<'a>(definition: &'a Value, names: &'a Value) -> impl Iterator<Item = (String, String)> + 'a {
     let group = definition["spec"]["group"].as_str().unwrap_or_default();
-    let single = ["plural", "singular", "kind", "listKind"].map(|field| &names[field]);
-    let short = names["shortNames"].as_array().into_iter().flatten();
-    let all = single
-        .into_iter()
-        .chain(short)
-        .filter_map(Value::as_str)
-        .filter(|name| !name.is_empty());
-    all.map(move |name| (group.to_owned(), name.to_owned()))
+    lifecycle::exclusive_names(names).map(move |name| (group.to_owned(), name))
 }
