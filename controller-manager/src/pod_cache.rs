@@ -5,6 +5,17 @@
 use k8s_openapi::api::core::v1::{EnvVar, Pod, Volume};
 use keelson_client::projection::{CONTAINER_RUNTIME_FIELDS, CONTAINER_STATUS_RUNTIME_FIELDS, Projection};
 
+const UNREAD_SPEC_FIELDS: &[&str] = &[
+    "dnsConfig",
+    "dnsPolicy",
+    "hostAliases",
+    "nodeSelector",
+    "preemptionPolicy",
+    "schedulerName",
+    "securityContext",
+    "topologySpreadConstraints",
+];
+
 #[derive(Clone, Debug)]
 pub struct CachedPod;
 
@@ -14,6 +25,7 @@ impl Projection for CachedPod {
     fn skipped(type_name: &str) -> &'static [&'static str] {
         match type_name {
             "ObjectMeta" => &["managedFields"],
+            "PodSpec" => UNREAD_SPEC_FIELDS,
             "Container" => CONTAINER_RUNTIME_FIELDS,
             "ContainerStatus" => CONTAINER_STATUS_RUNTIME_FIELDS,
             "EnvVar" => &["name", "value"],
@@ -25,12 +37,20 @@ impl Projection for CachedPod {
 
 /// Drops unneeded list items and spare capacity. A `Volume` or `Container` takes kilobytes even if it is empty.
 pub fn trim(pod: &mut Pod) {
+    let meta = &mut pod.metadata;
+    meta.annotations.take_if(|annotations| {
+        annotations.retain(|key, _| is_read_by_controllers(key));
+        annotations.is_empty()
+    });
+    meta.owner_references.iter_mut().for_each(Vec::shrink_to_fit);
     if let Some(spec) = &mut pod.spec {
+        spec.tolerations.iter_mut().for_each(Vec::shrink_to_fit);
         retain(&mut spec.volumes, may_use_claim_or_secret);
         for containers in spec.init_containers.iter_mut().chain([&mut spec.containers]) {
             containers.shrink_to_fit();
             for container in containers {
                 retain(&mut container.env, uses_secret);
+                container.ports.iter_mut().for_each(Vec::shrink_to_fit);
             }
         }
     }
@@ -42,6 +62,10 @@ pub fn trim(pod: &mut Pod) {
             .iter_mut()
             .for_each(Vec::shrink_to_fit);
     }
+}
+
+fn is_read_by_controllers(annotation: &str) -> bool {
+    annotation.contains("kubernetes.io/") && !annotation.starts_with("kubectl.")
 }
 
 fn retain<T>(items: &mut Option<Vec<T>>, keep: fn(&T) -> bool) {
@@ -78,6 +102,23 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn keeps_only_the_annotations_of_controllers() {
+        let kept = [
+            "batch.kubernetes.io/job-completion-index",
+            "controller.kubernetes.io/pod-deletion-cost",
+        ];
+        let dropped = [
+            "example.com/note",
+            "kubectl.kubernetes.io/last-applied-configuration",
+        ];
+        let mut pod = Pod::default();
+        let all = kept.iter().chain(&dropped);
+        pod.metadata.annotations = Some(all.map(|key| (key.to_string(), "1".to_owned())).collect());
+        trim(&mut pod);
+        assert!(pod.metadata.annotations.unwrap().keys().eq(kept));
+    }
 
     #[test]
     fn keeps_references_to_claims_and_secrets() {
