@@ -48,5 +48,6 @@ mod table;
 mod testing;
 mod warnings;
 
+pub use core::service_ips::{allows_any_family, inherits_families};
 pub use kind::{Column, Kind, Subresource};
 pub use table::{find, kinds};

@@ -16,7 +16,7 @@ mod resource_quota;
 mod secret;
 pub mod service;
 mod service_account;
-mod service_ips;
+pub(crate) mod service_ips;
 mod service_warnings;
 mod tls_pair;
 pub mod volume;

@@ -13,6 +13,16 @@ pub fn is_headless(spec: &Value) -> bool {
     matches!(cells::list(&spec["clusterIPs"]), [one] if one == "None")
 }
 
+/// A headless Service without a selector needs no address, so it can have any IP family.
+pub fn allows_any_family(spec: &Value) -> bool {
+    is_headless(spec) && set::is_zero(&spec["selector"])
+}
+
+/// Whether an update that omits `ipFamilies` keeps the stored ones, because nothing that they follow from has changed.
+pub fn inherits_families(spec: &Value, old: &Value) -> bool {
+    spec["clusterIPs"] == old["clusterIPs"] && allows_any_family(spec) == allows_any_family(old)
+}
+
 fn needs_cluster_ip(spec: &Value) -> bool {
     spec["type"] != "ExternalName"
 }
@@ -59,11 +69,11 @@ pub fn keep_allocated(spec: &mut Value, old: &Value) {
         if spec["clusterIP"] == one && !set::is_zero(&list) {
             set::zero(spec, "clusterIPs", list);
         }
-        for key in ["ipFamilies", "ipFamilyPolicy"] {
-            let before = old[key].clone();
-            if !set::is_zero(&before) {
-                set::absent(spec, key, before);
-            }
+        if !set::is_zero(&old["ipFamilyPolicy"]) {
+            set::absent(spec, "ipFamilyPolicy", old["ipFamilyPolicy"].clone());
+        }
+        if !set::is_zero(&old["ipFamilies"]) && inherits_families(spec, old) {
+            set::absent(spec, "ipFamilies", old["ipFamilies"].clone());
         }
     }
     if needs_node_port(old) && needs_node_port(spec) {
@@ -150,8 +160,7 @@ pub fn set_families(spec: &mut Value) {
     if !needs_cluster_ip(spec) {
         return;
     }
-    let has_selector = !set::is_zero(&spec["selector"]);
-    if is_headless(spec) && !has_selector {
+    if allows_any_family(spec) {
         set::absent(spec, "ipFamilyPolicy", "RequireDualStack");
         set::zero(spec, "ipFamilies", json!(["IPv4", "IPv6"]));
         return;

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use keelson_kinds::{allows_any_family, inherits_families};
 use keelson_machinery::{FieldErrors, Path, Value};
 
 const BOTH: [&str; 2] = ["IPv4", "IPv6"];
@@ -19,9 +20,11 @@ pub fn assign(
     configured: &[&str],
 ) -> Result<(), FieldErrors> {
     // An existing Service keeps its families when the cluster's change.
-    let is_unchanged = ["ipFamilyPolicy", "ipFamilies", "clusterIPs"]
-        .iter()
-        .all(|field| spec[field] == old[field]);
+    let inherits = inherits_families(spec, old);
+    let is_unchanged = inherits
+        && ["ipFamilyPolicy", "ipFamilies"]
+            .iter()
+            .all(|field| spec[field] == old[field]);
     let is_malformed = items(requested)
         .iter()
         .any(|family| !BOTH.iter().any(|known| family == known));
@@ -33,7 +36,7 @@ pub fn assign(
         return Ok(());
     }
     spec["ipFamilies"] = match items(requested) {
-        [] => items(&old["ipFamilies"]),
+        [] if inherits => items(&old["ipFamilies"]),
         given => given,
     }
     .into();
@@ -61,11 +64,7 @@ pub fn assign(
 /// Checks that the cluster has `families`, adds those that the policy asks for, and stores them.
 fn complete(spec: &mut Value, mut families: Vec<Value>, configured: &[&str]) -> Result<(), FieldErrors> {
     let mut errors = FieldErrors::default();
-    // A headless Service without a selector needs no address, so it can have any family.
-    let has_selector = spec["selector"]
-        .as_object()
-        .is_some_and(|labels| !labels.is_empty());
-    let available = if spec["clusterIP"] == "None" && !has_selector {
+    let available = if allows_any_family(spec) {
         &BOTH
     } else {
         configured
