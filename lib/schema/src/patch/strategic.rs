@@ -108,6 +108,8 @@ pub(super) fn merge_map(
             (Some(Value::Array(present)), Value::Array(patch)) if meta.merge => {
                 Some(merge_list(present, patch, &meta)?.into())
             }
+            // A list that replaces another keeps its null fields.
+            (Some(Value::Array(_)), patch @ Value::Array(_)) => Some(patch),
             (_, patch) => new_value(patch),
         };
         original.extend(merged.map(|value| (key, value)));
@@ -181,7 +183,8 @@ fn merge_ordered_lists(
             (None, None) => continue,
             (Some(server), None) => server,
             (Some(server), Some(patched)) if meta.merge => merge_list(server, patched, &meta)?,
-            (_, Some(patched)) => patched.into_iter().filter_map(new_value).collect(),
+            (Some(_), Some(patched)) => patched,
+            (None, Some(patched)) => patched.into_iter().filter_map(new_value).collect(),
         };
         let merged = arrange(merged, &Positions::new(&order, meta.key), &server_order);
         original.insert(name, Value::Array(merged));
