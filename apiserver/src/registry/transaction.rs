@@ -205,7 +205,7 @@ impl<'a> Transaction<'a> {
             Outcome::Put(value) => self.put(value).await,
             Outcome::Remove(last) => self.remove(last).await,
             Outcome::Show(mut value) => Ok(Some(Done {
-                json: encoded(&mut value, self.hub),
+                json: self.encode_defaulted(&mut value),
                 created: false,
                 removed: false,
             })),
@@ -241,13 +241,17 @@ impl<'a> Transaction<'a> {
         written
     }
 
+    /// Admission and the kind's strategy may have added fields that have defaults of their own.
+    fn encode_defaulted(&self, value: &mut Value) -> Bytes {
+        if self.hub.def.custom.is_none() {
+            self.hub.kind.set_defaults(value);
+        }
+        encoded(value, self.hub)
+    }
+
     async fn put(&mut self, mut value: Value) -> Result<Option<Done>, Status> {
         meta::of_mut(&mut value).remove("resourceVersion");
-        if self.hub.def.custom.is_none() {
-            // Admission may have added fields that have defaults of their own.
-            self.hub.kind.set_defaults(&mut value);
-        }
-        let bytes = encoded(&mut value, self.hub);
+        let bytes = self.encode_defaulted(&mut value);
         let expected = self.current.as_ref().map_or(0, |current| current.revision);
         if let Some(current) = &self.current
             && may_be_equal(&bytes, current)
