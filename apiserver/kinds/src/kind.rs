@@ -127,6 +127,11 @@ pub trait Kind: Send + Sync + 'static {
         vec![cells::name(obj), cells::age(obj, now)]
     }
 
+    /// The `conditions` of the object's table row, as JSON.
+    fn row_conditions(&self, _obj: &Value) -> Option<&'static str> {
+        None
+    }
+
     /// The object's `autoscaling/v1 Scale`, where it has that subresource.
     fn scale_of(&self, obj: &Value) -> Value {
         scale::scale_of(obj)

@@ -21,6 +21,8 @@ pub struct Row {
     ages: Box<[u32]>,
     /// Since when they are counted, in Unix seconds.
     created_s: i64,
+    /// The row's `conditions`, as JSON.
+    pub conditions: Option<&'static str>,
 }
 
 impl Row {
@@ -47,6 +49,7 @@ impl Row {
             text: text.into(),
             ages: ages.into(),
             created_s,
+            conditions: None,
         })
     }
 

@@ -159,6 +159,18 @@ impl Kind for Pod {
         columns::cells(pod, now)
     }
 
+    fn row_conditions(&self, pod: &Value) -> Option<&'static str> {
+        match pod["status"]["phase"].as_str()? {
+            "Succeeded" => Some(
+                r#"[{"type":"Completed","status":"True","reason":"Succeeded","message":"The pod has completed successfully."}]"#,
+            ),
+            "Failed" => Some(
+                r#"[{"type":"Completed","status":"True","reason":"Failed","message":"The pod failed."}]"#,
+            ),
+            _ => None,
+        }
+    }
+
     /// A pod that runs nowhere, or has ended, goes at once; 0 means at once too.
     fn graceful_delete(&self, pod: &Value, grace: Option<i64>) -> Option<i64> {
         let period = match grace {

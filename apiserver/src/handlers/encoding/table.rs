@@ -49,22 +49,29 @@ fn definitions(columns: &[Column]) -> String {
 /// Appends the row of a cached object; it is made once where it can be kept.
 pub fn write_row(served: &Served, entry: &Entry, view: View, out: &mut Rope) {
     out.put(b"{\"cells\":[");
-    match entry.row() {
-        Some(row) => row.write(view.now, out),
+    let conditions = match entry.row() {
+        Some(row) => {
+            row.write(view.now, out);
+            row.conditions
+        }
         None => {
             let value = entry.value();
+            let conditions = served.kind.row_conditions(&value);
             // The rows of a kind made at run time may differ between its versions.
             let same_for_all = matches!(served.kind, KindRef::Static(_));
             let row = Row::keepable(&value, view.now, |now| served.kind.cells(&value, now));
             match row.filter(|_| same_for_all) {
-                Some(row) => {
+                Some(mut row) => {
+                    row.conditions = conditions;
                     row.write(view.now, out);
                     entry.keep_row(row);
                 }
                 None => write_cells(&served.kind.cells(&value, view.now), out),
             }
+            conditions
         }
-    }
+    };
+    close_cells(conditions, out);
     write_object(
         view,
         out,
@@ -82,9 +89,17 @@ fn write_cells(cells: &[Value], out: &mut Rope) {
     }
 }
 
+fn close_cells(conditions: Option<&str>, out: &mut Rope) {
+    out.put(b"]");
+    if let Some(conditions) = conditions {
+        out.put(b",\"conditions\":");
+        out.put(conditions.as_bytes());
+    }
+}
+
 /// Appends what of the object a row carries, and closes the row.
 fn write_object(view: View, out: &mut Rope, partial: impl FnOnce(&mut Rope), whole: impl FnOnce(&mut Rope)) {
-    out.put(b"],\"object\":");
+    out.put(b",\"object\":");
     match view.include {
         IncludeObject::None => out.put(b"null"),
         IncludeObject::Metadata => partial(out),
@@ -97,19 +112,26 @@ fn write_object(view: View, out: &mut Rope, partial: impl FnOnce(&mut Rope), who
 pub fn of_one(served: &Served, cached: &Bytes, view: View) -> Bytes {
     let value: Value = serde_json::from_slice(cached).unwrap_or(Value::Null);
     let cells = served.kind.cells(&value, view.now);
-    one(Some(served.kind.columns()), &cells, cached, view, || {
-        object::versioned(served, cached)
-    })
+    let conditions = served.kind.row_conditions(&value);
+    one(
+        Some(served.kind.columns()),
+        &cells,
+        conditions,
+        cached,
+        view,
+        || object::versioned(served, cached),
+    )
 }
 
 /// A table of one object of no stored resource: a Scale.
 pub fn of_value(columns: &[Column], cells: &[Value], json: &Bytes, view: View) -> Bytes {
-    one(Some(columns), cells, json, view, || json.clone())
+    one(Some(columns), cells, None, json, view, || json.clone())
 }
 
 fn one(
     columns: Option<&[Column]>,
     cells: &[Value],
+    conditions: Option<&str>,
     json: &Bytes,
     view: View,
     whole: impl FnOnce() -> Bytes,
@@ -121,6 +143,7 @@ fn one(
     let mut out = open(columns, &revision);
     out.put(b"{\"cells\":[");
     write_cells(cells, &mut out);
+    close_cells(conditions, &mut out);
     write_object(
         view,
         &mut out,
@@ -154,6 +177,7 @@ pub fn of_bookmark(served: &Served, empty: &Bytes, view: View, with_columns: boo
     one(
         with_columns.then(|| served.kind.columns()),
         &cells,
+        None,
         empty,
         view,
         || empty.clone(),
