@@ -154,6 +154,11 @@ pub fn cidr(e: &mut FieldErrors, c: &Cursor) -> bool {
     fault.is_none()
 }
 
+/// Whether Go's lenient parser accepts the CIDR, which may have leading zeros or host bits.
+pub(crate) fn is_loose_cidr(text: &str) -> bool {
+    cidr_fault(text) != Some(NOT_CIDR)
+}
+
 fn is_mapped(ip: &IpAddr) -> bool {
     matches!(ip, IpAddr::V6(six) if six.to_ipv4_mapped().is_some())
 }

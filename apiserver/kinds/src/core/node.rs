@@ -1,6 +1,7 @@
 //! Node.
 
 use jiff::Timestamp;
+use keelson_machinery::field::ErrorType;
 use keelson_machinery::{Cursor, FieldErrors, Path, Value, names};
 
 use crate::kind::{Column, Kind, Name, Subresource, resource};
@@ -220,8 +221,23 @@ fn pod_cidrs(e: &mut FieldErrors, list: &Cursor) {
     for cidr in list.items() {
         check::cidr(e, &cidr);
     }
+    if list.len() < 2 {
+        return;
+    }
+    let malformed = list
+        .items()
+        .enumerate()
+        .find(|(_, cidr)| !check::is_loose_cidr(cidr.str()));
+    if let Some((index, cidr)) = &malformed {
+        let detail = format!(
+            "invalid PodCIDRs. failed to check with dual stack with error:invalid CIDR[{index}]: <nil> \
+             (invalid CIDR address: {})",
+            cidr.str()
+        );
+        e.push(ErrorType::Internal, list.path(), None, detail);
+    }
     let sixes = list.items().filter(|cidr| cidr.str().contains(':')).count();
-    if list.len() > 2 || list.len() == 2 && sixes != 1 {
+    if list.len() > 2 || sixes != 1 || malformed.is_some() {
         check::invalid(e, list, "may specify no more than one CIDR for each IP family");
     }
 }

@@ -467,10 +467,10 @@ pub fn load_balancer_ingress(e: &mut FieldErrors, list: &Cursor, has_mode: bool)
             if has_mode && mode.is_absent() {
                 e.required(mode.path(), "must be specified when `ip` is set");
             }
+            check::one_of_or_absent(e, &mode, &["Proxy", "VIP"]);
         } else if !mode.is_absent() {
             e.forbidden(mode.path(), "may not be specified when `ip` is not set");
         }
-        check::one_of_or_absent(e, &mode, &["Proxy", "VIP"]);
         if !host.str().is_empty() {
             check::named(e, &host, names::is_dns1123_subdomain);
             if names::is_valid_ip(host.str()).is_empty() {

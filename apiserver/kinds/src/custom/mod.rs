@@ -145,7 +145,7 @@ pub(crate) fn validate_default(schema: &Value, default: &Cursor, is_resource: bo
     for error in &mut e.0 {
         error.field = match error.field.as_str() {
             "" | "<nil>" => default.path().to_string(),
-            field => format!("{}.{field}", default.path()),
+            field => format!("{}.{}", default.path(), field.strip_prefix('.').unwrap_or(field)),
         };
     }
     e

@@ -348,9 +348,12 @@ impl Rules {
             _ => format!("{path}.{name}"),
         };
         for (name, value) in map {
-            let rules = self.properties.get(name).or(self.additional.as_deref());
-            if let Some(rules) = rules {
-                rules.check(&place(name), value, old.and_then(|old| old.get(name)), e);
+            let old = old.and_then(|old| old.get(name));
+            if let Some(rules) = self.properties.get(name) {
+                rules.check(&place(name), value, old, e);
+            } else if let Some(rules) = &self.additional {
+                // As upstream, the dot stays even at the root.
+                rules.check(&format!("{path}.{name}"), value, old, e);
             } else if self.closed && e.0.len() < ERRORS_MAX {
                 e.invalid(
                     &Path::new(path),

@@ -98,7 +98,11 @@ fn one(e: &mut FieldErrors, volume: &Cursor, pod: Option<&Value>) {
     }
     let image = volume.child("image");
     // A second source is only reported as one too many.
-    if !image.is_absent() && volume.entries().all(|(key, _)| key == "name" || key == "image") {
+    let first = SOURCES
+        .iter()
+        .map(|(kind, _)| *kind)
+        .find(|kind| !volume.value()[kind].is_null());
+    if first == Some("image") {
         if pod.is_some() {
             check::required(e, &image.child("reference"));
         }
@@ -109,7 +113,7 @@ fn one(e: &mut FieldErrors, volume: &Cursor, pod: Option<&Value>) {
         );
     }
     let (name, owner) = (volume.child("name"), pod.map_or("", meta::name));
-    if !volume.child("ephemeral").is_absent() && !owner.is_empty() && !name.str().is_empty() {
+    if first == Some("ephemeral") && !owner.is_empty() && !name.str().is_empty() {
         let claim = format!("{owner}-{}", name.str());
         for message in names::is_dns1123_subdomain(&claim) {
             check::invalid_str(e, &name, format!("PVC name {claim:?}: {message}"));

@@ -133,8 +133,9 @@ fn device_name(e: &mut FieldErrors, c: &Cursor) {
 
 fn id(c: &Cursor) -> String {
     let parts = ["driver", "pool", "device", "shareID"].map(|key| c.child(key));
-    let parts = parts.iter().filter(|part| !part.is_absent()).map(Cursor::str);
-    parts.collect::<Vec<_>>().join("/")
+    let count = if parts[3].str().is_empty() { 3 } else { 4 };
+    let parts = parts[..count].iter().filter(|part| !part.is_absent());
+    parts.map(Cursor::str).collect::<Vec<_>>().join("/")
 }
 
 /// What drivers say of devices that were allocated.
