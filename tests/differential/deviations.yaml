@@ -12,6 +12,7 @@ wording:
 differences:
   # Keelson accepts three fields whose feature gates are off upstream, and warns when it drops any other.
   - {case: /stopSignal=, at: /stopSignal$}
+  - {case: /stopSignal=, at: /lifecycle$, upstream: ^$, keelson: '^\{"stopSignal":"[^"]*"\}$'}
   - {case: '^StatefulSet.*maxUnavailable', at: '/maxUnavailable$|^/metadata/generation'}
   - {case: '/stopSignal=|^StatefulSet.*maxUnavailable', keelson: '\.(stopSignal|maxUnavailable): '}
   - {either: 'seLinuxChangePolicy: Unsupported value'}
@@ -48,6 +49,10 @@ differences:
   # Fixed after 1.36: empty pod-level resources hide the containers' from the QoS class; a status cannot hold a 32-bit UID.
   - {case: '^Pod.*/spec/resources', at: ^/status/qosClass, upstream: BestEffort}
   - {either: 'user.linux.uid: Invalid value'}
+  # An update of a ReplicationController gets the warnings of the old template instead of the new one.
+  - {case: '^ReplicationController [^C]', at: warning, upstream: ^$, keelson: '"spec\.template\.'}
+  # Merging into a list of strings that has duplicates reorders it.
+  - {case: ^patches, body: '"finalizers":\["[^"]+"\]', at: '^/metadata/finalizers/[01]$'}
   # An error names the wrong limit, and flexVolume is not counted as a second source.
   - {case: ^VolumeAttachment, at: ^error, either: 'Error.message: Too long'}
   - {alongside: '[sS]pec.flexVolume: Forbidden', either: '[sS]pec.flexVolume'}

@@ -38,4 +38,5 @@ differences:
   - {case: '^ResourceClaim.*Attribute=""', at: ^error, either: 'Attribute: '}
   # DRA: counters moved to slices of their own, and an empty device list is omitted.
   - {case: ^ResourceSlice, either: 'only one of `sharedCounters` or `devices`|\.counterSet: Invalid value'}
+  - {case: ^ResourceSlice, at: ^/metadata/managedFields/, upstream: '"fieldsV1":\{"f:spec":\{"f:devices":\{\}\}\}', keelson: ^$}
   - {case: ^ResourceSlice, at: 'spec/(f:)?devices$', upstream: '^(null|\{\})$', keelson: ^$}

@@ -240,6 +240,7 @@ validation:
   - [POST /api/v1/nodes?dryRun=All, {metadata: {name: a}, status: {nodeInfo: {swap: {capacity: 0}}}}]
   - [POST /api/v1/~/pods?dryRun=All, {metadata: {name: a}, spec: {containers: *containers, volumes: [{name: a, storageos: {volumeName: a}}]}}]
   - [MERGE /api/v1/~/pods/checked/ephemeralcontainers?dryRun=All, {spec: {ephemeralContainers: [{name: e, image: a, lifecycle: {}}]}}]
+  - [POST /api/v1/nodes?dryRun=All, {metadata: {name: a}, spec: {podCIDRs: ["2001:db8::/64", text]}}]
   - [POST /api/v1/persistentvolumes?dryRun=All, {metadata: {name: a}, spec: {nfs: {}, glusterfs: {}}}]
   - [POST /apis/resource.k8s.io/v1/deviceclasses?dryRun=All, {metadata: {name: a}, spec: {selectors: [{cel: {expression: ""}}]}}]
   - - POST /api/v1/~/pods?dryRun=All
@@ -267,6 +268,7 @@ schemas:
                   metadata: {type: object, properties: {name: {type: string, default: 1.5}}}
                   a: {type: "null", default: 1}
                   b: {type: array, x-kubernetes-list-type: map, items: {type: object}, default: [1]}
+                  c: {type: object, additionalProperties: {type: string}, default: {a: 1}}
     - metadata: {name: things.b.example}
       spec:
         <<: *definition
@@ -283,7 +285,27 @@ tables:
   - [TABLE-POST /apis/discovery.k8s.io/v1/~/endpointslices?dryRun=All, {metadata: {name: a}, addressType: IPv4, ports: [{name: http}]}]
   - [TABLE-POST /api/v1/nodes?dryRun=All, {metadata: {name: a}, status: {addresses: [{type: InternalIP}]}}]
   - [TABLE-POST /api/v1/~/events?dryRun=All, {metadata: {name: a}, count: -1}]
+  - [POST /api/v1/~/pods, {metadata: {name: printed}, spec: {containers: *containers}}]
+  - [TABLE-MERGE /api/v1/~/pods/printed/status?dryRun=All, {status: {phase: Failed}}, {status: {phase: Succeeded}}]
 apply-type-errors:
   - - APPLY /api/v1/~/pods/a?dryRun=All&fieldManager=a
     - {apiVersion: v1, kind: Pod, metadata: {name: a}, spec: {containers: [{name: a, ports: [text]}]}}
     - {apiVersion: v1, kind: Pod, metadata: {name: a}, spec: {overhead: {cpu: text}}}
+service-families:
+  - - POST /api/v1/~/services
+    - {metadata: {name: addressed}, spec: {ports: [{port: 80}]}}
+    - {metadata: {name: unselecting}, spec: {clusterIP: None}}
+  - - PUT /api/v1/~/services/addressed?dryRun=All
+    - {metadata: {name: addressed}, spec: {ports: [{port: 80}], clusterIP: "2001:db8::1"}}
+    - {metadata: {name: addressed}, spec: {ports: [{port: 80}], clusterIPs: ["2001:db8::1"]}}
+  - - PUT /api/v1/~/services/unselecting?dryRun=All
+    - {metadata: {name: unselecting}, spec: {clusterIP: None, selector: {a: b}}}
+    - {metadata: {name: unselecting}, spec: {clusterIP: None, selector: {a: b}, ipFamilyPolicy: SingleStack}}
+    - {metadata: {name: unselecting}, spec: {clusterIP: 192.0.2.7}}
+  - [MERGE /api/v1/~/services/unselecting?dryRun=All, {spec: {selector: {a: b}}}]
+replaced-lists:
+  - - POST /apis/networking.k8s.io/v1/~/networkpolicies
+    - {metadata: {name: replaced}, spec: {egress: [{}]}}
+  - - STRATEGIC /apis/networking.k8s.io/v1/~/networkpolicies/replaced?dryRun=All
+    - {spec: {egress: [{to: &nulled [{podSelector: {matchLabels: {a: null}}}]}]}}
+    - {spec: {ingress: [{from: *nulled}]}}

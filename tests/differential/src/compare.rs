@@ -17,7 +17,7 @@ static CHOSEN_BY_SERVER: LazyLock<Regex> = LazyLock::new(|| {
     let time = "20[2-9][0-9]-[0-9-]{5}T[0-9:.]+Z";
     let cluster_ip = r"10\.96\.([1-9][0-9]*\.[0-9]+|0\.0)";
     let node_port = r"(?-u:\b)3(0000|00[89][0-9]|0[1-9][0-9]{2}|[12][0-9]{3})(?-u:\b)";
-    let generated_name = "generated-[a-z0-9]{5}";
+    let generated_name = "(generated-|x{58})[a-z0-9]{5}(?-u:\\b)";
     Regex::new(&[uid, time, cluster_ip, node_port, generated_name].join("|")).expect("a valid expression")
 });
 
@@ -92,6 +92,13 @@ fn normalize(body: &mut Value) {
         && let Some(Value::String(message)) = body.get_mut("message")
     {
         message.truncate(message.find(": ").unwrap_or(message.len()));
+    }
+    // An apply lists its errors in map order.
+    if let Some(Value::String(message)) = body.get_mut("message")
+        && let Some((head, errors)) = message.split_once("errors:\n")
+    {
+        let errors: BTreeSet<&str> = errors.lines().collect();
+        *message = format!("{head}errors:\n{}", Vec::from_iter(errors).join("\n"));
     }
     // Entries are ordered by the second in which they were written.
     if let Some(entries) = body.pointer_mut("/metadata/managedFields")
