@@ -208,15 +208,12 @@ fn sandbox_needed(pod: &Pod, seen: &Seen) -> Option<u32> {
 }
 
 fn plan_new_sandbox(pod: &Pod, seen: &Seen, attempt: u32, out: &mut Builder<'_>) {
-    let restarts = |c: &Container, kind| {
-        let status = seen.current(&c.name);
-        match status {
-            // The sandbox died under it: it ends as if it had failed.
-            Some(s) if s.state == ContainerState::Running => restart::policy(pod, c) != "Never",
-            _ => restart::should_restart(pod, c, kind, status),
-        }
+    let restarts = |c: &Container| match seen.current(&c.name) {
+        // The sandbox died under it: it ends as if it had failed.
+        Some(s) if s.state == ContainerState::Running => restart::policy(pod, c) != "Never",
+        _ => is_due(pod, seen, c),
     };
-    let wanted = pod::containers(pod).iter().any(|c| restarts(c, Kind::Regular));
+    let wanted = pod::containers(pod).iter().any(restarts);
     let stale = !seen.runtime.sandboxes.is_empty();
     if !wanted || (attempt > 0 && !restart::pod_may_restart(pod) && !seen.runtime.containers.is_empty()) {
         out.plan.finished = true;
@@ -239,12 +236,19 @@ fn plan_new_sandbox(pod: &Pod, seen: &Seen, attempt: u32, out: &mut Builder<'_>)
         Some(first) => out.start_fresh(Kind::Init, first),
         None => {
             for container in pod::containers(pod) {
-                if restarts(container, Kind::Regular) {
+                if restarts(container) {
                     out.start_fresh(Kind::Regular, container);
                 }
             }
         }
     }
+}
+
+/// Whether a regular container must be started.
+fn is_due(pod: &Pod, seen: &Seen, container: &Container) -> bool {
+    let is_forgotten = seen.runtime.latest(&container.name).is_none();
+    !(is_forgotten && restart::has_finished_unseen(pod, container))
+        && restart::should_restart(pod, container, Kind::Regular, seen.current(&container.name))
 }
 
 fn plan_ephemeral(pod: &Pod, seen: &Seen, out: &mut Builder<'_>) {
@@ -269,7 +273,7 @@ fn plan_regular(pod: &Pod, seen: &Seen, out: &mut Builder<'_>) {
                 alive += 1;
             }
             other => {
-                if restart::should_restart(pod, container, Kind::Regular, other) {
+                if is_due(pod, seen, container) {
                     out.start(Kind::Regular, container, other);
                     alive += 1;
                 }

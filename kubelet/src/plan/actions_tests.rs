@@ -97,6 +97,26 @@ fn check(pod: &Pod, seen: Seen, want: &str) {
 }
 
 #[test]
+fn restart_policy_applies_after_the_runtime_lost_its_containers() {
+    for (policy, state, want) in [
+        ("Never", json!({"running": {}}), "finished"),
+        ("Never", json!({"waiting": {}}), "sandbox:0 start:c:3"),
+        ("OnFailure", json!({"running": {}}), "sandbox:0 start:c:3"),
+        ("OnFailure", json!({"terminated": {"exitCode": 0}}), "finished"),
+        (
+            "Always",
+            json!({"terminated": {"exitCode": 0}}),
+            "sandbox:0 start:c:3",
+        ),
+    ] {
+        let mut pod = one(policy);
+        let status = json!({"name": "c", "containerID": "cri-o://a", "restartCount": 2, "state": state});
+        pod.status = serde_json::from_value(json!({"containerStatuses": [status]})).unwrap();
+        check(&pod, Seen::default(), want);
+    }
+}
+
+#[test]
 fn a_pod_from_nothing_to_running() {
     use ContainerState::*;
     check(&one("Always"), seen(vec![], vec![]), "sandbox:0 start:c:0");

@@ -26,13 +26,32 @@ pub fn should_restart(pod: &Pod, container: &Container, kind: Kind, seen: Option
         _ if kind == Kind::Ephemeral => false,
         // Only a kubelet crash between creating and starting leaves this state behind.
         ContainerState::Created => true,
-        ContainerState::Exited if rule_action(container, seen.exit_code).is_some() => true,
-        ContainerState::Exited => match policy(pod, container) {
-            "Never" => false,
-            "OnFailure" => seen.exit_code != 0,
-            _ if kind == Kind::Init && !pod::is_sidecar(container) => seen.exit_code != 0,
-            _ => true,
-        },
+        ContainerState::Exited => restarts_after(pod, container, kind, seen.exit_code),
+    }
+}
+
+/// The exit code of a container whose exit was not observed.
+pub const LOST_EXIT_CODE: i32 = 137;
+
+/// Whether a regular container that the runtime no longer knows has ended for good, according to the pod's status.
+/// CRI-O removes all containers at boot.
+pub fn has_finished_unseen(pod: &Pod, container: &Container) -> bool {
+    let status = pod::api_container_status(pod, Kind::Regular, &container.name);
+    let exit_code = status.and_then(|status| {
+        let state = status.state.as_ref()?;
+        let lost = state.running.as_ref().map(|_| LOST_EXIT_CODE);
+        lost.or(state.terminated.as_ref().map(|ended| ended.exit_code))
+    });
+    exit_code.is_some_and(|code| !restarts_after(pod, container, Kind::Regular, code))
+}
+
+fn restarts_after(pod: &Pod, container: &Container, kind: Kind, exit_code: i32) -> bool {
+    match policy(pod, container) {
+        _ if rule_action(container, exit_code).is_some() => true,
+        "Never" => false,
+        "OnFailure" => exit_code != 0,
+        _ if kind == Kind::Init && !pod::is_sidecar(container) => exit_code != 0,
+        _ => true,
     }
 }
 

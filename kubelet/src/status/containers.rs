@@ -53,7 +53,7 @@ fn terminate_unfinished(pod: &Pod, status: &mut PodStatus) {
 /// The state of a container whose exit was not observed.
 fn lost(container_id: Option<String>) -> ContainerState {
     let terminated = ContainerStateTerminated {
-        exit_code: 137,
+        exit_code: restart::LOST_EXIT_CODE,
         reason: Some("ContainerStatusUnknown".into()),
         message: Some("The container could not be located when the pod was terminated".into()),
         container_id,
@@ -174,13 +174,15 @@ fn unseen(
             // Its end was reported and the runtime has forgotten it: the API server's copy is the record.
             return old.clone();
         }
-        if old.state.as_ref().is_some_and(|s| s.running.is_some())
-            && (known.stopped || pod::deletion_time(pod).is_some())
-        {
-            status.container_id = old.container_id.clone();
-            status.image_id = old.image_id.clone();
-            status.state = Some(lost(None));
-            return status;
+        // The ID tells the planner that the next start is a restart.
+        status.container_id = old.container_id.clone();
+        status.image_id = old.image_id.clone();
+        if old.state.as_ref().is_some_and(|s| s.running.is_some()) {
+            if known.stopped || pod::deletion_time(pod).is_some() || restart::has_finished_unseen(pod, c) {
+                status.state = Some(lost(None));
+                return status;
+            }
+            status.last_state = Some(lost(None));
         }
     }
     status.state = Some(match known.waiting.get(&c.name) {

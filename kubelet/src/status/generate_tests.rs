@@ -56,6 +56,22 @@ fn seen(containers: Vec<ContainerSeen>) -> Seen {
     }
 }
 
+#[test]
+fn reports_containers_that_the_runtime_lost() {
+    for (policy, is_final) in [("Always", false), ("Never", true)] {
+        let mut pod = pod(json!({"restartPolicy": policy, "containers": [{"name": "c"}]}));
+        let running = json!({"name": "c", "containerID": "cri-o://a", "state": {"running": {}}});
+        pod.status =
+            serde_json::from_value(json!({"phase": "Running", "containerStatuses": [running]})).unwrap();
+        let status = json!(generate(&pod, &Seen::default(), &Known::default(), at(9)));
+        let container = &status["containerStatuses"][0];
+        let ended = &container[if is_final { "state" } else { "lastState" }];
+        assert_eq!(ended["terminated"]["exitCode"], 137, "{policy}");
+        assert_eq!(container["containerID"], "cri-o://a");
+        assert_ne!(status["phase"], "Pending");
+    }
+}
+
 fn line(status: &PodStatus) -> String {
     let conditions: Vec<String> = status
         .conditions
