@@ -107,7 +107,10 @@ async fn cri_events(
     relist: &tokio::sync::watch::Sender<Duration>,
 ) -> Result<(), Status> {
     let mut stream = subscribe(cri.events(), relist).await?;
+    // Unless `enable_pod_events` is set, CRI-O accepts the call and ends it at once.
+    let mut outcome = Err(Status::unimplemented("the stream ended without any event"));
     while let Some(event) = stream.message().await? {
+        outcome = Ok(());
         if event.container_event_type() == ContainerEventType::ContainerStoppedEvent {
             let metadata = event.pod_sandbox_status.and_then(|s| s.metadata);
             if let Some(metadata) = metadata {
@@ -118,7 +121,7 @@ async fn cri_events(
             }
         }
     }
-    Ok(())
+    outcome
 }
 
 /// containerd's `containerd.services.events.v1.Events/Subscribe`, filtered to what comes last of an end: the task is
