@@ -78,7 +78,9 @@ impl Cri {
             version: "0.1.0".into(),
         };
         let version = call!(self, runtime.version, request, self.timeout)?;
-        self.features.lock().image_volumes = features::has_image_volumes(&version);
+        let mut known = self.features.lock();
+        known.image_volumes = features::has_image_volumes(&version);
+        known.image_volume_sub_paths = features::has_image_volume_sub_paths(&version);
         Ok(version)
     }
 
@@ -91,8 +93,18 @@ impl Cri {
         )?;
         let mut features = self.features.lock();
         features.handlers.clone_from(&status.runtime_handlers);
+        let mut conditions = status.status.iter().flat_map(|status| &status.conditions);
+        let unready = conditions.find(|condition| condition.r#type == "NetworkReady" && !condition.status);
+        features.network_problem = unready.map(|condition| condition.message.clone());
         features.supplemental_groups_policy = status.features.is_some_and(|f| f.supplemental_groups_policy);
         Ok(status)
+    }
+
+    /// Why the pod network is not ready. The runtime is asked only if it last reported a problem.
+    pub async fn network_problem(&self) -> Option<String> {
+        self.features().network_problem?;
+        self.status().await.ok()?;
+        self.features().network_problem
     }
 
     /// The runtime's own configuration from its verbose status; null if it has none.

@@ -12,6 +12,8 @@ pub mod config;
 pub mod configuration;
 pub mod cpus;
 pub mod cri;
+#[cfg(test)]
+mod crio_tests;
 pub mod csi;
 pub mod devices;
 pub mod directories;

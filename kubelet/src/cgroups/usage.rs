@@ -85,6 +85,28 @@ mod tests {
     use super::*;
 
     #[test]
+    fn finds_the_process_of_a_crio_container() {
+        let root = tempfile::tempdir().unwrap();
+        for (cgroup, processes) in [
+            ("crio-conmon-a.scope", "7\n"),
+            ("crio-a.scope", ""),
+            ("crio-a.scope/container", "8\n"),
+        ] {
+            let dir = root.path().join("pod.slice").join(cgroup);
+            std::fs::create_dir_all(&dir).unwrap();
+            std::fs::write(dir.join("cgroup.procs"), processes).unwrap();
+        }
+        let cgroups = Cgroups {
+            v2: true,
+            trees: vec![root.path().into()],
+            ..Cgroups::default()
+        };
+        let container = cgroups.container("/pod.slice", "a").unwrap();
+        assert_eq!(container, "/pod.slice/crio-a.scope");
+        assert_eq!(cgroups.any_process(&container), Some(8));
+    }
+
+    #[test]
     fn reads_cgroup_v2_usage() {
         let root = tempfile::tempdir().unwrap();
         for (file, text) in [

@@ -9,6 +9,9 @@ use keelson_proto::cri::v1::{RuntimeHandler, RuntimeHandlerFeatures, VersionResp
 pub struct Features {
     pub supplemental_groups_policy: bool,
     pub image_volumes: bool,
+    pub image_volume_sub_paths: bool,
+    /// Why the runtime cannot set up pod networking.
+    pub network_problem: Option<String>,
     pub handlers: Vec<RuntimeHandler>,
 }
 
@@ -25,13 +28,22 @@ impl Features {
 
 /// CRI has no feature flag for image volumes, so the runtime's version decides.
 pub fn has_image_volumes(runtime: &VersionResponse) -> bool {
+    !is_before(runtime, "containerd", (2, 1)) && !is_before(runtime, "cri-o", (1, 31))
+}
+
+/// Earlier versions of CRI-O mount the image's root instead.
+pub fn has_image_volume_sub_paths(runtime: &VersionResponse) -> bool {
+    !is_before(runtime, "cri-o", (1, 33))
+}
+
+fn is_before(runtime: &VersionResponse, name: &str, release: (u32, u32)) -> bool {
     let parts = runtime.runtime_version.trim_start_matches('v').split('.');
-    let version: Vec<u32> = parts.map_while(|part| part.parse().ok()).collect();
-    match (runtime.runtime_name.as_str(), version.as_slice()) {
-        ("containerd", &[major, minor, ..]) => (major, minor) >= (2, 1),
-        ("cri-o", &[major, minor, ..]) => (major, minor) >= (1, 31),
-        _ => true,
-    }
+    let mut numbers = parts.map_while(|part| part.parse::<u32>().ok());
+    runtime.runtime_name == name
+        && numbers
+            .next()
+            .zip(numbers.next())
+            .is_some_and(|version| version < release)
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ use std::time::Instant;
 const VOLUME_RETRY_FIRST_MS: i64 = 500;
 const VOLUME_RETRY_MAX_MS: i64 = 122_000;
 const SANDBOX_RETRY_MAX_S: i64 = 60;
+const NETWORK_RETRY: SignedDuration = SignedDuration::from_secs(1);
 const KILL_RETRY: SignedDuration = SignedDuration::from_secs(5);
 
 impl Worker {
@@ -43,6 +44,9 @@ impl Worker {
         match action {
             PodAction::KillPod { changed } => return self.kill_sandbox(changed).await,
             PodAction::CreateSandbox { attempt } => {
+                if !self.has_network().await {
+                    return false;
+                }
                 // External volumes can take minutes, so they must not occupy a start slot.
                 if Volumes::wait_for_others(&self.pod) && !self.volumes.ready && !self.ensure_volumes().await
                 {
@@ -81,6 +85,21 @@ impl Worker {
             }
         }
         true
+    }
+
+    /// CRI-O blocks a sandbox until CNI is ready, which would keep the start slots from the pod that installs CNI.
+    async fn has_network(&mut self) -> bool {
+        if pod::host_network(&self.pod) {
+            return true;
+        }
+        let Some(problem) = self.host.cri.network_problem().await else {
+            return true;
+        };
+        let message = format!("network is not ready: {problem}");
+        self.host
+            .pod_event(&self.pod, EventType::Warning, "NetworkNotReady", message);
+        self.seen.sandbox_retry_at = Some(Timestamp::now() + NETWORK_RETRY);
+        false
     }
 
     async fn kill_sandbox(&mut self, changed: bool) -> bool {
@@ -162,6 +181,23 @@ impl Worker {
         }
     }
 
+    /// The handler of the pod's sandbox. CRI-O does not report it, so it is then read from the RuntimeClass.
+    pub(super) async fn sandbox_handler(&mut self) -> String {
+        let reported = self
+            .seen
+            .runtime
+            .sandbox()
+            .map(|sandbox| &sandbox.runtime_handler);
+        if let Some(handler) = reported.filter(|handler| !handler.is_empty()) {
+            return handler.clone();
+        }
+        let handler = self.runtime_handler().await.unwrap_or_default();
+        if let Some(sandbox) = self.seen.runtime.sandboxes.first_mut() {
+            sandbox.runtime_handler.clone_from(&handler);
+        }
+        handler
+    }
+
     /// Allocates the id range of a pod with `hostUsers: false`. Such a pod never runs without one.
     pub(super) fn ensure_user_namespace(&mut self, handler: &str) -> io::Result<()> {
         if pod::spec(&self.pod).host_users != Some(false) || self.user_namespace.is_some() {
@@ -234,7 +270,16 @@ impl Worker {
             let attempt = self.seen.runtime.sandbox().map_or(0, |s| s.attempt);
             self.sandbox_config = Some(self.render_sandbox(attempt));
         }
-        self.sandbox_config.clone().unwrap_or_default()
+        let mut config = self.sandbox_config.clone().unwrap_or_default();
+        // Runtimes refuse a privileged container unless this flag is set, and an ephemeral one may have been added.
+        if let Some(context) = config
+            .linux
+            .as_mut()
+            .and_then(|linux| linux.security_context.as_mut())
+        {
+            context.privileged = crate::runtime::security::of_sandbox(&self.pod).privileged;
+        }
+        config
     }
 
     fn volume_context(&self) -> Context {

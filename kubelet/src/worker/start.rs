@@ -70,12 +70,7 @@ impl Worker {
 
     async fn try_start(&mut self, start: &Start, container: &Container) -> Result<(), Failure> {
         let host = self.host.clone();
-        let handler = self
-            .seen
-            .runtime
-            .sandbox()
-            .map(|s| s.runtime_handler.clone())
-            .unwrap_or_default();
+        let handler = self.sandbox_handler().await;
         self.ensure_user_namespace(&handler)
             .map_err(|error| self.creation_failed(start, CONFIG_ERROR, &error.to_string()))?;
         let image = self.ensure_image(start, container).await?;
@@ -108,7 +103,14 @@ impl Worker {
                 format!("Error: {message}"),
             );
             self.observe_container(&id).await;
-            return Err(Failure::soon("RunContainerError", message, START_RETRY_S));
+            // CRI-O removes the instance, so no crash back-off follows.
+            let is_kept = self
+                .seen
+                .runtime
+                .latest(&start.name)
+                .is_some_and(|latest| latest.id == id);
+            let retry_s = if is_kept { START_RETRY_S } else { CREATE_RETRY_S };
+            return Err(Failure::soon("RunContainerError", message, retry_s));
         }
         self.container_event(
             start.kind,
@@ -189,6 +191,10 @@ impl Worker {
             };
             if !self.host.cri.features().image_volumes {
                 let message = "image volumes require containerd 2.1 or CRI-O 1.31 or later";
+                return Err(self.creation_failed(start, CONFIG_ERROR, message));
+            }
+            if !mount.image_sub_path.is_empty() && !self.host.cri.features().image_volume_sub_paths {
+                let message = "a subPath in an image volume requires CRI-O 1.33 or later";
                 return Err(self.creation_failed(start, CONFIG_ERROR, message));
             }
             let pulled = Container {
