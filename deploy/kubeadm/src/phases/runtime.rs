@@ -51,17 +51,26 @@ pub async fn check(settings: &Settings) -> Option<Failure> {
         return None;
     }
     for file in files::entries(&settings.layout.cni_conf()) {
-        if files::name(&file).contains(".conf") && !files::name(&file).contains("keelson") {
+        let is_read = file
+            .extension()
+            .is_some_and(|end| end == "conf" || end == "conflist" || end == "json");
+        if is_read && !files::name(&file).contains("keelson") {
             warn(format!(
                 "{} configures another pod network: remove it, or init with --skip-phases=addon/network",
                 file.display()
             ));
         }
     }
-    missing_plugins(&config["cni"])
+    // CRI-O does not report its directories, so only its default can be checked.
+    if socket.contains("crio")
+        && let Some(problem) = missing_plugins(&serde_json::json!({"binDir": "/opt/cni/bin"}))
+    {
+        warn(format!("unless CRI-O's plugin_dirs is set, {problem}"));
+    }
+    missing_plugins(&config["cni"]).map(|problem| Failure::new("CNI", problem))
 }
 
-fn missing_plugins(cni: &Value) -> Option<Failure> {
+fn missing_plugins(cni: &Value) -> Option<String> {
     let named = cni["binDirs"]
         .as_array()
         .into_iter()
@@ -80,9 +89,8 @@ fn missing_plugins(cni: &Value) -> Option<Failure> {
     } else {
         "install containernetworking-plugins".to_owned()
     };
-    Some(Failure::new(
-        "CNI",
-        format!("the runtime looks for CNI plugins in {first}, which has no {missing}: {fix}"),
+    Some(format!(
+        "the runtime looks for CNI plugins in {first}, which has no {missing}: {fix}"
     ))
 }
 
