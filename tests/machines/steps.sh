@@ -250,6 +250,32 @@ cluster_is_made_from_files() {
     shows node-monitor-grace-period=20s machine one bash -c 'tr "\0" "\n" < /proc/$(pidof kube-controller-manager)/cmdline'
 }
 
+# The replacement is the ptp plugin with static routes between the nodes.
+pod_network_is_replaced() {
+    local name own=0 conflist=etc/cni/net.d/20-other.conflist
+    machine one kubeadm init --token abcdef.0123456789abcdef --addons none --skip-phases addon/network > "$work/init.log"
+    cp "$work/one/etc/kubernetes/admin.conf" "$work/admin.conf"
+    machine two kubeadm join --config /root/join.yaml > "$work/join.log"
+    until_true 60 "pods can be created" k get serviceaccount default
+    equals 0 ready_nodes
+    k run early --image keelson.local/web:1 --overrides '{"spec": {"nodeName": "two"}}' > /dev/null
+    until_true 60 "a pod waits for the network" shows NetworkNotReady k events --for pod/early
+    for name in one two; do
+        test ! -e "$work/$name/etc/systemd/system/keelson-network.service"
+        test ! -e "$work/$name/etc/cni/net.d/10-keelson.conflist"
+        own=$((own + 1))
+        mkdir -p "$work/$name/${conflist%/*}"
+        jq -n --arg subnet "10.250.$own.0/24" '{cniVersion: "1.0.0", name: "other", plugins: [{type: "ptp",
+            ipam: {type: "host-local", subnet: $subnet, routes: [{dst: "0.0.0.0/0"}]}}]}' > "$work/$name/$conflist"
+        machine $name ip route add "10.250.$((3 - own)).0/24" via "10.98.7.$((3 - own))"
+        k run "on-$name" --image keelson.local/web:1 --overrides "{\"spec\": {\"nodeName\": \"$name\"}}" > /dev/null
+    done
+    until_true 60 "another pod network makes both nodes Ready" equals 2 ready_nodes
+    k expose pod on-two --port 80 > /dev/null
+    until_true 60 "its pods reach a Service on the other node by name" equals "Hello from on-two" fetch_from on-one on-two
+    until_true 60 "the waiting pod gets an address of that network" shows 10.250.2. ip_of pod/early
+}
+
 machines_are_reset() {
     local name
     for name in two one; do

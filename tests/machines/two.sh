@@ -2,7 +2,7 @@
 # Two machines with systemd: kubeadm init on one, kubeadm join on the other. Tokens and pins that must be refused; pods
 # on both, traffic, Services and names; logs, exec and port-forward across; the joined machine's kubelet silent for a
 # while, its power cut and back; the first machine shut down and back; kubeadm reset on both; the same machines once
-# more, from configuration files.
+# more, from configuration files, and with another pod network.
 #   two.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
@@ -54,4 +54,5 @@ control_plane_reboots
 machines_are_reset
 cluster_is_made_from_files
 machines_are_reset
+pod_network_is_replaced
 say "two machines: passed"
