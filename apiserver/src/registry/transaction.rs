@@ -192,7 +192,7 @@ impl<'a> Transaction<'a> {
         })
     }
 
-    /// Carries the decision out. `None`: the object changed meanwhile; decide again.
+    /// Carries the decision out. `None`: the object changed meanwhile; decide again. Any other result ends the transaction.
     pub async fn commit(&mut self, outcome: Outcome) -> Result<Option<Done>, Status> {
         self.attempts += 1;
         if self.attempts > UPDATE_ATTEMPTS_MAX {
@@ -252,6 +252,7 @@ impl<'a> Transaction<'a> {
     async fn put(&mut self, mut value: Value) -> Result<Option<Done>, Status> {
         meta::of_mut(&mut value).remove("resourceVersion");
         let bytes = self.encode_defaulted(&mut value);
+        drop(value);
         let expected = self.current.as_ref().map_or(0, |current| current.revision);
         if let Some(current) = &self.current
             && may_be_equal(&bytes, current)
@@ -268,6 +269,8 @@ impl<'a> Transaction<'a> {
                 }));
             }
         }
+        // A parsed pod takes over 100 KB. Freed before the wait, that memory is reused while it is still in the CPU's cache.
+        self.current = None;
         self.write(bytes, expected).await
     }
 
@@ -326,18 +329,18 @@ impl<'a> Transaction<'a> {
     }
 
     async fn remove(&mut self, last: Option<Value>) -> Result<Option<Done>, Status> {
-        let Some(current) = &self.current else {
+        let Some(Current { json, revision, .. }) = self.current.take() else {
             return Ok(None);
         };
         let json = match last {
-            None => current.json.clone(),
+            None => json,
             Some(mut value) => {
                 meta::of_mut(&mut value).remove("resourceVersion");
                 encoded(&mut value, self.hub)
             }
         };
         let key = self.full_key();
-        let call = self.hub.store().delete_if(&key, current.revision);
+        let call = self.hub.store().delete_if(&key, revision);
         match self.counted("delete", call).await? {
             Written::Done(revision) => {
                 let json = served(&json, revision)?;

@@ -79,10 +79,11 @@ pub async fn store_new(
         meta::name(&value).clone_into(&mut target.name);
         return attempt_once(api, context, &target, value, dry_run).await;
     }
-    let mut attempt = 0;
+    // Retries are rare, and text is cheaper to keep than a copy.
+    let text = serde_json::to_vec(&value).map_err(|error| Status::internal(error.to_string()))?;
+    let (mut object, mut attempt) = (value, 0);
     loop {
-        let mut object = value.clone();
-        let name = rules::generate_name(meta::generate_name(&value), &mut rand::rng());
+        let name = rules::generate_name(meta::generate_name(&object), &mut rand::rng());
         meta::set_str(&mut object, "name", &name);
         let mut target = target.clone();
         target.name = name;
@@ -92,6 +93,7 @@ pub async fn store_new(
             Err(status) if status.reason == "AlreadyExists" && attempt < GENERATE_NAME_ATTEMPTS => {}
             other => return other,
         }
+        object = serde_json::from_slice(&text).map_err(|error| Status::internal(error.to_string()))?;
     }
 }
 
