@@ -34,10 +34,10 @@ pub const FILES_RESERVED: usize = 256;
 pub const STREAMS_PER_CONNECTION_MAX: u32 = 16_384;
 /// Entries kept behind a snapshot for followers that are a little behind.
 pub const CATCH_UP_ENTRIES: u64 = 5_000;
-/// A snapshot is taken when the log has grown by this, or by so many sizes of the last snapshot if that is more.
+/// A snapshot is taken when the log has grown by this, or by `SNAPSHOT_LOG_SIZES` times the last snapshot if that is more.
 pub const SNAPSHOT_LOG_BYTES: u64 = 64 << 20;
-/// Two: each byte put is written to half as many snapshots as with one, for a start that reads a longer log.
-pub const SNAPSHOT_LOG_SIZES: u64 = 2;
+/// With more, fewer bytes are written, but disk usage swings more widely and a start reads a longer log.
+pub const SNAPSHOT_LOG_SIZES: u64 = 1;
 /// Time after which a snapshot that could not be written is tried again.
 pub const SNAPSHOT_RETRY_MS: u64 = 5_000;
 /// Entries applied while the state is locked once.
