@@ -2,7 +2,7 @@
 //!
 //! References to claims and Secrets must stay: both are protected from deletion while a pod uses them.
 
-use k8s_openapi::api::core::v1::{EnvVar, Pod, Volume};
+use k8s_openapi::api::core::v1::{Container, ContainerStatus, EnvVar, Pod, Volume};
 use keelson_client::projection::{CONTAINER_RUNTIME_FIELDS, CONTAINER_STATUS_RUNTIME_FIELDS, Projection};
 
 const UNREAD_SPEC_FIELDS: &[&str] = &[
@@ -57,10 +57,25 @@ pub fn trim(pod: &mut Pod) {
     if let Some(status) = &mut pod.status {
         status.conditions.iter_mut().for_each(Vec::shrink_to_fit);
         status.container_statuses.iter_mut().for_each(Vec::shrink_to_fit);
+        let containers = pod.spec.as_ref().map_or(&[][..], |spec| &spec.containers);
+        for container in status.container_statuses.iter_mut().flatten() {
+            drop_unchanged_resources(container, containers);
+        }
         status
             .init_container_statuses
             .iter_mut()
             .for_each(Vec::shrink_to_fit);
+    }
+}
+
+/// Outside a resize, a container's status repeats the resources of its spec.
+fn drop_unchanged_resources(status: &mut ContainerStatus, containers: &[Container]) {
+    let spec = containers.iter().find(|container| container.name == status.name);
+    if let Some(desired) = spec.and_then(|container| container.resources.as_ref())
+        && status.resources.as_ref() == Some(desired)
+        && status.allocated_resources == desired.requests
+    {
+        (status.resources, status.allocated_resources) = (None, None);
     }
 }
 
@@ -118,6 +133,19 @@ mod tests {
         pod.metadata.annotations = Some(all.map(|key| (key.to_string(), "1".to_owned())).collect());
         trim(&mut pod);
         assert!(pod.metadata.annotations.unwrap().keys().eq(kept));
+    }
+
+    #[test]
+    fn keeps_the_resources_in_a_status_only_during_a_resize() {
+        for (applied, is_kept) in [("1", false), ("2", true)] {
+            let status = json!({"name": "c", "resources": {"requests": {"cpu": applied}}, "allocatedResources": {"cpu": "1"}});
+            let mut pod: Pod = crate::testing::object(json!({
+                "spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": "1"}}}]},
+                "status": {"containerStatuses": [status]},
+            }));
+            trim(&mut pod);
+            assert_eq!(json!(pod.status).to_string().contains("cpu"), is_kept);
+        }
     }
 
     #[test]

@@ -179,6 +179,7 @@ impl Graph {
         });
         node.place = seen.place;
         node.owners = seen.owners;
+        node.owners.shrink_to_fit();
         node.virtual_ = false;
         node.deleting = seen.deleting;
         node.foreground = seen.deleting && seen.foreground;
