@@ -136,7 +136,10 @@ impl Proxy {
                 }
                 () = addresses.changed(), if self.node_ports.follows_interfaces() => is_due = true,
                 () = rules.changed() => if self.tables.iter().any(|(_, sentinel)| !sentinel.is_intact()) {
-                    tracing::warn!("the nftables rules are missing or were replaced; restoring them");
+                    // Before the first sync there are no rules to lose.
+                    if self.tables.iter().any(|(table, _)| table.is_known()) {
+                        tracing::warn!("the nftables rules are missing or were replaced; restoring them");
+                    }
                     self.health.behind();
                     (is_due, earliest) = (true, earliest.min(Instant::now() + RETRY));
                 },
