@@ -309,3 +309,6 @@ replaced-lists:
   - - STRATEGIC /apis/networking.k8s.io/v1/~/networkpolicies/replaced?dryRun=All
     - {spec: {egress: [{to: &nulled [{podSelector: {matchLabels: {a: null}}}]}]}}
     - {spec: {ingress: [{from: *nulled}]}}
+exact-floats:
+  - - POST /apis/apps/v1/~/controllerrevisions?dryRun=All
+    - '{"metadata":{"name":"a"},"revision":1,"data":{"a":[94.52706955539223,23.308445025757262,99.25434121760651]}}'

@@ -245,6 +245,12 @@ mod tests {
     }
 
     #[test]
+    fn floats_keep_their_last_digit() {
+        let text = b"[94.52706955539223,23.308445025757262,99.25434121760651]";
+        assert_eq!(to_vec_untyped(&crate::decode::untyped(text).unwrap()), text);
+    }
+
+    #[test]
     fn pretty_spreads_lines() {
         let text = pretty(br#"{"a":[],"b":{"c":"{,:\"}"},"d":[1,2]}"#);
         let expected =
