@@ -82,7 +82,9 @@ fn of_container(
     if let Some(latest) = latest {
         let previous = seen.runtime.previous(&c.name);
         status.last_state = previous.and_then(|p| ended(p, known)).or_else(|| {
-            old.filter(|o| o.restart_count == status.restart_count)
+            // While a container waits, its last state is that of the instance before the next one.
+            let waited = |o: &ContainerStatus| o.state.as_ref().is_some_and(|s| s.waiting.is_some());
+            old.filter(|o| o.restart_count == status.restart_count || waited(o))
                 .and_then(|o| o.last_state.clone())
         });
         if let Some(state) = held_back(pod, c, kind, latest, seen, known) {

@@ -27,6 +27,12 @@ impl Worker {
         if let Some(at) = self.volumes.blocks_until(Timestamp::now()) {
             return Next::Wait(Some(at));
         }
+        let needs_sandbox = actions
+            .iter()
+            .any(|action| matches!(action, PodAction::CreateSandbox { .. }));
+        if needs_sandbox && !self.has_network().await {
+            return Next::Wait(Some(Timestamp::now() + NETWORK_RETRY));
+        }
         for action in actions {
             if !self.execute_one(action).await {
                 self.report();
@@ -44,9 +50,6 @@ impl Worker {
         match action {
             PodAction::KillPod { changed } => return self.kill_sandbox(changed).await,
             PodAction::CreateSandbox { attempt } => {
-                if !self.has_network().await {
-                    return false;
-                }
                 // External volumes can take minutes, so they must not occupy a start slot.
                 if Volumes::wait_for_others(&self.pod) && !self.volumes.ready && !self.ensure_volumes().await
                 {
@@ -92,14 +95,15 @@ impl Worker {
         if pod::host_network(&self.pod) {
             return true;
         }
-        let Some(problem) = self.host.cri.network_problem().await else {
-            return true;
-        };
-        let message = format!("network is not ready: {problem}");
-        self.host
-            .pod_event(&self.pod, EventType::Warning, "NetworkNotReady", message);
-        self.seen.sandbox_retry_at = Some(Timestamp::now() + NETWORK_RETRY);
-        false
+        let problem = self.host.cri.network_problem().await;
+        // Repeats would use up the pod's event budget.
+        if let Some(problem) = problem.as_ref().filter(|_| !self.network_wait_noted) {
+            let message = format!("network is not ready: {problem}");
+            self.host
+                .pod_event(&self.pod, EventType::Warning, "NetworkNotReady", message);
+        }
+        self.network_wait_noted = problem.is_some();
+        problem.is_none()
     }
 
     async fn kill_sandbox(&mut self, changed: bool) -> bool {

@@ -54,6 +54,8 @@ pub struct Worker {
     sandbox_config: Option<PodSandboxConfig>,
     volumes: VolumeState,
     sandbox_failures: u32,
+    /// The current wait for the pod network has had its event.
+    network_wait_noted: bool,
     user_namespace: Option<crate::user_namespaces::Mapping>,
     /// Whether `seen` is complete. It is not after a restart or an interrupted step, until the runtime is listed.
     adopted: bool,
@@ -113,6 +115,7 @@ impl Worker {
             sandbox_config: None,
             volumes: VolumeState::default(),
             sandbox_failures: 0,
+            network_wait_noted: false,
             adopted: fresh,
             executing: false,
             in_flight: TaskTracker::new(),
@@ -248,7 +251,7 @@ impl Worker {
             self.phase = next_phase(self.phase, PodEvent::Finished);
             return Next::Again;
         }
-        let plan = crate::plan::pod_actions(&self.pod, &self.seen, now);
+        let plan = crate::plan::pod_actions(&self.basis(), &self.seen, now);
         self.known
             .waiting
             .retain(|name, _| plan.waiting.contains_key(name) || self.seen.retry_at.contains_key(name));

@@ -27,7 +27,7 @@ impl Worker {
     }
 
     /// The pod with the status reported last: the API server's copy may be older than that.
-    fn basis(&self) -> Pod {
+    pub(super) fn basis(&self) -> Pod {
         let mut pod = Pod::clone(&self.pod);
         if let Some(reported) = &self.reported {
             let api = pod.status.take().unwrap_or_default();
