@@ -295,6 +295,7 @@ service-families:
   - - POST /api/v1/~/services
     - {metadata: {name: addressed}, spec: {ports: [{port: 80}]}}
     - {metadata: {name: unselecting}, spec: {clusterIP: None}}
+    - {metadata: {name: preferring}, spec: {clusterIP: None, ipFamilyPolicy: PreferDualStack}}
   - - PUT /api/v1/~/services/addressed?dryRun=All
     - {metadata: {name: addressed}, spec: {ports: [{port: 80}], clusterIP: "2001:db8::1"}}
     - {metadata: {name: addressed}, spec: {ports: [{port: 80}], clusterIPs: ["2001:db8::1"]}}
@@ -303,6 +304,7 @@ service-families:
     - {metadata: {name: unselecting}, spec: {clusterIP: None, selector: {a: b}, ipFamilyPolicy: SingleStack}}
     - {metadata: {name: unselecting}, spec: {clusterIP: 192.0.2.7}}
   - [MERGE /api/v1/~/services/unselecting?dryRun=All, {spec: {selector: {a: b}}}]
+  - [MERGE /api/v1/~/services/preferring?dryRun=All, {spec: {selector: {a: b}}}]
 replaced-lists:
   - - POST /apis/networking.k8s.io/v1/~/networkpolicies
     - {metadata: {name: replaced}, spec: {egress: [{}]}}

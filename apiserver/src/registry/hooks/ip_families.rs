@@ -21,7 +21,8 @@ pub fn assign(
 ) -> Result<(), FieldErrors> {
     // An existing Service keeps its families when the cluster's change.
     let inherits = inherits_families(spec, old);
-    let is_unchanged = inherits
+    let is_exempt = spec["ipFamilyPolicy"] == "PreferDualStack" && !items(requested).is_empty();
+    let is_unchanged = (inherits || is_exempt && spec["clusterIPs"] == old["clusterIPs"])
         && ["ipFamilyPolicy", "ipFamilies"]
             .iter()
             .all(|field| spec[field] == old[field]);
