@@ -35,6 +35,8 @@ differences:
   - {case: ^Service, at: ^error, alongside: 'failed to allocate IP|port is already allocated'}
   - {at: ^error, upstream: 'nodePort: Duplicate value|adminAccess: Forbidden|failed to check for dual stack'}
   - {case: ^Pod/metadata Create, at: warning, upstream: deprecated since v1.30}
+  # Upstream stops at a Service's invalid addresses.
+  - {case: '^Service.*/spec/clusterIP.*/metadata/uid=|^Service.*/metadata/uid=.*/spec/clusterIP', at: ^error, keelson: 'metadata.uid: .*immutable'}
   # A refused change of uid or deletionTimestamp is undone before the rest is validated.
   - {case: '^Job [^C].*/metadata/uid=', at: ^error, upstream: controller-uid}
   - {case: '^Namespace [^C].*/metadata/deletionTimestamp=', at: ^error, either: 'status.Phase: '}
