@@ -60,6 +60,8 @@ pub const LIST_TURN: usize = 64;
 
 /// Objects asked of the store at once: by the initial read, and by lists as of long ago.
 pub const STORE_PAGE: i64 = 1_000;
+/// Pages of an initial read that are decoded at once.
+pub const STORE_PAGES_DECODING: usize = 8;
 /// How long a read waits for the cache to reach a revision, as upstream's `blockTimeout`.
 pub const CACHE_WAIT: Duration = Duration::from_secs(3);
 /// How long a request waits at start for the caches that authorization needs.

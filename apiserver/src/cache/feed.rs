@@ -4,6 +4,7 @@
 //! server that has just started. A broken watch resumes; only compaction forces a relist.
 
 mod decode;
+mod load;
 mod upkeep;
 
 use std::collections::HashMap;
@@ -20,10 +21,9 @@ use parking_lot::RwLock;
 use pb::watch_request::RequestUnion;
 use tokio::sync::{Notify, mpsc, watch};
 
-use super::entry::Entry;
 use super::progress::Progress;
 use super::resource::{Change, ResourceCache};
-use crate::limits::{HISTORY_REVISIONS, STORE_PAGE};
+use crate::limits::HISTORY_REVISIONS;
 use crate::storage::keys::range_end;
 use crate::storage::{Etcd, StoreError, compact};
 pub use decode::{Decode, read_entry};
@@ -38,9 +38,6 @@ pub struct Route {
 /// By storage prefix without slashes around it: `pods`, `services/specs`. What is served in several versions that are
 /// cached apart has several.
 pub type Routes = HashMap<String, Vec<Route>>;
-
-/// Entries by storage prefix, one list for each of its routes.
-type Found<'r> = HashMap<&'r str, Vec<Vec<Entry>>>;
 
 /// Reads and watches everything below one prefix.
 pub struct Feed {
@@ -134,12 +131,10 @@ impl Feed {
     pub async fn add(&self, prefix: &str, added: Vec<Route>) -> Result<(), StoreError> {
         self.change_routes(prefix, |routes| routes.extend(added.iter().cloned()));
         let start = format!("{}{prefix}/", self.root);
-        let routes = Routes::from([(prefix.to_owned(), added.clone())]);
+        let routes = Arc::new(Routes::from([(prefix.to_owned(), added.clone())]));
         loop {
             let (mut found, revision) = self.read(&start, 0, &routes).await?;
-            let mut found = found.remove(prefix).unwrap_or_default();
-            found.resize_with(added.len(), Vec::new);
-            let mut filled = added.iter().zip(found);
+            let mut filled = added.iter().zip(found.take(prefix, added.len()));
             if filled.all(|(route, entries)| route.cache.fill(entries, revision)) {
                 return Ok(());
             }
@@ -167,18 +162,6 @@ impl Feed {
         self.routes.read().clone()
     }
 
-    /// The prefix of a key's resource, where its changes go, and the rest of the key.
-    fn route<'r, 'k>(&self, routes: &'r Routes, key: &'k str) -> Option<(&'r str, &'r [Route], &'k str)> {
-        let local = key.strip_prefix(&self.root)?;
-        let mut slashes = local.match_indices('/').map(|(at, _)| at);
-        let first = slashes.next()?;
-        let found = |end: usize| {
-            let (prefix, found) = routes.get_key_value(&local[..end])?;
-            Some((prefix.as_str(), found.as_slice(), &local[end + 1..]))
-        };
-        slashes.next().and_then(found).or_else(|| found(first))
-    }
-
     /// Reads everything as it was `HISTORY_REVISIONS` ago, or since the last compaction: that revision, and the store's now.
     async fn read_all(&self) -> Result<(i64, i64), StoreError> {
         let (compacted, now) = compact::last(&self.store).await?;
@@ -197,53 +180,12 @@ impl Feed {
         let routes = self.routes();
         let (mut found, _) = self.read(&self.root, revision, &routes).await?;
         for (prefix, targets) in routes.iter() {
-            let mut entries = found.remove(prefix.as_str()).unwrap_or_default().into_iter();
-            for route in targets {
-                route.cache.replace(entries.next().unwrap_or_default(), revision);
+            for (route, entries) in targets.iter().zip(found.take(prefix, targets.len())) {
+                route.cache.replace(entries, revision);
             }
         }
         self.progress.restart(revision);
         Ok(())
-    }
-
-    /// Reads every key with a prefix page by page, all as of one revision, which it returns; 0 is now.
-    async fn read<'r>(
-        &self,
-        prefix: &str,
-        mut revision: i64,
-        routes: &'r Routes,
-    ) -> Result<(Found<'r>, i64), StoreError> {
-        let mut found = Found::new();
-        let end: Bytes = range_end(prefix.as_bytes()).into();
-        let mut key = Bytes::copy_from_slice(prefix.as_bytes());
-        loop {
-            let request = pb::RangeRequest {
-                key: key.clone(),
-                range_end: end.clone(),
-                limit: STORE_PAGE,
-                revision,
-                ..Default::default()
-            };
-            let page = self.store.range(request).await?;
-            if revision == 0 {
-                revision = page.header.as_ref().map_or(0, |header| header.revision);
-            }
-            for kv in &page.kvs {
-                let key = String::from_utf8_lossy(&kv.key);
-                let Some((prefix, targets, local)) = self.route(routes, &key) else {
-                    continue;
-                };
-                let all = found.entry(prefix).or_default();
-                all.resize_with(targets.len(), Vec::new);
-                for (route, entries) in targets.iter().zip(all) {
-                    entries.push(read_entry(&self.store, &*route.decode, local, kv).await);
-                }
-            }
-            match page.kvs.last() {
-                Some(last) if page.more => key = [&last.key[..], &[0]].concat().into(),
-                _ => return Ok((found, revision)),
-            }
-        }
     }
 
     /// Follows the store from after `revision`, over as many streams as it takes, until history is lost.
@@ -329,7 +271,7 @@ impl Feed {
             let Some(kv) = event.kv else { continue };
             last = last.max(kv.mod_revision);
             let text = String::from_utf8_lossy(&kv.key);
-            let Some((_, found, local)) = self.route(&routes, &text) else {
+            let Some((_, found, local)) = route(&self.root, &routes, &text) else {
                 continue;
             };
             if !std::ptr::eq(found, target) {
@@ -357,6 +299,18 @@ impl Feed {
     }
 }
 
+/// The prefix of a key's resource, where its changes go, and the rest of the key.
+fn route<'r, 'k>(root: &str, routes: &'r Routes, key: &'k str) -> Option<(&'r str, &'r [Route], &'k str)> {
+    let local = key.strip_prefix(root)?;
+    let mut slashes = local.match_indices('/').map(|(at, _)| at);
+    let first = slashes.next()?;
+    let found = |end: usize| {
+        let (prefix, found) = routes.get_key_value(&local[..end])?;
+        Some((prefix.as_str(), found.as_slice(), &local[end + 1..]))
+    };
+    slashes.next().and_then(found).or_else(|| found(first))
+}
+
 /// The revision to read at: at most `HISTORY_REVISIONS` before now, and what the store still has.
 fn history_start(compacted: i64, now: i64) -> i64 {
     (now - HISTORY_REVISIONS).max(compacted).max(1)
@@ -371,6 +325,7 @@ fn flush(target: &[Route], pending: &mut Vec<Vec<Change>>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cache::entry::Entry;
 
     struct Unreadable;
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use http::StatusCode;
-use kube_apiserver::limits::{HISTORY_REVISIONS, STORE_PAGE};
+use kube_apiserver::limits::{HISTORY_REVISIONS, STORE_PAGE, STORE_PAGES_DECODING};
 use serde_json::{Value, json};
 
 use crate::cluster::{Server, Store};
@@ -100,5 +100,22 @@ async fn a_list_as_of_long_ago_comes_page_by_page_out_of_the_store() {
     assert_eq!((count, metadata.get("remainingItemCount")), (2, None));
     let (count, metadata) = read(&format!("{}&{rare}&limit=2", next(&metadata))).await;
     assert_eq!((count, metadata.get("continue")), (1, None));
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn initial_read_keeps_every_page() {
+    let objects = STORE_PAGE * i64::try_from(STORE_PAGES_DECODING + 1).unwrap();
+    let store = Store::start().await;
+    store.put_all((0..objects).map(old)).await.unwrap();
+    store.put_all((0..HISTORY_REVISIONS).map(counted)).await.unwrap();
+    let server = Server::start(&store).await;
+    let path = "/api/v1/namespaces/default/configmaps?fieldSelector=metadata.name!%3Dcounted";
+    let (_, list) = server.client().await.get(path).await;
+    let items = list["items"].as_array().unwrap();
+    let names = items
+        .iter()
+        .map(|item| item["metadata"]["name"].as_str().unwrap());
+    assert!(names.eq((0..objects).map(|number| format!("old-{number:05}"))));
     server.stop().await;
 }
