@@ -1,7 +1,8 @@
 //! Sets the deadline of a request that is not long-running: `--request-timeout`, or the client's shorter `timeout`.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use futures::FutureExt;
 use keelson_machinery::{Status, time};
 
 use super::Filters;
@@ -26,6 +27,19 @@ pub async fn apply(filters: &Filters, context: &mut Context) -> Result<(), Statu
     };
     context.deadline = Some(context.received + asked);
     Ok(())
+}
+
+/// Fails `work` at the deadline. Work that finishes at once, such as a read from the cache, needs no timer.
+pub async fn within<T>(
+    deadline: Instant,
+    mut work: impl Future<Output = Result<T, Status>> + Unpin,
+) -> Result<T, Status> {
+    match (&mut work).now_or_never() {
+        Some(outcome) => outcome,
+        None => tokio::time::timeout_at(deadline.into(), work)
+            .await
+            .map_err(|_| timed_out())?,
+    }
 }
 
 /// The response to a request that missed its deadline.

@@ -13,7 +13,6 @@ mod switches;
 
 use std::sync::Arc;
 
-use futures::FutureExt;
 use futures::future::BoxFuture;
 use keelson_auth::authn::config::Anonymous;
 use keelson_flowcontrol::Dispatcher;
@@ -28,7 +27,7 @@ use auth_files::AuthFiles;
 
 pub use crate::handlers::authorization::may_create;
 pub use crate::request::attributes;
-pub use deadline::timed_out;
+pub use deadline::{timed_out, within};
 pub use in_flight::InFlight;
 
 /// The state of the filter layer.
@@ -65,14 +64,7 @@ pub async fn apply(filters: &Filters, context: &mut Context) -> Result<(), Statu
         let deadline = context
             .deadline
             .unwrap_or(context.received + filters.api.options.request_timeout);
-        let mut running = filter(filters, context);
-        // Most filters finish at once and need no timer.
-        match (&mut running).now_or_never() {
-            Some(outcome) => outcome?,
-            None => tokio::time::timeout_at(deadline.into(), running)
-                .await
-                .map_err(|_| timed_out())??,
-        }
+        within(deadline, filter(filters, context)).await?;
     }
     Ok(())
 }

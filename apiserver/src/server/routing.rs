@@ -113,17 +113,10 @@ async fn answer(server: &Arc<Server>, context: &mut Context) -> Result<Response,
         return Err(Status::internal("failed to store audit event"));
     }
     let deadline = context.deadline;
-    let mut routed = pin!(route(server, context));
-    // A read from the cache finishes at once and needs no timer.
-    if let Some(outcome) = routed.as_mut().now_or_never() {
-        return outcome;
-    }
-    let Some(deadline) = deadline else {
-        return routed.await;
-    };
-    match tokio::time::timeout_at(deadline.into(), routed).await {
-        Ok(outcome) => outcome,
-        Err(_) => Err(filters::timed_out()),
+    let routed = pin!(route(server, context));
+    match deadline {
+        Some(deadline) => filters::within(deadline, routed).await,
+        None => routed.await,
     }
 }
 
