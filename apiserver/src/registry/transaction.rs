@@ -205,7 +205,7 @@ impl<'a> Transaction<'a> {
             Outcome::Put(value) => self.put(value).await,
             Outcome::Remove(last) => self.remove(last).await,
             Outcome::Show(mut value) => Ok(Some(Done {
-                json: self.encode_defaulted(&mut value),
+                json: encode_defaulted(&mut value, self.hub),
                 created: false,
                 removed: false,
             })),
@@ -241,17 +241,9 @@ impl<'a> Transaction<'a> {
         written
     }
 
-    /// Admission and the kind's strategy may have added fields that have defaults of their own.
-    fn encode_defaulted(&self, value: &mut Value) -> Bytes {
-        if self.hub.def.custom.is_none() {
-            self.hub.kind.set_defaults(value);
-        }
-        encoded(value, self.hub)
-    }
-
     async fn put(&mut self, mut value: Value) -> Result<Option<Done>, Status> {
         meta::of_mut(&mut value).remove("resourceVersion");
-        let bytes = self.encode_defaulted(&mut value);
+        let bytes = encode_defaulted(&mut value, self.hub);
         drop(value);
         let expected = self.current.as_ref().map_or(0, |current| current.revision);
         if let Some(current) = &self.current
@@ -355,6 +347,14 @@ impl<'a> Transaction<'a> {
             Written::Conflict(found) => self.take(found).await.map(|()| None),
         }
     }
+}
+
+/// Admission and the kind's strategy may have added fields that have defaults of their own.
+pub fn encode_defaulted(value: &mut Value, hub: &Hub) -> Bytes {
+    if hub.def.custom.is_none() {
+        hub.kind.set_defaults(value);
+    }
+    encoded(value, hub)
 }
 
 /// The object's bytes, in the form Go would give them.

@@ -11,7 +11,7 @@ use crate::handlers::authorization::may_create;
 use crate::handlers::encoding::object;
 use crate::limits::GENERATE_NAME_ATTEMPTS;
 use crate::registry::hooks::{self, Reservation};
-use crate::registry::transaction::{Done, Outcome, Transaction, encoded};
+use crate::registry::transaction::{Done, Outcome, Transaction, encode_defaulted};
 use crate::request::context::Context;
 use crate::storage::keys;
 use crate::wire::Response;
@@ -177,9 +177,8 @@ async fn simulate(target: &Target, mut object: Value) -> Result<Done, Status> {
             Some(&existing.value()),
         ));
     }
-    hub.kind.set_defaults(&mut object);
     Ok(Done {
-        json: encoded(&mut object, hub),
+        json: encode_defaulted(&mut object, hub),
         created: true,
         removed: false,
     })
