@@ -159,6 +159,12 @@ pub fn pod_actions(pod: &Pod, seen: &Seen, now: Timestamp) -> PodPlan {
         now,
         plan: PodPlan::default(),
     };
+    let has_failed =
+        |c: &Container| seen.runtime.latest(&c.name).is_none() && restart::has_failed_unseen(pod, c);
+    if pod::init_containers(pod).iter().any(has_failed) {
+        out.plan.finished = true;
+        return out.plan;
+    }
     if let Some(attempt) = sandbox_needed(pod, seen) {
         plan_new_sandbox(pod, seen, attempt, &mut out);
         return out.plan;
@@ -247,7 +253,7 @@ fn plan_new_sandbox(pod: &Pod, seen: &Seen, attempt: u32, out: &mut Builder<'_>)
 /// Whether a regular container must be started.
 fn is_due(pod: &Pod, seen: &Seen, container: &Container) -> bool {
     let is_forgotten = seen.runtime.latest(&container.name).is_none();
-    !(is_forgotten && restart::has_finished_unseen(pod, container))
+    !(is_forgotten && restart::has_finished_unseen(pod, container, Kind::Regular))
         && restart::should_restart(pod, container, Kind::Regular, seen.current(&container.name))
 }
 

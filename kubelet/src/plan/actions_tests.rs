@@ -117,6 +117,33 @@ fn restart_policy_applies_after_the_runtime_lost_its_containers() {
 }
 
 #[test]
+fn restart_policy_applies_to_lost_init_containers() {
+    let (running, exited) = (
+        json!({"running": {}}),
+        |code| json!({"terminated": {"exitCode": code}}),
+    );
+    for (policy, own_policy, state, finished) in [
+        ("Never", None, running.clone(), true),
+        ("Never", None, exited(1), true),
+        ("Never", None, exited(0), false),
+        ("Never", Some("Always"), running.clone(), false),
+        ("OnFailure", None, running.clone(), false),
+    ] {
+        let mut pod = one(policy);
+        let init = json!([{"name": "i", "restartPolicy": own_policy}]);
+        pod.spec.as_mut().unwrap().init_containers = serde_json::from_value(init).unwrap();
+        let status = json!({"name": "i", "containerID": "cri-o://a", "state": state});
+        pod.status = serde_json::from_value(json!({"initContainerStatuses": [status]})).unwrap();
+        let plan = pod_actions(&pod, &Seen::default(), at(101));
+        assert_eq!(
+            (plan.finished, plan.actions.is_empty()),
+            (finished, finished),
+            "{policy} {state}"
+        );
+    }
+}
+
+#[test]
 fn a_pod_from_nothing_to_running() {
     use ContainerState::*;
     check(&one("Always"), seen(vec![], vec![]), "sandbox:0 start:c:0");

@@ -18,7 +18,7 @@ pub fn should_restart(pod: &Pod, container: &Container, kind: Kind, seen: Option
         return false;
     }
     let Some(seen) = seen else {
-        return kind != Kind::Ephemeral || !was_started(pod, container);
+        return kind != Kind::Ephemeral || !has_finished_unseen(pod, container, kind);
     };
     match seen.state {
         ContainerState::Running => false,
@@ -33,20 +33,29 @@ pub fn should_restart(pod: &Pod, container: &Container, kind: Kind, seen: Option
 /// The exit code of a container whose exit was not observed.
 pub const LOST_EXIT_CODE: i32 = 137;
 
-/// Whether a regular container that the runtime no longer knows has ended for good, according to the pod's status.
+/// Whether a container that the runtime no longer knows has ended for good, according to the pod's status.
 /// CRI-O removes all containers at boot.
-pub fn has_finished_unseen(pod: &Pod, container: &Container) -> bool {
-    let status = pod::api_container_status(pod, Kind::Regular, &container.name);
-    let exit_code = status.and_then(|status| {
-        let state = status.state.as_ref()?;
-        let lost = state.running.as_ref().map(|_| LOST_EXIT_CODE);
-        lost.or(state.terminated.as_ref().map(|ended| ended.exit_code))
-    });
-    exit_code.is_some_and(|code| !restarts_after(pod, container, Kind::Regular, code))
+pub fn has_finished_unseen(pod: &Pod, container: &Container, kind: Kind) -> bool {
+    unseen_exit_code(pod, container, kind).is_some_and(|code| !restarts_after(pod, container, kind, code))
+}
+
+/// Whether an init container that the runtime no longer knows has failed the pod. One that succeeded may run again.
+pub fn has_failed_unseen(pod: &Pod, container: &Container) -> bool {
+    unseen_exit_code(pod, container, Kind::Init)
+        .is_some_and(|code| code != 0 && !restarts_after(pod, container, Kind::Init, code))
+}
+
+fn unseen_exit_code(pod: &Pod, container: &Container, kind: Kind) -> Option<i32> {
+    let state = pod::api_container_status(pod, kind, &container.name)?
+        .state
+        .as_ref()?;
+    let lost = state.running.as_ref().map(|_| LOST_EXIT_CODE);
+    lost.or(state.terminated.as_ref().map(|ended| ended.exit_code))
 }
 
 fn restarts_after(pod: &Pod, container: &Container, kind: Kind, exit_code: i32) -> bool {
     match policy(pod, container) {
+        _ if kind == Kind::Ephemeral => false,
         _ if rule_action(container, exit_code).is_some() => true,
         "Never" => false,
         "OnFailure" => exit_code != 0,
@@ -67,12 +76,6 @@ pub fn has_restart_all_rule(pod: &Pod) -> bool {
 }
 
 const RESTART_ALL: &str = "RestartAllContainers";
-
-fn was_started(pod: &Pod, container: &Container) -> bool {
-    pod::api_container_status(pod, Kind::Ephemeral, &container.name)
-        .and_then(|s| s.state.as_ref())
-        .is_some_and(|s| s.terminated.is_some())
-}
 
 /// The action of the first rule that matches the exit code.
 fn rule_action(container: &Container, exit_code: i32) -> Option<&str> {

@@ -77,7 +77,7 @@ fn of_container(
     let old = pod::api_container_status(pod, kind, &c.name);
     let mut status = match latest {
         Some(latest) => from_runtime(latest, c, known),
-        None => unseen(pod, c, old, known, has_init),
+        None => unseen(pod, c, kind, old, known, has_init),
     };
     if let Some(latest) = latest {
         let previous = seen.runtime.previous(&c.name);
@@ -160,6 +160,7 @@ fn from_runtime(seen: &ContainerSeen, c: &Container, known: &Known) -> Container
 fn unseen(
     pod: &Pod,
     c: &Container,
+    kind: Kind,
     old: Option<&ContainerStatus>,
     known: &Known,
     has_init: bool,
@@ -180,7 +181,10 @@ fn unseen(
         status.container_id = old.container_id.clone();
         status.image_id = old.image_id.clone();
         if old.state.as_ref().is_some_and(|s| s.running.is_some()) {
-            if known.stopped || pod::deletion_time(pod).is_some() || restart::has_finished_unseen(pod, c) {
+            if known.stopped
+                || pod::deletion_time(pod).is_some()
+                || restart::has_finished_unseen(pod, c, kind)
+            {
                 status.state = Some(lost(None));
                 return status;
             }

@@ -72,6 +72,22 @@ fn reports_containers_that_the_runtime_lost() {
     }
 }
 
+#[test]
+fn lost_init_and_ephemeral_containers_end() {
+    let spec = json!({"restartPolicy": "Never", "initContainers": [{"name": "i"}], "containers": [{"name": "c"}],
+        "ephemeralContainers": [{"name": "e"}]});
+    for (list, name) in [
+        ("initContainerStatuses", "i"),
+        ("ephemeralContainerStatuses", "e"),
+    ] {
+        let mut pod = pod(spec.clone());
+        let running = json!({"name": name, "containerID": "cri-o://a", "state": {"running": {}}});
+        pod.status = serde_json::from_value(json!({list: [running]})).unwrap();
+        let status = json!(generate(&pod, &Seen::default(), &Known::default(), at(9)));
+        assert_eq!(status[list][0]["state"]["terminated"]["exitCode"], 137, "{list}");
+    }
+}
+
 fn line(status: &PodStatus) -> String {
     let conditions: Vec<String> = status
         .conditions
