@@ -195,7 +195,11 @@ impl Worker {
         if let Some(handler) = reported.filter(|handler| !handler.is_empty()) {
             return handler.clone();
         }
-        let handler = self.runtime_handler().await.unwrap_or_default();
+        // Containers must restart even if the API server is down or the RuntimeClass was deleted.
+        let handler = self.runtime_handler().await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot read the pod's runtime handler; assuming the default handler's features");
+            String::new()
+        });
         if let Some(sandbox) = self.seen.runtime.sandboxes.first_mut() {
             sandbox.runtime_handler.clone_from(&handler);
         }
