@@ -53,8 +53,8 @@ differences:
   - {either: 'user.linux.uid: Invalid value'}
   # An update of a ReplicationController gets the warnings of the old template instead of the new one.
   - {case: '^ReplicationController [^C]', at: warning, upstream: ^$, keelson: '"spec\.template\.'}
-  # Merging into a list of strings that has duplicates reorders it.
-  - {case: ^patches, body: '"finalizers":\["[^"]+"\]', at: '^/metadata/finalizers/[01]$'}
+  # Merging into a list of strings that has duplicates reorders it. Only a JSON patch creates duplicates here.
+  - {case: ^patches, after: '"op":"(add|copy|replace)","path":"/metadata/finalizers/', body: '"finalizers":\["[^"]+"\]', at: '^/metadata/finalizers/[01]$'}
   # An error names the wrong limit, and flexVolume is not counted as a second source.
   - {case: ^VolumeAttachment, at: ^error, either: 'Error.message: Too long'}
   - {alongside: '[sS]pec.flexVolume: Forbidden', either: '[sS]pec.flexVolume'}

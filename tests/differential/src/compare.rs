@@ -97,8 +97,9 @@ fn normalize(body: &mut Value) {
     if let Some(Value::String(message)) = body.get_mut("message")
         && let Some((head, errors)) = message.split_once("errors:\n")
     {
-        let errors: BTreeSet<&str> = errors.lines().collect();
-        *message = format!("{head}errors:\n{}", Vec::from_iter(errors).join("\n"));
+        let mut errors: Vec<&str> = errors.lines().collect();
+        errors.sort_unstable();
+        *message = format!("{head}errors:\n{}", errors.join("\n"));
     }
     // Entries are ordered by the second in which they were written.
     if let Some(entries) = body.pointer_mut("/metadata/managedFields")

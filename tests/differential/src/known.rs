@@ -33,6 +33,8 @@ struct Entry {
     /// The suite's name, a space and the case's name.
     case: Option<Pattern>,
     body: Option<Pattern>,
+    /// The body of an earlier request of the case.
+    after: Option<Pattern>,
     at: Option<Pattern>,
     upstream: Option<Pattern>,
     keelson: Option<Pattern>,
@@ -76,8 +78,11 @@ impl List {
         read().with_context(|| format!("read {}", path.display()))
     }
 
-    /// Removes the explained differences of one request.
-    pub fn remove_from(&self, differences: &mut Vec<Difference>, case: &str, request: &Request) {
+    /// Removes the explained differences of the last of a case's requests so far.
+    pub fn remove_from(&self, differences: &mut Vec<Difference>, case: &str, requests: &[Request]) {
+        let Some((request, earlier)) = requests.split_last() else {
+            return;
+        };
         let reword = |text: &String| {
             self.wording.iter().fold(text.clone(), |text, pattern| {
                 pattern.0.replace_all(&text, "").into_owned()
@@ -101,7 +106,7 @@ impl List {
         let entries: Vec<&Entry> = self
             .differences
             .iter()
-            .filter(|entry| entry.has_cause_in(differences))
+            .filter(|entry| entry.has_cause_in(differences) && entry.follows(earlier))
             .collect();
         differences.retain(|difference| {
             !entries
@@ -116,6 +121,12 @@ impl Entry {
         self.alongside
             .as_ref()
             .is_none_or(|cause| differences.iter().any(|one| cause.matches_a_side(one)))
+    }
+
+    fn follows(&self, earlier: &[Request]) -> bool {
+        self.after
+            .as_ref()
+            .is_none_or(|pattern| earlier.iter().any(|request| pattern.0.is_match(&request.body)))
     }
 
     fn explains(&self, difference: &Difference, case: &str, request: &Request) -> bool {

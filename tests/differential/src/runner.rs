@@ -55,7 +55,7 @@ impl<'a> Runner<'a> {
             } else if !request.wait {
                 setup.differences.extend(self.unexplained(
                     &format!("{} setup", suite.name),
-                    request,
+                    std::slice::from_ref(request),
                     responses,
                 ));
             }
@@ -88,7 +88,7 @@ impl<'a> Runner<'a> {
             // After different outcomes, even explained ones, the stored objects differ too.
             let diverged = responses.0.code != responses.1.code;
             if !request.wait {
-                case.differences = self.unexplained(&name, request, responses);
+                case.differences = self.unexplained(&name, &case.requests[..=index], responses);
             }
             if diverged || !case.differences.is_empty() {
                 case.requests.truncate(index + 1);
@@ -119,7 +119,7 @@ impl<'a> Runner<'a> {
     fn unexplained(
         &self,
         case: &str,
-        request: &Request,
+        requests: &[Request],
         (upstream, keelson): (Response, Response),
     ) -> Vec<Difference> {
         let mut totals = self.totals.get();
@@ -131,7 +131,7 @@ impl<'a> Runner<'a> {
             (&self.known.deviations, &mut totals.deviations),
         ] {
             if !differences.is_empty() {
-                list.remove_from(&mut differences, case, request);
+                list.remove_from(&mut differences, case, requests);
                 *count += usize::from(differences.is_empty());
             }
         }
