@@ -126,8 +126,11 @@ pub async fn capacity(programs: &Programs, options: &Capacity) -> anyhow::Result
     plane.restart_api_server().await?;
     println!("API server ready again after {} s", began.elapsed().as_secs());
     // A restarted controller manager judges no node before its caches are filled, which a rollout proves.
-    plane.restart_ended()?;
-    roll(&plane.connect().await?.connections[0], 0, 2).await?;
+    let bench = plane.connect().await?;
+    tokio::select! {
+        rolled = roll(&bench.connections[0], 0, 2) => rolled?,
+        failed = until("the rollout is complete", async || plane.restart_ended().map(|()| false)) => failed?,
+    }
     println!("next rollout complete after {} s", began.elapsed().as_secs());
     let end = Instant::now() + OBSERVATION;
     until("the grace period is over", async || {
