@@ -31,9 +31,9 @@ pub fn has_image_volumes(runtime: &VersionResponse) -> bool {
     !is_before(runtime, "containerd", (2, 1)) && !is_before(runtime, "cri-o", (1, 31))
 }
 
-/// Earlier versions of CRI-O mount the image's root instead.
+/// Earlier versions mount the image's root instead.
 pub fn has_image_volume_sub_paths(runtime: &VersionResponse) -> bool {
-    !is_before(runtime, "cri-o", (1, 33))
+    !is_before(runtime, "containerd", (2, 2)) && !is_before(runtime, "cri-o", (1, 33))
 }
 
 fn is_before(runtime: &VersionResponse, name: &str, release: (u32, u32)) -> bool {
@@ -51,14 +51,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn image_volumes_need_containerd_2_1() {
+    fn image_volumes_need_containerd_2_1_and_sub_paths_2_2() {
         let supported = ["1.6.20~ds1", "v2.0.5", "v2.1.0-rc.1", "2.10.0"].map(|version| {
-            has_image_volumes(&VersionResponse {
+            let runtime = VersionResponse {
                 runtime_name: "containerd".into(),
                 runtime_version: version.into(),
                 ..Default::default()
-            })
+            };
+            (has_image_volumes(&runtime), has_image_volume_sub_paths(&runtime))
         });
-        assert_eq!(supported, [false, false, true, true]);
+        assert_eq!(
+            supported,
+            [(false, false), (false, false), (true, false), (true, true)]
+        );
     }
 }

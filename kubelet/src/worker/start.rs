@@ -194,7 +194,7 @@ impl Worker {
                 return Err(self.creation_failed(start, CONFIG_ERROR, message));
             }
             if !mount.image_sub_path.is_empty() && !self.host.cri.features().image_volume_sub_paths {
-                let message = "a subPath in an image volume requires CRI-O 1.33 or later";
+                let message = "a subPath in an image volume requires containerd 2.2 or CRI-O 1.33 or later";
                 return Err(self.creation_failed(start, CONFIG_ERROR, message));
             }
             let pulled = Container {
