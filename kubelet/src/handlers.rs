@@ -13,7 +13,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use url::{Position, Url};
 
-const HOOK_HTTP_TIMEOUT: Duration = Duration::from_secs(30);
+const HOOK_AGENT: &str = "kube-lifecycle/1.36";
+const NOT_TLS: &str = "http: server gave HTTP response to HTTPS client";
 const REDIRECTS_MAX: usize = 10;
 
 /// The answer to an HTTP request: status and the head of the body.
@@ -55,15 +56,30 @@ pub async fn run_hook(
         return Ok(());
     }
     if let Some(get) = &hook.http_get {
-        let answer = tokio::time::timeout(
-            HOOK_HTTP_TIMEOUT,
-            http_get(container, get, ip, "kube-lifecycle/1.36"),
-        )
-        .await;
-        // A hook succeeds once it is delivered, whatever the status code.
-        answer.map_err(|_| "context deadline exceeded".to_owned())??;
+        http_hook(container, get, ip).await?;
     }
     Ok(())
+}
+
+/// A hook succeeds once it is answered, whatever the status code. As upstream, HTTPS falls back to HTTP.
+async fn http_hook(container: &Container, get: &HTTPGetAction, ip: &str) -> Result<HttpAnswer, String> {
+    match http_get(container, get, ip, HOOK_AGENT).await {
+        Err(error) if error.ends_with(NOT_TLS) => {
+            tracing::warn!(
+                container = container.name,
+                "an HTTPS lifecycle hook reached a plain HTTP port; retrying over HTTP"
+            );
+            let mut plain = HTTPGetAction {
+                scheme: None,
+                ..get.clone()
+            };
+            if let Some(headers) = &mut plain.http_headers {
+                headers.retain(|header| !header.name.eq_ignore_ascii_case("authorization"));
+            }
+            http_get(container, &plain, ip, HOOK_AGENT).await
+        }
+        outcome => outcome,
+    }
 }
 
 /// The number of a port that may be a name.
@@ -168,7 +184,14 @@ async fn request(url: &Url, get: &HTTPGetAction, agent: &str) -> Result<HttpAnsw
     let stream = tokio_rustls::TlsConnector::from(unverified())
         .connect(name, stream)
         .await;
-    exchange(stream.map_err(|e| e.to_string())?, request).await
+    exchange(stream.map_err(|e| handshake_text(&e))?, request).await
+}
+
+fn handshake_text(error: &std::io::Error) -> String {
+    match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+        Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => NOT_TLS.into(),
+        _ => error.to_string(),
+    }
 }
 
 async fn exchange<S>(stream: S, request: http::Request<Empty<bytes::Bytes>>) -> Result<HttpAnswer, String>
