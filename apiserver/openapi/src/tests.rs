@@ -219,10 +219,7 @@ fn defaults_are_published_as_upstream_does() {
 /// Clients validate, explain, apply and diff by these: merge keys, list types, defaults, what is required.
 #[test]
 fn fields_are_published_as_the_table_says() {
-    let Some(spec) = specification::directory() else {
-        return;
-    };
-    let facts = specification::rows(&spec.join("fields.tsv"));
+    let facts = specification::rows(&specification::tables().join("fields.tsv"));
     let schemas = schemas_of_v3();
     let mut seen = 0;
     let mut wrong = Vec::new();
