@@ -234,3 +234,15 @@ async fn another_pod_of_the_name_is_left_alone() {
     rest.await.expect("the sender never gives up");
     assert!(sender.slots.lock().is_empty() && server.pod().status.is_none());
 }
+
+#[tokio::test]
+async fn deletes_a_pod_whose_final_status_is_invalid() {
+    let server = Server::new(State {
+        refusals: [422; 100].into(),
+        ..State::default()
+    });
+    let sender = server.sender();
+    sender.set(&server.pod(), status(json!({"phase": "Failed"})));
+    sender.delete(&server.pod());
+    assert_eq!(server.until(|state| state.pod.is_null()).await.patches, 1);
+}
