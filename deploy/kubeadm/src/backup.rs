@@ -12,6 +12,8 @@ use sha2::{Digest, Sha256};
 use crate::balancer::Servers;
 use crate::configuration::or_seconds;
 use crate::files;
+use crate::scratch::Scratch;
+pub use crate::scratch::unlocked as scratch;
 use crate::settings::Settings;
 use crate::shared_keys::{self, SharedKeys};
 use crate::store::Store;
@@ -114,24 +116,9 @@ pub fn take_and_prune(settings: &Settings, reason: &str) -> anyhow::Result<PathB
     Ok(path)
 }
 
-/// A directory for intermediate files that only root can enter.
-pub fn scratch(beside: &Path) -> anyhow::Result<tempfile::TempDir> {
-    use std::os::unix::fs::PermissionsExt;
-    let path = std::path::absolute(beside)?;
-    let dir = path
-        .ancestors()
-        .skip(1)
-        .find(|dir| dir.is_dir())
-        .context("not a file name")?;
-    Ok(tempfile::Builder::new()
-        .prefix(".kubeadm")
-        .permissions(std::fs::Permissions::from_mode(0o700))
-        .tempdir_in(dir)?)
-}
-
 /// Writes a backup to `path`.
 pub fn take(settings: &Settings, path: &Path) -> anyhow::Result<()> {
-    let scratch = scratch(path)?;
+    let scratch = Scratch::beside(path)?;
     let keys = shared_keys::read(settings)?;
     let store = Store::of(settings);
     // A member that is cut off would serve an ever older snapshot and push good backups out.

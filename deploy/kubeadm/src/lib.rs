@@ -30,6 +30,7 @@ pub mod rbac;
 pub mod release;
 pub mod reset;
 pub mod restore;
+mod scratch;
 pub mod sealing;
 pub mod services;
 pub mod settings;

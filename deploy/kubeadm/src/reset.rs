@@ -17,7 +17,7 @@ use crate::layout::Layout;
 use crate::phases::say;
 use crate::services::{self, ServiceManager};
 use crate::units::ALL as UNITS;
-use crate::{cri, process};
+use crate::{cri, process, scratch};
 pub use mounts::remove_dir;
 use mounts::unmount_below;
 
@@ -197,6 +197,7 @@ fn remove_files(reset: &Reset<'_>) -> anyhow::Result<()> {
     let dirs = reset.directories();
     say("reset", format!("Deleting contents of directories: {dirs:?}"));
     dirs.iter().try_for_each(|dir| remove_dir(dir))?;
+    scratch::remove_abandoned(&layout.store())?;
     remove_configuration(
         layout,
         if reset.keep_data {

@@ -52,7 +52,7 @@ pub struct RestoreArgs {
 
 pub async fn restore(args: RestoreArgs) -> anyhow::Result<()> {
     let layout = args.node.place.layout();
-    let scratch = backup::scratch(&layout.store())?;
+    let scratch = crate::scratch::Scratch::beside(&layout.store())?;
     let manifest = backup::unpack(&args.file, scratch.path())?;
     say(
         "restore",

@@ -1,0 +1,103 @@
+//! Private directories for intermediate files. They hold keys, so those of a killed command are removed later.
+
+use std::fs::{File, Permissions};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::Path;
+
+use anyhow::Context;
+use tempfile::TempDir;
+
+use crate::files;
+
+const PREFIX: &str = ".kubeadm";
+const LOCK: &str = "lock";
+
+/// A directory that only its owner can enter. Dropping it removes it.
+pub struct Scratch {
+    dir: TempDir,
+    _lock: File,
+}
+
+impl Scratch {
+    /// Creates a directory on the file system of `path`.
+    pub fn beside(path: &Path) -> anyhow::Result<Self> {
+        remove_abandoned(path)?;
+        let dir = unlocked(path)?;
+        // The lock gets its name only once it is held, so that no other command takes this directory for abandoned.
+        let new = dir.path().join("lock.new");
+        let lock = File::create(&new)?;
+        // Without locks, as on some network file systems, the directory is never taken for abandoned.
+        if lock.try_lock().is_ok() {
+            std::fs::rename(new, dir.path().join(LOCK))?;
+        }
+        Ok(Self { dir, _lock: lock })
+    }
+
+    pub fn path(&self) -> &Path {
+        self.dir.path()
+    }
+}
+
+/// Like [`Scratch::beside`], but the directory stays if the process is killed.
+pub fn unlocked(beside: &Path) -> anyhow::Result<TempDir> {
+    let path = std::path::absolute(beside)?;
+    let dir = path
+        .ancestors()
+        .skip(1)
+        .find(|dir| dir.is_dir())
+        .context("not a file name")?;
+    tempfile::Builder::new()
+        .prefix(PREFIX)
+        .permissions(Permissions::from_mode(0o700))
+        .tempdir_in(dir)
+        .with_context(|| format!("create a directory in {}", dir.display()))
+}
+
+/// Removes what killed commands left for `path`, in any directory above it.
+pub fn remove_abandoned(path: &Path) -> anyhow::Result<()> {
+    let path = std::path::absolute(path)?;
+    for dir in path
+        .ancestors()
+        .skip(1)
+        .flat_map(files::entries)
+        .filter(|dir| is_abandoned(dir))
+    {
+        // Another command may be removing it too, or it may be read-only for this one.
+        if let Err(error) = std::fs::remove_dir_all(&dir) {
+            tracing::warn!(%error, dir = %dir.display(), "cannot remove the files of an interrupted command");
+        }
+    }
+    Ok(())
+}
+
+fn is_abandoned(dir: &Path) -> bool {
+    let is_own = |found: std::fs::Metadata| found.is_dir() && found.uid() == nix::unistd::geteuid().as_raw();
+    files::name(dir).starts_with(PREFIX)
+        && dir.symlink_metadata().is_ok_and(is_own)
+        && File::options()
+            .write(true)
+            .open(dir.join(LOCK))
+            .is_ok_and(|lock| lock.try_lock().is_ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn removes_only_directories_of_killed_commands() {
+        let root = tempfile::tempdir().unwrap();
+        let path = root.path().join("backup.tar");
+        let running = Scratch::beside(&path).unwrap();
+        let Scratch { dir, _lock: lock } = Scratch::beside(&path).unwrap();
+        let killed = dir.keep();
+        lock.unlock().unwrap();
+        let foreign = root.path().join(".kubeadm-notes");
+        std::fs::create_dir(&foreign).unwrap();
+        Scratch::beside(&path).unwrap();
+        assert_eq!(
+            [running.path(), &killed, &foreign].map(Path::exists),
+            [true, false, true]
+        );
+    }
+}
