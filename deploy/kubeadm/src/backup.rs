@@ -34,7 +34,7 @@ pub struct Manifest {
     pub keys: SharedKeys,
 }
 
-fn directory(settings: &Settings) -> PathBuf {
+pub(crate) fn directory(settings: &Settings) -> PathBuf {
     settings
         .cluster
         .keelson

@@ -182,6 +182,14 @@ mod tests {
     }
 
     #[test]
+    fn agent_can_write_backups_below_a_home_directory() {
+        let mut settings = crate::settings::tests::sample();
+        settings.layout = crate::layout::Layout::default();
+        settings.cluster.keelson.backup.directory = Some("/root/backups".into());
+        assert!(render(&node::agent(&settings)).contains("ReadWritePaths=-/root/backups\n"));
+    }
+
+    #[test]
     fn ipv6_store_urls_have_brackets() {
         let mut settings = crate::settings::tests::sample();
         settings.node.address = "fd00::7".parse().unwrap();

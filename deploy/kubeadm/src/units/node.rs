@@ -165,11 +165,18 @@ pub fn agent(settings: &Settings) -> Unit {
             .map(|dir| format!("--state-dir={}", text(dir))),
     );
     let capabilities = vec!["CAP_CHOWN", "CAP_DAC_OVERRIDE", "CAP_NET_ADMIN", "CAP_NET_RAW"];
+    // The sandbox makes these read-only.
+    let backups = crate::backup::directory(settings);
+    let is_protected = ["/home", "/root", "/usr"]
+        .iter()
+        .any(|dir| backups.starts_with(dir));
+    let writes = (is_protected && settings.node.control_plane).then(|| text(&backups));
     Unit {
         name: super::AGENT,
         oom_score: -900,
         sandbox: Some(Sandbox {
             capabilities,
+            writes: writes.into_iter().collect(),
             ..Sandbox::default()
         }),
         ..unit(

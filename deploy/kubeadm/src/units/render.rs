@@ -102,11 +102,13 @@ fn sandbox(sandbox: &Sandbox) -> Vec<String> {
         lines.push("ProtectSystem=yes".to_owned());
     }
     lines.push(CONFINED.to_owned());
+    // The agent must start even if its backup directory was deleted.
+    let optional = if sandbox.user.is_none() { "-" } else { "" };
     lines.extend(
         sandbox
             .writes
             .iter()
-            .map(|path| format!("ReadWritePaths={}", quote(path))),
+            .map(|path| format!("ReadWritePaths={}", quote(&format!("{optional}{path}")))),
     );
     lines.extend(
         sandbox
