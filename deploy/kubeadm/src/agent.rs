@@ -7,6 +7,8 @@ mod addon_units;
 mod signer;
 mod virtual_ip;
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +31,28 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(15);
 /// The interval while a unit is down, which usually means that it is starting.
 const REPORT_INTERVAL_DOWN: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Consecutive failures after which a task shows in the status. Fewer are usual while a node starts.
+const FAILURES_REPORTED: u32 = 3;
+
+/// For each task whose failure would go unnoticed, its consecutive failures and the last error.
+#[derive(Default)]
+struct Failures(RefCell<BTreeMap<&'static str, (u32, String)>>);
+
+impl Failures {
+    fn note(&self, task: &'static str, outcome: anyhow::Result<()>) -> anyhow::Result<()> {
+        let mut tasks = self.0.borrow_mut();
+        let (count, _) = tasks.remove(task).unwrap_or_default();
+        outcome.inspect_err(|error| drop(tasks.insert(task, (count.saturating_add(1), format!("{error:#}")))))
+    }
+
+    fn lasting(&self) -> Problems {
+        let tasks = self.0.borrow();
+        let lasting = tasks.iter().filter(|(_, (count, _))| *count >= FAILURES_REPORTED);
+        lasting
+            .map(|(task, (_, error))| ((*task).to_owned(), error.clone()))
+            .collect()
+    }
+}
 
 /// Runs until shutdown.
 pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
@@ -42,6 +66,7 @@ pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
     )
     .await?;
     let problems = &watch::Sender::new(Problems::new());
+    let failures = &Failures::default();
     let mut tasks = vec![
         repeat("apply the add-ons", RETRY_DELAY * 3, async || {
             track_addons(client, settings, problems).await
@@ -52,7 +77,7 @@ pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
         })
         .boxed_local(),
         repeat("report status", RETRY_DELAY, async || {
-            report(client, settings, problems.subscribe()).await
+            report(client, settings, problems.subscribe(), failures).await
         })
         .boxed_local(),
     ];
@@ -60,13 +85,13 @@ pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
         let interval = (Policy::of(&settings.cluster).leaf / 20).min(Duration::from_secs(600));
         tasks.push(
             repeat("renew certificates", interval, async || {
-                renew(client, settings).await
+                failures.note("certificate renewal", renew(client, settings).await)
             })
             .boxed_local(),
         );
     }
     if control_plane {
-        tasks.push(control_node_tasks(client, settings).boxed_local());
+        tasks.push(control_node_tasks(client, settings, failures).boxed_local());
     }
     keelson_base::notify::ready();
     tokio::select! {
@@ -75,7 +100,7 @@ pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
     }
 }
 
-async fn control_node_tasks(client: &Client, settings: &Arc<Settings>) {
+async fn control_node_tasks(client: &Client, settings: &Arc<Settings>, failures: &Failures) {
     let mut tasks = vec![
         repeat("install encryption keys", RETRY_DELAY, async || {
             track_keys(client, settings).await
@@ -97,7 +122,8 @@ async fn control_node_tasks(client: &Client, settings: &Arc<Settings>) {
     if let Some(interval) = backup::interval(settings) {
         let take = async move || {
             let settings = settings.clone();
-            spawn_blocking(move || backup::take_if_due(&settings, interval)).await?
+            let taken = spawn_blocking(move || backup::take_if_due(&settings, interval)).await?;
+            failures.note("scheduled backup", taken)
         };
         tasks.push(repeat("take a backup", (interval / 4).min(Duration::from_secs(60)), take).boxed_local());
     }
@@ -192,6 +218,7 @@ async fn report(
     client: &Client,
     settings: &Arc<Settings>,
     mut problems: watch::Receiver<Problems>,
+    failures: &Failures,
 ) -> anyhow::Result<()> {
     let nodes = kube::Api::<Node>::all(client.clone());
     let mut versions = std::pin::pin!(watch_object(nodes.clone(), &settings.node.name));
@@ -208,6 +235,7 @@ async fn report(
         let own = settings.clone();
         let mut report = spawn_blocking(move || Report::collect(&own)).await??;
         report.problems.clone_from(&problems.borrow());
+        report.problems.extend(failures.lasting());
         let down = report.components.values().any(|health| *health == Health::Down);
         interval = if down {
             REPORT_INTERVAL_DOWN
@@ -217,5 +245,24 @@ async fn report(
         if Report::of(node).as_ref() != Some(&report) {
             report.publish(&nodes, &settings.node.name).await?;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reports_a_task_only_while_it_keeps_failing() {
+        let failures = Failures::default();
+        for _ in 0..FAILURES_REPORTED {
+            assert!(failures.lasting().is_empty());
+            failures
+                .note("backup", Err(anyhow::anyhow!("disk full")))
+                .unwrap_err();
+        }
+        assert_eq!(failures.lasting()["backup"], "disk full");
+        failures.note("backup", Ok(())).unwrap();
+        assert!(failures.lasting().is_empty());
     }
 }

@@ -35,7 +35,7 @@ pub enum Health {
     Unknown,
 }
 
-/// Why units could not be installed, by unit.
+/// Why units could not be installed or the agent's tasks keep failing, by unit or task.
 pub type Problems = BTreeMap<String, String>;
 
 /// What a node says about itself.
