@@ -87,9 +87,11 @@ leaders_are_not() {
         -o jsonpath='{.items[*].spec.holderIdentity}') && [[ $holders == *_*_* && $holders != *$1_* ]]
 }
 
+has_scheduled_pod() { [ -n "$(k --request-timeout=2s get pods -l "app=$1" -o jsonpath='{.items[*].spec.nodeName}')" ]; }
+
 # survive NAME FAULT REPAIR
 survive() {
-    local began since address_ms
+    local began since address_ms probe=standby-$1-${2#machine_}
     # Make the writer's balancer use the node that is about to fail.
     sed -i "s/ balancer.* \\\\$/ balancer --prefer=10.98.7.${1#c}:6443 \\\\/" "$work/w1/etc/systemd/system/keelson-balancer.service"
     machine w1 sh -c 'systemctl daemon-reload && systemctl restart keelson-balancer'
@@ -103,8 +105,11 @@ survive() {
     address_ms=$(milliseconds_since "$began")
     until_true 60 "writes succeed" first_write_after "$since"
     poll=0.3 until_true 90 "the leaders are on other nodes" leaders_are_not "$1"
+    quietly k create deployment "$probe" --image keelson.local/pause:1
+    poll=0.3 until_true 60 "they create and schedule a pod" has_scheduled_pod "$probe"
     say "back after: writes $(($(first_write_after "$since") + (since - began) / 1000)) ms," \
         "virtual IP $address_ms ms, leaders $(milliseconds_since "$began") ms"
+    quietly k delete deployment "$probe"
     "$3" "$1"
     healthy "$1"
 }
