@@ -169,3 +169,21 @@ async fn a_role_that_expands_to_billions_of_rights_is_refused() {
         refused.text
     );
 }
+
+#[tokio::test]
+async fn escalation_check_refuses_a_role_that_expands_too_far() {
+    let (store, files) = (Store::start().await, Files::new());
+    let server = Secured::start(&store, &files, "--authorization-mode=RBAC").await;
+    let rules = json!([{"verbs": ["create"], "apiGroups": ["*"], "resources": ["clusterroles"]}]);
+    server.grant("ann", rules).await;
+    let names: Vec<String> = (0..1_000).map(|number| format!("n{number}")).collect();
+    let rule = json!({"verbs": names, "apiGroups": names, "resources": names, "resourceNames": names});
+    let role = json!({"metadata": {"name": "wide"}, "rules": [rule]});
+    let path = format!("{RBAC}/clusterroles");
+    let refused = server.post("ann", &path, role).await;
+    assert!(
+        refused.code == 403 && refused.text.contains("too many to check"),
+        "{}",
+        refused.text
+    );
+}
