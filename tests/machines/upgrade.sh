@@ -9,7 +9,7 @@ old=${1:?usage: upgrade.sh OLD_BIN_DIR [BIN_DIR]}
 suite=upgrade bin=${2:-${CARGO_TARGET_DIR:-$here/../../target}/release}
 # shellcheck source=tests/machines/cluster.sh
 . "$here/cluster.sh"
-first=10.98.7.1
+first=10.98.7.1 kubelet_certificate=/var/lib/kubelet/pki/kubelet-client-current.pem
 
 make_old_cluster() {
     prepare all
@@ -79,26 +79,34 @@ cluster_grows() {
     no_container_restarted
 }
 
-processes() { for name in u1 u2 u3 worker; do machine "$name" pgrep 'kube(let|-api|-contr|-sched|-proxy)|cluster-dns'; done; }
+processes() { for name in u1 u2 u3 worker late; do machine "$name" pgrep 'kube(let|-api|-contr|-sched|-proxy)|cluster-dns'; done; }
 expired() { ! openssl x509 -in "$1" -checkend 0; }
 scheduled_backups() { find "$work/u1/var/backups/keelson" -name '*_scheduled.tar' | wc -l; }
 
 certificates_renew_under_load() {
     local name before
     {
-        k get configmap -n kube-system kubeadm-config -o jsonpath='{.data.ClusterConfiguration}'
+        k get configmap -n kube-system kubeadm-config -o jsonpath='{.data.ClusterConfiguration}' |
+            sed 's/^\( *\)- name: node-monitor-grace-period/\1- {name: cluster-signing-duration, value: 2m}\n&/'
         printf '%s\n' 'certificateValidityPeriod: 2m' --- 'apiVersion: kubeadm.keelson.io/v1alpha1' \
             'kind: KeelsonConfiguration' 'backup: {interval: 30s, keep: 2}'
     } > "$work/u1/root/short.yaml"
     quietly machine u1 kubeadm upgrade apply --yes --config /root/short.yaml
     for name in u2 u3 worker; do quietly machine $name kubeadm upgrade node; done
     machine u1 kubeadm kubeconfig user --client-name test --org kubeadm:cluster-admins --validity-period 1h > "$work/admin.conf"
+    new_machine late 5
+    install_deb late
+    quietly join late $first
+    healthy u1
+    machine late cat $kubelet_certificate > "$work/first-kubelet.crt"
     before=$(processes)
     start_load worker
     rm "$work"/worker/etc/kubernetes/{kube-proxy,cluster-dns,network,keelson-local-storage}.conf
     for name in u1 u2 u3; do quietly machine $name kubeadm certs renew all; done
     cp "$work/u3/etc/kubernetes/pki/apiserver.crt" "$work/first.crt"
     until_true 180 "the first short-lived certificates have expired" expired "$work/first.crt"
+    expired "$work/first-kubelet.crt"
+    machine late cat $kubelet_certificate | openssl x509 -checkend 0
     new_pod_works
     healthy u2
     quietly k top node worker
