@@ -159,8 +159,11 @@ pub fn pod_actions(pod: &Pod, seen: &Seen, now: Timestamp) -> PodPlan {
         now,
         plan: PodPlan::default(),
     };
-    let has_failed =
-        |c: &Container| seen.runtime.latest(&c.name).is_none() && restart::has_failed_unseen(pod, c);
+    let has_failed = |c: &Container| {
+        seen.runtime.latest(&c.name).is_none()
+            && restart::has_failed_unseen(pod, c)
+            && !is_init_passed(pod, seen, c)
+    };
     if pod::init_containers(pod).iter().any(has_failed) {
         out.plan.finished = true;
         return out.plan;
@@ -181,6 +184,18 @@ pub fn pod_actions(pod: &Pod, seen: &Seen, now: Timestamp) -> PodPlan {
         plan_regular(pod, seen, &mut out);
     }
     out.plan
+}
+
+/// Whether this is an init container that must have succeeded, because the runtime knows a later container.
+pub(crate) fn is_init_passed(pod: &Pod, seen: &Seen, container: &Container) -> bool {
+    let inits = pod::init_containers(pod);
+    let position = inits
+        .iter()
+        .position(|c| c.name == container.name && !pod::is_sidecar(c));
+    position.is_some_and(|at| {
+        let mut later = inits[at + 1..].iter().chain(pod::containers(pod));
+        later.any(|c| seen.runtime.latest(&c.name).is_some())
+    })
 }
 
 /// Whether a container's exit has triggered a restart of all containers that is not carried out yet.

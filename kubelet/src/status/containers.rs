@@ -1,7 +1,7 @@
 //! Statuses of the containers: state, last state, readiness, restart counts.
 
 use super::generate::Known;
-use crate::plan::actions::Seen;
+use crate::plan::actions::{Seen, is_init_passed};
 use crate::plan::restart;
 use crate::pod::{self, Kind};
 use crate::runtime::state::{ContainerSeen, ContainerState as State};
@@ -65,6 +65,18 @@ fn lost(container_id: Option<String>) -> ContainerState {
     }
 }
 
+/// The state of an init container that succeeded and was removed before its exit was reported.
+fn completed() -> ContainerState {
+    let terminated = ContainerStateTerminated {
+        reason: Some("Completed".into()),
+        ..ContainerStateTerminated::default()
+    };
+    ContainerState {
+        terminated: Some(terminated),
+        ..ContainerState::default()
+    }
+}
+
 fn of_container(
     pod: &Pod,
     c: &Container,
@@ -77,7 +89,7 @@ fn of_container(
     let old = pod::api_container_status(pod, kind, &c.name);
     let mut status = match latest {
         Some(latest) => from_runtime(latest, c, known),
-        None => unseen(pod, c, kind, old, known, has_init),
+        None => unseen(pod, c, kind, old, seen, known, has_init),
     };
     if let Some(latest) = latest {
         let previous = seen.runtime.previous(&c.name);
@@ -162,6 +174,7 @@ fn unseen(
     c: &Container,
     kind: Kind,
     old: Option<&ContainerStatus>,
+    seen: &Seen,
     known: &Known,
     has_init: bool,
 ) -> ContainerStatus {
@@ -181,6 +194,10 @@ fn unseen(
         status.container_id = old.container_id.clone();
         status.image_id = old.image_id.clone();
         if old.state.as_ref().is_some_and(|s| s.running.is_some()) {
+            if is_init_passed(pod, seen, c) {
+                status.state = Some(completed());
+                return status;
+            }
             if known.stopped
                 || pod::deletion_time(pod).is_some()
                 || restart::has_finished_unseen(pod, c, kind)

@@ -88,6 +88,23 @@ fn lost_init_and_ephemeral_containers_end() {
     }
 }
 
+#[test]
+fn removed_init_container_succeeded_if_a_later_one_exists() {
+    let mut pod = pod(
+        json!({"restartPolicy": "Never", "initContainers": [{"name": "i"}], "containers": [{"name": "c"}]}),
+    );
+    let outdated = json!({"name": "i", "containerID": "containerd://a", "state": {"running": {}}});
+    pod.status = serde_json::from_value(json!({"initContainerStatuses": [outdated]})).unwrap();
+    let seen = seen(vec![container("c", 0, ContainerState::Running, 0)]);
+    assert!(!crate::plan::pod_actions(&pod, &seen, at(9)).finished);
+    let status = json!(generate(&pod, &seen, &Known::default(), at(9)));
+    assert_eq!(
+        status["initContainerStatuses"][0]["state"]["terminated"]["exitCode"],
+        0
+    );
+    assert_eq!(status["phase"], "Running");
+}
+
 fn line(status: &PodStatus) -> String {
     let conditions: Vec<String> = status
         .conditions
