@@ -157,7 +157,7 @@ fn checksums(dir: &Path) -> anyhow::Result<String> {
 fn pack(manifest: &Manifest, dir: &Path, path: &Path) -> anyhow::Result<()> {
     files::write_secret(&dir.join(MANIFEST), &serde_json::to_string_pretty(manifest)?)?;
     std::fs::write(dir.join(CHECKSUMS), checksums(dir)?)?;
-    files::replace(path, 0o600, |file| {
+    files::replace_staged(Some(dir), path, 0o600, |file| {
         let mut archive = tar::Builder::new(file);
         for name in [CHECKSUMS, MANIFEST, SNAPSHOT] {
             archive.append_path_with_name(dir.join(name), name)?;

@@ -28,11 +28,21 @@ pub fn replace(
     mode: u32,
     fill: impl FnOnce(&mut File) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
+    replace_staged(None, path, mode, fill)
+}
+
+/// As [`replace`], with the incomplete file in `staging`, which must be on the same file system.
+pub(crate) fn replace_staged(
+    staging: Option<&Path>,
+    path: &Path,
+    mode: u32,
+    fill: impl FnOnce(&mut File) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
     let write = || -> anyhow::Result<()> {
         let path = std::path::absolute(path)?;
         let parent = path.parent().context("not a file name")?;
         fs::create_dir_all(parent)?;
-        let mut staged = tempfile::NamedTempFile::new_in(parent)?;
+        let mut staged = tempfile::NamedTempFile::new_in(staging.unwrap_or(parent))?;
         fill(staged.as_file_mut())?;
         staged.as_file().set_permissions(Permissions::from_mode(mode))?;
         if let Ok(old) = fs::metadata(&path) {

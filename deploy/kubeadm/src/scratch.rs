@@ -8,14 +8,20 @@ use anyhow::Context;
 use tempfile::TempDir;
 
 use crate::files;
+use crate::settings::default_node_name;
 
 const PREFIX: &str = ".kubeadm";
-const LOCK: &str = "lock";
+
+/// Only this host's directories are removed, because locks on a shared file system may be local to each host.
+fn lock_name() -> anyhow::Result<String> {
+    Ok(format!("kubeadm-scratch-{}.lock", default_node_name()?))
+}
 
 /// A directory that only its owner can enter. Dropping it removes it.
 pub struct Scratch {
-    dir: TempDir,
+    // Closed first: NFS cannot remove a directory that has an open file.
     _lock: File,
+    dir: TempDir,
 }
 
 impl Scratch {
@@ -28,9 +34,9 @@ impl Scratch {
         let lock = File::create(&new)?;
         // Without locks, as on some network file systems, the directory is never taken for abandoned.
         if lock.try_lock().is_ok() {
-            std::fs::rename(new, dir.path().join(LOCK))?;
+            std::fs::rename(new, dir.path().join(lock_name()?))?;
         }
-        Ok(Self { dir, _lock: lock })
+        Ok(Self { _lock: lock, dir })
     }
 
     pub fn path(&self) -> &Path {
@@ -55,12 +61,12 @@ pub fn unlocked(beside: &Path) -> anyhow::Result<TempDir> {
 
 /// Removes what killed commands left for `path`, in any directory above it.
 pub fn remove_abandoned(path: &Path) -> anyhow::Result<()> {
-    let path = std::path::absolute(path)?;
+    let (path, lock) = (std::path::absolute(path)?, lock_name()?);
     for dir in path
         .ancestors()
         .skip(1)
         .flat_map(files::entries)
-        .filter(|dir| is_abandoned(dir))
+        .filter(|dir| is_abandoned(dir, &lock))
     {
         // Another command may be removing it too, or it may be read-only for this one.
         if let Err(error) = std::fs::remove_dir_all(&dir) {
@@ -70,13 +76,13 @@ pub fn remove_abandoned(path: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn is_abandoned(dir: &Path) -> bool {
+fn is_abandoned(dir: &Path, lock: &str) -> bool {
     let is_own = |found: std::fs::Metadata| found.is_dir() && found.uid() == nix::unistd::geteuid().as_raw();
     files::name(dir).starts_with(PREFIX)
         && dir.symlink_metadata().is_ok_and(is_own)
         && File::options()
             .write(true)
-            .open(dir.join(LOCK))
+            .open(dir.join(lock))
             .is_ok_and(|lock| lock.try_lock().is_ok())
 }
 
@@ -93,7 +99,7 @@ mod tests {
         let killed = dir.keep();
         lock.unlock().unwrap();
         let foreign = root.path().join(".kubeadm-notes");
-        std::fs::create_dir(&foreign).unwrap();
+        files::write_secret(&foreign.join("lock"), "").unwrap();
         Scratch::beside(&path).unwrap();
         assert_eq!(
             [running.path(), &killed, &foreign].map(Path::exists),
