@@ -177,6 +177,8 @@ async fn request(url: &Url, get: &HTTPGetAction, agent: &str) -> Result<HttpAnsw
     let stream = TcpStream::connect(&address)
         .await
         .map_err(|e| format!("dial tcp {address}: {}", os_text(&e)))?;
+    // Hooks have no timeout, so only keepalive notices a peer that has vanished.
+    keelson_base::socket::long_lived(&stream);
     if url.scheme() != "https" {
         return exchange(stream, request).await;
     }
