@@ -30,10 +30,12 @@ end_shims() {
     done
 }
 
-# Whether no process has a path of this cluster on its command line (one that ended and waits to be reaped has none).
+# Whether no component has a path of this cluster on its command line (one that ended and waits to be reaped has none).
+# A user's kubectl or pager may have one too.
 all_ended() {
     local proc
     for proc in /proc/[0-9]*; do
+        grep -qsE '^(containerd|keelson-|kube-|kubelet|kubeadm|cluster-dns|cloud-control)' "$proc/comm" || continue
         ! { tr '\0' ' ' < "$proc/cmdline"; } 2> /dev/null | grep -qF "$dir/" || return 1
     done
 }

@@ -63,5 +63,9 @@ up
 run_pods
 for name in supervisor kubelet containerd; do kill -KILL "$(cat "$dir/run/$name.pid")"; done
 say "supervisor, kubelet and runtime were killed"
+# A user's process that names a file of the cluster must not hold up the removal.
+tail -f "$dir/log/kubelet.log" > /dev/null &
 down
+kill $!
+wait $! || true
 nothing_is_left "down.sh after kills"
