@@ -35,7 +35,7 @@ end_shims() {
 all_ended() {
     local proc
     for proc in /proc/[0-9]*; do
-        grep -qsE '^(containerd|keelson-|kube-|kubelet|kubeadm|cluster-dns|cloud-control)' "$proc/comm" || continue
+        grep -qsE '^(containerd|runc|crun|keelson-|kube-|kubelet|kubeadm|cluster-dns|cloud-control)' "$proc/comm" || continue
         ! { tr '\0' ' ' < "$proc/cmdline"; } 2> /dev/null | grep -qF "$dir/" || return 1
     done
 }
