@@ -380,4 +380,12 @@ mod tests {
             "2026-01-01T07:00:00Z"
         );
     }
+
+    #[test]
+    fn time_zones_are_available_without_tzdata() {
+        let bundled = jiff::tz::TimeZoneDatabase::bundled();
+        for name in ["UTC", "Europe/Berlin"] {
+            assert_eq!(bundled.get(name).unwrap().iana_name(), Some(name));
+        }
+    }
 }
