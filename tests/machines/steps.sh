@@ -101,6 +101,14 @@ addons_are_switched() {
     until_true 60 "it runs again, as its own user" machine two pgrep -u keelson-local-storage
 }
 
+stopped_agent_shows_in_the_status() {
+    until_true 60 "all components are healthy" machine one kubeadm status
+    machine two systemctl stop keelson-agent
+    fails_with Unknown machine one kubeadm status
+    machine two systemctl start keelson-agent
+    until_true 60 "the restarted agent reports again" machine one kubeadm status
+}
+
 pods_on() { k get pods -l "app=$2" --field-selector "spec.nodeName=$1,status.phase=Running" -o name; }
 running_on() { pods_on "$1" "$2" | wc -l; }
 ip_of() { k get "$1" -o jsonpath='{.status.podIP}'; }

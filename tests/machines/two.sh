@@ -43,6 +43,7 @@ tokens_are_managed
 wrong_tokens_are_refused
 machine_joins
 addons_are_switched
+stopped_agent_shows_in_the_status
 pods_run_on_both
 traffic_flows
 streams_reach_the_joined_machine

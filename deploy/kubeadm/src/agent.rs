@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{FutureExt, TryStreamExt};
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use keelson_base::Shutdown;
 use kube::Client;
@@ -24,12 +25,13 @@ use crate::addons::optional;
 use crate::balancer::Servers;
 use crate::pki::Policy;
 use crate::settings::Settings;
-use crate::status::{Health, Problems, Report};
+use crate::status::{Health, Problems, REPORT_LIFETIME, Report};
 use crate::{addons, api, backup, certs, cluster, encryption, upgrade};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(15);
 /// The interval while a unit is down, which usually means that it is starting.
 const REPORT_INTERVAL_DOWN: Duration = Duration::from_secs(2);
+const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Consecutive failures after which a task shows in the status. Fewer are usual while a node starts.
 const FAILURES_REPORTED: u32 = 3;
@@ -94,10 +96,29 @@ pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
         tasks.push(control_node_tasks(client, settings, failures).boxed_local());
     }
     keelson_base::notify::ready();
-    tokio::select! {
+    let ended = tokio::select! {
         _ = futures::future::join_all(tasks) => Ok(()),
         ended = virtual_ip::run(settings, shutdown) => ended,
+    };
+    if let Err(error) = withdraw_report(client, settings).await {
+        tracing::info!(
+            error = format!("{error:#}"),
+            "cannot withdraw the status report; it will expire"
+        );
     }
+    ended
+}
+
+/// Marks the Node's report as expired, since nothing keeps it current from now on.
+async fn withdraw_report(client: &Client, settings: &Settings) -> anyhow::Result<()> {
+    let (nodes, name) = (kube::Api::<Node>::all(client.clone()), &settings.node.name);
+    let withdraw = async {
+        match Report::of(&nodes.get(name).await?) {
+            Some(report) => report.publish(&nodes, name, Timestamp::UNIX_EPOCH).await,
+            None => Ok(()),
+        }
+    };
+    tokio::time::timeout(WITHDRAW_TIMEOUT, withdraw).await?
 }
 
 async fn control_node_tasks(client: &Client, settings: &Arc<Settings>, failures: &Failures) {
@@ -204,16 +225,12 @@ async fn renew(client: &Client, settings: &Arc<Settings>) -> anyhow::Result<()> 
     spawn_blocking(move || {
         // `kubeadm certs renew` replaces keys; it must not interleave with this.
         let _lock = certs::lock(&settings.layout)?;
-        certs::renew_due(
-            &settings.layout,
-            Policy::of(&settings.cluster),
-            jiff::Timestamp::now(),
-        )
+        certs::renew_due(&settings.layout, Policy::of(&settings.cluster), Timestamp::now())
     })
     .await?
 }
 
-/// Updates the Node's annotation whenever it differs from the local state.
+/// Updates the Node's annotation whenever it differs from the local state, and before it expires.
 async fn report(
     client: &Client,
     settings: &Arc<Settings>,
@@ -242,8 +259,11 @@ async fn report(
         } else {
             REPORT_INTERVAL
         };
-        if Report::of(node).as_ref() != Some(&report) {
-            report.publish(&nodes, &settings.node.name).await?;
+        let now = Timestamp::now();
+        if Report::of(node).is_none_or(|published| report.supersedes(published, now)) {
+            report
+                .publish(&nodes, &settings.node.name, now + REPORT_LIFETIME)
+                .await?;
         }
     }
 }

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::api::{Api, ListParams, Patch, PatchParams};
 use kube::{Client, ResourceExt};
 use serde::{Deserialize, Serialize};
@@ -19,6 +20,8 @@ use crate::{api, backup, certs, cluster, services, units};
 
 const ANNOTATION: &str = "keelson.io/status";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a published report is trusted. Agents renew it after half of this.
+pub const REPORT_LIFETIME: SignedDuration = SignedDuration::from_mins(10);
 
 /// Each lease, and the component that competes for it.
 const LEASES: [(&str, &str); 3] = [
@@ -50,6 +53,9 @@ pub struct Report {
     pub last_backup: Option<String>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub problems: Problems,
+    /// Set in published reports.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub valid_until: Option<Time>,
 }
 
 impl Report {
@@ -75,6 +81,7 @@ impl Report {
             problems: Problems::new(),
             certificates_expire: certs::earliest_expiry(&settings.layout).map(|time| time.to_string()),
             last_backup: backup::latest(settings).map(|time| time.to_string()),
+            valid_until: None,
         })
     }
 
@@ -82,8 +89,15 @@ impl Report {
         serde_json::from_str(node.annotations().get(ANNOTATION)?).ok()
     }
 
-    pub async fn publish(&self, nodes: &Api<Node>, name: &str) -> anyhow::Result<()> {
-        let patch = json!({"metadata": {"annotations": {ANNOTATION: serde_json::to_string(self)?}}});
+    /// Whether the published report differs from this one or must be renewed.
+    pub fn supersedes(&self, mut published: Self, now: Timestamp) -> bool {
+        let end = published.valid_until.take();
+        published != *self || end.is_none_or(|end| end.0 < now + REPORT_LIFETIME / 2)
+    }
+
+    pub async fn publish(mut self, nodes: &Api<Node>, name: &str, until: Timestamp) -> anyhow::Result<()> {
+        self.valid_until = Some(Time(until));
+        let patch = json!({"metadata": {"annotations": {ANNOTATION: serde_json::to_string(&self)?}}});
         Ok(nodes
             .patch(name, &PatchParams::default(), &Patch::Merge(patch))
             .await
@@ -102,7 +116,7 @@ pub struct NodeStatus {
 }
 
 impl NodeStatus {
-    fn of(node: &Node) -> Self {
+    fn of(node: &Node, now: Timestamp) -> Self {
         let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
         let mut report = Report::of(node).unwrap_or_else(|| Report {
             version: info.map(|info| info.kubelet_version.clone()).unwrap_or_default(),
@@ -117,11 +131,14 @@ impl NodeStatus {
             .status
             .iter()
             .flat_map(|status| status.conditions.iter().flatten());
-        if conditions.any(|condition| condition.type_ == "Ready" && condition.status == "Unknown") {
-            report
-                .components
-                .values_mut()
-                .for_each(|health| *health = Health::Unknown);
+        let is_silent =
+            conditions.any(|condition| condition.type_ == "Ready" && condition.status == "Unknown");
+        let is_expired = report.valid_until.take().is_some_and(|end| end.0 < now);
+        for (component, health) in &mut report.components {
+            // The kubelet has a heartbeat of its own.
+            if is_silent || (is_expired && component != "kubelet") {
+                *health = Health::Unknown;
+            }
         }
         Self {
             ready: api::is_ready(node),
@@ -162,7 +179,7 @@ pub async fn gather(client: &Client) -> anyhow::Result<Status> {
         .await?;
     let mut status: Status = nodes
         .iter()
-        .map(|node| (node.name_any(), NodeStatus::of(node)))
+        .map(|node| (node.name_any(), NodeStatus::of(node, Timestamp::now())))
         .collect();
     for (lease, component) in LEASES {
         let lease = Api::<Lease>::namespaced(client.clone(), "kube-system")
@@ -265,7 +282,7 @@ mod tests {
                 "metadata": {"annotations": {ANNOTATION: r#"{"components": {"kube-proxy": "Healthy"}}"#}},
                 "status": {"conditions": [{"type": "Ready", "status": ready}]},
             });
-            NodeStatus::of(&serde_json::from_value(node).unwrap())
+            NodeStatus::of(&serde_json::from_value(node).unwrap(), Timestamp::UNIX_EPOCH)
                 .report
                 .components["kube-proxy"]
         };
@@ -273,5 +290,42 @@ mod tests {
             [health("True"), health("Unknown")],
             [Health::Healthy, Health::Unknown]
         );
+    }
+
+    #[test]
+    fn expired_report_is_not_trusted() {
+        let report = json!({
+            "components": {"kube-proxy": "Healthy", "kubelet": "Healthy"},
+            "validUntil": "2030-01-01T00:10:00Z",
+        });
+        let node = json!({"metadata": {"annotations": {ANNOTATION: report.to_string()}}});
+        let node = serde_json::from_value(node).unwrap();
+        let health = |now: &str| {
+            Vec::from_iter(
+                NodeStatus::of(&node, now.parse().unwrap())
+                    .report
+                    .components
+                    .into_values(),
+            )
+        };
+        assert_eq!(health("2030-01-01T00:09:00Z"), [Health::Healthy, Health::Healthy]);
+        assert_eq!(health("2030-01-01T00:11:00Z"), [Health::Unknown, Health::Healthy]);
+    }
+
+    #[test]
+    fn unchanged_report_is_renewed_after_half_its_lifetime() {
+        let start = Timestamp::UNIX_EPOCH;
+        let published = Report {
+            valid_until: Some(Time(start + REPORT_LIFETIME)),
+            ..Report::default()
+        };
+        let changed = Report {
+            version: "new".into(),
+            ..Report::default()
+        };
+        let after = |minutes| start + SignedDuration::from_mins(minutes);
+        assert!(!Report::default().supersedes(published.clone(), after(4)));
+        assert!(Report::default().supersedes(published.clone(), after(6)));
+        assert!(changed.supersedes(published, start));
     }
 }
