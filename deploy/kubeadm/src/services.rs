@@ -5,6 +5,9 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use nix::errno::Errno;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use crate::layout::Layout;
 use crate::units::Unit;
@@ -111,10 +114,7 @@ pub fn restart(manager: ServiceManager, layout: &Layout, names: &[&str]) -> anyh
     start(manager, layout, names)?;
     for pid in names.iter().filter_map(|name| before.get(*name)) {
         // The supervisor may have ended it already.
-        _ = nix::sys::signal::kill(
-            nix::unistd::Pid::from_raw(pid.cast_signed()),
-            nix::sys::signal::SIGTERM,
-        );
+        _ = kill(Pid::from_raw(pid.cast_signed()), Signal::SIGTERM);
     }
     Ok(())
 }
@@ -218,7 +218,7 @@ fn end_orphans(layout: &Layout) -> anyhow::Result<()> {
 }
 
 /// Stops a process unless its PID has been reused.
-fn end_orphan(name: &str, pid: u32) -> anyhow::Result<()> {
+fn end_orphan(name: &str, pid: i32) -> anyhow::Result<()> {
     let name = if [crate::units::AGENT, crate::units::BALANCER].contains(&name) {
         "kubeadm"
     } else {
@@ -231,18 +231,17 @@ fn end_orphan(name: &str, pid: u32) -> anyhow::Result<()> {
             .next()
             .is_some_and(|program| program.ends_with(&format!("/{name}")))
     };
-    let signal = |how: &str| {
-        let status = Command::new("kill").args([how, &pid.to_string()]).status();
-        status.map(drop).context("run kill")
-    };
     let began = Instant::now();
-    let mut how = "-TERM";
     while is_it() {
-        if began.elapsed() > ORPHAN_LIMIT {
-            how = "-KILL";
+        let signal = if began.elapsed() > ORPHAN_LIMIT {
+            Signal::SIGKILL
+        } else {
+            Signal::SIGTERM
+        };
+        match kill(Pid::from_raw(pid), signal) {
+            Ok(()) | Err(Errno::ESRCH) => std::thread::sleep(Duration::from_millis(100)),
+            Err(error) => return Err(error).with_context(|| format!("stop {name} (process {pid})")),
         }
-        signal(how)?;
-        std::thread::sleep(Duration::from_millis(100));
     }
     Ok(())
 }
