@@ -52,6 +52,15 @@ fn answer(method: &str) -> (Option<Vec<u8>>, Code) {
             }),
         }
         .encode_to_vec(),
+        "ContainerStatus" => pb::ContainerStatusResponse {
+            status: Some(pb::ContainerStatus {
+                state: pb::ContainerState::ContainerRunning.into(),
+                labels: [(crate::runtime::labels::POD_UID.into(), "uid".into())].into(),
+                ..Default::default()
+            }),
+            ..Default::default()
+        }
+        .encode_to_vec(),
         _ => return (None, Code::Unimplemented),
     };
     (Some(message), Code::Ok)
@@ -138,4 +147,13 @@ async fn lists_periodically_when_pod_events_are_off() {
         }
     }
     assert_eq!(subscriptions, 1);
+}
+
+#[tokio::test]
+async fn keeps_requesting_the_status_until_an_announced_exit_shows() {
+    let (cri, _) = start();
+    let waiting = runtime_events::report_exit(cri, Arc::new(Ignoring), "container".into());
+    tokio::time::timeout(Duration::from_secs(3), waiting)
+        .await
+        .unwrap_err();
 }

@@ -13,9 +13,8 @@ use tonic::{Code, Status};
 
 /// The namespace containerd keeps Kubernetes' containers in.
 const CONTAINERD_NAMESPACE: &str = "k8s.io";
-/// How long, in milliseconds, the CRI plugin may take to digest an end containerd has already told of. On a machine
-/// that is very busy this takes seconds.
-const DIGEST: [u64; 10] = [5, 15, 50, 100, 200, 500, 1_000, 2_000, 5_000, 10_000];
+/// Pauses between status requests after containerd has announced an exit. On a busy machine CRI lags by seconds.
+const EXIT_RETRIES_MS: [u64; 10] = [5, 15, 50, 100, 200, 500, 1_000, 2_000, 5_000, 10_000];
 
 /// A change in the runtime.
 pub enum News {
@@ -154,20 +153,20 @@ async fn containerd_events(
         };
         // Processes of exec have an id of their own; first processes have the container's, or none.
         if deleted.id.is_empty() || deleted.id == deleted.container_id {
-            tokio::spawn(digested(cri.clone(), listener.clone(), deleted.container_id));
+            tokio::spawn(report_exit(cri.clone(), listener.clone(), deleted.container_id));
         }
     }
     Ok(())
 }
 
 /// Reports an exit once CRI shows it.
-async fn digested(cri: Cri, listener: Told, id: String) {
+pub(crate) async fn report_exit(cri: Cri, listener: Told, id: String) {
     let mut pod_uid = match listener.owner(&id) {
         Owner::Deleted => return,
         Owner::Pod(uid) => Some(uid),
         Owner::Unknown => None,
     };
-    for wait in DIGEST {
+    for wait in EXIT_RETRIES_MS {
         let (running, labels) = match cri.container_status(&id).await {
             Ok(status) => (status.finished_at == 0, status.labels),
             Err(status) if status.code() == Code::NotFound => match cri.pod_sandbox_status(&id).await {
