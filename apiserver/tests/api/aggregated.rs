@@ -214,11 +214,18 @@ async fn the_server_is_told_who_asks() {
         std::fs::write(&file, pem).unwrap();
         format!("--proxy-client-{what}-file={}", file.display())
     });
+    let tokens = dir.path().join("tokens.csv");
+    std::fs::write(&tokens, "abc,root,1\n").unwrap();
+    let flags = [&flags[..], &[format!("--token-auth-file={}", tokens.display())]].concat();
     let server = Server::start_with(&store, "127.0.0.1", &flags).await;
     let (client, extension) = (server.client().await, Extension::start().await);
     register(&client, &extension).await;
 
     let claims = [
+        (
+            "sec-websocket-protocol",
+            "chat, base64url.bearer.authorization.k8s.io.YWJj",
+        ),
         ("impersonate-user", "ann"),
         ("impersonate-uid", "7"),
         ("impersonate-group", "devs"),
@@ -242,6 +249,7 @@ async fn the_server_is_told_who_asks() {
         ("x-remote-extra-more", Value::Null),
         ("x-forwarded-for", json!(["127.0.0.1"])),
         ("impersonate-user", Value::Null),
+        ("sec-websocket-protocol", json!(["chat"])),
     ] {
         assert_eq!(told[name], wanted, "{name} of {told}");
     }

@@ -1,4 +1,4 @@
-//! Authorization webhooks, the configuration file, ABAC and RBAC's escalation check.
+//! Authorization webhooks, the configuration file, ABAC, RBAC's escalation check and the pod proxy's address check.
 
 use http::Method;
 use serde_json::{Value, json};
@@ -171,19 +171,27 @@ async fn a_role_that_expands_to_billions_of_rights_is_refused() {
 }
 
 #[tokio::test]
-async fn escalation_check_refuses_a_role_that_expands_too_far() {
+async fn pod_proxy_refuses_a_loopback_address() {
     let (store, files) = (Store::start().await, Files::new());
-    let server = Secured::start(&store, &files, "--authorization-mode=RBAC").await;
-    let rules = json!([{"verbs": ["create"], "apiGroups": ["*"], "resources": ["clusterroles"]}]);
-    server.grant("ann", rules).await;
-    let names: Vec<String> = (0..1_000).map(|number| format!("n{number}")).collect();
-    let rule = json!({"verbs": names, "apiGroups": names, "resources": names, "resourceNames": names});
-    let role = json!({"metadata": {"name": "wide"}, "rules": [rule]});
-    let path = format!("{RBAC}/clusterroles");
-    let refused = server.post("ann", &path, role).await;
+    let backend = Backend::start(&files).await;
+    backend.respond(|_, _| Some(json!({})));
+    let server = Secured::start(&store, &files, "").await;
+    let pods = "/api/v1/namespaces/default/pods";
+    let spec = json!({"containers": [{"name": "c", "image": "i"}]});
+    server
+        .create(pods, json!({"metadata": {"name": "p"}, "spec": spec}))
+        .await;
+    let status = json!({"status": {"podIP": "127.0.0.1", "podIPs": [{"ip": "127.0.0.1"}]}});
+    let patched = server
+        .send("root", Method::PATCH, &format!("{pods}/p/status"), &[], &status)
+        .await;
+    assert_eq!(patched.code, 200, "{}", patched.text);
+    let port = backend.url.rsplit(':').next().unwrap();
+    let reply = server.get("root", &format!("{pods}/https:p:{port}/proxy/")).await;
     assert!(
-        refused.code == 403 && refused.text.contains("too many to check"),
+        reply.code == 400 && reply.text.contains("address not allowed"),
         "{}",
-        refused.text
+        reply.text
     );
+    assert!(backend.requests.lock().is_empty());
 }
