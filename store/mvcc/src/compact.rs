@@ -133,4 +133,30 @@ mod tests {
         }
         assert!(steps > 0);
     }
+
+    #[test]
+    fn revoked_lease_stays_gone_after_reopening() {
+        use keelson_proto::etcd::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest};
+        let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::default());
+        let mut state = Mvcc::open(engine.clone()).unwrap();
+        let mut backend = Backend::new(engine.clone()).unwrap();
+        let ops = [
+            Op::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 60 }),
+            Op::Put(PutRequest {
+                key: "k".into(),
+                lease: 7,
+                ..Default::default()
+            }),
+            Op::LeaseRevoke(LeaseRevokeRequest { id: 7 }),
+        ];
+        for (index, op) in (1..).zip(ops) {
+            let command = Command {
+                op: Some(op),
+                ..Default::default()
+            };
+            state.apply(index, 1, command).unwrap().unwrap();
+        }
+        state.flush_all(&mut backend).unwrap();
+        assert!(Mvcc::open(engine).unwrap().leases().is_empty());
+    }
 }

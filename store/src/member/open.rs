@@ -613,9 +613,7 @@ mod tests {
             let opened = open(&disk, &InMemory::default(), &layout).unwrap();
             assert_eq!((opened.base.index, opened.base.term), (SNAPSHOT, term));
             assert_eq!(opened.wal.last_index(), last, "the snapshot's term is {term}");
-            if last == SNAPSHOT {
-                assert_eq!(opened.state.applied(), (SNAPSHOT, term));
-            }
+            assert_eq!(opened.state.applied(), (SNAPSHOT, term));
         }
     }
 
