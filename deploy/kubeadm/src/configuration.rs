@@ -283,4 +283,22 @@ mod tests {
         overlay(&mut base, &json!({"a": {"b": 3}, "d": [2], "e": 4}));
         assert_eq!(base, json!({"a": {"b": 3, "c": 2}, "d": [2], "e": 4}));
     }
+
+    #[test]
+    fn accepts_the_usual_upstream_settings() {
+        let all = parse(
+            "apiVersion: kubeadm.k8s.io/v1beta4\nkind: ClusterConfiguration\ncertificateValidityPeriod: 8760h\n\
+             dns: {}\nscheduler:\netcd: {local: {dataDir: /var/lib/etcd}}\n---\n\
+             apiVersion: kubeadm.k8s.io/v1beta4\nkind: InitConfiguration\nnodeRegistration: {taints: []}\n---\n\
+             apiVersion: kubeproxy.config.k8s.io/v1alpha1\nkind: KubeProxyConfiguration\nmode: nftables\n",
+        )
+        .unwrap();
+        assert_eq!(
+            all.cluster.certificate_validity_period.unwrap().0.as_secs(),
+            8760 * 3600
+        );
+        assert_eq!(all.cluster.etcd.local.data_dir, Some("/var/lib/etcd".into()));
+        assert!(all.init.node_registration.taints.unwrap().is_empty());
+        assert_eq!(all.proxy, Some(json!({"mode": "nftables"})));
+    }
 }
