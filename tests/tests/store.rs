@@ -16,8 +16,6 @@ use libtest_mimic::{Arguments, Failed, Trial};
 
 /// How long servers may take to serve.
 const START: Duration = Duration::from_secs(30);
-/// Flags of every server: authentication tokens live three seconds without use, and etcd measures how long calls take.
-const FLAGS: &[&str] = &["--auth-token-ttl=3", "--metrics=extensive"];
 /// Transcripts that say nothing of a single server, and run on three members as well.
 const ANYWHERE: &[&str] = &["put", "get", "del", "txn", "watch", "lease", "lock", "compaction"];
 
@@ -74,6 +72,15 @@ fn texts(dir: &Path) -> Vec<PathBuf> {
     files
 }
 
+/// Tokens expire early only in the transcript that waits for it. Elsewhere a slow step would outlast them.
+fn flags(transcript: &Path) -> Vec<String> {
+    let mut flags = vec!["--metrics=extensive".to_owned()];
+    if transcript.ends_with("token.txt") {
+        flags.push("--auth-token-ttl=3".to_owned());
+    }
+    flags
+}
+
 fn scenario(server: Server, file: &Path, members: usize) -> anyhow::Result<()> {
     let text = std::fs::read_to_string(file).with_context(|| format!("read {}", file.display()))?;
     let steps = transcript::parse(&text).with_context(|| format!("parse {}", file.display()))?;
@@ -94,7 +101,7 @@ fn scenario(server: Server, file: &Path, members: usize) -> anyhow::Result<()> {
         dir: dir.path(),
         network: None,
         tls: tls.clone(),
-        flags: FLAGS.iter().map(|flag| (*flag).to_owned()).collect(),
+        flags: flags(file),
     })?;
     if members == 1 {
         cluster.members[0].name = "default".to_owned();
