@@ -1,5 +1,6 @@
 //! The command line: upstream's commands and flags, a file per command.
 
+mod access;
 mod addon;
 mod backup;
 mod certs;
@@ -7,6 +8,7 @@ mod config;
 mod init;
 mod join;
 mod node;
+mod recovery;
 mod reset;
 mod status;
 mod token;
@@ -19,9 +21,10 @@ use anyhow::Context;
 use clap::{CommandFactory, Parser, Subcommand};
 use keelson_base::runtime;
 
-use self::node::Place;
+use self::node::LayoutArgs;
+use crate::daemons::{agent, balancer};
 use crate::phases::preflight::Refused;
-use crate::{agent, balancer, units};
+use crate::render::units;
 
 /// Create, join, upgrade, back up and reset Keelson clusters.
 #[derive(Debug, Parser)]
@@ -46,10 +49,10 @@ enum Mode {
     Command(Box<Command>),
     /// Run the keelson-agent service
     #[command(hide = true)]
-    Agent(Place),
+    Agent(LayoutArgs),
     /// Run the keelson-balancer service
     #[command(hide = true)]
-    Balancer(crate::balancer::Options),
+    Balancer(crate::daemons::balancer::Options),
 }
 
 #[derive(Debug, Subcommand)]
@@ -79,27 +82,10 @@ enum Command {
     /// Upgrade or reconfigure this node
     #[command(subcommand)]
     Upgrade(upgrade::UpgradeCommand),
-    /// Save the cluster's objects and keys to a file
-    Backup(backup::BackupArgs),
-    /// Make this machine the only control node of a backed-up cluster
-    Restore(backup::RestoreArgs),
-    /// Point this worker at a control plane that has moved
-    Reconnect {
-        /// HOST:PORT of an API server
-        endpoint: String,
-        #[command(flatten)]
-        place: Place,
-    },
-    /// Remove a control node that is permanently lost
-    RemoveControlNode {
-        /// The node's name
-        name: String,
-        #[command(flatten)]
-        place: Place,
-    },
-    /// Manage the encryption of Secrets at rest
-    #[command(subcommand)]
-    Encryption(EncryptionCommand),
+    #[command(flatten)]
+    Recovery(recovery::RecoveryCommand),
+    #[command(flatten)]
+    Access(access::AccessCommand),
     /// Generate kubeconfig files
     #[command(subcommand)]
     Kubeconfig(certs::KubeconfigCommand),
@@ -108,12 +94,6 @@ enum Command {
     /// Write the manual pages to a directory
     #[command(hide = true)]
     ManPages { directory: std::path::PathBuf },
-}
-
-#[derive(Debug, Subcommand)]
-enum EncryptionCommand {
-    /// Replace the key on all control nodes and re-encrypt every Secret
-    Rotate(Place),
 }
 
 /// Runs the command and prints any error.
@@ -128,9 +108,9 @@ pub fn run(cli: Cli) -> ExitCode {
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
     let command = match cli.mode {
         Mode::Command(command) => *command,
-        Mode::Agent(place) => {
+        Mode::Agent(paths) => {
             return runtime::main(units::AGENT, runtime::WORKERS_FEW, async |shutdown| {
-                agent::run(place.node()?, shutdown).await
+                agent::run(paths.node()?, shutdown).await
             });
         }
         Mode::Balancer(options) => {
@@ -171,18 +151,8 @@ async fn dispatch(command: Command) -> anyhow::Result<()> {
         Command::Addon(command) => addon::run(command).await,
         Command::Status(args) => status::run(args).await,
         Command::Upgrade(command) => upgrade::run(&command).await,
-        Command::Backup(args) => backup::save(args),
-        Command::Restore(args) => backup::restore(args).await,
-        Command::Reconnect { endpoint, place } => {
-            let _lock = place.layout().lock()?;
-            crate::restore::reconnect(place.node()?, &endpoint).await
-        }
-        Command::RemoveControlNode { name, place } => {
-            crate::reset::membership::remove(&place.control_node()?, &name).await
-        }
-        Command::Encryption(EncryptionCommand::Rotate(place)) => {
-            crate::encryption::rotate(&place.control_node()?).await
-        }
+        Command::Recovery(command) => recovery::run(command).await,
+        Command::Access(command) => access::run(command).await,
         Command::Kubeconfig(command) => certs::user(command),
         Command::Completion { shell } => {
             clap_complete::generate(shell, &mut Cli::command(), "kubeadm", &mut std::io::stdout());
@@ -272,7 +242,7 @@ mod tests {
                 .unwrap();
         }
         assert!(
-            crate::pki::read_key(&dir.join("pki"), "apiserver")
+            crate::certificates::pki::read_key(&dir.join("pki"), "apiserver")
                 .unwrap()
                 .is_compatible(&rcgen::PKCS_RSA_SHA256)
         );

@@ -9,13 +9,19 @@ pub mod upload;
 
 use anyhow::{Context, ensure};
 use futures::future::LocalBoxFuture;
+use kube::Client;
+use serde_json::Value;
 
-use crate::configuration::Discovery;
+use crate::certificates::kubeconfig::Target;
 #[doc(hidden)]
-pub use crate::init::PHASES;
-use crate::sealing::Key;
-use crate::settings::Settings;
-use crate::token::{Terms, Token};
+pub use crate::compat::PHASES;
+use crate::io::output::say;
+use crate::model::cluster::ControlNodes;
+use crate::model::configuration::Discovery;
+use crate::model::sealing::Key;
+use crate::model::settings::Settings;
+use crate::model::token::{Terms, Token};
+use crate::operations::shared_keys::SharedKeys;
 
 /// The inputs of one command that are not recorded on the node.
 #[derive(Default)]
@@ -25,7 +31,7 @@ pub struct Options {
     pub certificate_key: Option<Key>,
     pub upload_certs: bool,
     /// The value of `--addons`.
-    pub addons: Option<Vec<crate::addons::optional::Optional>>,
+    pub addons: Option<Vec<crate::model::addons::optional::Optional>>,
     pub hide_token: bool,
     pub hide_key: bool,
     pub ignore_preflight_errors: Vec<String>,
@@ -37,7 +43,7 @@ pub struct Options {
 impl Options {
     /// The options that all commands share. `interrupted` is the record of an earlier, unfinished run.
     pub fn new(
-        local: &crate::configuration::InitConfiguration,
+        local: &crate::model::configuration::InitConfiguration,
         settings: &Settings,
         interrupted: Option<&Settings>,
     ) -> anyhow::Result<Self> {
@@ -69,7 +75,7 @@ pub struct Run {
     pub settings: Settings,
     pub options: Options,
     /// What `join` has learned about the cluster.
-    pub found: Option<crate::join::Found>,
+    pub found: Option<Found>,
     /// Units that are written but not started. They start together, which saves reloads of systemd.
     queued: Vec<&'static str>,
 }
@@ -170,7 +176,7 @@ impl Run {
                 format!("Would run phase {}: {}", phase.name, phase.about),
             );
         }
-        for unit in crate::units::of(&self.settings)? {
+        for unit in crate::render::units::of(&self.settings)? {
             for (path, text) in services::files_of(&self.settings, &unit)? {
                 say(
                     "dryrun",
@@ -182,12 +188,14 @@ impl Run {
     }
 }
 
-/// Prints progress in upstream's format. A closed terminal must not abort a command halfway.
-pub(crate) fn say(phase: &str, what: impl std::fmt::Display) {
-    use std::io::Write;
-    _ = writeln!(std::io::stdout(), "[{phase}] {what}");
-}
-
-pub(crate) fn warn(what: impl std::fmt::Display) {
-    eprintln!("warning: {what}");
+/// The cluster that is being joined.
+pub struct Found {
+    pub target: Target,
+    /// The kubeconfig user entry for TLS bootstrap.
+    pub credentials: Value,
+    pub client: Client,
+    pub control_nodes: ControlNodes,
+    pub keys: SharedKeys,
+    /// Whether this node has been added to the list of control nodes.
+    pub registered: bool,
 }

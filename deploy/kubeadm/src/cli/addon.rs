@@ -7,21 +7,23 @@ use clap::{Args, Subcommand};
 use kube::Client;
 use serde_json::json;
 
-use super::node::Place;
+use super::node::LayoutArgs;
 use super::token::Output;
-use crate::addons::manifest;
-use crate::addons::optional::{self, Optional};
-use crate::addons::switch::{self, State};
-use crate::phases::say;
-use crate::settings::Settings;
-use crate::{api, status, units, yaml};
+use crate::io::output::say;
+use crate::io::yaml;
+use crate::model::addons::optional::{self, Optional};
+use crate::model::settings::Settings;
+use crate::operations::addons::switch::{self, State};
+use crate::operations::addons::{manifest, selection};
+use crate::operations::{api, status};
+use crate::render::units;
 
 #[derive(Debug, Subcommand)]
 pub enum AddonCommand {
     /// Show which add-ons are enabled, and on how many nodes they run
     List {
         #[command(flatten)]
-        place: Place,
+        paths: LayoutArgs,
         /// Output format.
         #[arg(short, long, value_enum, default_value = "text")]
         output: Output,
@@ -38,7 +40,7 @@ pub struct SwitchArgs {
     #[arg(required = true, value_delimiter = ',', value_parser = addon_name())]
     names: Vec<Optional>,
     #[command(flatten)]
-    place: Place,
+    paths: LayoutArgs,
     /// How long to wait for the nodes; 0 does not wait.
     #[arg(long, default_value = "2m", value_parser = keelson_machinery::time::parse_std_duration)]
     timeout: Duration,
@@ -50,13 +52,13 @@ fn addon_name() -> impl TypedValueParser<Value = Optional> {
 
 pub async fn run(command: AddonCommand) -> anyhow::Result<()> {
     match command {
-        AddonCommand::List { place, output } => list(&connect(&place).await?.1, output).await?,
+        AddonCommand::List { paths, output } => list(&connect(&paths).await?.1, output).await?,
         AddonCommand::Enable(SwitchArgs {
             names,
-            place,
+            paths,
             timeout,
         }) => {
-            let (settings, client) = connect(&place).await?;
+            let (settings, client) = connect(&paths).await?;
             switch::enable(&client, &settings, &names).await?;
             for addon in &names {
                 say(
@@ -71,10 +73,10 @@ pub async fn run(command: AddonCommand) -> anyhow::Result<()> {
         }
         AddonCommand::Disable(SwitchArgs {
             names,
-            place,
+            paths,
             timeout,
         }) => {
-            switch::disable(&connect(&place).await?.1, &names, timeout).await?;
+            switch::disable(&connect(&paths).await?.1, &names, timeout).await?;
             for addon in &names {
                 say("addons", format!("Disabled {}", addon.name));
             }
@@ -83,8 +85,8 @@ pub async fn run(command: AddonCommand) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn connect(place: &Place) -> anyhow::Result<(Settings, Client)> {
-    let settings = place.control_node()?;
+async fn connect(paths: &LayoutArgs) -> anyhow::Result<(Settings, Client)> {
+    let settings = paths.control_node()?;
     anyhow::ensure!(!settings.cluster.agentless, "run 'kubeadm upgrade apply' first");
     let client = api::any_admin(&settings).await?;
     Ok((settings, client))
@@ -104,7 +106,7 @@ fn next_step(settings: &Settings, addon: &Optional) -> String {
 
 async fn list(client: &Client, output: Output) -> anyhow::Result<()> {
     let (enabled, status) = (
-        optional::fetch(client).await?.unwrap_or_default(),
+        selection::fetch(client).await?.unwrap_or_default(),
         status::gather(client).await?,
     );
     let mut rows = vec![["NAME", "STATE", "RUNNING", "DESCRIPTION"].map(str::to_owned)];
@@ -129,7 +131,7 @@ async fn list(client: &Client, output: Output) -> anyhow::Result<()> {
         entries.push(json!({"name": addon.name, "unit": addon.unit, "enabled": enabled, "nodes": nodes}));
     }
     match output {
-        Output::Text => print!("{}", crate::token::table(&rows)),
+        Output::Text => print!("{}", crate::io::output::table(&rows)),
         Output::Json => println!("{}", serde_json::to_string_pretty(&entries)?),
         Output::Yaml => print!("{}", yaml::render(&entries)),
     }

@@ -4,22 +4,24 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use super::node::{NodeArgs, Place, set};
-use crate::configuration::Configuration;
-use crate::phases::{Options, Run, say};
-use crate::settings::Settings;
-use crate::{backup, restore};
+use super::node::{LayoutArgs, NodeArgs, set};
+use crate::commands::restore;
+use crate::io::output::say;
+use crate::model::configuration::Configuration;
+use crate::model::settings::Settings;
+use crate::operations::backup;
+use crate::phases::{Options, Run};
 
 #[derive(Args, Debug)]
 pub struct BackupArgs {
     /// The file to write [default: a new file in the backup directory]
     file: Option<PathBuf>,
     #[command(flatten)]
-    place: Place,
+    paths: LayoutArgs,
 }
 
 pub fn save(args: BackupArgs) -> anyhow::Result<()> {
-    let settings = args.place.control_node()?;
+    let settings = args.paths.control_node()?;
     let path = args
         .file
         .unwrap_or_else(|| backup::default_path(&settings, "manual"));
@@ -51,8 +53,8 @@ pub struct RestoreArgs {
 }
 
 pub async fn restore(args: RestoreArgs) -> anyhow::Result<()> {
-    let layout = args.node.place.layout();
-    let scratch = crate::scratch::Scratch::beside(&layout.store())?;
+    let layout = args.node.paths.layout();
+    let scratch = crate::host::scratch::Scratch::beside(&layout.store())?;
     let manifest = backup::unpack(&args.file, scratch.path())?;
     say(
         "restore",
@@ -85,12 +87,12 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<()> {
     // Only a restore of the same backup can be resumed.
     let command = format!(
         "restore {}",
-        crate::files::read(&scratch.path().join(backup::CHECKSUMS))?
+        crate::io::files::read(&scratch.path().join(backup::CHECKSUMS))?
     );
     let options = Options::new(
         &file.init,
         &settings,
-        args.node.place.interrupted(&command)?.as_ref(),
+        args.node.paths.interrupted(&command)?.as_ref(),
     )?;
     restore::run(
         &mut Run::new(settings, options),

@@ -8,22 +8,24 @@ use base64::Engine;
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use super::node::{ClusterArgs, NodeArgs, Place, control_settings};
-use crate::kubeconfig::{self, Target};
-use crate::pki::{self, Leaf, Policy, Subject};
-use crate::settings::Settings;
-use crate::{certs, configuration, files};
+use super::node::{ClusterArgs, LayoutArgs, NodeArgs, control_settings};
+use crate::certificates::kubeconfig::{self, Target};
+use crate::certificates::pki::{self, Leaf, Policy, Subject};
+use crate::host::certs;
+use crate::io::files;
+use crate::model::configuration;
+use crate::model::settings::Settings;
 
 #[derive(Debug, Subcommand)]
 pub enum CertsCommand {
     /// Show when this node's certificates expire
-    CheckExpiration(Place),
+    CheckExpiration(LayoutArgs),
     /// Renew certificates now, with new keys
     Renew {
         /// A name from check-expiration, or 'all'
         name: String,
         #[command(flatten)]
-        place: Place,
+        paths: LayoutArgs,
     },
     /// Print a new key for --certificate-key
     CertificateKey,
@@ -52,19 +54,19 @@ impl Source {
             &self.node,
             &ClusterArgs::default(),
             &mut configuration::read(self.config.as_deref())?,
-            self.node.place.existing()?,
+            self.node.paths.existing()?,
         )
     }
 }
 
 pub fn run(command: CertsCommand) -> anyhow::Result<()> {
     match command {
-        CertsCommand::CheckExpiration(place) => print!(
+        CertsCommand::CheckExpiration(paths) => print!(
             "{}",
-            certs::render_expiration(&place.layout(), jiff::Timestamp::now())?
+            certs::render_expiration(&paths.layout(), jiff::Timestamp::now())?
         ),
-        CertsCommand::Renew { name, place } => certs::renew(&place.layout(), &name)?,
-        CertsCommand::CertificateKey => println!("{}", crate::sealing::Key::generate().reveal()),
+        CertsCommand::Renew { name, paths } => certs::renew(&paths.layout(), &name)?,
+        CertsCommand::CertificateKey => println!("{}", crate::model::sealing::Key::generate().reveal()),
         CertsCommand::GenerateCsr {
             source,
             kubeconfig_dir,

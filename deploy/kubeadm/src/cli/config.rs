@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use clap::Subcommand;
 use serde_json::{Value, json};
 
-use crate::yaml::render_all as documents;
-use crate::{configuration, files};
+use crate::io::files;
+use crate::io::yaml::render_all as documents;
+use crate::model::configuration;
 
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
@@ -81,7 +82,7 @@ fn init_defaults() -> [Value; 2] {
         json!({
             "apiVersion": version, "kind": "InitConfiguration",
             "bootstrapTokens": [{
-                "groups": [crate::objects::NODE_TOKEN_GROUP], "token": "abcdef.0123456789abcdef", "ttl": "24h0m0s",
+                "groups": [crate::model::token::NODE_TOKEN_GROUP], "token": "abcdef.0123456789abcdef", "ttl": "24h0m0s",
                 "usages": ["signing", "authentication"],
             }],
             "localAPIEndpoint": {"advertiseAddress": "1.2.3.4", "bindPort": 6443},

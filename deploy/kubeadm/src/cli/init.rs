@@ -3,10 +3,11 @@
 use clap::Args;
 
 use super::node::{ClusterArgs, NodeArgs, PhaseCommand, WorkflowArgs, control_settings, set};
-use crate::configuration::{self, BootstrapToken};
-use crate::init::{self, PHASES};
-use crate::phases::{self, Options, Run, say};
-use crate::token;
+use crate::commands::init::{self, PHASES};
+use crate::io::output::say;
+use crate::model::configuration::{self, BootstrapToken};
+use crate::model::token;
+use crate::phases::{self, Options, Run};
 
 #[derive(Args, Debug)]
 #[command(after_long_help = phases::describe(PHASES))]
@@ -47,7 +48,7 @@ pub async fn run(args: InitArgs) -> anyhow::Result<()> {
     tokens.resize_with(tokens.len().max(1), BootstrapToken::default);
     set(&mut tokens[0].token, &args.token);
     set(&mut tokens[0].ttl, &args.token_ttl);
-    let (place, whole) = (&args.node.place, args.phase.is_none());
+    let (paths, whole) = (&args.node.paths, args.phase.is_none());
     let selected = match &args.phase {
         None => phases::select(PHASES, &[], &file.init.skip_phases)?,
         // Without a sub-phase, this name stands for everything the API server and the node need.
@@ -64,9 +65,9 @@ pub async fn run(args: InitArgs) -> anyhow::Result<()> {
             .any(|name| phase.matches(name))
     });
     let _lock = (!file.init.dry_run && !files_only)
-        .then(|| place.layout().lock())
+        .then(|| paths.layout().lock())
         .transpose()?;
-    let base = if whole { None } else { place.existing()? };
+    let base = if whole { None } else { paths.existing()? };
     let is_new = base.is_none();
     let mut settings = control_settings(&args.node, &args.cluster, &mut file, base)?;
     if is_new {
@@ -90,11 +91,11 @@ pub async fn run(args: InitArgs) -> anyhow::Result<()> {
         addons: args
             .addons
             .as_deref()
-            .map(crate::addons::optional::parse_selection)
+            .map(crate::model::addons::optional::parse_selection)
             .transpose()?,
         hide_token: args.skip_token_print,
         hide_key: args.skip_certificate_key_print,
-        ..Options::new(&file.init, &settings, place.interrupted("init")?.as_ref())?
+        ..Options::new(&file.init, &settings, paths.interrupted("init")?.as_ref())?
     };
     init::run(&mut Run::new(settings, options), &selected, whole).await
 }

@@ -6,8 +6,8 @@ use anyhow::ensure;
 use clap::Args;
 
 use super::node::{NodeArgs, PhaseCommand, WorkflowArgs, set};
-use crate::configuration::{self, Discovery, InitConfiguration, JoinConfiguration};
-use crate::join::{self, PHASES};
+use crate::commands::join::{self, PHASES};
+use crate::model::configuration::{self, Discovery, InitConfiguration, JoinConfiguration};
 use crate::phases::{self, Options, Run};
 
 #[derive(Args, Debug)]
@@ -88,13 +88,13 @@ pub async fn run(mut args: JoinArgs) -> anyhow::Result<()> {
     file.init = local_part(file.join.clone());
     args.workflow.merge_into(&mut file.init);
     args.node.merge_into(&mut file.init);
-    let (place, whole) = (&args.node.place, only.is_empty());
+    let (paths, whole) = (&args.node.paths, only.is_empty());
     let mut selected = phases::select(PHASES, &only, if whole { &file.init.skip_phases } else { &[] })?;
-    let _lock = (!file.init.dry_run).then(|| place.layout().lock()).transpose()?;
+    let _lock = (!file.init.dry_run).then(|| paths.layout().lock()).transpose()?;
     let base = if whole {
-        place.interrupted("join")?
+        paths.interrupted("join")?
     } else {
-        place.existing()?
+        paths.existing()?
     };
     let mut settings = args.node.settings(&file, base.clone())?;
     settings.node.control_plane |= args.control_plane || file.join.control_plane.is_some();

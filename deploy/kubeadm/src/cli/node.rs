@@ -6,13 +6,16 @@ use std::path::PathBuf;
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
 
-use crate::cluster::Cluster;
-use crate::configuration::{self, Configuration, InitConfiguration};
-use crate::layout::Layout;
-use crate::phases::{runtime, warn};
-use crate::services::ServiceManager;
-use crate::settings::{Node, Settings, default_address, default_node_name};
-use crate::{patches, release, upgrade};
+use crate::host::release;
+use crate::io::output::warn;
+use crate::model::cluster::Cluster;
+use crate::model::configuration::{self, Configuration, InitConfiguration};
+use crate::model::layout::Layout;
+use crate::model::patches;
+use crate::model::service_manager::ServiceManager;
+use crate::model::settings::{Node, Settings, default_address, default_node_name};
+use crate::operations::legacy;
+use crate::phases::runtime;
 
 /// Overwrites a setting if a value was given.
 pub fn set<T: Clone>(setting: &mut Option<T>, given: &Option<T>) {
@@ -22,7 +25,7 @@ pub fn set<T: Clone>(setting: &mut Option<T>, given: &Option<T>) {
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct Place {
+pub struct LayoutArgs {
     /// The directory for certificates and keys.
     #[arg(long, global = true)]
     pub cert_dir: Option<PathBuf>,
@@ -31,7 +34,7 @@ pub struct Place {
     pub state_dir: Option<PathBuf>,
 }
 
-impl Place {
+impl LayoutArgs {
     /// The recorded layout, unless flags say otherwise.
     pub fn layout(&self) -> Layout {
         let given = Layout::new(self.state_dir.clone(), self.cert_dir.clone());
@@ -44,7 +47,7 @@ impl Place {
     /// The settings of the node on this machine, if there is one.
     pub fn existing(&self) -> anyhow::Result<Option<Settings>> {
         let layout = self.layout();
-        Settings::load(&layout)?.map_or_else(|| upgrade::legacy::adopt(&layout), |found| Ok(Some(found)))
+        Settings::load(&layout)?.map_or_else(|| legacy::adopt(&layout), |found| Ok(Some(found)))
     }
 
     pub fn node(&self) -> anyhow::Result<Settings> {
@@ -73,7 +76,7 @@ impl Place {
 #[derive(Args, Clone, Debug)]
 pub struct NodeArgs {
     #[command(flatten)]
-    pub place: Place,
+    pub paths: LayoutArgs,
     /// The node's name [default: the host name]
     #[arg(long, global = true)]
     pub node_name: Option<String>,
@@ -113,13 +116,13 @@ impl NodeArgs {
     pub fn settings(&self, file: &Configuration, base: Option<Settings>) -> anyhow::Result<Settings> {
         configuration::validate::validate(file)?;
         let cert_dir = self
-            .place
+            .paths
             .cert_dir
             .clone()
             .or_else(|| file.cluster.certificates_dir.clone());
-        let layout = Layout::new(self.place.state_dir.clone(), cert_dir);
+        let layout = Layout::new(self.paths.state_dir.clone(), cert_dir);
         let mut settings = match base {
-            Some(base) if self.place.cert_dir.is_some() => Settings { layout, ..base },
+            Some(base) if self.paths.cert_dir.is_some() => Settings { layout, ..base },
             Some(base) => base,
             None => Settings {
                 bin_dir: release::directory(&layout)?,

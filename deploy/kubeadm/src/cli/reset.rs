@@ -6,11 +6,12 @@ use anyhow::Context;
 use clap::{Args, Subcommand};
 
 use super::node::{NodeArgs, warn_without_effect};
-use crate::configuration::{self, ResetConfiguration};
-use crate::layout::bin_dir;
-use crate::phases::{runtime, say, warn};
-use crate::reset;
-use crate::services::ServiceManager;
+use crate::commands::reset;
+use crate::io::output::{say, warn};
+use crate::model::configuration::{self, ResetConfiguration};
+use crate::model::layout::bin_dir;
+use crate::model::service_manager::ServiceManager;
+use crate::phases::runtime;
 
 const PHASES: [&str; 3] = ["preflight", "remove-etcd-member", "cleanup-node"];
 
@@ -66,7 +67,7 @@ impl ResetArgs {
         self.force |= file.force;
         self.dry_run |= file.dry_run;
         self.node.cri_socket = self.node.cri_socket.take().or(file.cri_socket);
-        self.node.place.cert_dir = self.node.place.cert_dir.take().or(file.certificates_dir);
+        self.node.paths.cert_dir = self.node.paths.cert_dir.take().or(file.certificates_dir);
         self.skip_phases.extend(file.skip_phases);
         if let Some(PhaseCommand::Phase { name }) = &self.phase {
             self.skip_phases = PHASES.map(str::to_owned).into();
@@ -79,8 +80,8 @@ impl ResetArgs {
 
 pub async fn run(mut args: ResetArgs) -> anyhow::Result<()> {
     args.merge(configuration::read(args.config.as_deref())?.reset)?;
-    let layout = args.node.place.layout();
-    let recorded = crate::settings::Settings::load(&layout).unwrap_or_else(|error| {
+    let layout = args.node.paths.layout();
+    let recorded = crate::model::settings::Settings::load(&layout).unwrap_or_else(|error| {
         warn(format!("{error:#}; assuming default settings"));
         None
     });

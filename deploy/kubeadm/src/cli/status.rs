@@ -7,18 +7,19 @@ use anyhow::{Context, ensure};
 use clap::Args;
 use k8s_openapi::api::core::v1::Node;
 
-use super::node::Place;
+use super::node::LayoutArgs;
 use super::token::Output;
-use crate::settings::Settings;
-use crate::status::{self, NodeStatus, Report, Status};
-use crate::{api, yaml};
+use crate::io::yaml;
+use crate::model::settings::Settings;
+use crate::operations::api;
+use crate::operations::status::{self, NodeStatus, Report, Status};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Args, Debug)]
 pub struct StatusArgs {
     #[command(flatten)]
-    place: Place,
+    paths: LayoutArgs,
     /// Read the nodes' reports with this kubeconfig, from any machine.
     #[arg(long)]
     kubeconfig: Option<PathBuf>,
@@ -33,7 +34,7 @@ pub async fn run(args: StatusArgs) -> anyhow::Result<()> {
             .await
             .context("no response")??
     } else {
-        let settings = args.place.node()?;
+        let settings = args.paths.node()?;
         let asked = tokio::time::timeout(TIMEOUT, from_node(&settings))
             .await
             .context("no response")
@@ -41,7 +42,7 @@ pub async fn run(args: StatusArgs) -> anyhow::Result<()> {
         match asked {
             Ok(status) => status,
             Err(error) => {
-                crate::phases::warn(format!("cannot reach the API; showing this node only: {error:#}"));
+                crate::io::output::warn(format!("cannot reach the API; showing this node only: {error:#}"));
                 own(&settings, false)?
             }
         }

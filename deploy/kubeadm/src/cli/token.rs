@@ -6,11 +6,12 @@ use anyhow::Context;
 use clap::{Args, Subcommand, ValueEnum};
 use jiff::SignedDuration;
 use keelson_client::connect;
-
-use crate::layout::Layout;
-use crate::phases;
-use crate::token::{self, Terms, Token};
 use keelson_machinery::time::parse_signed_duration;
+
+use crate::model::layout::Layout;
+use crate::model::token::{self, Terms, Token};
+use crate::operations::tokens;
+use crate::phases;
 
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
@@ -57,7 +58,7 @@ pub struct TokenCreate {
     #[arg(long, value_delimiter = ',', default_value = "signing,authentication")]
     usages: Vec<String>,
     /// Extra groups that the token authenticates as.
-    #[arg(long, value_delimiter = ',', default_value = crate::objects::NODE_TOKEN_GROUP)]
+    #[arg(long, value_delimiter = ',', default_value = crate::model::token::NODE_TOKEN_GROUP)]
     groups: Vec<String>,
     /// A note on the token's purpose.
     #[arg(long, default_value = "")]
@@ -67,7 +68,7 @@ pub struct TokenCreate {
     print_join_command: bool,
     /// With --print-join-command, print the command that joins a control node with this key.
     #[arg(long, requires = "print_join_command")]
-    certificate_key: Option<crate::sealing::Key>,
+    certificate_key: Option<crate::model::sealing::Key>,
 }
 
 /// How the cluster is reached.
@@ -77,12 +78,12 @@ pub struct Admin {
     #[arg(long)]
     kubeconfig: Option<PathBuf>,
     #[command(flatten)]
-    place: super::node::Place,
+    paths: super::node::LayoutArgs,
 }
 
 impl Admin {
     fn layout(&self) -> Layout {
-        self.place.layout()
+        self.paths.layout()
     }
 
     fn conf(&self) -> PathBuf {
@@ -94,9 +95,9 @@ impl Admin {
     async fn client(&self) -> anyhow::Result<kube::Client> {
         // The endpoint in admin.conf may name a control node that is down.
         if self.kubeconfig.is_none()
-            && let Ok(settings) = self.place.control_node()
+            && let Ok(settings) = self.paths.control_node()
         {
-            return crate::api::any_admin(&settings).await;
+            return crate::operations::api::any_admin(&settings).await;
         }
         let conf = self.conf();
         connect(Some(conf.as_path()), "kubeadm")
@@ -110,25 +111,25 @@ pub async fn run(command: TokenCommand) -> anyhow::Result<()> {
     match command {
         TokenCommand::Generate => println!("{}", Token::generate().reveal()),
         TokenCommand::List { admin, output } => print!("{}", list(&admin, output).await?),
-        TokenCommand::Delete { tokens, admin } => token::delete(&admin.client().await?, &tokens).await?,
+        TokenCommand::Delete { tokens, admin } => tokens::delete(&admin.client().await?, &tokens).await?,
         TokenCommand::Create(create) => create_token(create).await?,
     }
     Ok(())
 }
 
 async fn list(admin: &Admin, output: Output) -> anyhow::Result<String> {
-    let tokens = token::list(&admin.client().await?).await?;
+    let tokens = tokens::list(&admin.client().await?).await?;
     Ok(match output {
-        Output::Text => token::render_table(&tokens, jiff::Timestamp::now()),
+        Output::Text => tokens::render_table(&tokens, jiff::Timestamp::now()),
         // One document per token, as upstream prints them.
         Output::Json => tokens
             .iter()
-            .map(|one| format!("{:#}\n", token::described(one)))
+            .map(|one| format!("{:#}\n", tokens::described(one)))
             .collect(),
         Output::Yaml => {
             let each = tokens
                 .iter()
-                .map(|one| crate::yaml::render(&token::described(one)));
+                .map(|one| crate::io::yaml::render(&tokens::described(one)));
             each.collect::<Vec<_>>().join("---\n")
         }
     })
@@ -143,7 +144,7 @@ async fn create_token(create: TokenCreate) -> anyhow::Result<()> {
         description: create.description,
     };
     token::check(&terms)?;
-    token::create(&create.admin.client().await?, &made, &terms).await?;
+    tokens::create(&create.admin.client().await?, &made, &terms).await?;
     if create.print_join_command {
         let endpoint = endpoint_of(&create.admin.conf())?;
         let ca = create.admin.layout().pki_file("ca.crt");

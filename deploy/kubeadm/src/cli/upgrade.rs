@@ -6,10 +6,10 @@ use std::time::Duration;
 use anyhow::ensure;
 use clap::{Args, Subcommand};
 
-use super::node::{Place, warn_without_effect};
-use crate::configuration::{self, or_seconds};
-use crate::upgrade::{self, Plan};
-use crate::{api, status};
+use super::node::{LayoutArgs, warn_without_effect};
+use crate::commands::upgrade::{self, Plan};
+use crate::model::configuration::{self, or_seconds};
+use crate::operations::{api, status};
 
 #[derive(Debug, Subcommand)]
 pub enum UpgradeCommand {
@@ -20,7 +20,7 @@ pub enum UpgradeCommand {
     /// Upgrade another control node or a worker
     Node(UpgradeArgs),
     /// Undo an interrupted upgrade of this node
-    Rollback(Place),
+    Rollback(LayoutArgs),
 }
 
 #[derive(Args, Debug)]
@@ -29,7 +29,7 @@ pub struct UpgradeArgs {
     #[arg(value_name = "VERSION")]
     target: Option<String>,
     #[command(flatten)]
-    place: Place,
+    paths: LayoutArgs,
     /// A file whose documents replace the cluster's documents of the same kinds.
     #[arg(long)]
     config: Option<PathBuf>,
@@ -70,7 +70,7 @@ pub async fn run(command: &UpgradeCommand) -> anyhow::Result<()> {
         UpgradeCommand::Apply(args) => apply(args, true).await,
         UpgradeCommand::Node(args) => apply(args, false).await,
         UpgradeCommand::Plan(args) => {
-            let settings = args.place.node()?;
+            let settings = args.paths.node()?;
             let plan = plan(args, settings.node.control_plane).await?;
             if settings.node.control_plane {
                 let mut rows = vec![["NODE", "CURRENT", "TARGET"].map(str::to_owned)];
@@ -80,7 +80,7 @@ pub async fn run(command: &UpgradeCommand) -> anyhow::Result<()> {
                         [name, node.report.version, keelson_base::version::FULL.to_owned()]
                     }),
                 );
-                println!("\n{}", crate::token::table(&rows));
+                println!("\n{}", crate::io::output::table(&rows));
             }
             plan.check_health()?;
             println!(
@@ -88,10 +88,10 @@ pub async fn run(command: &UpgradeCommand) -> anyhow::Result<()> {
             );
             Ok(())
         }
-        UpgradeCommand::Rollback(place) => {
-            let _lock = place.layout().lock()?;
+        UpgradeCommand::Rollback(paths) => {
+            let _lock = paths.layout().lock()?;
             ensure!(
-                upgrade::roll_back(&place.layout()).await?,
+                upgrade::roll_back(&paths.layout()).await?,
                 "no upgrade is in progress on this node"
             );
             Ok(())
@@ -131,12 +131,12 @@ async fn plan(args: &UpgradeArgs, cluster_wide: bool) -> anyhow::Result<Plan> {
         .flat_map(|keelson| keelson.addons.values())
         .any(|addon| addon.enabled.is_some())
     {
-        crate::phases::warn("addons.NAME.enabled is read by init only; use 'kubeadm addon'");
+        crate::io::output::warn("addons.NAME.enabled is read by init only; use 'kubeadm addon'");
     }
     let settings = if cluster_wide {
-        args.place.control_node()?
+        args.paths.control_node()?
     } else {
-        args.place.node()?
+        args.paths.node()?
     };
     let plan = Plan::new(settings, &file, args.patches.as_deref(), cluster_wide).await?;
     plan.print();
@@ -147,14 +147,14 @@ async fn apply(args: &UpgradeArgs, cluster_wide: bool) -> anyhow::Result<()> {
     if args.dry_run {
         return plan(args, cluster_wide).await?.check_health();
     }
-    let layout = args.place.layout();
+    let layout = args.paths.layout();
     let _lock = layout.lock()?;
     upgrade::roll_back(&layout).await?;
     let plan = plan(args, cluster_wide).await?;
     if cluster_wide && !args.yes && !args.force {
         super::confirm("upgrade")?;
     }
-    let recorded = or_seconds(args.place.node()?.node.timeouts.upgrade_manifests, 120);
+    let recorded = or_seconds(args.paths.node()?.node.timeouts.upgrade_manifests, 120);
     plan.apply(args.health_timeout.unwrap_or(recorded), args.force)
         .await
 }

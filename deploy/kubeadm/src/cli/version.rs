@@ -29,7 +29,7 @@ pub fn run(args: &VersionArgs) -> anyhow::Result<()> {
         None => println!("kubeadm version: {full} linux/{}", architecture()),
         Some(Output::Short) => println!("{full}"),
         Some(Output::Json) => println!("{value:#}"),
-        Some(Output::Yaml) => print!("{}", crate::yaml::render(&value)),
+        Some(Output::Yaml) => print!("{}", crate::io::yaml::render(&value)),
     }
     Ok(())
 }

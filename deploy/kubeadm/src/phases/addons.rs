@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use super::{Run, say, warn};
-use crate::addons::optional::{self, Optional};
-use crate::addons::{manifest, switch};
-use crate::settings::Settings;
+use super::Run;
+use crate::io::output::{say, warn};
+use crate::model::addons::optional::{self, Optional};
+use crate::model::settings::Settings;
+use crate::operations::addons::{manifest, selection, switch};
 
 /// kubectl warns about a registered API that is not served yet, so `init` waits briefly for them.
 const API_WAIT: Duration = Duration::from_secs(10);
@@ -13,7 +14,7 @@ const API_WAIT: Duration = Duration::from_secs(10);
 /// Applies `--addons`. Without that flag, a cluster that has recorded its choice keeps it.
 pub async fn enable(run: &mut Run, _: &str) -> anyhow::Result<()> {
     let client = super::upload::admin(run).await?;
-    let recorded = optional::fetch(&client).await?;
+    let recorded = selection::fetch(&client).await?;
     let mut wanted = run
         .options
         .addons
@@ -66,11 +67,11 @@ mod tests {
     #[test]
     fn the_configuration_file_overrides_the_defaults() {
         let parse = |addons: &str| {
-            crate::configuration::parse(&format!(
+            crate::model::configuration::parse(&format!(
                 "apiVersion: kubeadm.keelson.io/v1alpha1\nkind: KeelsonConfiguration\naddons: {addons}"
             ))
         };
-        let mut settings = crate::settings::tests::sample();
+        let mut settings = crate::model::settings::tests::sample();
         settings
             .cluster
             .update(&parse("{ingress: {enabled: false}, logs: {enabled: true}}").unwrap());

@@ -1,9 +1,10 @@
 //! Phases that generate missing certificates, keys and kubeconfigs. Existing ones are kept.
 
-use super::{Run, say, warn};
-use crate::kubeconfig::{self as conf, Identity};
-use crate::pki::{self, CAS, Leaf, Made, Policy};
-use crate::settings::Settings;
+use super::Run;
+use crate::certificates::kubeconfig::{self as conf, Identity};
+use crate::certificates::pki::{self, CAS, Leaf, Made, Policy};
+use crate::io::output::{say, warn};
+use crate::model::settings::Settings;
 
 /// Generates the named CA or certificate.
 pub async fn generate(run: &mut Run, name: &str) -> anyhow::Result<()> {
@@ -40,7 +41,7 @@ pub fn ensure_leaf(settings: &Settings, leaf: &Leaf) -> anyhow::Result<()> {
         leaf.file,
         pki::ensure_leaf(&settings.layout.pki(), leaf, Policy::of(&settings.cluster))?,
     );
-    if let Err(error) = crate::certs::add_missing_names(settings, leaf) {
+    if let Err(error) = crate::host::certs::add_missing_names(settings, leaf) {
         warn(format!("{error:#}"));
     }
     Ok(())

@@ -3,10 +3,11 @@
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::path::Path;
 
-use super::{Run, runtime, say};
-use crate::services::ServiceManager;
-use crate::settings::Settings;
-use crate::{files, process};
+use super::{Run, runtime};
+use crate::io::output::say;
+use crate::io::{files, process};
+use crate::model::service_manager::ServiceManager;
+use crate::model::settings::Settings;
 
 /// Runs the checks; those named in `--ignore-preflight-errors` only warn.
 pub async fn run(run: &mut Run, phase: &str) -> anyhow::Result<()> {
@@ -14,7 +15,7 @@ pub async fn run(run: &mut Run, phase: &str) -> anyhow::Result<()> {
     let mut failures = machine(run);
     failures.extend(components(run).await);
     if !run.settings.has_store()
-        && let Err(error) = crate::store::Store::of(&run.settings).members()
+        && let Err(error) = crate::model::store::Store::of(&run.settings).members()
     {
         failures.push(Failure::new(
             "ExternalEtcd",
@@ -161,7 +162,7 @@ fn ports(settings: &Settings) -> Vec<Failure> {
             &[settings.node.bind_port, 10257, 10259],
         ),
         (settings.has_store(), &[2379, 2380]),
-        (settings.uses_balancer(), &[crate::balancer::ADDRESS.port()]),
+        (settings.uses_balancer(), &[crate::model::servers::ADDRESS.port()]),
         (true, &[10250]),
     ];
     let mut failures: Vec<_> = needed

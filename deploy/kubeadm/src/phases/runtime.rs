@@ -6,10 +6,11 @@ use std::process::Command;
 use serde_json::Value;
 
 use super::preflight::Failure;
-use super::{say, warn};
-use crate::layout::Layout;
-use crate::settings::Settings;
-use crate::{cri, files, process};
+use crate::host::cri;
+use crate::io::output::{say, warn};
+use crate::io::{files, process};
+use crate::model::layout::Layout;
+use crate::model::settings::Settings;
 
 const PAUSE_IMAGE: &str = "keelson.local/pause:1";
 const PAUSE_ARCHIVE: &str = "/usr/lib/keelson/pause.tar";

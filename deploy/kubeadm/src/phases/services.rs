@@ -2,12 +2,17 @@
 
 use std::path::PathBuf;
 
-use super::{Run, say};
-use crate::balancer::Servers;
-use crate::services::{self, ServiceManager};
-use crate::settings::Settings;
-use crate::units::{self, Unit};
-use crate::{addons, api, encryption, files, objects, release, upgrade, yaml};
+use super::Run;
+use crate::host::{release, services};
+use crate::io::output::say;
+use crate::io::{files, yaml};
+use crate::model::addons;
+use crate::model::servers::Servers;
+use crate::model::service_manager::ServiceManager;
+use crate::model::settings::Settings;
+use crate::operations::{api, encryption, legacy};
+use crate::render::objects;
+use crate::render::units::{self, Unit};
 
 /// A unit's configuration file, if it has one, and its unit file.
 pub fn files_of(settings: &Settings, unit: &Unit) -> anyhow::Result<Vec<(PathBuf, String)>> {
@@ -80,7 +85,7 @@ pub async fn kubelet(run: &mut Run, _: &str) -> anyhow::Result<()> {
         .unwrap_or_default();
     Servers::new(settings, &control_nodes).write(&settings.layout)?;
     if let Err(error) = super::runtime::import_pause_image(settings).await {
-        super::warn(format!(
+        crate::io::output::warn(format!(
             "cannot import the pause image; the runtime will pull its own: {error:#}"
         ));
     }
@@ -130,7 +135,7 @@ pub async fn addon(run: &mut Run, name: &str) -> anyhow::Result<()> {
         return Ok(());
     }
     let client = super::upload::admin(run).await?;
-    let shared = upgrade::legacy::rights_are_shared(&client).await?;
+    let shared = legacy::rights_are_shared(&client).await?;
     addon.install(&client, &run.settings, shared).await?;
     say("addons", format!("Applied essential addon: {}", addon.unit));
     // `init phase addon` starts the agent too, for scripts that do not run kubelet-finalize.

@@ -8,11 +8,15 @@ use kube::Client;
 use kube::api::{Api, Patch, PatchParams};
 use serde_json::json;
 
-use super::{Run, say};
-use crate::layout::Layout;
-use crate::sealing::Key;
-use crate::settings::Settings;
-use crate::{api, cluster, files, objects, pki, rbac, token};
+use super::Run;
+use crate::certificates::pki;
+use crate::io::files;
+use crate::io::output::say;
+use crate::model::layout::Layout;
+use crate::model::sealing::Key;
+use crate::model::settings::Settings;
+use crate::operations::{api, cluster, tokens};
+use crate::render::{objects, rbac};
 
 const CONTROL_PLANE_ROLE: &str = "node-role.kubernetes.io/control-plane";
 
@@ -36,12 +40,12 @@ pub async fn cluster_config(run: &mut Run, _: &str) -> anyhow::Result<()> {
         .is_some_and(|data| !data.contains_key("KeelsonConfiguration"))
     {
         // A cluster made by 0.1 does not get the default add-ons.
-        crate::addons::optional::record(&client, &[], true).await?;
+        crate::operations::addons::selection::record(&client, &[], true).await?;
     }
-    objects::ensure(&client, &rbac::admins()).await?;
-    objects::ensure_all(&client, &rbac::configuration_rules()).await?;
+    api::ensure(&client, &rbac::admins()).await?;
+    api::ensure_all(&client, &rbac::configuration_rules()).await?;
     cluster::register(&client, &settings.node.name, settings.api_address()).await?;
-    objects::ensure(&client, &settings.cluster.config_map(&settings.endpoint())).await
+    api::ensure(&client, &settings.cluster.config_map(&settings.endpoint())).await
 }
 
 pub async fn kubelet_config(run: &mut Run, _: &str) -> anyhow::Result<()> {
@@ -53,7 +57,7 @@ pub async fn kubelet_config(run: &mut Run, _: &str) -> anyhow::Result<()> {
         layout: Layout::default(),
         ..run.settings.clone()
     };
-    objects::ensure(
+    api::ensure(
         &admin(run).await?,
         &objects::kubelet_config_map(&objects::kubelet_configuration(&standard)?),
     )
@@ -74,7 +78,7 @@ pub async fn shared_keys(run: &mut Run, phase: &str) -> anyhow::Result<()> {
         .certificate_key
         .get_or_insert_with(Key::generate)
         .clone();
-    crate::shared_keys::upload(&admin(run).await?, &run.settings, &key).await?;
+    crate::operations::shared_keys::upload(&admin(run).await?, &run.settings, &key).await?;
     if !run.options.hide_key {
         say(phase, format!("Using certificate key:\n{}", key.reveal()));
     }
@@ -124,9 +128,9 @@ pub async fn bootstrap(run: &mut Run, phase: &str) -> anyhow::Result<()> {
         if !run.options.hide_token {
             say(phase, format!("Using token: {}", token.reveal()));
         }
-        objects::ensure(
+        api::ensure(
             &client,
-            &token::secret_object(token, terms, jiff::Timestamp::now()),
+            &tokens::secret_object(token, terms, jiff::Timestamp::now()),
         )
         .await?;
     }
@@ -134,9 +138,9 @@ pub async fn bootstrap(run: &mut Run, phase: &str) -> anyhow::Result<()> {
         phase,
         "Configuring bootstrap tokens, cluster-info ConfigMap, RBAC Roles",
     );
-    objects::ensure_all(&client, &rbac::bootstrap_rules()).await?;
+    api::ensure_all(&client, &rbac::bootstrap_rules()).await?;
     let ca = files::read(&run.settings.layout.pki_file("ca.crt"))?;
-    objects::ensure(&client, &objects::cluster_info(&run.settings, &ca)).await
+    api::ensure(&client, &objects::cluster_info(&run.settings, &ca)).await
 }
 
 pub async fn show_join(run: &mut Run, _: &str) -> anyhow::Result<()> {

@@ -1,0 +1,42 @@
+//! The top-level commands that back up, restore and repair a cluster.
+
+use clap::Subcommand;
+
+use super::backup;
+use super::node::LayoutArgs;
+
+#[derive(Debug, Subcommand)]
+pub enum RecoveryCommand {
+    /// Save the cluster's objects and keys to a file
+    Backup(backup::BackupArgs),
+    /// Make this machine the only control node of a backed-up cluster
+    Restore(Box<backup::RestoreArgs>),
+    /// Point this worker at a control plane that has moved
+    Reconnect {
+        /// HOST:PORT of an API server
+        endpoint: String,
+        #[command(flatten)]
+        paths: LayoutArgs,
+    },
+    /// Remove a control node that is permanently lost
+    RemoveControlNode {
+        /// The node's name
+        name: String,
+        #[command(flatten)]
+        paths: LayoutArgs,
+    },
+}
+
+pub async fn run(command: RecoveryCommand) -> anyhow::Result<()> {
+    match command {
+        RecoveryCommand::Backup(args) => backup::save(args),
+        RecoveryCommand::Restore(args) => backup::restore(*args).await,
+        RecoveryCommand::Reconnect { endpoint, paths } => {
+            let _lock = paths.layout().lock()?;
+            crate::commands::restore::reconnect(paths.node()?, &endpoint).await
+        }
+        RecoveryCommand::RemoveControlNode { name, paths } => {
+            crate::commands::reset::membership::remove(&paths.control_node()?, &name).await
+        }
+    }
+}

@@ -1,0 +1,331 @@
+//! `kubeadm reset`: undoes `init` and `join` on this machine.
+//!
+//! Pods go first, then kernel state, then files. A failed step is reported and the others still run.
+
+pub mod membership;
+mod mounts;
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use anyhow::bail;
+use mounts::unmount_below;
+
+use crate::host::{cri, scratch, services};
+use crate::io::files::remove_file;
+use crate::io::output::say;
+use crate::io::process;
+use crate::model::addons::optional;
+use crate::model::layout::Layout;
+use crate::model::service_manager::ServiceManager;
+use crate::render::units::ALL as UNITS;
+
+pub use mounts::remove_dir;
+
+/// A node's kubeconfigs, without extension.
+const CONFS: [&str; 9] = [
+    "admin",
+    "super-admin",
+    "kubelet",
+    "bootstrap-kubelet",
+    "controller-manager",
+    "scheduler",
+    "kube-proxy",
+    "cluster-dns",
+    "network",
+];
+
+/// How long killed processes may take to leave their cgroups.
+const CGROUP_LIMIT: Duration = Duration::from_secs(10);
+
+/// The inputs of a reset.
+pub struct Reset<'a> {
+    pub manager: ServiceManager,
+    pub layout: &'a Layout,
+    pub cri_socket: &'a str,
+    pub bin_dir: &'a Path,
+    /// `/sys/fs/cgroup`.
+    pub cgroup_root: &'a Path,
+    /// Keep certificates, administrators' kubeconfigs and the store: the next `init` finds the same cluster.
+    pub keep_data: bool,
+    /// The data directory of this node's store member, if it has one.
+    pub store_dir: Option<PathBuf>,
+}
+
+impl Reset<'_> {
+    /// The directories to delete.
+    pub fn directories(&self) -> Vec<PathBuf> {
+        let layout = self.layout;
+        let mut dirs = vec![
+            layout.manifests(),
+            layout.kubelet(),
+            layout.pod_logs(),
+            layout.releases(),
+            layout.addon_data(optional::LOGS.name),
+        ];
+        if !layout.is_local() {
+            dirs.extend([layout.run(), layout.log()]);
+        }
+        if !self.keep_data {
+            dirs.extend(self.store_dir.clone().into_iter().chain([layout.pki()]));
+        }
+        dirs
+    }
+}
+
+/// Stops the node's services and removes its pods, rules and files; every failure at the end.
+pub async fn run(reset: &Reset<'_>) -> anyhow::Result<()> {
+    let layout = reset.layout;
+    let mut failed = Vec::new();
+    let mut note = |outcome: anyhow::Result<()>| {
+        if let Err(error) = outcome {
+            eprintln!("[reset] {error:#}");
+            failed.push(format!("{error:#}"));
+        }
+    };
+    say("reset", "Stopping the kubelet service");
+    note(services::stop(reset.manager, layout, UNITS));
+    say("reset", "Removing the pods of this machine");
+    let mut our_pods = Vec::new();
+    note(remove_pods(reset).await.map(|uids| our_pods = uids));
+    note(services::remove(reset.manager, layout, UNITS));
+    say(
+        "reset",
+        format!("Unmounting mounted directories in {:?}", layout.kubelet()),
+    );
+    note(unmount_below(&layout.kubelet()));
+    say(
+        "reset",
+        "Removing nftables rules, routes, bridges and CNI configuration",
+    );
+    for unit in UNITS {
+        note(clean_up_after(unit, reset.bin_dir, layout));
+    }
+    if reset.manager == ServiceManager::Systemd && !layout.is_local() {
+        // Fails if the kubelet did not use the systemd cgroup driver.
+        _ = services::systemctl(&["stop", "kubepods.slice"]);
+        for dir in crate::io::files::entries(Path::new("/run/systemd/system.control")) {
+            if crate::io::files::name(&dir).starts_with("kubepods") {
+                note(remove_dir(&dir));
+            }
+        }
+    }
+    note(remove_cgroups(reset.cgroup_root, &our_pods));
+    note(remove_files(reset));
+    let volumes = layout.addon_data(optional::LOCAL_STORAGE.name);
+    remove_if_empty(&volumes);
+    if volumes.exists() {
+        say(
+            "reset",
+            format!("Keeping the persistent volumes in {}", volumes.display()),
+        );
+    }
+    if !failed.is_empty() {
+        bail!("{} steps failed, see above", failed.len());
+    }
+    println!(
+        "\nThe reset process does not clean your kubeconfig files and you must remove them manually.\n\
+         Please, check the contents of the $HOME/.kube/config file."
+    );
+    Ok(())
+}
+
+/// Returns the removed pods' UIDs.
+async fn remove_pods(reset: &Reset<'_>) -> anyhow::Result<Vec<String>> {
+    if reset.layout.is_local() {
+        if reset.manager != ServiceManager::Supervisor || !services::supervises_runtime(reset.layout) {
+            return Ok(Vec::new());
+        }
+        cri::wait_for(reset.cri_socket).await?;
+    }
+    cri::remove_pods(reset.cri_socket).await
+}
+
+/// Has an add-on remove the rules, routes and files that it created.
+pub fn clean_up_after(unit: &str, bin_dir: &Path, layout: &Layout) -> anyhow::Result<()> {
+    let binary = bin_dir.join(unit);
+    if !matches!(unit, "kube-proxy" | "keelson-network") || !binary.exists() {
+        return Ok(());
+    }
+    let cni = (unit == "keelson-network").then(|| format!("--cni-conf-dir={}", layout.cni_conf().display()));
+    process::output(Command::new(binary).arg("--cleanup").args(cni)).map(drop)
+}
+
+/// Removes the pod cgroups. It waits for this node's pods to exit and leaves those of other nodes on the host.
+fn remove_cgroups(root: &Path, our_pods: &[String]) -> anyhow::Result<()> {
+    let mut trees = vec![root.join("kubepods")];
+    let entries = std::fs::read_dir(root).into_iter().flatten().flatten();
+    trees.extend(entries.map(|entry| entry.path().join("kubepods")));
+    let began = Instant::now();
+    for tree in &trees {
+        remove_empty(&tree.with_extension("slice"));
+        loop {
+            remove_empty(tree);
+            let Some(left) = our_pods.iter().find_map(|uid| cgroup_of(tree, uid)) else {
+                break;
+            };
+            if began.elapsed() > CGROUP_LIMIT {
+                bail!("processes are still running in the cgroup {}", left.display());
+            }
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    }
+    Ok(())
+}
+
+/// A pod's cgroup below `kubepods`, whichever class it has.
+fn cgroup_of(tree: &Path, uid: &str) -> Option<PathBuf> {
+    let classes = ["", "burstable", "besteffort"];
+    let mut candidates = classes
+        .iter()
+        .map(|class| tree.join(class).join(format!("pod{uid}")));
+    candidates.find(|dir| dir.exists())
+}
+
+/// Removes the empty cgroups in a tree.
+fn remove_empty(dir: &Path) {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    for child in entries.map(|entry| entry.path()).filter(|path| path.is_dir()) {
+        remove_empty(&child);
+    }
+    // The caller checks what is left.
+    _ = std::fs::remove_dir(dir);
+}
+
+fn remove_files(reset: &Reset<'_>) -> anyhow::Result<()> {
+    let layout = reset.layout;
+    remove_container_logs(&layout.pod_logs())?;
+    let dirs = reset.directories();
+    say("reset", format!("Deleting contents of directories: {dirs:?}"));
+    dirs.iter().try_for_each(|dir| remove_dir(dir))?;
+    scratch::remove_abandoned(&layout.store())?;
+    remove_configuration(
+        layout,
+        if reset.keep_data {
+            &["kubelet", "bootstrap-kubelet"]
+        } else {
+            &CONFS
+        },
+    )
+}
+
+/// The record goes last, so that a repeated reset still knows the node's directories.
+fn remove_configuration(layout: &Layout, kubeconfigs: &[&str]) -> anyhow::Result<()> {
+    // These belong to the cluster, like the administrator's kubeconfig.
+    let addons = optional::ALL
+        .iter()
+        .filter(|_| kubeconfigs.contains(&"admin"))
+        .map(|addon| layout.conf(addon.unit));
+    let others = [
+        layout.proxy_config(),
+        layout.api_servers(),
+        layout.rollback(),
+        layout.record(),
+    ];
+    kubeconfigs
+        .iter()
+        .map(|name| layout.conf(name))
+        .chain(addons)
+        .chain(others)
+        .try_for_each(|file| remove_file(&file))?;
+    if !layout.is_local() {
+        remove_if_empty(&layout.conf_dir());
+    }
+    Ok(())
+}
+
+/// The links of `/var/log/containers` that point to this node's logs.
+fn remove_container_logs(pod_logs: &Path) -> anyhow::Result<()> {
+    let links = Path::new("/var/log/containers");
+    let Ok(entries) = std::fs::read_dir(links) else {
+        return Ok(());
+    };
+    for entry in entries.flatten() {
+        if std::fs::read_link(entry.path()).is_ok_and(|target| target.starts_with(pod_logs)) {
+            remove_file(&entry.path())?;
+        }
+    }
+    remove_if_empty(links);
+    Ok(())
+}
+
+/// Removes what a failed join has written, including the directories in `created`.
+pub fn remove_node(manager: ServiceManager, layout: &Layout, created: &[PathBuf]) -> anyhow::Result<()> {
+    services::remove(manager, layout, UNITS)?;
+    unmount_below(&layout.kubelet())?;
+    created
+        .iter()
+        .chain(&[layout.kubelet(), layout.releases()])
+        .try_for_each(|dir| remove_dir(dir))?;
+    remove_configuration(layout, &CONFS)
+}
+
+fn remove_if_empty(dir: &Path) {
+    _ = std::fs::remove_dir(dir);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn removes_empty_pod_cgroups() {
+        let root = tempfile::tempdir().unwrap();
+        for dir in [
+            "cpu/kubepods/besteffort/pod1/c",
+            "memory/kubepods",
+            "kubepods/burstable",
+            "cpu/others",
+        ] {
+            std::fs::create_dir_all(root.path().join(dir)).unwrap();
+        }
+        // Unlike the kernel's, a file keeps this one from being removed.
+        let busy = root.path().join("pids/kubepods/pod2");
+        std::fs::create_dir_all(&busy).unwrap();
+        std::fs::write(busy.join("process"), "").unwrap();
+        remove_cgroups(root.path(), &["1".to_owned()]).unwrap();
+        let there = |dir: &str| root.path().join(dir).exists();
+        assert!(
+            there("cpu/others") && !there("cpu/kubepods") && !there("memory/kubepods") && !there("kubepods")
+        );
+        assert!(busy.exists(), "another node's pod");
+        assert_eq!(cgroup_of(&root.path().join("pids/kubepods"), "2"), Some(busy));
+    }
+
+    #[tokio::test]
+    async fn resets_a_state_directory_with_and_without_its_data() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout::new(Some(dir.path().to_owned()), None);
+        let write = |path: PathBuf| {
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, "x").unwrap();
+        };
+        let files = || {
+            write(layout.pki_file("ca.crt"));
+            write(layout.store().join("member/log"));
+            write(layout.kubelet().join("config.yaml"));
+            ["admin", "kubelet"]
+                .iter()
+                .for_each(|name| write(layout.conf(name)));
+        };
+        let reset = |keep_data| Reset {
+            manager: ServiceManager::None,
+            layout: &layout,
+            cri_socket: "unix:///nowhere",
+            bin_dir: Path::new("/nowhere"),
+            cgroup_root: dir.path(),
+            keep_data,
+            store_dir: Some(layout.store()),
+        };
+        files();
+        run(&reset(true)).await.unwrap();
+        let there = |path: PathBuf| path.exists();
+        assert!(there(layout.pki_file("ca.crt")) && there(layout.store()) && there(layout.conf("admin")));
+        assert!(!there(layout.kubelet()) && !there(layout.conf("kubelet")));
+        files();
+        run(&reset(false)).await.unwrap();
+        run(&reset(false)).await.unwrap();
+        assert!(!there(layout.pki()) && !there(layout.store()) && !there(layout.conf("admin")));
+    }
+}

@@ -1,0 +1,140 @@
+//! `kubeadm restore` and `reconnect`: a new control plane from a backup, and workers finding it.
+
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+
+use crate::commands::init;
+use crate::host::{services, store_client};
+use crate::io::output::{say, warn};
+use crate::io::process;
+use crate::model::cluster::Cluster;
+use crate::model::servers::Servers;
+use crate::model::settings::Settings;
+use crate::model::store;
+use crate::operations::backup::Manifest;
+use crate::operations::{api, cluster, shared_keys};
+use crate::phases::{self, Run};
+use crate::render::units;
+
+/// The backed-up cluster, without what was tied to the lost machines.
+pub fn cluster_of(manifest: &Manifest) -> Cluster {
+    let mut cluster = manifest.settings.cluster.clone();
+    if manifest
+        .servers
+        .control_nodes
+        .iter()
+        .any(|node| node.to_string() == manifest.settings.endpoint())
+    {
+        cluster.config.control_plane_endpoint = None;
+    }
+    if cluster.config.etcd.external.take().is_some() {
+        warn("the cluster used an external etcd; it is restored into a local store member");
+    }
+    cluster.agentless = false;
+    cluster
+}
+
+/// Makes this blank machine the only control node.
+pub async fn run(run: &mut Run, manifest: &Manifest, snapshot: &Path, command: &str) -> anyhow::Result<()> {
+    let layout = run.settings.layout.clone();
+    let blank = !layout.pki_file("ca.crt").exists() && !run.settings.store_dir().join("member").exists();
+    ensure!(
+        blank || run.options.resuming,
+        "this machine has cluster keys or store data: run 'kubeadm reset' first"
+    );
+    let selected = phases::select(
+        init::PHASES,
+        &[],
+        &["upload-certs", "addon/optional", "show-join-command"].map(str::to_owned),
+    )?;
+    let (checks, steps) = phases::split_preflight(&selected);
+    run.execute(checks).await?;
+    run.record(Some(command))?;
+    shared_keys::write(&run.settings, &manifest.keys)?;
+    if services::present(&layout, &["kube-store"]).is_empty() {
+        restore_store(&run.settings, snapshot)?;
+    }
+    run.execute(steps).await?;
+    let client = api::admin(&run.settings).await?;
+    for name in cluster::control_nodes(&client)
+        .await?
+        .keys()
+        .filter(|name| **name != run.settings.node.name)
+    {
+        cluster::unregister(&client, name).await?;
+        say(
+            "restore",
+            format!("{name} is no longer a control node; remove its Node with 'kubectl delete node {name}'"),
+        );
+    }
+    run.record(None)?;
+    let endpoint = run.settings.endpoint();
+    say(
+        "restore",
+        format!("The cluster is restored and serves {endpoint}"),
+    );
+    if endpoint != manifest.settings.endpoint() {
+        say(
+            "restore",
+            format!("The endpoint has changed. On each worker, run 'kubeadm reconnect {endpoint}'"),
+        );
+    }
+    Ok(())
+}
+
+fn restore_store(settings: &Settings, snapshot: &Path) -> anyhow::Result<()> {
+    say("restore", "Restoring the store");
+    // The store has never been started, so this is what an interrupted restore left.
+    crate::commands::reset::remove_dir(&settings.store_dir().join("member"))?;
+    // Clients remember revisions newer than the snapshot; skipping past them forces a fresh list. The bump grows
+    // with the clock so that this also holds when the same backup is restored twice.
+    let bump = jiff::Timestamp::now().as_millisecond();
+    let mut placement = settings.cluster.config.etcd.local.extra_args.clone();
+    placement.retain(|arg| arg.name == "wal-dir");
+    process::output(
+        store_client::command()?
+            .arg("restore")
+            .arg(snapshot)
+            .args(crate::model::configuration::with_extra_args(
+                store::member_flags(settings),
+                &placement,
+            ))
+            .args([
+                format!("--bump-revision={bump}"),
+                format!("--initial-cluster-token=restored-{bump}"),
+            ])
+            .arg("--mark-compacted"),
+    )
+    .map(drop)
+}
+
+/// Points a worker at a control plane that has moved. Its containers keep running.
+pub async fn reconnect(mut settings: Settings, endpoint: &str) -> anyhow::Result<()> {
+    ensure!(
+        !settings.node.control_plane,
+        "reconnect is for workers; reset a former control node and join it again"
+    );
+    crate::model::settings::split_endpoint(endpoint)?;
+    settings.cluster.config.control_plane_endpoint = Some(endpoint.to_owned());
+    let layout = &settings.layout;
+    let client = api::probe_client(&settings.endpoint(), &layout.pki_file("ca.crt"))?;
+    api::retry(std::time::Duration::from_secs(10), async || {
+        api::probe(&client).await
+    })
+    .await
+    .with_context(|| format!("{endpoint} is not a ready API server of this cluster"))?;
+    if layout.record().exists() {
+        settings.save()?;
+    }
+    let restart = if settings.uses_balancer() {
+        Servers::new(&settings, &Default::default()).write(layout)?;
+        vec![units::BALANCER, units::AGENT]
+    } else {
+        crate::certificates::kubeconfig::retarget(&settings, "kubelet")?;
+        services::present(layout, units::ALL)
+    };
+    services::restart(settings.manager, layout, &restart)?;
+    say("reconnect", format!("This node now uses {}", settings.endpoint()));
+    Ok(())
+}

@@ -1,0 +1,98 @@
+//! The health gate of an upgrade: a restarted unit must come up, do its job, and stay up.
+
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use jiff::Timestamp;
+use k8s_openapi::api::coordination::v1::Lease;
+
+use crate::host::services;
+use crate::io::output::say;
+use crate::model::settings::Settings;
+use crate::model::store::Store;
+use crate::operations::api;
+
+/// How long the units must run without a crash after the last restart.
+const SETTLE: Duration = Duration::from_secs(5);
+
+pub struct Gate<'a> {
+    settings: &'a Settings,
+    limit: Duration,
+    passed: Vec<(&'a str, u32)>,
+}
+
+impl<'a> Gate<'a> {
+    pub fn new(settings: &'a Settings, limit: Duration) -> Self {
+        Self {
+            settings,
+            limit,
+            passed: Vec::new(),
+        }
+    }
+
+    fn pid(&self, unit: &str) -> anyhow::Result<Option<u32>> {
+        Ok(services::running(self.settings.manager, &self.settings.layout)?
+            .get(unit)
+            .copied())
+    }
+
+    /// Restarts a unit and waits until the new process is healthy.
+    pub async fn restart(&mut self, unit: &'a str) -> anyhow::Result<()> {
+        say("upgrade", format!("Restarting {unit}"));
+        let (old, since) = (self.pid(unit)?, Timestamp::now());
+        services::restart(self.settings.manager, &self.settings.layout, &[unit])?;
+        let healthy = async || {
+            let pid = self
+                .pid(unit)?
+                .filter(|pid| Some(*pid) != old)
+                .context("the unit is not running")?;
+            self.check(unit, since).await.map(|()| pid)
+        };
+        let pid = api::retry(self.limit, healthy)
+            .await
+            .with_context(|| format!("{unit} is not healthy (see {})", self.settings.log_of(unit)))?;
+        self.passed.push((unit, pid));
+        Ok(())
+    }
+
+    async fn check(&self, unit: &str, since: Timestamp) -> anyhow::Result<()> {
+        match unit {
+            "kube-store" => Store::of(self.settings).require_healthy(),
+            "kube-apiserver" => {
+                let client = api::admin(self.settings).await?;
+                api::get(&client, "/readyz").await?;
+                api::get(&client, "/api/v1/secrets?limit=1").await.map(drop)
+            }
+            "kubelet" => {
+                let leases =
+                    kube::Api::<Lease>::namespaced(api::kubelet(self.settings).await?, "kube-node-lease");
+                let renewed = leases
+                    .get(&self.settings.node.name)
+                    .await?
+                    .spec
+                    .and_then(|spec| spec.renew_time);
+                ensure!(
+                    renewed.is_some_and(|time| time.0 > since),
+                    "it has not renewed its lease"
+                );
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Catches a unit that starts and then crashes.
+    pub async fn confirm_stable(&self) -> anyhow::Result<()> {
+        if !self.passed.is_empty() {
+            tokio::time::sleep(SETTLE).await;
+        }
+        for (unit, pid) in &self.passed {
+            ensure!(
+                self.pid(unit)? == Some(*pid),
+                "{unit} exited after it had started (see {})",
+                self.settings.log_of(unit)
+            );
+        }
+        Ok(())
+    }
+}

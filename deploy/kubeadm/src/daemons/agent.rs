@@ -1,0 +1,290 @@
+//! The node agent: kubeadm's recurring work. The cluster keeps running without it.
+//!
+//! On every node it renews certificates, tracks the control nodes, runs the enabled add-ons and reports status. On
+//! control nodes it also signs add-on certificates, installs encryption keys, takes backups and may hold the virtual IP.
+
+mod addon_units;
+mod signer;
+mod virtual_ip;
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{FutureExt, TryStreamExt};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{ConfigMap, Node};
+use keelson_base::Shutdown;
+use kube::Client;
+use kube::runtime::watcher::watch_object;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+
+use crate::certificates::pki::Policy;
+use crate::host::certs;
+use crate::model::addons::optional;
+use crate::model::servers::Servers;
+use crate::model::settings::Settings;
+use crate::operations::addons::{credentials, selection};
+use crate::operations::status::{Health, Problems, REPORT_LIFETIME, Report};
+use crate::operations::{api, backup, cluster, encryption, legacy};
+
+const REPORT_INTERVAL: Duration = Duration::from_secs(15);
+/// The interval while a unit is down, which usually means that it is starting.
+const REPORT_INTERVAL_DOWN: Duration = Duration::from_secs(2);
+const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Consecutive failures after which a task shows in the status. Fewer are usual while a node starts.
+const FAILURES_REPORTED: u32 = 3;
+
+/// For each task whose failure would go unnoticed, its consecutive failures and the last error.
+#[derive(Default)]
+struct Failures(RefCell<BTreeMap<&'static str, (u32, String)>>);
+
+impl Failures {
+    fn note(&self, task: &'static str, outcome: anyhow::Result<()>) -> anyhow::Result<()> {
+        let mut tasks = self.0.borrow_mut();
+        let (count, _) = tasks.remove(task).unwrap_or_default();
+        outcome.inspect_err(|error| drop(tasks.insert(task, (count.saturating_add(1), format!("{error:#}")))))
+    }
+
+    fn lasting(&self) -> Problems {
+        let tasks = self.0.borrow();
+        let lasting = tasks.iter().filter(|(_, (count, _))| *count >= FAILURES_REPORTED);
+        lasting
+            .map(|(task, (_, error))| ((*task).to_owned(), error.clone()))
+            .collect()
+    }
+}
+
+/// Runs until shutdown.
+pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
+    let settings = &Arc::new(settings);
+    let (control_plane, keelson) = (settings.node.control_plane, &settings.cluster.keelson);
+    let client = &api::connect(
+        &settings
+            .layout
+            .conf(if control_plane { "admin" } else { "kubelet" }),
+        Some(&settings.node_server()),
+    )
+    .await?;
+    let problems = &watch::Sender::new(Problems::new());
+    let failures = &Failures::default();
+    let mut tasks = vec![
+        repeat("apply the add-ons", RETRY_DELAY * 3, async || {
+            track_addons(client, settings, problems).await
+        })
+        .boxed_local(),
+        repeat("track the control nodes", RETRY_DELAY, async || {
+            track_control_nodes(client, settings).await
+        })
+        .boxed_local(),
+        repeat("report status", RETRY_DELAY, async || {
+            report(client, settings, problems.subscribe(), failures).await
+        })
+        .boxed_local(),
+    ];
+    if !keelson.certificate_renewal.disabled {
+        let interval = (Policy::of(&settings.cluster).leaf / 20).min(Duration::from_secs(600));
+        tasks.push(
+            repeat("renew certificates", interval, async || {
+                failures.note("certificate renewal", renew(client, settings).await)
+            })
+            .boxed_local(),
+        );
+    }
+    if control_plane {
+        tasks.push(control_node_tasks(client, settings, failures).boxed_local());
+    }
+    keelson_base::notify::ready();
+    let ended = tokio::select! {
+        _ = futures::future::join_all(tasks) => Ok(()),
+        ended = virtual_ip::run(settings, shutdown) => ended,
+    };
+    if let Err(error) = withdraw_report(client, settings).await {
+        tracing::info!(
+            error = format!("{error:#}"),
+            "cannot withdraw the status report; it will expire"
+        );
+    }
+    ended
+}
+
+/// Marks the Node's report as expired, since nothing keeps it current from now on.
+async fn withdraw_report(client: &Client, settings: &Settings) -> anyhow::Result<()> {
+    let (nodes, name) = (kube::Api::<Node>::all(client.clone()), &settings.node.name);
+    let withdraw = async {
+        match Report::of(&nodes.get(name).await?) {
+            Some(report) => report.publish(&nodes, name, Timestamp::UNIX_EPOCH).await,
+            None => Ok(()),
+        }
+    };
+    tokio::time::timeout(WITHDRAW_TIMEOUT, withdraw).await?
+}
+
+async fn control_node_tasks(client: &Client, settings: &Arc<Settings>, failures: &Failures) {
+    let mut tasks = vec![
+        repeat("install encryption keys", RETRY_DELAY, async || {
+            track_keys(client, settings).await
+        })
+        .boxed_local(),
+        repeat("revoke shared add-on rights", RETRY_DELAY, async || {
+            legacy::revoke_when_unused(client, settings).await
+        })
+        .boxed_local(),
+    ];
+    if !settings.node.external_ca {
+        tasks.push(
+            repeat("sign add-on certificates", RETRY_DELAY, async || {
+                signer::run(client, settings).await
+            })
+            .boxed_local(),
+        );
+    }
+    if let Some(interval) = backup::interval(settings) {
+        let take = async move || {
+            let settings = settings.clone();
+            let taken = spawn_blocking(move || backup::take_if_due(&settings, interval)).await?;
+            failures.note("scheduled backup", taken)
+        };
+        tasks.push(repeat("take a backup", (interval / 4).min(Duration::from_secs(60)), take).boxed_local());
+    }
+    futures::future::join_all(tasks).await;
+}
+
+/// Runs a task again and again. A failure that repeats is logged once.
+async fn repeat(name: &str, pause: Duration, task: impl AsyncFn() -> anyhow::Result<()>) {
+    let mut last = None;
+    loop {
+        let error = task().await.err().map(|error| format!("{error:#}"));
+        if error.is_some() && error != last {
+            tracing::warn!(error, "failed to {name}; retrying");
+        }
+        let pause = if error.is_some() {
+            pause.min(Duration::from_secs(30))
+        } else {
+            pause
+        };
+        last = error;
+        tokio::time::sleep(pause.mul_f64(rand::random_range(1.0..1.5))).await;
+    }
+}
+
+async fn on_change(
+    client: &Client,
+    name: &str,
+    apply: impl AsyncFn(Option<ConfigMap>) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let mut versions = std::pin::pin!(watch_object(cluster::config_maps(client), name));
+    while let Some(version) = versions.try_next().await? {
+        apply(version).await?;
+    }
+    Ok(())
+}
+
+async fn track_control_nodes(client: &Client, settings: &Settings) -> anyhow::Result<()> {
+    on_change(client, crate::model::cluster::CONTROL_NODES, async |found| {
+        let nodes = cluster::parse_control_nodes(found.unwrap_or_default())?;
+        if nodes.is_empty() {
+            Ok(())
+        } else {
+            Servers::new(settings, &nodes).write(&settings.layout)
+        }
+    })
+    .await
+}
+
+async fn track_addons(
+    client: &Client,
+    settings: &Settings,
+    problems: &watch::Sender<Problems>,
+) -> anyhow::Result<()> {
+    on_change(client, optional::CONFIG_MAP, async |found| {
+        addon_units::reconcile(
+            client,
+            settings,
+            &selection::enabled_in(found.unwrap_or_default()),
+            problems,
+        )
+        .await
+    })
+    .await
+}
+
+async fn track_keys(client: &Client, settings: &Settings) -> anyhow::Result<()> {
+    on_change(client, encryption::CONFIG_MAP, async |_| {
+        encryption::fetch(client, settings).await
+    })
+    .await
+}
+
+async fn renew(client: &Client, settings: &Arc<Settings>) -> anyhow::Result<()> {
+    if !settings.node.control_plane {
+        return credentials::refresh_credentials(client, settings).await;
+    }
+    let settings = settings.clone();
+    spawn_blocking(move || {
+        // `kubeadm certs renew` replaces keys; it must not interleave with this.
+        let _lock = certs::lock(&settings.layout)?;
+        certs::renew_due(&settings.layout, Policy::of(&settings.cluster), Timestamp::now())
+    })
+    .await?
+}
+
+/// Updates the Node's annotation whenever it differs from the local state, and before it expires.
+async fn report(
+    client: &Client,
+    settings: &Arc<Settings>,
+    mut problems: watch::Receiver<Problems>,
+    failures: &Failures,
+) -> anyhow::Result<()> {
+    let nodes = kube::Api::<Node>::all(client.clone());
+    let mut versions = std::pin::pin!(watch_object(nodes.clone(), &settings.node.name));
+    let (mut node, mut interval) = (None, REPORT_INTERVAL);
+    loop {
+        tokio::select! {
+            next = versions.try_next() => match next? {
+                Some(next) => node = next,
+                None => return Ok(()),
+            },
+            _ = tokio::time::timeout(interval, problems.changed()) => {}
+        }
+        let Some(node) = &node else { continue };
+        let own = settings.clone();
+        let mut report = spawn_blocking(move || Report::collect(&own)).await??;
+        report.problems.clone_from(&problems.borrow());
+        report.problems.extend(failures.lasting());
+        let down = report.components.values().any(|health| *health == Health::Down);
+        interval = if down {
+            REPORT_INTERVAL_DOWN
+        } else {
+            REPORT_INTERVAL
+        };
+        let now = Timestamp::now();
+        if Report::of(node).is_none_or(|published| report.supersedes(published, now)) {
+            report
+                .publish(&nodes, &settings.node.name, now + REPORT_LIFETIME)
+                .await?;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reports_a_task_only_while_it_keeps_failing() {
+        let failures = Failures::default();
+        for _ in 0..FAILURES_REPORTED {
+            assert!(failures.lasting().is_empty());
+            failures
+                .note("backup", Err(anyhow::anyhow!("disk full")))
+                .unwrap_err();
+        }
+        assert_eq!(failures.lasting()["backup"], "disk full");
+        failures.note("backup", Ok(())).unwrap();
+        assert!(failures.lasting().is_empty());
+    }
+}

@@ -1,0 +1,117 @@
+//! Keeps this node's optional add-on units and their credentials in line with the cluster's choice.
+
+use anyhow::ensure;
+use kube::Client;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+
+use crate::certificates::kubeconfig;
+use crate::certificates::pki::{self, Policy};
+use crate::host::{certs, services};
+use crate::io::files;
+use crate::model::addons::optional::{self, Optional};
+use crate::model::settings::Settings;
+use crate::operations::addons::credentials;
+use crate::operations::status::Problems;
+use crate::render::units;
+
+/// Installs the enabled add-ons and removes the others. One that fails does not hold the rest back.
+pub async fn reconcile(
+    client: &Client,
+    settings: &Settings,
+    enabled: &[Optional],
+    outcome: &watch::Sender<Problems>,
+) -> anyhow::Result<()> {
+    ensure!(
+        !settings.layout.rollback().exists(),
+        "an upgrade of this node is in progress"
+    );
+    let (mut ready, mut unwanted, mut problems) = (Vec::new(), Vec::new(), Problems::new());
+    for addon in optional::ALL {
+        if !enabled.contains(&addon) || !(addon.on_workers || settings.node.control_plane) {
+            unwanted.push(addon);
+        } else if let Err(error) = prepare(client, settings, &addon).await {
+            problems.insert(addon.unit.to_owned(), format!("{error:#}"));
+        } else {
+            ready.push(addon);
+        }
+    }
+    let own = settings.clone();
+    let applied = spawn_blocking(move || start(&own, &ready).and(remove(&own, &unwanted))).await?;
+    problems.extend(
+        applied
+            .err()
+            .map(|error| (units::AGENT.to_owned(), format!("{error:#}"))),
+    );
+    outcome.send_replace(problems.clone());
+    ensure!(problems.is_empty(), "{problems:?}");
+    Ok(())
+}
+
+/// Checks the program and obtains missing credentials.
+async fn prepare(client: &Client, settings: &Settings, addon: &Optional) -> anyhow::Result<()> {
+    addon.require_program(settings)?;
+    let file = services::unit_file(&settings.layout, addon.unit);
+    ensure!(
+        !file.exists() || !services::present(&settings.layout, &[addon.unit]).is_empty(),
+        "{} was not written by kubeadm",
+        file.display()
+    );
+    if addon.serves_tls {
+        let leaf = addon.serving_leaf(settings)?;
+        pki::ensure_leaf(&settings.layout.pki(), &leaf, Policy::of(&settings.cluster))?;
+        certs::add_missing_names(settings, &leaf)?;
+    }
+    match addon.identity {
+        None => Ok(()),
+        Some(identity) if settings.layout.conf(identity.conf).exists() => {
+            kubeconfig::retarget(settings, identity.conf)
+        }
+        Some(identity) if settings.node.control_plane => {
+            let identity = kubeconfig::Identity {
+                file: identity.conf,
+                user: identity.user.to_owned(),
+                subject: pki::subject(identity.user, &[identity.group]),
+            };
+            kubeconfig::write(settings, &identity)
+        }
+        Some(identity) => credentials::refresh(client, settings, &[identity]).await,
+    }
+}
+
+fn start(settings: &Settings, addons: &[Optional]) -> anyhow::Result<()> {
+    let (manager, layout) = (settings.manager, &settings.layout);
+    let running = services::running(manager, layout)?;
+    let mut changed: Vec<_> = addons
+        .iter()
+        .map(|addon| units::optional::unit(settings, addon))
+        .collect();
+    changed.retain(|unit| {
+        !running.contains_key(unit.name)
+            || files::read(&services::unit_file(layout, unit.name)).ok() != Some(units::render(unit))
+    });
+    services::prepare(manager, &changed)?;
+    for unit in &changed {
+        tracing::info!(unit = unit.name, "starting an add-on");
+        files::write_public(&services::unit_file(layout, unit.name), &units::render(unit))?;
+    }
+    services::start(
+        manager,
+        layout,
+        &Vec::from_iter(changed.iter().map(|unit| unit.name)),
+    )
+}
+
+fn remove(settings: &Settings, addons: &[Optional]) -> anyhow::Result<()> {
+    let layout = &settings.layout;
+    let names = services::present(layout, &Vec::from_iter(addons.iter().map(|addon| addon.unit)));
+    services::remove(settings.manager, layout, &names)?;
+    // Credentials from an external CA could not be issued again.
+    for name in names.iter().filter(|_| !settings.node.external_ca) {
+        files::remove_file(&layout.conf(name))?;
+        for extension in ["crt", "key"] {
+            files::remove_file(&layout.pki_file(&format!("{name}.{extension}")))?;
+        }
+    }
+    Ok(())
+}

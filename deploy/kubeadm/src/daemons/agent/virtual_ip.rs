@@ -1,0 +1,108 @@
+//! The virtual IP: held by the control node that can renew a Lease through its own API server.
+//!
+//! The address is added with a short lifetime and refreshed, so the kernel removes it if the agent freezes or dies.
+
+use std::net::Ipv4Addr;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::Context;
+use keelson_base::Shutdown;
+use keelson_client::election;
+use keelson_hostnet::interfaces;
+use keelson_hostnet::link::Link;
+
+use crate::io::process;
+use crate::model::settings::Settings;
+use crate::operations::api;
+
+const LEASE_SECONDS: u64 = 3;
+
+/// Competes for the address, if there is one, until shutdown.
+pub async fn run(settings: &Settings, shutdown: Shutdown) -> anyhow::Result<()> {
+    let Some(address) = settings
+        .cluster
+        .keelson
+        .virtual_ip
+        .filter(|_| settings.node.control_plane)
+    else {
+        shutdown.wait().await;
+        return Ok(());
+    };
+    let client = api::admin_at(settings, settings.api_address()).await?;
+    let config = election::Config {
+        lease_duration: Duration::from_secs(LEASE_SECONDS),
+        renew_deadline: Duration::from_millis(2400),
+        retry_period: Duration::from_millis(400),
+        ..election::Config::new("kube-system", "keelson-virtual-ip")
+    };
+    while !shutdown.is_set() {
+        let lead = || async {
+            if let Err(error) = hold(settings, address, &shutdown).await {
+                tracing::error!(error = format!("{error:#}"), "cannot hold the virtual IP");
+            }
+        };
+        if let Err(error) = election::run(client.clone(), config.clone(), None, shutdown.clone(), lead).await
+        {
+            tracing::warn!(%error, "released the virtual IP");
+        }
+        _ = tokio::time::timeout(config.retry_period, shutdown.wait()).await;
+    }
+    Ok(())
+}
+
+async fn hold(settings: &Settings, address: Ipv4Addr, shutdown: &Shutdown) -> anyhow::Result<()> {
+    let held = Held::on_interface_of(settings, address).await?;
+    let lifetime = LEASE_SECONDS.to_string();
+    while !shutdown.is_set() {
+        held.ip("replace", &["valid_lft", &lifetime, "preferred_lft", &lifetime])?;
+        held.link
+            .announce(address.into())
+            .context("send an ARP announcement")?;
+        _ = tokio::time::timeout(Duration::from_secs(1), shutdown.wait()).await;
+    }
+    Ok(())
+}
+
+/// The address on an interface; dropping it removes the address.
+struct Held {
+    address: Ipv4Addr,
+    link: Link,
+}
+
+impl Held {
+    async fn on_interface_of(settings: &Settings, address: Ipv4Addr) -> anyhow::Result<Self> {
+        let addresses = interfaces::addresses(&interfaces::connect()?).await?;
+        let own = addresses
+            .iter()
+            .find(|(net, _)| net.addr() == settings.node.address);
+        let (_, index) = own.context("no interface has this node's address")?;
+        let link = Link::all()?.into_iter().find(|link| link.index == *index);
+        Ok(Self {
+            address,
+            link: link.context("this node's address is not on an Ethernet interface")?,
+        })
+    }
+
+    /// Runs `ip address`. rtnetlink is asynchronous, and `drop` must remove the address before it returns.
+    fn ip(&self, verb: &str, more: &[&str]) -> anyhow::Result<String> {
+        process::output(
+            Command::new("ip")
+                .args([
+                    "address",
+                    verb,
+                    &format!("{}/32", self.address),
+                    "dev",
+                    &self.link.name,
+                ])
+                .args(more),
+        )
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        // If this fails, the address has expired or soon will.
+        _ = self.ip("del", &[]);
+    }
+}

@@ -1,0 +1,8 @@
+//! Operations on this machine: its services, container runtime, binaries, certificate files and store member.
+
+pub mod certs;
+pub mod cri;
+pub mod release;
+pub mod scratch;
+pub mod services;
+pub mod store_client;

@@ -1,0 +1,556 @@
+//! Certificate expiry and renewal. A renewed certificate keeps its subject, names and usages.
+//!
+//! The kubelet rotates its own certificate.
+
+use std::path::Path;
+
+use anyhow::{Context, bail};
+use jiff::Timestamp;
+use keelson_base::kubeconfig::Kubeconfig;
+use x509_parser::extensions::GeneralName;
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+use crate::certificates::kubeconfig;
+use crate::certificates::pki::{self, CAS, Leaf, Policy, Subject, Validity};
+use crate::io::files::{read, write_public};
+use crate::io::output::{short_duration, table};
+use crate::model::layout::Layout;
+use crate::model::settings::Settings;
+
+/// A renewable certificate.
+#[derive(Clone, Copy)]
+struct Entry {
+    name: &'static str,
+    /// The description that `renew` prints.
+    title: &'static str,
+    /// The path without extension; `None` if embedded in the kubeconfig `name`.
+    file: Option<&'static str>,
+    /// The CA's file.
+    ca: &'static str,
+}
+
+const fn leaf(name: &'static str, file: &'static str, ca: &'static str, title: &'static str) -> Entry {
+    Entry {
+        name,
+        title,
+        file: Some(file),
+        ca,
+    }
+}
+
+const fn embedded(name: &'static str, title: &'static str) -> Entry {
+    Entry {
+        name,
+        title,
+        file: None,
+        ca: "ca",
+    }
+}
+
+/// Every certificate of a control plane that this command renews, by name.
+const ENTRIES: &[Entry] = &[
+    embedded(
+        "admin.conf",
+        "certificate embedded in the kubeconfig file for the admin to use and for kubeadm itself",
+    ),
+    leaf(
+        "apiserver",
+        "apiserver",
+        "ca",
+        "certificate for serving the Kubernetes API",
+    ),
+    leaf(
+        "apiserver-etcd-client",
+        "apiserver-etcd-client",
+        "etcd/ca",
+        "certificate the apiserver uses to access etcd",
+    ),
+    leaf(
+        "apiserver-kubelet-client",
+        "apiserver-kubelet-client",
+        "ca",
+        "certificate for the API server to connect to kubelet",
+    ),
+    embedded(
+        "cluster-dns.conf",
+        "certificate embedded in the kubeconfig file for the cluster DNS to use",
+    ),
+    embedded(
+        "controller-manager.conf",
+        "certificate embedded in the kubeconfig file for the controller manager to use",
+    ),
+    leaf(
+        "etcd-healthcheck-client",
+        "etcd/healthcheck-client",
+        "etcd/ca",
+        "certificate for liveness probes to healthcheck etcd",
+    ),
+    leaf(
+        "etcd-peer",
+        "etcd/peer",
+        "etcd/ca",
+        "certificate for etcd nodes to communicate with each other",
+    ),
+    leaf(
+        "etcd-server",
+        "etcd/server",
+        "etcd/ca",
+        "certificate for serving etcd",
+    ),
+    leaf(
+        "front-proxy-client",
+        "front-proxy-client",
+        "front-proxy-ca",
+        "certificate for the front proxy client",
+    ),
+    embedded(
+        "kube-proxy.conf",
+        "certificate embedded in the kubeconfig file for kube-proxy to use",
+    ),
+    embedded(
+        "network.conf",
+        "certificate embedded in the kubeconfig file for the pod network to use",
+    ),
+    embedded(
+        "scheduler.conf",
+        "certificate embedded in the kubeconfig file for the scheduler manager to use",
+    ),
+    embedded(
+        "super-admin.conf",
+        "certificate embedded in the kubeconfig file for the super-admin",
+    ),
+];
+
+/// [`ENTRIES`], and the certificates of the optional add-ons that this node runs.
+fn entries(layout: &Layout) -> Vec<Entry> {
+    let mut entries = ENTRIES.to_vec();
+    for addon in crate::model::addons::optional::ALL {
+        if !crate::host::services::present(layout, &[addon.unit]).is_empty() {
+            entries.extend(addon.identity.map(|_| embedded(addon.conf_file, addon.conf_file)));
+            entries.extend(
+                addon
+                    .serves_tls
+                    .then(|| leaf(addon.unit, addon.unit, "ca", addon.unit)),
+            );
+        }
+    }
+    entries
+}
+
+/// A CA's name: its file with dashes, `etcd-ca`.
+fn ca_name(file: &str) -> String {
+    file.replace('/', "-")
+}
+
+/// The two tables that `check-expiration` prints.
+pub fn render_expiration(layout: &Layout, now: Timestamp) -> anyhow::Result<String> {
+    let mut rows = vec![
+        [
+            "CERTIFICATE",
+            "EXPIRES",
+            "RESIDUAL TIME",
+            "CERTIFICATE AUTHORITY",
+            "EXTERNALLY MANAGED",
+        ]
+        .map(str::to_owned),
+    ];
+    for entry in &entries(layout) {
+        let external = external(layout, entry.ca);
+        rows.push(match present(layout, entry)? {
+            Some(pem) => {
+                let [ends, left] = end(&pem, now).with_context(|| format!("certificate {}", entry.name))?;
+                [entry.name.to_owned(), ends, left, ca_name(entry.ca), external]
+            }
+            None => [
+                format!("!MISSING! {}", entry.name),
+                String::new(),
+                String::new(),
+                String::new(),
+                String::new(),
+            ],
+        });
+    }
+    let mut text = table(&rows);
+    let mut rows = vec![
+        [
+            "CERTIFICATE AUTHORITY",
+            "EXPIRES",
+            "RESIDUAL TIME",
+            "EXTERNALLY MANAGED",
+        ]
+        .map(str::to_owned),
+    ];
+    let mut cas = CAS;
+    cas.sort_by_key(|(file, _)| ca_name(file));
+    for (file, _) in cas {
+        let name = ca_name(file);
+        let path = layout.pki_file(&format!("{file}.crt"));
+        rows.push(if path.exists() {
+            let [ends, left] = end(&read(&path)?, now).with_context(|| format!("certificate {name}"))?;
+            [name, ends, left, external(layout, file)]
+        } else {
+            [
+                format!("!MISSING! {name}"),
+                String::new(),
+                String::new(),
+                String::new(),
+            ]
+        });
+    }
+    text.push('\n');
+    text.push_str(&table(&rows));
+    Ok(text)
+}
+
+/// A CA without a local key is managed externally.
+fn external(layout: &Layout, ca: &str) -> String {
+    let here = layout.pki_file(&format!("{ca}.key")).exists();
+    if here { "no" } else { "yes" }.to_owned()
+}
+
+/// The certificate's PEM, where there is one.
+fn present(layout: &Layout, entry: &Entry) -> anyhow::Result<Option<String>> {
+    let path = match entry.file {
+        Some(file) => layout.pki_file(&format!("{file}.crt")),
+        None => layout.conf_dir().join(entry.name),
+    };
+    if !path.exists() {
+        return Ok(None);
+    }
+    if entry.file.is_some() {
+        read(&path)
+    } else {
+        embedded_certificate(&path)
+    }
+    .map(Some)
+}
+
+/// The client certificate of a kubeconfig.
+pub fn embedded_certificate(path: &Path) -> anyhow::Result<String> {
+    let pem = Kubeconfig::load(path)?.user.certificate_pem()?;
+    Ok(String::from_utf8(pem.with_context(|| {
+        format!("{} has no client certificate", path.display())
+    })?)?)
+}
+
+/// The earliest expiry among this node's certificates and CAs.
+pub fn earliest_expiry(layout: &Layout) -> Option<Timestamp> {
+    let leaves = entries(layout)
+        .into_iter()
+        .filter_map(|entry| present(layout, &entry).ok()?);
+    let cas = CAS
+        .iter()
+        .filter_map(|(file, _)| read(&layout.pki_file(&format!("{file}.crt"))).ok());
+    let all = leaves
+        .chain(cas)
+        .chain(embedded_certificate(&layout.conf("kubelet")).ok());
+    all.filter_map(|pem| Some(Validity::of(&pem).ok()?.end)).min()
+}
+
+/// Renews the certificates that are due and whose CA key is present. One failure does not stop the others.
+///
+/// A certificate file keeps its key, so that a single rename replaces the pair and a crash cannot split it.
+pub fn renew_due(layout: &Layout, policy: Policy, now: Timestamp) -> anyhow::Result<()> {
+    let renew = |entry: &Entry| {
+        let Some(old) = present(layout, entry)? else {
+            return Ok(());
+        };
+        if !Validity::of(&old)?.is_due(now) {
+            return Ok(());
+        }
+        tracing::info!(certificate = entry.name, "renewing certificate");
+        match entry.file {
+            Some(_) => recertify(layout, &leaf_like(entry, &old)?, policy),
+            None => renew_one(layout, entry, &old, policy),
+        }
+    };
+    let mut outcome = Ok(());
+    for entry in entries(layout)
+        .iter()
+        .filter(|entry| external(layout, entry.ca) == "no")
+    {
+        outcome = outcome.and(renew(entry).with_context(|| format!("renew {}", entry.name)));
+    }
+    outcome
+}
+
+/// Serializes renewals until the result is dropped.
+pub fn lock(layout: &Layout) -> anyhow::Result<std::fs::File> {
+    let dir =
+        std::fs::File::open(layout.pki()).with_context(|| format!("open {}", layout.pki().display()))?;
+    dir.lock()?;
+    Ok(dir)
+}
+
+fn recertify(layout: &Layout, leaf: &Leaf, policy: Policy) -> anyhow::Result<()> {
+    let cert = pki::sign(
+        &layout.pki(),
+        leaf,
+        &pki::read_key(&layout.pki(), leaf.file)?,
+        policy,
+    )?;
+    write_public(&layout.pki_file(&format!("{}.crt", leaf.file)), &cert)
+}
+
+/// The alternative names in an existing certificate file.
+pub fn names_of(layout: &Layout, file: &'static str) -> anyhow::Result<Vec<String>> {
+    let pem = read(&layout.pki_file(&format!("{file}.crt")))?;
+    Ok(leaf_like(&leaf(file, file, "ca", ""), &pem)?.sans)
+}
+
+/// Reissues an existing certificate if it lacks names that the settings require.
+pub fn add_missing_names(settings: &Settings, wanted: &Leaf) -> anyhow::Result<()> {
+    let mut sans = names_of(&settings.layout, wanted.file)?;
+    let missing: Vec<String> = wanted
+        .sans
+        .iter()
+        .filter(|name| !sans.contains(name))
+        .cloned()
+        .collect();
+    if missing.is_empty() {
+        return Ok(());
+    }
+    sans.extend_from_slice(&missing);
+    recertify(
+        &settings.layout,
+        &Leaf {
+            sans,
+            ..wanted.clone()
+        },
+        Policy::of(&settings.cluster),
+    )
+    .with_context(|| {
+        format!(
+            "certificate {} is not valid for {} and cannot be reissued",
+            wanted.file,
+            missing.join(", ")
+        )
+    })
+}
+
+/// The expiry date and the time left.
+fn end(pem: &str, now: Timestamp) -> anyhow::Result<[String; 2]> {
+    let ends = Validity::of(pem)?.end;
+    Ok([
+        ends.strftime("%b %d, %Y %H:%M UTC").to_string(),
+        short_duration(ends.duration_since(now)),
+    ])
+}
+
+/// Renews one certificate, or `all`.
+pub fn renew(layout: &Layout, name: &str) -> anyhow::Result<()> {
+    if CAS.iter().any(|(file, _)| ca_name(file) == name) {
+        bail!(
+            "{name} is a CA: a new CA needs every certificate and kubeconfig replaced, which renew does not do"
+        );
+    }
+    let policy =
+        Settings::load(layout)?.map_or_else(Policy::default, |settings| Policy::of(&settings.cluster));
+    let _lock = lock(layout)?;
+    let mut found = false;
+    for entry in entries(layout)
+        .iter()
+        .filter(|entry| name == "all" || name == entry.name)
+    {
+        found = true;
+        match present(layout, entry)? {
+            Some(pem) => {
+                renew_one(layout, entry, &pem, policy).with_context(|| format!("renew {}", entry.name))?;
+                println!("{} renewed", entry.title);
+            }
+            None if name == "all" => println!("MISSING! {}", entry.title),
+            None => bail!("{} does not exist", entry.name),
+        }
+    }
+    if !found {
+        bail!("no certificate named {name:?}: see 'kubeadm certs check-expiration'");
+    }
+    println!("\nDone renewing certificates. The components load them without a restart.");
+    Ok(())
+}
+
+fn renew_one(layout: &Layout, entry: &Entry, old: &str, policy: Policy) -> anyhow::Result<()> {
+    if external(layout, entry.ca) == "yes" {
+        bail!("{}.key is missing: the CA is managed externally", entry.ca);
+    }
+    let leaf = leaf_like(entry, old)?;
+    if entry.file.is_some() {
+        return pki::renew_leaf(&layout.pki(), &leaf, policy);
+    }
+    let issued = pki::issue(&layout.pki(), &leaf, policy)?;
+    kubeconfig::update(
+        &layout.conf_dir().join(entry.name),
+        "user",
+        &kubeconfig::embed(&issued),
+    )
+}
+
+/// The subject, names and usages of an existing certificate.
+fn leaf_like(entry: &Entry, old: &str) -> anyhow::Result<Leaf> {
+    let der = pem::parse(old).context("not PEM")?;
+    let (_, cert) = X509Certificate::from_der(der.contents()).context("not a certificate")?;
+    let text = |value: &x509_parser::x509::AttributeTypeAndValue<'_>| value.as_str().map(str::to_owned);
+    let mut names = cert.subject().iter_common_name();
+    let common_name = names.next().context("the certificate has no common name")?;
+    let organizations: Result<Vec<String>, _> = cert.subject().iter_organization().map(text).collect();
+    let usage = cert.extended_key_usage().context("invalid key usages")?;
+    let alternative = cert
+        .subject_alternative_name()
+        .context("invalid alternative names")?;
+    let sans = alternative
+        .iter()
+        .flat_map(|names| &names.value.general_names)
+        .map(san);
+    Ok(Leaf {
+        file: entry.file.unwrap_or(entry.name),
+        ca: entry.ca,
+        subject: Subject {
+            common_name: text(common_name).context("invalid common name")?,
+            organizations: organizations.context("invalid organization")?,
+        },
+        server: usage.as_ref().is_some_and(|usage| usage.value.server_auth),
+        client: usage.as_ref().is_some_and(|usage| usage.value.client_auth),
+        sans: sans.collect::<anyhow::Result<_>>()?,
+    })
+}
+
+fn san(name: &GeneralName<'_>) -> anyhow::Result<String> {
+    match name {
+        GeneralName::DNSName(name) => Ok((*name).to_owned()),
+        GeneralName::IPAddress(bytes) => {
+            if let Ok(four) = <[u8; 4]>::try_from(*bytes) {
+                return Ok(std::net::Ipv4Addr::from(four).to_string());
+            }
+            let sixteen = <[u8; 16]>::try_from(*bytes)
+                .ok()
+                .context("an address of neither 4 nor 16 bytes")?;
+            Ok(std::net::Ipv6Addr::from(sixteen).to_string())
+        }
+        other => bail!("unsupported alternative name: {other}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::certificates::kubeconfig::identities;
+    use crate::certificates::pki::{ensure_ca, ensure_leaf, leaves};
+    use crate::model::settings::tests::sample;
+    use jiff::SignedDuration;
+
+    /// A node's certificates and kubeconfigs as `init` makes them.
+    fn made(dir: &Path) -> Layout {
+        let mut settings = sample();
+        settings.layout = Layout::new(Some(dir.to_owned()), None);
+        settings.cluster.config.api_server.cert_sans = vec!["api.example".into(), "2001:db8::7".into()];
+        let pki = settings.layout.pki();
+        for (file, name) in CAS {
+            ensure_ca(&pki, file, name, Policy::default()).unwrap();
+        }
+        for leaf in leaves(&settings).unwrap() {
+            ensure_leaf(&pki, &leaf, Policy::default()).unwrap();
+        }
+        for identity in identities(&settings) {
+            kubeconfig::write(&settings, &identity).unwrap();
+        }
+        settings.layout
+    }
+
+    #[test]
+    fn renewal_keeps_subject_names_and_usages() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = made(dir.path());
+        for entry in ENTRIES {
+            let old = present(&layout, entry).unwrap().unwrap();
+            renew(&layout, entry.name).unwrap();
+            let new = present(&layout, entry).unwrap().unwrap();
+            assert_ne!(old, new, "{}", entry.name);
+            let (was, is) = (leaf_like(entry, &old).unwrap(), leaf_like(entry, &new).unwrap());
+            assert_eq!(
+                (was.subject, was.sans, was.server, was.client),
+                (is.subject, is.sans, is.server, is.client)
+            );
+        }
+        let serving = ENTRIES.iter().find(|entry| entry.name == "apiserver").unwrap();
+        let sans = leaf_like(serving, &present(&layout, serving).unwrap().unwrap())
+            .unwrap()
+            .sans;
+        assert!(
+            sans.contains(&"api.example".to_owned()) && sans.contains(&"2001:db8::7".to_owned()),
+            "{sans:?}"
+        );
+    }
+
+    #[test]
+    fn the_tables_name_every_certificate() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = made(dir.path());
+        std::fs::remove_file(layout.pki_file("etcd/peer.crt")).unwrap();
+        std::fs::remove_file(layout.pki_file("front-proxy-ca.key")).unwrap();
+        let text = render_expiration(&layout, Timestamp::now()).unwrap();
+        let line = |start: &str| {
+            let found = text
+                .lines()
+                .find(|line| line.starts_with(start))
+                .unwrap_or_default();
+            found.split_whitespace().collect::<Vec<_>>().join(" ")
+        };
+        assert!(line("apiserver ").ends_with("UTC 364d ca no"), "{text}");
+        assert!(
+            line("front-proxy-client ").ends_with("front-proxy-ca yes"),
+            "{text}"
+        );
+        assert_eq!(line("!MISSING! etcd-peer"), "!MISSING! etcd-peer");
+        assert!(line("etcd-ca ").ends_with("9y no"), "{text}");
+        assert!(
+            renew(&layout, "etcd-ca")
+                .unwrap_err()
+                .to_string()
+                .contains("is a CA")
+        );
+        assert!(
+            renew(&layout, "front-proxy-client").is_err(),
+            "its CA's key is elsewhere"
+        );
+        assert!(
+            renew(&layout, "nothing")
+                .unwrap_err()
+                .to_string()
+                .contains("no certificate named")
+        );
+    }
+
+    #[test]
+    fn durations_have_one_unit() {
+        let shown = |seconds| short_duration(SignedDuration::from_secs(seconds));
+        assert_eq!(shown(-2), "<invalid>");
+        assert_eq!(
+            [shown(59), shown(119), shown(86_399), shown(86_400)],
+            ["59s", "1m", "23h", "1d"]
+        );
+        assert_eq!([shown(364 * 86_400), shown(3649 * 86_400)], ["364d", "9y"]);
+    }
+
+    #[test]
+    fn renews_in_the_last_third_and_keeps_key_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = made(dir.path());
+        let state = || {
+            ["pki/apiserver.crt", "scheduler.conf", "pki/apiserver.key"]
+                .map(|file| read(&dir.path().join(file)).unwrap())
+        };
+        let before = state();
+        let after_days = |days: i64| {
+            renew_due(
+                &layout,
+                Policy::default(),
+                Timestamp::now() + SignedDuration::from_hours(24 * days),
+            )
+            .unwrap();
+            state()
+        };
+        assert_eq!(after_days(240), before);
+        let after = after_days(245);
+        assert!(after[0] != before[0] && after[1] != before[1] && after[2] == before[2]);
+    }
+}

@@ -1,0 +1,91 @@
+//! Where a node's binaries run from.
+//!
+//! Units never point into the package: its binaries are linked into one directory per release. Installing a package
+//! therefore changes nothing until `kubeadm upgrade`, and the previous release stays available for a rollback.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use sha2::{Digest, Sha256};
+
+use crate::io::files;
+use crate::model::layout::{Layout, bin_dir};
+use crate::model::settings::Settings;
+
+/// Where the Debian package and the installer put the binaries.
+const PACKAGE_DIR: &str = "/usr/lib/keelson/bin";
+
+const PROGRAMS: [&str; 9] = [
+    "kubeadm",
+    "kubelet",
+    "kube-proxy",
+    "keelson-network",
+    "cluster-dns",
+    "kube-store",
+    "kube-apiserver",
+    "kube-scheduler",
+    "kube-controller-manager",
+];
+
+fn programs() -> impl Iterator<Item = &'static str> {
+    PROGRAMS
+        .into_iter()
+        .chain(crate::model::addons::optional::ALL.map(|addon| addon.unit))
+}
+
+/// The directory that units written by this kubeadm name.
+///
+/// Unpackaged binaries below /usr or /opt run in place. Elsewhere, non-root services might not reach them.
+pub fn directory(layout: &Layout) -> anyhow::Result<PathBuf> {
+    let source = bin_dir().context("locate kubeadm")?;
+    let in_place =
+        source != Path::new(PACKAGE_DIR) && (source.starts_with("/usr") || source.starts_with("/opt"));
+    if layout.is_local() || in_place {
+        return Ok(source);
+    }
+    let mut hash = Sha256::new();
+    for file in programs().filter_map(|name| source.join(name).metadata().ok()) {
+        hash.update(format!("{} {} {};", file.ino(), file.len(), file.mtime()));
+    }
+    let id = format!("{:x}", hash.finalize());
+    Ok(layout
+        .releases()
+        .join(format!("{}-{}", env!("CARGO_PKG_VERSION"), &id[..8])))
+}
+
+/// Fills the release directory, if the node uses this kubeadm's.
+pub fn stage(settings: &Settings) -> anyhow::Result<()> {
+    let (source, dir) = (bin_dir()?, &settings.bin_dir);
+    if *dir != directory(&settings.layout)? {
+        return Ok(());
+    }
+    std::fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
+    for name in programs() {
+        let (Ok(from), to) = (source.join(name).canonicalize(), dir.join(name)) else {
+            continue;
+        };
+        if !to.exists() && std::fs::hard_link(&from, &to).is_err() {
+            copy_program(&from, &to)?;
+        }
+    }
+    Ok(())
+}
+
+/// Copies an executable atomically.
+pub fn copy_program(from: &Path, to: &Path) -> anyhow::Result<()> {
+    files::replace(to, 0o755, |file| {
+        Ok(std::io::copy(&mut std::fs::File::open(from)?, file).map(drop)?)
+    })
+}
+
+/// Deletes all releases but the given ones.
+pub fn prune(layout: &Layout, keep: &[&Path]) -> anyhow::Result<()> {
+    for dir in files::entries(&layout.releases())
+        .iter()
+        .filter(|dir| !keep.contains(&dir.as_path()))
+    {
+        std::fs::remove_dir_all(dir).with_context(|| format!("remove {}", dir.display()))?;
+    }
+    Ok(())
+}

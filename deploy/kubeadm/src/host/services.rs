@@ -1,0 +1,321 @@
+//! Installing, starting and stopping units through systemd or the supervisor.
+
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail};
+use nix::errno::Errno;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use crate::io::{files, process};
+use crate::model::layout::Layout;
+use crate::model::service_manager::ServiceManager;
+use crate::render::units::Unit;
+
+/// How long to wait for services to stop.
+const END_LIMIT: Duration = Duration::from_secs(120);
+
+/// How long a process without supervisor may take to end.
+const ORPHAN_LIMIT: Duration = Duration::from_secs(10);
+
+pub fn unit_file(layout: &Layout, name: &str) -> PathBuf {
+    layout.units().join(format!("{name}.service"))
+}
+
+/// Creates the users and directories that the units' sandboxes name.
+pub fn prepare(manager: ServiceManager, units: &[Unit]) -> anyhow::Result<()> {
+    use std::os::unix::fs::DirBuilderExt;
+    let mut users = std::collections::BTreeSet::new();
+    for sandbox in units.iter().filter_map(|unit| unit.sandbox.as_ref()) {
+        users.extend(sandbox.user.map(|user| format!("u {user} - Keelson")));
+        let volumes = |kind| {
+            sandbox
+                .volumes
+                .iter()
+                .filter(move |volume| volume.path_type.as_deref().unwrap_or("DirectoryOrCreate") == kind)
+                .map(|volume| &volume.host_path)
+        };
+        for dir in sandbox
+            .writes
+            .iter()
+            .chain(volumes("DirectoryOrCreate"))
+            .map(PathBuf::from)
+            .filter(|dir| !dir.exists())
+        {
+            dir.parent()
+                .map_or(Ok(()), std::fs::create_dir_all)
+                .and_then(|()| std::fs::DirBuilder::new().mode(0o700).create(&dir))
+                .with_context(|| format!("create {}", dir.display()))?;
+        }
+        for file in volumes("FileOrCreate")
+            .map(PathBuf::from)
+            .filter(|file| !file.exists())
+        {
+            files::write_secret(&file, "")?;
+        }
+    }
+    if manager == ServiceManager::Systemd && !users.is_empty() {
+        process::output(Command::new("systemd-sysusers").arg("--inline").args(users))?;
+    }
+    Ok(())
+}
+
+/// Enables units and starts them from their current files, without waiting for readiness.
+pub fn start(manager: ServiceManager, layout: &Layout, names: &[&str]) -> anyhow::Result<()> {
+    match manager {
+        _ if names.is_empty() => Ok(()),
+        ServiceManager::None => Ok(()),
+        ServiceManager::Systemd => {
+            // `enable` also reloads the unit files.
+            systemctl(&[&["enable"], names].concat())?;
+            systemctl(&[&["restart", "--no-block"], names].concat())
+        }
+        ServiceManager::Supervisor => supervise(layout),
+    }
+}
+
+/// Like [`start`], but also replaces processes whose unit file is unchanged.
+pub fn restart(manager: ServiceManager, layout: &Layout, names: &[&str]) -> anyhow::Result<()> {
+    if manager != ServiceManager::Supervisor {
+        return start(manager, layout, names);
+    }
+    let before = running(manager, layout)?;
+    start(manager, layout, names)?;
+    for pid in names.iter().filter_map(|name| before.get(*name)) {
+        // The supervisor may have ended it already.
+        _ = kill(Pid::from_raw(pid.cast_signed()), Signal::SIGTERM);
+    }
+    Ok(())
+}
+
+/// The process ID of each unit that is running and, under systemd, has reported readiness.
+pub fn running(
+    manager: ServiceManager,
+    layout: &Layout,
+) -> anyhow::Result<std::collections::BTreeMap<String, u32>> {
+    if manager != ServiceManager::Systemd {
+        let alive = |name: &&str| {
+            let pid: u32 = files::read(&layout.run().join(format!("{name}.pid")))
+                .ok()?
+                .trim()
+                .parse()
+                .ok()?;
+            std::fs::read_link(format!("/proc/{pid}/exe"))
+                .ok()
+                .map(|_| ((*name).to_owned(), pid))
+        };
+        return Ok(crate::render::units::ALL.iter().filter_map(alive).collect());
+    }
+    let shown = process::output(
+        Command::new("systemctl")
+            .args(["show", "--property=Id,ActiveState,MainPID"])
+            .args(crate::render::units::ALL),
+    )?;
+    let active = |block: &str| {
+        let value = |key| block.lines().find_map(|line| line.strip_prefix(key));
+        value("ActiveState=").filter(|state| *state == "active")?;
+        Some((
+            value("Id=")?.strip_suffix(".service")?.to_owned(),
+            value("MainPID=")?.parse().ok()?,
+        ))
+    };
+    Ok(shown.split("\n\n").filter_map(active).collect())
+}
+
+/// The given units that have a unit file. An operator's own unit with an add-on's name does not count.
+pub fn present<'a>(layout: &Layout, names: &[&'a str]) -> Vec<&'a str> {
+    let exists = |name: &&str| {
+        let file = unit_file(layout, name);
+        if crate::render::units::optional::is_unit(name) {
+            files::read(&file).is_ok_and(|text| text.starts_with(crate::render::units::HEADER))
+        } else {
+            file.exists()
+        }
+    };
+    names.iter().copied().filter(exists).collect()
+}
+
+/// Stops and disables units. The runtime keeps running, as it is needed to remove pods.
+pub fn stop(manager: ServiceManager, layout: &Layout, names: &[&str]) -> anyhow::Result<()> {
+    let present = present(layout, names);
+    if present.is_empty() {
+        return Ok(());
+    }
+    match manager {
+        ServiceManager::None => Ok(()),
+        ServiceManager::Systemd => {
+            let mut arguments = vec!["disable", "--now"];
+            arguments.extend(&present);
+            systemctl(&arguments)
+        }
+        ServiceManager::Supervisor => {
+            if !supervisor_runs(layout) {
+                end_orphans(layout)?;
+            }
+            remove_files(layout, &present)?;
+            // Only the runtime's unit is left; this starts it if necessary.
+            supervise(layout)?;
+            wait_for_ends(layout, &present)
+        }
+    }
+}
+
+/// Whether this node has a container runtime of its own, which the supervisor runs.
+pub fn supervises_runtime(layout: &Layout) -> bool {
+    layout.is_local() && unit_file(layout, "containerd").exists()
+}
+
+/// Stops processes left by a supervisor that was killed.
+fn end_orphans(layout: &Layout) -> anyhow::Result<()> {
+    let Ok(entries) = std::fs::read_dir(layout.run()) else {
+        return Ok(());
+    };
+    for file in entries.flatten().map(|entry| entry.path()) {
+        let Some(name) = file
+            .file_name()
+            .and_then(|name| name.to_str()?.strip_suffix(".pid"))
+        else {
+            continue;
+        };
+        let text = std::fs::read_to_string(&file).with_context(|| format!("read {}", file.display()))?;
+        if let Ok(pid) = text.trim().parse() {
+            end_orphan(name, pid)?;
+        }
+        std::fs::remove_file(&file).with_context(|| format!("remove {}", file.display()))?;
+    }
+    Ok(())
+}
+
+/// Stops a process unless its PID has been reused.
+fn end_orphan(name: &str, pid: i32) -> anyhow::Result<()> {
+    let name = if [crate::render::units::AGENT, crate::render::units::BALANCER].contains(&name) {
+        "kubeadm"
+    } else {
+        name
+    };
+    let is_it = || {
+        let command = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        command
+            .split('\0')
+            .next()
+            .is_some_and(|program| program.ends_with(&format!("/{name}")))
+    };
+    let began = Instant::now();
+    while is_it() {
+        let signal = if began.elapsed() > ORPHAN_LIMIT {
+            Signal::SIGKILL
+        } else {
+            Signal::SIGTERM
+        };
+        match kill(Pid::from_raw(pid), signal) {
+            Ok(()) | Err(Errno::ESRCH) => std::thread::sleep(Duration::from_millis(100)),
+            Err(error) => return Err(error).with_context(|| format!("stop {name} (process {pid})")),
+        }
+    }
+    Ok(())
+}
+
+/// Stops units and deletes their files. Removing all units also ends the supervisor.
+pub fn remove(manager: ServiceManager, layout: &Layout, names: &[&str]) -> anyhow::Result<()> {
+    stop(manager, layout, names)?;
+    let present = present(layout, names);
+    remove_files(layout, &present)?;
+    match manager {
+        ServiceManager::Systemd if !present.is_empty() => systemctl(&["daemon-reload"]),
+        ServiceManager::Supervisor if names == crate::render::units::ALL => stop_supervisor(layout),
+        _ => Ok(()),
+    }
+}
+
+fn remove_files(layout: &Layout, names: &[&str]) -> anyhow::Result<()> {
+    for name in names {
+        let file = unit_file(layout, name);
+        std::fs::remove_file(&file).with_context(|| format!("remove {}", file.display()))?;
+    }
+    Ok(())
+}
+
+/// Waits until the supervisor has removed the units' PID files.
+fn wait_for_ends(layout: &Layout, names: &[&str]) -> anyhow::Result<()> {
+    let began = Instant::now();
+    loop {
+        let running = |name: &&&str| layout.run().join(format!("{name}.pid")).exists();
+        let left: Vec<&str> = names.iter().filter(running).copied().collect();
+        if left.is_empty() {
+            return Ok(());
+        }
+        if began.elapsed() > END_LIMIT {
+            bail!(
+                "{} did not stop within {} s",
+                left.join(", "),
+                END_LIMIT.as_secs()
+            );
+        }
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+pub fn systemctl(arguments: &[&str]) -> anyhow::Result<()> {
+    process::output(Command::new("systemctl").args(arguments)).map(drop)
+}
+
+/// The supervisor's own pid file.
+fn supervisor_pid(layout: &Layout) -> Option<i32> {
+    std::fs::read_to_string(layout.run().join("supervisor.pid"))
+        .ok()?
+        .trim()
+        .parse()
+        .ok()
+}
+
+/// Whether this directory's supervisor is running. Checking the command line
+/// rules out zombies and reused PIDs.
+fn supervisor_runs(layout: &Layout) -> bool {
+    let run_dir = layout.run().display().to_string();
+    let command = |pid: i32| std::fs::read_to_string(format!("/proc/{pid}/cmdline")).ok();
+    supervisor_pid(layout)
+        .and_then(command)
+        .is_some_and(|command| command.contains("keelson-supervisor") && command.contains(&run_dir))
+}
+
+/// Starts the supervisor, or has it reload the unit files.
+fn supervise(layout: &Layout) -> anyhow::Result<()> {
+    let binary = crate::model::layout::bin_dir()
+        .context("locate kubeadm")?
+        .join("keelson-supervisor");
+    let status = Command::new(&binary)
+        .arg("start")
+        .arg(format!("--units={}", layout.units().display()))
+        .arg(format!("--run-dir={}", layout.run().display()))
+        .arg(format!("--log-dir={}", layout.log().display()))
+        .status()
+        .with_context(|| format!("run {}", binary.display()))?;
+    if !status.success() {
+        bail!(
+            "{} did not start: see {}",
+            binary.display(),
+            layout.log().join("supervisor.log").display()
+        );
+    }
+    Ok(())
+}
+
+fn stop_supervisor(layout: &Layout) -> anyhow::Result<()> {
+    if supervisor_pid(layout).is_none() {
+        return Ok(());
+    }
+    let binary = crate::model::layout::bin_dir()
+        .context("locate kubeadm")?
+        .join("keelson-supervisor");
+    let status = Command::new(&binary)
+        .arg("stop")
+        .arg(format!("--run-dir={}", layout.run().display()))
+        .status()
+        .with_context(|| format!("run {}", binary.display()))?;
+    if !status.success() {
+        bail!("{} could not stop the node's services", binary.display());
+    }
+    Ok(())
+}

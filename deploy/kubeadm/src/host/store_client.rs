@@ -1,0 +1,133 @@
+//! Store membership and snapshots, through `kube-store` subcommands: kubeadm does not link the store's protocol.
+
+use std::net::IpAddr;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, ensure};
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
+
+use crate::io::process;
+use crate::model::layout;
+use crate::model::store::{Store, peer_url};
+
+/// The `kube-store` that belongs to this kubeadm.
+pub fn command() -> anyhow::Result<Command> {
+    Ok(Command::new(layout::bin_dir()?.join("kube-store")))
+}
+
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Member {
+    pub id: String,
+    /// Empty until the member has started.
+    pub name: String,
+    #[serde(rename = "peerURLs")]
+    pub peer_urls: Vec<String>,
+    #[serde(rename = "clientURLs")]
+    pub client_urls: Vec<String>,
+    pub is_learner: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Added {
+    pub member: Member,
+    pub initial_cluster: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Health {
+    pub endpoint: String,
+    pub healthy: bool,
+    pub is_leader: bool,
+    pub is_learner: bool,
+}
+
+impl Store {
+    fn call<T: DeserializeOwned>(&self, arguments: &[&str]) -> anyhow::Result<T> {
+        let output = process::output(command()?.args(arguments).args(self.flags([
+            "endpoints",
+            "cacert",
+            "cert",
+            "key",
+        ])))?;
+        serde_json::from_str(&output).context("parse the output of kube-store")
+    }
+
+    pub fn members(&self) -> anyhow::Result<Vec<Member>> {
+        #[derive(Deserialize)]
+        struct List {
+            members: Vec<Member>,
+        }
+        Ok(self.call::<List>(&["member", "list"])?.members)
+    }
+
+    /// Adds a learner, or returns the member that already has this address.
+    pub fn add_learner(&self, name: &str, address: IpAddr) -> anyhow::Result<Added> {
+        self.call(&[
+            "member",
+            "add",
+            name,
+            "--learner",
+            "--peer-urls",
+            &peer_url(address),
+        ])
+    }
+
+    pub fn promote(&self, id: &str) -> anyhow::Result<()> {
+        self.call::<IgnoredAny>(&["member", "promote", id]).map(drop)
+    }
+
+    /// Removes the member at an address, unless it is the only voter.
+    pub fn remove(&self, address: IpAddr) -> anyhow::Result<()> {
+        let (found, others): (Vec<_>, Vec<_>) = self
+            .members()?
+            .into_iter()
+            .partition(|member| member.peer_urls.contains(&peer_url(address)));
+        if let Some(member) = found.first()
+            && others.iter().any(|other| !other.is_learner)
+        {
+            self.call::<IgnoredAny>(&["member", "remove", &member.id])?;
+        }
+        Ok(())
+    }
+
+    /// The health of each endpoint.
+    pub fn health(&self) -> anyhow::Result<Vec<Health>> {
+        self.call(&["status"])
+    }
+
+    /// Fails unless every endpoint is healthy.
+    pub fn require_healthy(&self) -> anyhow::Result<()> {
+        for health in self.health()? {
+            ensure!(
+                health.healthy,
+                "the store member at {} is not healthy",
+                health.endpoint
+            );
+        }
+        Ok(())
+    }
+
+    /// The same store, addressed through all of its voting members.
+    pub fn voters(&self) -> anyhow::Result<Self> {
+        let voters = self.members()?.into_iter().filter(|member| !member.is_learner);
+        Ok(Self {
+            endpoints: voters.flat_map(|member| member.client_urls).collect(),
+            ..self.clone()
+        })
+    }
+
+    pub fn save_snapshot(&self, file: &Path) -> anyhow::Result<()> {
+        self.call::<IgnoredAny>(&[
+            "snapshot",
+            "save",
+            &file.to_string_lossy(),
+            "--command-timeout=10m",
+        ])
+        .map(drop)
+    }
+}

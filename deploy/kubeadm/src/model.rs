@@ -1,0 +1,14 @@
+//! Settings of the node and the cluster, their validation, and the paths and names that follow from them.
+
+pub mod addons;
+pub mod cluster;
+pub mod configuration;
+pub mod encryption;
+pub mod layout;
+pub mod patches;
+pub mod sealing;
+pub mod servers;
+pub mod service_manager;
+pub mod settings;
+pub mod store;
+pub mod token;

@@ -1,0 +1,83 @@
+//! `--patches`: files named `TARGET[SUFFIX][+TYPE].{yaml,json}`.
+//!
+//! A control plane unit is patched as if it were upstream's static Pod. Its command, arguments and environment
+//! are taken from the result; other changes are reported as having no effect.
+
+use std::path::Path;
+
+use anyhow::{Context, bail, ensure};
+use keelson_schema::{patch, types};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::io::files;
+
+pub const KUBELET: &str = "kubeletconfiguration";
+const TARGETS: [&str; 5] = [
+    "etcd",
+    "kube-apiserver",
+    "kube-controller-manager",
+    "kube-scheduler",
+    KUBELET,
+];
+
+/// One patch document.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct Patch {
+    target: String,
+    kind: Kind,
+    body: Value,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+enum Kind {
+    Strategic,
+    Merge,
+    Json,
+}
+
+/// Reads a directory's patches in name order.
+pub fn read(dir: &Path) -> anyhow::Result<Vec<Patch>> {
+    ensure!(
+        dir.is_dir(),
+        "the patch directory {} does not exist",
+        dir.display()
+    );
+    let mut patches = Vec::new();
+    for path in files::entries(dir) {
+        let name = files::name(&path);
+        let target = TARGETS.iter().find(|target| name.starts_with(**target));
+        let (Some(target), Some((stem, "yaml" | "json"))) = (target, name.rsplit_once('.')) else {
+            crate::io::output::warn(format!(
+                "ignoring patch {name}: expected a .yaml or .json file for one of {TARGETS:?}"
+            ));
+            continue;
+        };
+        let kind = match stem.rsplit_once('+').map(|(_, kind)| kind) {
+            None | Some("strategic") => Kind::Strategic,
+            Some("merge") => Kind::Merge,
+            Some("json") => Kind::Json,
+            Some(other) => bail!("{name}: unknown patch type {other:?}"),
+        };
+        let bodies = crate::model::configuration::read_documents(&path)?;
+        patches.extend(bodies.into_iter().map(|body| Patch {
+            target: (*target).to_owned(),
+            kind,
+            body,
+        }));
+    }
+    Ok(patches)
+}
+
+/// Applies the patches for one target.
+pub fn apply(patches: &[Patch], target: &str, mut object: Value) -> anyhow::Result<Value> {
+    for Patch { kind, body, .. } in patches.iter().filter(|patch| patch.target == target) {
+        object = match (kind, types::of("", "v1", "Pod")) {
+            (Kind::Json, _) => patch::json_patch(&object, body),
+            (Kind::Strategic, Some(pod)) if target != KUBELET => patch::strategic_merge(&object, body, pod),
+            _ => patch::merge_patch(&object, body),
+        }
+        .with_context(|| format!("apply a patch to {target}"))?;
+    }
+    Ok(object)
+}

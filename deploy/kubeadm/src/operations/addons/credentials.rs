@@ -1,0 +1,221 @@
+//! The certificates of add-ons.
+//!
+//! A worker requests each client certificate with its kubelet's identity; the agent on a control node signs it.
+
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use k8s_openapi::ByteString;
+use k8s_openapi::api::certificates::v1::{CertificateSigningRequest as Csr, CertificateSigningRequestSpec};
+use kube::api::{Api, PostParams};
+use kube::{Client, ResourceExt};
+
+use crate::certificates::kubeconfig;
+use crate::certificates::pki::{self, Issued, Leaf, Policy};
+use crate::host::certs;
+use crate::io::files;
+use crate::model::addons::optional::{self, Optional};
+use crate::model::addons::{Addon, enabled};
+use crate::model::settings::{Settings, split_endpoint};
+
+/// The `signerName` of add-on certificates.
+pub const SIGNER: &str = "keelson.io/node-addon";
+
+const SIGNING_TIMEOUT: Duration = Duration::from_secs(25);
+
+impl Addon {
+    fn leaf(self, node: &str) -> Leaf {
+        Leaf::client(
+            self.conf,
+            "ca",
+            pki::subject(format!("{}:{node}", self.group), &[self.group]),
+        )
+    }
+}
+
+impl Optional {
+    /// The serving certificate: valid for the node, the cluster's endpoint and the add-on's Service.
+    pub fn serving_leaf(&self, settings: &Settings) -> anyhow::Result<Leaf> {
+        let mut sans = vec![
+            format!("{}.kube-system.svc", self.unit),
+            settings.node.name.clone(),
+            settings.node.address.to_string(),
+            split_endpoint(&settings.endpoint())?.0.to_owned(),
+            "localhost".to_owned(),
+            "127.0.0.1".to_owned(),
+        ];
+        if *self == optional::METRICS {
+            // Only the API server connects to it, under the Service's name.
+            sans.truncate(1);
+        }
+        Ok(Leaf {
+            file: self.unit,
+            ca: "ca",
+            subject: pki::subject(self.unit, &[]),
+            server: true,
+            client: false,
+            sans,
+        })
+    }
+}
+
+/// Waits for a joining worker's certificates.
+pub async fn obtain_credentials(settings: &Settings) -> anyhow::Result<()> {
+    if settings.node.control_plane || settings.cluster.agentless {
+        return Ok(());
+    }
+    let client = crate::operations::api::kubelet(settings).await?;
+    crate::operations::api::retry(settings.node.timeouts.bootstrap(), async || {
+        refresh_credentials(&client, settings).await
+    })
+    .await
+}
+
+/// Obtains the certificates that a worker lacks or that are due for renewal.
+pub async fn refresh_credentials(kubelet: &Client, settings: &Settings) -> anyhow::Result<()> {
+    let mut addons = enabled(&settings.cluster);
+    addons.extend(
+        optional_on_workers()
+            .filter(|addon| !crate::host::services::present(&settings.layout, &[addon.unit]).is_empty()),
+    );
+    refresh(kubelet, settings, &addons).await
+}
+
+fn optional_on_workers() -> impl Iterator<Item = Addon> {
+    optional::ALL
+        .into_iter()
+        .filter(|addon| addon.on_workers)
+        .filter_map(|addon| addon.identity)
+}
+
+/// Like [`refresh_credentials`], for the given add-ons.
+pub(crate) async fn refresh(kubelet: &Client, settings: &Settings, addons: &[Addon]) -> anyhow::Result<()> {
+    for addon in addons {
+        let path = settings.layout.conf(addon.conf);
+        if certs::embedded_certificate(&path)
+            .and_then(|pem| pki::Validity::of(&pem))
+            .is_ok_and(|validity| !validity.is_due(jiff::Timestamp::now()))
+        {
+            continue;
+        }
+        let leaf = addon.leaf(&settings.node.name);
+        let issued = tokio::time::timeout(
+            SIGNING_TIMEOUT,
+            request(kubelet, &leaf, Policy::of(&settings.cluster)),
+        )
+        .await
+        .with_context(|| {
+            format!(
+                "no certificate was issued for {}: check keelson-agent on the control nodes",
+                addon.unit
+            )
+        })??;
+        let target = kubeconfig::Target::new(settings, settings.node_server())?;
+        files::write_secret(
+            &path,
+            &target.with_certificate(&leaf.subject.common_name, &issued),
+        )?;
+    }
+    Ok(())
+}
+
+async fn request(client: &Client, leaf: &Leaf, policy: Policy) -> anyhow::Result<Issued> {
+    let (request, key) = pki::signing_request(leaf, policy)?;
+    let mut csr = Csr::default();
+    csr.metadata.generate_name = Some(format!("{}-", leaf.file));
+    csr.spec.request = ByteString(request.into_bytes());
+    csr.spec.signer_name = SIGNER.to_owned();
+    csr.spec.usages = Some(vec!["digital signature".to_owned(), "client auth".to_owned()]);
+    let api: Api<Csr> = Api::all(client.clone());
+    let name = api
+        .create(&PostParams::default(), &csr)
+        .await
+        .context("request an add-on certificate")?
+        .name_any();
+    let signed = kube::runtime::wait::await_condition(api, &name, |csr: Option<&Csr>| {
+        csr.and_then(certificate).is_some()
+    })
+    .await?;
+    let cert = signed
+        .as_ref()
+        .and_then(certificate)
+        .context("the signing request was deleted")?;
+    Ok(Issued {
+        cert: String::from_utf8(cert.0.clone())?,
+        key,
+    })
+}
+
+/// The certificate that was issued for a request.
+pub fn certificate(csr: &Csr) -> Option<&ByteString> {
+    csr.status.as_ref()?.certificate.as_ref()
+}
+
+/// The certificate a requester is entitled to: a node gets add-on identities for its own name only.
+pub fn entitlement(spec: &CertificateSigningRequestSpec) -> anyhow::Result<Leaf> {
+    use x509_parser::prelude::{FromDer, X509CertificationRequest};
+    ensure!(spec.signer_name == SIGNER, "the request names another signer");
+    let in_group = spec.groups.iter().flatten().any(|group| group == "system:nodes");
+    let node = spec
+        .username
+        .as_deref()
+        .and_then(|user| user.strip_prefix("system:node:"));
+    let node = node
+        .filter(|node| in_group && !node.contains(':'))
+        .context("the requester is not a node")?;
+    let der = pem::parse(&spec.request.0)?;
+    let (_, request) = X509CertificationRequest::from_der(der.contents())?;
+    let asked = request
+        .certification_request_info
+        .subject
+        .iter_common_name()
+        .next()
+        .and_then(|name| name.as_str().ok());
+    crate::model::addons::ALL
+        .into_iter()
+        .chain(optional_on_workers())
+        .map(|addon| addon.leaf(node))
+        .find(|leaf| asked == Some(&leaf.subject.common_name))
+        .context("the subject is not an add-on of the requesting node")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::addons::DNS;
+
+    #[test]
+    fn nodes_get_only_their_own_addon_identities() {
+        let ask = |user: &str, group: &str, leaf: &Leaf| {
+            entitlement(&CertificateSigningRequestSpec {
+                request: ByteString(
+                    pki::signing_request(leaf, Policy::default())
+                        .unwrap()
+                        .0
+                        .into_bytes(),
+                ),
+                signer_name: SIGNER.into(),
+                username: Some(user.into()),
+                groups: Some(vec![group.into()]),
+                ..Default::default()
+            })
+        };
+        let mut leaf = DNS.leaf("a");
+        leaf.subject.organizations = vec!["system:masters".into()];
+        assert_eq!(
+            ask("system:node:a", "system:nodes", &leaf).unwrap().subject,
+            DNS.leaf("a").subject
+        );
+        assert!(ask("system:node:b", "system:nodes", &leaf).is_err());
+        assert!(ask("system:node:a", "developers", &leaf).is_err());
+        let granted = [optional::INGRESS, optional::METRICS].map(|addon| {
+            ask(
+                "system:node:a",
+                "system:nodes",
+                &addon.identity.unwrap().leaf("a"),
+            )
+            .is_ok()
+        });
+        assert_eq!(granted, [true, false]);
+    }
+}

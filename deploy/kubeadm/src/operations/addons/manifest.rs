@@ -1,0 +1,182 @@
+//! The API objects of optional add-ons. Objects that someone else installed are never changed or deleted.
+
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use k8s_openapi::ByteString;
+use kube::api::{DeleteParams, ListParams};
+use kube::{Client, ResourceExt};
+use serde_json::{Value, json};
+
+use crate::io::files;
+use crate::model::addons::optional::Optional;
+use crate::model::configuration;
+use crate::model::settings::Settings;
+use crate::operations::api;
+
+const OWNER_LABEL: &str = "keelson.io/addon";
+/// Operators may edit objects of these kinds, so they are only created.
+const EDITABLE: [&str; 4] = ["Namespace", "Service", "IngressClass", "StorageClass"];
+/// How long an object that was just disabled may take to be deleted.
+const DELETION_LIMIT: Duration = Duration::from_secs(120);
+
+fn objects_of(addon: &Optional) -> anyhow::Result<Vec<Value>> {
+    let mut objects = keelson_machinery::yaml::documents(addon.manifest.as_bytes())?;
+    for object in &mut objects {
+        object["metadata"]["labels"][OWNER_LABEL] = addon.name.into();
+    }
+    Ok(objects)
+}
+
+fn name(object: &Value) -> &str {
+    object["metadata"]["name"].as_str().unwrap_or_default()
+}
+
+fn title(object: &Value) -> String {
+    format!("{} {}", object["kind"].as_str().unwrap_or_default(), name(object))
+}
+
+async fn read(client: &Client, object: &Value) -> anyhow::Result<Option<Value>> {
+    let found = api::api_of(client, object)?.get_opt(name(object)).await;
+    Ok(found
+        .with_context(|| format!("read {}", title(object)))?
+        .map(|found| json!(found)))
+}
+
+/// Applying metrics-server's manifest over our APIService keeps the label but changes the Service.
+fn is_ours(found: &Value, wanted: &Value) -> bool {
+    found["metadata"]["labels"][OWNER_LABEL] == wanted["metadata"]["labels"][OWNER_LABEL]
+        && found["spec"]["service"]["name"] == wanted["spec"]["service"]["name"]
+}
+
+/// Fails if another installation holds one of the add-on's names.
+pub async fn check(client: &Client, addon: &Optional) -> anyhow::Result<()> {
+    for object in objects_of(addon)? {
+        ensure!(
+            read(client, &object)
+                .await?
+                .is_none_or(|found| is_ours(&found, &object)),
+            "cannot enable {}: {} belongs to another installation; remove that first",
+            addon.name,
+            title(&object)
+        );
+    }
+    Ok(())
+}
+
+/// Creates or updates the add-on's objects.
+pub async fn apply(client: &Client, settings: &Settings, addon: &Optional) -> anyhow::Result<()> {
+    for mut object in objects_of(addon)? {
+        let settled = async || {
+            let found = read(client, &object).await?;
+            let deleting = found
+                .iter()
+                .any(|found| found["metadata"]["deletionTimestamp"].is_string());
+            ensure!(!deleting, "{} is still being deleted", title(&object));
+            Ok(found)
+        };
+        let editable = EDITABLE.iter().any(|kind| object["kind"] == *kind);
+        if api::retry(DELETION_LIMIT, settled)
+            .await?
+            .is_some_and(|found| editable || !is_ours(&found, &object))
+        {
+            continue;
+        }
+        if object["kind"] == "APIService" {
+            let ca = files::read(&settings.layout.pki_file("ca.crt"))?;
+            object["spec"]["caBundle"] = json!(ByteString(ca.into_bytes()));
+        }
+        if has_other_default(client, &object).await? {
+            configuration::take(&mut object, "/metadata/annotations");
+        }
+        api::ensure(client, &object).await?;
+    }
+    Ok(())
+}
+
+/// Whether the object is a class, and the cluster already has a default class of that kind.
+async fn has_other_default(client: &Client, object: &Value) -> anyhow::Result<bool> {
+    if object["kind"] != "IngressClass" && object["kind"] != "StorageClass" {
+        return Ok(false);
+    }
+    let classes = api::api_of(client, object)?.list(&ListParams::default()).await?;
+    let mut annotations = classes.iter().flat_map(ResourceExt::annotations);
+    Ok(annotations.any(|(key, value)| key.ends_with("/is-default-class") && value == "true"))
+}
+
+/// Deletes the add-on's objects that `selected` accepts.
+pub async fn delete(client: &Client, addon: &Optional, selected: fn(&Value) -> bool) -> anyhow::Result<()> {
+    for object in objects_of(addon)?.iter().rev().filter(|object| selected(object)) {
+        if read(client, object)
+            .await?
+            .is_some_and(|found| is_ours(&found, object))
+        {
+            match api::api_of(client, object)?
+                .delete(name(object), &DeleteParams::default())
+                .await
+            {
+                Err(kube::Error::Api(status)) if status.code == 404 => {}
+                outcome => drop(outcome.with_context(|| format!("delete {}", title(object)))?),
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Waits until the API server serves the APIs that the add-ons register.
+pub async fn wait_for_apis(client: &Client, addons: &[Optional], limit: Duration) -> anyhow::Result<()> {
+    for addon in addons {
+        for service in objects_of(addon)?
+            .iter()
+            .filter(|object| object["kind"] == "APIService")
+        {
+            let (version, group) = name(service).split_once('.').unwrap_or_default();
+            api::retry(limit, async || {
+                api::get(client, &format!("/apis/{group}/{version}")).await
+            })
+            .await
+            .with_context(|| format!("{} is not available yet", title(service)))?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::addons::optional::{ALL, METRICS};
+
+    #[test]
+    fn workers_get_no_cluster_wide_access_to_secrets() {
+        let objects: Vec<Value> = ALL.iter().flat_map(|addon| objects_of(addon).unwrap()).collect();
+        let for_workers: Vec<&Value> = objects
+            .iter()
+            .filter(|one| {
+                one["kind"] == "ClusterRoleBinding" && one["subjects"].to_string().contains("\"Group\"")
+            })
+            .map(|binding| &binding["roleRef"]["name"])
+            .collect();
+        assert!(!for_workers.is_empty());
+        for role in objects.iter().filter(|one| one["kind"] == "ClusterRole") {
+            let rules = role["rules"].to_string();
+            assert!(!rules.contains('*'), "{role}");
+            assert!(
+                !rules.contains("secrets") || !for_workers.contains(&&role["metadata"]["name"]),
+                "{role}"
+            );
+        }
+    }
+
+    #[test]
+    fn an_api_service_that_was_taken_over_is_not_ours() {
+        let wanted = objects_of(&METRICS)
+            .unwrap()
+            .into_iter()
+            .find(|one| one["kind"] == "APIService")
+            .unwrap();
+        let mut found = wanted.clone();
+        assert!(is_ours(&found, &wanted));
+        found["spec"]["service"]["name"] = "metrics-server".into();
+        assert!(!is_ours(&found, &wanted));
+    }
+}

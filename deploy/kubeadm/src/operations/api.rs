@@ -1,0 +1,229 @@
+//! Connections to the API server, and bounded waits.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, ensure};
+use k8s_openapi::api::core::v1::Node;
+use kube::api::{DynamicObject, Patch, PatchParams, PostParams};
+use kube::core::{ApiResource, GroupVersionKind};
+use kube::{Api, Client};
+use serde_json::Value;
+use tokio::time::timeout;
+
+use crate::model::servers::Servers;
+use crate::model::settings::Settings;
+
+/// The time one attempt of [`retry`] may take.
+const ATTEMPT_LIMIT: Duration = Duration::from_secs(30);
+
+/// Connects with a kubeconfig's credentials, to `server` if given.
+pub async fn connect(kubeconfig: &Path, server: Option<&str>) -> anyhow::Result<Client> {
+    let config = keelson_client::load_config_at(Some(kubeconfig), server).await?;
+    Ok(keelson_client::connect_config(config, "kubeadm")?)
+}
+
+/// Connects to this control node's API server as an administrator. The endpoint may not be reachable yet.
+pub async fn admin(settings: &Settings) -> anyhow::Result<Client> {
+    let layout = &settings.layout;
+    let name = if layout.conf("super-admin").exists() {
+        "super-admin"
+    } else {
+        "admin"
+    };
+    connect(&layout.conf(name), Some(&settings.local_server())).await
+}
+
+/// Connects to one control node with `admin.conf`.
+pub async fn admin_at(settings: &Settings, server: std::net::SocketAddr) -> anyhow::Result<Client> {
+    connect(&settings.layout.conf("admin"), Some(&format!("https://{server}"))).await
+}
+
+/// Connects to the first other control node that is ready.
+pub async fn admin_of_other_node(settings: &Settings) -> anyhow::Result<Client> {
+    for server in Servers::other_control_nodes(settings) {
+        let client = admin_at(settings, server).await?;
+        if probe(&client).await.is_ok() {
+            return Ok(client);
+        }
+    }
+    Err(anyhow!("no other control node is ready"))
+}
+
+/// Connects to this control node or, if it is not ready, to another that is.
+pub async fn any_admin(settings: &Settings) -> anyhow::Result<Client> {
+    let own = admin(settings).await?;
+    if probe(&own).await.is_ok() {
+        return Ok(own);
+    }
+    Ok(admin_of_other_node(settings).await.unwrap_or(own))
+}
+
+/// Connects with a kubeconfig that kubeadm rendered and has not written to disk.
+pub async fn connect_text(kubeconfig: &str) -> anyhow::Result<Client> {
+    let config = kube::Config::from_custom_kubeconfig(
+        crate::io::yaml::parse(kubeconfig)?,
+        &kube::config::KubeConfigOptions::default(),
+    )
+    .await?;
+    Ok(keelson_client::connect_config(config, "kubeadm")?)
+}
+
+/// Connects as this node's kubelet.
+pub async fn kubelet(settings: &Settings) -> anyhow::Result<Client> {
+    connect(&settings.layout.conf("kubelet"), None).await
+}
+
+/// GETs a path outside the resource API.
+pub async fn get(client: &Client, path: &str) -> anyhow::Result<String> {
+    let response = client
+        .send(http::Request::get(path).body(Vec::new().into())?)
+        .await?;
+    let status = response.status();
+    let text = String::from_utf8_lossy(&response.into_body().collect_bytes().await?).into_owned();
+    anyhow::ensure!(
+        status.is_success(),
+        "GET {path} returned {status}: {}",
+        text.trim()
+    );
+    Ok(text)
+}
+
+/// Repeats an attempt until it succeeds; after `limit`, fails with the last error.
+pub async fn retry<T>(
+    limit: Duration,
+    mut attempt: impl AsyncFnMut() -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    let began = std::time::Instant::now();
+    loop {
+        let outcome = tokio::time::timeout(ATTEMPT_LIMIT.min(limit), attempt())
+            .await
+            .unwrap_or_else(|_| Err(anyhow!("no response")));
+        if outcome.is_ok() || began.elapsed() >= limit {
+            return outcome.with_context(|| format!("timed out after {limit:?}"));
+        }
+        tokio::time::sleep((began.elapsed() / 10).clamp(Duration::from_millis(25), Duration::from_secs(1)))
+            .await;
+    }
+}
+
+/// Waits until this control node's API server is ready.
+pub async fn wait_ready(settings: &Settings) -> anyhow::Result<()> {
+    let client = admin(settings).await?;
+    let ready = retry(settings.node.timeouts.control_plane(), async || {
+        get(&client, "/readyz").await
+    })
+    .await;
+    ready.map(drop).with_context(|| {
+        format!(
+            "the API server is not ready; see {}",
+            settings.log_of("kube-apiserver")
+        )
+    })
+}
+
+/// Waits for the kubelet to register this node.
+pub async fn wait_registered(client: &Client, settings: &Settings) -> anyhow::Result<()> {
+    let name = &settings.node.name;
+    let watch = async || {
+        let exists = |node: Option<&Node>| node.is_some();
+        Ok(kube::runtime::wait::await_condition(Api::all(client.clone()), name, exists).await?)
+    };
+    let registered = retry(settings.node.timeouts.kubelet(), watch).await;
+    registered.map(drop).with_context(|| {
+        format!(
+            "node {name} is not registered; see {}",
+            settings.log_of("kubelet")
+        )
+    })
+}
+
+/// Whether a node's Ready condition is true.
+pub fn is_ready(node: &Node) -> bool {
+    let mut conditions = node
+        .status
+        .iter()
+        .flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
+}
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// An anonymous client that accepts only API servers of this cluster.
+pub fn probe_client(server: &str, ca_file: &Path) -> anyhow::Result<kube::Client> {
+    let mut config = kube::Config::new(format!("https://{server}").parse()?);
+    config.root_cert = Some(
+        keelson_base::tls::load_certs(ca_file)?
+            .iter()
+            .map(|cert| cert.to_vec())
+            .collect(),
+    );
+    config.tls_server_name = Some("kubernetes".to_owned());
+    Ok(keelson_client::connect_config(
+        config,
+        crate::render::units::BALANCER,
+    )?)
+}
+
+/// Checks `/readyz`. With anonymous access turned off, a refusal is the only sign of life.
+pub async fn probe(client: &kube::Client) -> anyhow::Result<()> {
+    let check = async {
+        let response = client
+            .send(http::Request::get("/readyz").body(Vec::new().into())?)
+            .await?;
+        let status = response.status();
+        response.into_body().collect_bytes().await?;
+        ensure!(!status.is_server_error(), "/readyz returned {status}");
+        Ok(())
+    };
+    timeout(PROBE_TIMEOUT, check).await.context("no response")?
+}
+
+/// Calls [`ensure`] for each object in order.
+pub async fn ensure_all(client: &kube::Client, objects: &[Value]) -> anyhow::Result<()> {
+    for object in objects {
+        ensure(client, object).await?;
+    }
+    Ok(())
+}
+
+/// An API handle for the kind and namespace an object names.
+pub fn api_of(client: &kube::Client, object: &Value) -> anyhow::Result<Api<DynamicObject>> {
+    let api_version = object["apiVersion"].as_str().unwrap_or_default();
+    let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+    let kind = object["kind"].as_str().context("an object without kind")?;
+    let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, kind));
+    Ok(match object["metadata"]["namespace"].as_str() {
+        Some(namespace) => Api::namespaced_with(client.clone(), namespace, &resource),
+        None => Api::all_with(client.clone(), &resource),
+    })
+}
+
+/// Creates an object, or merges it into the one that is there.
+pub async fn ensure(client: &kube::Client, object: &Value) -> anyhow::Result<()> {
+    let name = object["metadata"]["name"]
+        .as_str()
+        .context("an object without name")?;
+    let what = || format!("write {} {name}", object["kind"].as_str().unwrap_or_default());
+    let api = api_of(client, object)?;
+    let typed: DynamicObject = serde_json::from_value(object.clone()).with_context(what)?;
+    let refused = match api.create(&PostParams::default(), &typed).await {
+        Ok(_) => return Ok(()),
+        Err(kube::Error::Api(status)) if may_exist(status.code) => kube::Error::Api(status),
+        Err(error) => return Err(error).with_context(what),
+    };
+    match api
+        .patch(name, &PatchParams::default(), &Patch::Merge(object))
+        .await
+    {
+        Ok(_) => Ok(()),
+        // The object does not exist, so report why the create failed.
+        Err(kube::Error::Api(status)) if status.code == 404 => Err(refused).with_context(what),
+        Err(error) => Err(error).with_context(what),
+    }
+}
+
+/// An existing Service with a fixed cluster IP is reported as invalid (422), not as a conflict.
+fn may_exist(code: u16) -> bool {
+    matches!(code, 409 | 422)
+}

@@ -1,0 +1,238 @@
+//! Backups: a tar file with a store snapshot, the shared keys and settings, and checksums. Also their schedule.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use crate::host::scratch::Scratch;
+use crate::io::files;
+use crate::model::configuration::or_seconds;
+use crate::model::servers::Servers;
+use crate::model::settings::Settings;
+use crate::model::store::Store;
+use crate::operations::shared_keys::{self, SharedKeys};
+
+pub const SNAPSHOT: &str = "snapshot.db";
+const MANIFEST: &str = "cluster.json";
+pub const CHECKSUMS: &str = "SHA256SUMS";
+const FORMAT: u32 = 1;
+const TEXT_BYTES_MAX: u64 = 16 << 20;
+const STAMP: &str = "%Y%m%dT%H%M%SZ";
+
+/// Everything in a backup besides the snapshot.
+#[derive(Deserialize, Serialize)]
+pub struct Manifest {
+    format: u32,
+    pub settings: Settings,
+    pub servers: Servers,
+    pub keys: SharedKeys,
+}
+
+/// The start of this node's file names. With the CA's hash in it, a new cluster never prunes an old one's backups.
+fn prefix(settings: &Settings) -> String {
+    let ca = format!(
+        "{:x}",
+        Sha256::digest(files::read(&settings.layout.pki_file("ca.crt")).unwrap_or_default())
+    );
+    format!("{}_{}_", settings.node.name, &ca[..8])
+}
+
+/// A new file name in the backup directory; `reason` is `manual`, `scheduled` or `upgrade`.
+pub fn default_path(settings: &Settings, reason: &str) -> PathBuf {
+    settings.backup_dir().join(format!(
+        "{}{}_{reason}.tar",
+        prefix(settings),
+        Timestamp::now().strftime(STAMP)
+    ))
+}
+
+/// This node's backups for a reason (any, if empty), oldest first.
+fn list(settings: &Settings, reason: &str) -> Vec<(Timestamp, PathBuf)> {
+    let (prefix, suffix) = (prefix(settings), format!("{reason}.tar"));
+    let dated = |path: PathBuf| {
+        let (stamp, _) = files::name(&path)
+            .strip_prefix(&prefix)?
+            .strip_suffix(&suffix)?
+            .split_once('_')?;
+        Some((stamp.parse().ok()?, path))
+    };
+    files::entries(&settings.backup_dir())
+        .into_iter()
+        .filter_map(dated)
+        .collect()
+}
+
+pub fn latest(settings: &Settings) -> Option<Timestamp> {
+    list(settings, "").pop().map(|(time, _)| time)
+}
+
+/// How often this node takes backups. A `--state-dir` node or an external etcd needs an explicit interval.
+pub fn interval(settings: &Settings) -> Option<Duration> {
+    let schedule = &settings.cluster.keelson.backup;
+    let wanted = schedule.interval.is_some() || (settings.has_store() && !settings.layout.is_local());
+    (settings.node.control_plane && wanted && !schedule.disabled)
+        .then(|| or_seconds(schedule.interval, 6 * 3600))
+}
+
+pub fn take_if_due(settings: &Settings, interval: Duration) -> anyhow::Result<()> {
+    let recent =
+        |(time, _): &(Timestamp, PathBuf)| Timestamp::now().duration_since(*time).unsigned_abs() < interval;
+    if !list(settings, "scheduled").iter().any(recent) {
+        let path = take_and_prune(settings, "scheduled")?;
+        tracing::info!(path = %path.display(), "saved a backup");
+    }
+    Ok(())
+}
+
+/// Takes a backup, then deletes the oldest ones that were taken for the same reason.
+pub fn take_and_prune(settings: &Settings, reason: &str) -> anyhow::Result<PathBuf> {
+    let path = default_path(settings, reason);
+    take(settings, &path)?;
+    let keep = settings.cluster.keelson.backup.keep.map_or(8, usize::from);
+    for (_, old) in list(settings, reason)
+        .iter()
+        .rev()
+        .filter(|(_, old)| *old != path)
+        .skip(keep - 1)
+    {
+        files::remove_file(old)?;
+    }
+    Ok(path)
+}
+
+/// Writes a backup to `path`.
+pub fn take(settings: &Settings, path: &Path) -> anyhow::Result<()> {
+    let scratch = Scratch::beside(path)?;
+    let keys = shared_keys::read(settings)?;
+    let store = Store::of(settings);
+    // A member that is cut off would serve an ever older snapshot and push good backups out.
+    store.members().context("the store has no quorum")?;
+    store.save_snapshot(&scratch.path().join(SNAPSHOT))?;
+    ensure!(
+        keys == shared_keys::read(settings)?,
+        "the keys changed during the backup; run it again"
+    );
+    let servers = Servers::read(&settings.layout.api_servers())
+        .unwrap_or_else(|_| Servers::new(settings, &Default::default()));
+    pack(
+        &Manifest {
+            format: FORMAT,
+            settings: settings.clone(),
+            servers,
+            keys,
+        },
+        scratch.path(),
+        path,
+    )
+}
+
+fn checksums(dir: &Path) -> anyhow::Result<String> {
+    let line = |name| {
+        let mut hash = Sha256::new();
+        std::io::copy(
+            &mut File::open(dir.join(name)).with_context(|| format!("{name} is missing"))?,
+            &mut hash,
+        )?;
+        Ok(format!("{:x}  {name}\n", hash.finalize()))
+    };
+    [MANIFEST, SNAPSHOT].into_iter().map(line).collect()
+}
+
+fn pack(manifest: &Manifest, dir: &Path, path: &Path) -> anyhow::Result<()> {
+    files::write_secret(&dir.join(MANIFEST), &serde_json::to_string_pretty(manifest)?)?;
+    std::fs::write(dir.join(CHECKSUMS), checksums(dir)?)?;
+    files::replace_staged(Some(dir), path, 0o600, |file| {
+        let mut archive = tar::Builder::new(file);
+        for name in [CHECKSUMS, MANIFEST, SNAPSHOT] {
+            archive.append_path_with_name(dir.join(name), name)?;
+        }
+        Ok(archive.finish()?)
+    })
+}
+
+/// Extracts a backup into `dir` and verifies it.
+pub fn unpack(path: &Path, dir: &Path) -> anyhow::Result<Manifest> {
+    let file = File::open(path).with_context(|| format!("open {}", path.display()))?;
+    let extract = || {
+        for entry in tar::Archive::new(file).entries()? {
+            let mut entry = entry.ok().context("invalid tar header")?;
+            let name = [CHECKSUMS, MANIFEST, SNAPSHOT]
+                .into_iter()
+                .find(|name| *entry.path_bytes() == *name.as_bytes())
+                .context("unexpected file in the archive")?;
+            ensure!(
+                name == SNAPSHOT || entry.size() <= TEXT_BYTES_MAX,
+                "{name} is too large"
+            );
+            std::io::copy(&mut entry, &mut File::create(dir.join(name))?)?;
+        }
+        ensure!(
+            checksums(dir)? == files::read(&dir.join(CHECKSUMS))?,
+            "checksum mismatch"
+        );
+        Ok(serde_json::from_str::<serde_json::Value>(&files::read(
+            &dir.join(MANIFEST),
+        )?)?)
+    };
+    let manifest = extract().with_context(|| format!("{} is damaged or not a backup", path.display()))?;
+    ensure!(
+        manifest["format"] == FORMAT,
+        "backup format {} needs a newer kubeadm",
+        manifest["format"]
+    );
+    Ok(serde_json::from_value(manifest)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn detects_damage_to_keys_or_snapshot() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("backup.tar");
+        std::fs::write(dir.path().join(SNAPSHOT), "OBJECTS").unwrap();
+        let keys = [("ca.key".to_owned(), "PRIVATE".to_owned())].into();
+        let manifest = Manifest {
+            format: FORMAT,
+            settings: crate::model::settings::tests::sample(),
+            servers: Servers::default(),
+            keys,
+        };
+        pack(&manifest, dir.path(), &path).unwrap();
+        let good = files::read(&path).unwrap();
+        let open = |text: &str| {
+            std::fs::write(&path, text).unwrap();
+            unpack(&path, crate::host::scratch::unlocked(&path).unwrap().path()).map(|manifest| manifest.keys)
+        };
+        assert_eq!(open(&good).unwrap(), manifest.keys);
+        for bad in [
+            "",
+            &good[..good.len() / 2],
+            &good.replace("OBJECTS", "OBJECTZ"),
+            &good.replace("PRIVATE", "PRIVATA"),
+        ] {
+            assert!(open(bad).unwrap_err().to_string().contains("damaged"));
+        }
+    }
+
+    #[test]
+    fn retention_sees_only_this_clusters_scheduled_backups() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut settings = crate::model::settings::tests::sample();
+        settings.layout = crate::model::layout::Layout::new(Some(dir.path().into()), None);
+        for (ca, reason) in [("old", "scheduled"), ("new", "manual"), ("new", "scheduled")] {
+            files::write_public(&settings.layout.pki_file("ca.crt"), ca).unwrap();
+            files::write_secret(&default_path(&settings, reason), "").unwrap();
+        }
+        assert_eq!(
+            (list(&settings, "scheduled").len(), list(&settings, "").len()),
+            (1, 2)
+        );
+    }
+}

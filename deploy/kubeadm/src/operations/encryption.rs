@@ -1,0 +1,271 @@
+//! Encryption of Secrets at rest: the API servers' key file, and key rotation across control nodes.
+//!
+//! The current file is published in a ConfigMap, sealed with a key derived from `sa.key`, which is never in the store.
+//! Each control node's agent copies it to disk. A rotation publishes three versions and, after each, waits until
+//! every API server reports that version's hash, so no server ever writes what another cannot read.
+
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use futures::{StreamExt, TryStreamExt};
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::{ConfigMap, Secret};
+use kube::api::{Api, ListParams, PostParams};
+use kube::{Client, ResourceExt};
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+
+use crate::io::output::say;
+use crate::io::{files, yaml};
+use crate::model::encryption::{FILE, is_managed};
+use crate::model::sealing::Key;
+use crate::model::settings::Settings;
+use crate::operations::api;
+use crate::operations::cluster::{self, config_maps};
+
+pub const CONFIG_MAP: &str = "keelson-encryption";
+
+const PAGE: u32 = 100;
+const CONCURRENT_WRITES: usize = 8;
+
+/// Creates the file if it is missing: with a key, or with the identity provider alone.
+pub fn ensure_file(settings: &Settings, encrypt: bool) -> anyhow::Result<()> {
+    let path = settings.layout.pki_file(FILE);
+    if path.exists() || !is_managed(&settings.cluster) {
+        return Ok(());
+    }
+    let providers: Vec<Value> = encrypt
+        .then(new_provider)
+        .into_iter()
+        .chain([identity()])
+        .collect();
+    files::write_secret(&path, &render(&providers))
+}
+
+fn identity() -> Value {
+    json!({"identity": {}})
+}
+
+fn new_provider() -> Value {
+    let (name, secret) = (
+        format!("key-{:016x}", rand::random::<u64>()),
+        rand::random::<[u8; 32]>(),
+    );
+    json!({"secretbox": {"keys": [{"name": name, "secret": STANDARD.encode(secret)}]}})
+}
+
+fn render(providers: &[Value]) -> String {
+    let body = yaml::render(&json!({
+        "apiVersion": "apiserver.config.k8s.io/v1", "kind": "EncryptionConfiguration",
+        "resources": [{"resources": ["secrets"], "providers": providers}],
+    }));
+    format!("{}\n{body}", header(&body))
+}
+
+fn header(body: &str) -> String {
+    format!("# Managed by kubeadm; do not edit. {:x}", Sha256::digest(body))
+}
+
+/// A file that someone edited may hold the only copy of a key, so it is never replaced.
+fn require_unedited(text: &str) -> anyhow::Result<()> {
+    ensure!(
+        text.split_once('\n')
+            .is_some_and(|(first, body)| first == header(body)),
+        "{FILE} was edited; name your own file in apiServer.extraArgs instead"
+    );
+    Ok(())
+}
+
+/// The providers of a file that [`render`] wrote.
+fn providers(text: &str) -> anyhow::Result<Vec<Value>> {
+    require_unedited(text)?;
+    let file: Value = yaml::parse(text)?;
+    Ok(file["resources"][0]["providers"]
+        .as_array()
+        .cloned()
+        .unwrap_or_default())
+}
+
+/// The provider lists of a rotation: new key readable, new key used for writes, old keys dropped.
+fn stages(old: &[Value], new: Value) -> [Vec<Value>; 3] {
+    let new = [new];
+    [
+        [old, &new].concat(),
+        [&new, old].concat(),
+        [new, [identity()]].concat(),
+    ]
+}
+
+fn sealing_key(settings: &Settings) -> anyhow::Result<Key> {
+    let key = pem::parse(files::read(&settings.layout.pki_file("sa.key"))?).context("parse sa.key")?;
+    Ok(Key::derive(CONFIG_MAP, key.contents()))
+}
+
+fn unseal(settings: &Settings, published: &ConfigMap) -> anyhow::Result<String> {
+    let sealed = published.binary_data.as_ref().and_then(|data| data.get(FILE));
+    sealing_key(settings)?
+        .open(sealed.map_or(&[], |bytes| &bytes.0))
+        .with_context(|| format!("decrypt ConfigMap {CONFIG_MAP} with this node's sa.key"))
+}
+
+fn seal(settings: &Settings, mut published: ConfigMap, text: &str) -> anyhow::Result<ConfigMap> {
+    published.metadata.name = Some(CONFIG_MAP.to_owned());
+    published.binary_data = Some([(FILE.to_owned(), ByteString(sealing_key(settings)?.seal(text)?))].into());
+    Ok(published)
+}
+
+/// Reads the ConfigMap, creating it from this node's file if it is missing.
+pub async fn published(client: &Client, settings: &Settings) -> anyhow::Result<ConfigMap> {
+    if let Some(published) = config_maps(client).get_opt(CONFIG_MAP).await? {
+        return Ok(published);
+    }
+    let first = seal(
+        settings,
+        ConfigMap::default(),
+        &files::read(&settings.layout.pki_file(FILE))?,
+    )?;
+    Ok(config_maps(client).create(&PostParams::default(), &first).await?)
+}
+
+/// Brings this node's file up to date with a consistent read.
+pub async fn fetch(client: &Client, settings: &Settings) -> anyhow::Result<()> {
+    if !is_managed(&settings.cluster) {
+        return Ok(());
+    }
+    let (text, path) = (
+        unseal(settings, &published(client, settings).await?)?,
+        settings.layout.pki_file(FILE),
+    );
+    match files::read(&path) {
+        Ok(old) if old == text => return Ok(()),
+        Ok(old) => require_unedited(&old)?,
+        Err(_) => {}
+    }
+    files::write_secret(&path, &text)
+}
+
+/// Replaces the key on all control nodes and re-encrypts every Secret. Safe to run again after an interruption.
+pub async fn rotate(settings: &Settings) -> anyhow::Result<()> {
+    ensure!(
+        is_managed(&settings.cluster),
+        "kubeadm does not manage this cluster's encryption configuration"
+    );
+    let client = api::admin(settings).await?;
+    let mut current = published(&client, settings).await?;
+    let text = unseal(settings, &current)?;
+    wait_until_loaded(&client, settings, &text).await?;
+    let [readable, active, only] = stages(&providers(&text)?, new_provider());
+    let mut publish = async |what: &str, providers: &[Value]| {
+        say("encryption", what);
+        let text = render(providers);
+        // The resource version makes one of two concurrent rotations stop here.
+        let next = seal(settings, current.clone(), &text)?;
+        current = config_maps(&client)
+            .replace(CONFIG_MAP, &PostParams::default(), &next)
+            .await
+            .context("publish the keys")?;
+        wait_until_loaded(&client, settings, &text).await
+    };
+    publish("Distributing a new key", &readable).await?;
+    publish("Switching writes to the new key", &active).await?;
+    // A create that was encrypted before the switch can commit after the first pass has listed. The server's
+    // deadline for writes bounds that delay.
+    let switched = tokio::time::Instant::now();
+    say(
+        "encryption",
+        format!("Re-encrypted {} Secrets", rewrite_secrets(&client).await?),
+    );
+    say("encryption", "Waiting for writes that began under the old key");
+    tokio::time::sleep_until(switched + WRITE_DEADLINE).await;
+    rewrite_secrets(&client).await?;
+    publish("Removing the old keys", &only).await
+}
+
+/// Longer than an API server works on one write.
+const WRITE_DEADLINE: Duration = Duration::from_secs(35);
+
+async fn wait_until_loaded(client: &Client, settings: &Settings, text: &str) -> anyhow::Result<()> {
+    let hash = format!("hash=\"sha256:{:x}\"", Sha256::digest(text));
+    let mut nodes = cluster::control_nodes(client).await?;
+    nodes.insert(settings.node.name.clone(), settings.api_address());
+    for (name, address) in nodes {
+        let server = api::admin_at(settings, address).await?;
+        let loaded = async || {
+            let metrics = api::get(&server, "/metrics").await?;
+            let reported = |line: &str| {
+                line.starts_with("apiserver_encryption_config_controller_last_config_info")
+                    && line.contains(&hash)
+                    && !line.ends_with(" 0")
+            };
+            ensure!(
+                metrics.lines().any(reported),
+                "it uses other keys; check keelson-agent there"
+            );
+            Ok(())
+        };
+        api::retry(settings.node.timeouts.control_plane(), loaded)
+            .await
+            .with_context(|| format!("the API server on {name} has not loaded the current keys"))?;
+    }
+    Ok(())
+}
+
+/// The API server rewrites an unchanged object if it is stored under an older key.
+async fn rewrite_secrets(client: &Client) -> anyhow::Result<usize> {
+    let rewrite = async |secret: Secret| {
+        let (namespace, name) = (secret.namespace().unwrap_or_default(), secret.name_any());
+        match Api::namespaced(client.clone(), &namespace)
+            .replace(&name, &PostParams::default(), &secret)
+            .await
+        {
+            // Someone else has deleted or rewritten it.
+            Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(()),
+            outcome => outcome
+                .map(drop)
+                .with_context(|| format!("re-encrypt Secret {namespace}/{name}")),
+        }
+    };
+    let (mut params, mut count) = (ListParams::default().limit(PAGE), 0);
+    loop {
+        let page = Api::<Secret>::all(client.clone())
+            .list(&params)
+            .await
+            .context("list Secrets")?;
+        count += page.items.len();
+        futures::stream::iter(page.items)
+            .map(&rewrite)
+            .buffer_unordered(CONCURRENT_WRITES)
+            .try_collect::<()>()
+            .await?;
+        params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
+        if params.continue_token.is_none() {
+            return Ok(count);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn servers_one_stage_apart_read_each_others_writes() {
+        for old in [vec![identity()], vec![new_provider(), identity()]] {
+            let new = new_provider();
+            let mut all = vec![providers(&render(&old)).unwrap()];
+            all.extend(stages(&old, new.clone()));
+            assert!(
+                all.windows(2)
+                    .all(|pair| pair[0].contains(&pair[1][0]) && pair[1].contains(&pair[0][0]))
+            );
+            assert_eq!(all[3], [new, identity()]);
+        }
+    }
+
+    #[test]
+    fn detects_an_edited_file() {
+        assert!(providers(&render(&[identity()]).replace("secrets", "configmaps")).is_err());
+    }
+}

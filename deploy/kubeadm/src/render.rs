@@ -1,0 +1,5 @@
+//! Units, configuration files and API objects, as functions of the model.
+
+pub mod objects;
+pub mod rbac;
+pub mod units;

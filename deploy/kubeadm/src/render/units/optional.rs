@@ -1,0 +1,163 @@
+//! The units of the optional add-ons.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use super::{Sandbox, Unit, text};
+use crate::model::addons::optional::{self, Optional};
+use crate::model::configuration::with_extra_args;
+use crate::model::service_manager::ServiceManager;
+use crate::model::settings::Settings;
+
+/// Whether a unit belongs to an optional add-on.
+pub fn is_unit(name: &str) -> bool {
+    optional::ALL.iter().any(|addon| addon.unit == name)
+}
+
+/// An add-on's unit on this node.
+pub fn unit(settings: &Settings, addon: &Optional) -> Unit {
+    let layout = &settings.layout;
+    let mut sandbox = Sandbox::user(addon.account, Vec::new());
+    sandbox.hides = [settings.store_dir(), layout.backups(), layout.kubelet()]
+        .map(|dir| text(&dir))
+        .into();
+    let mut flags = Vec::new();
+    if let Some(identity) = addon.identity {
+        let conf = text(&layout.conf(identity.conf));
+        flags.extend([
+            format!("--kubeconfig={conf}"),
+            format!("--node-name={}", settings.node.name),
+        ]);
+        sandbox.owns.push(conf);
+    }
+    if addon.serves_tls {
+        let [cert, key] =
+            ["crt", "key"].map(|ending| text(&layout.pki_file(&format!("{}.{ending}", addon.unit))));
+        flags.extend([
+            format!("--tls-cert-file={cert}"),
+            format!("--tls-private-key-file={key}"),
+        ]);
+        sandbox.owns.push(key);
+    } else {
+        sandbox.hides.push(text(&layout.pki()));
+    }
+    flags.extend(match *addon {
+        optional::METRICS => metrics(settings),
+        optional::LOCAL_STORAGE => local_storage(settings, &mut sandbox),
+        optional::LOAD_BALANCER => load_balancer(settings, &mut sandbox),
+        optional::INGRESS => ingress(settings, &mut sandbox),
+        optional::LOGS => logs(settings, &mut sandbox),
+        _ => dashboard(settings),
+    });
+    let extra = settings.cluster.keelson.addons.get(addon.name);
+    let flags = with_extra_args(flags, extra.map_or(&[], |own| &own.extra_args));
+    for (flag, dir) in flags.iter().filter_map(|flag| flag.split_once('=')) {
+        sandbox
+            .writes
+            .extend(matches!(flag, "--data-dir" | "--state-dir").then(|| dir.to_owned()));
+        // Volumes keep the owners that pods gave them.
+        sandbox
+            .owns
+            .extend((flag == "--state-dir").then(|| dir.to_owned()));
+    }
+    Unit {
+        after: vec![super::BALANCER],
+        // Killed after ordinary pods, but before the components that the node needs.
+        oom_score: -500,
+        sandbox: (!layout.is_local()).then_some(sandbox),
+        ..super::unit(settings, addon.unit, addon.description, flags)
+    }
+}
+
+fn node_ip(settings: &Settings) -> String {
+    format!("--node-ip={}", settings.node.address)
+}
+
+/// Only control nodes have the rights that an add-on's controller needs.
+fn controller(settings: &Settings) -> Option<String> {
+    settings.node.control_plane.then(|| "--controller".to_owned())
+}
+
+/// Kubelets sign their own serving certificates by default.
+fn metrics(settings: &Settings) -> Vec<String> {
+    let signed = settings
+        .cluster
+        .kubelet
+        .iter()
+        .any(|kubelet| kubelet["serverTLSBootstrap"] == true);
+    let mut flags = vec![node_ip(settings)];
+    flags.extend((!signed).then(|| "--kubelet-insecure-tls".to_owned()));
+    flags
+}
+
+fn local_storage(settings: &Settings, sandbox: &mut Sandbox) -> Vec<String> {
+    sandbox.capabilities = vec!["CAP_DAC_OVERRIDE", "CAP_FOWNER"];
+    let dir = settings.layout.addon_data(optional::LOCAL_STORAGE.name);
+    let mut flags = vec![node_ip(settings), format!("--data-dir={}", text(&dir))];
+    flags.extend(controller(settings));
+    flags
+}
+
+fn load_balancer(settings: &Settings, sandbox: &mut Sandbox) -> Vec<String> {
+    sandbox.capabilities = vec!["CAP_NET_RAW"];
+    if !settings.node.control_plane {
+        return vec!["--controllers=announcer".to_owned(), "--secure-port=0".to_owned()];
+    }
+    let conf = text(&settings.layout.conf(optional::LOAD_BALANCER.unit));
+    vec![
+        "--bind-address=127.0.0.1".to_owned(),
+        format!("--authentication-kubeconfig={conf}"),
+        format!("--authorization-kubeconfig={conf}"),
+    ]
+}
+
+fn ingress(settings: &Settings, sandbox: &mut Sandbox) -> Vec<String> {
+    sandbox.capabilities = vec!["CAP_NET_BIND_SERVICE"];
+    let second = settings.node.second_address.map(|second| format!(",{second}"));
+    let mut flags = vec![node_ip(settings) + &second.unwrap_or_default()];
+    flags.extend(controller(settings));
+    flags
+}
+
+fn logs(settings: &Settings, sandbox: &mut Sandbox) -> Vec<String> {
+    sandbox.capabilities = vec!["CAP_DAC_READ_SEARCH"];
+    let layout = &settings.layout;
+    let kubelet = crate::render::objects::node_kubelet_configuration(settings).unwrap_or_default();
+    vec![
+        node_ip(settings),
+        format!(
+            "--pod-logs-dir={}",
+            kubelet["podLogsDir"].as_str().unwrap_or("/var/log/pods")
+        ),
+        format!("--state-dir={}", text(&layout.addon_data(optional::LOGS.name))),
+        match settings.manager {
+            ServiceManager::Supervisor => format!("--component-logs-dir={}", text(&layout.log())),
+            ServiceManager::Systemd | ServiceManager::None => "--journal".to_owned(),
+        },
+    ]
+}
+
+fn dashboard(settings: &Settings) -> Vec<String> {
+    let bind: IpAddr = match dashboard_address(settings).ip() {
+        local if local.is_loopback() => local,
+        IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    vec![
+        format!("--server={}", settings.local_server()),
+        format!(
+            "--certificate-authority={}",
+            text(&settings.layout.pki_file("ca.crt"))
+        ),
+        format!("--bind-address={bind}"),
+    ]
+}
+
+/// Where a browser finds this node's dashboard by default. A local cluster keeps it on loopback.
+pub fn dashboard_address(settings: &Settings) -> SocketAddr {
+    let address = if settings.layout.is_local() {
+        Ipv4Addr::LOCALHOST.into()
+    } else {
+        settings.node.address
+    };
+    SocketAddr::new(address, 10443)
+}
