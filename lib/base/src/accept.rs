@@ -1,4 +1,4 @@
-//! The accept loop of the components' servers: one task per connection, up to a limit.
+//! An accept loop with only a total limit. Ports that others can reach use [`crate::listener`].
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,6 @@
 //! Requests a client certificate and checks only that the client holds its key. Authentication verifies the chain.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use rustls::client::danger::HandshakeSignatureValid;
@@ -9,14 +10,23 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::tls::provider;
+use crate::tls::{Hints, TlsError, following_subjects, provider};
 
 /// Takes every client certificate, once the client has proved that it holds the key.
 ///
 /// As Go's `RequestClientCert`: the chain is checked by the authenticators, each against the CA of its purpose (client CA,
 /// front proxy CA).
-#[derive(Debug)]
-struct AnyCertificate;
+struct AnyCertificate {
+    /// The names of those CAs, as they are now.
+    subjects: Box<dyn Fn() -> Vec<DistinguishedName> + Send + Sync>,
+    hints: Hints,
+}
+
+impl std::fmt::Debug for AnyCertificate {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("AnyCertificate")
+    }
+}
 
 impl ClientCertVerifier for AnyCertificate {
     fn client_auth_mandatory(&self) -> bool {
@@ -24,7 +34,7 @@ impl ClientCertVerifier for AnyCertificate {
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &[]
+        self.hints.lend(&(self.subjects)())
     }
 
     fn verify_client_cert(
@@ -78,5 +88,23 @@ fn public_key<'a>(cert: &'a CertificateDer<'_>) -> Result<SubjectPublicKeyInfoDe
 
 /// The verifier for [`crate::tls::ServerTls::config_with_verifier`].
 pub fn any_client() -> Arc<dyn ClientCertVerifier> {
-    Arc::new(AnyCertificate)
+    any_client_naming(Vec::new)
+}
+
+/// As [`any_client`], and the handshake names the CAs that these files hold at that time.
+///
+/// # Errors
+/// A file is not a usable CA bundle.
+pub fn any_client_of(bundles: &[&Path]) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
+    Ok(any_client_naming(following_subjects(bundles)?))
+}
+
+/// As [`any_client`], and each handshake names the CAs that `subjects` returns.
+pub fn any_client_naming(
+    subjects: impl Fn() -> Vec<DistinguishedName> + Send + Sync + 'static,
+) -> Arc<dyn ClientCertVerifier> {
+    Arc::new(AnyCertificate {
+        subjects: Box::new(subjects),
+        hints: Hints::default(),
+    })
 }

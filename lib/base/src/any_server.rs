@@ -10,7 +10,7 @@ use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signat
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 
-use crate::tls::{TlsError, load_certs, load_key, provider};
+use crate::tls::{TlsError, provider, with_own};
 
 #[derive(Debug)]
 struct AnyServer(Arc<CryptoProvider>);
@@ -59,8 +59,5 @@ pub fn any_server_config(own: Option<(&Path, &Path)>) -> Result<ClientConfig, Tl
         .with_safe_default_protocol_versions()?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(AnyServer(provider())));
-    Ok(match own {
-        None => builder.with_no_client_auth(),
-        Some((cert, key)) => builder.with_client_auth_cert(load_certs(cert)?, load_key(key)?)?,
-    })
+    with_own(builder, own)
 }

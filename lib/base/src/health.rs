@@ -2,26 +2,28 @@
 //!
 //! `respond` is pure over its checks; `serve` is the small server for components that have no other one.
 
+mod condition;
+
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::Incoming;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::metrics::{CONTENT_TYPE, Registry};
-use crate::{Shutdown, accept};
+pub use condition::{Condition, failed_checks, failure_reason};
 
-/// Connections a health server keeps open at once; more wait in the listen queue.
+use crate::Shutdown;
+use crate::listener::{self, Connection, Policy};
+use crate::metrics::{CONTENT_TYPE, Registry};
+
+/// Connections a health server keeps open at once.
 pub const CONNECTIONS_MAX: usize = 64;
 
 /// `Ok`, or why not.
@@ -273,26 +275,19 @@ fn text(status: StatusCode, content_type: &str, body: String) -> Response<Full<B
 /// Serves the paths above to anybody until shutdown, without TLS.
 pub async fn serve(listener: TcpListener, checks: Checks, metrics: Registry, shutdown: Shutdown) {
     let state = Arc::new((checks, metrics));
-    accept(listener, CONNECTIONS_MAX, shutdown, |stream| {
-        connection(stream, state.clone())
+    let policy = Policy::new(CONNECTIONS_MAX);
+    listener::accept(listener, policy, shutdown, |stream, connection| {
+        serve_connection(stream, connection, state.clone())
     })
     .await;
 }
 
-async fn connection(stream: TcpStream, state: Arc<(Checks, Registry)>) {
-    let service = service_fn(move |request: Request<Incoming>| {
-        let state = state.clone();
-        async move {
-            let uri = request.uri();
-            Ok::<_, Infallible>(answer(uri.path(), uri.query(), &state.0, &state.1))
-        }
-    });
-    let served = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new())
-        .serve_connection(TokioIo::new(stream), service)
-        .await;
-    if let Err(error) = served {
-        tracing::debug!(%error, "health connection ended");
-    }
+async fn serve_connection(stream: TcpStream, connection: Connection, state: Arc<(Checks, Registry)>) {
+    let handler = move |request: Request<Incoming>| {
+        let uri = request.uri();
+        std::future::ready(answer(uri.path(), uri.query(), &state.0, &state.1))
+    };
+    connection.serve_http(stream, handler).await;
 }
 
 #[cfg(test)]
@@ -347,6 +342,34 @@ mod tests {
         ] {
             assert_eq!(ask(&checks(), path).await, (status, body.to_owned()), "{path}");
         }
+    }
+
+    #[tokio::test]
+    async fn answers_while_another_source_floods_the_port() {
+        use tokio::io::{AsyncReadExt, AsyncWriteExt};
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        tokio::spawn(serve(
+            listener,
+            checks(),
+            Registry::default(),
+            Shutdown::default(),
+        ));
+        let mut held = Vec::new();
+        for _ in 0..CONNECTIONS_MAX + 8 {
+            let socket = tokio::net::TcpSocket::new_v4().unwrap();
+            socket.bind(([127, 0, 0, 2], 0).into()).unwrap();
+            held.push(socket.connect(address).await.unwrap());
+        }
+        let (mut other, mut text) = (TcpStream::connect(address).await.unwrap(), String::new());
+        other.write_all(b"GET /livez HTTP/1.0\r\n\r\n").await.unwrap();
+        // Shorter than the header timeout, which would free the places.
+        let patience = std::time::Duration::from_secs(20);
+        tokio::time::timeout(patience, other.read_to_string(&mut text))
+            .await
+            .unwrap()
+            .unwrap();
+        assert!(text.ends_with("\r\n\r\nok"), "{text}");
     }
 
     #[tokio::test]

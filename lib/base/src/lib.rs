@@ -1,4 +1,4 @@
-//! Process infrastructure for all programs: settings, TLS, logging, metrics, health endpoints, shutdown.
+//! Process infrastructure for all programs: settings, TLS, listeners, logging, metrics, health endpoints, shutdown.
 //!
 //! Invariant: TLS is configured here and nowhere else, with one crypto provider, so that a change of policy is one edit.
 
@@ -10,6 +10,7 @@ pub mod files;
 mod footprint;
 pub mod health;
 pub mod kubeconfig;
+pub mod listener;
 pub mod log_lines;
 pub mod logging;
 pub mod metrics;
@@ -23,7 +24,7 @@ pub mod tls;
 pub mod version;
 
 pub use accept::accept;
-pub use any_client::any_client;
+pub use any_client::{any_client, any_client_naming, any_client_of};
 pub use any_server::any_server_config;
 pub use settings as unused_flags;
 pub use shutdown::Shutdown;

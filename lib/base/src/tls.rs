@@ -4,6 +4,7 @@
 //! handshakes, at most every `RELOAD_INTERVAL`. A replacement that fails to load leaves the old certificate in use.
 
 mod cert_dir;
+mod hints;
 mod settings;
 mod sni;
 
@@ -24,6 +25,8 @@ use rustls::{
 };
 
 pub use cert_dir::certificate_in;
+pub use hints::subjects_of;
+pub(crate) use hints::{Hints, following_subjects};
 pub use settings::{SecurePort, SettingError};
 pub use sni::{SniCertificate, with_sni};
 
@@ -263,7 +266,7 @@ pub fn client_config_trusting(
     with_own(builder, own)
 }
 
-fn with_own(
+pub(crate) fn with_own(
     builder: ConfigBuilder<ClientConfig, WantsClientCert>,
     own: Option<(&Path, &Path)>,
 ) -> Result<ClientConfig, TlsError> {
@@ -387,6 +390,7 @@ struct FollowingVerifier {
     ca: PathBuf,
     auth: ClientAuth,
     followed: Followed<Arc<dyn ClientCertVerifier>>,
+    hints: Hints,
 }
 
 fn load_verifier(ca: &Path, auth: ClientAuth) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
@@ -408,6 +412,7 @@ impl FollowingVerifier {
             ca: ca.to_owned(),
             auth,
             followed,
+            hints: Hints::default(),
         })
     }
 
@@ -421,9 +426,8 @@ impl ClientCertVerifier for FollowingVerifier {
         self.auth == ClientAuth::Required
     }
 
-    /// Hints are optional and would pin the first bundle's names.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &[]
+        self.hints.lend(self.current().root_hint_subjects())
     }
 
     fn verify_client_cert(
@@ -542,6 +546,19 @@ mod tests {
         let server = CertificateParams::new(vec![SERVER.to_owned()]).unwrap();
         let signed = server.signed_by(&KeyPair::generate().unwrap(), &issuer).unwrap();
         (ca, signed.der().clone())
+    }
+
+    #[test]
+    fn unverifying_client_follows_its_certificate() {
+        let dir = tempfile::tempdir().unwrap();
+        let (cert, key) = certificate_in(dir.path(), "own", vec![SERVER.to_owned()]).unwrap();
+        let config = crate::any_server_config(Some((&cert, &key))).unwrap();
+        let (new_cert, new_key) = certificate_in(dir.path(), "new", vec!["new".to_owned()]).unwrap();
+        std::thread::sleep(RELOAD_INTERVAL);
+        std::fs::write(&cert, std::fs::read(&new_cert).unwrap()).unwrap();
+        std::fs::write(&key, std::fs::read(new_key).unwrap()).unwrap();
+        let shown = config.client_auth_cert_resolver.resolve(&[], &[]).unwrap();
+        assert_eq!(shown.cert, load_certs(&new_cert).unwrap());
     }
 
     #[test]

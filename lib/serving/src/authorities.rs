@@ -36,6 +36,15 @@ impl Authorities {
         }
     }
 
+    /// The CA names for the TLS handshake.
+    pub(crate) fn subjects(&self) -> Vec<rustls::DistinguishedName> {
+        let proxy = self.front_proxy.iter().map(|proxy| &proxy.ca_pem);
+        let bundles = self.client_ca_pem.iter().chain(proxy);
+        bundles
+            .flat_map(|pem| keelson_base::tls::subjects_of(pem))
+            .collect()
+    }
+
     /// Tells users by their certificates.
     ///
     /// # Errors

@@ -47,15 +47,21 @@ impl Gate {
         }
     }
 
-    /// Authorizes a request for `resource`, or else for its method and path.
+    /// Authorizes a request for `resource`, or else for its method and path. Calls `authenticated` if it has
+    /// valid credentials.
     pub(crate) async fn check(
         &self,
         certificates: &[CertificateDer<'static>],
         request: &Parts,
         resource: Option<Attributes>,
+        authenticated: impl FnOnce(),
     ) -> Result<(), Status> {
+        let user = self.user(certificates, &request.headers).await?;
+        if user.name != UserInfo::anonymous().name {
+            authenticated();
+        }
         let asked = Attributes {
-            user: self.user(certificates, &request.headers).await?,
+            user,
             path: request.uri.path().to_owned(),
             ..resource.unwrap_or_else(|| Attributes {
                 verb: request.method.as_str().to_ascii_lowercase().into(),
@@ -224,7 +230,7 @@ mod tests {
             ("/metrics", "good", Ok(())),
         ];
         for (path, token, expected) in table {
-            let outcome = gate.check(&[], &request(path, token), None).await;
+            let outcome = gate.check(&[], &request(path, token), None, || ()).await;
             let told = outcome
                 .as_ref()
                 .copied()
@@ -243,8 +249,8 @@ mod tests {
     #[tokio::test]
     async fn serves_only_health_without_kubeconfigs() {
         let gate = Gate::new(flags(""), None, None, None);
-        assert!(gate.check(&[], &request("/livez", ""), None).await.is_ok());
-        let refused = gate.check(&[], &request("/metrics", "good"), None).await;
+        assert!(gate.check(&[], &request("/livez", ""), None, || ()).await.is_ok());
+        let refused = gate.check(&[], &request("/metrics", "good"), None, || ()).await;
         assert_eq!(refused.unwrap_err().code, 403, "tokens count as none");
     }
 
@@ -275,8 +281,8 @@ mod tests {
         let flags = flags(&format!("--client-ca-file={}", file.display()));
         let gate = Gate::new(flags, None, None, None);
         let metrics = request("/metrics", "");
-        assert!(gate.check(&[master(&own)], &metrics, None).await.is_ok());
-        let refused = gate.check(&[master(&other)], &metrics, None).await;
+        assert!(gate.check(&[master(&own)], &metrics, None, || ()).await.is_ok());
+        let refused = gate.check(&[master(&other)], &metrics, None, || ()).await;
         assert_eq!(refused.unwrap_err().code, 401);
         std::fs::remove_file(file).unwrap();
     }

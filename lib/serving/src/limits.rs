@@ -2,12 +2,8 @@
 
 use std::time::Duration;
 
-/// Connections the port keeps open at once; more wait in the listen queue.
+/// Connections the port keeps open at once.
 pub const CONNECTIONS_MAX: usize = 512;
-/// How long a client may take for the TLS handshake.
-pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Idle time after which an HTTP/1 connection is closed and an HTTP/2 connection is pinged.
-pub const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long the API server may take to answer a review (upstream: 10 s).
 pub const REVIEW_TIMEOUT: Duration = Duration::from_secs(10);
 /// Cached results per kind of review.

@@ -1,6 +1,5 @@
 //! Listens on the secure port and serves authorized health and metrics requests.
 
-use std::convert::Infallible;
 use std::future::Future;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -12,19 +11,19 @@ use bytes::Bytes;
 use http::{HeaderValue, Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::Incoming;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::TokioExecutor;
 use hyper_util::server::conn::auto::Builder;
 use k8s_openapi::api::core::v1::ConfigMap;
 use keelson_base::health::{self, Checks};
+use keelson_base::listener::{Connection, Policy, accept};
 use keelson_base::metrics::Registry;
 use keelson_base::tls::{certificate_in, following_certificate};
-use keelson_base::{Shutdown, accept, self_signed};
+use keelson_base::{Shutdown, any_client_naming, self_signed};
 use keelson_client::Informer;
 use keelson_machinery::Status;
 use kube::runtime::watcher;
 use kube::{Api, Client};
-use rustls::ServerConfig;
+use rustls::server::ResolvesServerCert;
 use rustls_pki_types::CertificateDer;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
@@ -54,7 +53,7 @@ pub struct Component {
 }
 
 struct Server {
-    gate: Gate,
+    gate: Arc<Gate>,
     checks: Checks,
     metrics: Registry,
     routes: Arc<dyn Routes>,
@@ -89,11 +88,16 @@ pub async fn listen_with(
     if component.port == 0 {
         return Ok(Box::pin(async {}));
     }
-    let tls = TlsAcceptor::from(tls(component, &flags)?);
+    let certificate = certificate(component, &flags)?;
     let address = SocketAddr::new(flags.bind_address, component.port);
     let streams = flags.http2_max_streams_per_connection;
+    let gate = Arc::new(gate(component, flags.clone()).await?);
+    let named = gate.clone();
+    let verifier = any_client_naming(move || named.authorities().unwrap_or_default().subjects());
+    let tls = flags.tls().config_verifying(certificate, verifier);
+    let tls = TlsAcceptor::from(tls.context("invalid --tls-* flags")?);
     let server = Arc::new(Server {
-        gate: gate(component, flags).await?,
+        gate,
         checks,
         metrics,
         routes,
@@ -102,15 +106,16 @@ pub async fn listen_with(
         .await
         .with_context(|| format!("cannot listen on {address}: check --bind-address and --secure-port"))?;
     Ok(Box::pin(async move {
-        accept(listener, limits::CONNECTIONS_MAX, shutdown, |stream| {
-            connection(stream, tls.clone(), server.clone(), streams)
+        let policy = Policy::new(limits::CONNECTIONS_MAX);
+        accept(listener, policy, shutdown, |stream, connection| {
+            serve_connection(stream, connection, tls.clone(), server.clone(), streams)
         })
         .await;
     }))
 }
 
-fn tls(component: &Component, flags: &Flags) -> anyhow::Result<Arc<ServerConfig>> {
-    let certificate = match (&flags.tls_cert_file, &flags.tls_private_key_file) {
+fn certificate(component: &Component, flags: &Flags) -> anyhow::Result<Arc<dyn ResolvesServerCert>> {
+    Ok(match (&flags.tls_cert_file, &flags.tls_private_key_file) {
         (Some(cert), Some(key)) => following_certificate(cert, key)?,
         _ => {
             let names = [
@@ -127,8 +132,7 @@ fn tls(component: &Component, flags: &Flags) -> anyhow::Result<Arc<ServerConfig>
                 following_certificate(&cert, &key)?
             }
         }
-    };
-    flags.tls().config(certificate).context("invalid --tls-* flags")
+    })
 }
 
 async fn gate(component: &Component, flags: Flags) -> anyhow::Result<Gate> {
@@ -191,45 +195,44 @@ async fn published(client: &Client, tolerant: bool) -> anyhow::Result<Informer<C
     Ok(keelson_client::informer(api, only))
 }
 
-async fn connection(stream: TcpStream, tls: TlsAcceptor, server: Arc<Server>, streams: u32) {
-    let stream = match tokio::time::timeout(limits::HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
-        Ok(Ok(stream)) => stream,
-        Ok(Err(error)) => return tracing::debug!(%error, "TLS handshake failed"),
-        Err(_) => return tracing::debug!("TLS handshake timed out"),
+async fn serve_connection(
+    stream: TcpStream,
+    connection: Connection,
+    tls: TlsAcceptor,
+    server: Arc<Server>,
+    streams: u32,
+) {
+    let Some(stream) = connection.handshake(tls.accept(stream)).await else {
+        return;
     };
     let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let certificates: Arc<[CertificateDer<'static>]> = certificates.into();
-    let service = service_fn(move |request: Request<Incoming>| {
-        let (server, certificates) = (server.clone(), certificates.clone());
-        async move { Ok::<_, Infallible>(answer(&server, &certificates, request).await) }
-    });
+    let handler = |request: Request<Incoming>| {
+        let (server, connection, certificates) = (server.clone(), connection.clone(), certificates.clone());
+        async move { answer(&server, &connection, &certificates, request).await }
+    };
     let mut builder = Builder::new(TokioExecutor::new());
-    builder
-        .http1()
-        .timer(TokioTimer::new())
-        .header_read_timeout(limits::IDLE_TIMEOUT);
-    builder
-        .http2()
-        .timer(TokioTimer::new())
-        .keep_alive_interval(limits::IDLE_TIMEOUT);
     if streams > 0 {
         builder.http2().max_concurrent_streams(streams);
     }
-    let served = builder.serve_connection(TokioIo::new(stream), service).await;
-    if let Err(error) = served {
-        tracing::debug!(%error, "connection ended");
-    }
+    connection.serve_http_with(stream, &builder, handler).await;
 }
 
 async fn answer(
     server: &Server,
+    connection: &Connection,
     certificates: &[CertificateDer<'static>],
     request: Request<Incoming>,
 ) -> Response<Full<Bytes>> {
     let (request, _) = request.into_parts();
     let resource = server.routes.attributes(&request);
     let is_resource = resource.is_some();
-    if let Err(status) = server.gate.check(certificates, &request, resource).await {
+    let authenticated = || connection.set_authenticated();
+    if let Err(status) = server
+        .gate
+        .check(certificates, &request, resource, authenticated)
+        .await
+    {
         return refusal(&status);
     }
     let uri = &request.uri;
