@@ -1,37 +1,36 @@
 //! kube-scheduler: assigns pods to nodes.
 //!
-//! `scheduler` decides and knows no client; `driver` watches, writes and keeps the time. Plugins are listed in
-//! `plugins::PLUGINS`.
+//! The modules are layers, declared below from top to bottom. A module may use only those declared after it.
 
-pub mod args;
-pub mod cluster;
-pub mod columns;
-pub mod config;
-pub mod devices;
-pub mod diagnosis;
-pub mod driver;
-pub mod evaluate;
-pub mod extenders;
-pub mod flags;
-pub mod hint;
-pub mod limits;
-pub mod metrics;
-pub mod model;
-pub mod nominations;
-pub mod objects;
-pub mod observed;
-pub mod plugins;
-pub mod prebind;
-pub mod preemption;
-pub mod profile;
-pub mod queue;
-pub mod recorder;
-pub mod reservation;
-mod resource_metrics;
+mod compat;
+
+// Start-up.
 pub mod run;
-pub mod scheduler;
+
+// The scheduling loop, with all watches and writes.
+pub mod driver;
+
+// The choice of a node or of victims for each pod, without I/O.
+mod decision;
+
+pub mod extenders;
+
+// Flags and the configuration file.
+pub mod config;
+
+pub mod queue;
+
+// Profiles and plugins.
+mod framework;
+
+// The cluster's state, updated event by event.
+mod cache;
+
+pub mod model;
+
+pub mod limits;
+
 #[cfg(test)]
 mod testing;
-pub mod unbound_claims;
-pub mod watches;
-pub mod writes;
+
+pub use compat::*;

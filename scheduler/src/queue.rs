@@ -9,12 +9,10 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::hint::Change;
+use crate::framework::plugins::{PLUGINS, PluginSet};
+pub use crate::model::Millis;
+use crate::model::hint::Change;
 use crate::model::pod::{Pod, Uid};
-use crate::plugins::{PLUGINS, PluginSet};
-
-/// Milliseconds of the process's clock.
-pub type Millis = u64;
 
 /// Backoff of pods that failed, doubling from the first to the second.
 #[derive(Clone, Copy, Debug)]

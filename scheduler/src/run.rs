@@ -14,15 +14,15 @@ use keelson_serving::Component;
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::config::File;
+use crate::config::flags::Flags;
+use crate::decision::scheduler::Scheduler;
+use crate::driver::metrics::Metrics;
+use crate::driver::recorder::Recorder;
+use crate::driver::resource_metrics::ResourceMetrics;
 use crate::driver::{self, Surroundings};
 use crate::extenders::Extenders;
-use crate::flags::Flags;
 use crate::limits::VOLUME_WAITS_MAX;
-use crate::metrics::Metrics;
 use crate::queue::Backoff;
-use crate::recorder::Recorder;
-use crate::resource_metrics::ResourceMetrics;
-use crate::scheduler::Scheduler;
 
 /// Runs kube-scheduler until shutdown.
 pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1 as api;
 use keelson_rules::time::parse_std_duration;
 use serde::Deserialize;
 
-use crate::args::{Args, ScoringStrategy, WeightedResource};
+use crate::framework::args::{Args, ScoringStrategy, WeightedResource};
 use crate::model::labels::{Labels, NodeTerm};
 use crate::model::terms::SpreadConstraint;
 

@@ -3,7 +3,7 @@
 use clap::Parser;
 
 use super::*;
-use crate::args::ScoringStrategy;
+use crate::framework::args::ScoringStrategy;
 
 const HEAD: &str = "apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration\n";
 
@@ -64,7 +64,7 @@ fn written_flags_are_a_configuration() {
         "--kubeconfig=/c",
         "--leader-elect-retry-period=3s",
     ];
-    let written = crate::flags::Flags::parse_from(flags).configuration();
+    let written = crate::config::flags::Flags::parse_from(flags).configuration();
     let file = File::parse(&yaml::to_string(&written)).unwrap();
     assert_eq!(file.client_connection.kubeconfig, "/c");
     assert_eq!(file.leader_election.retry_period.as_deref(), Some("3s"));

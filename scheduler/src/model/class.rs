@@ -15,7 +15,7 @@ use super::labels::{Labels, NodeTerm};
 use super::resources::{Resources, pod_requests};
 use super::terms::{AffinityTerm, HostPort, SpreadConstraint, Toleration};
 use super::volume::Volume;
-use crate::devices::ClaimRef;
+use crate::model::device_claim::ClaimRef;
 
 /// Names a class for as long as a pod of it is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

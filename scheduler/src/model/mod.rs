@@ -4,9 +4,17 @@
 //! pods of one template share one copy and one line of work.
 
 pub mod class;
+pub(crate) mod device_claim;
+pub mod hint;
 pub mod labels;
 pub mod node;
 pub mod pod;
 pub mod resources;
 pub mod terms;
 pub mod volume;
+
+/// Namespace and name; the namespace is empty for cluster-wide objects.
+pub type ObjectKey = (Box<str>, Box<str>);
+
+/// Milliseconds of the process's clock.
+pub type Millis = u64;

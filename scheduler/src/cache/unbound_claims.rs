@@ -1,0 +1,166 @@
+//! Chooses storage for `WaitForFirstConsumer` claims: an existing volume that the node reaches, or else provisioning.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use keelson_rules::volumes::{self, SELECTED_NODE};
+
+use crate::cache::objects::Objects;
+use crate::model::class::Requirements;
+use crate::model::node::Node;
+use crate::model::volume::{BoundVolume, Capacity, Class};
+
+/// Why a node cannot serve a claim. The texts are upstream's.
+#[derive(Debug, thiserror::Error)]
+pub enum NoStorage {
+    #[error("node(s) didn't find available persistent volumes to bind")]
+    Volume,
+    #[error("node(s) did not have enough free storage")]
+    Capacity,
+}
+
+/// The storage chosen for a claim.
+#[derive(Clone, Debug)]
+pub struct VolumeChoice {
+    pub claim: Arc<PersistentVolumeClaim>,
+    /// `None`: a volume is to be provisioned.
+    pub volume: Option<Box<str>>,
+}
+
+struct Unbound<'a> {
+    claim: &'a Arc<PersistentVolumeClaim>,
+    /// Chosen for another pod, or in an earlier attempt.
+    selected_node: Option<&'a str>,
+    /// Smallest first.
+    volumes: Vec<(&'a str, &'a BoundVolume)>,
+    /// The class, if a volume may be provisioned.
+    provisioning: Option<&'a Class>,
+    /// The topology segments with room for the claim, if its driver reports capacity.
+    segments: Option<Vec<&'a Capacity>>,
+}
+
+/// The unbound claims of one pod with their candidates, smallest claim first.
+#[derive(Default)]
+pub struct UnboundClaims<'a>(Vec<Unbound<'a>>);
+
+impl<'a> UnboundClaims<'a> {
+    /// Does the part of the matching that is the same for all nodes.
+    pub fn new(objects: &'a Objects, pod: &Requirements) -> Self {
+        let mut claims: Vec<_> = objects
+            .claims_of(pod)
+            .filter_map(|(_, claim)| claim?.unbound.as_ref())
+            .collect();
+        claims.sort_by_key(|claim| (volumes::requested(claim), &claim.metadata.name));
+        claims.dedup();
+        Self(
+            claims
+                .into_iter()
+                .map(|claim| Unbound::new(objects, claim))
+                .collect(),
+        )
+    }
+
+    /// # Errors
+    /// Why the node does not fit.
+    pub fn choose(&self, node: &Node) -> Result<Vec<VolumeChoice>, NoStorage> {
+        let mut choices: Vec<VolumeChoice> = Vec::new();
+        for unbound in &self.0 {
+            if unbound
+                .selected_node
+                .is_some_and(|selected| *selected != *node.name)
+            {
+                return Err(NoStorage::Volume);
+            }
+            let is_chosen = |name: &str| {
+                choices
+                    .iter()
+                    .any(|choice| choice.volume.as_deref() == Some(name))
+            };
+            let volume = unbound
+                .volumes
+                .iter()
+                .find(|(name, volume)| volume.is_reachable(&node.name, &node.labels) && !is_chosen(name));
+            if volume.is_none() {
+                unbound.check_provisioning(node)?;
+            }
+            choices.push(VolumeChoice {
+                claim: unbound.claim.clone(),
+                volume: volume.map(|(name, _)| (*name).into()),
+            });
+        }
+        Ok(choices)
+    }
+}
+
+impl<'a> Unbound<'a> {
+    fn new(objects: &'a Objects, claim: &'a Arc<PersistentVolumeClaim>) -> Self {
+        let in_flight = || {
+            objects
+                .reservations
+                .values()
+                .flat_map(|reserved| reserved.volumes.iter().map(|choice| (&*reserved.node, choice)))
+        };
+        let own = in_flight().find(|(_, choice)| choice.claim.metadata.uid == claim.metadata.uid);
+        let annotated = claim
+            .metadata
+            .annotations
+            .as_ref()
+            .and_then(|all| all.get(SELECTED_NODE));
+        let selected_node = annotated.map(String::as_str).or(own.map(|(node, _)| node));
+        let (mut reserved, mut free) = (Vec::new(), Vec::new());
+        for (name, volume) in &objects.volumes {
+            let Some(object) = &volume.unbound else { continue };
+            let is_picked = |(_, choice): (&str, &VolumeChoice)| choice.volume.as_ref() == Some(name);
+            if own.is_some_and(is_picked)
+                || volumes::best(claim, std::slice::from_ref(object), true).is_some()
+            {
+                reserved.push((&**name, volume));
+            } else if selected_node.is_none()
+                && volumes::is_available_for(object, claim)
+                && !in_flight().any(is_picked)
+            {
+                free.push((&**name, volume));
+            }
+        }
+        free.sort_by_cached_key(|(name, volume)| {
+            (
+                volume
+                    .unbound
+                    .as_ref()
+                    .and_then(|object| volumes::capacity(object.spec.as_ref()?)),
+                *name,
+            )
+        });
+        let (class_name, size) = (volumes::claim_class(claim), volumes::requested(claim));
+        let provisioning = objects
+            .storage_classes
+            .get(class_name)
+            .filter(|class| class.provisions && reserved.is_empty());
+        // Once provisioning has begun, the reported capacity may already exclude this volume.
+        let checks_capacity = selected_node.is_none()
+            && provisioning
+                .is_some_and(|class| objects.reports_capacity.get(&class.provisioner) == Some(&true));
+        let roomy = objects
+            .capacities
+            .values()
+            .filter(|segment| *segment.class == *class_name && segment.largest_volume >= Some(size));
+        Self {
+            claim,
+            selected_node,
+            provisioning,
+            segments: checks_capacity.then(|| roomy.collect()),
+            volumes: if reserved.is_empty() { free } else { reserved },
+        }
+    }
+
+    fn check_provisioning(&self, node: &Node) -> Result<(), NoStorage> {
+        if !self.provisioning.is_some_and(|class| class.allows(&node.labels)) {
+            return Err(NoStorage::Volume);
+        }
+        let has_room = self
+            .segments
+            .as_ref()
+            .is_none_or(|segments| segments.iter().any(|segment| segment.nodes.matches(&node.labels)));
+        has_room.then_some(()).ok_or(NoStorage::Capacity)
+    }
+}

@@ -1,0 +1,447 @@
+//! The scheduler's state and decisions: takes in events, gives out one decision per waiting pod.
+//!
+//! Pure: no clock, no client. A decided pod is assumed to be on its node at once, so that the next decision counts it;
+//! the driver reports what became of the binding.
+//!
+//! Invariants: a pod is in the queue, under way (popped, its decision not yet reported), assumed, or placed, and never
+//! in two of these; what is assumed counts on its node exactly once, also after the watch shows it.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use k8s_openapi::api::resource::v1::ResourceClaim;
+
+use crate::cache::cluster::Cluster;
+use crate::cache::devices::Allocator;
+use crate::cache::observed::Observed;
+use crate::cache::reservation::Reservation;
+use crate::decision::diagnosis::Diagnosis;
+use crate::decision::evaluate::{self, Input};
+use crate::decision::nominations::Nominations;
+use crate::decision::preemption::{self, Candidate};
+use crate::extenders::Advice;
+use crate::framework::columns::{Columns, ColumnsCache};
+use crate::framework::plugins::{PLUGINS, dynamic_resources};
+use crate::framework::profile::Profile;
+use crate::model::class::{ClassId, Classes};
+use crate::model::hint::Change;
+use crate::model::node::Node;
+use crate::model::pod::{Pod, Uid};
+use crate::queue::{Backoff, Failure, Millis, Popped, Queue};
+
+/// What is to be done about one pod.
+#[derive(Clone, Debug)]
+pub enum Decision {
+    /// Bind it to a node. The reservation is written first.
+    Bind {
+        pod: Arc<Pod>,
+        node: Box<str>,
+        reservation: Option<Arc<Reservation>>,
+    },
+    /// Say that it fits nowhere.
+    Refuse {
+        pod: Arc<Pod>,
+        message: String,
+        nomination: Nomination,
+        victims: Vec<Arc<Pod>>,
+        /// The new state of a claim whose allocation keeps the pod off nodes that would fit.
+        deallocation: Option<Box<ResourceClaim>>,
+    },
+}
+
+/// What happens to a pod's nominated node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Nomination {
+    Keep,
+    Clear,
+    Node(Box<str>),
+}
+
+/// A pod that is decided but not yet seen on its node.
+#[derive(Debug)]
+struct Assumed {
+    popped: Popped,
+    node: Box<str>,
+}
+
+/// The scheduler.
+pub struct Scheduler {
+    pub cluster: Cluster,
+    pub queue: Queue,
+    pub classes: Classes,
+    profiles: Vec<Profile>,
+    columns: Vec<ColumnsCache>,
+    nominations: Nominations,
+    /// Where every placed or assumed pod is.
+    node_of: HashMap<Uid, Box<str>>,
+    assumed: HashMap<Uid, Assumed>,
+    decisions: u64,
+}
+
+impl Scheduler {
+    /// A scheduler of an empty cluster.
+    pub fn new(profiles: Vec<Profile>, backoff: Backoff) -> Self {
+        let mut cluster = Cluster::default();
+        cluster.want_topology(crate::framework::plugins::pod_topology_spread::HOSTNAME);
+        cluster.want_topology(crate::framework::plugins::pod_topology_spread::ZONE);
+        for constraint in profiles
+            .iter()
+            .flat_map(|p| p.args.default_constraints.iter().flatten())
+        {
+            cluster.want_topology(&constraint.topology_key);
+        }
+        Self {
+            cluster,
+            queue: Queue::new(backoff),
+            classes: Classes::default(),
+            columns: profiles.iter().map(|_| ColumnsCache::default()).collect(),
+            profiles,
+            nominations: Nominations::default(),
+            node_of: HashMap::new(),
+            assumed: HashMap::new(),
+            decisions: 0,
+        }
+    }
+
+    /// Takes in one event.
+    pub fn observe(&mut self, event: Observed, now: Millis) {
+        match event {
+            Observed::Pod(pod) => self.pod_changed(&pod, now),
+            Observed::PodGone(uid) => self.pod_gone(&uid, now),
+            Observed::Node(node) => self.node_changed(*node, now),
+            Observed::NodeGone(name) => {
+                if self.cluster.remove_node(&name) {
+                    self.queue.notice(Change::NodeRemoved, now);
+                }
+            }
+            Observed::Object(change) => {
+                if let Some(change) = change.apply(&mut self.cluster.objects) {
+                    self.queue.notice(change, now);
+                }
+            }
+        }
+    }
+
+    fn node_changed(&mut self, node: Node, now: Millis) {
+        let name = node.name.clone();
+        let generation = self.cluster.generation();
+        let before = self.cluster.set_node(node);
+        if self.cluster.generation() == generation {
+            return;
+        }
+        let after = self
+            .cluster
+            .node(self.cluster.find(&name).expect("it was just set"));
+        match &before {
+            Some(before) => self.queue.notice(Change::NodeUpdated { before, after }, now),
+            None => self.queue.notice(Change::NodeAdded(after), now),
+        }
+    }
+
+    fn pod_changed(&mut self, pod: &k8s_openapi::api::core::v1::Pod, now: Millis) {
+        let pod = Arc::new(Pod::new(pod, &mut self.classes));
+        let wanted = pod
+            .class
+            .affinity
+            .iter()
+            .chain(&pod.class.anti_affinity)
+            .map(|t| &t.topology_key);
+        let preferred = pod
+            .class
+            .preferred_affinity
+            .iter()
+            .chain(&pod.class.preferred_anti_affinity);
+        let spread = pod.class.spread.iter().map(|c| &c.topology_key);
+        for key in wanted
+            .chain(preferred.map(|(_, t)| &t.topology_key))
+            .chain(spread)
+        {
+            self.cluster.want_topology(key);
+        }
+        match &pod.node {
+            Some(_) if pod.finished => self.pod_gone(&pod.uid, now),
+            Some(node) => {
+                let node = node.clone();
+                self.pod_placed(pod, &node, now);
+            }
+            None => self.pod_pending(pod, now),
+        }
+    }
+
+    fn pod_placed(&mut self, pod: Arc<Pod>, node: &str, now: Millis) {
+        self.queue.remove(&pod.uid);
+        self.nominations.remove(&pod.uid);
+        self.assumed.remove(&pod.uid);
+        let before = self.node_of.insert(pod.uid.clone(), node.into());
+        let before = before.and_then(|old| self.cluster.remove_pod(&old, &pod.uid));
+        let class = pod.class.clone();
+        self.cluster.add_pod(pod);
+        match before {
+            Some(before) if before.class.id == class.id => {}
+            Some(before) => {
+                self.queue
+                    .notice(Change::PodRemoved { class: &before.class }, now);
+                self.queue.notice(Change::PodAdded { class: &class }, now);
+            }
+            None => self.queue.notice(Change::PodAdded { class: &class }, now),
+        }
+    }
+
+    fn pod_pending(&mut self, pod: Arc<Pod>, now: Millis) {
+        let Some(profile) = self.profiles.iter().find(|p| p.name == pod.class.scheduler_name) else {
+            return;
+        };
+        // The binding is under way. If it fails, the retry must see this version.
+        if let Some(assumed) = self.assumed.get_mut(&pod.uid) {
+            assumed.popped.pod = pod;
+            return;
+        }
+        if pod.deleting || pod.finished {
+            self.queue.remove(&pod.uid);
+            self.nominations.remove(&pod.uid);
+            return;
+        }
+        // A nomination of our own that the API does not show yet stays.
+        if pod.nominated_node.is_some() || self.nominations.node_of(&pod.uid).is_none() {
+            self.nominations.set(&pod, pod.nominated_node.as_deref());
+        }
+        let gated = profile.gates && !pod.gates.is_empty();
+        self.queue.upsert(pod, gated, now);
+    }
+
+    fn pod_gone(&mut self, uid: &Uid, now: Millis) {
+        self.queue.remove(uid);
+        self.nominations.remove(uid);
+        self.assumed.remove(uid);
+        let removed = self
+            .node_of
+            .remove(uid)
+            .and_then(|node| self.cluster.remove_pod(&node, uid));
+        if let Some(pod) = removed {
+            self.queue.notice(Change::PodRemoved { class: &pod.class }, now);
+        }
+    }
+
+    /// Decides about the next pod; `None` when none is ready.
+    pub fn decide(&mut self, now: Millis) -> Option<Decision> {
+        let popped = self.next(now)?;
+        Some(self.decide_on(popped, None, now))
+    }
+
+    /// Takes the next pod from the queue. It must be decided on or requeued before the next event is observed.
+    pub fn next(&mut self, now: Millis) -> Option<Popped> {
+        if self.cluster.objects.devices.expire(now) {
+            self.queue.notice(Change::Devices, now);
+        }
+        self.queue.pop(now)
+    }
+
+    /// The nodes that the extenders are asked about.
+    pub fn feasible_nodes(&mut self, pod: &Pod) -> Vec<Box<str>> {
+        let (at, id, columns) = self.take_columns(pod);
+        let nodes = evaluate::feasible_nodes(self.input(at, &columns, None), pod);
+        self.columns[at].put(id, columns);
+        nodes
+    }
+
+    /// The position of the pod's profile, and the refreshed columns of its class with their key.
+    fn take_columns(&mut self, pod: &Pod) -> (usize, ClassId, Columns) {
+        let at = self
+            .profiles
+            .iter()
+            .position(|p| p.name == pod.class.scheduler_name);
+        let at = at.expect("only pods of known profiles are queued");
+        // Pods of a StatefulSet or an indexed Job each have a class of their own, but share their columns.
+        let class = self.classes.intern(pod.class.node_scoped());
+        let mut columns = self.columns[at].take(class.id);
+        columns.refresh(&self.cluster, &self.profiles[at], &class);
+        (at, class.id, columns)
+    }
+
+    fn input<'a>(&'a self, profile: usize, columns: &'a Columns, advice: Option<&'a Advice>) -> Input<'a> {
+        Input {
+            cluster: &self.cluster,
+            profile: &self.profiles[profile],
+            columns,
+            nominations: &self.nominations,
+            tie_break: mixed(self.decisions),
+            advice,
+        }
+    }
+
+    /// Decides on a pod that [`Self::next`] returned.
+    pub fn decide_on(&mut self, popped: Popped, advice: Option<&Advice>, now: Millis) -> Decision {
+        let pod = popped.pod.clone();
+        self.decisions += 1;
+        let (at, id, columns) = self.take_columns(&pod);
+        let input = self.input(at, &columns, advice);
+        let result = evaluate::evaluate(input, &pod);
+        let decision = match result {
+            Ok(index) => {
+                let node = self.cluster.node(index).name.clone();
+                let reservation = Reservation::new(
+                    &self.cluster.objects,
+                    input.profile,
+                    &pod.class,
+                    self.cluster.node(index),
+                )
+                .map(Arc::new);
+                if let Some(reservation) = &reservation {
+                    let objects = &mut self.cluster.objects;
+                    objects.devices.assume(&reservation.devices);
+                    objects.reservations.insert(pod.uid.clone(), reservation.clone());
+                }
+                self.assume(popped, &node, now);
+                Decision::Bind {
+                    pod,
+                    node,
+                    reservation,
+                }
+            }
+            Err(diagnosis) => {
+                let preempted = self.preempt(input, &pod, &diagnosis);
+                self.refuse(popped, diagnosis, preempted, now)
+            }
+        };
+        self.columns[at].put(id, columns);
+        decision
+    }
+
+    fn preempt(&self, input: Input, pod: &Pod, diagnosis: &Diagnosis) -> Option<Result<Candidate, String>> {
+        (input.profile.preempts && diagnosis.total > 0).then(|| preemption::preempt(input, pod, diagnosis))
+    }
+
+    fn assume(&mut self, popped: Popped, node: &str, now: Millis) {
+        let placed = evaluate::placed(&popped.pod, node);
+        self.nominations.remove(&placed.uid);
+        self.node_of.insert(placed.uid.clone(), node.into());
+        self.assumed.insert(
+            placed.uid.clone(),
+            Assumed {
+                popped,
+                node: node.into(),
+            },
+        );
+        self.cluster.add_pod(placed.clone());
+        self.queue.notice(Change::PodAdded { class: &placed.class }, now);
+    }
+
+    fn refuse(
+        &mut self,
+        popped: Popped,
+        diagnosis: Diagnosis,
+        preempted: Option<Result<Candidate, String>>,
+        now: Millis,
+    ) -> Decision {
+        let pod = popped.pod.clone();
+        let mut victims = Vec::new();
+        let deallocation = self.deallocation(&pod, &diagnosis);
+        let (message, nomination) = match preempted {
+            _ if deallocation.is_some() => (
+                diagnosis.message(Some("deallocating a ResourceClaim")),
+                Nomination::Keep,
+            ),
+            None => (diagnosis.message(None), Nomination::Keep),
+            Some(Ok(candidate)) => {
+                let node = self.cluster.node(candidate.node).name.clone();
+                // Pods of lower priority that hoped for this node look for another one.
+                for other in self.nominations.below(pod.class.priority, &node) {
+                    self.nominations.remove(&other.uid);
+                    self.queue.activate(&other.uid, now);
+                }
+                self.nominations.set(&pod, Some(&node));
+                victims = candidate.victims;
+                (diagnosis.message(None), Nomination::Node(node))
+            }
+            Some(Err(why)) => {
+                // The first half is the answer of DynamicResources, which has nothing to give back.
+                let after = format!("no new claims to deallocate, preemption: {why}");
+                let keeps = why.starts_with("not eligible");
+                if !keeps {
+                    self.nominations.remove(&pod.uid);
+                }
+                let nomination = if keeps {
+                    Nomination::Keep
+                } else {
+                    Nomination::Clear
+                };
+                (diagnosis.message(Some(&after)), nomination)
+            }
+        };
+        self.queue
+            .requeue(popped, Failure::Refused(diagnosis.plugins()), now);
+        Decision::Refuse {
+            pod,
+            message,
+            nomination,
+            victims,
+            deallocation,
+        }
+    }
+
+    /// The binding of a pod ended. After a failure the pod is tried again.
+    pub fn bound(&mut self, uid: &Uid, success: bool, now: Millis) {
+        if let Some(reservation) = self.cluster.objects.reservations.remove(uid) {
+            self.cluster
+                .objects
+                .devices
+                .write_ended(&reservation.devices, now);
+            self.queue.notice(Change::Storage, now);
+            self.queue.notice(Change::Devices, now);
+        }
+        if success {
+            return;
+        }
+        // Gone from `assumed`: the watch showed it placed or deleted, which is the truth.
+        let Some(assumed) = self.assumed.remove(uid) else {
+            return;
+        };
+        self.node_of.remove(uid);
+        let removed = self.cluster.remove_pod(&assumed.node, uid);
+        if !assumed.popped.pod.deleting {
+            self.queue.requeue(assumed.popped, Failure::Error, now);
+        }
+        if let Some(pod) = removed {
+            self.queue.notice(Change::PodRemoved { class: &pod.class }, now);
+        }
+    }
+
+    fn deallocation(&self, pod: &Pod, diagnosis: &Diagnosis) -> Option<Box<ResourceClaim>> {
+        let mut plugins = diagnosis
+            .refusals
+            .iter()
+            .filter_map(|refusal| PLUGINS.get(refusal.row));
+        if pod.class.device_claims.is_empty() || !plugins.any(|row| row.name == dynamic_resources::ROW.name) {
+            return None;
+        }
+        Allocator::new(&self.cluster.objects.devices, &pod.class)
+            .ok()?
+            .deallocation(&pod.uid)
+            .map(Box::new)
+    }
+
+    /// Pods known to be on a node or assumed there.
+    pub fn placed_uids(&self) -> impl Iterator<Item = &Uid> {
+        self.node_of.keys()
+    }
+}
+
+impl Decision {
+    /// The pod it is about.
+    pub fn pod(&self) -> &Arc<Pod> {
+        match self {
+            Self::Bind { pod, .. } | Self::Refuse { pod, .. } => pod,
+        }
+    }
+}
+
+/// Spreads consecutive numbers evenly (splitmix64).
+fn mixed(n: u64) -> u64 {
+    let mut z = n.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    z ^ (z >> 31)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,126 @@
+//! Pods with claims, on node `a` in zone `a` and node `b` in zone `b`.
+
+use super::*;
+use crate::framework::plugins::pod_topology_spread::ZONE;
+use crate::model::volume::{BoundVolume, Capacity, Claim, Class};
+use crate::testing::object;
+
+impl World {
+    fn with_class(class: Value) -> Self {
+        let mut world = Self::new(&[zoned("a", "a"), zoned("b", "b")]);
+        let class = Class::new(&object(with(
+            class,
+            "volumeBindingMode",
+            json!("WaitForFirstConsumer"),
+        )));
+        world.see(Observed::Object(ObjectChange::StorageClass(
+            "s".into(),
+            Some(class),
+        )));
+        world
+    }
+
+    fn volume(&mut self, name: &str, volume: Value) {
+        self.see(Observed::Object(ObjectChange::Volume(
+            name.into(),
+            Some(BoundVolume::new(&object(volume))),
+        )));
+    }
+
+    fn claim(&mut self, name: &str, annotations: Value, volume: &str) {
+        let spec = json!({"storageClassName": "s", "volumeName": volume, "resources": {"requests": {"storage": "2Gi"}}});
+        let claim = object(
+            json!({"metadata": {"name": name, "uid": name, "annotations": annotations}, "spec": spec}),
+        );
+        self.see(Observed::Object(ObjectChange::Claim(
+            ("default".into(), name.into()),
+            Some(Claim::new(&claim)),
+        )));
+    }
+
+    fn schedule_user(&mut self, pod: &str, claim: &str) -> String {
+        self.pod(
+            pod,
+            json!({}),
+            with(
+                cpu("1"),
+                "volumes",
+                json!([{"persistentVolumeClaim": {"claimName": claim}}]),
+            ),
+        );
+        self.decide().unwrap()
+    }
+}
+
+#[test]
+fn local_volume_decides_the_node_and_goes_to_one_claim() {
+    let mut world = World::with_class(json!({"provisioner": "kubernetes.io/no-provisioner"}));
+    for (zone, size) in [("a", "1Gi"), ("b", "2Gi")] {
+        let terms = json!([{"matchExpressions": [{"key": ZONE, "operator": "In", "values": [zone]}]}]);
+        let affinity = json!({"required": {"nodeSelectorTerms": terms}});
+        let spec = json!({"storageClassName": "s", "capacity": {"storage": size}, "nodeAffinity": affinity});
+        world.volume(zone, json!({"spec": spec, "status": {"phase": "Available"}}));
+    }
+    world.claim("first", json!({}), "");
+    world.claim("second", json!({}), "");
+    assert_eq!(world.schedule_user("p1", "first"), "b");
+    assert!(
+        world
+            .schedule_user("p2", "second")
+            .contains("2 node(s) didn't find available persistent volumes")
+    );
+    world.scheduler.bound(&Uid("p1".into()), false, 0);
+    assert_eq!(world.decide().unwrap(), "b", "a failed binding frees the volume");
+}
+
+#[test]
+fn later_pods_follow_the_selected_node() {
+    let mut world = World::with_class(json!({"provisioner": "csi"}));
+    world.claim("shared", json!({}), "");
+    let first = world.schedule_user("p1", "shared");
+    assert_eq!(world.schedule_user("p2", "shared"), first);
+    world.claim(
+        "annotated",
+        json!({"volume.kubernetes.io/selected-node": first}),
+        "",
+    );
+    assert_eq!(world.schedule_user("p3", "annotated"), first);
+}
+
+#[test]
+fn provisioning_needs_an_allowed_topology_with_capacity() {
+    let allowed = json!([{"matchLabelExpressions": [{"key": ZONE, "values": ["b"]}]}]);
+    let mut world = World::with_class(json!({"provisioner": "csi", "allowedTopologies": allowed}));
+    world.see(Observed::Object(ObjectChange::ReportsCapacity(
+        "csi".into(),
+        Some(true),
+    )));
+    world.claim("data", json!({}), "");
+    assert!(
+        world
+            .schedule_user("p", "data")
+            .contains("1 node(s) did not have enough free storage")
+    );
+    let capacity = Capacity::new(&object(
+        json!({"storageClassName": "s", "capacity": "2Gi", "nodeTopology": {}}),
+    ));
+    world.see(Observed::Object(ObjectChange::Capacity(
+        Default::default(),
+        Some(capacity),
+    )));
+    assert_eq!(world.decide().unwrap(), "b");
+}
+
+#[test]
+fn zone_labels_of_a_volume_restrict_the_node() {
+    let mut world = World::with_class(json!({}));
+    world.claim("data", json!({"pv.kubernetes.io/bind-completed": "yes"}), "v");
+    world.volume("v", json!({"metadata": {"labels": {ZONE: "c"}}}));
+    assert!(
+        world
+            .schedule_user("p", "data")
+            .contains("2 node(s) had no available volume zone")
+    );
+    world.volume("v", json!({"metadata": {"labels": {ZONE: "c__b"}}}));
+    assert_eq!(world.decide().unwrap(), "b");
+}

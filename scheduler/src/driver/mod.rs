@@ -1,0 +1,373 @@
+//! The scheduling loop: hands events to the scheduler, asks it for decisions, and carries them out.
+//!
+//! One task owns the scheduler. Writes run beside it, at most `limits::WRITES_MAX` at a time; what became of a binding
+//! comes back through the same channel as the watches' events.
+
+pub mod metrics;
+pub mod prebind;
+pub mod recorder;
+pub(crate) mod resource_metrics;
+pub mod watches;
+pub mod writes;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use keelson_base::Shutdown;
+use kube::Client;
+use tokio::sync::oneshot::{self, error::TryRecvError};
+use tokio::sync::{Semaphore, mpsc};
+
+use self::metrics::{Attempt, Metrics};
+use self::recorder::{Occurrence, Recorder};
+use self::watches::Message;
+use self::writes::BindError;
+use crate::cache::reservation::Reservation;
+use crate::decision::scheduler::{Decision, Nomination, Scheduler};
+use crate::extenders::Extenders;
+use crate::limits::{EVENTS_MAX, EVENTS_PER_TURN, WRITES_MAX};
+use crate::model::pod::{Pod, Uid};
+use crate::queue::{Failure, Millis};
+
+/// What the loop needs besides the scheduler.
+#[derive(Clone)]
+pub struct Surroundings {
+    /// Places for pods whose claims wait for their volumes: the others of `WRITES_MAX` are for those that do not.
+    pub volume_waits: Arc<Semaphore>,
+    pub client: Client,
+    pub extenders: Arc<Extenders>,
+    pub recorder: Recorder,
+    pub metrics: Metrics,
+    /// Set once every kind is synced.
+    pub synced: Arc<AtomicBool>,
+}
+
+struct Driver {
+    scheduler: Scheduler,
+    around: Surroundings,
+    sender: mpsc::Sender<Message>,
+    started: Instant,
+    unsynced: usize,
+    writes: usize,
+    /// The last write of each pod that is being written: its next one comes after that, so that the last word stays.
+    written: HashMap<Uid, oneshot::Receiver<()>>,
+    /// Events taken in before this process leads: decisions wait, state does not.
+    leading: bool,
+}
+
+/// Runs the loop until shutdown. Decisions start when `lead` resolves.
+pub async fn run(
+    scheduler: Scheduler,
+    around: Surroundings,
+    lead: impl Future<Output = ()>,
+    shutdown: Shutdown,
+) {
+    let (sender, mut receiver) = mpsc::channel(EVENTS_MAX);
+    watches::start(&around.client, &sender);
+    let mut driver = Driver {
+        scheduler,
+        around,
+        sender,
+        started: Instant::now(),
+        unsynced: watches::KINDS,
+        writes: 0,
+        written: HashMap::new(),
+        leading: false,
+    };
+    let mut lead = std::pin::pin!(lead);
+    loop {
+        for _ in 0..EVENTS_PER_TURN {
+            let Ok(message) = receiver.try_recv() else { break };
+            driver.take_in(message);
+        }
+        if driver.may_decide() && !shutdown.is_set() && driver.decide_one().await {
+            // Watches and writes of this thread get their turn between decisions.
+            tokio::task::yield_now().await;
+            continue;
+        }
+        driver.around.metrics.show(driver.scheduler.queue.depths());
+        let due = driver.wait();
+        tokio::select! {
+            Some(message) = receiver.recv() => driver.take_in(message),
+            () = &mut lead, if !driver.leading => driver.leading = true,
+            () = sleep(due) => {}
+            () = shutdown.wait() => return,
+        }
+    }
+}
+
+async fn sleep(due: Option<Duration>) {
+    match due {
+        Some(due) => tokio::time::sleep(due).await,
+        None => std::future::pending().await,
+    }
+}
+
+impl Driver {
+    fn now(&self) -> Millis {
+        self.started.elapsed().as_millis() as Millis
+    }
+
+    fn may_decide(&self) -> bool {
+        self.leading && self.unsynced == 0 && self.writes < WRITES_MAX
+    }
+
+    /// How long nothing can be due; `None` when only a message can bring work.
+    fn wait(&self) -> Option<Duration> {
+        if !self.may_decide() {
+            return None;
+        }
+        let due = self.scheduler.queue.next_due()?;
+        Some(Duration::from_millis(due.saturating_sub(self.now()).max(1)))
+    }
+
+    fn take_in(&mut self, message: Message) {
+        let now = self.now();
+        match message {
+            Message::Observed(observed) => self.scheduler.observe(observed, now),
+            Message::Synced => {
+                self.unsynced = self.unsynced.saturating_sub(1);
+                if self.unsynced == 0 {
+                    self.around.synced.store(true, Ordering::Relaxed);
+                    tracing::info!(nodes = self.scheduler.cluster.live_count(), "caches are synced");
+                }
+            }
+            Message::Bound { uid, success } => {
+                self.write_ended(&uid);
+                self.scheduler.bound(&uid, success, now);
+            }
+            Message::Written(uid) => self.write_ended(&uid),
+        }
+    }
+
+    fn write_ended(&mut self, uid: &Uid) {
+        self.writes -= 1;
+        let last = self.written.get_mut(uid).map(oneshot::Receiver::try_recv);
+        if last == Some(Err(TryRecvError::Closed)) {
+            self.written.remove(uid);
+        }
+    }
+
+    /// Decides on one pod and starts its writes; false when no pod is ready. Events wait while extenders are called.
+    async fn decide_one(&mut self) -> bool {
+        let began = Instant::now();
+        let Some(popped) = self.scheduler.next(self.now()) else {
+            return false;
+        };
+        let (around, pod, attempts) = (self.around.clone(), popped.pod.clone(), popped.attempts);
+        let mut advice = None;
+        if around.extenders.are_interested(&pod) {
+            match around
+                .extenders
+                .consult(&pod, self.scheduler.feasible_nodes(&pod))
+                .await
+            {
+                Ok(given) => advice = Some(given),
+                Err(error) => {
+                    let now = self.now();
+                    self.scheduler.queue.requeue(popped, Failure::Error, now);
+                    self.write(pod.uid.clone(), async move {
+                        report_error(&around, &pod, keelson_base::error::chain(&error)).await;
+                        count(&around, &pod, "error", began);
+                        Message::Written(pod.uid.clone())
+                    });
+                    return true;
+                }
+            }
+        }
+        let decision = self.scheduler.decide_on(popped, advice.as_ref(), self.now());
+        around.metrics.algorithm.observe(began.elapsed().as_secs_f64());
+        self.write(pod.uid.clone(), carry_out(around, decision, began, attempts));
+        true
+    }
+
+    /// Runs a pod's write in the background, after its previous one.
+    fn write(&mut self, uid: Uid, write: impl Future<Output = Message> + Send + 'static) {
+        self.writes += 1;
+        let (ends, ended) = oneshot::channel();
+        let (previous, sender) = (self.written.insert(uid, ended), self.sender.clone());
+        tokio::spawn(async move {
+            if let Some(previous) = previous {
+                // Nothing is ever sent: the sender is dropped when the write has ended.
+                _ = previous.await;
+            }
+            let message = write.await;
+            drop(ends);
+            // The loop may be gone at shutdown.
+            _ = sender.send(message).await;
+        });
+    }
+}
+
+async fn carry_out(around: Surroundings, decision: Decision, began: Instant, attempts: u32) -> Message {
+    match decision {
+        Decision::Bind {
+            pod,
+            node,
+            reservation,
+        } => {
+            let success = bind(&around, &pod, &node, reservation.as_deref()).await;
+            count(&around, &pod, if success { "scheduled" } else { "error" }, began);
+            if success {
+                around.metrics.attempts_per_pod.observe(attempts.into());
+            }
+            Message::Bound {
+                uid: pod.uid.clone(),
+                success,
+            }
+        }
+        Decision::Refuse {
+            pod,
+            message,
+            nomination,
+            victims,
+            deallocation,
+        } => {
+            count(&around, &pod, "unschedulable", began);
+            refuse(&around, &pod, message, nomination, &victims).await;
+            if let Some(claim) = deallocation
+                && let Err(error) = writes::deallocate(&around.client, &claim).await
+            {
+                tracing::warn!(
+                    pod = pod.full_name(),
+                    "cannot deallocate a ResourceClaim: {error}"
+                );
+            }
+            Message::Written(pod.uid.clone())
+        }
+    }
+}
+
+fn count(around: &Surroundings, pod: &Pod, result: &'static str, began: Instant) {
+    let attempt = Attempt {
+        result,
+        profile: pod.class.scheduler_name.to_string(),
+    };
+    around.metrics.attempts.get_or_create(&attempt).inc();
+    around
+        .metrics
+        .attempt_duration
+        .get_or_create(&attempt)
+        .observe(began.elapsed().as_secs_f64());
+}
+
+async fn write_binding(
+    around: &Surroundings,
+    pod: &Pod,
+    node: &str,
+    reservation: Option<&Reservation>,
+) -> Result<(), BindError> {
+    if let Some(reservation) = reservation {
+        // Boxed, so that the task of an ordinary pod stays small.
+        Box::pin(prebind::run(&around.client, pod, reservation)).await?;
+    }
+    match around.extenders.binder(pod) {
+        Some(extender) => Ok(extender.bind(pod, node).await?),
+        None => writes::bind(&around.client, pod, node).await,
+    }
+}
+
+async fn bind(around: &Surroundings, pod: &Arc<Pod>, node: &str, reservation: Option<&Reservation>) -> bool {
+    let waits = reservation.map(|_| around.volume_waits.try_acquire());
+    let Ok(_place) = waits.transpose() else {
+        return false;
+    };
+    match write_binding(around, pod, node, reservation).await {
+        Ok(()) => {
+            let note = format!("Successfully assigned {} to {node}", pod.full_name());
+            tracing::debug!(pod = pod.full_name(), node, "bound");
+            around
+                .recorder
+                .record(Occurrence::new(pod, "Normal", "Scheduled", "Binding", note));
+            let age = jiff::Timestamp::now().as_second() - pod.created_s;
+            around.metrics.sli.observe(age.max(0) as f64);
+
+            true
+        }
+        Err(error) => {
+            report_error(
+                around,
+                pod,
+                format!("binding rejected: {}", keelson_base::error::chain(&error)),
+            )
+            .await;
+            false
+        }
+    }
+}
+
+async fn report_error(around: &Surroundings, pod: &Arc<Pod>, error: String) {
+    tracing::warn!(pod = pod.full_name(), error, "scheduling failed; retrying");
+    let patch = writes::refusal_patch(
+        pod,
+        "SchedulerError",
+        &error,
+        &Nomination::Keep,
+        jiff::Timestamp::now(),
+    );
+    around.recorder.record(Occurrence::new(
+        pod,
+        "Warning",
+        "FailedScheduling",
+        "Scheduling",
+        error,
+    ));
+    write_status(around, pod, patch).await;
+}
+
+async fn refuse(
+    around: &Surroundings,
+    pod: &Arc<Pod>,
+    message: String,
+    nomination: Nomination,
+    victims: &[Arc<Pod>],
+) {
+    tracing::debug!(pod = pod.full_name(), message, "unschedulable");
+
+    let note = message.clone();
+    around.recorder.record(Occurrence::new(
+        pod,
+        "Warning",
+        "FailedScheduling",
+        "Scheduling",
+        note,
+    ));
+    // The nomination first: it is what makes the room that is about to be made this pod's.
+    let patch = writes::refusal_patch(
+        pod,
+        "Unschedulable",
+        &message,
+        &nomination,
+        jiff::Timestamp::now(),
+    );
+    write_status(around, pod, patch).await;
+    let Nomination::Node(node) = &nomination else {
+        return;
+    };
+    around.metrics.preemption_attempts.inc();
+    around.metrics.preemption_victims.observe(victims.len() as f64);
+    for victim in victims.iter().filter(|v| !v.deleting) {
+        match writes::evict(&around.client, pod, victim).await {
+            Ok(()) => {
+                let note = format!("Preempted by pod {} on node {node}", pod.uid.0);
+                around
+                    .recorder
+                    .record(Occurrence::new(victim, "Normal", "Preempted", "Preempting", note));
+            }
+            Err(error) => {
+                let (error, victim) = (keelson_base::error::chain(&error), victim.full_name());
+                tracing::warn!(pod = pod.full_name(), victim, error, "cannot preempt");
+            }
+        }
+    }
+}
+
+async fn write_status(around: &Surroundings, pod: &Pod, patch: Option<serde_json::Value>) {
+    let Some(patch) = patch else { return };
+    if let Err(error) = writes::patch_status(&around.client, pod, patch).await {
+        let error = keelson_base::error::chain(&error);
+        tracing::warn!(pod = pod.full_name(), error, "cannot write the pod's status");
+    }
+}

@@ -1,0 +1,155 @@
+//! What decisions write to the API: bindings, conditions, nominations, preempted pods.
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1 as api;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
+
+use k8s_openapi::api::resource::v1::ResourceClaim;
+use kube::{Api, Client, ResourceExt};
+use serde_json::{Value, json};
+
+use crate::decision::scheduler::Nomination;
+use crate::driver::prebind::PrebindError;
+use crate::extenders::ExtenderError;
+use crate::model::pod::Pod;
+
+/// Why a pod could not be bound.
+#[derive(Debug, thiserror::Error)]
+pub enum BindError {
+    #[error(transparent)]
+    Prebind(#[from] PrebindError),
+    #[error(transparent)]
+    Extender(#[from] ExtenderError),
+    #[error("cannot bind")]
+    Binding(#[source] kube::Error),
+}
+
+/// Binds a pod to a node.
+pub async fn bind(client: &Client, pod: &Pod, node: &str) -> Result<(), BindError> {
+    let binding = json!({
+        "apiVersion": "v1",
+        "kind": "Binding",
+        "metadata": {"name": pod.name, "namespace": pod.class.namespace, "uid": pod.uid.0},
+        "target": {"kind": "Node", "name": node},
+    });
+    let pods: Api<api::Pod> = Api::namespaced(client.clone(), &pod.class.namespace);
+    let created = pods
+        .create_subresource("binding", &pod.name, &PostParams::default(), &binding)
+        .await;
+    created.map(|_: Value| ()).map_err(BindError::Binding)
+}
+
+/// Stores a claim's status without its allocation. Fails if the claim has changed.
+pub async fn deallocate(client: &Client, claim: &ResourceClaim) -> Result<(), kube::Error> {
+    let claims: Api<ResourceClaim> = Api::namespaced(client.clone(), &claim.namespace().unwrap_or_default());
+    claims
+        .replace_status(&claim.name_any(), &PostParams::default(), claim)
+        .await
+        .map(drop)
+}
+
+/// What a pod's status becomes when it is refused; `None` when it says so already.
+pub fn refusal_patch(
+    pod: &Pod,
+    reason: &str,
+    message: &str,
+    nomination: &Nomination,
+    now: Timestamp,
+) -> Option<Value> {
+    let said = pod
+        .unscheduled
+        .as_ref()
+        .is_some_and(|(r, m)| **r == *reason && **m == *message);
+    let mut status = serde_json::Map::new();
+    if !said {
+        let mut condition = json!({
+            "type": "PodScheduled", "status": "False", "reason": reason, "message": message,
+            "lastProbeTime": null,
+        });
+        if pod.generation > 0 {
+            condition["observedGeneration"] = pod.generation.into();
+        }
+        // The time of the last change of status, which stays False.
+        if pod.unscheduled.is_none() {
+            condition["lastTransitionTime"] = json!(Time(now));
+        }
+        status.insert("conditions".into(), json!([condition]));
+    }
+    let nominated = match nomination {
+        Nomination::Keep => pod.nominated_node.as_deref(),
+        Nomination::Clear => None,
+        Nomination::Node(node) => Some(&**node),
+    };
+    if nominated != pod.nominated_node.as_deref() {
+        status.insert("nominatedNodeName".into(), nominated.into());
+    }
+    (!status.is_empty()).then(|| json!({"metadata": {"uid": pod.uid.0}, "status": status}))
+}
+
+/// Patches a pod's status; a pod that is gone is no error.
+pub async fn patch_status(client: &Client, pod: &Pod, patch: Value) -> Result<(), kube::Error> {
+    let pods: Api<api::Pod> = Api::namespaced(client.clone(), &pod.class.namespace);
+    let patched = pods
+        .patch_status(&pod.name, &PatchParams::default(), &Patch::Strategic(patch))
+        .await;
+    ignore_missing(patched.map(|_| ()))
+}
+
+/// Deletes a victim, saying why in its status first.
+pub async fn evict(client: &Client, preemptor: &Pod, victim: &Pod) -> Result<(), kube::Error> {
+    let message = format!(
+        "{}: preempting to accommodate a higher priority pod",
+        preemptor.class.scheduler_name
+    );
+    let condition = json!({
+        "type": "DisruptionTarget", "status": "True", "reason": "PreemptionByScheduler", "message": message,
+        "lastProbeTime": null, "lastTransitionTime": Time(Timestamp::now()),
+    });
+    let patch = json!({"metadata": {"uid": victim.uid.0}, "status": {"conditions": [condition]}});
+    patch_status(client, victim, patch).await?;
+    let pods: Api<api::Pod> = Api::namespaced(client.clone(), &victim.class.namespace);
+    let same = Preconditions {
+        uid: Some(victim.uid.0.to_string()),
+        resource_version: None,
+    };
+    let params = DeleteParams {
+        preconditions: Some(same),
+        ..DeleteParams::default()
+    };
+    ignore_missing(pods.delete(&victim.name, &params).await.map(|_| ()))
+}
+
+fn ignore_missing(result: Result<(), kube::Error>) -> Result<(), kube::Error> {
+    match result {
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
+        other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::pod;
+
+    #[test]
+    fn a_refusal_is_written_once() {
+        let now = Timestamp::from_second(0).unwrap();
+        let mut pod = pod("a", "{}");
+        let patch = refusal_patch(&pod, "Unschedulable", "no", &Nomination::Clear, now).unwrap();
+        let condition = &patch["status"]["conditions"][0];
+        assert_eq!(condition["lastTransitionTime"], "1970-01-01T00:00:00Z");
+        assert_eq!(patch["status"].get("nominatedNodeName"), None);
+        pod.unscheduled = Some(("Unschedulable".into(), "no".into()));
+        assert_eq!(
+            refusal_patch(&pod, "Unschedulable", "no", &Nomination::Clear, now),
+            None
+        );
+        let nominated = Nomination::Node("n".into());
+        let patch = refusal_patch(&pod, "Unschedulable", "no", &nominated, now).unwrap();
+        assert_eq!(patch["status"], json!({"nominatedNodeName": "n"}));
+        pod.nominated_node = Some("n".into());
+        let patch = refusal_patch(&pod, "Unschedulable", "no", &Nomination::Clear, now).unwrap();
+        assert_eq!(patch["status"], json!({"nominatedNodeName": null}));
+    }
+}

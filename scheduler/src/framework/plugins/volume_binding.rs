@@ -1,0 +1,90 @@
+//! VolumeBinding: the node reaches the volumes of the pod's bound claims, and can serve its unbound ones.
+
+use super::{Cycle, Filter, Made, NodeView, Row, Scope, Verdict};
+use crate::cache::objects::Objects;
+use crate::cache::unbound_claims::UnboundClaims;
+use crate::model::class::{Class, Requirements};
+use crate::model::hint::Change;
+use crate::model::volume::{Claim, Volume};
+
+pub(crate) const ROW: Row = Row {
+    name: "VolumeBinding",
+    weight: 0,
+    scope: Scope::Cluster,
+    make: |_| Made {
+        filter: Some(Box::new(VolumeBinding)),
+        score: None,
+    },
+    hint: |change, _| matches!(change, Change::Storage) || change.offers_new_labels(),
+};
+
+struct VolumeBinding;
+
+/// Whether a claim's class leaves binding until a pod's node is chosen.
+fn waits(objects: &Objects, claim: &Claim) -> bool {
+    let class = claim
+        .storage_class
+        .as_ref()
+        .and_then(|name| objects.storage_classes.get(name));
+    claim.unbound.is_some() && class.is_some_and(|class| class.wait_for_consumer)
+}
+
+impl Filter for VolumeBinding {
+    fn prepare(&self, cycle: &mut Cycle, pod: &Class) -> Option<Verdict> {
+        let objects = &cycle.cluster.objects;
+        let mut immediate = false;
+        for (name, claim) in objects.claims_of(pod) {
+            let ephemeral = pod
+                .volumes
+                .iter()
+                .any(|v| matches!(v, Volume::Claim { name: n, ephemeral: true } if **n == *name));
+            let reason = match claim {
+                None if ephemeral => {
+                    format!(
+                        "waiting for ephemeral volume controller to create the persistentvolumeclaim \"{name}\""
+                    )
+                }
+                None => format!("persistentvolumeclaim \"{name}\" not found"),
+                Some(claim) if claim.lost => {
+                    format!(
+                        "persistentvolumeclaim \"{name}\" bound to non-existent persistentvolume \"{}\"",
+                        { claim.volume_name.as_deref().unwrap_or_default() }
+                    )
+                }
+                Some(claim) if claim.deleting => format!("persistentvolumeclaim \"{name}\" is being deleted"),
+                Some(claim) => {
+                    immediate |= !claim.bound && !waits(objects, claim);
+                    continue;
+                }
+            };
+            return Some(Verdict::unresolvable(reason));
+        }
+        cycle.unbound_claims = UnboundClaims::new(objects, pod);
+        immediate.then(|| Verdict::unresolvable("pod has unbound immediate PersistentVolumeClaims"))
+    }
+
+    fn active(&self, _: &Cycle, pod: &Requirements) -> bool {
+        !pod.volumes.is_empty()
+    }
+
+    fn filter(&self, cycle: &Cycle, pod: &Requirements, at: NodeView) -> Verdict {
+        let objects = &cycle.cluster.objects;
+        for volume_name in objects
+            .claims_of(pod)
+            .filter_map(|(_, claim)| claim?.volume_name.as_ref())
+        {
+            let Some(volume) = objects.volumes.get(volume_name) else {
+                return Verdict::unresolvable(
+                    "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)",
+                );
+            };
+            if !volume.is_reachable(&at.node.name, &at.node.labels) {
+                return Verdict::unresolvable("node(s) didn't match PersistentVolume's node affinity");
+            }
+        }
+        match cycle.unbound_claims.choose(at.node) {
+            Ok(_) => Verdict::Fit,
+            Err(reason) => Verdict::unresolvable(reason.to_string()),
+        }
+    }
+}
