@@ -11,11 +11,11 @@ use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use k8s_openapi::apimachinery::pkg::runtime::RawExtension;
 use keelson_controller::{Action, Verb};
+use keelson_rules::selector::Labels;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::revision::hash_name;
-use crate::selector::Labels;
 use crate::template;
 
 /// Label of revisions and pods that names the revision's hash.

@@ -6,9 +6,9 @@ use jiff::Timestamp;
 use k8s_openapi::api::rbac::v1::{ClusterRole, PolicyRule};
 use keelson_client::{Informer, Key};
 use keelson_controller::{Action, Controller, Failure, Plan, Queue};
+use keelson_rules::selector;
 
 use crate::context::Context;
-use crate::selector;
 
 const NAME: &str = "clusterrole-aggregation-controller";
 

@@ -12,10 +12,11 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use keelson_client::Key;
 use keelson_controller::{Action, Note, Plan, Queue, Verb};
 use keelson_rules::devices;
+use keelson_rules::taints;
 use serde_json::json;
 
 use crate::context::Context;
-use crate::{pods, taints, triggers};
+use crate::{pods, triggers};
 
 const NAME: &str = "device-taint-eviction-controller";
 /// Index of slices and allocated claims by driver and pool.

@@ -10,6 +10,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use keelson_client::{Event, Informer, Key};
+use keelson_rules::taints;
 
 use keelson_controller::{Action, Plan, Queue, Verb};
 use kube::{Api, Client};
@@ -18,7 +19,7 @@ use serde_json::json;
 
 use crate::context::Context;
 use crate::controllers::node_lifecycle::{BY_NODE, by_node, ready};
-use crate::{pods, taints};
+use crate::pods;
 
 const NAME: &str = "pod-garbage-collector-controller";
 /// How long a node must be missing.

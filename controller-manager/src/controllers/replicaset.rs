@@ -13,9 +13,10 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{OwnerReference, Time};
 use keelson_client::{EventType, Informer, Key};
 use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue, Verb};
+use keelson_rules::selector;
 
 use crate::context::Context;
-use crate::{owner, pods, selector, triggers};
+use crate::{owner, pods, triggers};
 
 /// Pods created or deleted per plan, at most.
 pub const BURST: usize = 500;

@@ -10,10 +10,11 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use keelson_client::{Informer, Key};
 use keelson_controller::{Action, Controller, Failure, Plan, Queue};
+use keelson_rules::selector;
 
 use crate::context::Context;
 use crate::controllers::replicaset::{self, Observed};
-use crate::{owner, pods, selector, triggers};
+use crate::{owner, pods, triggers};
 
 /// Upstream's event source; its controller name differs.
 const SOURCE: &str = "replication-controller";

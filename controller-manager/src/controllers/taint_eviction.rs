@@ -12,12 +12,12 @@ use k8s_openapi::api::core::v1::{Node, Pod, PodCondition, Taint, Toleration};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use keelson_client::{Event, Informer, Key};
 use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue};
+use keelson_rules::taints::{self, NO_EXECUTE};
 use parking_lot::Mutex;
 
 use crate::context::Context;
 use crate::controllers::node_lifecycle::{BY_NODE, by_node};
 use crate::pods;
-use crate::taints::{self, NO_EXECUTE};
 
 const NAME: &str = "taint-eviction-controller";
 

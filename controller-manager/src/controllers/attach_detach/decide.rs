@@ -10,11 +10,11 @@ use k8s_openapi::api::storage::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use keelson_controller::{Action, Note, Plan, Verb};
+use keelson_rules::taints::{self, OUT_OF_SERVICE};
 use serde_json::json;
 
 use super::names;
 use crate::controllers::node_lifecycle::ready;
-use crate::taints::{self, OUT_OF_SERVICE};
 
 /// How long a node that is not ready may go on using a volume nobody wants there.
 const UNMOUNT_WAIT: Duration = Duration::from_secs(6 * 60);

@@ -15,12 +15,13 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, 
 use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
 use keelson_client::{Event, Informer, Key};
 use keelson_controller::{Controller, Failure, Plan, Queue};
+use keelson_rules::taints;
 use parking_lot::Mutex;
 
 use self::decide::{Attachment, Observed, Wanted};
 use super::persistentvolume_binder as binder;
 use crate::context::Context;
-use crate::{claims, pods, taints, triggers};
+use crate::{claims, pods, triggers};
 
 /// Events come from here.
 const SOURCE: &str = "attachdetach-controller";

@@ -17,10 +17,11 @@ use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, DaemonSetSpec, D
 use k8s_openapi::api::core::v1::{Node, Pod};
 use keelson_client::{Event, Informer, Key};
 use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue};
+use keelson_rules::selector;
 
 use crate::context::Context;
 use crate::history::{self, Current, HASH_LABEL};
-use crate::{owner, pods, selector, triggers};
+use crate::{owner, pods, triggers};
 
 const NAME: &str = "daemonset-controller";
 /// Pods created or deleted per plan, at most.

@@ -4,10 +4,11 @@ use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetSpec};
 use k8s_openapi::api::core::v1::{
     Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, Toleration,
 };
+use keelson_rules::node_affinity;
+use keelson_rules::taints::{self, NO_EXECUTE, NO_SCHEDULE};
 
 use crate::history::HASH_LABEL;
-use crate::taints::{self, NO_EXECUTE, NO_SCHEDULE};
-use crate::{node_affinity, owner, pods};
+use crate::{owner, pods};
 
 /// Whether a daemon pod should start on a node, and whether one that runs there may stay.
 pub(super) fn fits(spec: &PodSpec, node: &Node) -> (bool, bool) {

@@ -1,12 +1,12 @@
 //! Table tests of the DaemonSet's decisions.
 
 use super::*;
-use crate::taints::{NO_EXECUTE, NO_SCHEDULE, taint};
 use k8s_openapi::api::apps::v1::{DaemonSetUpdateStrategy, RollingUpdateDaemonSet};
 use k8s_openapi::api::core::v1::{NodeSpec, PodCondition, PodSpec, PodStatus, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use keelson_controller::Verb;
+use keelson_rules::taints::{NO_EXECUTE, NO_SCHEDULE, taint};
 
 fn set(surge: i32) -> DaemonSet {
     let labels = Some([("app".to_owned(), "d".to_owned())].into());

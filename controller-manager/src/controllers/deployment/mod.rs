@@ -20,9 +20,10 @@ use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, ReplicaSet};
 use k8s_openapi::api::core::v1::Pod;
 use keelson_client::{Event, Informer, Key};
 use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue};
+use keelson_rules::selector;
 
 use crate::context::Context;
-use crate::{owner, pods, selector, triggers};
+use crate::{owner, pods, triggers};
 
 const NAME: &str = "deployment-controller";
 

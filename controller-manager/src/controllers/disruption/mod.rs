@@ -19,10 +19,11 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta, Owne
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use keelson_client::{Event, Informer, Key};
 use keelson_controller::{Action, Note, Plan, Queue};
+use keelson_rules::selector;
 
 use crate::context::Context;
 use crate::scaled::absolute;
-use crate::{discovery, owner, pods, selector, triggers};
+use crate::{discovery, owner, pods, triggers};
 
 const NAME: &str = "disruption-controller";
 /// Source of its events.

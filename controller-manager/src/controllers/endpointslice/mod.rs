@@ -18,10 +18,11 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use keelson_client::{Event, Informer, Key};
 use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue};
+use keelson_rules::selector;
 
 use crate::context::Context;
 use crate::limits::ENDPOINTS_PER_SLICE_MAX;
-use crate::{owner, pods, selector, triggers};
+use crate::{owner, pods, triggers};
 
 const NAME: &str = "endpointslice-controller";
 /// Label that names the controller that keeps a slice.

@@ -22,11 +22,12 @@ use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 use keelson_client::{Informer, Key};
 use keelson_controller::{Action, Controller, Failure, Plan, Queue};
+use keelson_rules::selector;
 use serde_json::json;
 
 use self::tally::Tally;
 use crate::context::Context;
-use crate::{owner, selector, triggers};
+use crate::{owner, triggers};
 
 const NAME: &str = "job-controller";
 /// Finalizer of pods not yet counted.

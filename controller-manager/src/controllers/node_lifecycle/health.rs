@@ -3,8 +3,7 @@
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-
-use crate::taints;
+use keelson_rules::taints;
 
 /// How long a node may say nothing.
 #[derive(Clone, Copy, Debug)]

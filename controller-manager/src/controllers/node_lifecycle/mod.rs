@@ -16,6 +16,7 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, ObjectReference, Pod};
 use keelson_client::{Event, EventType, Informer, Key, Recorder};
 use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue};
+use keelson_rules::taints::{self, NO_EXECUTE, NO_SCHEDULE};
 use kube::Api;
 use kube::runtime::watcher;
 use parking_lot::Mutex;
@@ -24,7 +25,6 @@ use self::health::Silence;
 pub(in crate::controllers) use self::health::ready;
 use self::zones::{Rates, Zones};
 use crate::context::Context;
-use crate::taints::{self, NO_EXECUTE, NO_SCHEDULE};
 use crate::{pods, triggers};
 
 const NAME: &str = "node-lifecycle-controller";

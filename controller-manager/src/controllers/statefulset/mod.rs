@@ -16,10 +16,11 @@ use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet, StatefulSetSpe
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodTemplateSpec};
 use keelson_client::{Informer, Key};
 use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue};
+use keelson_rules::selector;
 
 use crate::context::Context;
 use crate::history::{self, Current, HASH_LABEL};
-use crate::{owner, pods, selector, triggers};
+use crate::{owner, pods, triggers};
 
 const NAME: &str = "statefulset-controller";
 

@@ -1,0 +1,3 @@
+//! Items that lower layers re-export under their earlier public paths.
+
+pub use crate::flags::Flags;
