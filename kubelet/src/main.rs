@@ -1,7 +1,10 @@
 //! kubelet: the binary.
 
 use clap::Parser;
-use kubelet::{config::Config, flags::Flags, run};
+use kubelet::{
+    run,
+    settings::{Config, flags::Flags},
+};
 use std::process::ExitCode;
 
 fn main() -> ExitCode {

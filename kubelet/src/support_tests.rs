@@ -2,7 +2,7 @@
 //!
 //! Run with `KEELSON_BLESS=1` to rewrite the tables.
 
-use crate::configuration::{KubeletConfiguration, implemented, unimplemented};
+use crate::settings::file::{KubeletConfiguration, implemented, unimplemented};
 use keelson_testkit::specification;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,7 +52,7 @@ fn volume_classification_matches_the_code() {
         for field in fields.split(' ').filter(|field| *field != "name") {
             let volume = serde_json::from_value(json!({field: {}})).unwrap();
             assert_eq!(
-                crate::volumes::plugin(&volume).is_some(),
+                crate::resources::volumes::plugin(&volume).is_some(),
                 support.starts_with("Implemented"),
                 "{field}"
             );
@@ -89,7 +89,7 @@ fn every_configuration_field_is_classified() {
 fn every_upstream_configuration_field_is_known() {
     let mut known = leaves("", &json!(KubeletConfiguration::default()));
     known.extend(unimplemented::FIELDS.iter().map(|field| field.name().to_owned()));
-    for path in include_str!("configuration/upstream_fields.txt").lines().skip(1) {
+    for path in include_str!("settings/file/upstream_fields.txt").lines().skip(1) {
         assert!(
             known
                 .iter()

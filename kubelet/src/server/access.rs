@@ -1,6 +1,6 @@
 //! Authentication and authorization: client certificates, TokenReview and SubjectAccessReview.
 
-use crate::config::ServerConfig;
+use crate::settings::ServerConfig;
 use http::{Method, Request, StatusCode};
 use keelson_base::tls::Followed;
 use keelson_identity::authn::{

@@ -1,6 +1,6 @@
 //! TLS handshakes. Until there is a serving certificate they fail with "internal error", as upstream's do.
 
-use crate::certificates::serving::Serving;
+use crate::resources::certificates::serving::Serving;
 use rustls::ServerConfig;
 use std::io;
 use std::sync::Arc;

@@ -5,8 +5,8 @@
 
 use super::streams::Query;
 use super::{Answer, Body, Server, text};
-use crate::pod;
-use crate::runtime::{container_config, log_line, sandbox_config};
+use crate::rules::pod;
+use crate::rules::runtime::{container_config, log_line, sandbox_config};
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use http_body_util::{BodyExt, StreamBody};
@@ -136,7 +136,7 @@ async fn locate(
     container: &str,
     previous: bool,
 ) -> Result<(String, PathBuf, bool), String> {
-    use crate::runtime::labels;
+    use crate::rules::runtime::labels;
     use keelson_proto::cri::v1::ContainerFilter;
     let selector = std::collections::HashMap::from([
         (labels::POD_UID.to_owned(), pod::uid(pod).to_owned()),
@@ -147,11 +147,11 @@ async fn locate(
         ..ContainerFilter::default()
     };
     let mut found = server
-        .host
+        .inputs
         .cri
         .list_containers(filter)
         .await
-        .map_err(|s| crate::cri::describe(&s))?;
+        .map_err(|s| crate::resources::cri::describe(&s))?;
     found.sort_by_key(|c| std::cmp::Reverse(c.created_at));
     let name = pod::name(pod);
     let Some(one) = found.into_iter().nth(usize::from(previous)) else {
@@ -182,7 +182,7 @@ async fn locate(
         });
     };
     let attempt = one.metadata.as_ref().map_or(0, |m| m.attempt);
-    let dir = sandbox_config::log_directory(&server.host.settings.pod_logs_dir, pod);
+    let dir = sandbox_config::log_directory(&server.inputs.settings.pod_logs_dir, pod);
     let path = Path::new(&dir).join(container_config::log_path(container, attempt));
     let ended = one.state() == ContainerState::ContainerExited;
     Ok((one.id, path, ended))
@@ -229,7 +229,7 @@ impl Reader {
                 () = self.sender.closed() => return Ok(()),
                 () = tokio::time::sleep(LOOK_EVERY) => {
                     // After its end everything it wrote is read once more.
-                    last_look = !matches!(server.host.cri.container_status(id).await,
+                    last_look = !matches!(server.inputs.cri.container_status(id).await,
                         Ok(status) if status.state() == ContainerState::ContainerRunning);
                 }
             }

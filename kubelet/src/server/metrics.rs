@@ -1,22 +1,23 @@
 //! The handlers of `/metrics`, `/metrics/resource`, `/metrics/cadvisor` and `/stats/summary`.
 
 use super::{Answer, Server, json, text, with_type};
-use crate::cgroups::usage::Usage;
-use crate::stats::exposition::{CONTENT_TYPE, Exposition};
-use crate::stats::{self, PodStats, procfs};
-use crate::{cri, pod};
+use crate::resources::cgroups::usage::Usage;
+use crate::resources::cri;
+use crate::rules::pod;
+use crate::server::stats::exposition::{CONTENT_TYPE, Exposition};
+use crate::server::stats::{self, PodStats, procfs};
 use http::StatusCode;
 use std::sync::Arc;
 
 /// The kubelet's own metrics, with the gauges that are computed on request.
 pub(super) async fn own(server: &Server) -> Answer {
-    let (settings, pods) = (&server.host.settings, server.pods.list());
+    let (settings, pods) = (&server.inputs.settings, server.pods.list());
     let mut gauges = Exposition::default();
     gauges.volumes(&server.volumes.get(&settings.root_dir, &pods).await);
     gauges.add("kubelet_node_name", &[("node", &settings.node_name)], 1.0, None);
     let statuses = pods
         .iter()
-        .filter_map(|pod| server.host.sender.latest(pod::uid(pod)));
+        .filter_map(|pod| server.inputs.sender.latest(pod::uid(pod)));
     let running: Vec<usize> = statuses
         .map(|status| {
             let containers = status
@@ -40,12 +41,12 @@ pub(super) async fn own(server: &Server) -> Answer {
     with_type(
         StatusCode::OK,
         keelson_base::metrics::CONTENT_TYPE,
-        gauges.render() + &server.host.metrics.render(),
+        gauges.render() + &server.inputs.metrics.render(),
     )
 }
 
 pub(super) async fn usage(server: &Server, format: fn(Usage, &[PodStats]) -> Exposition) -> Answer {
-    match stats::collect(&server.host, &server.pods).await {
+    match stats::collect(&server.inputs.cri, &server.inputs.cgroups, &*server.pods).await {
         Ok(pods) => with_type(
             StatusCode::OK,
             CONTENT_TYPE,
@@ -56,25 +57,26 @@ pub(super) async fn usage(server: &Server, format: fn(Usage, &[PodStats]) -> Exp
 }
 
 pub(super) async fn summary(server: Arc<Server>) -> Answer {
-    let pods = match stats::collect(&server.host, &server.pods).await {
+    let pods = match stats::collect(&server.inputs.cri, &server.inputs.cgroups, &*server.pods).await {
         Ok(pods) => pods,
         Err(status) => return text(StatusCode::INTERNAL_SERVER_ERROR, cri::describe(&status)),
     };
     let volumes = server
         .volumes
-        .get(&server.host.settings.root_dir, &server.pods.list())
+        .get(&server.inputs.settings.root_dir, &server.pods.list())
         .await;
-    let runtime = tokio::net::UnixStream::connect(&server.host.config.runtime.socket).await;
+    let runtime = tokio::net::UnixStream::connect(&server.inputs.config.runtime.socket).await;
     let runtime_pid = runtime
         .ok()
         .and_then(|socket| socket.peer_cred().ok()?.pid()?.try_into().ok());
     let render = move || {
-        json(
-            &server
-                .summary
-                .lock()
-                .render(&server.host, &pods, &volumes, runtime_pid),
-        )
+        json(&server.summary.lock().document(
+            &server.inputs.settings,
+            &server.inputs.cgroups,
+            &pods,
+            &volumes,
+            runtime_pid,
+        ))
     };
     tokio::task::spawn_blocking(render)
         .await

@@ -4,20 +4,27 @@
 //! authorized (SubjectAccessReview) before its route runs. HTTP/1.1 only, because streams are upgrades.
 
 mod access;
-pub mod certificate;
+
 pub mod handshake;
 mod logs;
 mod metrics;
+pub(crate) mod pod_resources;
 mod routes;
+pub(crate) mod stats;
 mod streams;
 mod system_logs;
 
-use crate::certificates::serving::Serving;
-use crate::config::{Config, ServerConfig};
-use crate::host::Host;
-use crate::limits;
-use crate::pods::Pods;
-use crate::stats;
+pub use crate::compat::server::*;
+
+use crate::pods::ListPods;
+use crate::resources::certificates::self_signed::self_signed;
+use crate::resources::certificates::serving::Serving;
+use crate::resources::cgroups::Cgroups;
+use crate::resources::cri::Cri;
+use crate::resources::metrics::Metrics;
+use crate::resources::node_settings::Settings;
+use crate::settings::{Config, ServerConfig, limits};
+use crate::worker::status_sender::StatusSender;
 use access::Access;
 use anyhow::Context;
 use bytes::Bytes;
@@ -28,9 +35,11 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use k8s_openapi::api::core::v1::Node;
 use keelson_base::health::Checks;
 use keelson_base::tls;
 use keelson_base::{Shutdown, accept};
+use keelson_client::Informer;
 use rustls_pki_types::CertificateDer;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -43,10 +52,22 @@ const HANDSHAKE_PATIENCE: Duration = Duration::from_secs(10);
 pub(crate) type Body = BoxBody<Bytes, std::io::Error>;
 pub(crate) type Answer = Response<Body>;
 
+/// What the server reads of the node.
+pub(crate) struct Inputs {
+    pub config: Config,
+    pub settings: Settings,
+    pub client: kube::Client,
+    pub node: Informer<Node>,
+    pub cri: Cri,
+    pub cgroups: Cgroups,
+    pub metrics: Metrics,
+    pub sender: StatusSender,
+}
+
 /// The state shared by the handlers.
 pub(crate) struct Server {
-    pub host: Arc<Host>,
-    pub pods: Arc<Pods>,
+    pub inputs: Inputs,
+    pub pods: Arc<dyn ListPods>,
     access: Access,
     checks: Checks,
     volumes: stats::volumes::Cache,
@@ -54,38 +75,38 @@ pub(crate) struct Server {
 }
 
 /// Binds and serves until shutdown.
-pub async fn start(
-    config: &Config,
-    host: Arc<Host>,
-    pods: Arc<Pods>,
+pub(crate) async fn listen(
+    inputs: Inputs,
+    pods: Arc<dyn ListPods>,
     shutdown: Shutdown,
 ) -> anyhow::Result<()> {
+    let config = &inputs.config;
     let settings = &config.server;
     let checks = Checks::default();
-    serve_healthz(settings, &host, checks.clone(), shutdown.clone()).await?;
+    serve_healthz(settings, &inputs, checks.clone(), shutdown.clone()).await?;
     if !settings.enabled {
         return Ok(());
     }
-    let handshake = handshake(config, &host).context("cannot serve TLS")?;
+    let handshake = handshake(&inputs).context("cannot serve TLS")?;
     let listener = bind(&settings.address, settings.port).await?;
-    let access = Access::new(host.client.clone(), settings, config.node_name.clone())
+    let access = Access::new(inputs.client.clone(), settings, config.node_name.clone())
         .context("cannot load authentication.x509.clientCAFile")?;
+    tracing::info!(address = %settings.address, port = settings.port, "serving");
     let server = Arc::new(Server {
         checks,
         volumes: Default::default(),
         summary: Default::default(),
-        host,
+        inputs,
         pods,
         access,
     });
-
-    tracing::info!(address = %settings.address, port = settings.port, "serving");
     tokio::spawn(serve(listener, handshake, server, shutdown));
     Ok(())
 }
 
 /// The certificate the server shows: one the control plane signs, one that is configured, or one of its own making.
-fn handshake(config: &Config, host: &Arc<Host>) -> anyhow::Result<Handshake> {
+fn handshake(inputs: &Inputs) -> anyhow::Result<Handshake> {
+    let config = &inputs.config;
     let (settings, dir, node) = (&config.server, &config.cert_dir, &config.node_name);
     let verifier = match settings.client_ca {
         Some(_) => keelson_base::any_client(),
@@ -100,15 +121,15 @@ fn handshake(config: &Config, host: &Arc<Host>) -> anyhow::Result<Handshake> {
     };
     let offered = |certificate| port.config_verifying(certificate, verifier);
     if settings.tls_bootstrap {
-        let registry = host.metrics.registry();
+        let registry = inputs.metrics.registry();
         let signed = Arc::new(Serving::new(dir, node, settings.cert.as_ref(), &registry));
-        let (kept, host) = (signed.clone(), host.clone());
-        tokio::spawn(async move { kept.keep(host.client.clone(), &host.node).await });
+        let (serving, client, node) = (signed.clone(), inputs.client.clone(), inputs.node.clone());
+        tokio::spawn(async move { serving.keep(client, &node).await });
         return Ok(Handshake::new(offered(signed.clone())?, Some(signed)));
     }
     let (cert, key) = match &settings.cert {
         Some(pair) => pair.clone(),
-        None => certificate::self_signed(dir, node, &config.node_ips)
+        None => self_signed(dir, node, &config.node_ips)
             .context("cannot create the self-signed serving certificate")?,
     };
     Ok(Handshake::new(
@@ -118,7 +139,7 @@ fn handshake(config: &Config, host: &Arc<Host>) -> anyhow::Result<Handshake> {
 }
 
 async fn bind(address: &str, port: u16) -> anyhow::Result<TcpListener> {
-    let address = crate::handlers::join(address, port);
+    let address = crate::worker::handlers::join(address, port);
     TcpListener::bind(&address)
         .await
         .with_context(|| format!("cannot listen on {address}"))
@@ -127,7 +148,7 @@ async fn bind(address: &str, port: u16) -> anyhow::Result<TcpListener> {
 /// `/healthz` and the metrics without TLS, for the node's own supervisor.
 async fn serve_healthz(
     settings: &ServerConfig,
-    host: &Host,
+    inputs: &Inputs,
     checks: Checks,
     shutdown: Shutdown,
 ) -> anyhow::Result<()> {
@@ -138,7 +159,7 @@ async fn serve_healthz(
     tokio::spawn(keelson_base::health::serve(
         listener,
         checks,
-        host.metrics.registry(),
+        inputs.metrics.registry(),
         shutdown,
     ));
     Ok(())

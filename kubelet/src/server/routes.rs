@@ -1,8 +1,8 @@
 //! The server's paths.
 
 use super::{Answer, Server, json, logs, metrics, streams, system_logs, text, with_type};
-use crate::pod;
-use crate::stats::exposition;
+use crate::rules::pod;
+use crate::server::stats::exposition;
 use http::{Method, Request, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -28,7 +28,7 @@ pub(super) async fn route(server: Arc<Server>, request: Request<Incoming>) -> An
     let parts: Vec<&str> = path.split('/').filter(|p| !p.is_empty()).collect();
     let reads = matches!(*request.method(), Method::GET | Method::HEAD);
     match parts.as_slice() {
-        [first, ..] if DEBUGGING.contains(first) && !server.host.config.server.debugging_handlers => {
+        [first, ..] if DEBUGGING.contains(first) && !server.inputs.config.server.debugging_handlers => {
             text(StatusCode::METHOD_NOT_ALLOWED, "Debug endpoints are disabled.\n")
         }
         ["healthz"] | ["metrics", "slis"] if reads => {
@@ -36,7 +36,7 @@ pub(super) async fn route(server: Arc<Server>, request: Request<Incoming>) -> An
                 &format!("/{}", parts.join("/")),
                 request.uri().query(),
                 &server.checks,
-                &server.host.metrics.registry(),
+                &server.inputs.metrics.registry(),
             );
             answer.map(|body| body.map_err(|never| match never {}).boxed())
         }
@@ -50,10 +50,10 @@ pub(super) async fn route(server: Arc<Server>, request: Request<Incoming>) -> An
         ["metrics", "probes"] if reads => with_type(
             StatusCode::OK,
             keelson_base::metrics::CONTENT_TYPE,
-            server.host.metrics.render_probes(),
+            server.inputs.metrics.render_probes(),
         ),
         ["stats", "summary"] if reads => metrics::summary(server).await,
-        ["logs", ..] if !server.host.config.server.system_logs => {
+        ["logs", ..] if !server.inputs.config.server.system_logs => {
             text(StatusCode::METHOD_NOT_ALLOWED, "logs endpoint is disabled.\n")
         }
         ["logs", rest @ ..] if reads => system_logs::serve("/var/log".as_ref(), &rest.join("/")),
@@ -85,7 +85,7 @@ impl Server {
 fn pods(server: &Server) -> Answer {
     let with_status = |pod: Arc<Pod>| Pod {
         status: server
-            .host
+            .inputs
             .sender
             .latest(pod::uid(&pod))
             .or_else(|| pod.status.clone()),
@@ -96,12 +96,12 @@ fn pods(server: &Server) -> Answer {
 }
 
 fn configz(server: &Server) -> Answer {
-    let config = &server.host.config;
+    let config = &server.inputs.config;
     let effective = object!({
         "apiVersion": "kubelet.config.k8s.io/v1beta1", "kind": "KubeletConfiguration",
         "address": config.server.address, "port": config.server.port, "readOnlyPort": 0,
         "healthzPort": config.server.healthz_port, "clusterDNS": config.dns.servers, "clusterDomain": config.dns.domain,
-        "cgroupDriver": server.host.cgroups.driver().as_str(), "cgroupRoot": config.cgroup_root, "cgroupsPerQOS": config.cgroups_per_qos,
+        "cgroupDriver": server.inputs.cgroups.driver().as_str(), "cgroupRoot": config.cgroup_root, "cgroupsPerQOS": config.cgroups_per_qos,
         "maxPods": config.max_pods, "podLogsDir": config.pod_logs_dir, "seccompDefault": config.seccomp_default,
         "containerRuntimeEndpoint": format!("unix://{}", config.runtime.socket.display()), "rotateCertificates": config.rotate_certificates,
         "serverTLSBootstrap": config.server.tls_bootstrap,
@@ -111,6 +111,6 @@ fn configz(server: &Server) -> Answer {
     let mut shown = config.document.clone();
     // The headers may hold credentials.
     shown["staticPodURLHeader"].take();
-    crate::configuration::merge(&mut shown, effective);
+    crate::settings::file::merge(&mut shown, effective);
     json(&object!({"kubeletconfig": shown}))
 }

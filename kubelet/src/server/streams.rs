@@ -1,7 +1,8 @@
 //! Proxies exec, attach and port-forward to the runtime's streaming server. SPDY and WebSocket pass through unparsed.
 
 use super::{Answer, Server, text};
-use crate::{cri, pod};
+use crate::resources::cri;
+use crate::rules::pod;
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt, Empty};
@@ -46,7 +47,7 @@ async fn in_container(
     let pod = find(server, namespace, name, uid)?;
     let query = Query::parse(request.uri().query());
     let id = running(server, &pod, container).await?;
-    let cri = &server.host.cri;
+    let cri = &server.inputs.cri;
     let failed = |status: tonic::Status| (StatusCode::INTERNAL_SERVER_ERROR, cri::describe(&status));
     let url = match what {
         "run" => {
@@ -112,7 +113,7 @@ async fn port_forward(
         .filter_map(|p| p.parse().ok())
         .collect();
     let selector = HashMap::from([(
-        crate::runtime::labels::POD_UID.to_owned(),
+        crate::rules::runtime::labels::POD_UID.to_owned(),
         pod::uid(&pod).to_owned(),
     )]);
     let filter = PodSandboxFilter {
@@ -120,7 +121,7 @@ async fn port_forward(
         ..PodSandboxFilter::default()
     };
     let failed = |status: tonic::Status| (StatusCode::INTERNAL_SERVER_ERROR, cri::describe(&status));
-    let sandboxes = server.host.cri.list_pod_sandbox(filter).await.map_err(failed)?;
+    let sandboxes = server.inputs.cri.list_pod_sandbox(filter).await.map_err(failed)?;
     let ready = sandboxes
         .into_iter()
         .find(|s| s.state() == PodSandboxState::SandboxReady);
@@ -131,7 +132,7 @@ async fn port_forward(
         ))?
         .id;
     let url = server
-        .host
+        .inputs
         .cri
         .port_forward(PortForwardRequest {
             pod_sandbox_id: id,
@@ -158,11 +159,11 @@ async fn running(server: &Server, pod: &Pod, container: &str) -> Result<String, 
     use keelson_proto::cri::v1::{ContainerFilter, ContainerState};
     let selector = HashMap::from([
         (
-            crate::runtime::labels::POD_UID.to_owned(),
+            crate::rules::runtime::labels::POD_UID.to_owned(),
             pod::uid(pod).to_owned(),
         ),
         (
-            crate::runtime::labels::CONTAINER_NAME.to_owned(),
+            crate::rules::runtime::labels::CONTAINER_NAME.to_owned(),
             container.to_owned(),
         ),
     ]);
@@ -170,7 +171,7 @@ async fn running(server: &Server, pod: &Pod, container: &str) -> Result<String, 
         label_selector: selector,
         ..ContainerFilter::default()
     };
-    let list = server.host.cri.list_containers(filter).await;
+    let list = server.inputs.cri.list_containers(filter).await;
     let list = list.map_err(|s| (StatusCode::INTERNAL_SERVER_ERROR, cri::describe(&s)))?;
     let newest = list
         .into_iter()

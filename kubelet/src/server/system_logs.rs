@@ -18,7 +18,7 @@ fn read(root: &Path, relative: &str) -> io::Result<Answer> {
     let root = root.canonicalize()?;
     // The links in /var/log/containers are absolute, so they are resolved before the confined lookup.
     let real = root.join(relative).canonicalize()?;
-    let handle = crate::volumes::beneath::locate(
+    let handle = crate::resources::volumes::beneath::locate(
         &root,
         &Path::new(".").join(real.strip_prefix(&root).map_err(io::Error::other)?),
     )?;

@@ -1,13 +1,13 @@
 //! Gathers a container's environment, mounts and devices, and builds its CRI configuration.
 
 use super::Worker;
-use crate::images::Ensured;
-use crate::objects::Missing;
-use crate::plan::Start;
-use crate::pod::{self, Kind};
-use crate::runtime::container_config::{self, ContainerInputs};
-use crate::runtime::{env, hosts_file, sandbox_config, security};
-use crate::volumes::container_mounts::{self, MountInputs};
+use crate::resources::images::Ensured;
+use crate::resources::objects::Missing;
+use crate::resources::volumes::container_mounts::{self, MountInputs};
+use crate::rules::plan::Start;
+use crate::rules::pod::{self, Kind};
+use crate::rules::runtime::container_config::{self, ContainerInputs};
+use crate::rules::runtime::{env, hosts_file, sandbox_config, security};
 use k8s_openapi::api::core::v1::{Container, Service};
 use keelson_proto::cri::v1::{ContainerConfig, RuntimeHandlerFeatures};
 use std::path::Path;
@@ -89,7 +89,7 @@ impl Worker {
             .map_err(|error| error.to_string())??;
         config.cdi_devices = claimed;
         for response in devices {
-            crate::devices::assignment::apply(response, &mut config);
+            crate::resources::devices::assignment::apply(response, &mut config);
         }
         if let Some(mapping) = self.user_namespace {
             mapping.apply_to_container(&mut config);
@@ -102,7 +102,7 @@ impl Worker {
         &self,
         name: &str,
         config: &mut ContainerConfig,
-    ) -> Result<(), crate::cpus::Error> {
+    ) -> Result<(), crate::resources::cpus::Error> {
         let Some(cpus) = &self.host.cpus else {
             return Ok(());
         };

@@ -1,12 +1,12 @@
 //! Executes the planner's actions against the runtime.
 
 use super::{Next, Worker};
-use crate::cri;
-use crate::plan::actions::{KillReason, PodAction, Superseded};
-use crate::pod;
-use crate::runtime::{dns, sandbox_config};
-use crate::user_namespaces;
-use crate::volumes::{Volumes, setup::Context};
+use crate::resources::volumes::Volumes;
+use crate::resources::volumes::setup::Context;
+use crate::resources::{cri, user_namespaces};
+use crate::rules::plan::actions::{KillReason, PodAction, Superseded};
+use crate::rules::pod;
+use crate::rules::runtime::{dns, sandbox_config};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::node::v1::RuntimeClass;
 use keelson_client::EventType;
@@ -249,7 +249,7 @@ impl Worker {
     fn render_sandbox(&self, attempt: u32) -> PodSandboxConfig {
         let settings = &self.host.settings;
         let mut cluster = settings.dns.clone();
-        match crate::node::resolver::read(self.host.config.resolv_conf.as_deref()) {
+        match crate::system::resolver::read(self.host.config.resolv_conf.as_deref()) {
             Ok(current) => cluster.host = current,
             Err(error) => tracing::warn!(%error, "cannot read resolv.conf; using its content from startup"),
         }
@@ -285,7 +285,7 @@ impl Worker {
             .as_mut()
             .and_then(|linux| linux.security_context.as_mut())
         {
-            context.privileged = crate::runtime::security::of_sandbox(&self.pod).privileged;
+            context.privileged = crate::rules::runtime::security::of_sandbox(&self.pod).privileged;
         }
         config
     }
@@ -325,7 +325,10 @@ impl Worker {
         }
     }
 
-    fn note_volumes(&mut self, result: Result<Option<Timestamp>, Vec<crate::volumes::MountError>>) -> bool {
+    fn note_volumes(
+        &mut self,
+        result: Result<Option<Timestamp>, Vec<crate::resources::volumes::MountError>>,
+    ) -> bool {
         match result {
             Ok(refresh_at) => {
                 self.volumes = super::VolumeState {

@@ -1,14 +1,26 @@
 //! The inputs of a pod worker. Only the latest value of each is kept.
 
-use crate::allocation::Pending;
-use crate::eviction::Eviction;
-use crate::pod;
-use crate::probes;
+use crate::rules::allocation::Pending;
+use crate::rules::pod;
+use crate::worker::probes;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::sync::Arc;
+use tokio::sync::oneshot;
 use tokio::sync::{Notify, watch};
+
+/// A request to a worker to evict its pod.
+pub struct Eviction {
+    /// The reason and message of the pod's final status.
+    pub reason: &'static str,
+    pub message: String,
+    pub grace_s: i64,
+    /// The node was the reason, not the pod: Jobs may forgive that.
+    pub disrupted: bool,
+    /// Dropped once the pod's resources are released.
+    pub held: oneshot::Sender<()>,
+}
 
 /// What a probe found out about a container instance.
 #[derive(Clone, Debug)]
@@ -94,7 +106,7 @@ impl Mailbox {
             && !pod::is_terminal_phase(pod::phase(&pod));
         let labelled = inbox.pod.metadata.labels != pod.metadata.labels
             || inbox.pod.metadata.annotations != pod.metadata.annotations;
-        inbox.refresh_volumes |= labelled || crate::allocation::is_resize(&inbox.pod, &pod);
+        inbox.refresh_volumes |= labelled || crate::rules::allocation::is_resize(&inbox.pod, &pod);
         inbox.pod = pod;
         drop(inbox);
         if let Some(grace_s) = grace_s {

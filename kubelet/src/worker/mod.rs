@@ -5,26 +5,30 @@
 
 mod configure;
 mod execute;
+pub(crate) mod handlers;
+mod host;
 mod mailbox;
 mod observe;
+pub(crate) mod probes;
+pub(crate) mod removal;
 mod report;
 mod resize;
 mod start;
+pub(crate) mod status_sender;
 mod stop;
 mod terminate;
 mod termination_message;
 
-pub use mailbox::{Mailbox, Verdict};
+pub use host::Host;
+pub use mailbox::{Eviction, Mailbox, Verdict};
 
-use crate::eviction::Eviction;
-use crate::host::Host;
-use crate::plan::{Phase, PodEvent, Seen, next_phase};
-use crate::pod;
-use crate::probes::Probes;
-use crate::status::Known;
+use crate::rules::plan::{Phase, PodEvent, Seen, next_phase};
+use crate::rules::pod;
+use crate::rules::status::Known;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use keelson_proto::cri::v1::PodSandboxConfig;
+use probes::Probes;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
@@ -56,7 +60,7 @@ pub struct Worker {
     sandbox_failures: u32,
     /// The current wait for the pod network has had its event.
     network_wait_noted: bool,
-    user_namespace: Option<crate::user_namespaces::Mapping>,
+    user_namespace: Option<crate::resources::user_namespaces::Mapping>,
     /// Whether `seen` is complete. It is not after a restart or an interrupted step, until the runtime is listed.
     adopted: bool,
     /// A plan is being executed: if it is interrupted, what it did is not known.
@@ -98,11 +102,13 @@ impl Worker {
         };
         let seen = Seen {
             restart_bounds: Some(host.config.restart_bounds),
-            applied_to_pod: pod::spec(&crate::allocation::remembered(&pod)).resources.clone(),
-            superseded: crate::probes::remembered::superseded(&pod).collect(),
+            applied_to_pod: pod::spec(&crate::rules::allocation::remembered(&pod))
+                .resources
+                .clone(),
+            superseded: probes::remembered::superseded(&pod).collect(),
             ..Seen::default()
         };
-        let probes = Probes::new(host.clone(), mailbox.clone());
+        let probes = Probes::with(probes::Inputs::from(&*host), mailbox.clone());
         Worker {
             host,
             mailbox,
@@ -222,9 +228,9 @@ impl Worker {
     fn note_verdict(&mut self, verdict: &Verdict) {
         let slot = self.seen.probes.entry(verdict.container_id.clone()).or_default();
         match verdict.probe {
-            crate::probes::Type::Startup => slot.started = Some(verdict.success),
-            crate::probes::Type::Readiness => slot.ready = Some(verdict.success),
-            crate::probes::Type::Liveness => slot.live = Some(verdict.success),
+            probes::Type::Startup => slot.started = Some(verdict.success),
+            probes::Type::Readiness => slot.ready = Some(verdict.success),
+            probes::Type::Liveness => slot.live = Some(verdict.success),
         }
     }
 
@@ -251,7 +257,7 @@ impl Worker {
             self.phase = next_phase(self.phase, PodEvent::Finished);
             return Next::Again;
         }
-        let plan = crate::plan::pod_actions(&self.basis(), &self.seen, now);
+        let plan = crate::rules::plan::pod_actions(&self.basis(), &self.seen, now);
         self.known
             .waiting
             .retain(|name, _| plan.waiting.contains_key(name) || self.seen.retry_at.contains_key(name));
@@ -280,7 +286,7 @@ impl Worker {
     }
 
     /// The earliest of everything that has a time.
-    fn wake_at(&self, plan: &crate::plan::PodPlan, now: Timestamp) -> Option<Timestamp> {
+    fn wake_at(&self, plan: &crate::rules::plan::PodPlan, now: Timestamp) -> Option<Timestamp> {
         let planned = plan.retry_after.and_then(|d| now.checked_add(d).ok());
         [
             planned,

@@ -1,11 +1,11 @@
 //! Reads the pod's sandboxes and containers from the runtime.
 
 use super::{Worker, termination_message};
-use crate::cri;
-use crate::pod;
-use crate::probes::remembered;
-use crate::runtime::labels;
-use crate::runtime::state::{self, ContainerSeen, ContainerState, PodSeen};
+use crate::resources::cri;
+use crate::rules::pod;
+use crate::rules::runtime::labels;
+use crate::rules::runtime::state::{self, ContainerSeen, ContainerState, PodSeen};
+use crate::worker::probes::remembered;
 use keelson_proto::cri::v1::{ContainerFilter, PodSandboxFilter};
 use std::collections::HashMap;
 use tonic::Code;
@@ -134,7 +134,7 @@ impl Worker {
     }
 
     fn termination_file(&self, seen: &ContainerSeen) -> Option<std::path::PathBuf> {
-        let dir = crate::volumes::pod_dir(&self.host.settings.root_dir, pod::uid(&self.pod));
+        let dir = crate::resources::volumes::pod_dir(&self.host.settings.root_dir, pod::uid(&self.pod));
         Some(
             dir.join("containers")
                 .join(&seen.name)

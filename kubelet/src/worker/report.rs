@@ -1,9 +1,8 @@
 //! Reports the pod's status and container events.
 
 use super::Worker;
-use crate::plan::actions::Waiting;
-use crate::pod;
-use crate::status;
+use crate::rules::plan::actions::Waiting;
+use crate::rules::{pod, status};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use keelson_client::EventType;

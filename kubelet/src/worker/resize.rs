@@ -1,9 +1,11 @@
 //! Applies in-place resizes to the pod's cgroup and its running containers.
 
 use super::Worker;
-use crate::allocation::Pending;
-use crate::runtime::{resources, state::ContainerState};
-use crate::{cri, plan, pod};
+use crate::resources::cri;
+use crate::rules::allocation::Pending;
+use crate::rules::runtime::resources;
+use crate::rules::runtime::state::ContainerState;
+use crate::rules::{plan, pod};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Container;
 use keelson_client::EventType;

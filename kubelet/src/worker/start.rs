@@ -1,10 +1,12 @@
 //! Starts one container: image, configuration, create, start, postStart hook.
 
 use super::Worker;
-use crate::plan::actions::{Start, Waiting};
-use crate::pod;
-use crate::runtime::{container_config, sandbox_config};
-use crate::{handlers, images, volumes::Volumes};
+use crate::resources::images;
+use crate::resources::volumes::Volumes;
+use crate::rules::plan::actions::{Start, Waiting};
+use crate::rules::pod;
+use crate::rules::runtime::{container_config, sandbox_config};
+use crate::worker::handlers;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container, Secret};
 use keelson_client::EventType;

@@ -3,11 +3,13 @@
 //! All hooks start at once. Sidecars get their signal after the other containers, in reverse starting order.
 
 use super::{Mailbox, Worker};
-use crate::host::Host;
-use crate::runtime::state::{ContainerSeen, ContainerState};
-use crate::{cri, handlers, pod};
+use crate::resources::cri::{self, Cri};
+use crate::rules::pod;
+use crate::rules::runtime::state::{ContainerSeen, ContainerState};
+use crate::worker::handlers;
 use k8s_openapi::api::core::v1::Pod;
 use keelson_client::EventType;
+use keelson_client::Recorder;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
@@ -18,7 +20,8 @@ const GRACE_MIN_S: i64 = 2;
 
 /// One grace period of one pod.
 pub(super) struct Stopper {
-    host: Arc<Host>,
+    cri: Cri,
+    recorder: Recorder,
     mailbox: Arc<Mailbox>,
     pod: Arc<Pod>,
     ip: String,
@@ -30,7 +33,8 @@ impl Worker {
     /// Starts a grace period.
     pub(super) fn stopper(&self, grace_s: i64) -> Stopper {
         Stopper {
-            host: self.host.clone(),
+            cri: self.host.cri.clone(),
+            recorder: self.host.recorder.clone(),
             mailbox: self.mailbox.clone(),
             pod: self.pod.clone(),
             ip: self.pod_ips().first().cloned().unwrap_or_default(),
@@ -110,8 +114,8 @@ impl Stopper {
             return;
         };
         let reference = pod::reference(&self.pod, Some((member.kind, name)));
-        self.host
-            .event(reference.clone(), EventType::Normal, "Killing", message);
+        self.recorder
+            .event_on(reference.clone(), EventType::Normal, "Killing", message);
         let hook = member
             .container
             .lifecycle
@@ -120,10 +124,10 @@ impl Stopper {
         let Some(hook) = hook.filter(|_| self.grace_s > 0) else {
             return;
         };
-        let run = handlers::run_hook(&self.host.cri, id, &member.container, hook, &self.ip);
+        let run = handlers::run_hook(&self.cri, id, &member.container, hook, &self.ip);
         if let Ok(Err(error)) = tokio::time::timeout(self.remaining(), run).await {
             tracing::warn!(pod = %pod::full_name(&self.pod), container = name, %error, "preStop hook failed");
-            self.host.event(
+            self.recorder.event_on(
                 reference,
                 EventType::Warning,
                 "FailedPreStopHook",
@@ -134,7 +138,7 @@ impl Stopper {
 
     async fn signal(&self, id: &str, name: &str) -> bool {
         let left_s = self.grace_s - self.started.elapsed().as_secs().cast_signed();
-        let result = self.host.cri.stop_container(id, left_s.max(GRACE_MIN_S)).await;
+        let result = self.cri.stop_container(id, left_s.max(GRACE_MIN_S)).await;
         if let Err(status) = &result {
             let error = cri::describe(status);
             tracing::warn!(pod = %pod::full_name(&self.pod), container = name, error, "failed to stop container");

@@ -1,8 +1,9 @@
 //! Takes a pod down: stops containers gracefully, then sandboxes, then volumes and cgroups, then the API object.
 
 use super::{Next, Worker};
-use crate::plan::{PodEvent, next_phase};
-use crate::{cri, pod};
+use crate::resources::cri;
+use crate::rules::plan::{PodEvent, next_phase};
+use crate::rules::pod;
 use keelson_client::EventType;
 use std::time::Duration;
 
@@ -65,7 +66,7 @@ impl Worker {
             && !*self.host.shutting_down.borrow()
         {
             // The node needs the space of the containers' writable layers back. A shutdown keeps the logs.
-            crate::garbage::remove_pod(&self.host, uid).await;
+            crate::worker::removal::remove_pod(&self.host, uid).await;
             drop(waiting);
         }
         self.phase = next_phase(self.phase, PodEvent::ResourcesReleased);

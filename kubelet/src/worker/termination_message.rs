@@ -1,6 +1,6 @@
 //! Reads the termination message of an exited container.
 
-use crate::limits;
+use crate::settings::limits;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
@@ -24,7 +24,7 @@ fn decode(log: &[u8]) -> String {
     let last = &lines[lines.len().saturating_sub(limits::TERMINATION_LOG_LINES_MAX)..];
     let records = last
         .iter()
-        .filter_map(|line| crate::runtime::log_line::parse(line));
+        .filter_map(|line| crate::rules::runtime::log_line::parse(line));
     let output: Vec<u8> = records.flat_map(|record| record.message).copied().collect();
     String::from_utf8_lossy(&output[output.len().saturating_sub(limits::TERMINATION_LOG_BYTES_MAX)..])
         .into_owned()

@@ -1,0 +1,8 @@
+//! Earlier paths and signatures of public items, kept for code outside this crate. The kubelet itself uses none of them.
+
+mod methods;
+mod moved;
+mod wrappers;
+
+pub use moved::*;
+pub use wrappers::*;

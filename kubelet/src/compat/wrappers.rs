@@ -1,0 +1,201 @@
+//! Modules whose functions took the whole `Host` and pod table.
+
+use crate::pods::Pods;
+use crate::worker::Host;
+use crate::{loops, rules, settings};
+use k8s_openapi::api::core::v1::Pod;
+use std::path::PathBuf;
+use std::sync::Arc;
+use tonic::Status;
+
+pub mod csi {
+    pub use crate::resources::volumes::csi::*;
+
+    pub mod growth {
+        use super::super::*;
+        pub use crate::resources::volumes::csi::growth::*;
+
+        pub async fn follow(host: Arc<Host>, pods: Arc<Pods>) {
+            loops::volume_expansion::run(host.as_ref().into(), pods).await
+        }
+    }
+}
+
+pub mod devices {
+    pub use crate::resources::devices::*;
+
+    pub mod pod_resources {
+        use super::super::*;
+
+        pub fn serve(host: Arc<Host>, pods: Arc<Pods>) -> std::io::Result<()> {
+            crate::server::pod_resources::serve(&host.settings.root_dir, host.as_ref().into(), pods)
+        }
+    }
+}
+
+pub mod eviction {
+    use super::*;
+    pub use crate::rules::eviction::{pressure, rank};
+    pub use crate::worker::Eviction;
+
+    pub async fn run(host: Arc<Host>, pods: Arc<Pods>) {
+        loops::eviction::run(host.as_ref().into(), pods).await
+    }
+
+    pub mod usage {
+        use super::super::*;
+        pub use crate::loops::eviction::usage::*;
+
+        pub async fn measure(
+            host: &Arc<Host>,
+            pods: Vec<Arc<Pod>>,
+            disk: bool,
+        ) -> Result<Vec<super::rank::Candidate>, Status> {
+            loops::eviction::usage::measure(&host.cri, &host.cgroups, &host.settings, pods, disk).await
+        }
+    }
+}
+
+pub mod garbage {
+    use super::*;
+    pub use crate::worker::removal::remove_pod;
+
+    pub async fn collect(host: Arc<Host>, pods: Arc<Pods>) {
+        loops::garbage::run(host.as_ref().into(), pods).await
+    }
+}
+
+pub mod images {
+    pub use crate::resources::images::*;
+
+    pub mod access {
+        pub use crate::resources::images::access::*;
+        pub use crate::settings::values::PullVerification as Policy;
+    }
+
+    pub mod collect {
+        use super::super::*;
+        pub use crate::loops::image_gc::root;
+        pub use crate::settings::values::{Ages, Marks};
+
+        pub async fn run(host: Arc<Host>, pods: Arc<Pods>) {
+            loops::image_gc::run(host.as_ref().into(), pods).await
+        }
+
+        pub async fn free(host: &Host, pods: &Pods, wanted: u64) -> Result<u64, Status> {
+            loops::image_gc::free(&host.into(), pods, wanted).await
+        }
+    }
+
+    pub mod providers {
+        pub use crate::resources::images::providers::*;
+
+        pub mod config {
+            pub use crate::settings::credential_providers::*;
+        }
+    }
+}
+
+pub mod log_rotation {
+    use super::*;
+
+    pub async fn run(host: Arc<Host>) {
+        loops::log_rotation::run(host.as_ref().into()).await
+    }
+}
+
+pub mod node {
+    pub use crate::loops::lease;
+    pub use crate::rules::node::*;
+    pub use crate::system::{machine, resolver};
+
+    pub mod kernel {
+        pub use crate::resources::kernel::*;
+        pub use crate::settings::values::KernelConfig;
+    }
+
+    pub mod register {
+        use super::super::*;
+        pub use crate::loops::node_status::{Schedule, register};
+        pub use crate::rules::node::object::reference;
+
+        pub async fn keep(host: Arc<Host>, facts: rules::node::object::Facts, schedule: Schedule) {
+            loops::node_status::keep(host.as_ref().into(), facts, schedule).await
+        }
+    }
+
+    pub mod thresholds {
+        pub use crate::settings::thresholds::*;
+    }
+}
+
+pub mod plugins {
+    use super::*;
+
+    pub async fn follow(registry: PathBuf, host: Arc<Host>) {
+        loops::plugins::follow(registry, host.as_ref().into()).await
+    }
+}
+
+pub(crate) mod server {
+    use super::*;
+
+    pub mod certificate {
+        pub use crate::resources::certificates::self_signed::*;
+    }
+
+    pub async fn start(
+        config: &settings::Config,
+        host: Arc<Host>,
+        pods: Arc<Pods>,
+        shutdown: keelson_base::Shutdown,
+    ) -> anyhow::Result<()> {
+        let inputs = crate::server::Inputs {
+            config: config.clone(),
+            ..host.as_ref().into()
+        };
+        crate::server::listen(inputs, pods, shutdown).await
+    }
+}
+
+pub mod shutdown {
+    use super::*;
+
+    pub mod stages {
+        pub use crate::settings::shutdown_stages::*;
+    }
+
+    pub async fn run(host: Arc<Host>, pods: Arc<Pods>) {
+        loops::shutdown::run(host.as_ref().into(), pods).await
+    }
+}
+
+pub mod static_pods {
+    use super::*;
+    use crate::pods::static_pods as current;
+
+    pub async fn follow(path: PathBuf, host: Arc<Host>, pods: Arc<Pods>) {
+        current::follow(path, host.as_ref().into(), pods).await
+    }
+
+    pub async fn publish(host: Arc<Host>, pods: Arc<Pods>, pod: Arc<Pod>) {
+        current::publish(host.as_ref().into(), pods, pod).await
+    }
+
+    pub async fn ensure_mirror(host: &Host, pod: &Pod) -> Option<Pod> {
+        current::ensure_mirror(&host.into(), pod).await
+    }
+
+    pub async fn delete_mirror(host: &Host, pod: &Pod) {
+        current::delete_mirror(&host.into(), pod).await
+    }
+}
+
+pub mod stats {
+    use super::*;
+    pub use crate::server::stats::*;
+
+    pub async fn collect(host: &Arc<Host>, pods: &Pods) -> Result<Vec<PodStats>, Status> {
+        crate::server::stats::collect(&host.cri, &host.cgroups, pods).await
+    }
+}

@@ -1,0 +1,154 @@
+//! Measures the node's available resources and its pods' usage for eviction.
+
+use crate::resources::cgroups::Cgroups;
+use crate::resources::cri::Cri;
+use crate::resources::node_settings::Settings;
+use crate::resources::volumes;
+use crate::rules::eviction::rank::{Candidate, ContainerUse, Disk};
+use crate::rules::pod;
+use crate::rules::runtime::{labels, sandbox_config};
+use crate::settings::thresholds::Left;
+use crate::system::machine;
+use k8s_openapi::api::core::v1::{Pod, Volume};
+use keelson_proto::cri::v1::{ContainerStats, UInt64Value};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// Reads the node's available resources.
+pub fn left(settings: &Settings) -> Left {
+    let (threads, threads_max) = machine::threads();
+    Left {
+        memory_bytes: (
+            machine::meminfo("MemAvailable").max(0) as u64,
+            settings.limits.memory_bytes.max(0) as u64,
+        ),
+        nodefs: machine::filesystem(&settings.root_dir),
+        imagefs: machine::filesystem(&settings.image_root),
+        threads: ((threads_max - threads).max(0) as u64, threads_max.max(0) as u64),
+    }
+}
+
+/// Whether images lie on a file system of their own.
+pub fn has_own_image_fs(settings: &Settings) -> bool {
+    let device = |path: &Path| std::fs::metadata(path).map(|meta| meta.dev()).ok();
+    device(&settings.root_dir) != device(&settings.image_root)
+}
+
+/// Measures pods; their files only where the disk matters, for that takes time.
+pub(crate) async fn measure(
+    cri: &Cri,
+    cgroups: &Cgroups,
+    settings: &Settings,
+    pods: Vec<Arc<Pod>>,
+    disk: bool,
+) -> Result<Vec<Candidate>, tonic::Status> {
+    let stats = cri.list_container_stats().await?;
+    let (cgroups, settings) = (cgroups.clone(), settings.clone());
+    let measured = tokio::task::spawn_blocking(move || {
+        let one = |pod| candidate(&cgroups, &settings, pod, &stats, disk);
+        pods.into_iter().map(one).collect()
+    });
+    measured
+        .await
+        .map_err(|error| tonic::Status::internal(error.to_string()))
+}
+
+fn candidate(
+    cgroups: &Cgroups,
+    settings: &Settings,
+    pod: Arc<Pod>,
+    stats: &[ContainerStats],
+    disk: bool,
+) -> Candidate {
+    let logs = PathBuf::from(sandbox_config::log_directory(&settings.pod_logs_dir, &pod));
+    let label = |one: &ContainerStats, key: &str| one.attributes.as_ref()?.labels.get(key).cloned();
+    let own = |one: &&ContainerStats| label(one, labels::POD_UID).as_deref() == Some(pod::uid(&pod));
+    let container = |one: &ContainerStats| {
+        let name = label(one, labels::CONTAINER_NAME).unwrap_or_default();
+        let layer = one.writable_layer.as_ref();
+        ContainerUse {
+            memory: amount(one.memory.as_ref().and_then(|m| m.working_set_bytes.as_ref())),
+            layer: Disk {
+                bytes: amount(layer.and_then(|l| l.used_bytes.as_ref())),
+                inodes: amount(layer.and_then(|l| l.inodes_used.as_ref())),
+            },
+            logs: if disk {
+                below(&logs.join(&name))
+            } else {
+                Disk::default()
+            },
+            name,
+        }
+    };
+    let containers = stats.iter().filter(own).map(container).collect();
+    let volumes = pod::spec(&pod)
+        .volumes
+        .iter()
+        .flatten()
+        .filter(|volume| disk && is_on_disk(volume));
+    let volume = |volume: &Volume| {
+        let path = volumes::host_path(&settings.root_dir, &pod, volume)?;
+        Some((volume.name.clone(), below(&path)))
+    };
+    Candidate {
+        containers,
+        volumes: volumes.filter_map(volume).collect(),
+        processes: cgroups.processes(&pod),
+        pod,
+    }
+}
+
+fn amount(value: Option<&UInt64Value>) -> u64 {
+    value.map_or(0, |value| value.value)
+}
+
+pub fn is_on_disk(volume: &Volume) -> bool {
+    let source = volume.empty_dir.as_ref();
+    source.is_some_and(|source| source.medium.as_deref().unwrap_or_default().is_empty())
+}
+
+/// Everything at and below a path that lies on its file system. What vanishes meanwhile does not count.
+pub fn below(root: &Path) -> Disk {
+    let mut total = Disk::default();
+    let mut device = None;
+    let mut waiting = vec![root.to_owned()];
+    while let Some(path) = waiting.pop() {
+        let Ok(meta) = std::fs::symlink_metadata(&path) else {
+            continue;
+        };
+        if *device.get_or_insert(meta.dev()) != meta.dev() {
+            continue;
+        }
+        total = total
+            + Disk {
+                // The unit of `st_blocks`, whatever the file system's own.
+                bytes: meta.blocks() * 512,
+                inodes: 1,
+            };
+        if meta.is_dir() {
+            let entries = std::fs::read_dir(&path).into_iter().flatten().flatten();
+            waiting.extend(entries.map(|entry| entry.path()));
+        }
+    }
+    total
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_below_a_directory_count_and_links_are_not_followed() {
+        let dir = tempfile::tempdir().unwrap();
+        let (inner, outside) = (dir.path().join("a/b"), tempfile::tempdir().unwrap());
+        std::fs::create_dir_all(&inner).unwrap();
+        std::fs::write(outside.path().join("big"), vec![1; 1 << 20]).unwrap();
+        std::os::unix::fs::symlink(outside.path(), inner.join("link")).unwrap();
+        std::fs::write(inner.join("file"), vec![1; 100_000]).unwrap();
+        let found = below(dir.path());
+        assert_eq!(found.inodes, 5);
+        assert!((100_000..1 << 20).contains(&found.bytes), "{found:?}");
+        assert_eq!(below(&dir.path().join("nowhere")), Disk::default());
+    }
+}

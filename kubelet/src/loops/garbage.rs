@@ -1,0 +1,168 @@
+//! Garbage collection of sandboxes, containers, logs, directories and cgroups.
+
+use crate::pods::ListPods;
+use crate::resources::cgroups::Cgroups;
+use crate::resources::cpus::Cpus;
+use crate::resources::cri::{self, Cri};
+use crate::resources::devices::claims::Claims;
+use crate::resources::release::release;
+use crate::resources::volumes::Volumes;
+use crate::rules::runtime::labels;
+use crate::settings::limits;
+use crate::worker::removal::{log_directories, remove_logs};
+use keelson_proto::cri::v1::{Container, ContainerFilter, ContainerState, PodSandboxFilter, PodSandboxState};
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+/// What garbage collection uses.
+#[derive(Clone)]
+pub(crate) struct Inputs {
+    pub cri: Cri,
+    pub cgroups: Cgroups,
+    pub volumes: Volumes,
+    pub claims: Claims,
+    pub cpus: Option<Arc<Cpus>>,
+    pub pod_logs_dir: String,
+}
+
+/// Collects garbage periodically.
+pub(crate) async fn run(inputs: Inputs, pods: Arc<dyn ListPods>) {
+    loop {
+        tokio::time::sleep(limits::GC_PERIOD).await;
+        if let Err(status) = collect_once(&inputs, &pods).await {
+            tracing::warn!(error = %cri::describe(&status), "container garbage collection failed");
+        }
+    }
+}
+
+async fn collect_once(inputs: &Inputs, pods: &Arc<dyn ListPods>) -> Result<(), tonic::Status> {
+    let sandboxes = inputs.cri.list_pod_sandbox(PodSandboxFilter::default()).await?;
+    let containers = inputs.cri.list_containers(ContainerFilter::default()).await?;
+    let live = pods.uids();
+    for id in old_attempts(&containers, &live) {
+        inputs.cri.remove_container(&id).await?;
+    }
+    let owner = |labels: &HashMap<String, String>| labels.get(labels::POD_UID).cloned();
+    for sandbox in &sandboxes {
+        let Some(uid) = owner(&sandbox.labels) else {
+            continue;
+        };
+        let newest = sandboxes
+            .iter()
+            .filter(|s| owner(&s.labels).as_ref() == Some(&uid))
+            .map(|s| s.created_at)
+            .max()
+            .unwrap_or_default();
+        let used = containers.iter().any(|c| c.pod_sandbox_id == sandbox.id);
+        let dead = sandbox.state() == PodSandboxState::SandboxNotready;
+        if !live.contains(&uid) {
+            // No pod of the API server: an object that went while the kubelet was away.
+            inputs.cri.stop_pod_sandbox(&sandbox.id).await?;
+            inputs.cri.remove_pod_sandbox(&sandbox.id).await?;
+        } else if dead && !used && sandbox.created_at < newest {
+            inputs.cri.remove_pod_sandbox(&sandbox.id).await?;
+        }
+    }
+    let directories = || inputs.volumes.pods().into_iter().map(|uid| (uid, ())).collect();
+    // Together: a driver that does not answer holds up no other pod's.
+    let remove = |(uid, ()): (String, ())| async move {
+        if let Err(error) = release(&uid, inputs.cpus.as_deref(), &inputs.claims, &inputs.volumes).await {
+            tracing::warn!(uid, %error, "failed to remove an orphaned pod directory");
+        }
+    };
+    let orphaned = orphans(directories, || pods.uids());
+    futures::future::join_all(orphaned.into_iter().map(remove)).await;
+    let csi = inputs.volumes.csi.clone();
+    tokio::spawn(async move { csi.unstage_idle().await });
+    let (inputs, pods) = (inputs.clone(), pods.clone());
+    // Files only: the result of the join can only be a panic, which the runtime has logged.
+    let _ = tokio::task::spawn_blocking(move || remove_orphans(&inputs, &*pods)).await;
+    Ok(())
+}
+
+fn remove_orphans(inputs: &Inputs, pods: &dyn ListPods) {
+    let logs = orphans(|| log_directories(&inputs.pod_logs_dir), || pods.uids());
+    remove_logs(logs.into_iter());
+    for (_, path) in orphans(|| inputs.cgroups.pods(), || pods.uids()) {
+        inputs.cgroups.remove_pod(&path);
+    }
+}
+
+/// What is left of pods that are gone, by uid. The pods are asked for after their things are listed: a pod that comes in
+/// between has made nothing yet that is in the list.
+fn orphans<T>(
+    list: impl FnOnce() -> Vec<(String, T)>,
+    live: impl FnOnce() -> HashSet<String>,
+) -> Vec<(String, T)> {
+    let found = list();
+    let live = live();
+    found.into_iter().filter(|(uid, _)| !live.contains(uid)).collect()
+}
+
+/// Ended containers of live pods beyond the newest two attempts (the current and `--previous`).
+fn old_attempts(containers: &[Container], live: &HashSet<String>) -> Vec<String> {
+    let mut groups: HashMap<(&str, &str), Vec<&Container>> = HashMap::new();
+    for container in containers {
+        let key = (
+            container.labels.get(labels::POD_UID),
+            container.labels.get(labels::CONTAINER_NAME),
+        );
+        if let (Some(uid), Some(name)) = key
+            && live.contains(uid)
+        {
+            groups.entry((uid, name)).or_default().push(container);
+        }
+    }
+    let mut old = Vec::new();
+    for mut group in groups.into_values() {
+        group.sort_by_key(|c| std::cmp::Reverse(c.created_at));
+        let ended = group
+            .into_iter()
+            .skip(2)
+            .filter(|c| c.state() == ContainerState::ContainerExited);
+        old.extend(ended.map(|c| c.id.clone()));
+    }
+    old
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pod_that_comes_during_a_collection_keeps_what_it_makes() {
+        let pods = std::cell::RefCell::new(HashSet::from(["old".to_owned()]));
+        let list = || {
+            pods.borrow_mut().insert("new".into());
+            ["old", "new", "gone"].map(|uid| (uid.to_owned(), ())).into()
+        };
+        let left = orphans(list, || pods.borrow().clone());
+        assert_eq!(left, [("gone".to_owned(), ())]);
+    }
+
+    #[test]
+    fn two_attempts_stay() {
+        let container = |id: &str, created_at, state| Container {
+            id: id.into(),
+            created_at,
+            state: state as i32,
+            labels: HashMap::from([
+                (labels::POD_UID.to_owned(), "u".to_owned()),
+                (labels::CONTAINER_NAME.to_owned(), "c".to_owned()),
+            ]),
+            ..Container::default()
+        };
+        let exited = ContainerState::ContainerExited;
+        let list = [
+            container("a", 1, exited),
+            container("b", 2, exited),
+            container("c", 3, exited),
+            container("d", 4, ContainerState::ContainerRunning),
+        ];
+        let live = HashSet::from(["u".to_owned()]);
+        let mut old = old_attempts(&list, &live);
+        old.sort();
+        assert_eq!(old, ["a", "b"]);
+        assert!(old_attempts(&list, &HashSet::new()).is_empty());
+    }
+}

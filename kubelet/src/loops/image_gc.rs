@@ -1,0 +1,238 @@
+//! Image garbage collection: removes unused images, least recently used first, when the disk fills or they grow too old.
+//!
+//! Pinned images and the sandbox image are never removed.
+
+use crate::pods::ListPods;
+use crate::resources::cri::Cri;
+use crate::resources::images::access::Access;
+use crate::rules::node::object;
+use crate::rules::pod;
+use crate::settings::values::{Ages, Marks};
+use crate::system::machine;
+use keelson_client::EventType;
+use keelson_client::Recorder;
+use keelson_proto::cri::v1::{ContainerFilter, Image};
+use parking_lot::Mutex;
+use std::collections::{HashMap, HashSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How often upstream looks.
+const LOOK_EVERY: Duration = Duration::from_secs(300);
+
+/// What image garbage collection uses.
+pub(crate) struct Inputs {
+    pub cri: Cri,
+    pub recorder: Recorder,
+    pub node_name: String,
+    pub marks: Marks,
+    pub ages: Ages,
+    pub access: Arc<Access>,
+    pub last_used: Arc<Mutex<HashMap<String, Instant>>>,
+}
+
+/// Collects images periodically.
+pub(crate) async fn run(inputs: Inputs, pods: Arc<dyn ListPods>) {
+    loop {
+        tokio::time::sleep(LOOK_EVERY).await;
+        if let Err(status) = once(&inputs, &*pods).await {
+            tracing::warn!(error = %crate::resources::cri::describe(&status), "image garbage collection failed");
+        }
+    }
+}
+
+/// Where the runtime keeps images.
+pub async fn root(cri: &Cri) -> Result<PathBuf, tonic::Status> {
+    let info = cri.image_fs_info().await?;
+    let told = info.image_filesystems.into_iter().find_map(|f| f.fs_id);
+    Ok(told.map_or("/".into(), |id| id.mountpoint.into()))
+}
+
+async fn once(inputs: &Inputs, pods: &dyn ListPods) -> Result<(), tonic::Status> {
+    let fs = machine::filesystem(&root(&inputs.cri).await?);
+    let wanted = to_free(fs.bytes, fs.bytes_available, inputs.marks);
+    let freed = free(inputs, pods, wanted).await?;
+    if freed < wanted {
+        let message = format!(
+            "Failed to garbage collect required amount of images. Attempted to free {wanted} bytes, but only found {freed} bytes eligible to free."
+        );
+        inputs.recorder.event_on(
+            object::reference(&inputs.node_name),
+            EventType::Warning,
+            "FreeDiskSpaceFailed",
+            message,
+        );
+    }
+    Ok(())
+}
+
+/// Removes expired images, and further unused ones until `wanted` bytes are freed. Returns the bytes freed.
+pub(crate) async fn free(inputs: &Inputs, pods: &dyn ListPods, wanted: u64) -> Result<u64, tonic::Status> {
+    let images = inputs.cri.list_images().await?;
+    let candidates = unused(images.clone(), &in_use(inputs, pods).await?);
+    // Images that this process never used can go at once, so that disk pressure removes them before it evicts pods.
+    let unknown_since = Instant::now()
+        .checked_sub(inputs.ages.min)
+        .unwrap_or_else(Instant::now);
+    let idle = idle_times(&mut inputs.last_used.lock(), &images, candidates, unknown_since);
+    let mut freed = 0;
+    for image in plan_removals(idle, wanted, inputs.ages) {
+        match inputs.cri.remove_image(&image.id).await {
+            Ok(()) => {
+                tracing::info!(image = image.id, bytes = image.size, "removed an unused image");
+                inputs.access.forget(&image.id);
+                freed += image.size;
+            }
+            Err(status) => tracing::warn!(
+                image = image.id,
+                error = status.message(),
+                "failed to remove an image"
+            ),
+        }
+    }
+    Ok(freed)
+}
+
+/// Ids and names of the images of containers, image volumes and sandboxes.
+async fn in_use(inputs: &Inputs, pods: &dyn ListPods) -> Result<HashSet<String>, tonic::Status> {
+    let containers = inputs.cri.list_containers(ContainerFilter::default()).await?;
+    let mut used: HashSet<String> = containers
+        .into_iter()
+        .flat_map(|c| [c.image_ref, c.image_id, c.image.unwrap_or_default().image])
+        .collect();
+    let mut names = Vec::from_iter(inputs.cri.sandbox_image().await?);
+    for pod in pods.list() {
+        names.extend(
+            pod::spec(&pod)
+                .volumes
+                .iter()
+                .flatten()
+                .filter_map(|volume| volume.image.as_ref()?.reference.clone()),
+        );
+    }
+    names.retain(|name| crate::resources::images::name::with_default_tag(name).is_ok());
+    for name in names {
+        used.extend(inputs.cri.image_status(&name).await?.map(|image| image.id));
+    }
+    Ok(used)
+}
+
+/// Updates `last_used` and returns for how long each candidate has been unused.
+/// An image without a record has been unused since `unknown_since`.
+fn idle_times(
+    last_used: &mut HashMap<String, Instant>,
+    all: &[Image],
+    candidates: Vec<Image>,
+    unknown_since: Instant,
+) -> Vec<(Duration, Image)> {
+    let (before, now) = (std::mem::take(last_used), Instant::now());
+    last_used.extend(all.iter().map(|image| (image.id.clone(), now)));
+    last_used.extend(
+        candidates
+            .iter()
+            .map(|image| (image.id.clone(), *before.get(&image.id).unwrap_or(&unknown_since))),
+    );
+    candidates
+        .into_iter()
+        .map(|image| (now.duration_since(last_used[&image.id]), image))
+        .collect()
+}
+
+fn plan_removals(mut idle: Vec<(Duration, Image)>, mut wanted: u64, ages: Ages) -> Vec<Image> {
+    idle.sort_by_key(|(time, _)| std::cmp::Reverse(*time));
+    let due = idle.into_iter().take_while(|(time, image)| {
+        let is_due = (wanted > 0 && *time >= ages.min) || ages.max.is_some_and(|max| *time >= max);
+        wanted = wanted.saturating_sub(image.size);
+        is_due
+    });
+    due.map(|(_, image)| image).collect()
+}
+
+/// Bytes to free; zero below the high mark.
+fn to_free(capacity: u64, available: u64, marks: Marks) -> u64 {
+    if marks.high_percent >= 100 || capacity == 0 || 100 - available * 100 / capacity < marks.high_percent {
+        return 0;
+    }
+    (capacity * (100 - marks.low_percent.min(100)) / 100).saturating_sub(available)
+}
+
+/// Images of no container, largest first; pinned ones (the sandbox image) never.
+fn unused(images: Vec<Image>, used: &HashSet<String>) -> Vec<Image> {
+    let in_use = |i: &Image| {
+        used.contains(&i.id)
+            || i.repo_tags
+                .iter()
+                .chain(&i.repo_digests)
+                .any(|name| used.contains(name))
+    };
+    let mut out: Vec<Image> = images.into_iter().filter(|i| !i.pinned && !in_use(i)).collect();
+    out.sort_by_key(|i| std::cmp::Reverse(i.size));
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_full_disk_asks_for_space() {
+        let marks = Marks {
+            high_percent: 85,
+            low_percent: 80,
+        };
+        assert_eq!(to_free(100, 16, marks), 0);
+        assert_eq!(to_free(100, 15, marks), 5);
+        assert_eq!(to_free(0, 0, marks), 0);
+        assert_eq!(
+            to_free(
+                100,
+                0,
+                Marks {
+                    high_percent: 100,
+                    low_percent: 80
+                }
+            ),
+            0
+        );
+        let image = |id: &str, size, pinned| Image {
+            id: id.into(),
+            size,
+            pinned,
+            ..Image::default()
+        };
+        let left = unused(
+            vec![image("a", 1, false), image("b", 2, false), image("c", 3, true)],
+            &HashSet::from(["a".to_owned()]),
+        );
+        assert_eq!(left.iter().map(|i| i.id.as_str()).collect::<Vec<_>>(), ["b"]);
+    }
+
+    #[test]
+    fn removes_least_recently_used_images_within_the_age_limits() {
+        let removed = |wanted, max: Option<u64>| -> Vec<String> {
+            let idle = [("new", 1, 900), ("oldest", 50, 1), ("old", 20, 5)].map(|(id, idle, size)| {
+                (
+                    Duration::from_secs(idle),
+                    Image {
+                        id: id.into(),
+                        size,
+                        ..Image::default()
+                    },
+                )
+            });
+            let ages = Ages {
+                min: Duration::from_secs(10),
+                max: max.map(Duration::from_secs),
+            };
+            plan_removals(idle.into(), wanted, ages)
+                .into_iter()
+                .map(|image| image.id)
+                .collect()
+        };
+        assert!(removed(0, None).is_empty());
+        assert_eq!(removed(1, None), ["oldest"]);
+        assert_eq!(removed(u64::MAX, None), ["oldest", "old"]);
+        assert_eq!(removed(0, Some(30)), ["oldest"]);
+    }
+}

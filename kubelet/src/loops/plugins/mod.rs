@@ -1,0 +1,160 @@
+//! Discovers plugin sockets in `<root-dir>/plugins_registry` with inotify. A recreated socket is a new plugin.
+
+mod registration;
+
+use crate::resources::devices::claims::Claims;
+use crate::resources::devices::plugins::DevicePlugins;
+use crate::resources::volumes::csi::Drivers;
+use crate::resources::volumes::csi::drivers::Registration;
+use crate::settings::limits;
+use crate::system::directories;
+use nix::sys::inotify::AddWatchFlags;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::task::AbortHandle;
+
+/// Pauses after a failed registration; a plugin binds its socket a moment before it answers.
+const RETRY_MIN: Duration = Duration::from_millis(100);
+const RETRY_MAX: Duration = Duration::from_secs(120);
+
+/// A socket's path, inode and time of making.
+type Socket = (PathBuf, u64, i64, i64);
+
+struct Plugin {
+    registration: Registration,
+    task: AbortHandle,
+    /// The name of a CSI driver, once it is known.
+    name: Arc<OnceLock<String>>,
+}
+
+/// The handlers of each type of plugin.
+#[derive(Clone)]
+pub(crate) struct Inputs {
+    pub claims: Claims,
+    pub devices: Arc<DevicePlugins>,
+    pub csi_drivers: Arc<Drivers>,
+}
+
+/// Registers and unregisters plugins as their sockets come and go.
+pub(crate) async fn follow(registry: PathBuf, inputs: Inputs) {
+    if let Err(error) = inputs.csi_drivers.initialize().await {
+        tracing::warn!(
+            error,
+            "failed to create the CSINode; retrying when a driver registers"
+        );
+    }
+    let mut plugins: BTreeMap<Socket, Plugin> = BTreeMap::new();
+    let mut last: Registration = 0;
+    loop {
+        let directories = directories_below(&registry);
+        let flags = AddWatchFlags::IN_CREATE
+            | AddWatchFlags::IN_DELETE
+            | AddWatchFlags::IN_MOVED_TO
+            | AddWatchFlags::IN_MOVED_FROM;
+        let watch = directories::watch(&directories, flags);
+        let found = sockets_in(&directories);
+        plugins.retain(|socket, plugin| {
+            let stays = found.contains(socket);
+            if !stays {
+                end(plugin, &inputs);
+            }
+            stays
+        });
+        for socket in found {
+            plugins.entry(socket).or_insert_with_key(|socket| {
+                last += 1;
+                begin(last, socket.0.clone(), &inputs)
+            });
+        }
+        directories::changed(watch).await;
+    }
+}
+
+fn begin(registration: Registration, socket: PathBuf, inputs: &Inputs) -> Plugin {
+    let (name, inputs) = (Arc::<OnceLock<String>>::default(), inputs.clone());
+    let told = name.clone();
+    let task = tokio::spawn(async move {
+        let mut pause = RETRY_MIN;
+        while let Err(error) = registration::register(registration, &socket, &told, &inputs).await {
+            tracing::warn!(socket = %socket.display(), error, "plugin registration failed; retrying");
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(RETRY_MAX);
+        }
+    });
+    Plugin {
+        registration,
+        task: task.abort_handle(),
+        name,
+    }
+}
+
+fn end(plugin: &Plugin, inputs: &Inputs) {
+    plugin.task.abort();
+    inputs.claims.unregister(plugin.registration);
+    if let Some(name) = plugin.name.get().cloned() {
+        let (registration, drivers) = (plugin.registration, inputs.csi_drivers.clone());
+        tokio::spawn(async move { drivers.unregister(registration, &name).await });
+    }
+}
+
+/// The directory and those below it.
+fn directories_below(root: &Path) -> Vec<PathBuf> {
+    let mut found = vec![root.to_owned()];
+    let mut next = 0;
+    while next < found.len() && found.len() < limits::PLUGINS_MAX {
+        let entries = fs::read_dir(&found[next]).into_iter().flatten().flatten();
+        found.extend(
+            entries
+                .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))
+                .map(|entry| entry.path()),
+        );
+        next += 1;
+    }
+    found.truncate(limits::PLUGINS_MAX);
+    found
+}
+
+/// The sockets there; hidden ones are not for us.
+fn sockets_in(directories: &[PathBuf]) -> BTreeSet<Socket> {
+    let entries = directories
+        .iter()
+        .flat_map(|directory| fs::read_dir(directory).into_iter().flatten().flatten());
+    let socket = |entry: fs::DirEntry| {
+        let meta = entry.metadata().ok()?;
+        let hidden = entry.file_name().as_encoded_bytes().starts_with(b".");
+        (meta.file_type().is_socket() && !hidden)
+            .then(|| (entry.path(), meta.ino(), meta.mtime(), meta.mtime_nsec()))
+    };
+    entries.filter_map(socket).take(limits::PLUGINS_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::net::UnixListener;
+
+    #[test]
+    fn sockets_are_found_at_any_depth_and_told_from_their_successors() {
+        let root = tempfile::tempdir().unwrap();
+        let deep = root.path().join("a/b");
+        fs::create_dir_all(&deep).unwrap();
+        fs::write(root.path().join("file"), "").unwrap();
+        let look = || sockets_in(&directories_below(root.path()));
+        let (socket, hidden) = (deep.join("x-reg.sock"), root.path().join(".y.sock"));
+        let _hidden = UnixListener::bind(hidden).unwrap();
+        let first = UnixListener::bind(&socket).unwrap();
+        let before = look();
+        let paths: Vec<_> = before.iter().map(|(path, ..)| path.clone()).collect();
+        assert_eq!(paths, std::slice::from_ref(&socket));
+        assert_eq!(look(), before);
+        fs::remove_file(&socket).unwrap();
+        drop(first);
+        assert!(look().is_empty());
+        let _second = UnixListener::bind(&socket).unwrap();
+        assert_ne!(look(), before);
+    }
+}

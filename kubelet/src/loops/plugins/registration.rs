@@ -1,0 +1,77 @@
+//! The registration handshake with CSI, DRA and device plugins.
+
+use super::Inputs;
+use crate::resources::cri;
+use crate::resources::volumes::csi::drivers::Registration;
+use crate::system::socket;
+use keelson_proto::pluginregistration::v1::{
+    InfoRequest, PluginInfo, RegistrationStatus, registration_client::RegistrationClient,
+};
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Registers the plugin at a socket. For a CSI driver, sets `name` as soon as it is known.
+pub(super) async fn register(
+    registration: Registration,
+    socket: &Path,
+    name: &OnceLock<String>,
+    inputs: &Inputs,
+) -> Result<(), String> {
+    let mut client = RegistrationClient::new(socket::channel(socket.to_owned()));
+    let failed = |what: &str, status: &tonic::Status| {
+        format!("{what} at socket {}: {}", socket.display(), cri::describe(status))
+    };
+    let info = (client.get_info(socket::request(InfoRequest {}, TIMEOUT)).await)
+        .map_err(|status| failed("failed to get plugin info using RPC GetInfo", &status))?
+        .into_inner();
+    let outcome = match info.r#type.as_str() {
+        "CSIPlugin" => {
+            // A plugin that answers another name the next time is not the one of this socket any more.
+            let name = name.get_or_init(|| info.name.clone());
+            let endpoint = endpoint(&info, socket);
+            inputs
+                .csi_drivers
+                .register(registration, name, &endpoint, &info.supported_versions)
+                .await
+        }
+        "DRAPlugin" => inputs
+            .claims
+            .register(
+                registration,
+                &info.name,
+                endpoint(&info, socket),
+                &info.supported_versions,
+            )
+            .map_err(|e| e.to_string()),
+        "DevicePlugin" => inputs
+            .devices
+            .connect(&info.name, endpoint(&info, socket), &info.supported_versions)
+            .await
+            .map_err(|e| e.to_string()),
+        other => Err(format!("no handler registered for plugin type: {other}")),
+    };
+    let error = outcome.as_ref().err().cloned().unwrap_or_default();
+    let status = RegistrationStatus {
+        plugin_registered: outcome.is_ok(),
+        error: match error.is_empty() {
+            true => error,
+            false => format!("RegisterPlugin error -- {error}"),
+        },
+    };
+    let told = client
+        .notify_registration_status(socket::request(status, TIMEOUT))
+        .await;
+    outcome?;
+    told.map(drop)
+        .map_err(|status| failed("failed to send registration status", &status))
+}
+
+fn endpoint(info: &PluginInfo, socket: &Path) -> PathBuf {
+    match info.endpoint.as_str() {
+        "" => socket.to_owned(),
+        endpoint => PathBuf::from(endpoint.strip_prefix("unix://").unwrap_or(endpoint)),
+    }
+}

@@ -1,0 +1,409 @@
+//! The table of pod workers: admits pods, starts their workers and routes updates to them.
+
+pub(crate) mod static_pods;
+mod views;
+
+pub(crate) use views::{EvictPods, ListPods, RefreshVolumes};
+
+use crate::resources::cgroups::Cgroups;
+use crate::resources::runtime_events::{Listener, News, Owner};
+use crate::rules::admission::{self, NodeView, Refusal};
+use crate::rules::allocation::{self, Pending};
+use crate::rules::node::object;
+use crate::rules::runtime::resources::{self, Qos};
+use crate::rules::{pod, preemption};
+use crate::settings::limits;
+use crate::worker::{Eviction, Host, Mailbox, Worker};
+use k8s_openapi::api::core::v1::Pod;
+use keelson_client::EventType;
+use parking_lot::Mutex;
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use tokio::sync::{oneshot, watch};
+
+struct Handle {
+    mailbox: Arc<Mailbox>,
+    rejected: bool,
+    /// The newest spec, which may ask for more than the worker was allocated.
+    requested: Arc<Pod>,
+    /// A static pod of the same name that starts once this one is gone.
+    successor: Option<Arc<Pod>>,
+}
+
+/// All pods of this node by uid.
+pub struct Pods {
+    host: Arc<Host>,
+    /// Guards the table; held for look-ups and the admission of one pod.
+    workers: Mutex<HashMap<String, Handle>>,
+    /// Pods the runtime had something of when the kubelet started.
+    adopted: HashSet<String>,
+    /// The CPU requests of all burstable pods, in millicores.
+    burstable_cpu: watch::Sender<i64>,
+}
+
+impl Pods {
+    pub fn new(host: Arc<Host>, found: &HashMap<String, Vec<(String, i32)>>) -> Arc<Self> {
+        let (burstable_cpu, changes) = watch::channel(0);
+        tokio::spawn(apply_burstable_weight(host.cgroups.clone(), changes));
+        Arc::new(Pods {
+            burstable_cpu,
+            host,
+            workers: Mutex::default(),
+            adopted: found.keys().cloned().collect(),
+        })
+    }
+
+    /// A pod was added or changed.
+    pub fn put(self: &Arc<Self>, pod: &Arc<Pod>) {
+        if pod::is_mirror(pod) {
+            return self.put_mirror(pod);
+        }
+        let mut workers = self.workers.lock();
+        if pod::is_static(pod)
+            && let Some(leaving) = workers.values_mut().find(|handle| handle.precedes(pod))
+        {
+            leaving.successor = Some(pod.clone());
+            return;
+        }
+        let Some(handle) = workers.get_mut(pod::uid(pod)) else {
+            return self.start(pod, &mut workers);
+        };
+        let before = std::mem::replace(&mut handle.requested, pod.clone());
+        self.allocate(&workers[pod::uid(pod)], &workers);
+        if allocation::is_resize(&before, pod) || pod::is_terminal_phase(pod::phase(pod)) {
+            self.rebalance(&workers);
+        }
+        drop(workers);
+        self.host.sender.observed(pod);
+    }
+
+    fn start(self: &Arc<Self>, pod: &Arc<Pod>, workers: &mut HashMap<String, Handle>) {
+        let (preempted, rejected) = match self.admit(pod, workers) {
+            Ok(preempted) => (preempted, None),
+            Err(Refusal { reason, message }) => {
+                self.host
+                    .pod_event(pod, EventType::Warning, &reason, message.clone());
+                (Vec::new(), Some((reason, format!("Pod was rejected: {message}"))))
+            }
+        };
+        let mailbox = Arc::new(Mailbox::new(Arc::new(allocation::remembered(pod))));
+        let handle = Handle {
+            mailbox: mailbox.clone(),
+            rejected: rejected.is_some(),
+            requested: pod.clone(),
+            successor: None,
+        };
+        self.allocate(&handle, workers);
+        workers.insert(pod::uid(pod).to_owned(), handle);
+        self.rebalance(workers);
+        let fresh = !self.adopted.contains(pod::uid(pod))
+            && !pod::is_static(pod)
+            && pod.status.as_ref().is_none_or(|s| s.start_time.is_none());
+        let worker = Box::pin(Worker::new(self.host.clone(), mailbox, rejected, fresh).run());
+        let (pods, pod) = (self.clone(), pod.clone());
+        tokio::spawn(async move {
+            // A victim that is slow to stop must not hold a critical pod back for long.
+            let _ = tokio::time::timeout(limits::EVICTION_WAIT, futures::future::join_all(preempted)).await;
+            worker.await;
+            Box::pin(pods.finish(&pod)).await;
+        });
+    }
+
+    /// Cleans up after a worker has ended.
+    async fn finish(self: &Arc<Self>, pod: &Pod) {
+        let uid = pod::uid(pod);
+        if !pod::is_static(pod) {
+            self.remove(uid);
+            return crate::worker::removal::remove_pod(&self.host, uid).await;
+        }
+        // The successor may have the same uid, so it starts only when nothing of this pod is left.
+        crate::worker::removal::remove_pod(&self.host, uid).await;
+        if let Some(successor) = self.remove(uid) {
+            static_pods::publish(self.host.as_ref().into(), self.clone(), successor).await;
+        }
+    }
+
+    /// Removes a worker from the table; starts and returns its successor.
+    fn remove(self: &Arc<Self>, uid: &str) -> Option<Arc<Pod>> {
+        let mut workers = self.workers.lock();
+        let successor = workers
+            .remove(uid)?
+            .successor
+            .inspect(|pod| self.start(pod, &mut workers));
+        self.rebalance(&workers);
+        successor
+    }
+
+    /// The mirror of a static pod came or changed. One that is being deleted is let go: a new one follows.
+    fn put_mirror(&self, mirror: &Pod) {
+        let Some(pod) = self.mirrored(mirror) else {
+            // Its manifest was removed while the kubelet was down.
+            let (inputs, orphan) = (self.host.as_ref().into(), mirror.clone());
+            tokio::spawn(async move { static_pods::delete_mirror(&inputs, &orphan).await });
+            return;
+        };
+        if pod::deletion_time(mirror).is_some() {
+            self.host.sender.set_mirror(&pod, None);
+            let inputs = self.host.as_ref().into();
+            tokio::spawn(async move { static_pods::delete_mirror(&inputs, &pod).await });
+            return;
+        }
+        self.host.sender.set_mirror(&pod, Some(mirror));
+    }
+
+    /// The static pod a mirror stands for: the mirror's annotation holds its uid.
+    fn mirrored(&self, mirror: &Pod) -> Option<Arc<Pod>> {
+        let uid = pod::annotation(mirror, pod::CONFIG_MIRROR)?;
+        self.workers
+            .lock()
+            .get(uid)
+            .filter(|h| !h.mailbox.is_gone())
+            .map(|h| h.mailbox.pod())
+    }
+
+    /// A pod's object is gone.
+    pub fn gone(self: &Arc<Self>, pod: &Pod) {
+        if pod::is_mirror(pod) {
+            if let Some(pod) = self.mirrored(pod) {
+                self.host.sender.set_mirror(&pod, None);
+                tokio::spawn(static_pods::publish(self.host.as_ref().into(), self.clone(), pod));
+            }
+            return;
+        }
+        let mut workers = self.workers.lock();
+        for handle in workers.values_mut() {
+            handle
+                .successor
+                .take_if(|waiting| pod::uid(waiting) == pod::uid(pod));
+        }
+        if let Some(handle) = workers.get(pod::uid(pod)) {
+            if pod::is_static(pod) {
+                self.host.sender.set_mirror(pod, None);
+            }
+            handle.mailbox.put_gone(pod);
+        }
+    }
+
+    /// Config maps or secrets of these pods changed.
+    pub fn volumes_changed(&self, uids: &HashSet<String>) {
+        for uid in uids {
+            self.tell(uid, Mailbox::put_volumes_changed);
+        }
+    }
+
+    /// The kubelet itself ends a pod. Without a worker nothing of it is left.
+    pub fn evict(&self, uid: &str, eviction: Eviction) {
+        self.tell(uid, |mailbox| mailbox.put_eviction(eviction));
+    }
+
+    /// The pods that are not terminating.
+    pub fn staying(&self) -> Vec<Arc<Pod>> {
+        let workers = self.workers.lock();
+        let staying = workers.values().filter(|h| !h.mailbox.is_terminating());
+        staying.map(|h| h.mailbox.pod()).collect()
+    }
+
+    /// Uids of the pods that have a worker.
+    pub fn uids(&self) -> HashSet<String> {
+        self.workers.lock().keys().cloned().collect()
+    }
+
+    /// All pods, with their allocated resources.
+    pub fn list(&self) -> Vec<Arc<Pod>> {
+        self.workers.lock().values().map(|h| h.mailbox.pod()).collect()
+    }
+
+    /// Retries deferred resizes, highest priority first, and updates the CPU weight of burstable pods.
+    fn rebalance(&self, workers: &HashMap<String, Handle>) {
+        let mut deferred: Vec<&Handle> = workers
+            .values()
+            .filter(|handle| handle.mailbox.is_pending())
+            .collect();
+        deferred.sort_by_key(|handle| std::cmp::Reverse(pod::spec(&handle.requested).priority));
+        for handle in deferred {
+            self.allocate(handle, workers);
+        }
+        let burstable = active(workers, "")
+            .into_iter()
+            .filter(|pod| resources::qos(pod) == Qos::Burstable);
+        let total = burstable
+            .map(|pod| resources::pod_request_milli(&pod, "cpu"))
+            .sum();
+        self.burstable_cpu
+            .send_if_modified(|old| std::mem::replace(old, total) != total);
+    }
+
+    fn tell(&self, uid: &str, what: impl FnOnce(&Mailbox)) {
+        if let Some(handle) = self.workers.lock().get(uid) {
+            what(&handle.mailbox);
+        }
+    }
+
+    /// The pod with its requested resources if they fit; otherwise with its old ones, and the reason.
+    fn give(
+        &self,
+        given: &Pod,
+        new: &Arc<Pod>,
+        workers: &HashMap<String, Handle>,
+    ) -> (Arc<Pod>, Option<Pending>) {
+        if !allocation::is_resize(given, new) {
+            return (new.clone(), None);
+        }
+        let others = active(workers, pod::uid(new));
+        let refs: Vec<&Pod> = others.iter().map(Arc::as_ref).collect();
+        let mut fits = allocation::check(given, new, &refs, &self.host.settings.allocatable);
+        if self.host.cpus.is_some() {
+            fits = crate::rules::cpu_policy::check_resize(given, new).and(fits);
+        }
+        match fits {
+            Ok(()) => (new.clone(), None),
+            Err(pending) => (Arc::new(allocation::keep(given, new)), Some(pending)),
+        }
+    }
+
+    /// Hands the newest spec to the worker, with the resources that the node has room for.
+    fn allocate(&self, handle: &Handle, workers: &HashMap<String, Handle>) {
+        let (given, pending) = self.give(&handle.mailbox.pod(), &handle.requested, workers);
+        // In this order no status shows a resize as neither pending nor in progress before it is done.
+        if pending.is_some() {
+            handle.mailbox.put_pending(pending.clone());
+        }
+        handle.mailbox.put_pod(given);
+        handle.mailbox.put_pending(pending);
+    }
+
+    /// Checks a pod that was not running here before. Returns a signal for the end of each pod that it preempts.
+    fn admit(
+        &self,
+        pod: &Pod,
+        workers: &HashMap<String, Handle>,
+    ) -> Result<Vec<oneshot::Receiver<()>>, Refusal> {
+        let settled = pod::is_terminal_phase(pod::phase(pod)) || pod::deletion_time(pod).is_some();
+        if settled || self.adopted.contains(pod::uid(pod)) {
+            return Ok(Vec::new());
+        }
+        if *self.host.shutting_down.borrow() {
+            return Err(Refusal {
+                reason: "NodeShutdown".into(),
+                message: "Pod was rejected as the node is shutting down.".into(),
+            });
+        }
+        if let Some(cpus) = &self.host.cpus {
+            cpus.policy.admit(pod)?;
+        }
+        let settings = &self.host.settings;
+        let node = self.host.node.get("", &settings.node_name).unwrap_or_default();
+        let mut allocatable = settings.allocatable.clone();
+        allocatable.extend(
+            node.status
+                .iter()
+                .flat_map(|status| object::extended(&status.capacity)),
+        );
+        // A pod whose device plugin is restarting waits for it instead of being rejected.
+        let plugins = self.host.devices.counts();
+        allocatable.retain(|name, _| plugins.get(name).is_none_or(|(total, _)| *total > 0));
+        let view = NodeView {
+            name: &settings.node_name,
+            taints: keelson_rules::taints::of_node(&node),
+            supplemental_groups_policy: self.host.cri.features().supplemental_groups_policy,
+            labels: node.metadata.labels.as_ref().unwrap_or(&settings.labels),
+            allocatable: &allocatable,
+            max_pods: settings.max_pods,
+            pressure: *self.host.pressure.borrow(),
+            unsafe_sysctls: &settings.unsafe_sysctls,
+        };
+        let others = active(workers, pod::uid(pod));
+        let others: Vec<&Pod> = others.iter().map(Arc::as_ref).collect();
+        let Err(refusal) = admission::check(pod, &others, &view) else {
+            return Ok(Vec::new());
+        };
+        let victims = preemption::victims(pod, &others, &view).ok_or(refusal)?;
+        Ok(victims
+            .into_iter()
+            .map(|victim| self.preempt(&workers[pod::uid(victim)]))
+            .collect())
+    }
+
+    fn preempt(&self, victim: &Handle) -> oneshot::Receiver<()> {
+        let (reason, message) = ("Preempting", "Preempted in order to admit critical pod");
+        self.host
+            .pod_event(&victim.requested, EventType::Warning, reason, message);
+        let (held, gone) = oneshot::channel();
+        victim.mailbox.put_eviction(Eviction {
+            reason,
+            message: message.into(),
+            grace_s: pod::grace_period_s(&victim.requested),
+            disrupted: true,
+            held,
+        });
+        gone
+    }
+}
+
+impl Handle {
+    /// Whether this is a removed pod with the name of `new`.
+    fn precedes(&self, new: &Pod) -> bool {
+        let old = &self.requested;
+        self.mailbox.is_gone()
+            && pod::is_static(old)
+            && pod::name(old) == pod::name(new)
+            && pod::namespace(old) == pod::namespace(new)
+    }
+}
+
+async fn apply_burstable_weight(cgroups: Cgroups, mut changes: watch::Receiver<i64>) {
+    while changes.changed().await.is_ok() {
+        let (cgroups, milli_cpu) = (cgroups.clone(), *changes.borrow_and_update());
+        if let Ok(Err(error)) =
+            tokio::task::spawn_blocking(move || cgroups.weigh(Qos::Burstable, milli_cpu)).await
+        {
+            tracing::warn!(%error, "failed to set the CPU weight of burstable pods");
+        }
+    }
+}
+
+/// The pods that consume node resources, except `but`.
+fn active(workers: &HashMap<String, Handle>, but: &str) -> Vec<Arc<Pod>> {
+    let taken = workers
+        .iter()
+        // The scheduler has already given the resources of a force-deleted pod to others.
+        .filter(|(uid, handle)| !handle.rejected && !handle.mailbox.is_gone() && *uid != but);
+    let pods = taken.map(|(_, handle)| handle.mailbox.pod());
+    pods.filter(|pod| !pod::is_terminal_phase(pod::phase(pod)))
+        .collect()
+}
+
+impl Listener for Pods {
+    fn hear(&self, news: News) {
+        match news {
+            News::Changed { pod_uid, id } => self.tell(&pod_uid, |mailbox| mailbox.put_dirty(&id)),
+            News::Listed(all) => {
+                for (uid, handle) in self.workers.lock().iter() {
+                    handle
+                        .mailbox
+                        .put_listing(all.get(uid).map_or(&[], Vec::as_slice));
+                }
+            }
+        }
+    }
+
+    fn owner(&self, id: &str) -> Owner {
+        let workers = self.workers.lock();
+        let found = workers.iter().find(|(_, handle)| handle.mailbox.knows(id));
+        match found {
+            None => Owner::Unknown,
+            Some((_, handle)) if handle.mailbox.is_terminating() => Owner::Deleted,
+            Some((uid, _)) => Owner::Pod(uid.clone()),
+        }
+    }
+}
+
+impl From<&Host> for static_pods::Inputs {
+    fn from(host: &Host) -> Self {
+        Self {
+            client: host.client.clone(),
+            node: host.node.clone(),
+            node_name: host.settings.node_name.clone(),
+        }
+    }
+}

@@ -1,0 +1,305 @@
+//! Static pods: manifests in a directory (or one file), run without the API server and mirrored to it.
+//!
+//! The directory is followed by inotify. A static pod's uid is a hash of its manifest and the node, so that a changed
+//! manifest is another pod. Its mirror is created, and created anew when someone deletes it.
+
+use crate::pods::Pods;
+use crate::rules::pod;
+use crate::settings::limits;
+use crate::system::directories;
+use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Container, Pod, Toleration};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use keelson_base::error::chain;
+use keelson_client::Informer;
+use kube::api::{Api, DeleteParams, PostParams, Preconditions};
+use nix::sys::inotify::AddWatchFlags;
+use sha2::{Digest, Sha256};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use tokio::net::unix::pipe::Receiver;
+
+const RETRY: std::time::Duration = std::time::Duration::from_secs(2);
+
+/// What mirror pods need of the node.
+#[derive(Clone)]
+pub(crate) struct Inputs {
+    pub client: kube::Client,
+    pub node: Informer<Node>,
+    pub node_name: String,
+}
+
+/// Runs the manifests at `path` and follows their changes.
+pub(crate) async fn follow(path: PathBuf, inputs: Inputs, pods: Arc<Pods>) {
+    let mut known: BTreeMap<String, Arc<Pod>> = BTreeMap::new();
+    loop {
+        let watch = watch(&path);
+        let found = read(&path, &inputs.node_name);
+        for (uid, gone) in known.iter().filter(|(uid, _)| !found.contains_key(*uid)) {
+            tracing::info!(uid, pod = %pod::full_name(gone), "static pod removed");
+            pods.gone(gone);
+            let (inputs, gone) = (inputs.clone(), gone.clone());
+            tokio::spawn(async move { delete_mirror(&inputs, &gone).await });
+        }
+        for (_, new) in found.iter().filter(|(uid, _)| !known.contains_key(*uid)) {
+            pods.put(new);
+        }
+        known = found;
+        // Nothing here waits for the API server, which may be one of these pods.
+        let start = |pod: &Arc<Pod>| {
+            tokio_util::task::AbortOnDropHandle::new(tokio::spawn(publish(
+                inputs.clone(),
+                pods.clone(),
+                pod.clone(),
+            )))
+        };
+        let _publishing: Vec<_> = known.values().map(start).collect();
+        directories::changed(watch).await;
+    }
+}
+
+/// Retries until the pod has a mirror, or no longer runs.
+pub(crate) async fn publish(inputs: Inputs, pods: Arc<Pods>, pod: Arc<Pod>) {
+    while pods
+        .staying()
+        .iter()
+        .any(|running| pod::uid(running) == pod::uid(&pod))
+    {
+        match ensure_mirror(&inputs, &pod).await {
+            // No watch event announces a mirror that existed before.
+            Some(mirror) if pod::is_mirror(&mirror) => return pods.put(&Arc::new(mirror)),
+            Some(_) => return,
+            None => tokio::time::sleep(RETRY).await,
+        }
+    }
+}
+
+/// Makes the mirror of a static pod that has none; replaces one of another manifest. None when it has
+/// to be tried again.
+pub(crate) async fn ensure_mirror(inputs: &Inputs, pod: &Pod) -> Option<Pod> {
+    let api: Api<Pod> = Api::namespaced(inputs.client.clone(), pod::namespace(pod));
+    let mirror = mirror(
+        pod,
+        inputs
+            .node
+            .get("", &inputs.node_name)
+            .and_then(|n| n.metadata.uid.clone()),
+    );
+    match api.create(&PostParams::default(), &mirror).await {
+        Ok(made) => Some(made),
+        Err(kube::Error::Api(status)) if status.code == 409 => {
+            let hash = |p: &Pod| pod::annotation(p, pod::CONFIG_HASH).map(str::to_owned);
+            let old = api.get_opt(pod::name(pod)).await.ok()??;
+            if pod::is_mirror(&old) && hash(&old) != hash(&mirror) {
+                delete_mirror(inputs, &old).await;
+                return api.create(&PostParams::default(), &mirror).await.ok();
+            }
+            Some(old)
+        }
+        Err(error) => {
+            tracing::warn!(pod = %pod::full_name(pod), error = %chain(&error), "failed to create a mirror pod; retrying");
+            None
+        }
+    }
+}
+
+/// Deletes the mirror of this version of a static pod, retrying while the API server is unavailable.
+pub(crate) async fn delete_mirror(inputs: &Inputs, pod: &Pod) {
+    let api: Api<Pod> = Api::namespaced(inputs.client.clone(), pod::namespace(pod));
+    while let Err(error) = try_delete_mirror(&api, pod).await {
+        if matches!(&error, kube::Error::Api(status) if matches!(status.code, 404 | 409)) {
+            return;
+        }
+        tracing::warn!(pod = %pod::full_name(pod), error = %chain(&error), "failed to delete a mirror pod");
+        if matches!(&error, kube::Error::Api(status) if status.code == 403) {
+            return;
+        }
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
+async fn try_delete_mirror(api: &Api<Pod>, pod: &Pod) -> kube::Result<()> {
+    let mirror = api.get(pod::name(pod)).await?;
+    if pod::is_mirror(&mirror)
+        && pod::annotation(&mirror, pod::CONFIG_HASH) == pod::annotation(pod, pod::CONFIG_HASH)
+    {
+        let same_object = Preconditions {
+            uid: mirror.metadata.uid,
+            resource_version: None,
+        };
+        api.delete(
+            pod::name(pod),
+            &DeleteParams::default().grace_period(0).preconditions(same_object),
+        )
+        .await?;
+    }
+    Ok(())
+}
+
+/// The API object that stands for a static pod.
+fn mirror(pod: &Pod, node_uid: Option<String>) -> Pod {
+    let mut mirror = pod.clone();
+    let hash = pod::annotation(pod, pod::CONFIG_HASH)
+        .unwrap_or_default()
+        .to_owned();
+    mirror.metadata.uid = None;
+    mirror.status = None;
+    mirror
+        .metadata
+        .annotations
+        .get_or_insert_default()
+        .insert(pod::CONFIG_MIRROR.into(), hash);
+    mirror.metadata.owner_references = node_uid.map(|uid| {
+        vec![OwnerReference {
+            api_version: "v1".into(),
+            kind: "Node".into(),
+            name: pod::spec(pod).node_name.clone().unwrap_or_default(),
+            uid,
+            controller: Some(true),
+            ..OwnerReference::default()
+        }]
+    });
+    mirror
+}
+
+/// All manifests that can be read, by uid.
+fn read(path: &Path, node: &str) -> BTreeMap<String, Arc<Pod>> {
+    let files: Vec<PathBuf> = if path.is_dir() {
+        std::fs::read_dir(path)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|e| e.path())
+            .collect()
+    } else {
+        vec![path.to_owned()]
+    };
+    let mut found = BTreeMap::new();
+    for file in files {
+        let hidden = file
+            .file_name()
+            .is_some_and(|n| n.to_string_lossy().starts_with('.'));
+        let Ok(meta) = std::fs::metadata(&file) else {
+            continue;
+        };
+        if hidden || !meta.is_file() || meta.len() > limits::MANIFEST_BYTES_MAX {
+            continue;
+        }
+        let parsed = std::fs::read_to_string(&file)
+            .map_err(|e| e.to_string())
+            .and_then(|text| parse(&text, node));
+        match parsed {
+            Ok(pod) => drop(found.insert(pod::uid(&pod).to_owned(), Arc::new(pod))),
+            Err(error) => tracing::warn!(file = %file.display(), error, "invalid static pod manifest"),
+        }
+    }
+    found
+}
+
+/// A pod from a manifest, with the name, uid and annotations of a static one.
+fn parse(text: &str, node: &str) -> Result<Pod, String> {
+    let value: serde_json::Value = keelson_machinery::yaml::from_str(text).map_err(|e| e.to_string())?;
+    if value["apiVersion"] != "v1" || value["kind"] != "Pod" {
+        return Err(format!(
+            "is {} {}, not a v1 Pod",
+            value["apiVersion"], value["kind"]
+        ));
+    }
+    let mut pod: Pod = keelson_machinery::yaml::from_str(text).map_err(|e| e.to_string())?;
+    let digest = Sha256::digest(format!("{node}\n{text}"));
+    let hash: String = digest.iter().take(16).map(|b| format!("{b:02x}")).collect();
+    let name = pod
+        .metadata
+        .name
+        .take()
+        .filter(|n| !n.is_empty())
+        .ok_or("metadata.name is required")?;
+    pod.metadata.name = Some(format!("{name}-{node}"));
+    pod.metadata.namespace.get_or_insert_with(|| "default".into());
+    pod.metadata.uid = Some(hash.clone());
+    let annotations = pod.metadata.annotations.get_or_insert_default();
+    annotations.insert(pod::CONFIG_SOURCE.into(), "file".into());
+    annotations.insert(pod::CONFIG_HASH.into(), hash);
+    let spec = pod.spec.as_mut().ok_or("spec is required")?;
+    spec.node_name = Some(node.to_owned());
+    spec.enable_service_links.get_or_insert(true);
+    // A static pod stays whatever befalls the node.
+    spec.tolerations.get_or_insert_default().push(Toleration {
+        operator: Some("Exists".into()),
+        effect: Some("NoExecute".into()),
+        ..Toleration::default()
+    });
+    spec.init_containers
+        .iter_mut()
+        .flatten()
+        .chain(&mut spec.containers)
+        .for_each(default_container);
+    Ok(pod)
+}
+
+/// Applies the defaults that the API server gives to the containers of other pods.
+pub(crate) fn default_container(container: &mut Container) {
+    container
+        .image_pull_policy
+        .get_or_insert_with(|| "IfNotPresent".into());
+    container
+        .termination_message_path
+        .get_or_insert_with(|| "/dev/termination-log".into());
+    if let Some(resources) = &mut container.resources {
+        for (name, limit) in resources.limits.iter().flatten() {
+            resources
+                .requests
+                .get_or_insert_default()
+                .entry(name.clone())
+                .or_insert_with(|| limit.clone());
+        }
+    }
+}
+
+fn watch(path: &Path) -> Option<Receiver> {
+    let dir = if path.is_dir() { path } else { path.parent()? };
+    // In the parent, the creation of a missing manifest directory counts too.
+    let created = if path.exists() {
+        AddWatchFlags::empty()
+    } else {
+        AddWatchFlags::IN_CREATE
+    };
+    let flags = created
+        | AddWatchFlags::IN_CLOSE_WRITE
+        | AddWatchFlags::IN_DELETE
+        | AddWatchFlags::IN_MOVED_TO
+        | AddWatchFlags::IN_MOVED_FROM;
+    directories::watch(&[dir], flags)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MANIFEST: &str =
+        "apiVersion: v1\nkind: Pod\nmetadata: {name: web}\nspec: {containers: [{name: c, image: i}]}\n";
+
+    #[test]
+    fn manifests_become_pods_of_this_node() {
+        let pod = parse(MANIFEST, "n1").unwrap();
+        assert_eq!((pod::name(&pod), pod::namespace(&pod)), ("web-n1", "default"));
+        assert!(pod::is_static(&pod) && !pod::is_mirror(&pod));
+        assert_ne!(
+            pod::uid(&pod),
+            pod::uid(&parse(&MANIFEST.replace("image: i", "image: j"), "n1").unwrap())
+        );
+        let mirror = mirror(&pod, Some("node-uid".into()));
+        assert!(pod::is_mirror(&mirror) && mirror.metadata.uid.is_none());
+        assert!(parse("kind: Job\napiVersion: batch/v1\n", "n1").is_err());
+    }
+
+    #[test]
+    fn manifests_are_read_like_kubectl_reads_them() {
+        let text = "apiVersion: v1\nkind: Pod\nmetadata: {name: p}\nspec:\n  volumes: [{downwardAPI: {defaultMode: 0644}}]\n  \
+                    containers: [{env: [{name: A, value: yes}], resources: {limits: {cpu: 1}}}]";
+        let spec = serde_json::json!(parse(text, "node").unwrap().spec);
+        assert_eq!(spec["volumes"][0]["downwardAPI"]["defaultMode"], 0o644);
+        assert_eq!(spec["containers"][0]["resources"]["requests"]["cpu"], "1");
+    }
+}

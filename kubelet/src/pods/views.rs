@@ -1,0 +1,53 @@
+//! The parts of the pod table that node loops and the server may use.
+
+use crate::pods::Pods;
+use crate::worker::Eviction;
+use k8s_openapi::api::core::v1::Pod;
+use std::collections::HashSet;
+use std::sync::Arc;
+
+/// Read access to the node's pods.
+pub(crate) trait ListPods: Send + Sync {
+    /// All pods, with their allocated resources.
+    fn list(&self) -> Vec<Arc<Pod>>;
+    /// The pods that are not terminating.
+    fn staying(&self) -> Vec<Arc<Pod>>;
+    /// Uids of the pods that have a worker.
+    fn uids(&self) -> HashSet<String>;
+}
+
+/// May also evict pods.
+pub(crate) trait EvictPods: ListPods {
+    fn evict(&self, uid: &str, eviction: Eviction);
+}
+
+/// May also have pods refresh their volumes.
+pub(crate) trait RefreshVolumes: ListPods {
+    fn volumes_changed(&self, uids: &HashSet<String>);
+}
+
+impl ListPods for Pods {
+    fn list(&self) -> Vec<Arc<Pod>> {
+        Pods::list(self)
+    }
+
+    fn staying(&self) -> Vec<Arc<Pod>> {
+        Pods::staying(self)
+    }
+
+    fn uids(&self) -> HashSet<String> {
+        Pods::uids(self)
+    }
+}
+
+impl EvictPods for Pods {
+    fn evict(&self, uid: &str, eviction: Eviction) {
+        Pods::evict(self, uid, eviction);
+    }
+}
+
+impl RefreshVolumes for Pods {
+    fn volumes_changed(&self, uids: &HashSet<String>) {
+        Pods::volumes_changed(self, uids);
+    }
+}

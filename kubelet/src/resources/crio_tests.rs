@@ -1,0 +1,159 @@
+//! The kubelet against a mock of the calls that CRI-O, in its default configuration, answers differently from containerd.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderName, HeaderValue};
+use http_body_util::{BodyExt, Full};
+use hyper::server::conn::http2;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use keelson_base::metrics::Registry;
+use keelson_proto::cri::v1 as pb;
+use prost::Message;
+use tokio::net::UnixListener;
+use tokio::sync::mpsc;
+use tonic::Code;
+
+use crate::resources::cri::Cri;
+use crate::resources::metrics::Metrics;
+use crate::resources::runtime_events::{self, Listener, News, Owner};
+use crate::settings::RuntimeConfig;
+use crate::settings::values::Driver;
+
+/// The response message, if any, and the status of a method.
+fn answer(method: &str) -> (Option<Vec<u8>>, Code) {
+    let message = match method {
+        "GetContainerEvents" => return (None, Code::Ok),
+        "ListPodSandbox" | "ListContainers" => Vec::new(),
+        "Version" => pb::VersionResponse {
+            runtime_name: "cri-o".into(),
+            runtime_version: "1.32.4".into(),
+            ..Default::default()
+        }
+        .encode_to_vec(),
+        "Status" => pb::StatusResponse {
+            status: Some(pb::RuntimeStatus {
+                conditions: vec![pb::RuntimeCondition {
+                    r#type: "NetworkReady".into(),
+                    message: "no CNI configuration".into(),
+                    ..Default::default()
+                }],
+            }),
+            info: [("config".into(), r#"{"sandboxImage": "pause"}"#.into())].into(),
+            ..Default::default()
+        }
+        .encode_to_vec(),
+        "RuntimeConfig" => pb::RuntimeConfigResponse {
+            linux: Some(pb::LinuxRuntimeConfiguration {
+                cgroup_driver: pb::CgroupDriver::Systemd.into(),
+            }),
+        }
+        .encode_to_vec(),
+        "ContainerStatus" => pb::ContainerStatusResponse {
+            status: Some(pb::ContainerStatus {
+                state: pb::ContainerState::ContainerRunning.into(),
+                labels: [(crate::rules::runtime::labels::POD_UID.into(), "uid".into())].into(),
+                ..Default::default()
+            }),
+            ..Default::default()
+        }
+        .encode_to_vec(),
+        _ => return (None, Code::Unimplemented),
+    };
+    (Some(message), Code::Ok)
+}
+
+/// Starts the mock. Returns a client and the names of the methods that are called.
+fn start() -> (Cri, mpsc::UnboundedReceiver<String>) {
+    let dir = tempfile::tempdir().unwrap();
+    let config = RuntimeConfig {
+        socket: dir.path().join("crio.sock"),
+        image_socket: None,
+        timeout: Duration::from_secs(60),
+        cgroup_driver: None,
+    };
+    let listener = UnixListener::bind(&config.socket).unwrap();
+    let (called, calls) = mpsc::unbounded_channel();
+    let service = service_fn(move |request: http::Request<hyper::body::Incoming>| {
+        let method = request.uri().path().rsplit('/').next().unwrap().to_owned();
+        let (message, code) = answer(&method);
+        let _ = called.send(method);
+        let frame = message.map(|bytes| [&[0], &(bytes.len() as u32).to_be_bytes()[..], &bytes].concat());
+        let status = (
+            HeaderName::from_static("grpc-status"),
+            HeaderValue::from(code as i32),
+        );
+        let trailers = std::future::ready(Some(Ok::<_, Infallible>(HeaderMap::from_iter([status]))));
+        let body = Full::new(Bytes::from(frame.unwrap_or_default())).with_trailers(trailers);
+        async move {
+            request.into_body().collect().await.unwrap();
+            http::Response::builder()
+                .header("content-type", "application/grpc")
+                .body(body)
+        }
+    });
+    tokio::spawn(async move {
+        let (stream, _) = listener.accept().await.unwrap();
+        drop(dir);
+        http2::Builder::new(TokioExecutor::new())
+            .serve_connection(TokioIo::new(stream), service)
+            .await
+    });
+    (Cri::new(&config, Metrics::new(Registry::default())), calls)
+}
+
+struct Ignoring;
+
+impl Listener for Ignoring {
+    fn hear(&self, _: News) {}
+
+    fn owner(&self, _: &str) -> Owner {
+        Owner::Unknown
+    }
+}
+
+#[tokio::test]
+async fn takes_the_cgroup_driver_from_runtime_config() {
+    let (cri, _) = start();
+    let driver = Driver::detect(&cri, Some(Driver::Cgroupfs)).await;
+    assert_eq!(driver.unwrap(), Driver::Systemd);
+}
+
+#[tokio::test]
+async fn notes_missing_features_and_an_unready_network() {
+    let (cri, _) = start();
+    cri.version().await.unwrap();
+    cri.status().await.unwrap();
+    assert!(cri.features().image_volumes && !cri.features().image_volume_sub_paths);
+    assert_eq!(
+        cri.network_problem().await.as_deref(),
+        Some("no CNI configuration")
+    );
+}
+
+#[tokio::test]
+async fn lists_periodically_when_pod_events_are_off() {
+    let (cri, mut calls) = start();
+    tokio::spawn(runtime_events::follow(cri, Arc::new(Ignoring)));
+    let (mut subscriptions, mut lists) = (0, 0);
+    while lists < 6 {
+        match calls.recv().await.unwrap().as_str() {
+            "GetContainerEvents" => subscriptions += 1,
+            "ListContainers" => lists += 1,
+            _ => {}
+        }
+    }
+    assert_eq!(subscriptions, 1);
+}
+
+#[tokio::test]
+async fn keeps_requesting_the_status_until_an_announced_exit_shows() {
+    let (cri, _) = start();
+    let waiting = runtime_events::report_exit(cri, Arc::new(Ignoring), "container".into());
+    tokio::time::timeout(Duration::from_secs(3), waiting)
+        .await
+        .unwrap_err();
+}

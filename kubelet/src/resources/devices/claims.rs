@@ -1,0 +1,346 @@
+//! Dynamic resource allocation: has drivers prepare a pod's ResourceClaims, and unprepare them after their last pod.
+
+use super::{Error, TIMEOUT};
+use crate::resources::volumes::pod_dir;
+use crate::rules::pod;
+use crate::system::checkpoint;
+use crate::system::socket::{self, request};
+use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::api::resource::v1::ResourceClaim;
+use keelson_proto::cri::v1::CdiDevice;
+use keelson_proto::dra::{self as pb, dra_plugin_client::DraPluginClient};
+use keelson_rules::devices::{self, ClaimName};
+use kube::Api;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+use tonic::transport::Channel;
+
+const VERSION: &str = "v1.DRAPlugin";
+const FILE: &str = "claims.json";
+
+/// One driver's part of one claim.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Prepared {
+    /// The name in `spec.resourceClaims`; empty for the claim that backs extended resources.
+    entry: String,
+    uid: String,
+    pub namespace: String,
+    pub name: String,
+    pub driver: String,
+    pub devices: Vec<Device>,
+}
+
+/// A device that a driver has prepared.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Device {
+    /// The requests that it serves; empty for all.
+    requests: Vec<String>,
+    pub pool: String,
+    pub name: String,
+    pub cdi_ids: Vec<String>,
+}
+
+impl Prepared {
+    fn to_wire(&self) -> Vec<pb::Claim> {
+        vec![pb::Claim {
+            namespace: self.namespace.clone(),
+            uid: self.uid.clone(),
+            name: self.name.clone(),
+        }]
+    }
+
+    fn check(&self, error: String) -> Result<(), Error> {
+        if error.is_empty() {
+            Ok(())
+        } else {
+            Err(Error::Claim(self.name.clone(), error))
+        }
+    }
+}
+
+/// A driver's name and its connection.
+type Driver = (String, DraPluginClient<Channel>);
+
+/// The DRA drivers of the node; clones share them.
+#[derive(Clone)]
+pub struct Claims {
+    root: PathBuf,
+    client: kube::Client,
+    /// By registration. During a rolling update a driver has two, and the newer one is used.
+    drivers: Arc<parking_lot::Mutex<BTreeMap<u64, Driver>>>,
+    /// Keeps a shared claim from being unprepared while another pod begins to use it.
+    changing: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Claims {
+    pub fn new(root: PathBuf, client: kube::Client) -> Self {
+        Claims {
+            root,
+            client,
+            drivers: Default::default(),
+            changing: Default::default(),
+        }
+    }
+
+    pub fn register(
+        &self,
+        registration: u64,
+        name: &str,
+        endpoint: PathBuf,
+        versions: &[String],
+    ) -> Result<(), Error> {
+        if !versions.iter().any(|version| version == VERSION) {
+            return Err(Error::Version(VERSION));
+        }
+        self.drivers.lock().insert(
+            registration,
+            (name.into(), DraPluginClient::new(socket::channel(endpoint))),
+        );
+        tracing::info!(driver = name, "DRA driver registered");
+        Ok(())
+    }
+
+    pub fn unregister(&self, registration: u64) {
+        self.drivers.lock().remove(&registration);
+    }
+
+    fn driver(&self, name: &str) -> Result<DraPluginClient<Channel>, Error> {
+        let found = self
+            .drivers
+            .lock()
+            .values()
+            .rfind(|(driver, _)| driver == name)
+            .map(|(_, client)| client.clone());
+        found.ok_or_else(|| Error::NotRegistered(name.into()))
+    }
+
+    fn path(&self, pod_uid: &str) -> PathBuf {
+        pod_dir(&self.root, pod_uid).join(FILE)
+    }
+
+    /// Prepares all claims of a pod. Drivers are idempotent, so this is repeated for each new sandbox.
+    pub async fn prepare(&self, pod: &Pod) -> Result<(), Error> {
+        let mut parts = self.resolve(pod).await?;
+        if parts.is_empty() {
+            return Ok(());
+        }
+        // A pod whose driver is not installed records nothing, so that it can be deleted.
+        let drivers: Vec<_> = parts
+            .iter()
+            .map(|part| self.driver(&part.driver))
+            .collect::<Result<_, _>>()?;
+        let path = self.path(pod::uid(pod));
+        let guard = self.changing.lock().await;
+        checkpoint::write(&path, &parts)?;
+        drop(guard);
+        for (part, mut driver) in parts.iter_mut().zip(drivers) {
+            let answer = driver
+                .node_prepare_resources(request(
+                    pb::NodePrepareResourcesRequest {
+                        claims: part.to_wire(),
+                    },
+                    TIMEOUT,
+                ))
+                .await?;
+            let result = answer
+                .into_inner()
+                .claims
+                .remove(&part.uid)
+                .ok_or_else(|| Error::NoResult(part.driver.clone()))?;
+            part.check(result.error)?;
+            part.devices = result
+                .devices
+                .into_iter()
+                .map(|device| Device {
+                    requests: device.request_names,
+                    pool: device.pool_name,
+                    name: device.device_name,
+                    cdi_ids: device.cdi_device_ids,
+                })
+                .collect();
+        }
+        Ok(checkpoint::write(&path, &parts)?)
+    }
+
+    /// Fetches the pod's claims and checks that it may use them.
+    async fn resolve(&self, pod: &Pod) -> Result<Vec<Prepared>, Error> {
+        let extended = pod
+            .status
+            .as_ref()
+            .and_then(|status| status.extended_resource_claim_status.as_ref());
+        let mut names =
+            Vec::from_iter(extended.map(|status| ("", status.resource_claim_name.as_str(), true)));
+        for entry in devices::pod_claims(pod) {
+            match devices::claim_name(pod, entry) {
+                ClaimName::Known(name) => {
+                    names.push((&entry.name, name, entry.resource_claim_name.is_none()))
+                }
+                ClaimName::Pending => return Err(Error::Claim(entry.name.clone(), "not created yet".into())),
+                ClaimName::NotNeeded => {}
+            }
+        }
+        let mut parts = Vec::new();
+        for (entry, name, is_generated) in names {
+            let claim: ResourceClaim = Api::namespaced(self.client.clone(), pod::namespace(pod))
+                .get(name)
+                .await?;
+            let is_owned = claim
+                .metadata
+                .owner_references
+                .iter()
+                .flatten()
+                .any(|owner| owner.uid == pod::uid(pod));
+            let is_reserved = devices::consumers(&claim)
+                .iter()
+                .any(|consumer| consumer.uid == pod::uid(pod));
+            if !is_reserved || (is_generated && !is_owned) {
+                return Err(Error::Claim(name.into(), "not reserved for this pod".into()));
+            }
+            let drivers: BTreeSet<_> = devices::allocated(&claim)
+                .iter()
+                .map(|device| device.driver.clone())
+                .collect();
+            parts.extend(drivers.into_iter().map(|driver| Prepared {
+                entry: entry.into(),
+                uid: claim.metadata.uid.clone().unwrap_or_default(),
+                namespace: pod::namespace(pod).into(),
+                name: name.into(),
+                driver,
+                devices: Vec::new(),
+            }));
+        }
+        Ok(parts)
+    }
+
+    /// Gives up a stopped pod's claims.
+    pub async fn unprepare(&self, pod_uid: &str) -> Result<(), Error> {
+        let path = self.path(pod_uid);
+        let mut parts: Vec<Prepared> = checkpoint::read(&path)?;
+        while let Some(part) = parts.pop() {
+            let _guard = self.changing.lock().await;
+            let all = checkpoint::read_all_pods::<Vec<Prepared>>(&self.root, FILE)?;
+            let users = all
+                .iter()
+                .flat_map(|(_, parts)| parts)
+                .filter(|other| other.uid == part.uid && other.driver == part.driver)
+                .count();
+            if users == 1 {
+                let call = request(
+                    pb::NodeUnprepareResourcesRequest {
+                        claims: part.to_wire(),
+                    },
+                    TIMEOUT,
+                );
+                let mut answer = self
+                    .driver(&part.driver)?
+                    .node_unprepare_resources(call)
+                    .await?
+                    .into_inner();
+                part.check(
+                    answer
+                        .claims
+                        .remove(&part.uid)
+                        .ok_or_else(|| Error::NoResult(part.driver.clone()))?
+                        .error,
+                )?;
+            }
+            checkpoint::write(&path, &parts)?;
+        }
+        Ok(())
+    }
+
+    /// The prepared claims, narrowed to the devices that the container asks for.
+    pub fn of_container(&self, pod: &Pod, container: &Container) -> std::io::Result<Vec<Prepared>> {
+        Ok(select(
+            checkpoint::read(&self.path(pod::uid(pod)))?,
+            pod,
+            container,
+        ))
+    }
+
+    /// The CDI devices that the runtime must inject into the container.
+    pub fn cdi_devices(&self, pod: &Pod, container: &Container) -> Result<Vec<CdiDevice>, Error> {
+        let devices = self
+            .of_container(pod, container)?
+            .into_iter()
+            .flat_map(|part| part.devices);
+        Ok(devices
+            .flat_map(|device| device.cdi_ids)
+            .map(|name| CdiDevice { name })
+            .collect())
+    }
+}
+
+fn select(mut parts: Vec<Prepared>, pod: &Pod, container: &Container) -> Vec<Prepared> {
+    let declared = container
+        .resources
+        .iter()
+        .flat_map(|resources| resources.claims.iter().flatten());
+    let mut wanted: Vec<(&str, &str)> = declared
+        .map(|claim| (claim.name.as_str(), claim.request.as_deref().unwrap_or_default()))
+        .collect();
+    let extended = pod
+        .status
+        .iter()
+        .flat_map(|status| &status.extended_resource_claim_status)
+        .flat_map(|status| &status.request_mappings);
+    wanted.extend(
+        extended
+            .filter(|mapping| mapping.container_name == container.name)
+            .map(|mapping| ("", mapping.request_name.as_str())),
+    );
+    parts.retain_mut(|part| {
+        part.devices.retain(|device| {
+            // A request with alternatives is reported as `request/subrequest`.
+            let serves = |request: &str| {
+                request.is_empty()
+                    || device.requests.is_empty()
+                    || device
+                        .requests
+                        .iter()
+                        .any(|name| name.split('/').next() == Some(request))
+            };
+            wanted
+                .iter()
+                .any(|(entry, request)| *entry == part.entry && serves(request))
+        });
+        !part.devices.is_empty()
+    });
+    parts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    use serde_json::json;
+
+    #[test]
+    fn container_gets_only_the_requests_it_names() {
+        let devices = ["gpu/large", "nic"].map(|request| Device {
+            requests: vec![request.into()],
+            ..Device::default()
+        });
+        let part = Prepared {
+            entry: "claim".into(),
+            devices: devices.into(),
+            ..Prepared::default()
+        };
+        for (claims, count) in [
+            (json!([]), 0),
+            (json!([{"name": "claim"}]), 2),
+            (json!([{"name": "claim", "request": "gpu"}]), 1),
+        ] {
+            let container = serde_json::from_value(json!({"resources": {"claims": claims}})).unwrap();
+            assert_eq!(
+                select(vec![part.clone()], &Pod::default(), &container)
+                    .iter()
+                    .flat_map(|part| &part.devices)
+                    .count(),
+                count
+            );
+        }
+    }
+}

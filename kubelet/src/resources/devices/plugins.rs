@@ -1,0 +1,355 @@
+//! Device plugins: accepts their registrations, follows their device lists and has them allocate devices.
+
+use super::assignment::{self, Assignment};
+use super::{Error, TIMEOUT};
+use crate::quantity;
+use crate::resources::volumes::pod_dir;
+use crate::rules::pod;
+use crate::settings::limits;
+use crate::system::checkpoint;
+use crate::system::socket::{self, request};
+use k8s_openapi::api::core::v1::{Container, Pod};
+use keelson_proto::deviceplugin::device_plugin_client::DevicePluginClient;
+use keelson_proto::deviceplugin::registration_server::{Registration, RegistrationServer};
+use keelson_proto::deviceplugin::{self as pb, Empty};
+use prost::Message;
+use std::collections::BTreeMap;
+use std::os::unix::fs::FileTypeExt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fs, io};
+use tokio::sync::{Mutex, watch};
+use tonic::transport::{Channel, Server};
+use tonic::{Request, Response, Status};
+
+const VERSION: &str = "v1beta1";
+const DIRECTORY: &str = "device-plugins";
+/// The resources that ever registered. A container that asks for one of them never starts without its devices.
+const RESOURCES_FILE: &str = "device_resources.json";
+const ASSIGNMENTS_FILE: &str = "devices.json";
+/// Some plugins register before they listen.
+const CONNECT_ATTEMPTS: u32 = 50;
+const CONNECT_PAUSE: Duration = Duration::from_millis(200);
+
+/// One extended resource.
+#[derive(Clone, Default)]
+pub struct Resource {
+    plugin: Option<(DevicePluginClient<Channel>, pb::DevicePluginOptions)>,
+    /// Health by device id.
+    devices: BTreeMap<String, bool>,
+    /// Counts registrations, so that a replaced connection changes nothing.
+    generation: u64,
+    allocating: Arc<Mutex<()>>,
+}
+
+impl Resource {
+    /// The devices that can be allocated. There are none while the plugin is away.
+    pub fn healthy(&self) -> Vec<String> {
+        self.devices
+            .iter()
+            .filter(|(_, healthy)| **healthy && self.plugin.is_some())
+            .map(|(id, _)| id.clone())
+            .collect()
+    }
+}
+
+/// The device plugins of the node.
+pub struct DevicePlugins {
+    root: PathBuf,
+    resources: watch::Sender<BTreeMap<String, Resource>>,
+}
+
+impl DevicePlugins {
+    pub fn load(root: PathBuf) -> Arc<Self> {
+        let names: Vec<String> = checkpoint::read(&root.join(RESOURCES_FILE)).unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot read {RESOURCES_FILE}; it is rebuilt as device plugins register");
+            Vec::new()
+        });
+        Arc::new(Self {
+            root,
+            resources: watch::Sender::new(
+                names
+                    .into_iter()
+                    .map(|name| (name, Resource::default()))
+                    .collect(),
+            ),
+        })
+    }
+
+    /// Starts the registration server. Plugins notice that their sockets were removed and register again.
+    pub fn serve(self: &Arc<Self>) -> io::Result<()> {
+        let directory = self.root.join(DIRECTORY);
+        for entry in fs::read_dir(&directory).into_iter().flatten().flatten() {
+            if entry.file_type()?.is_socket() {
+                fs::remove_file(entry.path())?;
+            }
+        }
+        socket::serve(
+            &directory,
+            Server::builder().add_service(RegistrationServer::new(Registrar(self.clone()))),
+        )
+    }
+
+    pub fn subscribe(&self) -> watch::Receiver<BTreeMap<String, Resource>> {
+        self.resources.subscribe()
+    }
+
+    /// The numbers of all devices and of healthy ones, by resource.
+    pub fn counts(&self) -> BTreeMap<String, (usize, usize)> {
+        self.resources
+            .borrow()
+            .iter()
+            .map(|(name, resource)| (name.clone(), (resource.devices.len(), resource.healthy().len())))
+            .collect()
+    }
+
+    /// Connects to a plugin, replacing an earlier one of the same resource.
+    pub async fn connect(
+        self: &Arc<Self>,
+        name: &str,
+        endpoint: PathBuf,
+        versions: &[String],
+    ) -> Result<(), Error> {
+        self.check_registration(name, versions)?;
+        let mut client = DevicePluginClient::new(socket::channel(endpoint));
+        let mut attempts = 1..CONNECT_ATTEMPTS;
+        let options = loop {
+            match client.get_device_plugin_options(request(Empty {}, TIMEOUT)).await {
+                Err(status) if status.code() == tonic::Code::Unavailable && attempts.next().is_some() => {
+                    tokio::time::sleep(CONNECT_PAUSE).await
+                }
+                answer => break answer?.into_inner(),
+            }
+        };
+        let mut registered = Ok(0);
+        self.resources.send_modify(|all| {
+            let resource = all.entry(name.into()).or_default();
+            resource.plugin = Some((client.clone(), options));
+            resource.generation += 1;
+            let generation = resource.generation;
+            registered = checkpoint::write(&self.root.join(RESOURCES_FILE), &Vec::from_iter(all.keys()))
+                .map(|()| generation);
+        });
+        tokio::spawn(self.clone().follow(name.to_owned(), registered?, client));
+        Ok(())
+    }
+
+    fn check_registration(&self, name: &str, versions: &[String]) -> Result<(), Error> {
+        let known = self.resources.borrow();
+        let is_extended = name.contains('/') && !name.contains("kubernetes.io/");
+        if !versions.iter().any(|version| version == VERSION) {
+            Err(Error::Version(VERSION))
+        } else if !is_extended || !keelson_machinery::names::is_qualified_name(name).is_empty() {
+            Err(Error::ResourceName(name.into()))
+        } else if known.len() >= limits::PLUGINS_MAX && !known.contains_key(name) {
+            Err(Error::TooManyResources)
+        } else {
+            Ok(())
+        }
+    }
+
+    async fn follow(self: Arc<Self>, name: String, generation: u64, mut client: DevicePluginClient<Channel>) {
+        tracing::info!(resource = name, "device plugin registered");
+        let ended: Result<(), Status> = async {
+            let mut lists = client.list_and_watch(Empty {}).await?.into_inner();
+            while let Some(list) = lists.message().await? {
+                let devices = list
+                    .devices
+                    .into_iter()
+                    .map(|device| (device.id, device.health == "Healthy"))
+                    .collect();
+                if !self.update(&name, generation, |resource| resource.devices = devices) {
+                    break;
+                }
+            }
+            Ok(())
+        }
+        .await;
+        if self.update(&name, generation, |resource| resource.plugin = None) {
+            tracing::warn!(
+                resource = name,
+                error = ended.as_ref().err().map(Status::message),
+                "device plugin disconnected"
+            );
+        }
+    }
+
+    fn update(&self, name: &str, generation: u64, change: impl FnOnce(&mut Resource)) -> bool {
+        self.resources.send_if_modified(|all| {
+            all.get_mut(name)
+                .filter(|resource| resource.generation == generation)
+                .map(change)
+                .is_some()
+        })
+    }
+
+    /// The devices that a pod holds.
+    pub fn assignments(&self, pod: &Pod) -> io::Result<Vec<Assignment>> {
+        checkpoint::read(&self.path(pod))
+    }
+
+    fn path(&self, pod: &Pod) -> PathBuf {
+        pod_dir(&self.root, pod::uid(pod)).join(ASSIGNMENTS_FILE)
+    }
+
+    /// Gets the container's devices ready for a start. It keeps the same devices across restarts.
+    pub async fn prepare(
+        &self,
+        pod: &Pod,
+        container: &Container,
+    ) -> Result<Vec<pb::ContainerAllocateResponse>, Error> {
+        let mut responses = Vec::new();
+        for (name, amount) in container
+            .resources
+            .as_ref()
+            .and_then(|r| r.limits.clone())
+            .unwrap_or_default()
+        {
+            let count = usize::try_from(quantity::value(&amount)).unwrap_or(0);
+            let Some(resource) = self.resources.borrow().get(&name).filter(|_| count > 0).cloned() else {
+                continue;
+            };
+            let (mut client, options) = resource
+                .plugin
+                .clone()
+                .ok_or_else(|| Error::NotRegistered(name.clone()))?;
+            let held = self
+                .assignments(pod)?
+                .into_iter()
+                .find(|held| held.container == container.name && held.resource == name);
+            let held = match held {
+                Some(held) => held,
+                None => self.allocate(pod, container, name, &resource, count).await?,
+            };
+            if options.pre_start_required {
+                client
+                    .pre_start_container(request(
+                        pb::PreStartContainerRequest {
+                            devices_ids: held.ids,
+                        },
+                        TIMEOUT,
+                    ))
+                    .await?;
+            }
+            responses.push(Message::decode(held.response.as_slice()).map_err(io::Error::other)?);
+        }
+        Ok(responses)
+    }
+
+    async fn allocate(
+        &self,
+        pod: &Pod,
+        container: &Container,
+        name: String,
+        resource: &Resource,
+        count: usize,
+    ) -> Result<Assignment, Error> {
+        let _guard = resource.allocating.lock().await;
+        let (mut client, options) = resource
+            .plugin
+            .clone()
+            .ok_or_else(|| Error::NotRegistered(name.clone()))?;
+        let all = checkpoint::read_all_pods(&self.root, ASSIGNMENTS_FILE)?;
+        let (mut ids, mut free) = assignment::candidates(&all, pod::uid(pod), &name, resource.healthy());
+        if ids.len() + free.len() < count {
+            return Err(Error::Unavailable {
+                resource: name,
+                requested: count,
+                available: ids.len() + free.len(),
+            });
+        }
+        if options.get_preferred_allocation_available && ids.len() < count {
+            let container_requests = vec![pb::ContainerPreferredAllocationRequest {
+                available_device_ids: [&ids[..], &free[..]].concat(),
+                must_include_device_ids: ids.clone(),
+                allocation_size: count as i32,
+            }];
+            let answer = client
+                .get_preferred_allocation(request(
+                    pb::PreferredAllocationRequest { container_requests },
+                    TIMEOUT,
+                ))
+                .await?;
+            let preferred = answer
+                .into_inner()
+                .container_responses
+                .pop()
+                .unwrap_or_default()
+                .device_ids;
+            free.sort_by_key(|id| !preferred.contains(id));
+        }
+        ids.extend(free);
+        ids.truncate(count);
+        let container_requests = vec![pb::ContainerAllocateRequest {
+            devices_ids: ids.clone(),
+        }];
+        let answer = client
+            .allocate(request(pb::AllocateRequest { container_requests }, TIMEOUT))
+            .await?;
+        let response = answer
+            .into_inner()
+            .container_responses
+            .pop()
+            .ok_or_else(|| Error::NoResult(name.clone()))?;
+        let reusable = pod::init_containers(pod)
+            .iter()
+            .any(|c| c.name == container.name && !pod::is_sidecar(c));
+        let new = Assignment {
+            container: container.name.clone(),
+            resource: name,
+            ids,
+            reusable,
+            response: response.encode_to_vec(),
+        };
+        checkpoint::write(
+            &self.path(pod),
+            &[self.assignments(pod)?, vec![new.clone()]].concat(),
+        )?;
+        Ok(new)
+    }
+}
+
+struct Registrar(Arc<DevicePlugins>);
+
+#[tonic::async_trait]
+impl Registration for Registrar {
+    async fn register(&self, request: Request<pb::RegisterRequest>) -> Result<Response<Empty>, Status> {
+        let request = request.into_inner();
+        let endpoint = self
+            .0
+            .root
+            .join(DIRECTORY)
+            .join(request.endpoint.trim_start_matches('/'));
+        let connected = self
+            .0
+            .connect(&request.resource_name, endpoint, &[request.version])
+            .await;
+        connected
+            .map(|()| Response::new(Empty {}))
+            .map_err(|error| Status::unknown(error.to_string()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn container_waits_for_a_plugin_that_registered_before_a_restart() {
+        let root = tempfile::tempdir().unwrap();
+        checkpoint::write(&root.path().join(RESOURCES_FILE), &["example.com/gpu"]).unwrap();
+        let plugins = DevicePlugins::load(root.path().into());
+        for (name, waits) in [("example.com/gpu", true), ("example.com/licence", false)] {
+            let container =
+                serde_json::from_value(serde_json::json!({"resources": {"limits": {name: "1"}}})).unwrap();
+            assert_eq!(plugins.prepare(&Pod::default(), &container).await.is_err(), waits);
+        }
+        for name in ["cpu", "kubernetes.io/gpu", "example.com/a b"] {
+            assert!(matches!(
+                plugins.check_registration(name, &[VERSION.into()]),
+                Err(Error::ResourceName(_))
+            ));
+        }
+    }
+}

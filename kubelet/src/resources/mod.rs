@@ -1,0 +1,21 @@
+//! What pods use on the node: the container runtime, cgroups, CPUs, devices, images and volumes.
+//!
+//! Nothing here knows the workers or the pod table.
+
+pub mod certificates;
+pub mod cgroups;
+pub mod cpus;
+pub mod cri;
+#[cfg(test)]
+mod crio_tests;
+pub mod devices;
+pub mod images;
+pub mod kernel;
+pub mod metrics;
+pub mod node_settings;
+pub mod objects;
+pub mod release;
+pub mod runtime_events;
+pub mod turns;
+pub mod user_namespaces;
+pub mod volumes;

@@ -1,0 +1,29 @@
+//! Releases what a stopped pod holds on the node.
+
+use crate::resources::cpus::Cpus;
+use crate::resources::devices;
+use crate::resources::devices::claims::Claims;
+use crate::resources::volumes::Volumes;
+
+/// A stopped pod still holds something.
+#[derive(Debug, thiserror::Error)]
+pub enum ReleaseError {
+    #[error(transparent)]
+    Claims(#[from] devices::Error),
+    #[error("{0}")]
+    Volumes(String),
+}
+
+/// Releases a stopped pod's CPUs, claims and volumes. Removing its directory frees its devices and user ids.
+pub(crate) async fn release(
+    pod_uid: &str,
+    cpus: Option<&Cpus>,
+    claims: &Claims,
+    volumes: &Volumes,
+) -> Result<(), ReleaseError> {
+    if let Some(cpus) = cpus {
+        cpus.release(pod_uid);
+    }
+    claims.unprepare(pod_uid).await?;
+    volumes.remove(pod_uid).await.map_err(ReleaseError::Volumes)
+}

@@ -1,0 +1,207 @@
+//! Resolves a PersistentVolumeClaim to the source of its volume. Pure.
+
+use super::iscsi;
+use super::nfs::Export;
+use crate::resources::volumes::csi::source::Source;
+use crate::rules::pod;
+use k8s_openapi::api::core::v1::{
+    HostPathVolumeSource, PersistentVolume, PersistentVolumeClaim, Pod, Volume,
+};
+
+/// The claim a volume of a pod names, or has of its own (`ephemeral`).
+pub fn name(pod: &Pod, volume: &Volume) -> Option<String> {
+    match (&volume.persistent_volume_claim, &volume.ephemeral) {
+        (Some(source), _) => Some(source.claim_name.clone()),
+        (None, Some(_)) => Some(format!("{}-{}", pod::name(pod), volume.name)),
+        _ => None,
+    }
+}
+
+/// The name of the volume a claim is bound to, if the pod may use it.
+pub fn bound_to<'a>(pod: &Pod, volume: &Volume, claim: &'a PersistentVolumeClaim) -> Result<&'a str, String> {
+    let owners = claim.metadata.owner_references.iter().flatten();
+    let is_own = owners.into_iter().any(|owner| owner.uid == pod::uid(pod));
+    let phase = claim.status.as_ref().and_then(|status| status.phase.as_deref());
+    let bound = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref());
+    if volume.ephemeral.is_some() && !is_own {
+        return Err("PVC was not created for this pod".into());
+    }
+    // One that pods use is only marked until they are gone.
+    let mut finalizers = claim.metadata.finalizers.iter().flatten();
+    let is_protected = finalizers.any(|one| one == "kubernetes.io/pvc-protection");
+    if claim.metadata.deletion_timestamp.is_some() && !is_protected {
+        return Err("PVC is being deleted".into());
+    }
+    bound
+        .filter(|name| !name.is_empty() && phase == Some("Bound"))
+        .ok_or_else(|| "PVC is not bound".into())
+}
+
+/// The source of a persistent volume.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Place {
+    /// A directory that is there anyway.
+    Directory(HostPathVolumeSource),
+    /// Something a CSI driver brings.
+    Driver(Box<Source>),
+    Nfs(Export),
+    Iscsi(Box<iscsi::Source>),
+}
+
+/// Where the volume of a claim is; `local` ones must be there already.
+pub fn place(
+    claim: &PersistentVolumeClaim,
+    volume: &PersistentVolume,
+    read_only: bool,
+) -> Result<Place, String> {
+    let name = volume.metadata.name.as_deref().unwrap_or_default();
+    let spec = volume.spec.clone().unwrap_or_default();
+    let of = spec.claim_ref.as_ref().and_then(|claim| claim.uid.as_deref());
+    if of.is_none() || of != claim.metadata.uid.as_deref() {
+        return Err(format!("PV {name} is bound to another claim"));
+    }
+    if let Some(source) = &spec.nfs {
+        return Ok(Place::Nfs(Export::new(
+            source,
+            spec.mount_options.unwrap_or_default(),
+            read_only,
+        )));
+    }
+    if let Some(source) = Source::persistent(volume, claim, read_only) {
+        return Ok(Place::Driver(Box::new(source)));
+    }
+    if let Some(source) = iscsi::Source::persistent(volume, read_only) {
+        return Ok(Place::Iscsi(Box::new(source)));
+    }
+    match (spec.host_path, spec.local) {
+        (Some(source), _) => Ok(Place::Directory(source)),
+        (None, Some(source)) => Ok(Place::Directory(HostPathVolumeSource {
+            path: source.path,
+            type_: Some(
+                if is_block(volume) {
+                    "BlockDevice"
+                } else {
+                    "Directory"
+                }
+                .into(),
+            ),
+        })),
+        _ => Err(format!(
+            "PV {name}: only csi, nfs, iscsi, hostPath and local volumes are supported by this kubelet"
+        )),
+    }
+}
+
+/// Whether the volume is a raw block device.
+pub fn is_block(volume: &PersistentVolume) -> bool {
+    volume
+        .spec
+        .as_ref()
+        .is_some_and(|spec| spec.volume_mode.as_deref() == Some("Block"))
+}
+
+/// Describes the mistake if the pod mounts a block volume or uses a file system as a device.
+pub fn mode_mismatch(pod: &Pod, name: &str, is_block: bool) -> Option<String> {
+    let is_wrong = pod::members(pod).any(|member| match is_block {
+        true => member
+            .container
+            .volume_mounts
+            .iter()
+            .flatten()
+            .any(|mount| mount.name == name),
+        false => member
+            .container
+            .volume_devices
+            .iter()
+            .flatten()
+            .any(|device| device.name == name),
+    });
+    let (mode, field) = if is_block {
+        ("Block", "volumeMounts")
+    } else {
+        ("Filesystem", "volumeDevices")
+    };
+    is_wrong.then(|| format!("volume {name} has volumeMode {mode}, but is specified in {field}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    fn read<T: serde::de::DeserializeOwned>(value: Value) -> T {
+        serde_json::from_value(value).unwrap()
+    }
+
+    fn claim(phase: &str, owner: &str) -> PersistentVolumeClaim {
+        let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": owner});
+        read(json!({
+            "metadata": {"name": "c", "uid": "claim", "ownerReferences": [owner]},
+            "spec": {"volumeName": "pv"}, "status": {"phase": phase},
+        }))
+    }
+
+    #[test]
+    fn only_a_bound_claim_of_the_pod_is_used() {
+        let pod: Pod = read(json!({"metadata": {"name": "p", "uid": "u"}}));
+        let named: Volume = read(json!({"name": "v", "persistentVolumeClaim": {"claimName": "c"}}));
+        let own: Volume = read(json!({"name": "v", "ephemeral": {}}));
+        assert_eq!(
+            (name(&pod, &named).unwrap(), name(&pod, &own).unwrap()),
+            ("c".into(), "p-v".into())
+        );
+        for (volume, claim, expected) in [
+            (&named, claim("Bound", "x"), Ok("pv")),
+            (&named, claim("Pending", "x"), Err("PVC is not bound")),
+            (&own, claim("Bound", "u"), Ok("pv")),
+            (&own, claim("Bound", "x"), Err("PVC was not created for this pod")),
+        ] {
+            assert_eq!(bound_to(&pod, volume, &claim), expected.map_err(str::to_owned));
+        }
+    }
+
+    #[test]
+    fn volumes_are_directories_of_the_node_or_a_drivers() {
+        let of = |mut spec: Value, uid: &str| {
+            spec["claimRef"] = json!({"uid": uid});
+            let volume = read(json!({"metadata": {"name": "pv"}, "spec": spec}));
+            place(&claim("Bound", "x"), &volume, true).map(|place| match place {
+                Place::Directory(source) => (source.path, source.type_),
+                Place::Iscsi(source) => (source.lun.name, None),
+                Place::Nfs(export) => (export.address, None),
+                Place::Driver(source) => (source.handle, source.read_only.then(|| "read-only".into())),
+            })
+        };
+        let local = json!({"local": {"path": "/mnt/a"}});
+        assert_eq!(
+            of(local.clone(), "claim"),
+            Ok(("/mnt/a".into(), Some("Directory".into())))
+        );
+        assert_eq!(
+            of(json!({"hostPath": {"path": "/b"}}), "claim"),
+            Ok(("/b".into(), None))
+        );
+        let csi = json!({"csi": {"driver": "d", "volumeHandle": "h"}});
+        assert_eq!(of(csi, "claim"), Ok(("h".into(), Some("read-only".into()))));
+        assert_eq!(of(local, "other").unwrap_err(), "PV pv is bound to another claim");
+        let block = json!({"local": {"path": "/dev/sdb"}, "volumeMode": "Block"});
+        assert_eq!(
+            of(block, "claim"),
+            Ok(("/dev/sdb".into(), Some("BlockDevice".into())))
+        );
+        assert_eq!(
+            of(json!({"nfs": {"path": "/", "server": "s"}}), "claim"),
+            Ok(("s:/".into(), None))
+        );
+        assert!(of(json!({"rbd": {}}), "claim").is_err());
+    }
+
+    #[test]
+    fn protected_claim_stays_usable_while_it_is_being_deleted() {
+        let mut claim = claim("Bound", "x");
+        claim.metadata.deletion_timestamp = read(json!("2026-01-01T00:00:00Z"));
+        assert!(bound_to(&Pod::default(), &Volume::default(), &claim).is_err());
+        claim.metadata.finalizers = Some(vec!["kubernetes.io/pvc-protection".into()]);
+        assert_eq!(bound_to(&Pod::default(), &Volume::default(), &claim), Ok("pv"));
+    }
+}

@@ -1,0 +1,385 @@
+//! The mounts of one container: its volume mounts, `/etc/hosts`, the termination log.
+
+use super::{beneath, host_path, mount, pod_dir};
+use crate::rules::pod;
+use crate::rules::runtime::expansion::expand;
+use k8s_openapi::api::core::v1::{Container, Pod, Volume, VolumeMount};
+use keelson_proto::cri::v1::{Device, ImageSpec, Mount, MountPropagation};
+use std::collections::HashMap;
+use std::fs::{self, OpenOptions};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::path::{Component, Path, PathBuf};
+
+/// What a container's mounts are made from.
+pub struct MountInputs<'a> {
+    pub root: &'a Path,
+    pub env: &'a [(String, String)],
+    /// Text of `/etc/hosts`; none when the container mounts its own.
+    pub hosts: Option<String>,
+    pub restart_count: u32,
+    /// Whether the runtime handler supports recursive read-only mounts.
+    pub recursive_read_only: bool,
+}
+
+/// The message of a `CreateContainerConfigError`.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("cannot find volume {volume:?} to mount into container {container:?}")]
+    NoVolume { volume: String, container: String },
+    #[error("missing value for {0}")]
+    EmptyVariables(String),
+    #[error("subPath {0:?} must be a relative path without '..'")]
+    InvalidSubPath(String),
+    #[error("failed to prepare subPath for volumeMount {volume:?} of container {container:?}: {source}")]
+    SubPath {
+        volume: String,
+        container: String,
+        source: io::Error,
+    },
+    #[error(
+        "failed to resolve recursive read-only mode: volume {0:?} requested recursive read-only mode, but it is not supported by the runtime"
+    )]
+    RecursiveReadOnly(String),
+    #[error("cannot access {0}: {1}")]
+    File(String, io::Error),
+}
+
+/// Creates the files that the mounts need. The result starts with the container's `volumeMounts`, in order.
+pub fn prepare(pod: &Pod, container: &Container, inputs: &MountInputs<'_>) -> Result<Vec<Mount>, Error> {
+    let mut mounts = Vec::new();
+    let list = container.volume_mounts.as_deref().unwrap_or_default();
+    for (index, m) in list.iter().enumerate() {
+        mounts.push(volume_mount(pod, container, m, index, inputs)?);
+    }
+    if let Some(text) = &inputs.hosts
+        && !list.iter().any(|m| m.mount_path == "/etc/hosts")
+    {
+        let path = pod_dir(inputs.root, pod::uid(pod)).join("etc-hosts");
+        write_hosts(&path, text).map_err(|e| Error::File(path.display().to_string(), e))?;
+        mounts.push(plain("/etc/hosts", &path, false));
+    }
+    let target = container
+        .termination_message_path
+        .as_deref()
+        .unwrap_or("/dev/termination-log");
+    if !target.is_empty() {
+        let path = termination_log(inputs.root, pod, container, inputs.restart_count)
+            .map_err(|e| Error::File("the termination log".into(), e))?;
+        mounts.push(plain(target, &path, false));
+    }
+    Ok(mounts)
+}
+
+/// The raw block devices of the container.
+pub fn block_devices(root: &Path, pod: &Pod, container: &Container) -> Result<Vec<Device>, Error> {
+    container
+        .volume_devices
+        .iter()
+        .flatten()
+        .map(|device| {
+            let (volume, link) = locate(root, pod, container, &device.name)?;
+            let path = link
+                .canonicalize()
+                .map_err(|e| Error::File(link.display().to_string(), e))?;
+            let permissions = if is_read_only(volume) { "r" } else { "mrw" };
+            Ok(Device {
+                container_path: device.device_path.clone(),
+                host_path: path.display().to_string(),
+                permissions: permissions.into(),
+            })
+        })
+        .collect()
+}
+
+/// Reads the existing files that the container's `fileKeyRef` variables name, by volume name and path.
+pub fn env_files(
+    root: &Path,
+    pod: &Pod,
+    container: &Container,
+) -> Result<HashMap<(String, String), String>, Error> {
+    let mut files = HashMap::new();
+    for file in container
+        .env
+        .iter()
+        .flatten()
+        .filter_map(|var| var.value_from.as_ref()?.file_key_ref.as_ref())
+    {
+        let (_, base) = locate(root, pod, container, &file.volume_name)?;
+        match beneath::read(
+            &base,
+            file.path.as_ref(),
+            crate::settings::limits::ENV_FILE_BYTES_MAX,
+        ) {
+            Ok(text) => drop(files.insert((file.volume_name.clone(), file.path.clone()), text)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(Error::File(file.path.clone(), error)),
+        }
+    }
+    Ok(files)
+}
+
+fn locate<'a>(
+    root: &Path,
+    pod: &'a Pod,
+    container: &Container,
+    name: &str,
+) -> Result<(&'a Volume, PathBuf), Error> {
+    let found = pod::volume(pod, name).and_then(|volume| Some((volume, host_path(root, pod, volume)?)));
+    found.ok_or_else(|| Error::NoVolume {
+        volume: name.into(),
+        container: container.name.clone(),
+    })
+}
+
+/// The mount's validated subPath; empty for the whole volume.
+fn resolve_sub_path(mount: &VolumeMount, env: &[(String, String)]) -> Result<String, Error> {
+    let mut missing = std::collections::BTreeSet::new();
+    let path = match mount.sub_path_expr.as_deref().unwrap_or_default() {
+        "" => mount.sub_path.clone().unwrap_or_default(),
+        expression => expand(expression, |name| {
+            let found = env.iter().find(|(key, value)| key == name && !value.is_empty());
+            if found.is_none() {
+                missing.insert(name.to_owned());
+            }
+            found.map(|(_, value)| value.clone())
+        }),
+    };
+    if !missing.is_empty() {
+        return Err(Error::EmptyVariables(Vec::from_iter(missing).join(", ")));
+    }
+    if Path::new(&path)
+        .components()
+        .any(|c| matches!(c, Component::ParentDir | Component::RootDir))
+    {
+        return Err(Error::InvalidSubPath(path));
+    }
+    Ok(path)
+}
+
+/// The kubelet rewrites these volumes and follows the links in them, so containers must not write to them.
+fn is_projection(volume: &Volume) -> bool {
+    volume.config_map.is_some()
+        || volume.secret.is_some()
+        || volume.downward_api.is_some()
+        || volume.projected.is_some()
+}
+
+fn is_read_only(volume: &Volume) -> bool {
+    let declared = volume
+        .persistent_volume_claim
+        .as_ref()
+        .and_then(|claim| claim.read_only)
+        .or_else(|| volume.csi.as_ref()?.read_only)
+        .or_else(|| volume.nfs.as_ref()?.read_only)
+        .or_else(|| volume.iscsi.as_ref()?.read_only);
+    declared == Some(true) || is_projection(volume)
+}
+
+fn volume_mount(
+    pod: &Pod,
+    container: &Container,
+    m: &VolumeMount,
+    index: usize,
+    inputs: &MountInputs<'_>,
+) -> Result<Mount, Error> {
+    let (volume, base) = locate(inputs.root, pod, container, &m.name)?;
+    let sub = resolve_sub_path(m, inputs.env)?;
+    let target = if m.mount_path.starts_with('/') {
+        m.mount_path.clone()
+    } else {
+        format!("/{}", m.mount_path)
+    };
+    if let Some(source) = &volume.image {
+        let image = ImageSpec {
+            user_specified_image: source.reference.clone().unwrap_or_default(),
+            ..ImageSpec::default()
+        };
+        return Ok(Mount {
+            container_path: target,
+            readonly: true,
+            image: Some(image),
+            image_sub_path: sub,
+            ..Mount::default()
+        });
+    }
+    let recursive_read_only = match m.recursive_read_only.as_deref() {
+        Some("Enabled") if !inputs.recursive_read_only => {
+            return Err(Error::RecursiveReadOnly(m.name.clone()));
+        }
+        Some("Enabled" | "IfPossible") => inputs.recursive_read_only,
+        _ => false,
+    };
+    let source = match sub.as_str() {
+        "" => base,
+        sub => sub_path(pod, container, &base, sub, (&m.name, index), inputs.root)?,
+    };
+    let read_only = m.read_only == Some(true) || is_read_only(volume);
+    Ok(Mount {
+        selinux_relabel: is_projection(volume) || volume.empty_dir.is_some(),
+        propagation: match m.mount_propagation.as_deref() {
+            Some("HostToContainer") => MountPropagation::PropagationHostToContainer as i32,
+            Some("Bidirectional") => MountPropagation::PropagationBidirectional as i32,
+            _ => MountPropagation::PropagationPrivate as i32,
+        },
+        recursive_read_only,
+        ..plain(&target, &source, read_only)
+    })
+}
+
+fn plain(target: &str, source: &Path, readonly: bool) -> Mount {
+    Mount {
+        container_path: target.into(),
+        host_path: source.to_string_lossy().into_owned(),
+        readonly,
+        selinux_relabel: true,
+        ..Mount::default()
+    }
+}
+
+/// A subPath is bind-mounted to a place of the kubelet's, so that a link swapped later leads nowhere new.
+fn sub_path(
+    pod: &Pod,
+    container: &Container,
+    base: &Path,
+    sub: &str,
+    volume: (&str, usize),
+    root: &Path,
+) -> Result<PathBuf, Error> {
+    let relative = Path::new(sub);
+    let prepare = || -> io::Result<PathBuf> {
+        let mode = fs::metadata(base)?.permissions().mode() & 0o7777;
+        let place = beneath::open_or_make(base, relative, mode)?;
+        // The open place itself is mounted: its path may mean another one by now.
+        let real = PathBuf::from(format!("/proc/self/fd/{}", place.as_raw_fd()));
+        let target = pod_dir(root, pod::uid(pod))
+            .join("volume-subpaths")
+            .join(volume.0)
+            .join(&container.name)
+            .join(volume.1.to_string());
+        mount::unmount_below(&target)?;
+        if real.is_dir() {
+            fs::create_dir_all(&target)?;
+        } else {
+            if let Some(parent) = target.parent() {
+                fs::create_dir_all(parent)?;
+            }
+            OpenOptions::new()
+                .create(true)
+                .append(true)
+                .mode(0o640)
+                .open(&target)?;
+        }
+        mount::bind(&real, &target)?;
+        Ok(target)
+    };
+    prepare().map_err(|source| Error::SubPath {
+        volume: volume.0.into(),
+        container: container.name.clone(),
+        source,
+    })
+}
+
+fn write_hosts(path: &Path, text: &str) -> io::Result<()> {
+    if fs::read_to_string(path).is_ok_and(|old| old == text) {
+        return Ok(());
+    }
+    if let Some(parent) = path.parent() {
+        fs::create_dir_all(parent)?;
+    }
+    fs::write(path, text)?;
+    fs::set_permissions(path, fs::Permissions::from_mode(0o644))
+}
+
+/// A file per attempt: an old message is never taken for a new one.
+fn termination_log(root: &Path, pod: &Pod, container: &Container, restart_count: u32) -> io::Result<PathBuf> {
+    let dir = pod_dir(root, pod::uid(pod))
+        .join("containers")
+        .join(&container.name);
+    fs::create_dir_all(&dir)?;
+    let path = dir.join(format!("{restart_count:08x}"));
+    fs::File::create(&path)?;
+    // World-writable, because the container's user is not known here.
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o666))?;
+    Ok(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn what_the_kubelet_writes_containers_only_read() {
+        let used = ["map", "secret", "downward", "projected", "empty"];
+        let used = used.map(|name| json!({"name": name, "mountPath": name}));
+        let pod: Pod = serde_json::from_value(json!({
+            "metadata": {"name": "p", "namespace": "n", "uid": "u"},
+            "spec": {
+                "containers": [{"name": "c", "terminationMessagePath": "", "volumeMounts": used}],
+                "volumes": [
+                    {"name": "map", "configMap": {"name": "a"}},
+                    {"name": "secret", "secret": {"secretName": "a"}},
+                    {"name": "downward", "downwardAPI": {}},
+                    {"name": "projected", "projected": {}},
+                    {"name": "empty", "emptyDir": {}},
+                ],
+            },
+        }))
+        .unwrap();
+        let inputs = MountInputs {
+            root: Path::new("/var/lib/kubelet"),
+            env: &[],
+            hosts: None,
+            recursive_read_only: false,
+            restart_count: 0,
+        };
+        let mounts = prepare(&pod, &pod::containers(&pod)[0], &inputs).unwrap();
+        let read_only: Vec<bool> = mounts.iter().map(|mount| mount.readonly).collect();
+        assert_eq!(read_only, [true, true, true, true, false]);
+    }
+
+    fn mount_with(mut mount: serde_json::Value, recursive_read_only: bool) -> Result<Mount, Error> {
+        mount["name"] = "v".into();
+        let pod = serde_json::from_value(json!({"spec": {"volumes": [{"name": "v"}]}})).unwrap();
+        let env = [("EMPTY".to_owned(), String::new())];
+        let inputs = MountInputs {
+            root: Path::new("/nonexistent"),
+            env: &env,
+            hosts: None,
+            restart_count: 0,
+            recursive_read_only,
+        };
+        volume_mount(
+            &pod,
+            &Container::default(),
+            &serde_json::from_value(mount).unwrap(),
+            0,
+            &inputs,
+        )
+    }
+
+    #[test]
+    fn sub_path_expression_rejects_empty_and_unset_variables() {
+        let error = mount_with(json!({"subPathExpr": "tenants/$(UNSET)$(EMPTY)"}), false).unwrap_err();
+        assert_eq!(error.to_string(), "missing value for EMPTY, UNSET");
+    }
+
+    #[test]
+    fn recursive_read_only_depends_on_the_runtime() {
+        let recursive = |mode, supported| {
+            mount_with(json!({"recursiveReadOnly": mode}), supported)
+                .ok()
+                .map(|m| m.recursive_read_only)
+        };
+        assert_eq!(
+            [recursive("Enabled", true), recursive("Enabled", false)],
+            [Some(true), None]
+        );
+        assert_eq!(
+            [recursive("IfPossible", true), recursive("IfPossible", false)],
+            [Some(true), Some(false)]
+        );
+    }
+}

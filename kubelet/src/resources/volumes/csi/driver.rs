@@ -1,0 +1,175 @@
+//! The capabilities and Node service of one CSI driver. Requests contain secrets and are never logged.
+
+use crate::resources::cri;
+use crate::system::socket;
+use keelson_proto::csi::v1::{
+    NodeExpandVolumeRequest, NodeGetCapabilitiesRequest, NodeGetCapabilitiesResponse, NodeGetInfoRequest,
+    NodeGetInfoResponse, NodePublishVolumeRequest, NodeStageVolumeRequest, NodeUnpublishVolumeRequest,
+    NodeUnstageVolumeRequest, node_client::NodeClient, node_service_capability::Type,
+    node_service_capability::rpc,
+};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tonic::transport::Channel;
+use tonic::{Code, Request, Response, Status};
+
+/// How long a driver may take for one call; upstream's `csiTimeout`.
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// A driver's node capabilities.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Capabilities {
+    /// Volumes are staged once per node, then published to pods.
+    pub stages: bool,
+    /// Supports the single-writer and multi-writer access modes.
+    pub single_node_multi_writer: bool,
+    /// Gives the volume to the pod's group itself.
+    pub mount_group: bool,
+    /// Makes file systems as large as their volumes have become.
+    pub expands: bool,
+}
+
+impl Capabilities {
+    fn new(answer: &NodeGetCapabilitiesResponse) -> Self {
+        let has = |wanted: rpc::Type| {
+            answer
+                .capabilities
+                .iter()
+                .any(|c| matches!(&c.r#type, Some(Type::Rpc(rpc)) if rpc.r#type() == wanted))
+        };
+        Capabilities {
+            stages: has(rpc::Type::StageUnstageVolume),
+            single_node_multi_writer: has(rpc::Type::SingleNodeMultiWriter),
+            mount_group: has(rpc::Type::VolumeMountGroup),
+            expands: has(rpc::Type::ExpandVolume),
+        }
+    }
+}
+
+/// A driver at its socket; clones share the connection.
+#[derive(Clone)]
+pub struct Driver {
+    node: NodeClient<Channel>,
+    pub capabilities: Capabilities,
+}
+
+impl Driver {
+    /// Reads the node info and capabilities of the driver at `endpoint`.
+    pub async fn connect(endpoint: &Path) -> Result<(Self, NodeGetInfoResponse), String> {
+        let mut driver = Driver {
+            node: NodeClient::new(socket::channel(PathBuf::from(endpoint))),
+            capabilities: Capabilities::default(),
+        };
+        let mut node = driver.node.clone();
+        let info = answered(node.node_get_info(limited(NodeGetInfoRequest {})).await)?;
+        let can = node.node_get_capabilities(limited(NodeGetCapabilitiesRequest {}));
+        driver.capabilities = Capabilities::new(&answered(can.await)?);
+        Ok((driver, info))
+    }
+
+    pub async fn stage(&self, request: NodeStageVolumeRequest) -> Result<(), String> {
+        answered(self.node.clone().node_stage_volume(limited(request)).await).map(drop)
+    }
+
+    pub async fn publish(&self, request: NodePublishVolumeRequest) -> Result<(), String> {
+        answered(self.node.clone().node_publish_volume(limited(request)).await).map(drop)
+    }
+
+    pub async fn expand(&self, request: NodeExpandVolumeRequest) -> Result<(), String> {
+        answered(self.node.clone().node_expand_volume(limited(request)).await).map(drop)
+    }
+
+    pub async fn unpublish(&self, request: NodeUnpublishVolumeRequest) -> Result<(), String> {
+        gone(self.node.clone().node_unpublish_volume(limited(request)).await)
+    }
+
+    pub async fn unstage(&self, request: NodeUnstageVolumeRequest) -> Result<(), String> {
+        gone(self.node.clone().node_unstage_volume(limited(request)).await)
+    }
+}
+
+fn limited<T>(message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.set_timeout(TIMEOUT);
+    request
+}
+
+fn answered<T>(answer: Result<Response<T>, Status>) -> Result<T, String> {
+    answer
+        .map(Response::into_inner)
+        .map_err(|status| cri::describe(&status))
+}
+
+/// A volume the driver does not know any more is as good as taken away.
+fn gone<T>(answer: Result<Response<T>, Status>) -> Result<(), String> {
+    match answer {
+        Err(status) if status.code() == Code::NotFound => Ok(()),
+        other => answered(other).map(drop),
+    }
+}
+
+/// Whether one of the versions a driver speaks is a 1.x.
+pub fn check_versions(versions: &[String]) -> Result<(), String> {
+    let major = |version: &String| {
+        let digits = version.trim_start_matches('v').split('.').next()?;
+        digits.parse::<u32>().ok()
+    };
+    match versions
+        .iter()
+        .filter_map(major)
+        .filter(|major| *major <= 1)
+        .max()
+    {
+        Some(1) => Ok(()),
+        Some(_) => Err(format!(
+            "highest supported version reported by driver is {}, must be v1.x",
+            versions.join(", ")
+        )),
+        None => Err(format!(
+            "could not find a highest supported version from versions ([{}]) reported by this driver",
+            versions.join(" ")
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use keelson_proto::csi::v1::{NodeServiceCapability, node_service_capability::Rpc};
+
+    #[test]
+    fn drivers_of_version_one_are_taken() {
+        for (versions, taken) in [
+            (&["1.0.0"][..], true),
+            (&["v1"], true),
+            (&["0.3.0", "1.2.0"], true),
+            (&["0.3.0"], false),
+            (&["2.0.0"], false),
+            (&["one"], false),
+            (&[], false),
+        ] {
+            let versions: Vec<String> = versions.iter().map(|v| (*v).to_owned()).collect();
+            assert_eq!(check_versions(&versions).is_ok(), taken, "{versions:?}");
+        }
+    }
+
+    #[test]
+    fn capabilities_are_read_from_the_answer() {
+        let capabilities = [rpc::Type::StageUnstageVolume, rpc::Type::GetVolumeStats].map(|r#type| {
+            let rpc = Rpc {
+                r#type: r#type.into(),
+            };
+            NodeServiceCapability {
+                r#type: Some(Type::Rpc(rpc)),
+            }
+        });
+        let answer = NodeGetCapabilitiesResponse {
+            capabilities: capabilities.into(),
+        };
+        let expected = Capabilities {
+            stages: true,
+            ..Capabilities::default()
+        };
+        assert_eq!(Capabilities::new(&answer), expected);
+    }
+}

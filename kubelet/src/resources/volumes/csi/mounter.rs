@@ -1,0 +1,460 @@
+//! Stages, publishes, unpublishes and unstages CSI volumes.
+//!
+//! The data needed to undo a call is on disk before the call. Calls are idempotent and are repeated after a restart.
+
+use super::driver::Driver;
+use super::held::{Held, Id};
+use super::saved::{self, Saved};
+use super::source::Source;
+use super::{Drivers, names};
+use crate::resources::volumes::tokens::Tokens;
+use crate::resources::volumes::{MountError, mount, ownership, pod_dir};
+use crate::rules::pod;
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::{Node, Pod, Secret, SecretReference};
+use k8s_openapi::api::storage::v1::{CSIDriver, CSIDriverSpec, VolumeAttachment};
+use keelson_base::error::chain;
+use keelson_client::{Informer, Recorder};
+use keelson_proto::csi::v1::{
+    NodePublishVolumeRequest, NodeStageVolumeRequest, NodeUnpublishVolumeRequest, NodeUnstageVolumeRequest,
+};
+use kube::Api;
+use parking_lot::Mutex;
+use serde_json::json;
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// How long to wait for an attachment before reporting an event.
+const ATTACH_WAIT: Duration = Duration::from_secs(120);
+/// The interval of `requiresRepublish`.
+const REPUBLISH_S: i64 = 60;
+/// The place of a staged volume in its directory, and of a published one.
+const STAGED: &str = "globalmount";
+const PUBLISHED: &str = "mount";
+
+type Texts = HashMap<String, String>;
+
+/// The attach-detach controller has not given the volume to this node.
+#[derive(Debug, thiserror::Error)]
+#[error("Volume not attached according to node status")]
+pub(crate) struct NotAttached;
+
+/// The parameters of one publish call.
+struct Publish {
+    /// Empty where the driver stages nothing.
+    staging: PathBuf,
+    target: PathBuf,
+    context: Texts,
+    group: Option<u32>,
+    /// Its files have not been given to the group.
+    is_new: bool,
+}
+
+/// The CSI volumes of one node.
+pub struct Csi {
+    root: PathBuf,
+    pub(super) node_name: String,
+    pub(super) client: kube::Client,
+    pub(super) recorder: Recorder,
+    tokens: Arc<Tokens>,
+    pub drivers: Arc<Drivers>,
+    pub held: Held,
+    /// Volumes that are attached, by the node's status.
+    attached: watch::Receiver<BTreeSet<String>>,
+    /// Guards the places that this process has had set up.
+    done: Mutex<HashSet<PathBuf>>,
+}
+
+impl Csi {
+    pub fn new(
+        root: PathBuf,
+        node_name: &str,
+        client: kube::Client,
+        node: &Informer<Node>,
+        tokens: Arc<Tokens>,
+    ) -> Self {
+        let (sender, attached) = watch::channel(BTreeSet::new());
+        node.on(move |event| {
+            let found = safely_attached(event.object());
+            sender.send_if_modified(|old| {
+                let changed = *old != found;
+                *old = found;
+                changed
+            });
+        });
+        Csi {
+            drivers: Arc::new(Drivers::new(client.clone(), node_name.to_owned())),
+            recorder: Recorder::new(client.clone(), "kubelet", Some(node_name)),
+            held: Held::load(&root),
+            root,
+            node_name: node_name.to_owned(),
+            client,
+            tokens,
+            attached,
+            done: Mutex::default(),
+        }
+    }
+
+    /// Mounts a volume for a pod. Returns its path and when to republish it.
+    pub async fn mount(
+        &self,
+        pod: &Pod,
+        source: &Source,
+        group: Option<u32>,
+    ) -> Result<(PathBuf, Option<Timestamp>), MountError> {
+        let failed = |step| {
+            move |why| MountError {
+                step,
+                volume: source.name.clone(),
+                why,
+            }
+        };
+        let spec = self.driver_spec(source).await.map_err(failed("SetUp"))?;
+        let again = (spec.requires_republish == Some(true))
+            .then(|| {
+                Timestamp::now()
+                    .checked_add(SignedDuration::from_secs(REPUBLISH_S))
+                    .ok()
+            })
+            .flatten();
+        let target = names::target(&self.root, pod::uid(pod), &source.name);
+        let is_done = self.done.lock().contains(&target);
+        if is_done && again.is_none() && source.growth.is_none() {
+            return Ok((target, None));
+        }
+        let id = Id::new(&source.driver, &source.handle);
+        let attaches = !source.is_inline && spec.attach_required != Some(false);
+        let turn = self.held.hold(&id, pod::uid(pod), attaches);
+        let context = match attaches {
+            true => self.attachment(&id).await.map_err(failed("WaitForAttach"))?,
+            false => Texts::new(),
+        };
+        let driver = (self.drivers.get(&source.driver).await).map_err(failed("SetUp"))?;
+        let _turn = turn.lock().await;
+        let staging = match driver.capabilities.stages && !source.is_inline {
+            true => {
+                (self.stage(&id, source, &driver, &context, group).await).map_err(failed("MountDevice"))?
+            }
+            false => PathBuf::new(),
+        };
+        let publish = Publish {
+            staging: staging.clone(),
+            target: target.clone(),
+            context,
+            group,
+            is_new: !is_done,
+        };
+        if !is_done || again.is_some() {
+            let published = self.publish(pod, source, &driver, &spec, publish).await;
+            published.map_err(failed("SetUp"))?;
+        }
+        let expanded = self.expand(source, &driver, &staging, &target, group).await;
+        expanded.map_err(failed("NodeExpandVolume"))?;
+        self.done.lock().insert(target.clone());
+        Ok((target, again))
+    }
+
+    async fn publish(
+        &self,
+        pod: &Pod,
+        source: &Source,
+        driver: &Driver,
+        spec: &CSIDriverSpec,
+        publish: Publish,
+    ) -> Result<(), String> {
+        let saved = Saved {
+            attachment: names::attachment(&source.driver, &source.handle, &self.node_name),
+            driver: source.driver.clone(),
+            node: self.node_name.clone(),
+            name: source.name.clone(),
+            handle: source.handle.clone(),
+            lifecycle: source.lifecycle().to_owned(),
+        };
+        let secret = source.publish_secret.as_ref();
+        let request = NodePublishVolumeRequest {
+            volume_id: source.handle.clone(),
+            publish_context: publish.context,
+            staging_target_path: text(&publish.staging),
+            target_path: text(&publish.target),
+            volume_capability: Some(source.capability(driver.capabilities, publish.group)),
+            readonly: source.read_only,
+            secrets: self.secrets("NodePublishSecretRef", secret).await?,
+            volume_context: source.attributes_for(pod, spec),
+        };
+        let request = self.with_tokens(request, pod, spec).await?;
+        write(
+            &saved,
+            &names::pod_volumes(&self.root, pod::uid(pod)).join(&source.name),
+        )?;
+        driver.publish(request).await?;
+        let takes = publish.is_new && source.takes_group(spec, driver.capabilities);
+        match publish.group.filter(|_| takes) {
+            None => Ok(()),
+            Some(group) => (ownership::give_for(pod, publish.target, group).await)
+                .map_err(|error| format!("applyFSGroup failed for vol {}: {error}", source.handle)),
+        }
+    }
+
+    /// Has the volume staged, once for all pods; answers where.
+    async fn stage(
+        &self,
+        id: &Id,
+        source: &Source,
+        driver: &Driver,
+        context: &Texts,
+        group: Option<u32>,
+    ) -> Result<PathBuf, String> {
+        let directory = names::staging_dir(&self.root, &id.driver, &id.handle);
+        let place = directory.join(STAGED);
+        if self.done.lock().contains(&place) {
+            return Ok(place);
+        }
+        let saved = Saved {
+            driver: id.driver.clone(),
+            handle: id.handle.clone(),
+            ..Saved::default()
+        };
+        self.held.staged(id);
+        write(&saved, &directory)?;
+        std::fs::create_dir_all(&place).map_err(|error| format!("{}: {error}", place.display()))?;
+        let request = NodeStageVolumeRequest {
+            volume_id: id.handle.clone(),
+            publish_context: context.clone(),
+            staging_target_path: text(&place),
+            volume_capability: Some(source.capability(driver.capabilities, group)),
+            secrets: self
+                .secrets("NodeStageSecretRef", source.stage_secret.as_ref())
+                .await?,
+            volume_context: source.attributes(),
+        };
+        driver.stage(request).await?;
+        self.done.lock().insert(place.clone());
+        Ok(place)
+    }
+
+    /// Takes every volume back from a pod whose containers are gone.
+    pub async fn unmount_all(self: &Arc<Self>, pod_uid: &str) -> Result<(), String> {
+        let volumes = saved::list(&names::pod_volumes(&self.root, pod_uid));
+        if !volumes.is_empty() {
+            // Parts of the volumes, mounted by the kubelet.
+            let parts = pod_dir(&self.root, pod_uid).join("volume-subpaths");
+            mount::unmount_below(&parts).map_err(|error| format!("{}: {error}", parts.display()))?;
+        }
+        let mut failed = None;
+        for (directory, saved) in volumes {
+            match self.unmount(&directory, &saved).await {
+                Ok(()) => self.held.release(&Id::new(&saved.driver, &saved.handle), pod_uid),
+                // The others go all the same: pods on other nodes may wait for them.
+                Err(why) => {
+                    let name = &saved.name;
+                    failed = Some(format!(
+                        "UnmountVolume.TearDown failed for volume {name:?} : {why}"
+                    ));
+                }
+            }
+        }
+        if failed.is_none() {
+            // Those that never came so far are held, too.
+            for id in self.held.of_pod(pod_uid) {
+                self.held.release(&id, pod_uid);
+            }
+        }
+        if !self.held.idle().is_empty() {
+            let csi = self.clone();
+            tokio::spawn(async move { csi.unstage_idle().await });
+        }
+        failed.map_or(Ok(()), Err)
+    }
+
+    async fn unmount(&self, directory: &Path, saved: &Saved) -> Result<(), String> {
+        let target = directory.join(PUBLISHED);
+        let driver = self.drivers.get(&saved.driver).await?;
+        let turn = self.held.turn(&Id::new(&saved.driver, &saved.handle));
+        let _turn = turn.lock().await;
+        let request = NodeUnpublishVolumeRequest {
+            volume_id: saved.handle.clone(),
+            target_path: text(&target),
+        };
+        driver.unpublish(request).await?;
+        self.done.lock().remove(&target);
+        remove(directory, PUBLISHED)
+    }
+
+    /// Unstages what no pod wants any more; what fails is tried again when garbage is collected.
+    pub async fn unstage_idle(&self) {
+        for id in self.held.idle() {
+            if let Err(error) = self.unstage(&id).await {
+                tracing::warn!(
+                    driver = id.driver,
+                    volume = id.handle,
+                    error,
+                    "failed to unstage a volume; retrying"
+                );
+            }
+        }
+    }
+
+    async fn unstage(&self, id: &Id) -> Result<(), String> {
+        let driver = self.drivers.get(&id.driver).await?;
+        let turn = self.held.turn(id);
+        // Another operation is in progress; garbage collection retries later.
+        let Ok(_turn) = turn.try_lock() else { return Ok(()) };
+        if !self.held.idle().contains(id) {
+            return Ok(());
+        }
+        let directory = names::staging_dir(&self.root, &id.driver, &id.handle);
+        let place = directory.join(STAGED);
+        let request = NodeUnstageVolumeRequest {
+            volume_id: id.handle.clone(),
+            staging_target_path: text(&place),
+        };
+        self.done.lock().remove(&place);
+        driver.unstage(request).await?;
+        remove(&directory, STAGED)?;
+        self.held.unstaged(id);
+        Ok(())
+    }
+
+    /// Waits until the node's status lists a volume of any plugin as attached and in use.
+    pub(crate) async fn wait_attached(&self, name: &str) -> Result<(), NotAttached> {
+        let mut attached = self.attached.clone();
+        match tokio::time::timeout(ATTACH_WAIT, attached.wait_for(|volumes| volumes.contains(name))).await {
+            Ok(Ok(_)) => Ok(()),
+            _ => Err(NotAttached),
+        }
+    }
+
+    /// Waits until the volume is attached, and returns its publish context.
+    async fn attachment(&self, id: &Id) -> Result<Texts, String> {
+        let attached = self.wait_attached(&names::volume(&id.driver, &id.handle)).await;
+        attached.map_err(|error| error.to_string())?;
+        let name = names::attachment(&id.driver, &id.handle, &self.node_name);
+        let attachments: Api<VolumeAttachment> = Api::all(self.client.clone());
+        let found = attachments.get(&name).await.map_err(|error| {
+            let (volume, error) = (&id.handle, chain(&error));
+            format!("volume {volume} has GET error for volume attachment {name}: {error}")
+        })?;
+        let status = found.status.unwrap_or_default();
+        match found.metadata.deletion_timestamp {
+            None if status.attached => Ok(status.attachment_metadata.into_iter().flatten().collect()),
+            None => Err(format!("volume attachment {name} is not attached")),
+            Some(_) => Err("volume attachment is being deleted".into()),
+        }
+    }
+
+    /// The CSIDriver's spec, after checking that it supports the volume's lifecycle.
+    async fn driver_spec(&self, source: &Source) -> Result<CSIDriverSpec, String> {
+        let drivers: Api<CSIDriver> = Api::all(self.client.clone());
+        let driver = drivers
+            .get_opt(&source.driver)
+            .await
+            .map_err(|error| chain(&error))?;
+        source.check_lifecycle(driver.as_ref())?;
+        Ok(driver.map(|driver| driver.spec).unwrap_or_default())
+    }
+
+    pub(crate) async fn secrets(
+        &self,
+        what: &str,
+        reference: Option<&SecretReference>,
+    ) -> Result<Texts, String> {
+        let Some(reference) = reference else {
+            return Ok(Texts::new());
+        };
+        let namespace = reference.namespace.as_deref().unwrap_or_default();
+        let name = reference.name.as_deref().unwrap_or_default();
+        let failed = |why: String| format!("fetching {what} {namespace}/{name} failed: {why}");
+        let secrets: Api<Secret> = Api::namespaced(self.client.clone(), namespace);
+        let secret = secrets.get(name).await.map_err(|error| failed(chain(&error)))?;
+        let data = secret.data.into_iter().flatten();
+        data.map(|(key, value)| match String::from_utf8(value.0) {
+            Ok(value) => Ok((key, value)),
+            Err(_) => Err(failed(format!("the value of {key} is not valid UTF-8"))),
+        })
+        .collect()
+    }
+
+    /// Adds the service account tokens a driver asks for.
+    async fn with_tokens(
+        &self,
+        mut request: NodePublishVolumeRequest,
+        pod: &Pod,
+        driver: &CSIDriverSpec,
+    ) -> Result<NodePublishVolumeRequest, String> {
+        let mut tokens = BTreeMap::new();
+        for wanted in driver.token_requests.iter().flatten() {
+            let seconds = wanted.expiration_seconds.unwrap_or(3600);
+            let held = self.tokens.get(pod, &wanted.audience, seconds).await?;
+            let status = json!({"token": held.token, "expirationTimestamp": held.expires.to_string()});
+            tokens.insert(wanted.audience.clone(), status);
+        }
+        if !tokens.is_empty() {
+            let to = match driver.service_account_token_in_secrets {
+                Some(true) => &mut request.secrets,
+                _ => &mut request.volume_context,
+            };
+            to.insert(
+                "csi.storage.k8s.io/serviceAccount.tokens".into(),
+                json!(tokens).to_string(),
+            );
+        }
+        Ok(request)
+    }
+}
+
+/// Volumes that are both attached and reported in use. Others may be detached at any moment.
+fn safely_attached(node: &Node) -> BTreeSet<String> {
+    let Some(status) = &node.status else {
+        return BTreeSet::new();
+    };
+    let in_use = status.volumes_in_use.as_deref().unwrap_or_default();
+    let attached = status
+        .volumes_attached
+        .iter()
+        .flatten()
+        .map(|volume| &volume.name);
+    attached.filter(|name| in_use.contains(name)).cloned().collect()
+}
+
+pub(super) fn text(path: &Path) -> String {
+    path.to_string_lossy().into_owned()
+}
+
+fn write(saved: &Saved, directory: &Path) -> Result<(), String> {
+    let written = saved.write(directory);
+    written.map_err(|error| {
+        format!(
+            "failed to save volume info data: {}: {error}",
+            directory.display()
+        )
+    })
+}
+
+/// Removes the directory of a volume, with what the driver may have left mounted.
+fn remove(directory: &Path, place: &str) -> Result<(), String> {
+    let removed = mount::unmount_below(directory).and_then(|()| Saved::remove(directory, place));
+    removed.map_err(|error| format!("failed to clean mount dir {}: {error}", directory.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_volume_is_attached_safely_once_the_node_says_it_uses_it() {
+        let node = |in_use: &[&str], attached: &[&str]| -> Node {
+            let attached: Vec<_> = attached
+                .iter()
+                .map(|name| json!({"name": name, "devicePath": ""}))
+                .collect();
+            let status = json!({"volumesInUse": in_use, "volumesAttached": attached});
+            serde_json::from_value(json!({"metadata": {"name": "n"}, "status": status})).unwrap()
+        };
+        assert!(safely_attached(&node(&[], &["a"])).is_empty());
+        assert!(safely_attached(&node(&["a"], &["b"])).is_empty());
+        assert_eq!(safely_attached(&node(&["a", "c"], &["b", "a"])).len(), 1);
+    }
+}

@@ -1,0 +1,111 @@
+//! emptyDir volumes on disk, in memory or in huge pages.
+
+use super::mount;
+use crate::quantity;
+use crate::rules::pod;
+use crate::rules::runtime::resources;
+use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use std::collections::BTreeSet;
+use std::os::unix::fs::{PermissionsExt, chown};
+use std::path::Path;
+use std::{fs, io};
+
+/// What backs an emptyDir.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Medium {
+    Disk,
+    Memory { size_bytes: Option<i64> },
+    HugePages { page_bytes: i64 },
+}
+
+impl Medium {
+    pub(super) fn of(
+        pod: &Pod,
+        source: &EmptyDirVolumeSource,
+        node_memory: Option<&Quantity>,
+    ) -> io::Result<Self> {
+        let medium = source.medium.as_deref().unwrap_or_default();
+        if medium.is_empty() {
+            return Ok(Self::Disk);
+        }
+        if medium == "Memory" {
+            let limits = source.size_limit.iter().chain(node_memory).map(quantity::value);
+            return Ok(Self::Memory {
+                size_bytes: limits
+                    .chain(resources::of_pod(pod).memory_bytes)
+                    .filter(|bytes| *bytes > 0)
+                    .min(),
+            });
+        }
+        let Some(suffix) = medium.strip_prefix("HugePages") else {
+            return Err(io::Error::other(format!("unknown storage medium {medium:?}")));
+        };
+        let levels = pod::workload_containers(pod)
+            .flat_map(|c| &c.resources)
+            .chain(&pod::spec(pod).resources);
+        let names = levels.flat_map(|level| level.limits.iter().flat_map(|limits| limits.keys()));
+        let mut sizes: BTreeSet<i64> = names
+            .filter_map(|name| resources::huge_page_bytes(name))
+            .collect();
+        sizes.retain(|size| {
+            suffix.is_empty() || resources::huge_page_bytes(&format!("hugepages{suffix}")) == Some(*size)
+        });
+        match sizes.pop_first() {
+            Some(page_bytes) if sizes.is_empty() => Ok(Self::HugePages { page_bytes }),
+            _ => Err(io::Error::other(format!(
+                "medium {medium} must match exactly one huge page size that the pod requests"
+            ))),
+        }
+    }
+
+    /// Creates the volume unless it exists.
+    pub(super) fn create(&self, dir: &Path, group: Option<u32>) -> io::Result<()> {
+        if dir.exists() && (*self == Self::Disk || mount::is_mount_point(dir)) {
+            return Ok(());
+        }
+        fs::create_dir_all(dir)?;
+        let mut mode = if group.is_some() { 0o2777 } else { 0o777 };
+        match *self {
+            Self::Disk => {}
+            Self::Memory { size_bytes } => {
+                mount::tmpfs(dir, size_bytes)?;
+                mode |= libc::S_ISVTX;
+            }
+            Self::HugePages { page_bytes } => {
+                mount::virtual_filesystem("hugetlbfs", dir, &format!("pagesize={page_bytes}"))?
+            }
+        }
+        chown(dir, None, group)?;
+        fs::set_permissions(dir, fs::Permissions::from_mode(mode))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn medium_follows_the_pod_resources() {
+        use serde_json::{from_value, json};
+        let resources = json!({"limits": {"memory": "8Mi", "hugepages-2Mi": "4Mi"}});
+        let pod = from_value(json!({"spec": {"containers": [{"resources": resources}]}})).unwrap();
+        let medium = |source| Medium::of(&pod, &from_value(source).unwrap(), None).ok();
+        let memory = |bytes| {
+            Some(Medium::Memory {
+                size_bytes: Some(bytes),
+            })
+        };
+        assert_eq!(medium(json!({"medium": "Memory"})), memory(8 << 20));
+        assert_eq!(
+            medium(json!({"medium": "Memory", "sizeLimit": "1Mi"})),
+            memory(1 << 20)
+        );
+        assert_eq!(
+            medium(json!({"medium": "HugePages"})),
+            Some(Medium::HugePages { page_bytes: 2 << 20 })
+        );
+        assert_eq!(medium(json!({"medium": "HugePages-1Gi"})), None);
+        assert_eq!(medium(json!({"medium": "Tape"})), None);
+    }
+}

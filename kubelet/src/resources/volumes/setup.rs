@@ -1,0 +1,519 @@
+//! Sets up, refreshes and removes a pod's volumes.
+
+use super::atomic_writer::{self, Owner};
+use super::claims::{self, Place};
+use super::empty_dir::Medium;
+use super::iscsi::{self, Iscsi};
+use super::nfs::{self, Export};
+use super::payload::{self, Payload, Select};
+use super::tokens::Tokens;
+use super::{host_path, mount, ownership, pod_dir};
+use crate::resources::objects::{Missing, Objects};
+use crate::resources::volumes::csi::Csi;
+use crate::resources::volumes::csi::source::Source;
+use crate::rules::pod;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{
+    ConfigMap, HostPathVolumeSource, Node, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Volume,
+    VolumeProjection,
+};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use keelson_client::Informer;
+use kube::Api;
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::{FileTypeExt, PermissionsExt, chown};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// Why a volume is not there: the text of the FailedMount event.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("MountVolume.{step} failed for volume \"{volume}\" : {why}")]
+pub struct MountError {
+    /// `WaitForAttach`, `MountDevice`, `SetUp` or `NodeExpandVolume`.
+    pub step: &'static str,
+    pub volume: String,
+    pub why: String,
+}
+
+/// Node and sandbox data for the downward API.
+#[derive(Clone, Debug, Default)]
+pub struct Context {
+    pub host_ips: Vec<String>,
+    pub pod_ips: Vec<String>,
+    pub allocatable: BTreeMap<String, Quantity>,
+}
+
+/// The volumes of all pods on the node; clones share them.
+#[derive(Clone)]
+pub struct Volumes {
+    root: PathBuf,
+    client: kube::Client,
+    objects: Arc<Objects>,
+    tokens: Arc<Tokens>,
+    pub csi: Arc<Csi>,
+    pub iscsi: Iscsi,
+    /// The results of `mount_iscsi`, by pod uid and volume name.
+    iscsi_paths: Arc<parking_lot::Mutex<BTreeMap<(String, String), PathBuf>>>,
+}
+
+impl Volumes {
+    pub fn new(
+        root: PathBuf,
+        node_name: &str,
+        node: &Informer<Node>,
+        client: kube::Client,
+        objects: Arc<Objects>,
+    ) -> Self {
+        let tokens = Arc::new(Tokens::new(client.clone()));
+        let csi = Csi::new(root.clone(), node_name, client.clone(), node, tokens.clone());
+        Volumes {
+            iscsi: Iscsi::new(root.clone()),
+            iscsi_paths: Default::default(),
+            root,
+            client,
+            objects,
+            tokens,
+            csi: Arc::new(csi),
+        }
+    }
+
+    /// Whether others have a part in a pod's volumes: they may take minutes.
+    pub fn wait_for_others(pod: &Pod) -> bool {
+        let mut volumes = pod::spec(pod).volumes.iter().flatten();
+        volumes.any(|volume| {
+            volume.csi.is_some()
+                || volume.nfs.is_some()
+                || volume.iscsi.is_some()
+                || claims::name(pod, volume).is_some()
+        })
+    }
+
+    /// Makes or refreshes every volume; answers when contents must be refreshed at the latest.
+    pub async fn ensure(&self, pod: &Pod, context: &Context) -> Result<Option<Timestamp>, Vec<MountError>> {
+        let volumes = pod::spec(pod).volumes.as_deref().unwrap_or_default();
+        let results =
+            futures::future::join_all(volumes.iter().map(|v| self.ensure_one(pod, v, context))).await;
+        let mut refresh: Option<Timestamp> = None;
+        let mut errors = Vec::new();
+        for result in results {
+            match result {
+                Ok(Some(at)) => refresh = Some(refresh.map_or(at, |old| old.min(at))),
+                Ok(None) => {}
+                Err(error) => errors.push(error),
+            }
+        }
+        if errors.is_empty() {
+            Ok(refresh)
+        } else {
+            Err(errors)
+        }
+    }
+
+    /// Unmounts and removes everything of a pod.
+    pub async fn remove(&self, pod_uid: &str) -> Result<(), String> {
+        self.csi.unmount_all(pod_uid).await?;
+        self.objects.release(pod_uid);
+        self.tokens.forget(pod_uid);
+        self.iscsi_paths.lock().retain(|(uid, _), _| uid != pod_uid);
+        let off_thread = |step: fn(&Path) -> std::io::Result<()>| {
+            let dir = pod_dir(&self.root, pod_uid);
+            tokio::task::spawn_blocking(move || step(&dir))
+        };
+        let remove = async {
+            off_thread(unmount_pod).await??;
+            self.iscsi.release(pod_uid).await?;
+            Ok::<_, iscsi::Error>(off_thread(remove_tree).await??)
+        };
+        remove.await.map_err(|error| error.to_string())
+    }
+
+    /// Uids of the pods that have a directory here.
+    pub fn pods(&self) -> Vec<String> {
+        let entries = fs::read_dir(self.root.join("pods"))
+            .into_iter()
+            .flatten()
+            .flatten();
+        entries.filter_map(|e| e.file_name().into_string().ok()).collect()
+    }
+
+    async fn ensure_one(
+        &self,
+        pod: &Pod,
+        volume: &Volume,
+        context: &Context,
+    ) -> Result<Option<Timestamp>, MountError> {
+        let failed = |why| MountError {
+            step: "SetUp",
+            volume: volume.name.clone(),
+            why,
+        };
+        if let Some(source) = &volume.csi {
+            let source = Source::inline(pod, &volume.name, source);
+            return (self.csi.mount(pod, &source, group(pod)).await).map(|(_, again)| again);
+        }
+        if let Some(source) = volume.iscsi.clone().map(iscsi::Source::inline) {
+            return self.mount_iscsi(pod, volume, source).await.map(|_| None);
+        }
+        let Some(claim) = claims::name(pod, volume) else {
+            return self.own(pod, volume, context).await.map_err(failed);
+        };
+        let (place, again) = match self.claimed(pod, volume, &claim).await.map_err(failed)? {
+            Place::Directory(source) => (PathBuf::from(source.path), None),
+            Place::Nfs(export) => {
+                let dir = pod_dir(&self.root, pod::uid(pod))
+                    .join("volumes")
+                    .join(nfs::DIRECTORY)
+                    .join(&volume.name);
+                export
+                    .mount(&dir)
+                    .await
+                    .map_err(|error| failed(error.to_string()))?;
+                (dir, None)
+            }
+            Place::Iscsi(source) => (self.mount_iscsi(pod, volume, *source).await?, None),
+            Place::Driver(source) => self.csi.mount(pod, &source, group(pod)).await?,
+        };
+        // Removing the pod's directory does not follow this link.
+        let link = host_path(&self.root, pod, volume).ok_or_else(|| failed(unsupported(volume)))?;
+        let placed = place_link(&link, &place);
+        placed.map_err(|error| failed(format!("{}: {error}", link.display())))?;
+        Ok(again)
+    }
+
+    /// Returns the pod's mount point, or the device of a raw block volume.
+    async fn mount_iscsi(
+        &self,
+        pod: &Pod,
+        volume: &Volume,
+        source: iscsi::Source,
+    ) -> Result<PathBuf, MountError> {
+        let failed = |step, why: &dyn std::fmt::Display| MountError {
+            step,
+            volume: volume.name.clone(),
+            why: why.to_string(),
+        };
+        let uid = pod::uid(pod);
+        let key = (uid.to_owned(), volume.name.clone());
+        if let Some(path) = self.iscsi_paths.lock().get(&key) {
+            return Ok(path.clone());
+        }
+        self.iscsi
+            .reserve(uid, &source)
+            .map_err(|error| failed("SetUp", &error))?;
+        let attached = self.csi.wait_attached(&source.lun.name).await;
+        attached.map_err(|error| failed("WaitForAttach", &error))?;
+        let mut secret = source.secret.clone();
+        if let Some(secret) = &mut secret {
+            secret.namespace.get_or_insert_with(|| pod::namespace(pod).into());
+        }
+        let credentials = self.csi.secrets("secretRef", secret.as_ref()).await;
+        let credentials = credentials.map_err(|error| failed("MountDevice", &error))?;
+        let staged = self.iscsi.stage(source.clone(), credentials).await;
+        let mut path = staged.map_err(|error| failed("MountDevice", &error))?;
+        if let Some(filesystem) = source.filesystem {
+            if let Some(group) = group(pod).filter(|_| !filesystem.read_only) {
+                let given = ownership::give_for(pod, path.clone(), group).await;
+                given.map_err(|error| failed("SetUp", &error))?;
+            }
+            let own = pod_dir(&self.root, uid)
+                .join("volumes")
+                .join(iscsi::DIRECTORY)
+                .join(&volume.name);
+            mount::ensure_bound(&path, &own, filesystem.read_only)
+                .map_err(|error| failed("SetUp", &error))?;
+            path = own;
+        }
+        self.iscsi_paths.lock().insert(key, path.clone());
+        Ok(path)
+    }
+
+    /// A volume that the kubelet makes.
+    async fn own(&self, pod: &Pod, volume: &Volume, context: &Context) -> Result<Option<Timestamp>, String> {
+        if let Some(source) = &volume.host_path {
+            return check_host_path_off_thread(source).await.map(|()| None);
+        }
+        if volume.image.is_some() {
+            // The runtime mounts it when it creates the container.
+            return Ok(None);
+        }
+        let dir = host_path(&self.root, pod, volume).ok_or_else(|| unsupported(volume))?;
+        if let Some(source) = &volume.nfs {
+            let mounted = Export::new(source, Vec::new(), false).mount(&dir).await;
+            return mounted.map(|()| None).map_err(|error| error.to_string());
+        }
+        let group = group(pod);
+        let (payload, refresh) = match self.contents(pod, volume, context).await? {
+            Some(found) => found,
+            None => {
+                let source = volume.empty_dir.clone().unwrap_or_default();
+                return Medium::of(pod, &source, context.allocatable.get("memory"))
+                    .and_then(|medium| medium.create(&dir, group))
+                    .map(|()| None)
+                    .map_err(|e| e.to_string());
+            }
+        };
+        let owner = Owner {
+            uid: None,
+            gid: group,
+        };
+        let write = || -> std::io::Result<()> {
+            if !dir.exists() {
+                fs::create_dir_all(&dir)?;
+            }
+            let mut mode = if group.is_some() { 0o2777 } else { 0o777 };
+            if volume.config_map.is_none() {
+                // Secrets, tokens and pod data never reach a disk.
+                mount::tmpfs(&dir, None)?;
+                mode |= 0o1000;
+            }
+            fs::set_permissions(&dir, fs::Permissions::from_mode(mode))?;
+            chown(&dir, None, group)?;
+            atomic_writer::write(&dir, &payload, owner, Timestamp::now()).map(drop)
+        };
+        write().map_err(|e| format!("{}: {e}", dir.display()))?;
+        Ok(refresh)
+    }
+
+    /// Finds what a claim stands for. Directories are ready then.
+    async fn claimed(&self, pod: &Pod, volume: &Volume, claim: &str) -> Result<Place, String> {
+        let failed = |error: kube::Error| keelson_base::error::chain(&error);
+        let namespace = pod::namespace(pod);
+        let api: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), namespace);
+        let claim = (api.get(claim).await)
+            .map_err(|error| format!("error processing PVC {namespace}/{claim}: {}", failed(error)))?;
+        let bound = claims::bound_to(pod, volume, &claim)?;
+        let volumes: Api<PersistentVolume> = Api::all(self.client.clone());
+        let found = volumes.get(bound).await.map_err(failed)?;
+        let source = volume.persistent_volume_claim.as_ref();
+        let read_only = source.is_some_and(|source| source.read_only == Some(true));
+        if let Some(mismatch) = claims::mode_mismatch(pod, &volume.name, claims::is_block(&found)) {
+            return Err(mismatch);
+        }
+        let place = claims::place(&claim, &found, read_only)?;
+        if let Place::Directory(source) = &place {
+            check_host_path_off_thread(source).await?;
+            let is_local = found.spec.as_ref().is_some_and(|spec| spec.local.is_some());
+            if is_local
+                && !claims::is_block(&found)
+                && let Some(group) = group(pod)
+            {
+                let given = ownership::give_for(pod, PathBuf::from(&source.path), group).await;
+                given.map_err(|error| format!("applyFSGroup failed for vol {bound}: {error}"))?;
+            }
+        }
+        Ok(place)
+    }
+
+    /// The files of a volume made of API objects; none for an emptyDir.
+    async fn contents(
+        &self,
+        pod: &Pod,
+        volume: &Volume,
+        context: &Context,
+    ) -> Result<Option<(Payload, Option<Timestamp>)>, String> {
+        if let Some(source) = &volume.config_map {
+            let select = select(source.items.as_deref(), source.default_mode, source.optional);
+            return self
+                .config_map(pod, &source.name, select)
+                .await
+                .map(|p| Some((p, None)));
+        }
+        if let Some(source) = &volume.secret {
+            let select = select(source.items.as_deref(), source.default_mode, source.optional);
+            let name = source.secret_name.as_deref().unwrap_or_default();
+            return self.secret(pod, name, select).await.map(|p| Some((p, None)));
+        }
+        let addresses = (context.host_ips.as_slice(), context.pod_ips.as_slice());
+        if let Some(source) = &volume.downward_api {
+            let items = source.items.as_deref().unwrap_or_default();
+            let payload = payload::downward(
+                pod,
+                items,
+                mode(source.default_mode),
+                addresses,
+                &context.allocatable,
+            )?;
+            return Ok(Some((payload, None)));
+        }
+        let Some(source) = &volume.projected else {
+            return Ok(None);
+        };
+        let default_mode = mode(source.default_mode);
+        let mut all = Payload::new();
+        let mut refresh: Option<Timestamp> = None;
+        for projection in source.sources.iter().flatten() {
+            let (part, at) = self.projection(pod, projection, default_mode, context).await?;
+            all.extend(part);
+            refresh = [refresh, at].into_iter().flatten().min();
+        }
+        Ok(Some((all, refresh)))
+    }
+
+    async fn projection(
+        &self,
+        pod: &Pod,
+        projection: &VolumeProjection,
+        default_mode: u32,
+        context: &Context,
+    ) -> Result<(Payload, Option<Timestamp>), String> {
+        let with = |items, optional: Option<bool>| Select {
+            items,
+            default_mode,
+            optional: optional.unwrap_or(false),
+        };
+        if let Some(source) = &projection.config_map {
+            let select = with(source.items.as_deref(), source.optional);
+            return self
+                .config_map(pod, &source.name, select)
+                .await
+                .map(|p| (p, None));
+        }
+        if let Some(source) = &projection.secret {
+            let select = with(source.items.as_deref(), source.optional);
+            return self.secret(pod, &source.name, select).await.map(|p| (p, None));
+        }
+        if let Some(source) = &projection.downward_api {
+            let addresses = (context.host_ips.as_slice(), context.pod_ips.as_slice());
+            let items = source.items.as_deref().unwrap_or_default();
+            let payload = payload::downward(pod, items, default_mode, addresses, &context.allocatable)?;
+            return Ok((payload, None));
+        }
+        if let Some(source) = &projection.service_account_token {
+            let audience = source.audience.as_deref().unwrap_or_default();
+            let ttl = source.expiration_seconds.unwrap_or(3600);
+            let held = self.tokens.get(pod, audience, ttl).await?;
+            let file = payload::token(pod, held.token, default_mode);
+            return Ok((
+                Payload::from([(payload::clean(&source.path)?, file)]),
+                Some(held.renew_at),
+            ));
+        }
+        if *projection == VolumeProjection::default() {
+            return Ok((Payload::new(), None));
+        }
+        Err(
+            "projected volume source is not supported by this kubelet (clusterTrustBundle, podCertificate)"
+                .into(),
+        )
+    }
+
+    async fn config_map(&self, pod: &Pod, name: &str, select: Select<'_>) -> Result<Payload, String> {
+        let namespace = pod::namespace(pod);
+        let found: Result<Arc<ConfigMap>, _> =
+            self.objects.config_maps.get(pod::uid(pod), namespace, name).await;
+        match found {
+            Ok(map) => payload::config_map(&map, select).map_err(|why| format!("configmap {why}")),
+            Err(Missing::NotFound) if select.optional => Ok(Payload::new()),
+            Err(Missing::NotFound) => Err(format!("configmap \"{name}\" not found")),
+            Err(Missing::Failed(why)) => Err(why),
+        }
+    }
+
+    async fn secret(&self, pod: &Pod, name: &str, select: Select<'_>) -> Result<Payload, String> {
+        let namespace = pod::namespace(pod);
+        let found: Result<Arc<Secret>, _> = self.objects.secrets.get(pod::uid(pod), namespace, name).await;
+        match found {
+            Ok(secret) => payload::secret(&secret, select),
+            Err(Missing::NotFound) if select.optional => Ok(Payload::new()),
+            Err(Missing::NotFound) => Err(format!("secret \"{name}\" not found")),
+            Err(Missing::Failed(why)) => Err(why),
+        }
+    }
+}
+
+fn select(
+    items: Option<&[k8s_openapi::api::core::v1::KeyToPath]>,
+    default_mode: Option<i32>,
+    optional: Option<bool>,
+) -> Select<'_> {
+    Select {
+        items,
+        default_mode: mode(default_mode),
+        optional: optional.unwrap_or(false),
+    }
+}
+
+fn mode(mode: Option<i32>) -> u32 {
+    mode.unwrap_or(0o644).cast_unsigned()
+}
+
+fn group(pod: &Pod) -> Option<u32> {
+    let group = pod::spec(pod).security_context.as_ref()?.fs_group?;
+    u32::try_from(group).ok()
+}
+
+/// Removes a pod's mounts and mount points, which also drops their copies in other mount namespaces.
+fn unmount_pod(dir: &Path) -> std::io::Result<()> {
+    mount::unmount_below(dir)?;
+    for plugin in [nfs::DIRECTORY, iscsi::DIRECTORY] {
+        mount::remove_mount_points(&dir.join("volumes").join(plugin))?;
+    }
+    remove_tree(&dir.join("volume-subpaths"))
+}
+
+/// Follows no links, so the data of hostPath and local volumes stays.
+fn remove_tree(dir: &Path) -> std::io::Result<()> {
+    if dir.exists() {
+        fs::remove_dir_all(dir)
+    } else {
+        Ok(())
+    }
+}
+
+fn place_link(link: &Path, target: &Path) -> std::io::Result<()> {
+    match fs::read_link(link) {
+        Ok(old) if old == target => return Ok(()),
+        // A disk can have another name after a reboot.
+        Ok(_) => fs::remove_file(link)?,
+        Err(_) => {}
+    }
+    if let Some(parent) = link.parent() {
+        fs::create_dir_all(parent)?;
+    }
+    std::os::unix::fs::symlink(target, link)
+}
+
+fn unsupported(volume: &Volume) -> String {
+    format!(
+        "{} volumes are not supported by this kubelet; use a CSI driver",
+        super::source_name(volume).unwrap_or_default()
+    )
+}
+
+/// The path may be on a hung network mount.
+async fn check_host_path_off_thread(source: &HostPathVolumeSource) -> Result<(), String> {
+    let source = source.clone();
+    tokio::task::spawn_blocking(move || check_host_path(&source))
+        .await
+        .map_err(|error| error.to_string())?
+}
+
+/// The type check of a hostPath, with upstream's messages.
+fn check_host_path(source: &HostPathVolumeSource) -> Result<(), String> {
+    let path = Path::new(&source.path);
+    let kind = source.type_.as_deref().unwrap_or_default();
+    let meta = fs::metadata(path).ok();
+    let fail = |what: &str| {
+        Err(format!(
+            "hostPath type check failed: {} is not {what}",
+            source.path
+        ))
+    };
+    match kind {
+        "DirectoryOrCreate" if meta.is_none() => fs::create_dir_all(path).map_err(|e| e.to_string()),
+        "FileOrCreate" if meta.is_none() => fs::File::create(path).map(drop).map_err(|e| e.to_string()),
+        "Directory" | "DirectoryOrCreate" if !meta.as_ref().is_some_and(|m| m.is_dir()) => {
+            fail("a directory")
+        }
+        "File" | "FileOrCreate" if !meta.as_ref().is_some_and(|m| m.is_file()) => fail("a file"),
+        "Socket" if !meta.as_ref().is_some_and(|m| m.file_type().is_socket()) => fail("a socket file"),
+        "CharDevice" if !meta.as_ref().is_some_and(|m| m.file_type().is_char_device()) => {
+            fail("a character device")
+        }
+        "BlockDevice" if !meta.as_ref().is_some_and(|m| m.file_type().is_block_device()) => {
+            fail("a block device")
+        }
+        _ => Ok(()),
+    }
+}

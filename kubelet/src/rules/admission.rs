@@ -1,0 +1,334 @@
+//! Decides whether the node accepts a pod that was bound to it. Pure; reasons and messages are upstream's.
+
+use crate::rules::eviction::pressure::Conditions;
+use crate::rules::eviction::rank;
+use crate::rules::runtime::resources::{self, Qos};
+use crate::rules::{pod, sysctls};
+use k8s_openapi::api::core::v1::{Pod, Taint};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use keelson_rules::{node_affinity, taints};
+use std::collections::BTreeMap;
+
+/// Why a pod is refused: `status.reason` and `status.message`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Refusal {
+    pub reason: String,
+    pub message: String,
+}
+
+/// The node as admission sees it.
+pub struct NodeView<'a> {
+    pub name: &'a str,
+    pub taints: &'a [Taint],
+    /// Whether the runtime implements `supplementalGroupsPolicy`.
+    pub supplemental_groups_policy: bool,
+    pub labels: &'a BTreeMap<String, String>,
+    pub allocatable: &'a BTreeMap<String, Quantity>,
+    pub max_pods: usize,
+    pub pressure: Conditions,
+    /// Patterns of kernel settings that are allowed beside the safe ones.
+    pub unsafe_sysctls: &'a [String],
+}
+
+/// Checks `pod` against the pods already here.
+pub fn check(pod: &Pod, others: &[&Pod], node: &NodeView<'_>) -> Result<(), Refusal> {
+    if let Some(refusal) = pressed(pod, node.pressure) {
+        return Err(refusal);
+    }
+    if let Some(message) = sysctls::forbidden(pod, node.unsafe_sysctls) {
+        return Err(Refusal {
+            reason: "SysctlForbidden".into(),
+            message,
+        });
+    }
+    check_platform(pod, node)?;
+    check_resources(pod, others, node)?;
+    if !node_affinity::matches_labels(pod::spec(pod), node.name, Some(node.labels)) {
+        return Err(predicate(
+            "NodeAffinity",
+            "node(s) didn't match Pod's node affinity/selector",
+        ));
+    }
+    let mut evicting = node
+        .taints
+        .iter()
+        .filter(|taint| taint.effect == taints::NO_EXECUTE);
+    if !pod::is_static(pod) && evicting.any(|taint| !tolerates(pod, taint)) {
+        return Err(predicate(
+            "TaintToleration",
+            "node(s) had taints that the pod didn't tolerate",
+        ));
+    }
+    let taken: Vec<_> = others.iter().flat_map(|p| host_ports(p)).collect();
+    if host_ports(pod)
+        .iter()
+        .any(|p| taken.iter().any(|t| conflict(p, t)))
+    {
+        return Err(predicate(
+            "NodePorts",
+            "node(s) didn't have free ports for the requested pod ports",
+        ));
+    }
+    Ok(())
+}
+
+fn check_platform(pod: &Pod, node: &NodeView<'_>) -> Result<(), Refusal> {
+    let refuse = |reason: &str, message: &str| {
+        Err(Refusal {
+            reason: reason.into(),
+            message: message.into(),
+        })
+    };
+    let spec = pod::spec(pod);
+    let os_label = pod
+        .metadata
+        .labels
+        .as_ref()
+        .and_then(|labels| labels.get("kubernetes.io/os"));
+    if os_label.is_some_and(|os| os != "linux") {
+        return refuse(
+            "PodOSSelectorNodeLabelDoesNotMatch",
+            "Failed to admit pod as the `kubernetes.io/os` label doesn't match node label",
+        );
+    }
+    if spec.os.as_ref().is_some_and(|os| os.name != "linux") {
+        return refuse(
+            "PodOSNotSupported",
+            "Failed to admit pod as the OS field doesn't match node OS",
+        );
+    }
+    let policy = spec
+        .security_context
+        .as_ref()
+        .and_then(|context| context.supplemental_groups_policy.as_deref());
+    if policy == Some("Strict") && !node.supplemental_groups_policy {
+        return refuse(
+            "SupplementalGroupsPolicyNotSupported",
+            "SupplementalGroupsPolicy=Strict is not supported in this node",
+        );
+    }
+    Ok(())
+}
+
+/// Checks that the pod's requests fit. Extended resources that the node does not have are cluster-level ones and pass.
+pub fn check_resources(pod: &Pod, others: &[&Pod], node: &NodeView<'_>) -> Result<(), Refusal> {
+    if others.len() >= node.max_pods {
+        return Err(out_of("pods", 1, others.len() as i64, node.max_pods as i64));
+    }
+    for (resource, wanted) in resources::totals(pod).requests() {
+        let capacity = node.allocatable.get(&resource).map(crate::quantity::milli);
+        let Some(capacity) = capacity.or(resource.starts_with("hugepages-").then_some(0)) else {
+            continue;
+        };
+        let used = others
+            .iter()
+            .map(|p| resources::pod_request_milli(p, &resource))
+            .fold(0, i64::saturating_add);
+        if !wanted.is_zero() && wanted.milli_value() > capacity - used {
+            let unit = if resource == "cpu" { 1 } else { 1000 };
+            return Err(out_of(
+                &resource,
+                wanted.milli_value() / unit,
+                used / unit,
+                capacity / unit,
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Under pressure only critical pods are admitted. Memory pressure alone rejects only best-effort pods.
+fn pressed(pod: &Pod, pressure: Conditions) -> Option<Refusal> {
+    let conditions = [
+        (pressure.memory, "MemoryPressure"),
+        (pressure.disk, "DiskPressure"),
+        (pressure.pids, "PIDPressure"),
+    ];
+    let conditions = conditions.iter().filter(|(on, _)| *on).map(|(_, name)| *name);
+    let names: Vec<&str> = conditions.collect();
+    let memory_alone = names == ["MemoryPressure"];
+    let fits = resources::qos(pod) != Qos::BestEffort
+        || tolerates(
+            pod,
+            &taints::taint(taints::MEMORY_PRESSURE, taints::NO_SCHEDULE, None),
+        );
+    if names.is_empty() || !rank::may_go(pod) || (memory_alone && fits) {
+        return None;
+    }
+    Some(Refusal {
+        reason: "Evicted".into(),
+        message: format!("The node had condition: [{}]. ", names.join(" ")),
+    })
+}
+
+fn tolerates(pod: &Pod, taint: &Taint) -> bool {
+    taints::tolerated(pod::spec(pod).tolerations.as_deref().unwrap_or_default(), taint)
+}
+
+fn out_of(resource: &str, requested: i64, used: i64, capacity: i64) -> Refusal {
+    Refusal {
+        reason: format!("OutOf{resource}"),
+        message: format!(
+            "Node didn't have enough resource: {resource}, requested: {requested}, used: {used}, capacity: {capacity}"
+        ),
+    }
+}
+
+fn predicate(name: &str, why: &str) -> Refusal {
+    Refusal {
+        reason: name.into(),
+        message: format!("Predicate {name} failed: {why}"),
+    }
+}
+
+/// Address, protocol, port.
+type HostPort = (String, String, i32);
+
+fn host_ports(pod: &Pod) -> Vec<HostPort> {
+    let sidecars = pod::init_containers(pod).iter().filter(|c| pod::is_sidecar(c));
+    let ports = pod::containers(pod)
+        .iter()
+        .chain(sidecars)
+        .flat_map(|c| c.ports.iter().flatten());
+    ports
+        .filter_map(|p| {
+            let port = p.host_port.filter(|port| *port > 0)?;
+            let ip = p
+                .host_ip
+                .clone()
+                .filter(|ip| !ip.is_empty())
+                .unwrap_or_else(|| "0.0.0.0".into());
+            Some((ip, p.protocol.clone().unwrap_or_else(|| "TCP".into()), port))
+        })
+        .collect()
+}
+
+fn conflict(a: &HostPort, b: &HostPort) -> bool {
+    let any = |ip: &str| matches!(ip, "0.0.0.0" | "::");
+    a.1 == b.1 && a.2 == b.2 && (a.0 == b.0 || any(&a.0) || any(&b.0))
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn pod(port: i32, ip: &str, cpu: &str) -> Pod {
+        serde_json::from_value(
+            json!({"spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": cpu}},
+            "ports": [{"containerPort": 80, "hostPort": port, "hostIP": ip}]}]}}),
+        )
+        .unwrap()
+    }
+
+    #[test]
+    fn refusals() {
+        let allocatable = BTreeMap::from([("cpu".to_owned(), Quantity("2".into()))]);
+        let node = NodeView {
+            max_pods: 2,
+            ..node(&allocatable)
+        };
+        let first = pod(80, "", "1");
+        assert_eq!(check(&first, &[], &node), Ok(()));
+        assert_eq!(check(&pod(81, "", "1"), &[&first], &node), Ok(()));
+        let clash = check(&pod(80, "10.0.0.1", "1"), &[&first], &node).unwrap_err();
+        assert_eq!(clash.reason, "NodePorts");
+        assert_eq!(
+            check(&pod(81, "", "1500m"), &[&first], &node).unwrap_err(),
+            Refusal {
+                reason: "OutOfcpu".into(),
+                message: "Node didn't have enough resource: cpu, requested: 1500, used: 1000, capacity: 2000"
+                    .into(),
+            }
+        );
+        assert_eq!(
+            check(&first, &[&first, &first], &node).unwrap_err().reason,
+            "OutOfpods"
+        );
+    }
+
+    #[test]
+    fn a_node_under_pressure_takes_few() {
+        let (memory, disk) = (
+            Conditions {
+                memory: true,
+                ..Conditions::default()
+            },
+            Conditions {
+                memory: true,
+                disk: true,
+                ..Conditions::default()
+            },
+        );
+        let best_effort = |extra: serde_json::Value| -> Pod {
+            let mut pod = json!({"spec": {"containers": [{"name": "c"}]}});
+            pod["spec"]
+                .as_object_mut()
+                .unwrap()
+                .extend(extra.as_object().unwrap().clone());
+            serde_json::from_value(pod).unwrap()
+        };
+        let plain = best_effort(json!({}));
+        let tolerant = best_effort(
+            json!({"tolerations": [{"key": "node.kubernetes.io/memory-pressure", "operator": "Exists"}]}),
+        );
+        let critical = best_effort(json!({"priority": 2_000_000_000}));
+        let asking = pod(80, "", "1");
+        let taken =
+            |pressure| [&plain, &tolerant, &asking, &critical].map(|pod| pressed(pod, pressure).is_none());
+        assert_eq!(taken(Conditions::default()), [true; 4]);
+        assert_eq!(taken(memory), [false, true, true, true]);
+        assert_eq!(taken(disk), [false, false, false, true]);
+        let message = pressed(&plain, disk).unwrap().message;
+        assert_eq!(message, "The node had condition: [MemoryPressure DiskPressure]. ");
+    }
+
+    pub(crate) fn node(allocatable: &BTreeMap<String, Quantity>) -> NodeView<'_> {
+        static LABELS: BTreeMap<String, String> = BTreeMap::new();
+        NodeView {
+            name: "node",
+            taints: &[],
+            supplemental_groups_policy: false,
+            labels: &LABELS,
+            allocatable,
+            max_pods: 10,
+            pressure: Conditions::default(),
+            unsafe_sysctls: &[],
+        }
+    }
+
+    #[test]
+    fn rejects_pods_that_do_not_belong_on_the_node() {
+        let allocatable = BTreeMap::from([("example.com/gpu".to_owned(), Quantity("1".into()))]);
+        let node = NodeView {
+            taints: &[taints::taint("k", taints::NO_EXECUTE, None)],
+            ..node(&allocatable)
+        };
+        let terms =
+            json!({"nodeSelectorTerms": [{"matchExpressions": [{"key": "a", "operator": "Exists"}]}]});
+        let affinity = json!({"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}});
+        for (spec, reason) in [
+            (json!({"os": {"name": "windows"}}), Some("PodOSNotSupported")),
+            (
+                json!({"securityContext": {"supplementalGroupsPolicy": "Strict"}}),
+                Some("SupplementalGroupsPolicyNotSupported"),
+            ),
+            (
+                json!({"containers": [{"resources": {"requests": {"example.com/gpu": "2"}}}]}),
+                Some("OutOfexample.com/gpu"),
+            ),
+            (json!({"affinity": affinity}), Some("NodeAffinity")),
+            (json!({}), Some("TaintToleration")),
+            (json!({"tolerations": [{"operator": "Exists"}]}), None),
+        ] {
+            let pod = serde_json::from_value(json!({"spec": spec})).unwrap();
+            assert_eq!(
+                check(&pod, &[], &node)
+                    .err()
+                    .map(|refusal| refusal.reason)
+                    .as_deref(),
+                reason
+            );
+        }
+    }
+}

@@ -1,0 +1,228 @@
+//! Decides which resources a pod is allocated during an in-place resize. Pure.
+//!
+//! Workers see only the allocated resources. A resize that does not fit is reported as `PodResizePending`.
+
+use crate::quantity;
+use crate::rules::pod;
+use crate::rules::runtime::resources;
+use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, ResourceRequirements};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use std::collections::BTreeMap;
+
+/// What can be resized.
+const RESIZABLE: [&str; 2] = ["cpu", "memory"];
+
+/// Why a resize is not done.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Pending {
+    /// `Infeasible`, or `Deferred` when other pods only have to go first.
+    pub reason: &'static str,
+    pub message: String,
+}
+
+/// Whether two definitions of a container ask for different amounts of a resource.
+pub fn differs_in(a: &ResourceRequirements, b: &ResourceRequirements, resource: &str) -> bool {
+    let milli = |list| quantity::get(list, resource).map(quantity::milli);
+    milli(&a.requests) != milli(&b.requests) || milli(&a.limits) != milli(&b.limits)
+}
+
+/// Whether two resource definitions differ in anything resizable.
+pub fn resources_differ(a: &Option<ResourceRequirements>, b: &Option<ResourceRequirements>) -> bool {
+    let (a, b) = (a.clone().unwrap_or_default(), b.clone().unwrap_or_default());
+    RESIZABLE.iter().any(|resource| differs_in(&a, &b, resource))
+}
+
+/// Whether a new version of a pod asks for a resize.
+pub fn is_resize(given: &Pod, new: &Pod) -> bool {
+    let before: BTreeMap<&str, &Container> = pod::workload_containers(given)
+        .map(|c| (c.name.as_str(), c))
+        .collect();
+    pod::workload_containers(new).any(|c| {
+        before
+            .get(c.name.as_str())
+            .is_some_and(|old| resources_differ(&old.resources, &c.resources))
+    }) || resources_differ(&pod::spec(given).resources, &pod::spec(new).resources)
+}
+
+/// The new version with the resources that were given before.
+pub fn keep(given: &Pod, new: &Pod) -> Pod {
+    let before: BTreeMap<&str, &Container> = pod::workload_containers(given)
+        .map(|c| (c.name.as_str(), c))
+        .collect();
+    replace(new, pod::spec(given).resources.clone(), |c| {
+        Some(before.get(c.name.as_str())?.resources.clone().unwrap_or_default())
+    })
+}
+
+/// The pod with the resources that its status reports, which an earlier kubelet allocated.
+pub fn remembered(pod: &Pod) -> Pod {
+    let statuses = pod.status.as_ref().into_iter().flat_map(|status| {
+        let lists = [&status.init_container_statuses, &status.container_statuses];
+        lists.into_iter().flatten().flatten()
+    });
+    let statuses: BTreeMap<&str, &ContainerStatus> = statuses.map(|s| (s.name.as_str(), s)).collect();
+    let reported = pod.status.as_ref().and_then(|status| status.resources.clone());
+    let pod_level = pod::spec(pod)
+        .resources
+        .clone()
+        .map(|wanted| reported.unwrap_or(wanted));
+    replace(pod, pod_level, |c| {
+        statuses.get(c.name.as_str())?.resources.clone()
+    })
+}
+
+fn replace(
+    pod: &Pod,
+    pod_level: Option<ResourceRequirements>,
+    resources: impl Fn(&Container) -> Option<ResourceRequirements>,
+) -> Pod {
+    let mut out = pod.clone();
+    if let Some(spec) = &mut out.spec {
+        spec.resources = pod_level;
+        for container in spec
+            .init_containers
+            .iter_mut()
+            .flatten()
+            .chain(&mut spec.containers)
+        {
+            if let Some(resources) = resources(container) {
+                container.resources = Some(resources);
+            }
+        }
+    }
+    out
+}
+
+/// Checks that the requested resources fit beside the other pods' allocations.
+pub fn check(
+    given: &Pod,
+    new: &Pod,
+    others: &[&Pod],
+    allocatable: &BTreeMap<String, Quantity>,
+) -> Result<(), Pending> {
+    for resource in RESIZABLE {
+        let asked = |pod| resources::pod_request_milli(pod, resource);
+        let Some(capacity) = allocatable.get(resource).map(quantity::milli) else {
+            continue;
+        };
+        let wanted = asked(new);
+        // CPU is counted in thousandths, memory in bytes.
+        let unit = if resource == "cpu" { 1 } else { 1000 };
+        if wanted > capacity {
+            return Err(Pending {
+                reason: "Infeasible",
+                message: format!(
+                    "Node didn't have enough capacity: {resource}, requested: {}, capacity: {}",
+                    wanted / unit,
+                    capacity / unit
+                ),
+            });
+        }
+        let used: i64 = others.iter().map(|pod| asked(pod)).sum();
+        if wanted > asked(given) && wanted > capacity - used {
+            return Err(Pending {
+                reason: "Deferred",
+                message: format!(
+                    "Node didn't have enough resource: {resource}, requested: {}, used: {}, capacity: {}",
+                    wanted / unit,
+                    used / unit,
+                    capacity / unit
+                ),
+            });
+        }
+    }
+    Ok(())
+}
+
+/// Whether `resizePolicy` requires a restart for this resize.
+pub fn needs_restart(container: &Container, applied: &ResourceRequirements) -> bool {
+    let wanted = container.resources.clone().unwrap_or_default();
+    let mut policies = container.resize_policy.iter().flatten();
+    policies.any(|policy| {
+        policy.restart_policy == "RestartContainer" && differs_in(applied, &wanted, &policy.resource_name)
+    })
+}
+
+/// Whether a running container still has other resources than its definition.
+pub fn is_outdated(container: &Container, applied: &ResourceRequirements) -> bool {
+    let wanted = container.resources.clone().unwrap_or_default();
+    RESIZABLE
+        .iter()
+        .any(|resource| differs_in(applied, &wanted, resource))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn pod(cpu: &str, memory: &str) -> Pod {
+        let resources = json!({"requests": {"cpu": cpu, "memory": memory}});
+        serde_json::from_value(json!({"spec": {"containers": [{"name": "c", "resources": resources}]}}))
+            .unwrap()
+    }
+
+    #[test]
+    fn a_resize_needs_room() {
+        let allocatable =
+            [("cpu", "2"), ("memory", "1Gi")].map(|(name, q)| (name.to_owned(), Quantity(q.into())));
+        let (given, other) = (pod("1", "1Mi"), pod("500m", "1Mi"));
+        let tried = |cpu, memory| check(&given, &pod(cpu, memory), &[&other], &allocatable.clone().into());
+        assert_eq!(tried("1500m", "2Mi"), Ok(()));
+        let pending = tried("1501m", "1Mi").unwrap_err();
+        let message = "Node didn't have enough resource: cpu, requested: 1501, used: 500, capacity: 2000";
+        assert_eq!((pending.reason, pending.message.as_str()), ("Deferred", message));
+        let pending = tried("1", "2Gi").unwrap_err();
+        let message = "Node didn't have enough capacity: memory, requested: 2147483648, capacity: 1073741824";
+        assert_eq!(
+            (pending.reason, pending.message.as_str()),
+            ("Infeasible", message)
+        );
+        // A decrease is never deferred.
+        let full = pod("2", "1Mi");
+        assert_eq!(
+            check(&given, &pod("900m", "1Mi"), &[&full], &allocatable.into()),
+            Ok(())
+        );
+    }
+
+    #[test]
+    fn equal_amounts_are_no_resize() {
+        assert!(!is_resize(&pod("1", "1Gi"), &pod("1000m", "1024Mi")));
+        assert!(is_resize(&pod("1", "1Gi"), &pod("1", "1025Mi")));
+        let kept = keep(&pod("1", "1Gi"), &pod("2", "2Gi"));
+        assert!(!is_resize(&pod("1", "1Gi"), &kept));
+    }
+
+    #[test]
+    fn a_restarted_kubelet_knows_what_was_given() {
+        let mut asked = pod("2", "1Gi");
+        assert_eq!(remembered(&asked), asked);
+        let status = json!({"containerStatuses": [{
+            "name": "c", "image": "", "imageID": "", "ready": true, "restartCount": 0,
+            "resources": {"requests": {"cpu": "1", "memory": "1Gi"}},
+        }]});
+        asked.status = Some(serde_json::from_value(status).unwrap());
+        assert!(!is_resize(&remembered(&asked), &pod("1", "1Gi")));
+    }
+
+    #[test]
+    fn only_what_changed_decides_on_a_restart() {
+        let mut container = pod("2", "1Gi").spec.unwrap().containers.remove(0);
+        let policy = json!([{"resourceName": "memory", "restartPolicy": "RestartContainer"}]);
+        container.resize_policy = serde_json::from_value(policy).unwrap();
+        let applied = |cpu, memory| {
+            pod(cpu, memory)
+                .spec
+                .unwrap()
+                .containers
+                .remove(0)
+                .resources
+                .unwrap()
+        };
+        let (more_cpu, more_memory) = (applied("1", "1Gi"), applied("2", "1Mi"));
+        assert!(is_outdated(&container, &more_cpu) && !needs_restart(&container, &more_cpu));
+        assert!(is_outdated(&container, &more_memory) && needs_restart(&container, &more_memory));
+        assert!(!is_outdated(&container, &applied("2", "1Gi")));
+    }
+}

@@ -1,0 +1,14 @@
+//! Decisions as pure functions over values: no clock, no I/O, no logging.
+
+pub mod admission;
+pub mod allocation;
+pub mod cpu_policy;
+pub mod eviction;
+pub mod node;
+pub mod plan;
+pub mod pod;
+pub mod preemption;
+pub mod runtime;
+pub mod status;
+pub mod sysctls;
+pub mod version;

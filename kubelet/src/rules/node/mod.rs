@@ -1,0 +1,5 @@
+//! The Node object, its conditions and the comparison of its statuses.
+
+pub mod conditions;
+pub mod object;
+pub mod posted;

@@ -1,0 +1,472 @@
+//! `pod_actions`: what has to happen so that the runtime runs what the spec asks for.
+//!
+//! The order of the result is the order of execution. An action that waits for a back-off is not in the plan; it is in
+//! `waiting` with the reason kubectl shows, and `retry_after` says when to plan again.
+
+use super::backoff::{self, Backoff};
+use super::{init, restart};
+use crate::rules::allocation;
+use crate::rules::pod::{self, Kind};
+use crate::rules::runtime::container_hash;
+use crate::rules::runtime::state::{ContainerSeen, ContainerState, PodSeen};
+use crate::settings::values::{Bounds, DEFAULT_BACKOFF};
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
+use std::collections::BTreeMap;
+
+/// The latest probe results of a container instance; `None` before the first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Verdicts {
+    pub started: Option<bool>,
+    pub ready: Option<bool>,
+    pub live: Option<bool>,
+}
+
+/// Everything the planner may know about the world.
+#[derive(Clone, Debug, Default)]
+pub struct Seen {
+    pub runtime: PodSeen,
+    /// By container id.
+    pub probes: BTreeMap<String, Verdicts>,
+    /// By container name.
+    pub restarts: BTreeMap<String, Backoff>,
+    /// Containers that failed to be created or started and the earliest time to try again, by name.
+    pub retry_at: BTreeMap<String, Timestamp>,
+    /// When a sandbox may be tried again after a failure.
+    pub sandbox_retry_at: Option<Timestamp>,
+    pub restart_bounds: Option<Bounds>,
+    /// Resources a container runs with, by its id; those of others are as defined.
+    pub applied: BTreeMap<String, ResourceRequirements>,
+    /// The pod-level resources in effect.
+    pub applied_to_pod: Option<ResourceRequirements>,
+    /// When a failed resize may be retried.
+    pub pod_resize_retry_at: Option<Timestamp>,
+    /// Instances that were stopped in order to be replaced, by id. The restart policy does not apply to them.
+    pub superseded: BTreeMap<String, Superseded>,
+}
+
+impl Seen {
+    /// The newest instance of a container, unless it is waiting to be replaced.
+    pub fn current(&self, name: &str) -> Option<&ContainerSeen> {
+        self.runtime
+            .latest(name)
+            .filter(|c| !self.superseded.contains_key(&c.id))
+    }
+
+    /// Records that `PodAction::RestartAll` has stopped the pod's containers.
+    pub fn supersede_all(&mut self, pod: &Pod) {
+        let stopped = pod::workload_containers(pod).filter_map(|c| self.runtime.latest(&c.name));
+        self.superseded = stopped.map(|c| (c.id.clone(), Superseded::RestartAll)).collect();
+    }
+
+    /// Drops the back-offs of containers whose image was changed, so that a corrected image starts at once.
+    pub fn note_update(&mut self, old: &Pod, new: &Pod) {
+        let pairs = pod::workload_containers(old).zip(pod::workload_containers(new));
+        for (_, changed) in pairs.filter(|(old, new)| old.image != new.image) {
+            self.retry_at.remove(&changed.name);
+            self.restarts.remove(&changed.name);
+        }
+    }
+}
+
+/// Why a container instance is being replaced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Superseded {
+    /// Its image changed, or a resize requires a restart.
+    Changed,
+    RestartAll,
+}
+
+impl Superseded {
+    /// The waiting reason in the container's status.
+    pub fn reason(self) -> &'static str {
+        match self {
+            Self::Changed => "ContainerCreating",
+            Self::RestartAll => "RestartingAllContainers",
+        }
+    }
+}
+
+/// A container to start.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Start {
+    pub kind: Kind,
+    pub name: String,
+    pub restart_count: u32,
+    /// The back-off to remember when this starts after a failure.
+    pub backoff: Option<Backoff>,
+}
+
+/// One thing to do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PodAction {
+    /// Stop every container and sandbox; `changed` when a new sandbox follows.
+    KillPod {
+        changed: bool,
+    },
+    CreateSandbox {
+        attempt: u32,
+    },
+    KillContainer {
+        id: String,
+        name: String,
+        message: String,
+        reason: KillReason,
+    },
+    StartContainer(Start),
+    /// Kills every container but keeps the sandbox; the pod then starts over with its init containers.
+    RestartAll,
+    /// Applies changed pod-level resources.
+    ResizePod,
+    /// Gives a running container the resources of its definition.
+    ResizeContainer {
+        id: String,
+        name: String,
+    },
+}
+
+/// Why one container is stopped; liveness and startup probes may have their own grace period.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KillReason {
+    Changed,
+    Liveness,
+    Startup,
+    Unknown,
+}
+
+/// Why a container is not started now.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Waiting {
+    pub reason: String,
+    pub message: String,
+}
+
+/// The answer of the planner.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PodPlan {
+    pub actions: Vec<PodAction>,
+    /// By container name.
+    pub waiting: BTreeMap<String, Waiting>,
+    pub retry_after: Option<SignedDuration>,
+    /// Every container has ended for good: the pod may be taken down.
+    pub finished: bool,
+}
+
+/// Plans one pod that is to run.
+pub fn pod_actions(pod: &Pod, seen: &Seen, now: Timestamp) -> PodPlan {
+    let mut out = Builder {
+        pod,
+        seen,
+        now,
+        plan: PodPlan::default(),
+    };
+    let has_failed = |c: &Container| {
+        seen.runtime.latest(&c.name).is_none()
+            && restart::has_failed_unseen(pod, c)
+            && !is_init_passed(pod, seen, c)
+    };
+    if pod::init_containers(pod).iter().any(has_failed) {
+        out.plan.finished = true;
+        return out.plan;
+    }
+    if let Some(attempt) = sandbox_needed(pod, seen) {
+        plan_new_sandbox(pod, seen, attempt, &mut out);
+        return out.plan;
+    }
+    if is_restarting_all(pod, seen) {
+        out.plan.actions.push(PodAction::RestartAll);
+        return out.plan;
+    }
+    if is_pod_level_outdated(pod, seen) && !out.waits_until(seen.pod_resize_retry_at) {
+        out.plan.actions.push(PodAction::ResizePod);
+    }
+    plan_ephemeral(pod, seen, &mut out);
+    if init::plan(pod, seen, &mut out) && !out.plan.finished {
+        plan_regular(pod, seen, &mut out);
+    }
+    out.plan
+}
+
+/// Whether this is an init container that must have succeeded, because the runtime knows a later container.
+pub(crate) fn is_init_passed(pod: &Pod, seen: &Seen, container: &Container) -> bool {
+    let inits = pod::init_containers(pod);
+    let position = inits
+        .iter()
+        .position(|c| c.name == container.name && !pod::is_sidecar(c));
+    position.is_some_and(|at| {
+        let mut later = inits[at + 1..].iter().chain(pod::containers(pod));
+        later.any(|c| seen.runtime.latest(&c.name).is_some())
+    })
+}
+
+/// Whether a container's exit has triggered a restart of all containers that is not carried out yet.
+pub fn is_restarting_all(pod: &Pod, seen: &Seen) -> bool {
+    pod::workload_containers(pod).any(|c| seen.current(&c.name).is_some_and(|s| restart::restarts_all(c, s)))
+}
+
+fn is_pod_level_outdated(pod: &Pod, seen: &Seen) -> bool {
+    allocation::resources_differ(&seen.applied_to_pod, &pod::spec(pod).resources)
+}
+
+/// Whether the pod or a running container has other resources than it was allocated.
+pub fn is_resizing(pod: &Pod, seen: &Seen) -> bool {
+    is_pod_level_outdated(pod, seen)
+        || pod::members(pod).any(|member| {
+            let latest = seen.runtime.latest(&member.container.name);
+            let running = latest.filter(|container| container.state == ContainerState::Running);
+            let applied = running.and_then(|container| seen.applied.get(&container.id));
+            applied.is_some_and(|applied| allocation::is_outdated(&member.container, applied))
+        })
+}
+
+/// The attempt number of the sandbox to create, if one is needed.
+fn sandbox_needed(pod: &Pod, seen: &Seen) -> Option<u32> {
+    let Some(newest) = seen.runtime.sandbox() else {
+        return Some(0);
+    };
+    let ready = seen.runtime.sandboxes.iter().filter(|s| s.ready).count();
+    let no_address = newest.ips.is_empty() && !pod::host_network(pod);
+    (!newest.ready || ready > 1 || no_address).then_some(newest.attempt + 1)
+}
+
+fn plan_new_sandbox(pod: &Pod, seen: &Seen, attempt: u32, out: &mut Builder<'_>) {
+    let restarts = |c: &Container| match seen.current(&c.name) {
+        // The sandbox died under it: it ends as if it had failed.
+        Some(s) if s.state == ContainerState::Running => restart::policy(pod, c) != "Never",
+        _ => is_due(pod, seen, c),
+    };
+    let wanted = pod::containers(pod).iter().any(restarts);
+    let stale = !seen.runtime.sandboxes.is_empty();
+    if !wanted || (attempt > 0 && !restart::pod_may_restart(pod) && !seen.runtime.containers.is_empty()) {
+        out.plan.finished = true;
+        return;
+    }
+    if stale {
+        out.plan.actions.push(PodAction::KillPod { changed: true });
+    }
+    if let Some(wait) = seen
+        .sandbox_retry_at
+        .map(|at| at.duration_since(out.now))
+        .filter(|d| *d > SignedDuration::ZERO)
+    {
+        out.plan.actions.clear();
+        out.retry_in(wait);
+        return;
+    }
+    out.plan.actions.push(PodAction::CreateSandbox { attempt });
+    match pod::init_containers(pod).first() {
+        Some(first) => out.start_fresh(Kind::Init, first),
+        None => {
+            for container in pod::containers(pod) {
+                if restarts(container) {
+                    out.start_fresh(Kind::Regular, container);
+                }
+            }
+        }
+    }
+}
+
+/// Whether a regular container must be started.
+fn is_due(pod: &Pod, seen: &Seen, container: &Container) -> bool {
+    let is_forgotten = seen.runtime.latest(&container.name).is_none();
+    !(is_forgotten && restart::has_finished_unseen(pod, container, Kind::Regular))
+        && restart::should_restart(pod, container, Kind::Regular, seen.current(&container.name))
+}
+
+fn plan_ephemeral(pod: &Pod, seen: &Seen, out: &mut Builder<'_>) {
+    for member in pod::members(pod).filter(|m| m.kind == Kind::Ephemeral) {
+        let status = seen.runtime.latest(&member.container.name);
+        if status.is_none() && restart::should_restart(pod, &member.container, Kind::Ephemeral, None) {
+            out.start(Kind::Ephemeral, &member.container, None);
+        }
+    }
+}
+
+fn plan_regular(pod: &Pod, seen: &Seen, out: &mut Builder<'_>) {
+    let mut alive = 0;
+    for container in pod::containers(pod) {
+        match seen.current(&container.name) {
+            Some(s) if s.state == ContainerState::Running => {
+                out.maintain(container, s);
+                alive += 1;
+            }
+            Some(s) if s.state == ContainerState::Unknown => {
+                out.kill_unknown(container, s);
+                alive += 1;
+            }
+            other => {
+                if is_due(pod, seen, container) {
+                    out.start(Kind::Regular, container, other);
+                    alive += 1;
+                }
+            }
+        }
+    }
+    if alive == 0 {
+        out.finish();
+    }
+}
+
+/// Collects the plan.
+pub(super) struct Builder<'a> {
+    pod: &'a Pod,
+    seen: &'a Seen,
+    now: Timestamp,
+    plan: PodPlan,
+}
+
+impl Builder<'_> {
+    pub(super) fn finish(&mut self) {
+        self.plan.finished = true;
+    }
+
+    /// Starts a container unless a back-off or a failed attempt holds it back.
+    pub(super) fn start(&mut self, kind: Kind, container: &Container, last: Option<&ContainerSeen>) {
+        if self.waits_until(self.seen.retry_at.get(&container.name).copied()) {
+            return;
+        }
+        // The container that keeps restarting the whole pod backs off like any other that crashes.
+        let trigger = self
+            .seen
+            .runtime
+            .latest(&container.name)
+            .filter(|s| restart::restarts_all(container, s));
+        let last = last.or(trigger);
+        let bounds = self.seen.restart_bounds.unwrap_or(DEFAULT_BACKOFF);
+        let entry = self.seen.restarts.get(&container.name);
+        let failed_at = last
+            .filter(|s| s.state == ContainerState::Exited)
+            .and_then(|s| s.finished_at);
+        let mut next = None;
+        if let Some(failed_at) = failed_at {
+            if let Some(left) = backoff::remaining(entry, failed_at, self.now, bounds) {
+                let delay = pod::go_duration_s(entry.map_or(0, |e| e.delay_s));
+                self.plan.waiting.insert(
+                    container.name.clone(),
+                    Waiting {
+                        reason: "CrashLoopBackOff".into(),
+                        message: format!(
+                            "back-off {delay} restarting failed container={} pod={}",
+                            container.name,
+                            pod::full_name(self.pod)
+                        ),
+                    },
+                );
+                self.retry_in(left);
+                return;
+            }
+            next = Some(backoff::next(entry, failed_at, self.now, bounds));
+        }
+        self.push_start(kind, container, next);
+    }
+
+    fn start_fresh(&mut self, kind: Kind, container: &Container) {
+        self.push_start(kind, container, None);
+    }
+
+    fn push_start(&mut self, kind: Kind, container: &Container, backoff: Option<Backoff>) {
+        let known = pod::api_container_status(self.pod, kind, &container.name);
+        let restart_count = match (self.seen.runtime.latest(&container.name), known) {
+            (Some(last), _) => last.attempt + 1,
+            // The dead instances were removed behind our back: the API server still knows the count.
+            (None, Some(status)) if status.container_id.is_some() => status.restart_count.max(0) as u32 + 1,
+            _ => 0,
+        };
+        self.plan.actions.push(PodAction::StartContainer(Start {
+            kind,
+            name: container.name.clone(),
+            restart_count,
+            backoff,
+        }));
+    }
+
+    /// Plans a running container. Returns false if it is killed.
+    pub(super) fn maintain(&mut self, container: &Container, seen: &ContainerSeen) -> bool {
+        if seen
+            .hash
+            .is_some_and(|hash| hash != container_hash::of(container))
+        {
+            let message = format!(
+                "Container {} definition changed, will be restarted",
+                container.name
+            );
+            self.kill(container, seen, message, KillReason::Changed);
+            return false;
+        }
+        if self.kill_if_unhealthy(container, seen) {
+            return false;
+        }
+        self.resize(container, seen);
+        true
+    }
+
+    /// Whether `at` is in the future; if so, the pod is planned again then.
+    fn waits_until(&mut self, at: Option<Timestamp>) -> bool {
+        let wait = at
+            .map(|at| at.duration_since(self.now))
+            .filter(SignedDuration::is_positive);
+        wait.inspect(|wait| self.retry_in(*wait)).is_some()
+    }
+
+    /// Kills a running container whose liveness or startup probe failed; it is started again when its end is seen.
+    pub(super) fn kill_if_unhealthy(&mut self, container: &Container, seen: &ContainerSeen) -> bool {
+        let verdicts = self.seen.probes.get(&seen.id).copied().unwrap_or_default();
+        let (probe, reason) = if verdicts.started == Some(false) {
+            ("startup", KillReason::Startup)
+        } else if verdicts.live == Some(false) {
+            ("liveness", KillReason::Liveness)
+        } else {
+            return false;
+        };
+        let restarts = restart::policy(self.pod, container) != "Never";
+        let mut message = format!("Container {} failed {probe} probe", container.name);
+        if restarts {
+            message.push_str(", will be restarted");
+        }
+        self.kill(container, seen, message, reason);
+        true
+    }
+
+    /// Brings a running container's resources up to date, by a new start where its policy asks for one.
+    pub(super) fn resize(&mut self, container: &Container, seen: &ContainerSeen) {
+        let Some(applied) = self.seen.applied.get(&seen.id) else {
+            return;
+        };
+        if !allocation::is_outdated(container, applied) {
+            return;
+        }
+        if allocation::needs_restart(container, applied) {
+            let message = format!("Container {} resize requires restart", container.name);
+            return self.kill(container, seen, message, KillReason::Changed);
+        }
+        if self.waits_until(self.seen.retry_at.get(&container.name).copied()) {
+            return;
+        }
+        self.plan.actions.push(PodAction::ResizeContainer {
+            id: seen.id.clone(),
+            name: container.name.clone(),
+        });
+    }
+
+    pub(super) fn kill_unknown(&mut self, container: &Container, seen: &ContainerSeen) {
+        let message = "Container is in \"unknown\" state, try killing it before restart".to_owned();
+        self.kill(container, seen, message, KillReason::Unknown);
+    }
+
+    fn kill(&mut self, container: &Container, seen: &ContainerSeen, message: String, reason: KillReason) {
+        self.plan.actions.push(PodAction::KillContainer {
+            id: seen.id.clone(),
+            name: container.name.clone(),
+            message,
+            reason,
+        });
+    }
+
+    fn retry_in(&mut self, wait: SignedDuration) {
+        self.plan.retry_after = Some(self.plan.retry_after.map_or(wait, |old| old.min(wait)));
+    }
+}
+
+#[cfg(test)]
+#[path = "actions_tests.rs"]
+pub(super) mod tests;

@@ -1,0 +1,9 @@
+//! Generates pod statuses and the patches that send them.
+
+mod conditions;
+mod containers;
+pub mod generate;
+pub mod patch;
+mod phase;
+
+pub use generate::{Known, generate};

@@ -1,0 +1,374 @@
+//! Starts the kubelet's components and runs until shutdown.
+
+mod wiring;
+
+use crate::loops::eviction::{self, usage};
+use crate::loops::{garbage, image_gc, lease, log_rotation, node_status, plugins, volume_expansion};
+use crate::pods::{Pods, static_pods};
+use crate::resources::cgroups::Cgroups;
+use crate::resources::cpus::Cpus;
+use crate::resources::cri::Cri;
+use crate::resources::devices::claims::Claims;
+use crate::resources::devices::plugins::DevicePlugins;
+use crate::resources::images::Images;
+use crate::resources::images::providers::Providers;
+use crate::resources::metrics::Metrics;
+use crate::resources::node_settings::Settings;
+use crate::resources::objects::Objects;
+use crate::resources::turns::Turns;
+use crate::resources::volumes::Volumes;
+use crate::resources::{certificates, kernel, runtime_events};
+use crate::rules::eviction::pressure::Pressure;
+use crate::rules::node::object;
+use crate::rules::runtime::resources::NodeLimits;
+use crate::rules::runtime::security;
+use crate::server::pod_resources;
+use crate::settings::values::Driver;
+use crate::settings::{Config, limits};
+use crate::system::machine;
+use crate::worker::Host;
+use crate::worker::status_sender::StatusSender;
+use anyhow::Context;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Node, Pod, Service};
+use keelson_base::{Shutdown, metrics::Registry};
+use keelson_client::{Event, EventType, Recorder, informer};
+use kube::Api;
+use kube::runtime::watcher;
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::sync::watch;
+
+const USER_AGENT: &str = concat!("kubelet/v1.36.0+keelson.", env!("CARGO_PKG_VERSION"));
+
+/// Where plugins register, below the root directory.
+const PLUGINS_REGISTRY: &str = "plugins_registry";
+
+/// Runs until shutdown; containers go on running after it.
+pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
+    let metrics = Metrics::new(Registry::default());
+    keelson_client::metrics::register(&metrics.registry());
+    kernel::prepare(&config.kernel)?;
+    let cri = Cri::new(&config.runtime, metrics.clone());
+    let Some(runtime) = connect_runtime(&cri, &shutdown).await else {
+        return Ok(());
+    };
+    let kubeconfig = config.kubeconfig.as_deref();
+    tokio::select! {
+        made = certificates::client::ensure(&config) => made?,
+        () = shutdown.wait() => return Ok(()),
+    }
+    let client = keelson_client::connect(kubeconfig, USER_AGENT)
+        .await
+        .context("cannot connect to the API server")?;
+    let described = Runtime::describe(&cri, &config, &runtime.runtime_name).await?;
+    make_directories(&config)?;
+    let facts = facts(&config, &runtime);
+    let (host, pods_slot) = assemble(&config, &facts, cri, client.clone(), metrics, described)?;
+    let found = runtime_events::list(&host.cri)
+        .await
+        .context("cannot list sandboxes and containers")?;
+    let pods = Pods::new(host.clone(), &found);
+    // Set once, right here; the slot only breaks the cycle between volumes and workers.
+    let _ = pods_slot.set(pods.clone());
+    follow_machine(&config, &host, &pods);
+
+    let name = config.node_name.clone();
+    host.event(
+        object::reference(&name),
+        EventType::Normal,
+        "Starting",
+        "Starting kubelet.",
+    );
+    if config.register {
+        tokio::select! {
+            () = node_status::register(&client, &facts) => {}
+            () = shutdown.wait() => return Ok(()),
+        }
+    }
+    let schedule = node_status::Schedule {
+        look_every: config.status_look_every,
+        report_every: config.status_report_every,
+    };
+    tokio::spawn(node_status::keep(host.as_ref().into(), facts, schedule));
+    tokio::spawn(lease::keep(
+        client.clone(),
+        host.node.clone(),
+        name.clone(),
+        config.lease_duration_s,
+    ));
+    crate::server::listen(host.as_ref().into(), pods.clone(), shutdown.clone()).await?;
+
+    tokio::select! {
+        () = feed(&host, &pods) => {}
+        () = shutdown.wait() => return Ok(()),
+    }
+    start_loops(&config, &host, &pods);
+    keelson_base::notify::ready();
+    tracing::info!(node = %name, runtime = %runtime.runtime_name, version = %runtime.runtime_version, "kubelet started");
+    shutdown.wait().await;
+    Ok(())
+}
+
+/// Creates the directories that plugins mount. They hold Secrets and volumes, so other users get no access.
+fn make_directories(config: &Config) -> anyhow::Result<()> {
+    for directory in ["pods", "plugins", PLUGINS_REGISTRY] {
+        let path = config.root_dir.join(directory);
+        std::fs::create_dir_all(&path)
+            .and_then(|()| std::fs::set_permissions(&path, Permissions::from_mode(0o750)))
+            .with_context(|| format!("cannot create {}", path.display()))?;
+    }
+    Ok(())
+}
+
+/// Feeds the workers from the runtime and from static pods' manifests. This comes before anybody waits for the API server,
+/// which may be a static pod itself.
+fn follow_machine(config: &Config, host: &Arc<Host>, pods: &Arc<Pods>) {
+    tokio::spawn(runtime_events::follow(host.cri.clone(), pods.clone()));
+    tokio::spawn(crate::loops::shutdown::run(host.as_ref().into(), pods.clone()));
+    if let Some(cpus) = host.cpus.clone() {
+        tokio::spawn(cpus.enforce(host.cri.clone()));
+    }
+    if let Some(path) = config.static_pods.clone() {
+        tokio::spawn(static_pods::follow(path, host.as_ref().into(), pods.clone()));
+    }
+}
+
+/// Feeds the workers from the watch of this node's pods; returns when the first list is in.
+async fn feed(host: &Arc<Host>, pods: &Arc<Pods>) {
+    // Environment and host ports depend on services and on the node.
+    host.services.synced().await;
+    host.node.synced().await;
+    let own = watcher::Config::default().fields(&format!("spec.nodeName={}", host.settings.node_name));
+    // A clone has no spare capacity in its lists, whose items take kilobytes each.
+    let watched =
+        informer::informer_trimmed::<Pod>(Api::all(host.client.clone()), own, |pod| *pod = Pod::clone(pod));
+    let feed = pods.clone();
+    watched.on(move |event| match event {
+        Event::Added(pod) | Event::Modified { new: pod, .. } => feed.put(pod),
+        Event::Deleted(pod) => feed.gone(pod),
+    });
+    watched.synced().await;
+}
+
+/// Starts the background tasks.
+fn start_loops(config: &Config, host: &Arc<Host>, pods: &Arc<Pods>) {
+    tokio::spawn(garbage::run(host.as_ref().into(), pods.clone()));
+    tokio::spawn(eviction::run(host.as_ref().into(), pods.clone()));
+    tokio::spawn(volume_expansion::run(host.as_ref().into(), pods.clone()));
+    tokio::spawn(log_rotation::run(host.as_ref().into()));
+    tokio::spawn(image_gc::run(host.as_ref().into(), pods.clone()));
+    let registry = config.root_dir.join(PLUGINS_REGISTRY);
+    tokio::spawn(plugins::follow(registry, host.as_ref().into()));
+    if let Err(error) = host
+        .devices
+        .serve()
+        .and_then(|()| pod_resources::serve(&config.root_dir, host.as_ref().into(), pods.clone()))
+    {
+        tracing::error!(%error, "cannot serve the device plugin and pod resources sockets");
+    }
+    if config.rotate_certificates {
+        let (dir, node) = (config.cert_dir.clone(), config.node_name.clone());
+        tokio::spawn(certificates::client::renew(host.client.clone(), dir, node));
+    }
+}
+
+/// Waits for the runtime, which may be starting beside us; none when the shutdown came first.
+async fn connect_runtime(cri: &Cri, shutdown: &Shutdown) -> Option<keelson_proto::cri::v1::VersionResponse> {
+    let mut pause = Duration::from_millis(50);
+    loop {
+        match cri.status().await.and(cri.version().await) {
+            Ok(version) => return Some(version),
+            Err(status) => {
+                tracing::warn!(error = %crate::resources::cri::describe(&status), "cannot connect to the container runtime; retrying")
+            }
+        }
+        tokio::select! {
+            () = tokio::time::sleep(pause) => {}
+            () = shutdown.wait() => return None,
+        }
+        pause = (pause * 2).min(Duration::from_secs(5));
+    }
+}
+
+fn facts(config: &Config, runtime: &keelson_proto::cri::v1::VersionResponse) -> object::Facts {
+    object::Facts {
+        name: config.node_name.clone(),
+        hostname: config.hostname.clone(),
+        addresses: config.node_ips.clone(),
+        machine: machine::read(),
+        fs: machine::filesystem(&config.root_dir),
+        max_pods: config.max_pods,
+        port: config.server.port,
+        runtime_version: format!("{}://{}", runtime.runtime_name, runtime.runtime_version),
+        kubelet_version: keelson_base::version::FULL.into(),
+        labels: config.labels.clone(),
+        taints: config.taints.clone(),
+        provider_id: config.provider_id.clone(),
+        schedulable: true,
+        pod_cidr: config.pod_cidr.clone(),
+        reserved: config.reserved.clone(),
+        thresholds: config.thresholds.clone(),
+        images_max: config.status_images_max,
+        annotations: config.annotations.clone(),
+        isolates_storage: config.isolates_storage,
+    }
+}
+
+type PodsSlot = Arc<OnceLock<Arc<Pods>>>;
+
+/// Facts about the container runtime.
+struct Runtime {
+    name: String,
+    image_root: PathBuf,
+    cgroup_driver: Driver,
+}
+
+impl Runtime {
+    async fn describe(cri: &Cri, config: &Config, name: &str) -> anyhow::Result<Self> {
+        let cgroup_driver = Driver::detect(cri, config.runtime.cgroup_driver)
+            .await
+            .context("cannot read the container runtime's cgroup driver")?;
+        tracing::info!(driver = cgroup_driver.as_str(), "selected the cgroup driver");
+        let image_root = image_gc::root(cri).await.unwrap_or_else(|_| "/".into());
+        Ok(Runtime {
+            name: name.into(),
+            image_root,
+            cgroup_driver,
+        })
+    }
+}
+
+fn prepare_cgroups(config: &Config, facts: &object::Facts, driver: Driver) -> anyhow::Result<Cgroups> {
+    let cgroups = Cgroups::detect(config, driver);
+    anyhow::ensure!(
+        cgroups.is_v2() || !config.fail_cgroup_v1,
+        "this host uses cgroup v1 and failCgroupV1 is set: boot it with cgroup v2, or set failCgroupV1 to false"
+    );
+    let all = object::limits_of_all(facts, config.enforce_allocatable);
+    let reserved_pids = config.reserved.get("pid").filter(|_| config.enforce_allocatable);
+    let pids_max = reserved_pids.map(|reserved| machine::threads().1 - crate::quantity::value(reserved));
+    cgroups
+        .prepare(all, pids_max)
+        .context("cannot create the kubepods cgroup")?;
+    Ok(cgroups)
+}
+
+fn assemble(
+    config: &Config,
+    facts: &object::Facts,
+    cri: Cri,
+    client: kube::Client,
+    metrics: Metrics,
+    runtime: Runtime,
+) -> anyhow::Result<(Arc<Host>, PodsSlot)> {
+    let cgroups = prepare_cgroups(config, facts, runtime.cgroup_driver)?;
+    let cpus = config
+        .cpu_policy
+        .clone()
+        .map(|policy| Cpus::load(policy, config.root_dir.clone()));
+    let slot: PodsSlot = Arc::default();
+    let told = slot.clone();
+    let objects = Arc::new(Objects::new(
+        client.clone(),
+        Arc::new(move |uids| {
+            if let Some(pods) = told.get() {
+                pods.volumes_changed(uids);
+            }
+        }),
+    ));
+    let own = watcher::Config::default().fields(&format!("metadata.name={}", config.node_name));
+    let node = informer::<Node>(Api::all(client.clone()), own);
+    let settings = settings(config, facts, runtime, &cgroups);
+    let (pressure, _) =
+        Pressure::default().look(&settings.thresholds, &usage::left(&settings), Timestamp::now());
+    let host = Host {
+        config: config.clone(),
+        devices: DevicePlugins::load(config.root_dir.clone()),
+        claims: Claims::new(config.root_dir.clone(), client.clone()),
+        cpus: cpus.transpose().context("cannot restore the exclusive CPUs")?,
+        shutting_down: watch::Sender::new(false),
+        settings,
+        images: Images::new(
+            config,
+            cri.clone(),
+            Providers::new(config.credential_providers.clone(), client.clone()),
+        ),
+        volumes: Volumes::new(
+            config.root_dir.clone(),
+            &config.node_name,
+            &node,
+            client.clone(),
+            objects.clone(),
+        ),
+        sender: StatusSender::new(client.clone()),
+        recorder: Recorder::new(client.clone(), "kubelet", Some(&config.node_name)),
+        services: informer::<Service>(Api::all(client.clone()), watcher::Config::default()),
+        node,
+        pressure: watch::Sender::new(pressure),
+        turns: Turns::new(limits::POD_STARTS_MAX),
+        cri,
+        client,
+        objects,
+        cgroups,
+        metrics,
+    };
+    host.volumes
+        .iscsi
+        .restore()
+        .context("cannot restore the iSCSI volumes")?;
+    Ok((Arc::new(host), slot))
+}
+
+fn settings(config: &Config, facts: &object::Facts, runtime: Runtime, cgroups: &Cgroups) -> Settings {
+    let swap_bytes = if config.kernel.limited_swap {
+        facts.machine.swap_bytes
+    } else {
+        0
+    };
+    if facts.machine.swap_bytes > 0 && !cgroups.limits_swap() {
+        tracing::warn!(
+            "swap is enabled and containers may use it: limiting swap requires cgroup v2 with swap accounting"
+        );
+    }
+    Settings {
+        node_name: config.node_name.clone(),
+        hostname: config.hostname.clone(),
+        root_dir: config.root_dir.clone(),
+        pod_logs_dir: config.pod_logs_dir.clone(),
+        dns: config.dns.clone(),
+        limits: NodeLimits {
+            oom_group: cgroups.is_v2() && !config.kernel.single_process_oom_kill,
+            swap_bytes: cgroups.limits_swap().then_some(swap_bytes),
+            huge_page_sizes: facts
+                .machine
+                .huge_pages
+                .iter()
+                .filter(|(_, pool)| **pool > 0)
+                .map(|(size, _)| *size)
+                .collect(),
+            memory_bytes: facts.machine.memory_bytes,
+            oom_score_adj_min: facts.machine.oom_score_adj,
+            cpu_cfs_quota: config.cpu_cfs_quota,
+            exclusive_cpus: config.cpu_policy.is_some(),
+        },
+        security: security::Defaults {
+            seccomp_default: config.seccomp_default,
+            seccomp_root: config.root_dir.join("seccomp").display().to_string(),
+        },
+        host_ips: config.node_ips.clone(),
+        labels: object::default_labels(facts),
+        allocatable: object::allocatable(facts),
+        max_pods: config.max_pods,
+        log_bytes_max: config.log_bytes_max,
+        log_files_max: config.log_files_max,
+        runtime_name: runtime.name,
+        image_marks: config.image_marks,
+        thresholds: config.thresholds.clone(),
+        unsafe_sysctls: config.unsafe_sysctls.clone(),
+        image_root: runtime.image_root,
+    }
+}

@@ -1,0 +1,133 @@
+//! Gives each node loop and server the parts of the node that it uses.
+
+use crate::loops::{
+    eviction, garbage, image_gc, log_rotation, node_status, plugins, shutdown, volume_expansion,
+};
+use crate::server::{self, pod_resources};
+use crate::worker::Host;
+
+impl From<&Host> for image_gc::Inputs {
+    fn from(host: &Host) -> Self {
+        Self {
+            cri: host.cri.clone(),
+            recorder: host.recorder.clone(),
+            node_name: host.settings.node_name.clone(),
+            marks: host.settings.image_marks,
+            ages: host.config.images.ages,
+            access: host.images.access.clone(),
+            last_used: host.images.last_used.clone(),
+        }
+    }
+}
+
+impl From<&Host> for eviction::Inputs {
+    fn from(host: &Host) -> Self {
+        Self {
+            cri: host.cri.clone(),
+            cgroups: host.cgroups.clone(),
+            recorder: host.recorder.clone(),
+            settings: host.settings.clone(),
+            pressure: host.pressure.clone(),
+            images: host.into(),
+            isolates_storage: host.config.isolates_storage,
+        }
+    }
+}
+
+impl From<&Host> for garbage::Inputs {
+    fn from(host: &Host) -> Self {
+        Self {
+            cri: host.cri.clone(),
+            cgroups: host.cgroups.clone(),
+            volumes: host.volumes.clone(),
+            claims: host.claims.clone(),
+            cpus: host.cpus.clone(),
+            pod_logs_dir: host.settings.pod_logs_dir.clone(),
+        }
+    }
+}
+
+impl From<&Host> for log_rotation::Inputs {
+    fn from(host: &Host) -> Self {
+        Self {
+            cri: host.cri.clone(),
+            pod_logs_dir: host.settings.pod_logs_dir.clone(),
+            bytes_max: host.settings.log_bytes_max,
+            files_max: host.settings.log_files_max,
+        }
+    }
+}
+
+impl From<&Host> for node_status::Inputs {
+    fn from(host: &Host) -> Self {
+        Self {
+            client: host.client.clone(),
+            cri: host.cri.clone(),
+            node: host.node.clone(),
+            recorder: host.recorder.clone(),
+            devices: host.devices.clone(),
+            pressure: host.pressure.clone(),
+            shutting_down: host.shutting_down.clone(),
+            csi: host.volumes.csi.clone(),
+            iscsi: host.volumes.iscsi.clone(),
+            external_cloud: host.config.external_cloud,
+        }
+    }
+}
+
+impl From<&Host> for shutdown::Inputs {
+    fn from(host: &Host) -> Self {
+        Self {
+            recorder: host.recorder.clone(),
+            sender: host.sender.clone(),
+            shutting_down: host.shutting_down.clone(),
+            node_name: host.settings.node_name.clone(),
+            stages: host.config.shutdown_stages.clone(),
+        }
+    }
+}
+
+impl From<&Host> for plugins::Inputs {
+    fn from(host: &Host) -> Self {
+        Self {
+            claims: host.claims.clone(),
+            devices: host.devices.clone(),
+            csi_drivers: host.volumes.csi.drivers.clone(),
+        }
+    }
+}
+
+impl From<&Host> for volume_expansion::Inputs {
+    fn from(host: &Host) -> Self {
+        Self {
+            client: host.client.clone(),
+            csi: host.volumes.csi.clone(),
+            period: host.config.sync_period,
+        }
+    }
+}
+
+impl From<&Host> for pod_resources::Inputs {
+    fn from(host: &Host) -> Self {
+        Self {
+            devices: host.devices.clone(),
+            claims: host.claims.clone(),
+            cpus: host.cpus.clone(),
+        }
+    }
+}
+
+impl From<&Host> for server::Inputs {
+    fn from(host: &Host) -> Self {
+        Self {
+            config: host.config.clone(),
+            settings: host.settings.clone(),
+            client: host.client.clone(),
+            node: host.node.clone(),
+            cri: host.cri.clone(),
+            cgroups: host.cgroups.clone(),
+            metrics: host.metrics.clone(),
+            sender: host.sender.clone(),
+        }
+    }
+}

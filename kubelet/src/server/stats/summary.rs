@@ -1,0 +1,172 @@
+//! `/stats/summary`. Upstream's clients expect every CPU and memory value of every entry.
+
+use super::volumes::{DiskUsage, VolumeStats};
+use super::{PodStats, procfs};
+use crate::resources::cgroups::Cgroups;
+use crate::resources::cgroups::usage::Usage;
+use crate::resources::node_settings::Settings;
+use crate::rules::pod;
+use crate::rules::runtime::resources::Qos;
+use crate::rules::runtime::sandbox_config;
+use crate::system::machine;
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use std::collections::HashMap;
+use std::path::Path;
+
+/// Keeps the previous CPU samples, from which rates are computed.
+#[derive(Default)]
+pub struct Summary {
+    previous: HashMap<String, (Timestamp, u64)>,
+    current: HashMap<String, (Timestamp, u64)>,
+}
+
+impl Summary {
+    /// Reads the node's own usage and renders the document. Blocks.
+    pub(crate) fn document(
+        &mut self,
+        settings: &Settings,
+        cgroups: &Cgroups,
+        pods: &[PodStats],
+        volumes: &[VolumeStats],
+        runtime_pid: Option<u32>,
+    ) -> Value {
+        self.previous = std::mem::take(&mut self.current);
+        let images = DiskUsage::of_filesystem(&settings.image_root);
+        let pods: Vec<Value> = pods
+            .iter()
+            .map(|stats| self.pod(settings, cgroups, stats, volumes, images))
+            .collect();
+        let (usage, boot, (threads, threads_max)) = (procfs::node(), procfs::boot_time(), machine::threads());
+        let system = [
+            ("kubelet", procfs::process(std::process::id())),
+            ("runtime", runtime_pid.and_then(procfs::process)),
+            (
+                "pods",
+                cgroups
+                    .usage(&cgroups.class(Qos::Guaranteed))
+                    .map(|usage| (boot, usage)),
+            ),
+        ];
+        let mut node = self.entry("node", boot, usage);
+        node["systemContainers"] = system
+            .into_iter()
+            .filter_map(|(name, sample)| {
+                let mut entry = self.entry(name, sample?.0, sample?.1);
+                entry["name"] = name.into();
+                Some(entry)
+            })
+            .collect();
+        node["nodeName"] = json!(settings.node_name);
+        node["memory"]["availableBytes"] = machine::meminfo("MemAvailable").into();
+        node["network"] = network(&procfs::interfaces(std::process::id()));
+        node["fs"] = disk(DiskUsage::of_filesystem(&settings.root_dir));
+        node["runtime"] = json!({"imageFs": disk(images), "containerFs": disk(images)});
+        node["rlimit"] = json!({"time": usage.time.to_string(), "maxpid": threads_max, "curproc": threads});
+        json!({"node": node, "pods": pods})
+    }
+
+    fn pod(
+        &mut self,
+        settings: &Settings,
+        cgroups: &Cgroups,
+        stats: &PodStats,
+        volumes: &[VolumeStats],
+        images: DiskUsage,
+    ) -> Value {
+        let pod = &stats.pod;
+        let started = pod
+            .status
+            .as_ref()
+            .and_then(|status| Some(status.start_time.as_ref()?.0));
+        let started = started
+            .or(stats.containers.iter().map(|c| c.started).min())
+            .unwrap_or_default();
+        let log_directory = sandbox_config::log_directory(&settings.pod_logs_dir, pod);
+        let mut local = Vec::new();
+        let mut out = self.entry(pod::uid(pod), started, stats.usage.unwrap_or_default());
+        out["containers"] = stats
+            .containers
+            .iter()
+            .map(|container| {
+                let rootfs = DiskUsage {
+                    bytes: container.rootfs_bytes,
+                    inodes: container.rootfs_inodes,
+                    ..images
+                };
+                let logs = DiskUsage::of_directory(&Path::new(&log_directory).join(&container.name));
+                local.extend([rootfs, logs]);
+                let mut entry = self.entry(&container.id, container.started, container.usage);
+                (entry["name"], entry["rootfs"], entry["logs"]) =
+                    (json!(container.name), disk(rootfs), disk(logs));
+                entry
+            })
+            .collect();
+        out["volume"] = volumes
+            .iter()
+            .filter(|volume| pod::uid(&volume.pod) == pod::uid(pod))
+            .map(|volume| {
+                local.extend(volume.is_local.then_some(volume.usage));
+                let mut entry = disk(volume.usage);
+                entry["name"] = json!(volume.name);
+                if let Some(claim) = &volume.claim {
+                    entry["pvcRef"] = json!({"name": claim, "namespace": pod::namespace(pod)});
+                }
+                entry
+            })
+            .collect();
+        out["ephemeral-storage"] = disk(DiskUsage {
+            bytes: local.iter().map(|part| part.bytes).sum(),
+            inodes: local.iter().map(|part| part.inodes).sum(),
+            ..DiskUsage::of_filesystem(&settings.root_dir)
+        });
+        out["podRef"] =
+            json!({"name": pod::name(pod), "namespace": pod::namespace(pod), "uid": pod::uid(pod)});
+        out["network"] = network(&stats.interfaces);
+        out["process_stats"] = json!({"process_count": cgroups.processes(pod)});
+        out
+    }
+
+    /// The CPU rate is the average since the previous request, or since `started` for the first one.
+    fn entry(&mut self, key: &str, started: Timestamp, usage: Usage) -> Value {
+        let (since, used) = self
+            .previous
+            .get(key)
+            .copied()
+            .filter(|(at, _)| *at < usage.time)
+            .unwrap_or((started, 0));
+        self.current.insert(key.into(), (usage.time, usage.cpu_ns));
+        let rate = usage.cpu_ns.saturating_sub(used) as f64 / usage.time.duration_since(since).as_secs_f64();
+        let time = usage.time.to_string();
+        json!({
+            "startTime": started.to_string(),
+            "cpu": {"time": time, "usageCoreNanoSeconds": usage.cpu_ns, "usageNanoCores": rate as u64},
+            "memory": {
+                "time": time, "usageBytes": usage.memory, "workingSetBytes": usage.working_set,
+                "rssBytes": usage.rss, "pageFaults": usage.page_faults, "majorPageFaults": usage.major_page_faults,
+            },
+        })
+    }
+}
+
+fn disk(usage: DiskUsage) -> Value {
+    json!({
+        "time": usage.time.to_string(),
+        "capacityBytes": usage.fs.bytes, "availableBytes": usage.fs.bytes_available, "usedBytes": usage.bytes,
+        "inodes": usage.fs.inodes, "inodesFree": usage.fs.inodes_free, "inodesUsed": usage.inodes,
+    })
+}
+
+fn network(interfaces: &[procfs::Interface]) -> Value {
+    let render = |interface: &procfs::Interface| {
+        let ([rx, _, rx_errors, _], [tx, _, tx_errors, _]) = (interface.received, interface.sent);
+        json!({"name": interface.name, "rxBytes": rx, "rxErrors": rx_errors, "txBytes": tx, "txErrors": tx_errors})
+    };
+    let mut out = interfaces
+        .iter()
+        .find(|interface| interface.name == "eth0")
+        .map_or(json!({"name": ""}), render);
+    out["time"] = Timestamp::now().to_string().into();
+    out["interfaces"] = interfaces.iter().map(render).collect();
+    out
+}

@@ -1,0 +1,57 @@
+//! Validates the settings of the static CPU policy.
+
+use crate::settings::file::{Error, KubeletConfiguration, invalid};
+use crate::system::topology::{self, CpuSet, Topology};
+
+/// The validated settings.
+#[derive(Clone, Debug)]
+pub struct Policy {
+    pub(crate) topology: Topology,
+    /// Never exclusive.
+    pub(crate) reserved: CpuSet,
+    pub(crate) whole_cores_only: bool,
+    /// Whether the shared pool also excludes the reserved CPUs.
+    pub(crate) strict_reservation: bool,
+}
+
+impl Policy {
+    /// `reserved_milli` is the CPU amount of `systemReserved` and `kubeReserved`.
+    pub fn new(file: &KubeletConfiguration, reserved_milli: i64, topology: Topology) -> Result<Self, Error> {
+        let count = reserved_milli.unsigned_abs().div_ceil(1000) as usize;
+        let reserved = topology::parse(&file.reserved_system_cpus)
+            .unwrap_or_else(|| topology.take(&topology.all(), count));
+        if reserved.is_empty() {
+            return Err(invalid(
+                "cpuManagerPolicy",
+                "static requires reservedSystemCPUs, or cpu in systemReserved or kubeReserved",
+            ));
+        }
+        if !reserved.is_subset(&topology.all()) {
+            return Err(invalid("reservedSystemCPUs", "names CPUs that are not online"));
+        }
+        let mut policy = Policy {
+            topology,
+            reserved,
+            whole_cores_only: false,
+            strict_reservation: false,
+        };
+        for (name, value) in &file.cpu_manager_policy_options {
+            let refuse = |reason| invalid(format!("cpuManagerPolicyOptions: {name}"), reason);
+            let enabled = value
+                .to_lowercase()
+                .parse()
+                .map_err(|_| refuse("must be true or false"))?;
+            match name.as_str() {
+                "full-pcpus-only" => policy.whole_cores_only = enabled,
+                "strict-cpu-reservation" => policy.strict_reservation = enabled,
+                _ if enabled => {
+                    return Err(refuse(
+                        "only full-pcpus-only and strict-cpu-reservation are supported",
+                    ));
+                }
+                _ => {}
+            }
+        }
+        Ok(policy)
+    }
+}

@@ -1,0 +1,253 @@
+//! Parses and validates CredentialProviderConfig (kubelet.config.k8s.io).
+
+use crate::settings::file;
+use serde::Deserialize;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+const GROUP: &str = "kubelet.config.k8s.io/";
+const VERSIONS: [&str; 3] = ["v1", "v1alpha1", "v1beta1"];
+/// Versions of the protocol spoken with the programs.
+const PROTOCOLS: [&str; 3] = [
+    "credentialprovider.kubelet.k8s.io/v1",
+    "credentialprovider.kubelet.k8s.io/v1alpha1",
+    "credentialprovider.kubelet.k8s.io/v1beta1",
+];
+
+/// One program.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Provider {
+    pub name: String,
+    pub program: PathBuf,
+    pub protocol: String,
+    pub args: Vec<String>,
+    pub env: Vec<(String, String)>,
+    /// `matchImages`.
+    pub places: Vec<String>,
+    /// `defaultCacheDuration`.
+    pub kept_for: Duration,
+    pub token: Option<TokenAttributes>,
+}
+
+/// `tokenAttributes`: the service account data that a plugin receives.
+#[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct TokenAttributes {
+    pub service_account_token_audience: String,
+    pub cache_type: CacheType,
+    pub require_service_account: bool,
+    #[serde(default)]
+    pub required_service_account_annotation_keys: Vec<String>,
+    #[serde(default)]
+    pub optional_service_account_annotation_keys: Vec<String>,
+}
+
+/// The scope in which a response to a token is reused.
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
+pub enum CacheType {
+    /// Every pod of the service account.
+    ServiceAccount,
+    /// Requests with the same token.
+    Token,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct File {
+    api_version: String,
+    kind: String,
+    #[serde(default)]
+    providers: Vec<Row>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct Row {
+    name: String,
+    api_version: String,
+    match_images: Vec<String>,
+    default_cache_duration: String,
+    #[serde(default)]
+    args: Option<Vec<String>>,
+    #[serde(default)]
+    env: Option<Vec<Variable>>,
+    #[serde(default)]
+    token_attributes: Option<TokenAttributes>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Variable {
+    name: String,
+    value: String,
+}
+
+/// Reads the file, or all files of the directory, and finds the programs.
+pub fn load(config: &Path, programs: &Path) -> Result<Vec<Provider>, String> {
+    if !programs.is_dir() {
+        return Err(format!(
+            "plugin binary directory {} did not exist",
+            programs.display()
+        ));
+    }
+    let mut providers = Vec::new();
+    for file in files(config)? {
+        let wrong = |why: String| format!("{}: {why}", file.display());
+        let text = std::fs::read_to_string(&file).map_err(|e| wrong(e.to_string()))?;
+        providers.extend(read(&text, programs).map_err(wrong)?);
+    }
+    let mut names = BTreeSet::new();
+    for provider in &providers {
+        if !names.insert(&provider.name) {
+            return Err(format!(
+                "duplicate provider name {:?} found in configuration file(s)",
+                provider.name
+            ));
+        }
+        if !provider.program.is_file() {
+            return Err(format!(
+                "plugin binary executable {} did not exist",
+                provider.program.display()
+            ));
+        }
+    }
+    Ok(providers)
+}
+
+fn files(config: &Path) -> Result<Vec<PathBuf>, String> {
+    if !config.is_dir() {
+        return Ok(vec![config.to_owned()]);
+    }
+    let entries = std::fs::read_dir(config).map_err(|e| format!("{}: {e}", config.display()))?;
+    let mut files: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
+    let known = ["json", "yaml", "yml"];
+    files.retain(|path| {
+        path.is_file()
+            && path
+                .extension()
+                .is_some_and(|end| known.iter().any(|k| end == *k))
+    });
+    files.sort();
+    if files.is_empty() {
+        return Err(format!(
+            "no configuration files found in directory {}",
+            config.display()
+        ));
+    }
+    Ok(files)
+}
+
+fn read(text: &str, programs: &Path) -> Result<Vec<Provider>, String> {
+    let file: File = keelson_machinery::yaml::from_str(text).map_err(|e| e.to_string())?;
+    let version = file.api_version.strip_prefix(GROUP).unwrap_or_default();
+    if file.kind != "CredentialProviderConfig" || !VERSIONS.contains(&version) {
+        return Err(format!(
+            "no kind {:?} is registered for version {:?}: want CredentialProviderConfig of kubelet.config.k8s.io/v1",
+            file.kind, file.api_version
+        ));
+    }
+    if file.providers.is_empty() {
+        return Err("providers: Required value: at least 1 item in plugins is required".into());
+    }
+    file.providers
+        .into_iter()
+        .map(|row| provider(row, programs))
+        .collect()
+}
+
+fn provider(row: Row, programs: &Path) -> Result<Provider, String> {
+    let wrong = |field: &str, why: String| Err(format!("providers[{}].{field}: {why}", row.name));
+    if matches!(row.name.as_str(), "" | "." | "..") || row.name.contains(['/', ' ']) {
+        return wrong(
+            "name",
+            "must be the name of a program, without '/' and spaces".into(),
+        );
+    }
+    if !PROTOCOLS.contains(&row.api_version.as_str()) {
+        let known = PROTOCOLS.join(", ");
+        return wrong(
+            "apiVersion",
+            format!(
+                "Unsupported value: {:?}: supported values: {known}",
+                row.api_version
+            ),
+        );
+    }
+    if row.match_images.is_empty() {
+        return wrong(
+            "matchImages",
+            "Required value: at least 1 item in matchImages is required".into(),
+        );
+    }
+    if let Some(token) = &row.token_attributes {
+        if row.api_version != PROTOCOLS[0] {
+            return wrong(
+                "tokenAttributes",
+                format!("Forbidden: only supported for {}", PROTOCOLS[0]),
+            );
+        }
+        if token.service_account_token_audience.is_empty() {
+            return wrong(
+                "tokenAttributes.serviceAccountTokenAudience",
+                "Required value".into(),
+            );
+        }
+        if !token.require_service_account && !token.required_service_account_annotation_keys.is_empty() {
+            let why = "Forbidden: requireServiceAccount cannot be false when it is set";
+            return wrong("tokenAttributes.requiredServiceAccountAnnotationKeys", why.into());
+        }
+    }
+    let kept_for = file::duration("defaultCacheDuration", Some(&row.default_cache_duration))
+        .map_err(|e| e.to_string())?;
+    let env = row.env.unwrap_or_default();
+    Ok(Provider {
+        program: programs.join(&row.name),
+        name: row.name,
+        protocol: row.api_version,
+        args: row.args.unwrap_or_default(),
+        env: env.into_iter().map(|one| (one.name, one.value)).collect(),
+        places: row.match_images,
+        kept_for: kept_for.unwrap_or_default(),
+        token: row.token_attributes,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn row(fields: &str) -> Result<Vec<Provider>, String> {
+        let head = "apiVersion: kubelet.config.k8s.io/v1\nkind: CredentialProviderConfig\nproviders:\n";
+        read(&format!("{head}- {{{fields}}}\n"), Path::new("/bin"))
+    }
+
+    #[test]
+    fn providers_are_read_and_checked() {
+        let common = "apiVersion: credentialprovider.kubelet.k8s.io/v1, defaultCacheDuration: 12h";
+        let good = row(&format!(
+            "name: ecr, matchImages: ['*.io'], {common}, args: [get], env: [{{name: A, value: b}}]"
+        ));
+        let good = good.unwrap().remove(0);
+        assert_eq!(good.program, Path::new("/bin/ecr"));
+        assert_eq!(good.kept_for, Duration::from_secs(12 * 3600));
+        assert_eq!(good.env, [("A".to_owned(), "b".to_owned())]);
+        for (fields, why) in [
+            ("name: ../x, matchImages: [a]", "without '/'"),
+            ("name: x, matchImages: []", "at least 1 item in matchImages"),
+            (
+                "name: x, matchImages: [a], nonsense: 1",
+                "unknown field `nonsense`",
+            ),
+            (
+                "name: x, matchImages: [a], tokenAttributes: {serviceAccountTokenAudience: '', cacheType: Token, requireServiceAccount: true}",
+                "serviceAccountTokenAudience: Required value",
+            ),
+        ] {
+            let error = row(&format!("{fields}, {common}")).unwrap_err();
+            assert!(error.contains(why), "{error}");
+        }
+        let old = row("name: x, matchImages: [a], defaultCacheDuration: 0s, apiVersion: v1");
+        assert!(old.unwrap_err().contains("Unsupported value: \"v1\""));
+    }
+}

@@ -1,0 +1,9 @@
+//! Access to the machine that needs no settings: its facts, files, sockets and programs.
+
+pub mod checkpoint;
+pub mod directories;
+pub mod machine;
+pub mod program;
+pub mod resolver;
+pub mod socket;
+pub mod topology;

@@ -1,0 +1,78 @@
+//! Reads the node's resolver configuration for use in pods.
+
+use keelson_proto::cri::v1::DnsConfig;
+use std::io;
+
+const SYSTEM: &str = "/etc/resolv.conf";
+/// The servers that systemd-resolved forwards to.
+const RESOLVED_UPLINKS: &str = "/run/systemd/resolve/resolv.conf";
+const RESOLVED_STUBS: [&str; 2] = ["127.0.0.53", "127.0.0.54"];
+
+/// Reads the file that `resolvConf` names; the empty name means no file.
+///
+/// Without the setting, systemd-resolved's stub is bypassed, because pods cannot reach the host's loopback.
+pub fn read(configured: Option<&str>) -> io::Result<DnsConfig> {
+    choose(configured, |path| std::fs::read_to_string(path))
+}
+
+fn choose(configured: Option<&str>, read: impl Fn(&str) -> io::Result<String>) -> io::Result<DnsConfig> {
+    let parse = |path| read(path).map(|text| parse_resolv_conf(&text));
+    match configured {
+        Some("") => Ok(DnsConfig::default()),
+        Some(path) => parse(path),
+        None => {
+            let system = parse(SYSTEM)?;
+            let is_stub = system
+                .servers
+                .iter()
+                .any(|server| RESOLVED_STUBS.contains(&server.as_str()));
+            Ok(if is_stub {
+                parse(RESOLVED_UPLINKS).unwrap_or(system)
+            } else {
+                system
+            })
+        }
+    }
+}
+
+/// Reads a resolv.conf: nameservers, the last `search` line, options.
+pub fn parse_resolv_conf(text: &str) -> DnsConfig {
+    let mut dns = DnsConfig::default();
+    for line in text.lines() {
+        let mut words = line.split_whitespace();
+        match words.next() {
+            Some("nameserver") => dns.servers.extend(words.next().map(str::to_owned)),
+            Some("search" | "domain") => {
+                dns.searches = words
+                    .filter(|w| *w != ".")
+                    .map(|w| w.trim_end_matches('.').to_owned())
+                    .collect()
+            }
+            Some("options") => dns.options = words.map(str::to_owned).collect(),
+            _ => {}
+        }
+    }
+    dns
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bypasses_the_systemd_resolved_stub_unless_configured() {
+        for (configured, system, expected) in [
+            (None, "127.0.0.53", "192.0.2.1"),
+            (None, "192.0.2.2", "192.0.2.2"),
+            (Some(SYSTEM), "127.0.0.53", "127.0.0.53"),
+        ] {
+            let read = |path: &str| {
+                Ok(format!(
+                    "nameserver {}",
+                    if path == SYSTEM { system } else { "192.0.2.1" }
+                ))
+            };
+            assert_eq!(choose(configured, read).unwrap().servers, [expected]);
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! Removes a pod's sandboxes, containers and logs.
+
+use crate::resources::cri;
+use crate::rules::runtime::labels;
+use crate::worker::Host;
+use keelson_proto::cri::v1::PodSandboxFilter;
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+
+/// Removes everything the runtime still has of a pod, and its logs.
+pub async fn remove_pod(host: &Host, uid: &str) {
+    let _turn = host.turns.removal().await;
+    let label_selector = HashMap::from([(labels::POD_UID.to_owned(), uid.to_owned())]);
+    let filter = PodSandboxFilter {
+        label_selector,
+        ..PodSandboxFilter::default()
+    };
+    let sandboxes = match host.cri.list_pod_sandbox(filter).await {
+        Ok(sandboxes) => sandboxes,
+        Err(status) => {
+            return tracing::warn!(uid, error = %cri::describe(&status), "failed to list sandboxes; will retry");
+        }
+    };
+    for sandbox in sandboxes {
+        // Removes its containers with it.
+        if let Err(status) = host.cri.remove_pod_sandbox(&sandbox.id).await {
+            tracing::debug!(uid, error = %cri::describe(&status), "failed to remove a sandbox; will retry");
+        }
+    }
+    let logs = log_directories(&host.settings.pod_logs_dir);
+    remove_logs(logs.into_iter().filter(|(owner, _)| owner == uid));
+}
+
+/// The directories of pods' logs (`NAMESPACE_NAME_UID`), by uid.
+pub(crate) fn log_directories(root: &str) -> Vec<(String, PathBuf)> {
+    let entries = std::fs::read_dir(root).into_iter().flatten().flatten();
+    let of_pod = |entry: std::fs::DirEntry| {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let uid = name
+            .rsplit('_')
+            .next()
+            .filter(|_| name.matches('_').count() >= 2)?;
+        Some((uid.to_owned(), entry.path()))
+    };
+    entries.filter_map(of_pod).collect()
+}
+
+pub(crate) fn remove_logs(directories: impl Iterator<Item = (String, PathBuf)>) {
+    for (_, directory) in directories {
+        if let Err(error) = std::fs::remove_dir_all(&directory) {
+            tracing::debug!(directory = %directory.display(), %error, "failed to remove pod logs");
+        }
+    }
+    remove_dead_links(Path::new("/var/log/containers"));
+}
+
+fn remove_dead_links(dir: &Path) {
+    for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
+        let path = entry.path();
+        if path.is_symlink() && !path.exists() {
+            let _ = std::fs::remove_file(path);
+        }
+    }
+}
