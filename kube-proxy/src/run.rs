@@ -5,6 +5,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result};
 use keelson_base::Shutdown;
 use keelson_base::metrics::Registry;
+use keelson_hostnet::loopback;
 use keelson_machinery::time::parse_std_duration;
 use tokio::sync::mpsc;
 
@@ -32,7 +33,8 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
                 masquerade_bit,
             })
         });
-        return kernel::nft(&tables.concat()).await;
+        kernel::nft(&tables.concat()).await?;
+        return Ok(loopback::remove().await?);
     }
     let flags = crate::config::with_file(flags)?;
     flags.warn_about_modes();
@@ -45,6 +47,7 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
     if flags.init_only {
         return Ok(());
     }
+    tokio::spawn(loopback::guard());
     let user_agent = concat!("kube-proxy/", env!("CARGO_PKG_VERSION"));
     let (kubeconfig, master) = (flags.kubeconfig.as_deref(), flags.master.as_deref());
     let config = keelson_client::load_config_at(kubeconfig, master).await?;

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use keelson_hostnet::{command, nft};
+use keelson_hostnet::{command, loopback, nft};
 
 use crate::cni::file_names;
 use crate::netlink::Netlink;
@@ -16,6 +16,7 @@ pub async fn cleanup(cni_conf_dir: &Path, cni_state_dir: &Path) -> Result<()> {
         .and(Netlink::connect()?.delete_link(render::BRIDGE).await)
         .and(remove_host_ports("ip").await)
         .and(remove_host_ports("ip6").await)
+        .and(loopback::remove().await.map_err(Into::into))
         .and(remove_state(cni_state_dir))
 }
 

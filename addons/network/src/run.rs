@@ -4,6 +4,7 @@ use anyhow::{Context, Result};
 use k8s_openapi::api::core::v1::{Node, NodeSpec, NodeStatus};
 use keelson_base::Shutdown;
 use keelson_client::informer::informer_trimmed;
+use keelson_hostnet::loopback;
 use kube::Api;
 use kube::runtime::watcher;
 use tokio::sync::Notify;
@@ -17,6 +18,8 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
     if flags.cleanup {
         return cleanup::cleanup(&flags.cni_conf_dir, &flags.cni_state_dir).await;
     }
+    // Also after a withdrawal, because `portmap` never resets `route_localnet`.
+    tokio::spawn(loopback::guard());
     let file = tokio::select! {
         biased;
         () = shutdown.wait() => return Ok(()),

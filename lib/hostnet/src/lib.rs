@@ -4,9 +4,11 @@
 pub mod command;
 pub mod interfaces;
 pub mod link;
+pub mod loopback;
 pub mod monitor;
 pub mod neighbour;
 pub mod nft;
+pub mod ranges;
 pub mod routes;
 
 /// A failed operation on the host's network.

@@ -6,6 +6,7 @@
 mod api;
 mod bed;
 mod load_balancer;
+mod loopback;
 mod model;
 mod netns;
 mod policy;

@@ -82,7 +82,7 @@ fn passes_a_forward_drop_policy_and_cleans_up() {
         .netns
         .sh("iptables-nft -S; ip6tables-nft -S; nft list tables; ip route show table all");
     assert!(
-        !["keelson", "cni0", "proto 75"]
+        !["keelson", "kube-firewall", "cni0", "proto 75"]
             .iter()
             .any(|ours| left.contains(ours)),
         "{left}"
