@@ -22,7 +22,7 @@ impl Drop for Replay {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!(
-                "replay: KEELSON_SEED={} cargo nextest run -p keelson-store-sim --test simulation replay",
+                "replay: KEELSON_SEED={} cargo nextest run -p keelson-store-sim simulation::replay",
                 self.0
             );
         }

@@ -41,7 +41,7 @@ const TARGETS: [(&str, &str); 9] = [
     ("snapshots_are_loaded_or_refused", "snapshots"),
 ];
 
-/// Counts what is allocated.
+/// Counts what the whole process allocates, so these tests need a process each, as nextest gives them.
 struct Counting;
 
 static IN_USE: AtomicUsize = AtomicUsize::new(0);

@@ -11,7 +11,7 @@ use keelson_store_tests::cluster::{Cluster, eventually};
 use keelson_store_tests::programs;
 use keelson_store_tests::traffic::connect;
 
-use crate::{
+use super::{
     SERVE, cluster, cluster_of_snapshot, copy, count, files, id_of, join_anew, refused, run, save, write,
 };
 

@@ -18,7 +18,7 @@ impl Drop for Replay {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!(
-                "replay: KEELSON_SEED={} cargo nextest run -p keelson-store-sim --test streams replay",
+                "replay: KEELSON_SEED={} cargo nextest run -p keelson-store-sim streams::replay",
                 self.0
             );
         }

@@ -1,0 +1,17 @@
+//! Tests of the store that need code: real member processes, and its decoders.
+
+mod admin;
+mod decoders;
+mod faults;
+mod flags;
+mod foreign;
+mod limits;
+mod members;
+mod operators;
+mod power;
+mod refusals;
+mod restore;
+mod specification;
+mod transfers;
+mod upgrade;
+mod voters;
