@@ -1,5 +1,7 @@
 //! Methods whose names or signatures changed.
 
+use crate::resources::volumes::csi::held::{Held, Id, VolumeLock};
+use crate::resources::{devices, release};
 use crate::server::stats::{PodStats, summary::Summary, volumes::VolumeStats};
 use crate::worker::{Host, Mailbox, probes::Probes};
 use std::sync::Arc;
@@ -19,5 +21,30 @@ impl Summary {
         runtime_pid: Option<u32>,
     ) -> serde_json::Value {
         self.document(&host.settings, &host.cgroups, pods, volumes, runtime_pid)
+    }
+}
+
+/// A stopped pod still holds something.
+#[derive(Debug, thiserror::Error)]
+pub enum ReleaseError {
+    #[error(transparent)]
+    Claims(#[from] devices::Error),
+    #[error("{0}")]
+    Volumes(String),
+}
+
+impl Host {
+    pub async fn release(&self, pod_uid: &str) -> Result<(), ReleaseError> {
+        let released = release::release(pod_uid, self.cpus.as_deref(), &self.claims, &self.volumes).await;
+        released.map_err(|error| match error {
+            release::Error::Claims(error) => ReleaseError::Claims(error),
+            release::Error::Volumes(error) => ReleaseError::Volumes(error.to_string()),
+        })
+    }
+}
+
+impl Held {
+    pub fn turn(&self, id: &Id) -> VolumeLock {
+        self.lock_of(id)
     }
 }

@@ -2,6 +2,7 @@
 
 mod methods;
 mod moved;
+mod string_errors;
 mod wrappers;
 
 pub use moved::*;

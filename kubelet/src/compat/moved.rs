@@ -1,8 +1,6 @@
 //! Modules that moved or were renamed.
 
-pub use crate::resources::{
-    certificates, cgroups, cri, metrics, objects, runtime_events, turns, user_namespaces, volumes,
-};
+pub use crate::resources::{certificates, cgroups, cri, metrics, objects, user_namespaces};
 pub use crate::rules::{admission, allocation, pod, preemption, version};
 pub use crate::settings::flags;
 pub use crate::system::{checkpoint, directories, program, socket};
@@ -29,16 +27,16 @@ pub mod field_flags {
     pub use crate::settings::field_flags::*;
 }
 
-pub mod handlers {
-    pub use crate::worker::handlers::*;
-}
+pub use crate::compat::string_errors::handlers;
 
 pub mod host {
-    pub use crate::resources::{node_settings::Settings, release::ReleaseError};
+    pub use crate::compat::methods::ReleaseError;
+    pub use crate::resources::node_settings::Settings;
     pub use crate::worker::Host;
 }
 
 pub mod limits {
+    pub use crate::settings::limits::EVICTION_INTERVAL as EVICTION_LOOK_EVERY;
     pub use crate::settings::limits::*;
 }
 
@@ -56,6 +54,7 @@ pub mod probes {
 }
 
 pub mod runtime {
+    pub use crate::compat::string_errors::{env, security};
     pub use crate::rules::runtime::*;
 
     pub mod dns {
@@ -68,6 +67,10 @@ pub mod runtime {
 pub mod status {
     pub use crate::rules::status::*;
 
+    pub mod patch {
+        pub use crate::rules::status::patch::{RESIZE_CONDITIONS as PASSING, *};
+    }
+
     pub mod sender {
         pub use crate::worker::status_sender::*;
     }
@@ -76,4 +79,21 @@ pub mod status {
 pub mod sysctls {
     pub use crate::rules::sysctls::*;
     pub use crate::settings::unsafe_sysctls::check_patterns;
+}
+
+pub mod runtime_events {
+    pub use crate::resources::runtime_events::{RuntimeEvent as News, *};
+}
+
+pub mod turns {
+    pub use crate::resources::throttle::{Activity as Wanted, StartPermit as Start, Throttle as Turns};
+}
+
+pub mod volumes {
+    pub use crate::compat::string_errors::{claims, ownership, payload};
+    pub use crate::resources::volumes::*;
+
+    pub mod tokens {
+        pub use crate::resources::volumes::tokens::{Token as Held, *};
+    }
 }

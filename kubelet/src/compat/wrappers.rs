@@ -9,7 +9,12 @@ use std::sync::Arc;
 use tonic::Status;
 
 pub mod csi {
+    pub use crate::compat::string_errors::driver;
     pub use crate::resources::volumes::csi::*;
+
+    pub mod held {
+        pub use crate::resources::volumes::csi::held::{VolumeLock as Turn, *};
+    }
 
     pub mod growth {
         use super::super::*;
@@ -35,8 +40,12 @@ pub mod devices {
 
 pub mod eviction {
     use super::*;
-    pub use crate::rules::eviction::{pressure, rank};
+    pub use crate::rules::eviction::rank;
     pub use crate::worker::Eviction;
+
+    pub mod pressure {
+        pub use crate::rules::eviction::pressure::{Shortage as Starved, *};
+    }
 
     pub async fn run(host: Arc<Host>, pods: Arc<Pods>) {
         loops::eviction::run(host.as_ref().into(), pods).await
@@ -66,7 +75,12 @@ pub mod garbage {
 }
 
 pub mod images {
+    pub use crate::compat::string_errors::name;
     pub use crate::resources::images::*;
+
+    pub mod puller {
+        pub use crate::resources::images::puller::{EventSink as Tell, *};
+    }
 
     pub mod access {
         pub use crate::resources::images::access::*;
@@ -90,9 +104,7 @@ pub mod images {
     pub mod providers {
         pub use crate::resources::images::providers::*;
 
-        pub mod config {
-            pub use crate::settings::credential_providers::*;
-        }
+        pub use crate::compat::string_errors::credential_providers as config;
     }
 }
 

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How often upstream looks.
-const LOOK_EVERY: Duration = Duration::from_secs(300);
+const INTERVAL: Duration = Duration::from_secs(300);
 
 /// What image garbage collection uses.
 pub(crate) struct Inputs {
@@ -35,7 +35,7 @@ pub(crate) struct Inputs {
 /// Collects images periodically.
 pub(crate) async fn run(inputs: Inputs, pods: Arc<dyn ListPods>) {
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(INTERVAL).await;
         if let Err(status) = once(&inputs, &*pods).await {
             tracing::warn!(error = %crate::resources::cri::describe(&status), "image garbage collection failed");
         }
@@ -45,8 +45,8 @@ pub(crate) async fn run(inputs: Inputs, pods: Arc<dyn ListPods>) {
 /// Where the runtime keeps images.
 pub async fn root(cri: &Cri) -> Result<PathBuf, tonic::Status> {
     let info = cri.image_fs_info().await?;
-    let told = info.image_filesystems.into_iter().find_map(|f| f.fs_id);
-    Ok(told.map_or("/".into(), |id| id.mountpoint.into()))
+    let reported = info.image_filesystems.into_iter().find_map(|f| f.fs_id);
+    Ok(reported.map_or("/".into(), |id| id.mountpoint.into()))
 }
 
 async fn once(inputs: &Inputs, pods: &dyn ListPods) -> Result<(), tonic::Status> {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// `containerLogMonitorInterval`.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+const INTERVAL: Duration = Duration::from_secs(10);
 
 /// What log rotation uses.
 pub(crate) struct Inputs {
@@ -20,7 +20,7 @@ pub(crate) struct Inputs {
 /// Rotates the logs of running containers periodically.
 pub(crate) async fn run(inputs: Inputs) {
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(INTERVAL).await;
         if !any_too_long(Path::new(&inputs.pod_logs_dir), inputs.bytes_max) {
             continue;
         }
@@ -52,23 +52,32 @@ pub(crate) async fn run(inputs: Inputs) {
                 continue;
             }
             if let Err(error) = rotate(&inputs, &container.id, &path).await {
-                tracing::warn!(log = %path.display(), error, "failed to rotate a container log");
+                tracing::warn!(log = %path.display(), %error, "failed to rotate a container log");
             }
         }
     }
 }
 
-async fn rotate(inputs: &Inputs, id: &str, path: &Path) -> Result<(), String> {
+/// Why a log was not rotated.
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error("{}", crate::resources::cri::describe(.0))]
+    Reopen(#[from] tonic::Status),
+}
+
+async fn rotate(inputs: &Inputs, id: &str, path: &Path) -> Result<(), Error> {
     let stamp = jiff::Timestamp::now().strftime("%Y%m%d-%H%M%S");
     let rotated = PathBuf::from(format!("{}.{stamp}", path.display()));
-    std::fs::rename(path, &rotated).map_err(|e| e.to_string())?;
+    std::fs::rename(path, &rotated)?;
     if let Err(status) = inputs.cri.reopen_container_log(id).await {
         // The runtime still writes to the old file: put it back.
-        std::fs::rename(&rotated, path).map_err(|e| e.to_string())?;
-        return Err(crate::resources::cri::describe(&status));
+        std::fs::rename(&rotated, path)?;
+        return Err(status.into());
     }
     for old in surplus(path, inputs.files_max) {
-        std::fs::remove_file(&old).map_err(|e| e.to_string())?;
+        std::fs::remove_file(&old)?;
     }
     Ok(())
 }

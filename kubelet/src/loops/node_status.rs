@@ -26,8 +26,8 @@ use tokio::sync::Notify;
 use tokio::sync::watch;
 
 /// The interval and duration of fast polling while the runtime is not ready.
-const CLOSE_LOOK_EVERY: Duration = Duration::from_millis(150);
-const CLOSE_LOOKS_FOR: Duration = Duration::from_secs(60);
+const FAST_POLL_INTERVAL: Duration = Duration::from_millis(150);
+const FAST_POLL_DURATION: Duration = Duration::from_secs(60);
 
 /// A runtime that takes longer to report its status counts as down.
 const RUNTIME_TIMEOUT: Duration = Duration::from_secs(30);
@@ -90,8 +90,8 @@ pub async fn register(client: &kube::Client, facts: &object::Facts) {
 /// Keeps the node's status up to date.
 pub(crate) async fn keep(inputs: Inputs, facts: object::Facts, schedule: Schedule) {
     let api: Api<Node> = Api::all(inputs.client.clone());
-    let given_up = Arc::new(Notify::new());
-    let told = given_up.clone();
+    let outdated = Arc::new(Notify::new());
+    let notifier = outdated.clone();
     inputs.node.on(move |event| {
         let extended = |node: &Node| {
             node.status
@@ -100,7 +100,7 @@ pub(crate) async fn keep(inputs: Inputs, facts: object::Facts, schedule: Schedul
         };
         let resized = matches!(event, Event::Modified { old, new } if extended(old) != extended(new));
         if resized || posted::is_given_up(event.object()) {
-            told.notify_one();
+            notifier.notify_one();
         }
     });
     let mut pressure = inputs.pressure.subscribe();
@@ -119,7 +119,7 @@ pub(crate) async fn keep(inputs: Inputs, facts: object::Facts, schedule: Schedul
                 pause = RETRY_MIN;
                 tokio::select! {
                     () = tokio::time::sleep(schedule.look_every) => {}
-                    () = given_up.notified() => {}
+                    () = outdated.notified() => {}
                     // The senders live in `inputs`.
                     _ = pressure.changed() => {}
                     _ = in_use.changed() => {}
@@ -163,7 +163,7 @@ async fn runtime_changed(
 ) {
     let began = Instant::now();
     while began.elapsed() < look_every {
-        tokio::time::sleep(close_look(since.elapsed(), look_every)).await;
+        tokio::time::sleep(poll_interval(since.elapsed(), look_every)).await;
         let assigned = pod_cidr(inputs, name).is_some_and(|assigned| assigned != cidr);
         if assigned || observe(inputs).await.not_ready != not_ready {
             return;
@@ -172,9 +172,9 @@ async fn runtime_changed(
 }
 
 /// How soon to ask a runtime again that has not been ready for `not_ready_for`. Pure.
-fn close_look(not_ready_for: Duration, look_every: Duration) -> Duration {
-    if not_ready_for < CLOSE_LOOKS_FOR {
-        CLOSE_LOOK_EVERY.min(look_every)
+fn poll_interval(not_ready_for: Duration, look_every: Duration) -> Duration {
+    if not_ready_for < FAST_POLL_DURATION {
+        FAST_POLL_INTERVAL.min(look_every)
     } else {
         look_every
     }
@@ -373,9 +373,9 @@ mod tests {
     #[test]
     fn a_runtime_is_looked_at_closely_for_a_minute() {
         let every = Duration::from_secs(10);
-        for (seconds, expected) in [(0, CLOSE_LOOK_EVERY), (59, CLOSE_LOOK_EVERY), (60, every)] {
+        for (seconds, expected) in [(0, FAST_POLL_INTERVAL), (59, FAST_POLL_INTERVAL), (60, every)] {
             assert_eq!(
-                close_look(Duration::from_secs(seconds), every),
+                poll_interval(Duration::from_secs(seconds), every),
                 expected,
                 "{seconds}"
             );

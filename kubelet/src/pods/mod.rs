@@ -6,7 +6,7 @@ mod views;
 pub(crate) use views::{EvictPods, ListPods, RefreshVolumes};
 
 use crate::resources::cgroups::Cgroups;
-use crate::resources::runtime_events::{Listener, News, Owner};
+use crate::resources::runtime_events::{Listener, Owner, RuntimeEvent};
 use crate::rules::admission::{self, NodeView, Refusal};
 use crate::rules::allocation::{self, Pending};
 use crate::rules::node::object;
@@ -187,13 +187,13 @@ impl Pods {
     /// Config maps or secrets of these pods changed.
     pub fn volumes_changed(&self, uids: &HashSet<String>) {
         for uid in uids {
-            self.tell(uid, Mailbox::put_volumes_changed);
+            self.with_mailbox(uid, Mailbox::put_volumes_changed);
         }
     }
 
     /// The kubelet itself ends a pod. Without a worker nothing of it is left.
     pub fn evict(&self, uid: &str, eviction: Eviction) {
-        self.tell(uid, |mailbox| mailbox.put_eviction(eviction));
+        self.with_mailbox(uid, |mailbox| mailbox.put_eviction(eviction));
     }
 
     /// The pods that are not terminating.
@@ -233,14 +233,14 @@ impl Pods {
             .send_if_modified(|old| std::mem::replace(old, total) != total);
     }
 
-    fn tell(&self, uid: &str, what: impl FnOnce(&Mailbox)) {
+    fn with_mailbox(&self, uid: &str, what: impl FnOnce(&Mailbox)) {
         if let Some(handle) = self.workers.lock().get(uid) {
             what(&handle.mailbox);
         }
     }
 
     /// The pod with its requested resources if they fit; otherwise with its old ones, and the reason.
-    fn give(
+    fn fit_resize(
         &self,
         given: &Pod,
         new: &Arc<Pod>,
@@ -263,7 +263,7 @@ impl Pods {
 
     /// Hands the newest spec to the worker, with the resources that the node has room for.
     fn allocate(&self, handle: &Handle, workers: &HashMap<String, Handle>) {
-        let (given, pending) = self.give(&handle.mailbox.pod(), &handle.requested, workers);
+        let (given, pending) = self.fit_resize(&handle.mailbox.pod(), &handle.requested, workers);
         // In this order no status shows a resize as neither pending nor in progress before it is done.
         if pending.is_some() {
             handle.mailbox.put_pending(pending.clone());
@@ -374,10 +374,12 @@ fn active(workers: &HashMap<String, Handle>, but: &str) -> Vec<Arc<Pod>> {
 }
 
 impl Listener for Pods {
-    fn hear(&self, news: News) {
-        match news {
-            News::Changed { pod_uid, id } => self.tell(&pod_uid, |mailbox| mailbox.put_dirty(&id)),
-            News::Listed(all) => {
+    fn hear(&self, event: RuntimeEvent) {
+        match event {
+            RuntimeEvent::Changed { pod_uid, id } => {
+                self.with_mailbox(&pod_uid, |mailbox| mailbox.put_dirty(&id))
+            }
+            RuntimeEvent::Listed(all) => {
                 for (uid, handle) in self.workers.lock().iter() {
                     handle
                         .mailbox

@@ -187,26 +187,39 @@ fn read(path: &Path, node: &str) -> BTreeMap<String, Arc<Pod>> {
             continue;
         }
         let parsed = std::fs::read_to_string(&file)
-            .map_err(|e| e.to_string())
+            .map_err(ManifestError::Io)
             .and_then(|text| parse(&text, node));
         match parsed {
             Ok(pod) => drop(found.insert(pod::uid(&pod).to_owned(), Arc::new(pod))),
-            Err(error) => tracing::warn!(file = %file.display(), error, "invalid static pod manifest"),
+            Err(error) => tracing::warn!(file = %file.display(), %error, "invalid static pod manifest"),
         }
     }
     found
 }
 
+/// Why a file is not a static pod.
+#[derive(Debug, thiserror::Error)]
+enum ManifestError {
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error(transparent)]
+    Syntax(#[from] keelson_machinery::yaml::Error),
+    #[error("is {0} {1}, not a v1 Pod")]
+    WrongKind(String, String),
+    #[error("{0} is required")]
+    Missing(&'static str),
+}
+
 /// A pod from a manifest, with the name, uid and annotations of a static one.
-fn parse(text: &str, node: &str) -> Result<Pod, String> {
-    let value: serde_json::Value = keelson_machinery::yaml::from_str(text).map_err(|e| e.to_string())?;
+fn parse(text: &str, node: &str) -> Result<Pod, ManifestError> {
+    let value: serde_json::Value = keelson_machinery::yaml::from_str(text)?;
     if value["apiVersion"] != "v1" || value["kind"] != "Pod" {
-        return Err(format!(
-            "is {} {}, not a v1 Pod",
-            value["apiVersion"], value["kind"]
+        return Err(ManifestError::WrongKind(
+            value["apiVersion"].to_string(),
+            value["kind"].to_string(),
         ));
     }
-    let mut pod: Pod = keelson_machinery::yaml::from_str(text).map_err(|e| e.to_string())?;
+    let mut pod: Pod = keelson_machinery::yaml::from_str(text)?;
     let digest = Sha256::digest(format!("{node}\n{text}"));
     let hash: String = digest.iter().take(16).map(|b| format!("{b:02x}")).collect();
     let name = pod
@@ -214,14 +227,14 @@ fn parse(text: &str, node: &str) -> Result<Pod, String> {
         .name
         .take()
         .filter(|n| !n.is_empty())
-        .ok_or("metadata.name is required")?;
+        .ok_or(ManifestError::Missing("metadata.name"))?;
     pod.metadata.name = Some(format!("{name}-{node}"));
     pod.metadata.namespace.get_or_insert_with(|| "default".into());
     pod.metadata.uid = Some(hash.clone());
     let annotations = pod.metadata.annotations.get_or_insert_default();
     annotations.insert(pod::CONFIG_SOURCE.into(), "file".into());
     annotations.insert(pod::CONFIG_HASH.into(), hash);
-    let spec = pod.spec.as_mut().ok_or("spec is required")?;
+    let spec = pod.spec.as_mut().ok_or(ManifestError::Missing("spec"))?;
     spec.node_name = Some(node.to_owned());
     spec.enable_service_links.get_or_insert(true);
     // A static pod stays whatever befalls the node.

@@ -19,7 +19,7 @@ use tonic::Code;
 
 use crate::resources::cri::Cri;
 use crate::resources::metrics::Metrics;
-use crate::resources::runtime_events::{self, Listener, News, Owner};
+use crate::resources::runtime_events::{self, Listener, Owner, RuntimeEvent};
 use crate::settings::RuntimeConfig;
 use crate::settings::values::Driver;
 
@@ -108,7 +108,7 @@ fn start() -> (Cri, mpsc::UnboundedReceiver<String>) {
 struct Ignoring;
 
 impl Listener for Ignoring {
-    fn hear(&self, _: News) {}
+    fn hear(&self, _: RuntimeEvent) {}
 
     fn owner(&self, _: &str) -> Owner {
         Owner::Unknown

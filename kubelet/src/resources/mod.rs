@@ -16,6 +16,6 @@ pub mod node_settings;
 pub mod objects;
 pub mod release;
 pub mod runtime_events;
-pub mod turns;
+pub mod throttle;
 pub mod user_namespaces;
 pub mod volumes;

@@ -3,15 +3,15 @@
 use crate::resources::cpus::Cpus;
 use crate::resources::devices;
 use crate::resources::devices::claims::Claims;
-use crate::resources::volumes::Volumes;
+use crate::resources::volumes::{self, Volumes};
 
 /// A stopped pod still holds something.
 #[derive(Debug, thiserror::Error)]
-pub enum ReleaseError {
+pub(crate) enum Error {
     #[error(transparent)]
     Claims(#[from] devices::Error),
-    #[error("{0}")]
-    Volumes(String),
+    #[error(transparent)]
+    Volumes(#[from] volumes::Error),
 }
 
 /// Releases a stopped pod's CPUs, claims and volumes. Removing its directory frees its devices and user ids.
@@ -20,10 +20,10 @@ pub(crate) async fn release(
     cpus: Option<&Cpus>,
     claims: &Claims,
     volumes: &Volumes,
-) -> Result<(), ReleaseError> {
+) -> Result<(), Error> {
     if let Some(cpus) = cpus {
         cpus.release(pod_uid);
     }
     claims.unprepare(pod_uid).await?;
-    volumes.remove(pod_uid).await.map_err(ReleaseError::Volumes)
+    Ok(volumes.tear_down(pod_uid).await?)
 }

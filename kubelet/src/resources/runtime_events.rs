@@ -17,7 +17,7 @@ const CONTAINERD_NAMESPACE: &str = "k8s.io";
 const EXIT_RETRIES_MS: [u64; 10] = [5, 15, 50, 100, 200, 500, 1_000, 2_000, 5_000, 10_000];
 
 /// A change in the runtime.
-pub enum News {
+pub enum RuntimeEvent {
     /// This container, or this sandbox, of this pod changed.
     Changed { pod_uid: String, id: String },
     /// State of everything by pod uid: ids with their states.
@@ -26,7 +26,7 @@ pub enum News {
 
 /// The receiver of runtime changes.
 pub trait Listener: Send + Sync + 'static {
-    fn hear(&self, news: News);
+    fn hear(&self, event: RuntimeEvent);
     /// Whose container or sandbox this is, as far as is known without asking the runtime.
     fn owner(&self, id: &str) -> Owner;
 }
@@ -41,7 +41,7 @@ pub enum Owner {
     Pod(String),
 }
 
-type Told = Arc<dyn Listener>;
+type SharedListener = Arc<dyn Listener>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Source {
@@ -51,7 +51,7 @@ enum Source {
 }
 
 /// Follows the runtime's events, reconnecting as needed.
-pub async fn follow(cri: Cri, listener: Told) {
+pub async fn follow(cri: Cri, listener: SharedListener) {
     let mut source = Source::Cri;
     let relist = tokio::sync::watch::Sender::new(limits::RELIST_WITHOUT_EVENTS);
     tokio::spawn(relist_on_time(cri.clone(), listener.clone(), relist.subscribe()));
@@ -102,7 +102,7 @@ async fn subscribe<T>(
 
 async fn cri_events(
     cri: &Cri,
-    listener: &Told,
+    listener: &SharedListener,
     relist: &tokio::sync::watch::Sender<Duration>,
 ) -> Result<(), Status> {
     let mut stream = subscribe(cri.events(), relist).await?;
@@ -113,7 +113,7 @@ async fn cri_events(
         if event.container_event_type() == ContainerEventType::ContainerStoppedEvent {
             let metadata = event.pod_sandbox_status.and_then(|s| s.metadata);
             if let Some(metadata) = metadata {
-                listener.hear(News::Changed {
+                listener.hear(RuntimeEvent::Changed {
                     pod_uid: metadata.uid,
                     id: event.container_id,
                 });
@@ -127,7 +127,7 @@ async fn cri_events(
 /// deleted after its exit, and only then does CRI show the end.
 async fn containerd_events(
     cri: &Cri,
-    listener: &Told,
+    listener: &SharedListener,
     relist: &tokio::sync::watch::Sender<Duration>,
 ) -> Result<(), Status> {
     let mut client = tonic::client::Grpc::new(cri.channel());
@@ -160,7 +160,7 @@ async fn containerd_events(
 }
 
 /// Reports an exit once CRI shows it.
-pub(crate) async fn report_exit(cri: Cri, listener: Told, id: String) {
+pub(crate) async fn report_exit(cri: Cri, listener: SharedListener, id: String) {
     let mut pod_uid = match listener.owner(&id) {
         Owner::Deleted => return,
         Owner::Pod(uid) => Some(uid),
@@ -182,12 +182,16 @@ pub(crate) async fn report_exit(cri: Cri, listener: Told, id: String) {
         tokio::time::sleep(Duration::from_millis(wait)).await;
     }
     if let Some(pod_uid) = pod_uid {
-        listener.hear(News::Changed { pod_uid, id });
+        listener.hear(RuntimeEvent::Changed { pod_uid, id });
     }
 }
 
 /// Lists periodically, and whenever the event source changes, because events may have been missed.
-async fn relist_on_time(cri: Cri, listener: Told, mut period: tokio::sync::watch::Receiver<Duration>) {
+async fn relist_on_time(
+    cri: Cri,
+    listener: SharedListener,
+    mut period: tokio::sync::watch::Receiver<Duration>,
+) {
     let mut failed = false;
     loop {
         // A restarted containerd accepts subscriptions before it can list.
@@ -203,7 +207,7 @@ async fn relist_on_time(cri: Cri, listener: Told, mut period: tokio::sync::watch
         let listed = list(&cri).await;
         failed = listed.is_err();
         match listed {
-            Ok(all) => listener.hear(News::Listed(all)),
+            Ok(all) => listener.hear(RuntimeEvent::Listed(all)),
             Err(status) => {
                 tracing::warn!(error = %crate::resources::cri::describe(&status), "failed to list containers")
             }

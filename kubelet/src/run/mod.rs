@@ -15,7 +15,7 @@ use crate::resources::images::providers::Providers;
 use crate::resources::metrics::Metrics;
 use crate::resources::node_settings::Settings;
 use crate::resources::objects::Objects;
-use crate::resources::turns::Turns;
+use crate::resources::throttle::Throttle;
 use crate::resources::volumes::Volumes;
 use crate::resources::{certificates, kernel, runtime_events};
 use crate::rules::eviction::pressure::Pressure;
@@ -271,11 +271,11 @@ fn assemble(
         .clone()
         .map(|policy| Cpus::load(policy, config.root_dir.clone()));
     let slot: PodsSlot = Arc::default();
-    let told = slot.clone();
+    let listener = slot.clone();
     let objects = Arc::new(Objects::new(
         client.clone(),
         Arc::new(move |uids| {
-            if let Some(pods) = told.get() {
+            if let Some(pods) = listener.get() {
                 pods.volumes_changed(uids);
             }
         }),
@@ -309,7 +309,7 @@ fn assemble(
         services: informer::<Service>(Api::all(client.clone()), watcher::Config::default()),
         node,
         pressure: watch::Sender::new(pressure),
-        turns: Turns::new(limits::POD_STARTS_MAX),
+        turns: Throttle::new(limits::POD_STARTS_MAX),
         cri,
         client,
         objects,

@@ -54,7 +54,11 @@ impl Access {
         let verb = verb(request.method());
         let subresources = subresources(request.uri().path());
         for subresource in subresources {
-            match self.allowed(&user, verb, subresource).await {
+            match self
+                .reviews
+                .allowed(&self.attributes(&user, verb, subresource))
+                .await
+            {
                 Ok(true) => return Ok(()),
                 Ok(false) => {}
                 Err(why) => {
@@ -115,13 +119,8 @@ impl Access {
         (anonymous && header.is_none()).then(|| Arc::new(UserInfo::anonymous()))
     }
 
-    async fn allowed(
-        &self,
-        user: &Arc<UserInfo>,
-        verb: &'static str,
-        subresource: &'static str,
-    ) -> Result<bool, String> {
-        let asked = Attributes {
+    fn attributes(&self, user: &Arc<UserInfo>, verb: &'static str, subresource: &'static str) -> Attributes {
+        Attributes {
             user: user.clone(),
             verb: verb.into(),
             version: "v1".into(),
@@ -130,8 +129,7 @@ impl Access {
             name: self.node.clone(),
             is_resource: true,
             ..Attributes::default()
-        };
-        self.reviews.allowed(&asked).await
+        }
     }
 }
 

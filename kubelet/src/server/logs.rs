@@ -27,7 +27,24 @@ const CHUNK_BYTES: usize = 32 * 1024;
 /// Chunks on their way to a slow reader.
 const CHUNKS_QUEUED: usize = 8;
 /// How often a quiet follower looks whether its container has ended.
-const LOOK_EVERY: std::time::Duration = std::time::Duration::from_secs(1);
+const INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
+
+/// Why a request has no log, in upstream's words.
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error("unable to decode the request for container logs: {0} {1:?}")]
+    Number(String, String),
+    #[error("invalid sinceTime {0:?}")]
+    SinceTime(String),
+    #[error("previous terminated {0} not found")]
+    NoPrevious(String),
+    #[error("{0} is waiting to start: {1}")]
+    Waiting(String, String),
+    #[error("{0} is not available")]
+    Unavailable(String),
+    #[error("{}", crate::resources::cri::describe(.0))]
+    Runtime(#[from] tonic::Status),
+}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Options {
@@ -46,7 +63,7 @@ pub(super) async fn serve(server: Arc<Server>, of: (&str, &str, &str), query: Op
     let (namespace, name, container) = of;
     let options = match parse(&Query::parse(query), Timestamp::now()) {
         Ok(options) => options,
-        Err(why) => return text(StatusCode::BAD_REQUEST, why),
+        Err(why) => return text(StatusCode::BAD_REQUEST, why.to_string()),
     };
     let Some(pod) = server.find(namespace, name, None) else {
         return text(StatusCode::NOT_FOUND, format!("pod \"{name}\" does not exist\n"));
@@ -59,7 +76,7 @@ pub(super) async fn serve(server: Arc<Server>, of: (&str, &str, &str), query: Op
     }
     let (id, path, ended) = match locate(&server, &pod, container, options.previous).await {
         Ok(found) => found,
-        Err(why) => return text(StatusCode::BAD_REQUEST, why),
+        Err(why) => return text(StatusCode::BAD_REQUEST, why.to_string()),
     };
     let file = match File::open(&path) {
         Ok(file) => file,
@@ -97,20 +114,17 @@ pub(super) async fn serve(server: Arc<Server>, of: (&str, &str, &str), query: Op
     answer
 }
 
-fn parse(query: &Query, now: Timestamp) -> Result<Options, String> {
-    let number = |key: &str| -> Result<Option<i64>, String> {
+fn parse(query: &Query, now: Timestamp) -> Result<Options, Error> {
+    let number = |key: &str| -> Result<Option<i64>, Error> {
         query
             .get(key)
-            .map(|v| {
-                v.parse()
-                    .map_err(|_| format!("unable to decode the request for container logs: {key} {v:?}"))
-            })
+            .map(|v| v.parse().map_err(|_| Error::Number(key.into(), v.into())))
             .transpose()
     };
     let since = match (number("sinceSeconds")?, query.get("sinceTime")) {
         (Some(s), _) => now.checked_sub(SignedDuration::from_secs(s)).ok(),
         (None, Some(text)) if !text.is_empty() => {
-            Some(text.parse().map_err(|_| format!("invalid sinceTime {text:?}"))?)
+            Some(text.parse().map_err(|_| Error::SinceTime(text.into()))?)
         }
         _ => None,
     };
@@ -135,7 +149,7 @@ async fn locate(
     pod: &k8s_openapi::api::core::v1::Pod,
     container: &str,
     previous: bool,
-) -> Result<(String, PathBuf, bool), String> {
+) -> Result<(String, PathBuf, bool), Error> {
     use crate::rules::runtime::labels;
     use keelson_proto::cri::v1::ContainerFilter;
     let selector = std::collections::HashMap::from([
@@ -146,17 +160,12 @@ async fn locate(
         label_selector: selector,
         ..ContainerFilter::default()
     };
-    let mut found = server
-        .inputs
-        .cri
-        .list_containers(filter)
-        .await
-        .map_err(|s| crate::resources::cri::describe(&s))?;
+    let mut found = server.inputs.cri.list_containers(filter).await?;
     found.sort_by_key(|c| std::cmp::Reverse(c.created_at));
-    let name = pod::name(pod);
+    let subject = format!("container \"{container}\" in pod \"{}\"", pod::name(pod));
     let Some(one) = found.into_iter().nth(usize::from(previous)) else {
         return Err(if previous {
-            format!("previous terminated container \"{container}\" in pod \"{name}\" not found")
+            Error::NoPrevious(subject)
         } else {
             let waiting = pod.status.iter().flat_map(|s| {
                 s.container_statuses
@@ -170,14 +179,10 @@ async fn locate(
                 .find_map(|s| s.state.as_ref()?.waiting.as_ref()?.reason.clone());
             match why.as_deref() {
                 Some("ErrImagePull" | "ImagePullBackOff") => {
-                    format!(
-                        "container \"{container}\" in pod \"{name}\" is waiting to start: trying and failing to pull image"
-                    )
+                    Error::Waiting(subject, "trying and failing to pull image".into())
                 }
-                Some(why) => {
-                    format!("container \"{container}\" in pod \"{name}\" is waiting to start: {why}")
-                }
-                None => format!("container \"{container}\" in pod \"{name}\" is not available"),
+                Some(why) => Error::Waiting(subject, why.into()),
+                None => Error::Unavailable(subject),
             }
         });
     };
@@ -211,7 +216,7 @@ impl Reader {
             let at = tail_offset(&mut self.file, lines)?;
             self.file.seek(SeekFrom::Start(at))?;
         }
-        let mut last_look = false;
+        let mut last_read = false;
         loop {
             if !self.drain().await? {
                 return Ok(());
@@ -221,15 +226,15 @@ impl Reader {
                 self.file = File::open(&self.path)?;
                 continue;
             }
-            if last_look {
+            if last_read {
                 return Ok(());
             }
             tokio::select! {
                 changed = watch.changed() => changed?,
                 () = self.sender.closed() => return Ok(()),
-                () = tokio::time::sleep(LOOK_EVERY) => {
+                () = tokio::time::sleep(INTERVAL) => {
                     // After its end everything it wrote is read once more.
-                    last_look = !matches!(server.inputs.cri.container_status(id).await,
+                    last_read = !matches!(server.inputs.cri.container_status(id).await,
                         Ok(status) if status.state() == ContainerState::ContainerRunning);
                 }
             }

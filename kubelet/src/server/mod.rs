@@ -47,7 +47,7 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 
 /// How long a client may take for its TLS handshake: places are few.
-const HANDSHAKE_PATIENCE: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) type Body = BoxBody<Bytes, std::io::Error>;
 pub(crate) type Answer = Response<Body>;
@@ -170,7 +170,7 @@ async fn serve(listener: TcpListener, handshake: Handshake, server: Arc<Server>,
         let (handshake, server) = (handshake.clone(), server.clone());
         async move {
             keelson_base::socket::long_lived(&stream);
-            match handshake.accept_within(stream, HANDSHAKE_PATIENCE).await {
+            match handshake.accept_within(stream, HANDSHAKE_TIMEOUT).await {
                 Ok(stream) => {
                     let certs = stream.get_ref().1.peer_certificates();
                     let certs = certs.map(<[_]>::to_vec).unwrap_or_default();

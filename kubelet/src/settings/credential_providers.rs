@@ -15,6 +15,33 @@ const PROTOCOLS: [&str; 3] = [
     "credentialprovider.kubelet.k8s.io/v1beta1",
 ];
 
+/// Why the configuration cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("plugin binary directory {} did not exist", .0.display())]
+    NoProgramDirectory(PathBuf),
+    #[error("plugin binary executable {} did not exist", .0.display())]
+    NoProgram(PathBuf),
+    #[error("no configuration files found in directory {}", .0.display())]
+    NoFiles(PathBuf),
+    #[error("{}: {}", .0.display(), .1)]
+    Unreadable(PathBuf, std::io::Error),
+    #[error("{}: {}", .0.display(), .1)]
+    InFile(PathBuf, Box<Error>),
+    #[error("duplicate provider name {0:?} found in configuration file(s)")]
+    Duplicate(String),
+    #[error(
+        "no kind {kind:?} is registered for version {version:?}: want CredentialProviderConfig of kubelet.config.k8s.io/v1"
+    )]
+    WrongKind { kind: String, version: String },
+    #[error("providers: Required value: at least 1 item in plugins is required")]
+    NoProviders,
+    #[error(transparent)]
+    Syntax(#[from] keelson_machinery::yaml::Error),
+    #[error(transparent)]
+    Field(#[from] file::Error),
+}
+
 /// One program.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Provider {
@@ -84,42 +111,32 @@ struct Variable {
 }
 
 /// Reads the file, or all files of the directory, and finds the programs.
-pub fn load(config: &Path, programs: &Path) -> Result<Vec<Provider>, String> {
+pub(crate) fn load(config: &Path, programs: &Path) -> Result<Vec<Provider>, Error> {
     if !programs.is_dir() {
-        return Err(format!(
-            "plugin binary directory {} did not exist",
-            programs.display()
-        ));
+        return Err(Error::NoProgramDirectory(programs.into()));
     }
     let mut providers = Vec::new();
     for file in files(config)? {
-        let wrong = |why: String| format!("{}: {why}", file.display());
-        let text = std::fs::read_to_string(&file).map_err(|e| wrong(e.to_string()))?;
-        providers.extend(read(&text, programs).map_err(wrong)?);
+        let text = std::fs::read_to_string(&file).map_err(|e| Error::Unreadable(file.clone(), e))?;
+        providers.extend(read(&text, programs).map_err(|error| Error::InFile(file, Box::new(error)))?);
     }
     let mut names = BTreeSet::new();
     for provider in &providers {
         if !names.insert(&provider.name) {
-            return Err(format!(
-                "duplicate provider name {:?} found in configuration file(s)",
-                provider.name
-            ));
+            return Err(Error::Duplicate(provider.name.clone()));
         }
         if !provider.program.is_file() {
-            return Err(format!(
-                "plugin binary executable {} did not exist",
-                provider.program.display()
-            ));
+            return Err(Error::NoProgram(provider.program.clone()));
         }
     }
     Ok(providers)
 }
 
-fn files(config: &Path) -> Result<Vec<PathBuf>, String> {
+fn files(config: &Path) -> Result<Vec<PathBuf>, Error> {
     if !config.is_dir() {
         return Ok(vec![config.to_owned()]);
     }
-    let entries = std::fs::read_dir(config).map_err(|e| format!("{}: {e}", config.display()))?;
+    let entries = std::fs::read_dir(config).map_err(|e| Error::Unreadable(config.into(), e))?;
     let mut files: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
     let known = ["json", "yaml", "yml"];
     files.retain(|path| {
@@ -130,25 +147,22 @@ fn files(config: &Path) -> Result<Vec<PathBuf>, String> {
     });
     files.sort();
     if files.is_empty() {
-        return Err(format!(
-            "no configuration files found in directory {}",
-            config.display()
-        ));
+        return Err(Error::NoFiles(config.into()));
     }
     Ok(files)
 }
 
-fn read(text: &str, programs: &Path) -> Result<Vec<Provider>, String> {
-    let file: File = keelson_machinery::yaml::from_str(text).map_err(|e| e.to_string())?;
+fn read(text: &str, programs: &Path) -> Result<Vec<Provider>, Error> {
+    let file: File = keelson_machinery::yaml::from_str(text)?;
     let version = file.api_version.strip_prefix(GROUP).unwrap_or_default();
     if file.kind != "CredentialProviderConfig" || !VERSIONS.contains(&version) {
-        return Err(format!(
-            "no kind {:?} is registered for version {:?}: want CredentialProviderConfig of kubelet.config.k8s.io/v1",
-            file.kind, file.api_version
-        ));
+        return Err(Error::WrongKind {
+            kind: file.kind,
+            version: file.api_version,
+        });
     }
     if file.providers.is_empty() {
-        return Err("providers: Required value: at least 1 item in plugins is required".into());
+        return Err(Error::NoProviders);
     }
     file.providers
         .into_iter()
@@ -156,8 +170,9 @@ fn read(text: &str, programs: &Path) -> Result<Vec<Provider>, String> {
         .collect()
 }
 
-fn provider(row: Row, programs: &Path) -> Result<Provider, String> {
-    let wrong = |field: &str, why: String| Err(format!("providers[{}].{field}: {why}", row.name));
+fn provider(row: Row, programs: &Path) -> Result<Provider, Error> {
+    let wrong =
+        |field: &str, why: String| Err(file::invalid(format!("providers[{}].{field}", row.name), why).into());
     if matches!(row.name.as_str(), "" | "." | "..") || row.name.contains(['/', ' ']) {
         return wrong(
             "name",
@@ -198,8 +213,7 @@ fn provider(row: Row, programs: &Path) -> Result<Provider, String> {
             return wrong("tokenAttributes.requiredServiceAccountAnnotationKeys", why.into());
         }
     }
-    let kept_for = file::duration("defaultCacheDuration", Some(&row.default_cache_duration))
-        .map_err(|e| e.to_string())?;
+    let kept_for = file::duration("defaultCacheDuration", Some(&row.default_cache_duration))?;
     let env = row.env.unwrap_or_default();
     Ok(Provider {
         program: programs.join(&row.name),
@@ -217,9 +231,9 @@ fn provider(row: Row, programs: &Path) -> Result<Provider, String> {
 mod tests {
     use super::*;
 
-    fn row(fields: &str) -> Result<Vec<Provider>, String> {
+    fn row(fields: &str) -> anyhow::Result<Vec<Provider>> {
         let head = "apiVersion: kubelet.config.k8s.io/v1\nkind: CredentialProviderConfig\nproviders:\n";
-        read(&format!("{head}- {{{fields}}}\n"), Path::new("/bin"))
+        read(&format!("{head}- {{{fields}}}\n"), Path::new("/bin")).map_err(Into::into)
     }
 
     #[test]
@@ -244,10 +258,10 @@ mod tests {
                 "serviceAccountTokenAudience: Required value",
             ),
         ] {
-            let error = row(&format!("{fields}, {common}")).unwrap_err();
+            let error = row(&format!("{fields}, {common}")).unwrap_err().to_string();
             assert!(error.contains(why), "{error}");
         }
         let old = row("name: x, matchImages: [a], defaultCacheDuration: 0s, apiVersion: v1");
-        assert!(old.unwrap_err().contains("Unsupported value: \"v1\""));
+        assert!(old.unwrap_err().to_string().contains("Unsupported value: \"v1\""));
     }
 }

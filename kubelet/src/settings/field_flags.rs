@@ -204,8 +204,23 @@ impl FieldFlags {
     }
 }
 
+/// Why a flag's value cannot be read.
+#[derive(Debug, thiserror::Error)]
+enum ValueError {
+    #[error("{0:?} is not a number")]
+    Number(String),
+    #[error("{0:?} is neither true nor false")]
+    Switch(String),
+    #[error("{0:?} is not KEY{1}VALUE")]
+    Pair(String, char),
+    #[error("{0:?} is not key[=value]:effect")]
+    Taint(String),
+    #[error("invalid taint effect: {0}")]
+    Effect(String),
+}
+
 /// Of lists and pairs everything counts, of the others what was given last.
-fn parse(form: Form, texts: &[String]) -> Result<Value, String> {
+fn parse(form: Form, texts: &[String]) -> Result<Value, ValueError> {
     let last = texts.last().map_or("", String::as_str);
     let parts = texts
         .iter()
@@ -215,7 +230,7 @@ fn parse(form: Form, texts: &[String]) -> Result<Value, String> {
         Text => last.into(),
         Number => last
             .parse::<i64>()
-            .map_err(|_| format!("{last:?} is not a number"))?
+            .map_err(|_| ValueError::Number(last.into()))?
             .into(),
         Switch => switch(last)?.into(),
         List => parts.collect::<Vec<_>>().into(),
@@ -233,30 +248,33 @@ fn parse(form: Form, texts: &[String]) -> Result<Value, String> {
 }
 
 /// Parses a boolean as Go does.
-fn switch(text: &str) -> Result<bool, String> {
+fn switch(text: &str) -> Result<bool, ValueError> {
     match text {
         "1" | "t" | "T" | "true" | "True" | "TRUE" => Ok(true),
         "0" | "f" | "F" | "false" | "False" | "FALSE" => Ok(false),
-        _ => Err(format!("{text:?} is neither true nor false")),
+        _ => Err(ValueError::Switch(text.into())),
     }
 }
 
-fn pairs<'a>(parts: impl Iterator<Item = &'a str>, between: char) -> Result<Value, String> {
+fn pairs<'a>(parts: impl Iterator<Item = &'a str>, between: char) -> Result<Value, ValueError> {
     let pair = |part: &str| {
         let (key, value) = part
             .split_once(between)
-            .ok_or_else(|| format!("{part:?} is not KEY{between}VALUE"))?;
+            .ok_or_else(|| ValueError::Pair(part.into(), between))?;
         Ok((key.trim().to_owned(), value.trim().into()))
     };
-    parts.map(pair).collect::<Result<_, String>>().map(Value::Object)
+    parts
+        .map(pair)
+        .collect::<Result<_, ValueError>>()
+        .map(Value::Object)
 }
 
-fn taint(text: &str) -> Result<Value, String> {
+fn taint(text: &str) -> Result<Value, ValueError> {
     let (key, effect) = text
         .rsplit_once(':')
-        .ok_or_else(|| format!("{text:?} is not key[=value]:effect"))?;
+        .ok_or_else(|| ValueError::Taint(text.into()))?;
     if !matches!(effect, "NoSchedule" | "PreferNoSchedule" | "NoExecute") {
-        return Err(format!("invalid taint effect: {effect}"));
+        return Err(ValueError::Effect(effect.into()));
     }
     Ok(match key.split_once('=') {
         Some((key, value)) => json!({"key": key, "value": value, "effect": effect}),
@@ -276,13 +294,10 @@ mod tests {
         flags: FieldFlags,
     }
 
-    fn written(flags: &[&str]) -> Result<Value, String> {
-        let program = Program::try_parse_from([&["kubelet"], flags].concat()).map_err(|e| e.to_string())?;
+    fn written(flags: &[&str]) -> anyhow::Result<Value> {
+        let program = Program::try_parse_from([&["kubelet"], flags].concat())?;
         let mut configuration = json!({"maxPods": 7, "systemReserved": {"pid": "9"}});
-        program
-            .flags
-            .write_over(&mut configuration)
-            .map_err(|e| e.to_string())?;
+        program.flags.write_over(&mut configuration)?;
         Ok(configuration)
     }
 
@@ -333,7 +348,7 @@ mod tests {
             ("--register-with-taints=k:Never", "invalid taint effect: Never"),
             ("--no-such-flag", "unexpected argument"),
         ] {
-            let error = written(&[flag]).unwrap_err();
+            let error = written(&[flag]).unwrap_err().to_string();
             assert!(error.contains(why), "{flag}: {error}");
         }
     }

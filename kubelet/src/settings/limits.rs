@@ -39,7 +39,7 @@ pub const NODE_STATUS_IMAGES_MAX: usize = 50;
 pub const RELIST_WITH_EVENTS: Duration = Duration::from_secs(60);
 pub const RELIST_WITHOUT_EVENTS: Duration = Duration::from_secs(1);
 /// How often the node's own resources are looked at, and pods' limits of storage.
-pub const EVICTION_LOOK_EVERY: Duration = Duration::from_secs(10);
+pub const EVICTION_INTERVAL: Duration = Duration::from_secs(10);
 pub const STORAGE_LIMITS_EVERY: Duration = Duration::from_secs(60);
 /// Seconds a pod has to end when the node cannot wait, and how long its end is waited for.
 pub const EVICTION_GRACE_S: i64 = 1;

@@ -419,15 +419,14 @@ mod tests {
     use super::*;
     use clap::Parser;
 
-    fn config(flags: &[&str]) -> Result<Config, String> {
+    fn config(flags: &[&str]) -> anyhow::Result<Config> {
         let always = [
             "kubelet",
             "--hostname-override=N1",
             "--node-ip=10.0.0.1",
             "--resolv-conf=",
         ];
-        Config::try_from(&Flags::try_parse_from([&always, flags].concat()).unwrap())
-            .map_err(|error| error.to_string())
+        Config::try_from(&Flags::try_parse_from([&always, flags].concat()).unwrap()).map_err(Into::into)
     }
 
     #[test]
@@ -453,7 +452,7 @@ mod tests {
 
     #[test]
     fn what_is_reserved_adds_up() {
-        let reserved = |flags: &[&str]| Ok::<_, String>(config(flags)?.reserved);
+        let reserved = |flags: &[&str]| anyhow::Ok(config(flags)?.reserved);
         let both = reserved(&[
             "--system-reserved=cpu=200m,memory=1Gi",
             "--kube-reserved=cpu=1,pid=100",
@@ -468,7 +467,7 @@ mod tests {
             ("--kube-reserved=cpu=much", "kubeReserved: cpu:"),
             ("--reserved-cpus=3-1", "not a list of CPUs"),
         ] {
-            let error = reserved(&[flag]).unwrap_err();
+            let error = reserved(&[flag]).unwrap_err().to_string();
             assert!(error.contains(why), "{error}");
         }
     }
@@ -483,7 +482,7 @@ mod tests {
             ("--runonce", "runs until it is stopped"),
             ("--tls-min-version=TLS1", "tlsMinVersion"),
         ] {
-            let error = config(&[flag]).unwrap_err();
+            let error = config(&[flag]).unwrap_err().to_string();
             assert!(error.contains(why), "{flag}: {error}");
         }
     }
@@ -518,7 +517,7 @@ mod tests {
             (2 << 30, 1)
         );
         write("30.conf", "nonsense: 1");
-        let error = config(&files).unwrap_err();
+        let error = config(&files).unwrap_err().to_string();
         assert!(error.contains("30.conf: nonsense: unknown field"), "{error}");
     }
 

@@ -252,8 +252,8 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    fn thresholds(file: Value) -> Result<Thresholds, String> {
-        Thresholds::new(&file::typed(file).unwrap().0).map_err(|error| error.to_string())
+    fn thresholds(file: Value) -> anyhow::Result<Thresholds> {
+        Thresholds::new(&file::typed(file).unwrap().0).map_err(Into::into)
     }
 
     fn left(memory: u64, disk_percent: u64) -> Left {

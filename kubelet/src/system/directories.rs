@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::net::unix::pipe::Receiver;
 
 /// The polling interval for a directory that cannot be watched; upstream's 20 s.
-const LOOK_AGAIN: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_secs(20);
 
 /// Changes from now on; none where a directory cannot be watched (it may not exist yet).
 pub fn watch<P: AsRef<Path>>(directories: &[P], flags: AddWatchFlags) -> Option<Receiver> {
@@ -22,6 +22,6 @@ pub fn watch<P: AsRef<Path>>(directories: &[P], flags: AddWatchFlags) -> Option<
 pub async fn changed(watch: Option<Receiver>) {
     match watch {
         Some(watch) if watch.readable().await.is_ok() => {}
-        _ => tokio::time::sleep(LOOK_AGAIN).await,
+        _ => tokio::time::sleep(POLL_INTERVAL).await,
     }
 }

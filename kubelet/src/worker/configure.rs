@@ -13,6 +13,25 @@ use keelson_proto::cri::v1::{ContainerConfig, RuntimeHandlerFeatures};
 use std::path::Path;
 use std::sync::Arc;
 
+/// The message of a `CreateContainerConfigError`.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Error {
+    #[error(transparent)]
+    NonRoot(#[from] security::NonRootError),
+    #[error(transparent)]
+    Device(#[from] crate::resources::devices::Error),
+    #[error(transparent)]
+    Environment(#[from] env::Error),
+    #[error(transparent)]
+    Mount(#[from] container_mounts::Error),
+    #[error("{0}")]
+    ObjectUnavailable(String),
+    #[error("cannot create {}: {}", .0.display(), .1)]
+    LogDirectory(std::path::PathBuf, std::io::Error),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+}
+
 impl Worker {
     /// The features of the runtime handler that runs the pod's sandbox.
     pub(super) fn handler_features(&self) -> RuntimeHandlerFeatures {
@@ -22,25 +41,16 @@ impl Worker {
             .handler(self.seen.runtime.sandbox().map_or("", |s| &s.runtime_handler))
     }
 
-    /// The container's configuration, or the message of its `CreateContainerConfigError`.
+    /// The container's configuration.
     pub(super) async fn configure(
         &self,
         start: &Start,
         container: &Container,
         image: &Ensured,
-    ) -> Result<ContainerConfig, String> {
+    ) -> Result<ContainerConfig, Error> {
         security::verify_non_root(&self.pod, container, &image.user)?;
-        let devices = self
-            .host
-            .devices
-            .prepare(&self.pod, container)
-            .await
-            .map_err(|e| e.to_string())?;
-        let claimed = self
-            .host
-            .claims
-            .cdi_devices(&self.pod, container)
-            .map_err(|e| e.to_string())?;
+        let devices = self.host.devices.prepare(&self.pod, container).await?;
+        let claimed = self.host.claims.cdi_devices(&self.pod, container)?;
         let mut sources = self.env_sources(container).await?;
         let (host, pod, container, image) = (
             self.host.clone(),
@@ -51,13 +61,13 @@ impl Worker {
         let (kind, restart_count, hosts) = (start.kind, start.restart_count, self.hosts_text());
         let (target_id, features) = (self.target_id(kind, &start.name), self.handler_features());
         // File access can hang on a network volume, and must then block only this pod.
-        let build = move || -> Result<ContainerConfig, String> {
+        let build = move || -> Result<ContainerConfig, Error> {
             let (settings, root) = (&host.settings, &host.settings.root_dir);
             // CRI-O does not create the container's log directory.
             let logs =
                 Path::new(&sandbox_config::log_directory(&settings.pod_logs_dir, &pod)).join(&container.name);
-            std::fs::create_dir_all(&logs).map_err(|e| format!("cannot create {}: {e}", logs.display()))?;
-            sources.files = container_mounts::env_files(root, &pod, &container).map_err(|e| e.to_string())?;
+            std::fs::create_dir_all(&logs).map_err(|e| Error::LogDirectory(logs, e))?;
+            sources.files = container_mounts::env_files(root, &pod, &container)?;
             let env = env::of_container(&pod, &container, &sources)?;
             let inputs = MountInputs {
                 root,
@@ -71,22 +81,17 @@ impl Worker {
                 restart_count,
                 image_ref: &image.id,
                 env: &env,
-                mounts: container_mounts::prepare(&pod, &container, &inputs).map_err(|e| e.to_string())?,
+                mounts: container_mounts::prepare(&pod, &container, &inputs)?,
                 image_user: image.user,
                 target_id: target_id.as_deref(),
                 node: &settings.limits,
                 security: &settings.security,
             };
             let mut config = container_config::render(&pod, &container, inputs);
-            config.devices =
-                container_mounts::block_devices(root, &pod, &container).map_err(|e| e.to_string())?;
+            config.devices = container_mounts::block_devices(root, &pod, &container)?;
             Ok(config)
         };
-        let mut config = self
-            .in_flight
-            .spawn_blocking(build)
-            .await
-            .map_err(|error| error.to_string())??;
+        let mut config = self.in_flight.spawn_blocking(build).await??;
         config.cdi_devices = claimed;
         for response in devices {
             crate::resources::devices::assignment::apply(response, &mut config);
@@ -121,7 +126,7 @@ impl Worker {
     }
 
     /// Everything the container's environment names, fetched.
-    async fn env_sources(&self, container: &Container) -> Result<env::Sources, String> {
+    async fn env_sources(&self, container: &Container) -> Result<env::Sources, Error> {
         let mut sources = env::Sources {
             services: self.visible_services(),
             host_ips: self.host.settings.host_ips.clone(),
@@ -147,7 +152,7 @@ impl Worker {
             match self.host.objects.config_maps.get(uid, namespace, name).await {
                 Ok(map) => drop(sources.config_maps.insert(name.clone(), (*map).clone())),
                 Err(Missing::NotFound) => {}
-                Err(Missing::Failed(why)) => return Err(why),
+                Err(Missing::Failed(why)) => return Err(Error::ObjectUnavailable(why)),
             }
         }
         let secrets = vars.filter_map(|v| v.secret_key_ref.as_ref().map(|r| &r.name));
@@ -155,7 +160,7 @@ impl Worker {
             match self.host.objects.secrets.get(uid, namespace, name).await {
                 Ok(secret) => drop(sources.secrets.insert(name.clone(), (*secret).clone())),
                 Err(Missing::NotFound) => {}
-                Err(Missing::Failed(why)) => return Err(why),
+                Err(Missing::Failed(why)) => return Err(Error::ObjectUnavailable(why)),
             }
         }
         Ok(sources)

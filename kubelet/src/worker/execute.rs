@@ -21,6 +21,15 @@ const SANDBOX_RETRY_MAX_S: i64 = 60;
 const NETWORK_RETRY: SignedDuration = SignedDuration::from_secs(1);
 const KILL_RETRY: SignedDuration = SignedDuration::from_secs(5);
 
+/// Why the pod's runtime handler is unknown.
+#[derive(Debug, thiserror::Error)]
+enum RuntimeClassError {
+    #[error("runtimeclass.node.k8s.io \"{0}\" not found")]
+    NotFound(String),
+    #[error("failed to lookup RuntimeClass {}: {}", .0, keelson_base::error::chain(.1))]
+    Lookup(String, kube::Error),
+}
+
 impl Worker {
     /// Executes the actions in order; the first failure ends the round.
     pub(super) async fn execute(&mut self, actions: Vec<PodAction>) -> Next {
@@ -62,7 +71,7 @@ impl Worker {
                     );
                 }
                 let host = self.host.clone();
-                let _turn = host.turns.start().await;
+                let _permit = host.turns.start().await;
                 return self.create_sandbox_and_volumes(attempt).await;
             }
             PodAction::KillContainer {
@@ -129,7 +138,7 @@ impl Worker {
         }
         let handler = match self.runtime_handler().await {
             Ok(handler) => handler,
-            Err(why) => return self.sandbox_failed(&why),
+            Err(why) => return self.sandbox_failed(&why.to_string()),
         };
         if let Err(error) = self.ensure_user_namespace(&handler) {
             return self.sandbox_failed(&error.to_string());
@@ -170,18 +179,15 @@ impl Worker {
     }
 
     /// The handler of the pod's RuntimeClass; empty for the default.
-    async fn runtime_handler(&self) -> Result<String, String> {
+    async fn runtime_handler(&self) -> Result<String, RuntimeClassError> {
         let Some(name) = pod::runtime_class(&self.pod) else {
             return Ok(String::new());
         };
         let classes: Api<RuntimeClass> = Api::all(self.host.client.clone());
         match classes.get_opt(name).await {
             Ok(Some(class)) => Ok(class.handler),
-            Ok(None) => Err(format!("runtimeclass.node.k8s.io \"{name}\" not found")),
-            Err(error) => Err(format!(
-                "failed to lookup RuntimeClass {name}: {}",
-                keelson_base::error::chain(&error)
-            )),
+            Ok(None) => Err(RuntimeClassError::NotFound(name.into())),
+            Err(error) => Err(RuntimeClassError::Lookup(name.into(), error)),
         }
     }
 

@@ -14,8 +14,56 @@ use tokio::net::TcpStream;
 use url::{Position, Url};
 
 const HOOK_AGENT: &str = "kube-lifecycle/1.36";
-const NOT_TLS: &str = "http: server gave HTTP response to HTTPS client";
 const REDIRECTS_MAX: usize = 10;
+
+/// Why a hook or a probe failed, in the words of upstream's clients.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("{}", cri::describe(.0))]
+    Runtime(#[from] tonic::Status),
+    #[error("command '{command}' exited with {code}: {output}")]
+    Exit {
+        command: String,
+        code: i32,
+        output: String,
+    },
+    #[error("invalid handler: tcpSocket is not supported in lifecycle hooks")]
+    TcpHook,
+    #[error("couldn't find port: intstr in container")]
+    Port,
+    #[error("dial tcp {}: {}", .0, os_text(.1))]
+    Dial(String, std::io::Error),
+    #[error("Get \"{url}\": {source}")]
+    Get { url: String, source: Box<Error> },
+    #[error(transparent)]
+    Url(#[from] url::ParseError),
+    #[error("failed to parse Location header: {0}")]
+    Location(url::ParseError),
+    #[error("stopped after {REDIRECTS_MAX} redirects")]
+    Redirects,
+    #[error(transparent)]
+    Request(#[from] http::Error),
+    #[error(transparent)]
+    ServerName(#[from] rustls_pki_types::InvalidDnsNameError),
+    #[error("http: server gave HTTP response to HTTPS client")]
+    NotTls,
+    #[error(transparent)]
+    Handshake(std::io::Error),
+    #[error("EOF")]
+    Eof,
+    #[error(transparent)]
+    Http(#[from] hyper::Error),
+    #[error(transparent)]
+    GrpcAddress(tonic::transport::Error),
+    #[error("timeout: failed to connect service \"{0}\": {1}")]
+    GrpcConnect(String, tonic::transport::Error),
+    #[error("this server does not implement the grpc health protocol (grpc.health.v1.Health): {}", .0.message())]
+    GrpcUnimplemented(tonic::Status),
+    #[error("service unhealthy (responded with {:?}): {}", .0.code(), .0.message())]
+    GrpcFailed(tonic::Status),
+    #[error("service unhealthy (responded with \"{0}\")")]
+    NotServing(&'static str),
+}
 
 /// The answer to an HTTP request: status and the head of the body.
 pub struct HttpAnswer {
@@ -24,32 +72,29 @@ pub struct HttpAnswer {
     location: Option<String>,
 }
 
-/// Runs a lifecycle hook; the error is what its event and log say.
-pub async fn run_hook(
+/// Runs a lifecycle hook.
+pub(crate) async fn run_hook(
     cri: &Cri,
     id: &str,
     container: &Container,
     hook: &LifecycleHandler,
     ip: &str,
-) -> Result<(), String> {
+) -> Result<(), Error> {
     if let Some(exec) = &hook.exec {
         let command = exec.command.clone().unwrap_or_default();
-        let answer = cri
-            .exec_sync(id, command.clone(), 0)
-            .await
-            .map_err(|s| cri::describe(&s))?;
+        let answer = cri.exec_sync(id, command.clone(), 0).await?;
         if answer.exit_code != 0 {
             let output = String::from_utf8_lossy(&answer.stderr).into_owned();
-            return Err(format!(
-                "command '{}' exited with {}: {output}",
-                command.join(" "),
-                answer.exit_code
-            ));
+            return Err(Error::Exit {
+                command: command.join(" "),
+                code: answer.exit_code,
+                output,
+            });
         }
         return Ok(());
     }
     if hook.tcp_socket.is_some() {
-        return Err("invalid handler: tcpSocket is not supported in lifecycle hooks".into());
+        return Err(Error::TcpHook);
     }
     if let Some(sleep) = &hook.sleep {
         tokio::time::sleep(Duration::from_secs(sleep.seconds.max(0).unsigned_abs())).await;
@@ -62,9 +107,9 @@ pub async fn run_hook(
 }
 
 /// A hook succeeds once it is answered, whatever the status code. As upstream, HTTPS falls back to HTTP.
-async fn http_hook(container: &Container, get: &HTTPGetAction, ip: &str) -> Result<HttpAnswer, String> {
+async fn http_hook(container: &Container, get: &HTTPGetAction, ip: &str) -> Result<HttpAnswer, Error> {
     match http_get(container, get, ip, HOOK_AGENT).await {
-        Err(error) if error.ends_with(NOT_TLS) => {
+        Err(Error::Get { source, .. }) if matches!(*source, Error::NotTls) => {
             tracing::warn!(
                 container = container.name,
                 "an HTTPS lifecycle hook reached a plain HTTP port; retrying over HTTP"
@@ -83,7 +128,7 @@ async fn http_hook(container: &Container, get: &HTTPGetAction, ip: &str) -> Resu
 }
 
 /// The number of a port that may be a name.
-pub fn port(container: &Container, port: &IntOrString) -> Result<u16, String> {
+pub(crate) fn port(container: &Container, port: &IntOrString) -> Result<u16, Error> {
     let number = match port {
         IntOrString::Int(n) => Some(*n),
         IntOrString::String(name) => match container
@@ -99,7 +144,7 @@ pub fn port(container: &Container, port: &IntOrString) -> Result<u16, String> {
     number
         .and_then(|n| u16::try_from(n).ok())
         .filter(|n| *n > 0)
-        .ok_or_else(|| "couldn't find port: intstr in container".to_owned())
+        .ok_or(Error::Port)
 }
 
 pub fn join(host: &str, port: u16) -> String {
@@ -111,21 +156,21 @@ pub fn join(host: &str, port: u16) -> String {
 }
 
 /// Connects and closes.
-pub async fn tcp(host: &str, port: u16) -> Result<(), String> {
+pub(crate) async fn tcp(host: &str, port: u16) -> Result<(), Error> {
     let address = join(host, port);
     TcpStream::connect(&address)
         .await
         .map(drop)
-        .map_err(|e| format!("dial tcp {address}: {}", os_text(&e)))
+        .map_err(|e| Error::Dial(address, e))
 }
 
 /// Requests a URL of the container and follows redirects to the same host.
-pub async fn http_get(
+pub(crate) async fn http_get(
     container: &Container,
     get: &HTTPGetAction,
     ip: &str,
     agent: &str,
-) -> Result<HttpAnswer, String> {
+) -> Result<HttpAnswer, Error> {
     let host = get.host.as_deref().filter(|h| !h.is_empty()).unwrap_or(ip);
     let scheme = get.scheme.as_deref().unwrap_or("HTTP");
     let path = get.path.as_deref().unwrap_or_default();
@@ -135,8 +180,11 @@ pub async fn http_get(
         join(host, port(container, &get.port)?),
         path.strip_prefix('/').unwrap_or(path)
     );
-    let fail = |why: String| format!("Get \"{text}\": {why}");
-    let mut url = Url::parse(&text).map_err(|e| fail(e.to_string()))?;
+    let fail = |error| Error::Get {
+        url: text.clone(),
+        source: Box::new(error),
+    };
+    let mut url = Url::parse(&text).map_err(|e| fail(e.into()))?;
     for _ in 0..REDIRECTS_MAX {
         let answer = request(&url, get, agent).await.map_err(fail)?;
         let location = answer
@@ -145,14 +193,14 @@ pub async fn http_get(
             .filter(|_| matches!(answer.status, 301..=303 | 307 | 308));
         match location.map(|location| url.join(location)) {
             Some(Ok(next)) if next.host() == url.host() => url = next,
-            Some(Err(error)) => return Err(fail(format!("failed to parse Location header: {error}"))),
+            Some(Err(error)) => return Err(fail(Error::Location(error))),
             _ => return Ok(answer),
         }
     }
-    Err(fail(format!("stopped after {REDIRECTS_MAX} redirects")))
+    Err(fail(Error::Redirects))
 }
 
-async fn request(url: &Url, get: &HTTPGetAction, agent: &str) -> Result<HttpAnswer, String> {
+async fn request(url: &Url, get: &HTTPGetAction, agent: &str) -> Result<HttpAnswer, Error> {
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
     let address = join(host, url.port_or_known_default().unwrap_or_default());
     let mut request = http::Request::get(&url[Position::BeforePath..Position::AfterQuery]);
@@ -173,36 +221,34 @@ async fn request(url: &Url, get: &HTTPGetAction, agent: &str) -> Result<HttpAnsw
             request = request.header(name, value);
         }
     }
-    let request = request.body(Empty::new()).map_err(|e| e.to_string())?;
+    let request = request.body(Empty::new())?;
     let stream = TcpStream::connect(&address)
         .await
-        .map_err(|e| format!("dial tcp {address}: {}", os_text(&e)))?;
+        .map_err(|e| Error::Dial(address, e))?;
     // Hooks have no timeout, so only keepalive notices a peer that has vanished.
     keelson_base::socket::long_lived(&stream);
     if url.scheme() != "https" {
         return exchange(stream, request).await;
     }
-    let name = ServerName::try_from(host.to_owned()).map_err(|e| e.to_string())?;
+    let name = ServerName::try_from(host.to_owned())?;
     let stream = tokio_rustls::TlsConnector::from(unverified())
         .connect(name, stream)
         .await;
-    exchange(stream.map_err(|e| handshake_text(&e))?, request).await
+    exchange(stream.map_err(handshake_error)?, request).await
 }
 
-fn handshake_text(error: &std::io::Error) -> String {
+fn handshake_error(error: std::io::Error) -> Error {
     match error.get_ref().and_then(|cause| cause.downcast_ref()) {
-        Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => NOT_TLS.into(),
-        _ => error.to_string(),
+        Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => Error::NotTls,
+        _ => Error::Handshake(error),
     }
 }
 
-async fn exchange<S>(stream: S, request: http::Request<Empty<bytes::Bytes>>) -> Result<HttpAnswer, String>
+async fn exchange<S>(stream: S, request: http::Request<Empty<bytes::Bytes>>) -> Result<HttpAnswer, Error>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-        .await
-        .map_err(|e| e.to_string())?;
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     let driver = tokio::spawn(connection);
     let answer = sender.send_request(request).await;
     let answer = match answer {
@@ -210,9 +256,9 @@ where
         Err(error) => {
             driver.abort();
             return Err(if error.is_incomplete_message() {
-                "EOF".into()
+                Error::Eof
             } else {
-                error.to_string()
+                error.into()
             });
         }
     };
@@ -256,7 +302,7 @@ fn unverified() -> Arc<rustls::ClientConfig> {
 }
 
 /// `grpc.health.v1.Health/Check`.
-pub async fn grpc(host: &str, port: u16, service: &str) -> Result<(), String> {
+pub(crate) async fn grpc(host: &str, port: u16, service: &str) -> Result<(), Error> {
     #[derive(Clone, PartialEq, prost::Message)]
     struct HealthCheckRequest {
         #[prost(string, tag = "1")]
@@ -268,13 +314,11 @@ pub async fn grpc(host: &str, port: u16, service: &str) -> Result<(), String> {
         status: i32,
     }
     let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", join(host, port)))
-        .map_err(|e| e.to_string())?;
-    let unreachable = |e: &dyn std::error::Error| {
-        format!("timeout: failed to connect service \"{}\": {e}", join(host, port))
-    };
-    let channel = endpoint.connect().await.map_err(|e| unreachable(&e))?;
+        .map_err(Error::GrpcAddress)?;
+    let unreachable = |error| Error::GrpcConnect(join(host, port), error);
+    let channel = endpoint.connect().await.map_err(unreachable)?;
     let mut client = tonic::client::Grpc::new(channel);
-    client.ready().await.map_err(|e| unreachable(&e))?;
+    client.ready().await.map_err(unreachable)?;
     let codec = tonic_prost::ProstCodec::<HealthCheckRequest, HealthCheckResponse>::default();
     let path = http::uri::PathAndQuery::from_static("/grpc.health.v1.Health/Check");
     let request = tonic::Request::new(HealthCheckRequest {
@@ -284,22 +328,16 @@ pub async fn grpc(host: &str, port: u16, service: &str) -> Result<(), String> {
         .unary(request, path, codec)
         .await
         .map_err(|s| match s.code() {
-            tonic::Code::Unimplemented => {
-                "this server does not implement the grpc health protocol (grpc.health.v1.Health): ".to_owned()
-                    + s.message()
-            }
-            code => format!("service unhealthy (responded with {code:?}): {}", s.message()),
+            tonic::Code::Unimplemented => Error::GrpcUnimplemented(s),
+            _ => Error::GrpcFailed(s),
         })?;
     match answer.into_inner().status {
         1 => Ok(()),
-        status => Err(format!(
-            "service unhealthy (responded with \"{}\")",
-            match status {
-                2 => "NOT_SERVING",
-                3 => "SERVICE_UNKNOWN",
-                _ => "UNKNOWN",
-            }
-        )),
+        status => Err(Error::NotServing(match status {
+            2 => "NOT_SERVING",
+            3 => "SERVICE_UNKNOWN",
+            _ => "UNKNOWN",
+        })),
     }
 }
 

@@ -8,8 +8,7 @@ use crate::resources::images::Images;
 use crate::resources::metrics::Metrics;
 use crate::resources::node_settings::Settings;
 use crate::resources::objects::Objects;
-use crate::resources::release::{ReleaseError, release};
-use crate::resources::turns::Turns;
+use crate::resources::throttle::Throttle;
 use crate::resources::volumes::Volumes;
 use crate::rules::eviction::pressure::Conditions;
 use crate::worker::probes;
@@ -43,15 +42,10 @@ pub struct Host {
     /// The pressure conditions, maintained by `eviction`.
     pub pressure: watch::Sender<Conditions>,
     /// Bounds how many pods create sandboxes and containers at once, and holds removals back meanwhile.
-    pub turns: Turns,
+    pub turns: Throttle,
 }
 
 impl Host {
-    /// Releases a stopped pod's CPUs, claims and volumes.
-    pub async fn release(&self, pod_uid: &str) -> Result<(), ReleaseError> {
-        release(pod_uid, self.cpus.as_deref(), &self.claims, &self.volumes).await
-    }
-
     /// An event about something on this node.
     pub fn event(&self, on: ObjectReference, type_: EventType, reason: &str, message: impl Into<String>) {
         self.recorder.event_on(on, type_, reason, message);

@@ -56,7 +56,7 @@ struct Inbox {
 pub struct Mailbox {
     /// Held only briefly.
     inbox: Mutex<Inbox>,
-    news: Notify,
+    changed: Notify,
     /// What the worker knows of the runtime, to be compared with listings.
     fingerprint: Mutex<Vec<(String, i32)>>,
     /// The grace period in seconds once the pod has to go; shorter ones replace longer ones.
@@ -77,7 +77,7 @@ impl Mailbox {
                 eviction: None,
                 pending: None,
             }),
-            news: Notify::new(),
+            changed: Notify::new(),
             fingerprint: Mutex::default(),
             grace_s: watch::Sender::new(grace),
         }
@@ -113,7 +113,7 @@ impl Mailbox {
             self.terminate(grace_s);
         }
         if !same {
-            self.news.notify_one();
+            self.changed.notify_one();
         }
     }
 
@@ -121,7 +121,7 @@ impl Mailbox {
     pub fn put_gone(&self, last: &Pod) {
         self.inbox.lock().gone = true;
         self.terminate(pod::grace_period_s(last));
-        self.news.notify_one();
+        self.changed.notify_one();
     }
 
     /// What keeps the pod from being resized, if anything.
@@ -130,7 +130,7 @@ impl Mailbox {
         if inbox.pending != pending {
             inbox.pending = pending;
             drop(inbox);
-            self.news.notify_one();
+            self.changed.notify_one();
         }
     }
 
@@ -143,19 +143,19 @@ impl Mailbox {
         let grace_s = eviction.grace_s;
         self.inbox.lock().eviction = Some(eviction);
         self.terminate(grace_s);
-        self.news.notify_one();
+        self.changed.notify_one();
     }
 
     /// A container or sandbox of the pod changed its state.
     pub fn put_dirty(&self, id: &str) {
         self.inbox.lock().dirty.insert(id.to_owned());
-        self.news.notify_one();
+        self.changed.notify_one();
     }
 
     /// The runtime's whole view has to be read again.
     pub fn put_relist(&self) {
         self.inbox.lock().relist = true;
-        self.news.notify_one();
+        self.changed.notify_one();
     }
 
     /// Notes what the worker knows.
@@ -182,13 +182,13 @@ impl Mailbox {
 
     pub fn put_verdict(&self, verdict: Verdict) {
         self.inbox.lock().verdicts.push(verdict);
-        self.news.notify_one();
+        self.changed.notify_one();
     }
 
     /// An object that a volume is made from changed.
     pub fn put_volumes_changed(&self) {
         self.inbox.lock().refresh_volumes = true;
-        self.news.notify_one();
+        self.changed.notify_one();
     }
 
     /// Ready once the pod has to go.
@@ -204,7 +204,7 @@ impl Mailbox {
     }
 
     pub(super) async fn arrived(&self) {
-        self.news.notified().await;
+        self.changed.notified().await;
     }
 
     pub(super) fn take(&self) -> Mail {

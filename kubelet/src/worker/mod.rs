@@ -262,7 +262,7 @@ impl Worker {
             .waiting
             .retain(|name, _| plan.waiting.contains_key(name) || self.seen.retry_at.contains_key(name));
         for (name, waiting) in &plan.waiting {
-            self.tell_back_off(name, waiting);
+            self.report_back_off(name, waiting);
         }
         self.known.waiting.extend(plan.waiting.clone());
         self.probes.reconcile(&self.pod, &self.seen);

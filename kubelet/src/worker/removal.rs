@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 /// Removes everything the runtime still has of a pod, and its logs.
 pub async fn remove_pod(host: &Host, uid: &str) {
-    let _turn = host.turns.removal().await;
+    let _permit = host.turns.removal().await;
     let label_selector = HashMap::from([(labels::POD_UID.to_owned(), uid.to_owned())]);
     let filter = PodSandboxFilter {
         label_selector,

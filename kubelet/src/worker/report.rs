@@ -36,7 +36,7 @@ impl Worker {
     }
 
     /// The event of a container that is held back, once per attempt.
-    pub(super) fn tell_back_off(&self, name: &str, waiting: &Waiting) {
+    pub(super) fn report_back_off(&self, name: &str, waiting: &Waiting) {
         if self
             .known
             .waiting

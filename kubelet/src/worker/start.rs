@@ -77,7 +77,8 @@ impl Worker {
             .map_err(|error| self.creation_failed(start, CONFIG_ERROR, &error.to_string()))?;
         let image = self.ensure_image(start, container).await?;
         let configured = self.configure(start, container, &image).await;
-        let mut config = configured.map_err(|message| self.creation_failed(start, CONFIG_ERROR, &message))?;
+        let mut config =
+            configured.map_err(|error| self.creation_failed(start, CONFIG_ERROR, &error.to_string()))?;
         self.ensure_volume_images(start, container, &mut config).await?;
         if start.restart_count > 0 {
             // The container may have been resized while it was not running.
@@ -88,7 +89,7 @@ impl Worker {
         let pinned = self.pin(&start.name, &mut config).await;
         pinned.map_err(|error| self.creation_failed(start, CONFIG_ERROR, &error.to_string()))?;
         // The runtime can hang on a network volume, and must not keep a start slot from other pods then.
-        let turn = Some(host.turns.start().await).filter(|_| !Volumes::wait_for_others(&self.pod));
+        let permit = Some(host.turns.start().await).filter(|_| !Volumes::wait_for_others(&self.pod));
         let began = Instant::now();
         let id = self.create(start, config).await?;
         let (cri, created) = (host.cri.clone(), id.clone());
@@ -126,7 +127,7 @@ impl Worker {
         self.link_log(&start.name, start.restart_count, &id);
         self.observe_container(&id).await;
         host.metrics.step("container", began.elapsed());
-        drop(turn);
+        drop(permit);
         if let Some(cpus) = &host.cpus {
             // The shared pool may have changed since the container was configured.
             cpus.recheck();
@@ -144,15 +145,16 @@ impl Worker {
         let config = self.current_sandbox_config();
         let (host, pod) = (self.host.clone(), self.pod.clone());
         let on = pod::reference(&pod, Some((start.kind, &start.name)));
-        let tell = |type_, reason: &str, message: String| host.event(on.clone(), type_, reason, message);
+        let record_event =
+            |type_, reason: &str, message: String| host.event(on.clone(), type_, reason, message);
         let result = host
             .images
-            .ensure(&pod, container, &secrets, &config, &tell)
+            .ensure(&pod, container, &secrets, &config, &record_event)
             .await;
         host.metrics.step("image", began.elapsed());
         result.map_err(|error| {
             let message = format!("Error: {}", error.reason);
-            tell(EventType::Warning, "Failed", message);
+            record_event(EventType::Warning, "Failed", message);
             Failure {
                 reason: error.reason,
                 message: error.message,

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::sync::watch;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The stored pod and the recorded requests.
 #[derive(Clone, Default)]
@@ -74,7 +74,7 @@ impl Server {
 
     async fn until(&self, what: impl FnMut(&State) -> bool) -> State {
         let mut states = self.0.subscribe();
-        let reached = tokio::time::timeout(PATIENCE, states.wait_for(what)).await;
+        let reached = tokio::time::timeout(TIMEOUT, states.wait_for(what)).await;
         reached.expect("the server never got there").unwrap().clone()
     }
 }
@@ -230,7 +230,7 @@ async fn another_pod_of_the_name_is_left_alone() {
         ..Slot::new(&before)
     };
     sender.slots.lock().insert("before".into(), slot);
-    let rest = tokio::time::timeout(PATIENCE, sender.clone().drain("before".into()));
+    let rest = tokio::time::timeout(TIMEOUT, sender.clone().drain("before".into()));
     rest.await.expect("the sender never gives up");
     assert!(sender.slots.lock().is_empty() && server.pod().status.is_none());
 }

@@ -1,7 +1,9 @@
 //! Takes a pod down: stops containers gracefully, then sandboxes, then volumes and cgroups, then the API object.
 
+use super::Host;
 use super::{Next, Worker};
 use crate::resources::cri;
+use crate::resources::release::release;
 use crate::rules::plan::{PodEvent, next_phase};
 use crate::rules::pod;
 use keelson_client::EventType;
@@ -56,7 +58,13 @@ impl Worker {
             tokio::time::sleep(RETRY).await;
             return Next::Again;
         }
-        if let Err(error) = self.host.release(uid).await {
+        let Host {
+            cpus,
+            claims,
+            volumes,
+            ..
+        } = &*self.host;
+        if let Err(error) = release(uid, cpus.as_deref(), claims, volumes).await {
             tracing::warn!(pod = %pod::full_name(&self.pod), %error, "failed to release the pod's resources; retrying");
             tokio::time::sleep(VOLUME_RETRY).await;
             return Next::Again;
@@ -88,7 +96,7 @@ impl Worker {
     /// Stops the containers, then the sandboxes. Returns whether everything has stopped.
     pub(super) async fn kill_all(&mut self, grace_s: i64) -> bool {
         let host = self.host.clone();
-        let _turn = host.turns.stop();
+        let _permit = host.turns.stop();
         let mut ok = self.stop_containers(grace_s).await;
         for sandbox in self.seen.runtime.sandboxes.clone() {
             if let Err(status) = host.cri.stop_pod_sandbox(&sandbox.id).await {

@@ -10,7 +10,7 @@ use crate::pods::EvictPods;
 use crate::resources::cgroups::Cgroups;
 use crate::resources::cri::{self, Cri};
 use crate::resources::node_settings::Settings;
-use crate::rules::eviction::pressure::{Conditions, Pressure, Starved};
+use crate::rules::eviction::pressure::{Conditions, Pressure, Shortage};
 use crate::rules::eviction::rank;
 use crate::rules::node::object;
 use crate::rules::pod;
@@ -41,7 +41,7 @@ pub(crate) struct Inputs {
 
 /// Runs the eviction loop.
 pub(crate) async fn run(inputs: Inputs, pods: Arc<dyn EvictPods>) {
-    let mut guard = Guard {
+    let mut evictor = Evictor {
         own_image_fs: usage::has_own_image_fs(&inputs.settings),
         inputs,
         pods,
@@ -50,19 +50,19 @@ pub(crate) async fn run(inputs: Inputs, pods: Arc<dyn EvictPods>) {
         reserve: None,
     };
     loop {
-        match guard.round().await {
+        match evictor.round().await {
             // Whether that was enough is seen at once.
             Ok(true) => {}
-            Ok(false) => tokio::time::sleep(limits::EVICTION_LOOK_EVERY).await,
+            Ok(false) => tokio::time::sleep(limits::EVICTION_INTERVAL).await,
             Err(status) => {
                 tracing::warn!(error = %cri::describe(&status), "cannot read resource usage; skipping eviction");
-                tokio::time::sleep(limits::EVICTION_LOOK_EVERY).await;
+                tokio::time::sleep(limits::EVICTION_INTERVAL).await;
             }
         }
     }
 }
 
-struct Guard {
+struct Evictor {
     inputs: Inputs,
     pods: Arc<dyn EvictPods>,
     pressure: Pressure,
@@ -73,17 +73,17 @@ struct Guard {
     reserve: Option<Vec<std::fs::File>>,
 }
 
-impl Guard {
+impl Evictor {
     /// One look; true when a pod had to go.
     async fn round(&mut self) -> Result<bool, tonic::Status> {
-        let starved = self.look();
+        let shortage = self.evaluate();
         if self.inputs.isolates_storage && self.limits_seen.elapsed() >= limits::STORAGE_LIMITS_EVERY {
             self.limits_seen = Instant::now();
             if self.enforce_limits().await? {
                 return Ok(true);
             }
         }
-        let Some(starved) = starved else {
+        let Some(shortage) = shortage else {
             self.reserve.get_or_insert_with(|| {
                 reserve::allocate(&self.inputs.settings.image_root).unwrap_or_else(|error| {
                     tracing::warn!(%error, "cannot reserve disk space; evictions may stall on a full disk");
@@ -92,43 +92,43 @@ impl Guard {
             });
             return Ok(false);
         };
-        let resource = starved.signal.resource();
+        let resource = shortage.signal.resource();
         let node = object::reference(&self.inputs.settings.node_name);
         let message = format!("Attempting to reclaim {resource}");
         self.inputs
             .recorder
             .event_on(node, EventType::Warning, "EvictionThresholdMet", message);
-        if starved.signal.is_disk() {
+        if shortage.signal.is_disk() {
             // On a full disk the runtime may be unable to record the removal.
             if let Err(status) = image_gc::free(&self.inputs.images, &*self.pods, u64::MAX).await {
                 tracing::warn!(error = %cri::describe(&status), "failed to remove unused images");
             }
-            if self.look().is_none() {
+            if self.evaluate().is_none() {
                 return Ok(false);
             }
         }
-        let candidates = self.measure(self.candidates(), starved.signal.is_disk()).await?;
-        let Some(victim) = rank::first(candidates, starved.signal, self.own_image_fs) else {
+        let candidates = self.measure(self.candidates(), shortage.signal.is_disk()).await?;
+        let Some(victim) = rank::first(candidates, shortage.signal, self.own_image_fs) else {
             tracing::warn!(resource, "eviction threshold met, but no pod can be evicted");
             return Ok(false);
         };
-        let message = rank::message(&victim, &starved);
-        self.evict(&victim.pod, message, self.grace_s(&victim.pod, &starved), true)
+        let message = rank::message(&victim, &shortage);
+        self.evict(&victim.pod, message, self.grace_s(&victim.pod, &shortage), true)
             .await;
         Ok(true)
     }
 
     /// Evaluates the thresholds and publishes the pressure conditions.
-    fn look(&mut self) -> Option<Starved> {
+    fn evaluate(&mut self) -> Option<Shortage> {
         let settings = &self.inputs.settings;
         let left = usage::left(settings);
-        let (conditions, starved) = self.pressure.look(&settings.thresholds, &left, Timestamp::now());
-        self.inputs.pressure.send_if_modified(|told| {
-            let news = *told != conditions;
-            *told = conditions;
-            news
+        let (conditions, shortage) = self.pressure.look(&settings.thresholds, &left, Timestamp::now());
+        self.inputs.pressure.send_if_modified(|published| {
+            let changed = *published != conditions;
+            *published = conditions;
+            changed
         });
-        starved
+        shortage
     }
 
     async fn measure(&self, pods: Vec<Arc<Pod>>, disk: bool) -> Result<Vec<rank::Candidate>, tonic::Status> {
@@ -167,10 +167,10 @@ impl Guard {
         Ok(any)
     }
 
-    fn grace_s(&self, pod: &Pod, starved: &Starved) -> i64 {
+    fn grace_s(&self, pod: &Pod, shortage: &Shortage) -> i64 {
         let most = self.inputs.settings.thresholds.soft_grace_max_s;
         match pod::grace_period_s(pod) {
-            _ if starved.hard => limits::EVICTION_GRACE_S,
+            _ if shortage.hard => limits::EVICTION_GRACE_S,
             // Less than nothing leaves it to the pod.
             own if most < 0 => own,
             own => own.min(most),

@@ -41,9 +41,8 @@ pub(crate) struct Inputs {
 
 /// Registers and unregisters plugins as their sockets come and go.
 pub(crate) async fn follow(registry: PathBuf, inputs: Inputs) {
-    if let Err(error) = inputs.csi_drivers.initialize().await {
-        tracing::warn!(
-            error,
+    if let Err(error) = inputs.csi_drivers.ensure_csi_node().await {
+        tracing::warn!(%error,
             "failed to create the CSINode; retrying when a driver registers"
         );
     }
@@ -76,11 +75,11 @@ pub(crate) async fn follow(registry: PathBuf, inputs: Inputs) {
 
 fn begin(registration: Registration, socket: PathBuf, inputs: &Inputs) -> Plugin {
     let (name, inputs) = (Arc::<OnceLock<String>>::default(), inputs.clone());
-    let told = name.clone();
+    let driver_name = name.clone();
     let task = tokio::spawn(async move {
         let mut pause = RETRY_MIN;
-        while let Err(error) = registration::register(registration, &socket, &told, &inputs).await {
-            tracing::warn!(socket = %socket.display(), error, "plugin registration failed; retrying");
+        while let Err(error) = registration::register(registration, &socket, &driver_name, &inputs).await {
+            tracing::warn!(socket = %socket.display(), %error, "plugin registration failed; retrying");
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(RETRY_MAX);
         }

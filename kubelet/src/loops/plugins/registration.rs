@@ -13,19 +13,38 @@ use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Why a plugin is not registered.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Error {
+    #[error("{action} at socket {}: {}", .socket.display(), cri::describe(.status))]
+    Call {
+        action: &'static str,
+        socket: PathBuf,
+        status: tonic::Status,
+    },
+    #[error("no handler registered for plugin type: {0}")]
+    UnknownType(String),
+    #[error(transparent)]
+    Csi(#[from] crate::resources::volumes::csi::Error),
+    #[error(transparent)]
+    Device(#[from] crate::resources::devices::Error),
+}
+
 /// Registers the plugin at a socket. For a CSI driver, sets `name` as soon as it is known.
 pub(super) async fn register(
     registration: Registration,
     socket: &Path,
     name: &OnceLock<String>,
     inputs: &Inputs,
-) -> Result<(), String> {
+) -> Result<(), Error> {
     let mut client = RegistrationClient::new(socket::channel(socket.to_owned()));
-    let failed = |what: &str, status: &tonic::Status| {
-        format!("{what} at socket {}: {}", socket.display(), cri::describe(status))
+    let failed = |action, status| Error::Call {
+        action,
+        socket: socket.into(),
+        status,
     };
     let info = (client.get_info(socket::request(InfoRequest {}, TIMEOUT)).await)
-        .map_err(|status| failed("failed to get plugin info using RPC GetInfo", &status))?
+        .map_err(|status| failed("failed to get plugin info using RPC GetInfo", status))?
         .into_inner();
     let outcome = match info.r#type.as_str() {
         "CSIPlugin" => {
@@ -34,8 +53,9 @@ pub(super) async fn register(
             let endpoint = endpoint(&info, socket);
             inputs
                 .csi_drivers
-                .register(registration, name, &endpoint, &info.supported_versions)
+                .add(registration, name, &endpoint, &info.supported_versions)
                 .await
+                .map_err(Error::from)
         }
         "DRAPlugin" => inputs
             .claims
@@ -45,15 +65,15 @@ pub(super) async fn register(
                 endpoint(&info, socket),
                 &info.supported_versions,
             )
-            .map_err(|e| e.to_string()),
+            .map_err(Error::from),
         "DevicePlugin" => inputs
             .devices
             .connect(&info.name, endpoint(&info, socket), &info.supported_versions)
             .await
-            .map_err(|e| e.to_string()),
-        other => Err(format!("no handler registered for plugin type: {other}")),
+            .map_err(Error::from),
+        other => Err(Error::UnknownType(other.into())),
     };
-    let error = outcome.as_ref().err().cloned().unwrap_or_default();
+    let error = outcome.as_ref().err().map(Error::to_string).unwrap_or_default();
     let status = RegistrationStatus {
         plugin_registered: outcome.is_ok(),
         error: match error.is_empty() {
@@ -61,12 +81,13 @@ pub(super) async fn register(
             false => format!("RegisterPlugin error -- {error}"),
         },
     };
-    let told = client
+    let notified = client
         .notify_registration_status(socket::request(status, TIMEOUT))
         .await;
     outcome?;
-    told.map(drop)
-        .map_err(|status| failed("failed to send registration status", &status))
+    notified
+        .map(drop)
+        .map_err(|status| failed("failed to send registration status", status))
 }
 
 fn endpoint(info: &PluginInfo, socket: &Path) -> PathBuf {

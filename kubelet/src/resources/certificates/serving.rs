@@ -349,7 +349,7 @@ mod tests {
         handshake: &Handshake,
         root: &Signer,
         ip: &str,
-    ) -> Result<u8, String> {
+    ) -> anyhow::Result<u8> {
         let mut roots = rustls::RootCertStore::empty();
         roots.add(root.root.clone()).unwrap();
         let client = tls::client_config_trusting(roots, None).unwrap();
@@ -365,8 +365,8 @@ mod tests {
         };
         let ask = async {
             let stream = TcpStream::connect(address).await.unwrap();
-            let mut stream = connector.connect(name, stream).await.map_err(|e| e.to_string())?;
-            stream.read_u8().await.map_err(|e| e.to_string())
+            let mut stream = connector.connect(name, stream).await?;
+            stream.read_u8().await.map_err(Into::into)
         };
         tokio::join!(serve, ask).1
     }
@@ -377,7 +377,11 @@ mod tests {
         let serving = Serving::new(dir.path(), "n1", None, &Registry::default());
         let wanted = names(&[("InternalIP", "10.0.0.1")]);
         let signer = Signer::new(Duration::ZERO, false);
-        let failed = serving.obtain(&signer.client(), &wanted).await.unwrap_err();
+        let failed = serving
+            .obtain(&signer.client(), &wanted)
+            .await
+            .unwrap_err()
+            .to_string();
         assert!(failed.to_string().contains("about to expire"), "{failed}");
     }
 
@@ -394,7 +398,8 @@ mod tests {
 
         let refused = answer(&server, &handshake, &signer, "10.0.0.1")
             .await
-            .unwrap_err();
+            .unwrap_err()
+            .to_string();
         assert!(refused.contains("InternalError"), "{refused}");
         assert!(registry.render_registered().contains("ttl_seconds inf"));
 
@@ -405,7 +410,7 @@ mod tests {
         for (count, ip) in ["10.0.0.1", "10.0.0.2"].into_iter().enumerate() {
             wanted.send_replace(names(&[("Hostname", "n1"), ("InternalIP", ip)]));
             let signed = async {
-                while answer(&server, &handshake, &signer, ip).await != Ok(7) {
+                while answer(&server, &handshake, &signer, ip).await.ok() != Some(7) {
                     tokio::time::sleep(Duration::from_millis(10)).await;
                 }
             };

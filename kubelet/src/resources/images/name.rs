@@ -1,8 +1,19 @@
 //! Image names: the check and the default tag of the reference grammar (distribution/reference).
 
+/// The text is not an image reference.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("couldn't parse image name \"{0}\": invalid reference format")]
+    Invalid(String),
+    #[error(
+        "couldn't parse image name \"{image}\": invalid reference format: repository name ({path}) must be lowercase"
+    )]
+    Uppercase { image: String, path: String },
+}
+
 /// The name with `:latest` where it has neither tag nor digest, or why it is no name.
-pub fn with_default_tag(image: &str) -> Result<String, String> {
-    let invalid = || format!("couldn't parse image name \"{image}\": invalid reference format");
+pub(crate) fn with_default_tag(image: &str) -> Result<String, Error> {
+    let invalid = || Error::Invalid(image.into());
     let (name, tag, digest) = split(image);
     if digest.is_some_and(|d| !is_digest(d)) || tag.is_some_and(|t| !is_tag(t)) {
         return Err(invalid());
@@ -10,10 +21,10 @@ pub fn with_default_tag(image: &str) -> Result<String, String> {
     let repository = repository(image);
     let (_, path) = repository.split_once('/').unwrap_or_default();
     if path.bytes().any(|b| b.is_ascii_uppercase()) {
-        return Err(format!(
-            "{}: repository name ({path}) must be lowercase",
-            invalid()
-        ));
+        return Err(Error::Uppercase {
+            image: image.into(),
+            path: path.into(),
+        });
     }
     if !is_name(name) {
         return Err(invalid());
@@ -128,7 +139,7 @@ mod tests {
             assert!(with_default_tag(image).is_err(), "{image}");
         }
         assert_eq!(
-            with_default_tag("NGINX").unwrap_err(),
+            with_default_tag("NGINX").unwrap_err().to_string(),
             "couldn't parse image name \"NGINX\": invalid reference format: repository name (library/NGINX) must be lowercase"
         );
         for (image, whole) in [

@@ -41,7 +41,7 @@ pub struct ImageError {
 }
 
 /// Records an event about the container.
-pub type Tell<'a> = &'a (dyn Fn(EventType, &str, String) + Send + Sync);
+pub type EventSink<'a> = &'a (dyn Fn(EventType, &str, String) + Send + Sync);
 
 /// The node's images.
 pub struct Images {
@@ -85,12 +85,12 @@ impl Images {
         container: &Container,
         secrets: &[Secret],
         sandbox: &PodSandboxConfig,
-        tell: Tell<'_>,
+        record_event: EventSink<'_>,
     ) -> Result<Ensured, ImageError> {
         let wanted = container.image.as_deref().unwrap_or_default();
         let image = name::with_default_tag(wanted).map_err(|why| {
             let message = format!("Failed to apply default image tag \"{wanted}\": {why}");
-            tell(EventType::Warning, "InspectFailed", message.clone());
+            record_event(EventType::Warning, "InspectFailed", message.clone());
             ImageError {
                 reason: "InvalidImageName",
                 message,
@@ -99,7 +99,7 @@ impl Images {
         })?;
         let present = self.cri.image_status(&image).await.map_err(|status| {
             let message = format!("Failed to inspect image \"{image}\": {}", cri::describe(&status));
-            tell(EventType::Warning, "InspectFailed", message.clone());
+            record_event(EventType::Warning, "InspectFailed", message.clone());
             ImageError {
                 reason: "ImageInspectError",
                 message,
@@ -118,21 +118,24 @@ impl Images {
                 let message = format!(
                     "Container image \"{wanted}\" already present on machine and can be accessed by the pod"
                 );
-                tell(EventType::Normal, "Pulled", message);
+                record_event(EventType::Normal, "Pulled", message);
                 self.last_used.lock().insert(image.id.clone(), Instant::now());
                 Ok(ensured(&image))
             }
             ("Never", None) => {
                 let message =
                     format!("Container image \"{wanted}\" is not present with pull policy of Never");
-                tell(EventType::Warning, "ErrImageNeverPull", message.clone());
+                record_event(EventType::Warning, "ErrImageNeverPull", message.clone());
                 Err(ImageError {
                     reason: "ErrImageNeverPull",
                     message,
                     retry_at: Some(in_seconds(10)),
                 })
             }
-            _ => self.pull(pod, wanted, &image, secrets, sandbox, tell).await,
+            _ => {
+                self.pull(pod, wanted, &image, secrets, sandbox, record_event)
+                    .await
+            }
         }
     }
 
@@ -149,7 +152,7 @@ impl Images {
         image: &str,
         secrets: &[Secret],
         sandbox: &PodSandboxConfig,
-        tell: Tell<'_>,
+        record_event: EventSink<'_>,
     ) -> Result<Ensured, ImageError> {
         let key = (pod::uid(pod).to_owned(), wanted.to_owned());
         let failure = self.backoffs.lock().get(&key).cloned();
@@ -158,7 +161,7 @@ impl Images {
             if let Some(left) =
                 backoff::remaining(Some(&failure.backoff), updated, Timestamp::now(), DEFAULT_BACKOFF)
             {
-                tell(
+                record_event(
                     EventType::Normal,
                     "BackOff",
                     format!("Back-off pulling image \"{wanted}\""),
@@ -173,7 +176,7 @@ impl Images {
                 });
             }
         }
-        tell(
+        record_event(
             EventType::Normal,
             "Pulling",
             format!("Pulling image \"{wanted}\""),
@@ -191,11 +194,15 @@ impl Images {
                     pod::go_duration_ms(asked.elapsed().as_millis()),
                     found.size
                 );
-                tell(EventType::Normal, "Pulled", message);
+                record_event(EventType::Normal, "Pulled", message);
                 Ok(ensured(&found))
             }
-            Err(why) => {
-                tell(
+            Err(status) => {
+                let why = match status.code() {
+                    tonic::Code::Unknown => status.message().to_owned(),
+                    _ => cri::describe(&status),
+                };
+                record_event(
                     EventType::Warning,
                     "Failed",
                     format!("Failed to pull image \"{wanted}\": {why}"),
@@ -226,7 +233,7 @@ impl Images {
         image: &str,
         secrets: &[Secret],
         sandbox: &PodSandboxConfig,
-    ) -> Result<Image, String> {
+    ) -> Result<Image, tonic::Status> {
         let repository = name::repository(image);
         let mut logins = secret_logins(secrets, &repository);
         let provided = self.providers.credentials(pod, &repository).await;
@@ -254,12 +261,12 @@ impl Images {
                 proofs: vec![ANY_POD.into()],
             });
         }
-        let mut last = String::new();
+        // There is at least one login, whose error replaces this one.
+        let mut last = tonic::Status::unknown("");
         for login in logins {
             match self.pull_with(image, login, sandbox).await {
                 Ok(found) => return Ok(found),
-                Err(status) if status.code() == tonic::Code::Unknown => last = status.message().to_owned(),
-                Err(status) => last = cri::describe(&status),
+                Err(status) => last = status,
             }
         }
         Err(last)

@@ -8,6 +8,21 @@ use k8s_openapi::api::core::v1::{
     HostPathVolumeSource, PersistentVolume, PersistentVolumeClaim, Pod, Volume,
 };
 
+/// Why a pod cannot use a claim.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("PVC was not created for this pod")]
+    NotOwned,
+    #[error("PVC is being deleted")]
+    Deleting,
+    #[error("PVC is not bound")]
+    NotBound,
+    #[error("PV {0} is bound to another claim")]
+    OtherClaim(String),
+    #[error("PV {0}: only csi, nfs, iscsi, hostPath and local volumes are supported by this kubelet")]
+    Unsupported(String),
+}
+
 /// The claim a volume of a pod names, or has of its own (`ephemeral`).
 pub fn name(pod: &Pod, volume: &Volume) -> Option<String> {
     match (&volume.persistent_volume_claim, &volume.ephemeral) {
@@ -18,28 +33,32 @@ pub fn name(pod: &Pod, volume: &Volume) -> Option<String> {
 }
 
 /// The name of the volume a claim is bound to, if the pod may use it.
-pub fn bound_to<'a>(pod: &Pod, volume: &Volume, claim: &'a PersistentVolumeClaim) -> Result<&'a str, String> {
+pub(crate) fn bound_to<'a>(
+    pod: &Pod,
+    volume: &Volume,
+    claim: &'a PersistentVolumeClaim,
+) -> Result<&'a str, Error> {
     let owners = claim.metadata.owner_references.iter().flatten();
     let is_own = owners.into_iter().any(|owner| owner.uid == pod::uid(pod));
     let phase = claim.status.as_ref().and_then(|status| status.phase.as_deref());
     let bound = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref());
     if volume.ephemeral.is_some() && !is_own {
-        return Err("PVC was not created for this pod".into());
+        return Err(Error::NotOwned);
     }
     // One that pods use is only marked until they are gone.
     let mut finalizers = claim.metadata.finalizers.iter().flatten();
     let is_protected = finalizers.any(|one| one == "kubernetes.io/pvc-protection");
     if claim.metadata.deletion_timestamp.is_some() && !is_protected {
-        return Err("PVC is being deleted".into());
+        return Err(Error::Deleting);
     }
     bound
         .filter(|name| !name.is_empty() && phase == Some("Bound"))
-        .ok_or_else(|| "PVC is not bound".into())
+        .ok_or(Error::NotBound)
 }
 
 /// The source of a persistent volume.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Place {
+pub enum Backend {
     /// A directory that is there anyway.
     Directory(HostPathVolumeSource),
     /// Something a CSI driver brings.
@@ -49,33 +68,33 @@ pub enum Place {
 }
 
 /// Where the volume of a claim is; `local` ones must be there already.
-pub fn place(
+pub(crate) fn backend(
     claim: &PersistentVolumeClaim,
     volume: &PersistentVolume,
     read_only: bool,
-) -> Result<Place, String> {
+) -> Result<Backend, Error> {
     let name = volume.metadata.name.as_deref().unwrap_or_default();
     let spec = volume.spec.clone().unwrap_or_default();
     let of = spec.claim_ref.as_ref().and_then(|claim| claim.uid.as_deref());
     if of.is_none() || of != claim.metadata.uid.as_deref() {
-        return Err(format!("PV {name} is bound to another claim"));
+        return Err(Error::OtherClaim(name.into()));
     }
     if let Some(source) = &spec.nfs {
-        return Ok(Place::Nfs(Export::new(
+        return Ok(Backend::Nfs(Export::new(
             source,
             spec.mount_options.unwrap_or_default(),
             read_only,
         )));
     }
     if let Some(source) = Source::persistent(volume, claim, read_only) {
-        return Ok(Place::Driver(Box::new(source)));
+        return Ok(Backend::Driver(Box::new(source)));
     }
     if let Some(source) = iscsi::Source::persistent(volume, read_only) {
-        return Ok(Place::Iscsi(Box::new(source)));
+        return Ok(Backend::Iscsi(Box::new(source)));
     }
     match (spec.host_path, spec.local) {
-        (Some(source), _) => Ok(Place::Directory(source)),
-        (None, Some(source)) => Ok(Place::Directory(HostPathVolumeSource {
+        (Some(source), _) => Ok(Backend::Directory(source)),
+        (None, Some(source)) => Ok(Backend::Directory(HostPathVolumeSource {
             path: source.path,
             type_: Some(
                 if is_block(volume) {
@@ -86,9 +105,7 @@ pub fn place(
                 .into(),
             ),
         })),
-        _ => Err(format!(
-            "PV {name}: only csi, nfs, iscsi, hostPath and local volumes are supported by this kubelet"
-        )),
+        _ => Err(Error::Unsupported(name.into())),
     }
 }
 
@@ -156,7 +173,10 @@ mod tests {
             (&own, claim("Bound", "u"), Ok("pv")),
             (&own, claim("Bound", "x"), Err("PVC was not created for this pod")),
         ] {
-            assert_eq!(bound_to(&pod, volume, &claim), expected.map_err(str::to_owned));
+            assert_eq!(
+                bound_to(&pod, volume, &claim).map_err(|error| error.to_string()),
+                expected.map_err(str::to_owned)
+            );
         }
     }
 
@@ -165,11 +185,11 @@ mod tests {
         let of = |mut spec: Value, uid: &str| {
             spec["claimRef"] = json!({"uid": uid});
             let volume = read(json!({"metadata": {"name": "pv"}, "spec": spec}));
-            place(&claim("Bound", "x"), &volume, true).map(|place| match place {
-                Place::Directory(source) => (source.path, source.type_),
-                Place::Iscsi(source) => (source.lun.name, None),
-                Place::Nfs(export) => (export.address, None),
-                Place::Driver(source) => (source.handle, source.read_only.then(|| "read-only".into())),
+            backend(&claim("Bound", "x"), &volume, true).map(|place| match place {
+                Backend::Directory(source) => (source.path, source.type_),
+                Backend::Iscsi(source) => (source.lun.name, None),
+                Backend::Nfs(export) => (export.address, None),
+                Backend::Driver(source) => (source.handle, source.read_only.then(|| "read-only".into())),
             })
         };
         let local = json!({"local": {"path": "/mnt/a"}});
@@ -183,7 +203,10 @@ mod tests {
         );
         let csi = json!({"csi": {"driver": "d", "volumeHandle": "h"}});
         assert_eq!(of(csi, "claim"), Ok(("h".into(), Some("read-only".into()))));
-        assert_eq!(of(local, "other").unwrap_err(), "PV pv is bound to another claim");
+        assert_eq!(
+            of(local, "other").unwrap_err().to_string(),
+            "PV pv is bound to another claim"
+        );
         let block = json!({"local": {"path": "/dev/sdb"}, "volumeMode": "Block"});
         assert_eq!(
             of(block, "claim"),

@@ -8,6 +8,7 @@ pub mod claims;
 pub mod container_mounts;
 pub(crate) mod csi;
 mod empty_dir;
+mod error;
 pub mod filesystem;
 pub mod iscsi;
 pub mod mount;
@@ -17,6 +18,7 @@ pub mod payload;
 pub mod setup;
 pub mod tokens;
 
+pub(crate) use error::Error;
 pub use setup::{MountError, Volumes};
 
 use crate::rules::pod;

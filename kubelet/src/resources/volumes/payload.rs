@@ -6,6 +6,19 @@ use k8s_openapi::api::core::v1::{ConfigMap, DownwardAPIVolumeFile, KeyToPath, Po
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use std::collections::BTreeMap;
 
+/// Why the files of a volume cannot be made.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("references non-existent config key: {0}")]
+    NoConfigMapKey(String),
+    #[error("references non-existent secret key: {0}")]
+    NoSecretKey(String),
+    #[error("invalid path {0:?}: must be relative and must not contain or start with '..'")]
+    InvalidPath(String),
+    #[error(transparent)]
+    Downward(#[from] env::Error),
+}
+
 /// One file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct File {
@@ -26,7 +39,7 @@ pub struct Select<'a> {
     pub optional: bool,
 }
 
-pub fn config_map(map: &ConfigMap, select: Select<'_>) -> Result<Payload, String> {
+pub(crate) fn config_map(map: &ConfigMap, select: Select<'_>) -> Result<Payload, Error> {
     let mut all: BTreeMap<&str, Vec<u8>> = BTreeMap::new();
     all.extend(
         map.data
@@ -40,10 +53,10 @@ pub fn config_map(map: &ConfigMap, select: Select<'_>) -> Result<Payload, String
             .flatten()
             .map(|(k, v)| (k.as_str(), v.0.clone())),
     );
-    pick(all, select, "configmap")
+    pick(all, select, Error::NoConfigMapKey)
 }
 
-pub fn secret(secret: &Secret, select: Select<'_>) -> Result<Payload, String> {
+pub(crate) fn secret(secret: &Secret, select: Select<'_>) -> Result<Payload, Error> {
     pick(
         secret
             .data
@@ -52,11 +65,15 @@ pub fn secret(secret: &Secret, select: Select<'_>) -> Result<Payload, String> {
             .map(|(k, v)| (k.as_str(), v.0.clone()))
             .collect(),
         select,
-        "secret",
+        Error::NoSecretKey,
     )
 }
 
-fn pick(all: BTreeMap<&str, Vec<u8>>, select: Select<'_>, kind: &str) -> Result<Payload, String> {
+fn pick(
+    all: BTreeMap<&str, Vec<u8>>,
+    select: Select<'_>,
+    missing: fn(String) -> Error,
+) -> Result<Payload, Error> {
     let Some(items) = select.items.filter(|i| !i.is_empty()) else {
         let mode = select.default_mode;
         return Ok(all
@@ -88,30 +105,27 @@ fn pick(all: BTreeMap<&str, Vec<u8>>, select: Select<'_>, kind: &str) -> Result<
                 );
             }
             None if select.optional => {}
-            None => {
-                return Err(format!("references non-existent {kind} key: {}", item.key)
-                    .replace("configmap key", "config key"));
-            }
+            None => return Err(missing(item.key.clone())),
         }
     }
     Ok(out)
 }
 
 /// Files of the downward API. `addresses` are the host's and the pod's.
-pub fn downward(
+pub(crate) fn downward(
     pod: &Pod,
     items: &[DownwardAPIVolumeFile],
     default_mode: u32,
     addresses: (&[String], &[String]),
     allocatable: &BTreeMap<String, Quantity>,
-) -> Result<Payload, String> {
+) -> Result<Payload, Error> {
     let mut out = Payload::new();
     for item in items {
         let text = if let Some(field) = &item.field_ref {
             env::field_value(pod, &field.field_path, addresses.0, addresses.1)?
         } else if let Some(resource) = &item.resource_field_ref {
             let name = resource.container_name.as_deref().unwrap_or_default();
-            let member = pod::find(pod, name).ok_or_else(|| format!("container {name} not found"))?;
+            let member = pod::find(pod, name).ok_or_else(|| env::Error::NoContainer(name.into()))?;
             env::resource_value(pod, &member.container, resource, allocatable)?
         } else {
             continue;
@@ -130,12 +144,10 @@ pub fn downward(
 }
 
 /// A path that stays inside the volume; the API server refuses others, this is the second lock.
-pub fn clean(path: &str) -> Result<String, String> {
+pub(crate) fn clean(path: &str) -> Result<String, Error> {
     let parts: Vec<&str> = path.split('/').filter(|p| !p.is_empty() && *p != ".").collect();
     if path.starts_with('/') || parts.is_empty() || parts.contains(&"..") || parts[0].starts_with("..") {
-        return Err(format!(
-            "invalid path {path:?}: must be relative and must not contain or start with '..'"
-        ));
+        return Err(Error::InvalidPath(path.into()));
     }
     Ok(parts.join("/"))
 }
@@ -215,7 +227,8 @@ mod tests {
                 optional: false,
             },
         )
-        .unwrap_err();
+        .unwrap_err()
+        .to_string();
         assert_eq!(err, "references non-existent config key: z");
     }
 

@@ -1,7 +1,8 @@
 //! Sets up, refreshes and removes a pod's volumes.
 
+use super::Error;
 use super::atomic_writer::{self, Owner};
-use super::claims::{self, Place};
+use super::claims::{self, Backend};
 use super::empty_dir::Medium;
 use super::iscsi::{self, Iscsi};
 use super::nfs::{self, Export};
@@ -111,8 +112,8 @@ impl Volumes {
     }
 
     /// Unmounts and removes everything of a pod.
-    pub async fn remove(&self, pod_uid: &str) -> Result<(), String> {
-        self.csi.unmount_all(pod_uid).await?;
+    pub(crate) async fn tear_down(&self, pod_uid: &str) -> Result<(), Error> {
+        self.csi.unpublish_all(pod_uid).await?;
         self.objects.release(pod_uid);
         self.tokens.forget(pod_uid);
         self.iscsi_paths.lock().retain(|(uid, _), _| uid != pod_uid);
@@ -120,12 +121,9 @@ impl Volumes {
             let dir = pod_dir(&self.root, pod_uid);
             tokio::task::spawn_blocking(move || step(&dir))
         };
-        let remove = async {
-            off_thread(unmount_pod).await??;
-            self.iscsi.release(pod_uid).await?;
-            Ok::<_, iscsi::Error>(off_thread(remove_tree).await??)
-        };
-        remove.await.map_err(|error| error.to_string())
+        off_thread(unmount_pod).await??;
+        self.iscsi.release(pod_uid).await?;
+        Ok(off_thread(remove_tree).await??)
     }
 
     /// Uids of the pods that have a directory here.
@@ -143,10 +141,10 @@ impl Volumes {
         volume: &Volume,
         context: &Context,
     ) -> Result<Option<Timestamp>, MountError> {
-        let failed = |why| MountError {
+        let failed = |error: Error| MountError {
             step: "SetUp",
             volume: volume.name.clone(),
-            why,
+            why: error.to_string(),
         };
         if let Some(source) = &volume.csi {
             let source = Source::inline(pod, &volume.name, source);
@@ -158,26 +156,23 @@ impl Volumes {
         let Some(claim) = claims::name(pod, volume) else {
             return self.own(pod, volume, context).await.map_err(failed);
         };
-        let (place, again) = match self.claimed(pod, volume, &claim).await.map_err(failed)? {
-            Place::Directory(source) => (PathBuf::from(source.path), None),
-            Place::Nfs(export) => {
+        let (path, again) = match self.claimed(pod, volume, &claim).await.map_err(failed)? {
+            Backend::Directory(source) => (PathBuf::from(source.path), None),
+            Backend::Nfs(export) => {
                 let dir = pod_dir(&self.root, pod::uid(pod))
                     .join("volumes")
                     .join(nfs::DIRECTORY)
                     .join(&volume.name);
-                export
-                    .mount(&dir)
-                    .await
-                    .map_err(|error| failed(error.to_string()))?;
+                export.mount(&dir).await.map_err(|error| failed(error.into()))?;
                 (dir, None)
             }
-            Place::Iscsi(source) => (self.mount_iscsi(pod, volume, *source).await?, None),
-            Place::Driver(source) => self.csi.mount(pod, &source, group(pod)).await?,
+            Backend::Iscsi(source) => (self.mount_iscsi(pod, volume, *source).await?, None),
+            Backend::Driver(source) => self.csi.mount(pod, &source, group(pod)).await?,
         };
         // Removing the pod's directory does not follow this link.
         let link = host_path(&self.root, pod, volume).ok_or_else(|| failed(unsupported(volume)))?;
-        let placed = place_link(&link, &place);
-        placed.map_err(|error| failed(format!("{}: {error}", link.display())))?;
+        let placed = ensure_link(&link, &path);
+        placed.map_err(|error| failed(Error::Path(link, error)))?;
         Ok(again)
     }
 
@@ -213,8 +208,8 @@ impl Volumes {
         let mut path = staged.map_err(|error| failed("MountDevice", &error))?;
         if let Some(filesystem) = source.filesystem {
             if let Some(group) = group(pod).filter(|_| !filesystem.read_only) {
-                let given = ownership::give_for(pod, path.clone(), group).await;
-                given.map_err(|error| failed("SetUp", &error))?;
+                let applied = ownership::apply_for_pod(pod, path.clone(), group).await;
+                applied.map_err(|error| failed("SetUp", &error))?;
             }
             let own = pod_dir(&self.root, uid)
                 .join("volumes")
@@ -229,7 +224,7 @@ impl Volumes {
     }
 
     /// A volume that the kubelet makes.
-    async fn own(&self, pod: &Pod, volume: &Volume, context: &Context) -> Result<Option<Timestamp>, String> {
+    async fn own(&self, pod: &Pod, volume: &Volume, context: &Context) -> Result<Option<Timestamp>, Error> {
         if let Some(source) = &volume.host_path {
             return check_host_path_off_thread(source).await.map(|()| None);
         }
@@ -240,7 +235,7 @@ impl Volumes {
         let dir = host_path(&self.root, pod, volume).ok_or_else(|| unsupported(volume))?;
         if let Some(source) = &volume.nfs {
             let mounted = Export::new(source, Vec::new(), false).mount(&dir).await;
-            return mounted.map(|()| None).map_err(|error| error.to_string());
+            return mounted.map(|()| None).map_err(Error::from);
         }
         let group = group(pod);
         let (payload, refresh) = match self.contents(pod, volume, context).await? {
@@ -250,7 +245,7 @@ impl Volumes {
                 return Medium::of(pod, &source, context.allocatable.get("memory"))
                     .and_then(|medium| medium.create(&dir, group))
                     .map(|()| None)
-                    .map_err(|e| e.to_string());
+                    .map_err(Error::from);
             }
         };
         let owner = Owner {
@@ -271,38 +266,37 @@ impl Volumes {
             chown(&dir, None, group)?;
             atomic_writer::write(&dir, &payload, owner, Timestamp::now()).map(drop)
         };
-        write().map_err(|e| format!("{}: {e}", dir.display()))?;
+        write().map_err(|e| Error::Path(dir.clone(), e))?;
         Ok(refresh)
     }
 
     /// Finds what a claim stands for. Directories are ready then.
-    async fn claimed(&self, pod: &Pod, volume: &Volume, claim: &str) -> Result<Place, String> {
-        let failed = |error: kube::Error| keelson_base::error::chain(&error);
+    async fn claimed(&self, pod: &Pod, volume: &Volume, claim: &str) -> Result<Backend, Error> {
         let namespace = pod::namespace(pod);
         let api: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), namespace);
         let claim = (api.get(claim).await)
-            .map_err(|error| format!("error processing PVC {namespace}/{claim}: {}", failed(error)))?;
+            .map_err(|error| Error::ClaimUnreadable(format!("{namespace}/{claim}"), error))?;
         let bound = claims::bound_to(pod, volume, &claim)?;
         let volumes: Api<PersistentVolume> = Api::all(self.client.clone());
-        let found = volumes.get(bound).await.map_err(failed)?;
+        let found = volumes.get(bound).await?;
         let source = volume.persistent_volume_claim.as_ref();
         let read_only = source.is_some_and(|source| source.read_only == Some(true));
         if let Some(mismatch) = claims::mode_mismatch(pod, &volume.name, claims::is_block(&found)) {
-            return Err(mismatch);
+            return Err(Error::VolumeMode(mismatch));
         }
-        let place = claims::place(&claim, &found, read_only)?;
-        if let Place::Directory(source) = &place {
+        let backend = claims::backend(&claim, &found, read_only)?;
+        if let Backend::Directory(source) = &backend {
             check_host_path_off_thread(source).await?;
             let is_local = found.spec.as_ref().is_some_and(|spec| spec.local.is_some());
             if is_local
                 && !claims::is_block(&found)
                 && let Some(group) = group(pod)
             {
-                let given = ownership::give_for(pod, PathBuf::from(&source.path), group).await;
-                given.map_err(|error| format!("applyFSGroup failed for vol {bound}: {error}"))?;
+                let applied = ownership::apply_for_pod(pod, PathBuf::from(&source.path), group).await;
+                applied.map_err(|error| Error::FsGroup(bound.into(), error))?;
             }
         }
-        Ok(place)
+        Ok(backend)
     }
 
     /// The files of a volume made of API objects; none for an emptyDir.
@@ -311,7 +305,7 @@ impl Volumes {
         pod: &Pod,
         volume: &Volume,
         context: &Context,
-    ) -> Result<Option<(Payload, Option<Timestamp>)>, String> {
+    ) -> Result<Option<(Payload, Option<Timestamp>)>, Error> {
         if let Some(source) = &volume.config_map {
             let select = select(source.items.as_deref(), source.default_mode, source.optional);
             return self
@@ -356,7 +350,7 @@ impl Volumes {
         projection: &VolumeProjection,
         default_mode: u32,
         context: &Context,
-    ) -> Result<(Payload, Option<Timestamp>), String> {
+    ) -> Result<(Payload, Option<Timestamp>), Error> {
         let with = |items, optional: Option<bool>| Select {
             items,
             default_mode,
@@ -382,7 +376,7 @@ impl Volumes {
         if let Some(source) = &projection.service_account_token {
             let audience = source.audience.as_deref().unwrap_or_default();
             let ttl = source.expiration_seconds.unwrap_or(3600);
-            let held = self.tokens.get(pod, audience, ttl).await?;
+            let held = self.tokens.token(pod, audience, ttl).await?;
             let file = payload::token(pod, held.token, default_mode);
             return Ok((
                 Payload::from([(payload::clean(&source.path)?, file)]),
@@ -392,32 +386,29 @@ impl Volumes {
         if *projection == VolumeProjection::default() {
             return Ok((Payload::new(), None));
         }
-        Err(
-            "projected volume source is not supported by this kubelet (clusterTrustBundle, podCertificate)"
-                .into(),
-        )
+        Err(Error::UnsupportedProjection)
     }
 
-    async fn config_map(&self, pod: &Pod, name: &str, select: Select<'_>) -> Result<Payload, String> {
+    async fn config_map(&self, pod: &Pod, name: &str, select: Select<'_>) -> Result<Payload, Error> {
         let namespace = pod::namespace(pod);
         let found: Result<Arc<ConfigMap>, _> =
             self.objects.config_maps.get(pod::uid(pod), namespace, name).await;
         match found {
-            Ok(map) => payload::config_map(&map, select).map_err(|why| format!("configmap {why}")),
+            Ok(map) => payload::config_map(&map, select).map_err(Error::ConfigMap),
             Err(Missing::NotFound) if select.optional => Ok(Payload::new()),
-            Err(Missing::NotFound) => Err(format!("configmap \"{name}\" not found")),
-            Err(Missing::Failed(why)) => Err(why),
+            Err(Missing::NotFound) => Err(Error::NotFound("configmap", name.into())),
+            Err(Missing::Failed(why)) => Err(Error::ObjectUnavailable(why)),
         }
     }
 
-    async fn secret(&self, pod: &Pod, name: &str, select: Select<'_>) -> Result<Payload, String> {
+    async fn secret(&self, pod: &Pod, name: &str, select: Select<'_>) -> Result<Payload, Error> {
         let namespace = pod::namespace(pod);
         let found: Result<Arc<Secret>, _> = self.objects.secrets.get(pod::uid(pod), namespace, name).await;
         match found {
-            Ok(secret) => payload::secret(&secret, select),
+            Ok(secret) => Ok(payload::secret(&secret, select)?),
             Err(Missing::NotFound) if select.optional => Ok(Payload::new()),
-            Err(Missing::NotFound) => Err(format!("secret \"{name}\" not found")),
-            Err(Missing::Failed(why)) => Err(why),
+            Err(Missing::NotFound) => Err(Error::NotFound("secret", name.into())),
+            Err(Missing::Failed(why)) => Err(Error::ObjectUnavailable(why)),
         }
     }
 }
@@ -461,7 +452,7 @@ fn remove_tree(dir: &Path) -> std::io::Result<()> {
     }
 }
 
-fn place_link(link: &Path, target: &Path) -> std::io::Result<()> {
+fn ensure_link(link: &Path, target: &Path) -> std::io::Result<()> {
     match fs::read_link(link) {
         Ok(old) if old == target => return Ok(()),
         // A disk can have another name after a reboot.
@@ -474,35 +465,25 @@ fn place_link(link: &Path, target: &Path) -> std::io::Result<()> {
     std::os::unix::fs::symlink(target, link)
 }
 
-fn unsupported(volume: &Volume) -> String {
-    format!(
-        "{} volumes are not supported by this kubelet; use a CSI driver",
-        super::source_name(volume).unwrap_or_default()
-    )
+fn unsupported(volume: &Volume) -> Error {
+    Error::Unsupported(super::source_name(volume).unwrap_or_default())
 }
 
 /// The path may be on a hung network mount.
-async fn check_host_path_off_thread(source: &HostPathVolumeSource) -> Result<(), String> {
+async fn check_host_path_off_thread(source: &HostPathVolumeSource) -> Result<(), Error> {
     let source = source.clone();
-    tokio::task::spawn_blocking(move || check_host_path(&source))
-        .await
-        .map_err(|error| error.to_string())?
+    tokio::task::spawn_blocking(move || check_host_path(&source)).await?
 }
 
 /// The type check of a hostPath, with upstream's messages.
-fn check_host_path(source: &HostPathVolumeSource) -> Result<(), String> {
+fn check_host_path(source: &HostPathVolumeSource) -> Result<(), Error> {
     let path = Path::new(&source.path);
     let kind = source.type_.as_deref().unwrap_or_default();
     let meta = fs::metadata(path).ok();
-    let fail = |what: &str| {
-        Err(format!(
-            "hostPath type check failed: {} is not {what}",
-            source.path
-        ))
-    };
+    let fail = |expected| Err(Error::HostPathType(source.path.clone(), expected));
     match kind {
-        "DirectoryOrCreate" if meta.is_none() => fs::create_dir_all(path).map_err(|e| e.to_string()),
-        "FileOrCreate" if meta.is_none() => fs::File::create(path).map(drop).map_err(|e| e.to_string()),
+        "DirectoryOrCreate" if meta.is_none() => fs::create_dir_all(path).map_err(Error::from),
+        "FileOrCreate" if meta.is_none() => fs::File::create(path).map(drop).map_err(Error::from),
         "Directory" | "DirectoryOrCreate" if !meta.as_ref().is_some_and(|m| m.is_dir()) => {
             fail("a directory")
         }

@@ -13,9 +13,23 @@ const DAY_S: i64 = 24 * 3600;
 /// The cache key: pod uid, service account, audience and lifetime.
 type Key = (String, String, String, i64);
 
+/// Why no token was issued.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RequestError {
+    #[error("{}", keelson_base::error::chain(.0))]
+    Api(#[from] kube::Error),
+    #[error("the API server returned no {0}")]
+    Incomplete(&'static str),
+}
+
+/// There is no token, not even an old one.
+#[derive(Debug, thiserror::Error)]
+#[error("failed to fetch token: {0}")]
+pub(crate) struct Error(RequestError);
+
 /// A token in its life.
 #[derive(Clone)]
-pub struct Held {
+pub struct Token {
     pub token: String,
     pub expires: Timestamp,
     /// When to renew it.
@@ -26,7 +40,7 @@ pub struct Held {
 pub struct Tokens {
     client: kube::Client,
     /// Guards the table; never held across a request.
-    held: Mutex<HashMap<Key, Held>>,
+    held: Mutex<HashMap<Key, Token>>,
 }
 
 impl Tokens {
@@ -38,7 +52,7 @@ impl Tokens {
     }
 
     /// A token of the pod's service account, the one at hand while it is good.
-    pub async fn get(&self, pod: &Pod, audience: &str, expiration_s: i64) -> Result<Held, String> {
+    pub(crate) async fn token(&self, pod: &Pod, audience: &str, expiration_s: i64) -> Result<Token, Error> {
         let account = pod::spec(pod)
             .service_account_name
             .clone()
@@ -56,7 +70,7 @@ impl Tokens {
         }
         match self.request(pod, &account, audience, expiration_s).await {
             Ok((token, expires)) => {
-                let held = Held {
+                let held = Token {
                     token,
                     expires,
                     renew_at: renewal(now, expires),
@@ -71,12 +85,12 @@ impl Tokens {
                         .checked_add(jiff::SignedDuration::from_secs(60))
                         .unwrap_or(now);
                     tracing::warn!(pod = %pod::full_name(pod), %error, "failed to renew a service account token; retrying");
-                    Ok(Held {
+                    Ok(Token {
                         renew_at: soon,
                         ..held
                     })
                 }
-                None => Err(format!("failed to fetch token: {error}")),
+                None => Err(Error(error)),
             },
         }
     }
@@ -91,7 +105,7 @@ impl Tokens {
         account: &str,
         audience: &str,
         ttl_s: i64,
-    ) -> Result<(String, Timestamp), String> {
+    ) -> Result<(String, Timestamp), RequestError> {
         let api: Api<ServiceAccount> = Api::namespaced(self.client.clone(), pod::namespace(pod));
         let request = TokenRequest {
             spec: Some(TokenRequestSpec {
@@ -108,13 +122,12 @@ impl Tokens {
         };
         let answer = api
             .create_token_request(account, &PostParams::default(), &request)
-            .await
-            .map_err(|e| keelson_base::error::chain(&e))?;
-        let status = answer.status.ok_or("the API server returned no token")?;
-        let token = status.token.ok_or("the API server returned no token")?;
+            .await?;
+        let status = answer.status.ok_or(RequestError::Incomplete("token"))?;
+        let token = status.token.ok_or(RequestError::Incomplete("token"))?;
         let expires = status
             .expiration_timestamp
-            .ok_or("the API server returned no expiration time")?;
+            .ok_or(RequestError::Incomplete("expiration time"))?;
         Ok((token, expires.0))
     }
 }

@@ -14,7 +14,7 @@ pub struct Conditions {
 
 /// A crossed threshold that requires an eviction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Starved {
+pub struct Shortage {
     pub signal: Signal,
     /// The least there may be.
     pub least: u64,
@@ -39,7 +39,7 @@ impl Pressure {
         thresholds: &Thresholds,
         left: &Left,
         now: Timestamp,
-    ) -> (Conditions, Option<Starved>) {
+    ) -> (Conditions, Option<Shortage>) {
         let mut since = BTreeMap::new();
         for (place, threshold) in thresholds.all.iter().enumerate() {
             let before = self.since.get(&place).copied();
@@ -59,7 +59,7 @@ impl Pressure {
         let most_urgent = due.min_by_key(|threshold| (threshold.signal, threshold.grace.is_some()));
         (
             self.conditions(),
-            most_urgent.map(|threshold| starved(threshold, left)),
+            most_urgent.map(|threshold| shortage(threshold, left)),
         )
     }
 
@@ -72,9 +72,9 @@ impl Pressure {
     }
 }
 
-fn starved(threshold: &Threshold, left: &Left) -> Starved {
+fn shortage(threshold: &Threshold, left: &Left) -> Shortage {
     let (available, total) = left.of(threshold.signal);
-    Starved {
+    Shortage {
         signal: threshold.signal,
         least: threshold.least(total),
         available,
@@ -131,10 +131,10 @@ mod tests {
                 memory_bytes: (megabytes << 20, 8 << 30),
                 ..Left::default()
             };
-            let (conditions, starved) =
+            let (conditions, shortage) =
                 pressure.look(&thresholds, &left, Timestamp::from_second(second).unwrap());
-            let starved = starved.map(|starved| (starved.least >> 20, starved.hard));
-            assert_eq!((conditions.memory, starved), (memory, expected), "at {second} s");
+            let shortage = shortage.map(|shortage| (shortage.least >> 20, shortage.hard));
+            assert_eq!((conditions.memory, shortage), (memory, expected), "at {second} s");
         }
     }
 }

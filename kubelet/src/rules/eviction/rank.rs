@@ -1,6 +1,6 @@
 //! Ranks pods for eviction and words the eviction messages, as upstream does. Pure.
 
-use super::pressure::Starved;
+use super::pressure::Shortage;
 use crate::quantity;
 use crate::rules::pod;
 use crate::rules::runtime::resources;
@@ -98,16 +98,16 @@ pub fn first(candidates: Vec<Candidate>, signal: Signal, own_image_fs: bool) -> 
 }
 
 /// Why the pod had to go.
-pub fn message(victim: &Candidate, starved: &Starved) -> String {
-    let resource = starved.signal.resource();
-    let amount = |of: u64| amount(starved.signal, of);
+pub fn message(victim: &Candidate, shortage: &Shortage) -> String {
+    let resource = shortage.signal.resource();
+    let amount = |of: u64| amount(shortage.signal, of);
     let mut message = format!(
         "The node was low on resource: {resource}. Threshold quantity: {}, available: {}. ",
-        amount(starved.least),
-        amount(starved.available),
+        amount(shortage.least),
+        amount(shortage.available),
     );
     for container in &victim.containers {
-        let used = match starved.signal {
+        let used = match shortage.signal {
             Signal::Memory => container.memory,
             Signal::NodeFs | Signal::ImageFs => container.layer.bytes + container.logs.bytes,
             _ => continue,
@@ -266,7 +266,7 @@ mod tests {
 
     #[test]
     fn a_victim_is_told_why() {
-        let starved = Starved {
+        let shortage = Shortage {
             signal: Signal::Memory,
             least: 100 * MIB,
             available: 80 * MIB,
@@ -274,7 +274,7 @@ mod tests {
         };
         let victim = candidate("p", 0, json!({"requests": {"memory": "50Mi"}}), 70);
         assert_eq!(
-            message(&victim, &starved),
+            message(&victim, &shortage),
             "The node was low on resource: memory. Threshold quantity: 100Mi, available: 80Mi. \
              Container c was using 70Mi, request is 50Mi, has larger consumption of memory. "
         );

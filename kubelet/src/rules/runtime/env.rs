@@ -12,6 +12,33 @@ use k8s_openapi::api::core::v1::{
 };
 use std::collections::{BTreeMap, HashMap};
 
+/// Why a variable or a downward API file has no value.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("configmap \"{0}\" not found")]
+    NoConfigMap(String),
+    #[error("secret \"{0}\" not found")]
+    NoSecret(String),
+    #[error("couldn't find key {key} in {kind} {object}")]
+    NoKey {
+        key: String,
+        kind: &'static str,
+        object: String,
+    },
+    #[error("environment variable key {0:?} not found in file {1:?}")]
+    NoFileKey(String, String),
+    #[error("couldn't parse env file {0:?}: {1}")]
+    File(String, super::env_file::SyntaxError),
+    #[error("fieldPath \"{0}\" does not support subscript")]
+    Subscript(String),
+    #[error("unsupported fieldPath: {0}")]
+    FieldPath(String),
+    #[error("container {0} not found")]
+    NoContainer(String),
+    #[error("unsupported container resource : {0}")]
+    Resource(String),
+}
+
 /// Everything outside the pod that its environment may name.
 #[derive(Clone, Default)]
 pub struct Sources {
@@ -28,11 +55,11 @@ pub struct Sources {
 }
 
 /// The variables in the order they are set, or why they cannot be made (a `CreateContainerConfigError`).
-pub fn of_container(
+pub(crate) fn of_container(
     pod: &Pod,
     container: &Container,
     from: &Sources,
-) -> Result<Vec<(String, String)>, String> {
+) -> Result<Vec<(String, String)>, Error> {
     let services = service_env::variables(pod, &from.services);
     let mut vars: Vec<(String, String)> = Vec::new();
     for source in container.env_from.iter().flatten() {
@@ -71,14 +98,14 @@ fn set(vars: &mut Vec<(String, String)>, name: String, value: String) {
     }
 }
 
-fn env_from(source: &EnvFromSource, from: &Sources) -> Result<Vec<(String, String)>, String> {
+fn env_from(source: &EnvFromSource, from: &Sources) -> Result<Vec<(String, String)>, Error> {
     let prefix = source.prefix.as_deref().unwrap_or_default();
     let mut out = Vec::new();
     if let Some(reference) = &source.config_map_ref {
         match from.config_maps.get(&reference.name) {
             Some(map) => out.extend(map.data.iter().flatten().map(|(k, v)| (k.clone(), v.clone()))),
             None if reference.optional.unwrap_or(false) => {}
-            None => return Err(format!("configmap \"{}\" not found", reference.name)),
+            None => return Err(Error::NoConfigMap(reference.name.clone())),
         }
     }
     if let Some(reference) = &source.secret_ref {
@@ -91,7 +118,7 @@ fn env_from(source: &EnvFromSource, from: &Sources) -> Result<Vec<(String, Strin
                     .map(|(k, v)| (k.clone(), String::from_utf8_lossy(&v.0).into_owned())),
             ),
             None if reference.optional.unwrap_or(false) => {}
-            None => return Err(format!("secret \"{}\" not found", reference.name)),
+            None => return Err(Error::NoSecret(reference.name.clone())),
         }
     }
 
@@ -112,7 +139,7 @@ fn value_from(
     container: &Container,
     source: &EnvVarSource,
     from: &Sources,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, Error> {
     if let Some(field) = &source.field_ref {
         return field_value(pod, &field.field_path, &from.host_ips, &from.pod_ips).map(Some);
     }
@@ -125,12 +152,9 @@ fn value_from(
             .get(&(r.volume_name.clone(), r.path.clone()))
             .map_or("", String::as_str);
         return match super::env_file::lookup(text, &r.key) {
-            Ok(None) if r.optional != Some(true) => Err(format!(
-                "environment variable key {:?} not found in file {:?}",
-                r.key, r.path
-            )),
+            Ok(None) if r.optional != Some(true) => Err(Error::NoFileKey(r.key.clone(), r.path.clone())),
             Ok(value) => Ok(value.map(str::to_owned)),
-            Err(error) => Err(format!("couldn't parse env file {:?}: {error}", r.path)),
+            Err(error) => Err(Error::File(r.path.clone(), error)),
         };
     }
     let namespace = pod::namespace(pod);
@@ -140,16 +164,17 @@ fn value_from(
             return if optional {
                 Ok(None)
             } else {
-                Err(format!("configmap \"{}\" not found", r.name))
+                Err(Error::NoConfigMap(r.name.clone()))
             };
         };
         return match map.data.as_ref().and_then(|d| d.get(&r.key)) {
             Some(value) => Ok(Some(value.clone())),
             None if optional => Ok(None),
-            None => Err(format!(
-                "couldn't find key {} in ConfigMap {namespace}/{}",
-                r.key, r.name
-            )),
+            None => Err(Error::NoKey {
+                key: r.key.clone(),
+                kind: "ConfigMap",
+                object: format!("{namespace}/{}", r.name),
+            }),
         };
     }
     if let Some(r) = &source.secret_key_ref {
@@ -158,30 +183,36 @@ fn value_from(
             return if optional {
                 Ok(None)
             } else {
-                Err(format!("secret \"{}\" not found", r.name))
+                Err(Error::NoSecret(r.name.clone()))
             };
         };
         return match secret.data.as_ref().and_then(|d| d.get(&r.key)) {
             Some(value) => Ok(Some(String::from_utf8_lossy(&value.0).into_owned())),
             None if optional => Ok(None),
-            None => Err(format!(
-                "couldn't find key {} in Secret {namespace}/{}",
-                r.key, r.name
-            )),
+            None => Err(Error::NoKey {
+                key: r.key.clone(),
+                kind: "Secret",
+                object: format!("{namespace}/{}", r.name),
+            }),
         };
     }
     Ok(None)
 }
 
 /// The value of a downward API field path.
-pub fn field_value(pod: &Pod, path: &str, host_ips: &[String], pod_ips: &[String]) -> Result<String, String> {
+pub(crate) fn field_value(
+    pod: &Pod,
+    path: &str,
+    host_ips: &[String],
+    pod_ips: &[String],
+) -> Result<String, Error> {
     let metadata = &pod.metadata;
     let spec = pod::spec(pod);
     if let Some((map, key)) = subscript(path) {
         let from = match map {
             "metadata.labels" => &metadata.labels,
             "metadata.annotations" => &metadata.annotations,
-            _ => return Err(format!("fieldPath \"{path}\" does not support subscript")),
+            _ => return Err(Error::Subscript(path.into())),
         };
         return Ok(from
             .as_ref()
@@ -201,7 +232,7 @@ pub fn field_value(pod: &Pod, path: &str, host_ips: &[String], pod_ips: &[String
         "status.hostIPs" => host_ips.join(","),
         "status.podIP" => pod_ips.first().cloned().unwrap_or_default(),
         "status.podIPs" => pod_ips.join(","),
-        _ => return Err(format!("unsupported fieldPath: {path}")),
+        _ => return Err(Error::FieldPath(path.into())),
     })
 }
 
@@ -220,16 +251,16 @@ fn format_map(map: &Option<BTreeMap<String, String>>) -> String {
 }
 
 /// The value of a resource reference, divided and rounded up.
-pub fn resource_value(
+pub(crate) fn resource_value(
     pod: &Pod,
     container: &Container,
     selector: &ResourceFieldSelector,
     allocatable: &BTreeMap<String, k8s_openapi::apimachinery::pkg::api::resource::Quantity>,
-) -> Result<String, String> {
+) -> Result<String, Error> {
     let named;
     let target = match &selector.container_name {
         Some(name) if !name.is_empty() => {
-            named = pod::find(pod, name).ok_or_else(|| format!("container {name} not found"))?;
+            named = pod::find(pod, name).ok_or_else(|| Error::NoContainer(name.clone()))?;
             named.container.as_ref()
         }
         _ => container,
@@ -238,11 +269,11 @@ pub fn resource_value(
     let (side, name) = selector
         .resource
         .split_once('.')
-        .ok_or_else(|| format!("unsupported container resource : {}", selector.resource))?;
+        .ok_or_else(|| Error::Resource(selector.resource.clone()))?;
     let amount = match side {
         "limits" => super::resources::effective_limit(pod, target, name).or_else(|| allocatable.get(name)),
         "requests" => quantity::get(&resources.requests, name),
-        _ => return Err(format!("unsupported container resource : {}", selector.resource)),
+        _ => return Err(Error::Resource(selector.resource.clone())),
     };
     let milli = amount.map_or(0, quantity::milli);
     let divisor = selector
@@ -289,7 +320,7 @@ mod tests {
         );
         from.config_maps.clear();
         assert_eq!(
-            of_container(&pod, c, &from).unwrap_err(),
+            of_container(&pod, c, &from).unwrap_err().to_string(),
             "configmap \"cm\" not found"
         );
     }

@@ -102,8 +102,25 @@ pub fn of_sandbox(pod: &Pod) -> LinuxSandboxSecurityContext {
     }
 }
 
+/// Why `runAsNonRoot` refuses a container. The last field names the container.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NonRootError {
+    #[error("container's runAsUser breaks non-root policy {0}")]
+    RootUser(String),
+    #[error("container has runAsNonRoot and image will run as root {0}")]
+    RootImage(String),
+    #[error(
+        "container has runAsNonRoot and image has non-numeric user ({0}), cannot verify user is non-root {1}"
+    )]
+    NamedUser(String, String),
+}
+
 /// Why a container's user is refused, if `runAsNonRoot` refuses it.
-pub fn verify_non_root(pod: &Pod, container: &Container, image: &ImageUser) -> Result<(), String> {
+pub(crate) fn verify_non_root(
+    pod: &Pod,
+    container: &Container,
+    image: &ImageUser,
+) -> Result<(), NonRootError> {
     let pod_context = pod::spec(pod).security_context.clone().unwrap_or_default();
     let context = container.security_context.clone().unwrap_or_default();
     if !context
@@ -113,23 +130,19 @@ pub fn verify_non_root(pod: &Pod, container: &Container, image: &ImageUser) -> R
     {
         return Ok(());
     }
-    let place = format!(
+    let subject = format!(
         "(pod: \"{}\", container: {})",
         pod::full_name(pod),
         container.name
     );
     match context.run_as_user.or(pod_context.run_as_user) {
-        Some(0) => return Err(format!("container's runAsUser breaks non-root policy {place}")),
+        Some(0) => return Err(NonRootError::RootUser(subject)),
         Some(_) => return Ok(()),
         None => {}
     }
     match (image.uid, image.username.as_str()) {
-        (Some(0), _) => Err(format!(
-            "container has runAsNonRoot and image will run as root {place}"
-        )),
-        (None, name) if !name.is_empty() => Err(format!(
-            "container has runAsNonRoot and image has non-numeric user ({name}), cannot verify user is non-root {place}"
-        )),
+        (Some(0), _) => Err(NonRootError::RootImage(subject)),
+        (None, name) if !name.is_empty() => Err(NonRootError::NamedUser(name.into(), subject)),
         _ => Ok(()),
     }
 }
@@ -299,6 +312,7 @@ mod tests {
         assert!(
             check(Some(0), ImageUser::default())
                 .unwrap_err()
+                .to_string()
                 .contains("breaks non-root policy")
         );
         assert!(
@@ -320,6 +334,7 @@ mod tests {
                 }
             )
             .unwrap_err()
+            .to_string()
             .contains("image will run as root")
         );
         assert!(
@@ -331,6 +346,7 @@ mod tests {
                 }
             )
             .unwrap_err()
+            .to_string()
             .contains("non-numeric user (www)")
         );
     }

@@ -2,7 +2,7 @@
 
 use super::containers::whole_seconds;
 use super::generate::Known;
-use super::patch::{PASSING, TERMINATION_BY_KUBELET};
+use super::patch::{RESIZE_CONDITIONS, TERMINATION_BY_KUBELET};
 use crate::rules::plan::{self, Seen, restart};
 use crate::rules::pod;
 use jiff::Timestamp;
@@ -80,7 +80,7 @@ pub(super) fn of(
         .collect();
     let foreign: Vec<_> = old
         .iter()
-        .filter(|o| !out.iter().any(|c| c.type_ == o.type_) && !PASSING.contains(&o.type_.as_str()))
+        .filter(|o| !out.iter().any(|c| c.type_ == o.type_) && !RESIZE_CONDITIONS.contains(&o.type_.as_str()))
         .cloned()
         .collect();
     out.extend(foreign);

@@ -17,7 +17,7 @@ const OWNED: [&str; 6] = [
 ];
 
 /// Conditions of a resize: the kubelet's too, and taken away when it is done.
-pub const PASSING: [&str; 2] = ["PodResizePending", "PodResizeInProgress"];
+pub const RESIZE_CONDITIONS: [&str; 2] = ["PodResizePending", "PodResizeInProgress"];
 
 /// Reason of the condition `DisruptionTarget` where the kubelet wrote it; others write it too.
 pub const TERMINATION_BY_KUBELET: &str = "TerminationByKubelet";
@@ -25,7 +25,7 @@ pub const TERMINATION_BY_KUBELET: &str = "TerminationByKubelet";
 /// Whether the kubelet owns a condition.
 pub fn is_owned(type_: &str, reason: Option<&str>) -> bool {
     OWNED.contains(&type_)
-        || PASSING.contains(&type_)
+        || RESIZE_CONDITIONS.contains(&type_)
         || (type_ == "DisruptionTarget" && reason == Some(TERMINATION_BY_KUBELET))
 }
 
@@ -111,7 +111,7 @@ fn conditions(old: Option<&Value>, new: &Value) -> Option<Value> {
             .is_some_and(|all| all.iter().any(|c| c["type"] == *type_))
     };
     for before in old.iter().filter(|before| !is_new(&before["type"])) {
-        if PASSING.iter().any(|type_| before["type"] == *type_) {
+        if RESIZE_CONDITIONS.iter().any(|type_| before["type"] == *type_) {
             out.push(json!({"$patch": "delete", "type": before["type"]}));
         }
     }

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 const LIFETIME: SignedDuration = SignedDuration::from_secs(60);
 /// How long a request waits for the measurements that it started.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The usage of a file system, or of a directory in one.
 #[derive(Clone, Copy)]
@@ -93,7 +93,7 @@ impl Cache {
         }
         // Entries that neither a request nor a measurement holds belong to pods that are gone.
         self.0.lock().retain(|_, entry| Arc::strong_count(entry) > 1);
-        let _ = tokio::time::timeout(PATIENCE, futures::future::join_all(started)).await;
+        let _ = tokio::time::timeout(TIMEOUT, futures::future::join_all(started)).await;
         wanted
             .into_iter()
             .filter_map(|(pod, volume, is_local, entry)| {

@@ -266,11 +266,11 @@ pub fn duration(field: &str, text: Option<&str>) -> Result<Option<Duration>, Err
 mod tests {
     use super::*;
 
-    fn parse(fields: &str) -> Result<(KubeletConfiguration, Vec<String>), String> {
+    fn parse(fields: &str) -> anyhow::Result<(KubeletConfiguration, Vec<String>)> {
         let head = "apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\n";
         read(format!("{head}{fields}\n").as_bytes())
             .and_then(typed)
-            .map_err(|error| error.to_string())
+            .map_err(Into::into)
     }
 
     #[test]
@@ -285,7 +285,7 @@ mod tests {
             ),
             ("maxPods: 1\nmaxPods: 2", "duplicate entry with key \"maxPods\""),
         ] {
-            let error = parse(wrong).unwrap_err();
+            let error = parse(wrong).unwrap_err().to_string();
             assert!(error.contains(why), "{error}");
         }
         assert!(read(b"kind: Other\n").is_err());

@@ -210,7 +210,7 @@ async fn watch(inputs: Arc<Inputs>, mailbox: Arc<Mailbox>, target: Target) {
             &probe,
         )
         .await;
-        tell(&inputs, &target, &outcome);
+        record_event(&inputs, &target, &outcome);
         let success = matches!(outcome, Outcome::Success | Outcome::Warning(_));
         let is_unknown = matches!(outcome, Outcome::Unknown(_));
         results.count((!is_unknown).then_some(success));
@@ -231,7 +231,7 @@ async fn watch(inputs: Arc<Inputs>, mailbox: Arc<Mailbox>, target: Target) {
     }
 }
 
-fn tell(inputs: &Inputs, target: &Target, outcome: &Outcome) {
+fn record_event(inputs: &Inputs, target: &Target, outcome: &Outcome) {
     let title = target.type_.title();
     let message = match outcome {
         Outcome::Success => return,

@@ -14,8 +14,9 @@ pub fn verdicts(pod: &Pod, runtime: &PodSeen, runtime_name: &str) -> Vec<(String
     let one = |member: pod::Member<'_>| {
         let latest = runtime.latest(&member.container.name)?;
         let status = pod::api_container_status(pod, member.kind, &member.container.name)?;
-        let told = status.container_id.as_deref()?.strip_prefix(runtime_name)?;
-        if latest.state != ContainerState::Running || told.strip_prefix("://") != Some(latest.id.as_str()) {
+        let reported = status.container_id.as_deref()?.strip_prefix(runtime_name)?;
+        if latest.state != ContainerState::Running || reported.strip_prefix("://") != Some(latest.id.as_str())
+        {
             return None;
         }
         let verdicts = Verdicts {
@@ -36,8 +37,8 @@ pub fn resources(pod: &Pod, runtime: &PodSeen) -> Vec<(String, ResourceRequireme
     let one = |member: pod::Member<'_>| {
         let latest = runtime.latest(&member.container.name)?;
         let status = pod::api_container_status(pod, member.kind, &member.container.name);
-        let told = status.and_then(|status| status.resources.clone());
-        let resources = told.or_else(|| member.container.resources.clone());
+        let reported = status.and_then(|status| status.resources.clone());
+        let resources = reported.or_else(|| member.container.resources.clone());
         Some((latest.id.clone(), resources.unwrap_or_default()))
     };
     pod::members(pod).filter_map(one).collect()

@@ -42,10 +42,10 @@ pub(super) async fn once(cri: &Cri, container: &Container, id: &str, ip: &str, p
         if let Some(tcp) = &probe.tcp_socket {
             let host = tcp.host.as_deref().filter(|h| !h.is_empty()).unwrap_or(ip);
             return match handlers::port(container, &tcp.port) {
-                Err(why) => Outcome::Unknown(why),
+                Err(why) => Outcome::Unknown(why.to_string()),
                 Ok(port) => handlers::tcp(host, port)
                     .await
-                    .map_or_else(Outcome::Failure, |()| Outcome::Success),
+                    .map_or_else(failure, |()| Outcome::Success),
             };
         }
         if let Some(grpc) = &probe.grpc {
@@ -55,7 +55,7 @@ pub(super) async fn once(cri: &Cri, container: &Container, id: &str, ip: &str, p
             let service = grpc.service.as_deref().unwrap_or_default();
             return handlers::grpc(ip, port, service)
                 .await
-                .map_or_else(Outcome::Failure, |()| Outcome::Success);
+                .map_or_else(failure, |()| Outcome::Success);
         }
         Outcome::Unknown("missing probe handler".into())
     };
@@ -95,7 +95,7 @@ async fn http_once(
             tracing::debug!(status = answer.status, body = %answer.body, "HTTP probe failed");
             Outcome::Failure(format!("HTTP probe failed with statuscode: {}", answer.status))
         }
-        Err(why) => Outcome::Failure(why),
+        Err(why) => failure(why),
     }
 }
 
@@ -121,4 +121,8 @@ fn timed_out(container: &Container, ip: &str, probe: &Probe) -> String {
         return format!("dial tcp {}: i/o timeout", handlers::join(host, port));
     }
     "timeout: health rpc did not complete within the timeout".into()
+}
+
+fn failure(error: handlers::Error) -> Outcome {
+    Outcome::Failure(error.to_string())
 }

@@ -7,21 +7,21 @@ use serde::Deserialize;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// How far an answer reaches (`cacheKeyType`).
+/// How far an answer key_types (`cacheKeyType`).
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
-pub enum Reach {
+pub enum CacheKeyType {
     Image,
     Registry,
     Global,
 }
 
-impl Reach {
+impl CacheKeyType {
     /// The part of the repository's name that counts.
     fn of(self, repository: &str) -> &str {
         match self {
-            Reach::Image => repository,
-            Reach::Registry => repository.split('/').next().unwrap_or_default(),
-            Reach::Global => "",
+            CacheKeyType::Image => repository,
+            CacheKeyType::Registry => repository.split('/').next().unwrap_or_default(),
+            CacheKeyType::Global => "",
         }
     }
 }
@@ -29,30 +29,32 @@ impl Reach {
 /// The cache key: the relevant part of the image name, and the identity.
 type Key = (String, String);
 
-struct Kept {
+struct Entry {
     until: Timestamp,
     credentials: Arc<Vec<Credential>>,
 }
 
 /// The answers of one provider.
 #[derive(Default)]
-pub struct Cache(HashMap<Key, Kept>);
+pub struct Cache(HashMap<Key, Entry>);
 
 impl Cache {
-    /// The cached credentials for a repository; `who` is empty if they do not depend on a service account.
-    pub fn get(&self, repository: &str, who: &str, now: Timestamp) -> Option<Arc<Vec<Credential>>> {
-        let reaches = [Reach::Image, Reach::Registry, Reach::Global];
-        reaches.into_iter().find_map(|reach| {
-            let kept = self.0.get(&(reach.of(repository).to_owned(), who.to_owned()))?;
+    /// The cached credentials for a repository; `identity` is empty if they do not depend on a service account.
+    pub fn get(&self, repository: &str, identity: &str, now: Timestamp) -> Option<Arc<Vec<Credential>>> {
+        let key_types = [CacheKeyType::Image, CacheKeyType::Registry, CacheKeyType::Global];
+        key_types.into_iter().find_map(|key_type| {
+            let kept = self
+                .0
+                .get(&(key_type.of(repository).to_owned(), identity.to_owned()))?;
             (now < kept.until).then(|| kept.credentials.clone())
         })
     }
 
     pub fn put(
         &mut self,
-        reach: Reach,
+        key_type: CacheKeyType,
         repository: &str,
-        who: &str,
+        identity: &str,
         credentials: Arc<Vec<Credential>>,
         now: Timestamp,
         until: Timestamp,
@@ -64,8 +66,8 @@ impl Cache {
                 self.0.remove(&key);
             }
         }
-        let key = (reach.of(repository).to_owned(), who.to_owned());
-        self.0.insert(key, Kept { until, credentials });
+        let key = (key_type.of(repository).to_owned(), identity.to_owned());
+        self.0.insert(key, Entry { until, credentials });
     }
 }
 
@@ -79,15 +81,15 @@ mod tests {
 
     #[test]
     fn cache_honours_key_type_and_duration() {
-        for (reach, expected) in [
-            (Reach::Image, [true, false, false]),
-            (Reach::Registry, [true, true, false]),
-            (Reach::Global, [true, true, true]),
+        for (key_type, expected) in [
+            (CacheKeyType::Image, [true, false, false]),
+            (CacheKeyType::Registry, [true, true, false]),
+            (CacheKeyType::Global, [true, true, true]),
         ] {
             let mut cache = Cache::default();
-            cache.put(reach, "r.io/a", "me", Arc::default(), at(0), at(10));
+            cache.put(key_type, "r.io/a", "me", Arc::default(), at(0), at(10));
             let known = ["r.io/a", "r.io/b", "x.io/a"].map(|image| cache.get(image, "me", at(9)).is_some());
-            assert_eq!(known, expected, "{reach:?}");
+            assert_eq!(known, expected, "{key_type:?}");
             assert!(cache.get("r.io/a", "", at(9)).is_none());
             assert!(cache.get("r.io/a", "me", at(10)).is_none());
         }
@@ -99,11 +101,18 @@ mod tests {
         let most = i64::try_from(limits::CREDENTIALS_CACHED_MAX).unwrap();
         for n in 0..=most {
             let (image, until) = (format!("r.io/{n}"), at(1000 + n));
-            cache.put(Reach::Image, &image, "", Arc::default(), at(0), until);
+            cache.put(CacheKeyType::Image, &image, "", Arc::default(), at(0), until);
         }
         assert_eq!(cache.0.len(), limits::CREDENTIALS_CACHED_MAX);
         assert!(cache.get("r.io/0", "", at(0)).is_none() && cache.get("r.io/1", "", at(0)).is_some());
-        cache.put(Reach::Image, "r.io/new", "", Arc::default(), at(5000), at(6000));
+        cache.put(
+            CacheKeyType::Image,
+            "r.io/new",
+            "",
+            Arc::default(),
+            at(5000),
+            at(6000),
+        );
         assert_eq!(cache.0.len(), 1, "what has ended is forgotten");
     }
 }

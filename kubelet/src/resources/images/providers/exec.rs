@@ -1,6 +1,6 @@
 //! Runs a credential provider plugin. Its input and output may contain secrets and are never logged.
 
-use super::cache::Reach;
+use super::cache::CacheKeyType;
 use crate::resources::images::keyring::Credential;
 use crate::settings::credential_providers::Provider;
 use crate::settings::{file, limits};
@@ -13,7 +13,40 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::Command;
 
 /// How long a program may take, as upstream.
-const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Why a plugin gave no credentials. No message quotes the plugin's standard output.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("error execing credential provider plugin {plugin} for image {image}: {source}")]
+    Run {
+        plugin: String,
+        image: String,
+        source: Box<Error>,
+    },
+    #[error("timed out after one minute")]
+    TimedOut,
+    #[error("{0}: {1}")]
+    Exit(std::process::ExitStatus, String),
+    #[error("output exceeds {0} bytes")]
+    TooLong(u64),
+    #[error("error decoding credential provider plugin response from stdout")]
+    Unreadable,
+    #[error(
+        "apiVersion from credential plugin response did not match expected apiVersion:{0}, actual apiVersion:{1}"
+    )]
+    Version(String, String),
+    #[error(transparent)]
+    CacheDuration(#[from] file::Error),
+    #[error(transparent)]
+    Encode(#[from] serde_json::Error),
+    #[error(transparent)]
+    Token(#[from] crate::resources::volumes::tokens::Error),
+    #[error("{}", keelson_base::error::chain(.0))]
+    Api(#[from] kube::Error),
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+}
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -29,7 +62,7 @@ pub struct Request<'a> {
 
 /// A plugin's response.
 pub struct Answer {
-    pub reach: Reach,
+    pub key_type: CacheKeyType,
     /// None where the configuration decides.
     pub kept_for: Option<Duration>,
     pub credentials: Vec<Credential>,
@@ -40,7 +73,7 @@ pub struct Answer {
 struct Response {
     kind: String,
     api_version: String,
-    cache_key_type: Reach,
+    cache_key_type: CacheKeyType,
     #[serde(default)]
     cache_duration: Option<String>,
     #[serde(default)]
@@ -56,12 +89,12 @@ struct Login {
 }
 
 /// Requests credentials. Errors never quote the plugin's standard output.
-pub async fn ask(
+pub(crate) async fn request(
     provider: &Provider,
     image: &str,
     token: &str,
     annotations: &BTreeMap<String, String>,
-) -> Result<Answer, String> {
+) -> Result<Answer, Error> {
     let request = Request {
         kind: "CredentialProviderRequest",
         api_version: &provider.protocol,
@@ -69,19 +102,18 @@ pub async fn ask(
         service_account_token: token,
         service_account_annotations: annotations,
     };
-    let request = serde_json::to_vec(&request).map_err(|e| e.to_string())?;
-    let run = tokio::time::timeout(ANSWER_WITHIN, run(provider, request)).await;
-    let output = run.unwrap_or_else(|_| Err("timed out after one minute".into()));
-    let output = output.map_err(|why| {
-        format!(
-            "error execing credential provider plugin {} for image {image}: {why}",
-            provider.name
-        )
+    let request = serde_json::to_vec(&request)?;
+    let run = tokio::time::timeout(TIMEOUT, run(provider, request)).await;
+    let output = run.unwrap_or(Err(Error::TimedOut));
+    let output = output.map_err(|error| Error::Run {
+        plugin: provider.name.clone(),
+        image: image.into(),
+        source: Box::new(error),
     })?;
     read(&output, &provider.protocol)
 }
 
-async fn run(provider: &Provider, request: Vec<u8>) -> Result<Vec<u8>, String> {
+async fn run(provider: &Provider, request: Vec<u8>) -> Result<Vec<u8>, Error> {
     let mut child = Command::new(&provider.program)
         .args(&provider.args)
         .envs(provider.env.iter().map(|(name, value)| (name, value)))
@@ -89,8 +121,7 @@ async fn run(provider: &Provider, request: Vec<u8>) -> Result<Vec<u8>, String> {
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .kill_on_drop(true)
-        .spawn()
-        .map_err(|e| e.to_string())?;
+        .spawn()?;
     let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
     let write = async {
         if let Some(mut stdin) = stdin {
@@ -98,52 +129,45 @@ async fn run(provider: &Provider, request: Vec<u8>) -> Result<Vec<u8>, String> {
             let _ = stdin.write_all(&request).await;
         }
     };
-    let ((), output, complaint) = tokio::join!(write, all_of(stdout), all_of(stderr));
-    let status = child.wait().await.map_err(|e| e.to_string())?;
+    let ((), output, stderr) = tokio::join!(write, all_of(stdout), all_of(stderr));
+    let status = child.wait().await?;
     if !status.success() {
-        let complaint = complaint.unwrap_or_default();
-        return Err(format!(
-            "{status}: {}",
-            String::from_utf8_lossy(&complaint).trim()
+        let stderr = stderr.unwrap_or_default();
+        return Err(Error::Exit(
+            status,
+            String::from_utf8_lossy(&stderr).trim().into(),
         ));
     }
     output
 }
 
 /// Everything a program writes, or an error if that is too much.
-async fn all_of(pipe: Option<impl AsyncRead + Unpin>) -> Result<Vec<u8>, String> {
+async fn all_of(pipe: Option<impl AsyncRead + Unpin>) -> Result<Vec<u8>, Error> {
     let mut bytes = Vec::new();
     if let Some(pipe) = pipe {
         let most = limits::CREDENTIALS_ANSWER_BYTES_MAX;
         let mut pipe = pipe.take(most + 1);
-        pipe.read_to_end(&mut bytes).await.map_err(|e| e.to_string())?;
+        pipe.read_to_end(&mut bytes).await?;
         if bytes.len() as u64 > most {
-            return Err(format!("output exceeds {most} bytes"));
+            return Err(Error::TooLong(most));
         }
     }
     Ok(bytes)
 }
 
-fn read(output: &[u8], protocol: &str) -> Result<Answer, String> {
+fn read(output: &[u8], protocol: &str) -> Result<Answer, Error> {
     // The parser's own words may quote a password.
-    let unreadable = || "error decoding credential provider plugin response from stdout".to_owned();
-    let response: Response = serde_json::from_slice(output).map_err(|_| unreadable())?;
+
+    let response: Response = serde_json::from_slice(output).map_err(|_| Error::Unreadable)?;
     if response.kind != "CredentialProviderResponse" {
-        return Err(unreadable());
+        return Err(Error::Unreadable);
     }
     if response.api_version != protocol {
-        return Err(format!(
-            "apiVersion from credential plugin response did not match expected apiVersion:{protocol}, actual apiVersion:{}",
-            response.api_version
-        ));
+        return Err(Error::Version(protocol.into(), response.api_version));
     }
     let kept_for = match &response.cache_duration {
         None => None,
-        Some(text) => Some(
-            file::duration("cacheDuration", Some(text))
-                .map_err(|e| e.to_string())?
-                .unwrap_or_default(),
-        ),
+        Some(text) => Some(file::duration("cacheDuration", Some(text))?.unwrap_or_default()),
     };
     let credential = |(place, login): (String, Login)| Credential {
         place,
@@ -154,7 +178,7 @@ fn read(output: &[u8], protocol: &str) -> Result<Answer, String> {
         },
     };
     Ok(Answer {
-        reach: response.cache_key_type,
+        key_type: response.cache_key_type,
         kept_for,
         credentials: response.auth.into_iter().flatten().map(credential).collect(),
     })
@@ -176,8 +200,8 @@ mod tests {
         );
         let good = good.unwrap_or_else(|why| panic!("{why}"));
         assert_eq!(
-            (good.reach, good.kept_for),
-            (Reach::Registry, Some(Duration::ZERO))
+            (good.key_type, good.kept_for),
+            (CacheKeyType::Registry, Some(Duration::ZERO))
         );
         assert_eq!(good.credentials[0].auth.password, "p");
         let silent = answer(r#""cacheKeyType":"Image","auth":null"#);
@@ -185,7 +209,7 @@ mod tests {
         let wrong = answer(r#""cacheKeyType":"Image","auth":{"r.io":"secret"}"#)
             .err()
             .unwrap();
-        assert!(!wrong.contains("secret"), "{wrong}");
+        assert!(!wrong.to_string().contains("secret"), "{wrong}");
         assert!(answer(r#""cacheKeyType":"Planet""#).is_err());
     }
 }

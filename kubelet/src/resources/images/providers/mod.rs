@@ -13,7 +13,6 @@ use crate::settings::credential_providers::{CacheType, Provider, TokenAttributes
 use cache::Cache;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
-use keelson_base::error::chain;
 use kube::Api;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
@@ -36,7 +35,7 @@ struct Account {
     token: String,
     annotations: BTreeMap<String, String>,
     /// The identity part of the cache key.
-    who: String,
+    identity: String,
 }
 
 impl Providers {
@@ -71,12 +70,11 @@ impl Providers {
             {
                 continue;
             }
-            match self.ask(provider, cache, pod, repository).await {
+            match self.fetch(provider, cache, pod, repository).await {
                 Ok(credentials) => found.extend(credentials.iter().cloned()),
                 Err(why) => tracing::warn!(
                     provider = provider.name,
-                    image = repository,
-                    why,
+                    image = repository, %why,
                     "credential provider failed"
                 ),
             }
@@ -89,13 +87,13 @@ impl Providers {
         self.tokens.forget(pod_uid);
     }
 
-    async fn ask(
+    async fn fetch(
         &self,
         provider: &Provider,
         cache: &Mutex<Cache>,
         pod: &Pod,
         repository: &str,
-    ) -> Result<Arc<Vec<Credential>>, String> {
+    ) -> Result<Arc<Vec<Credential>>, exec::Error> {
         let account = match &provider.token {
             None => Account::default(),
             Some(wanted) => match self.account(wanted, pod).await? {
@@ -103,39 +101,39 @@ impl Providers {
                 None => return Ok(Arc::default()),
             },
         };
-        if let Some(known) = cache.lock().get(repository, &account.who, Timestamp::now()) {
+        if let Some(known) = cache.lock().get(repository, &account.identity, Timestamp::now()) {
             return Ok(known);
         }
-        let answer = exec::ask(provider, repository, &account.token, &account.annotations).await?;
+        let answer = exec::request(provider, repository, &account.token, &account.annotations).await?;
         let (credentials, now) = (Arc::new(answer.credentials), Timestamp::now());
         let until = now.checked_add(answer.kept_for.unwrap_or(provider.kept_for));
         if let Some(until) = until.ok().filter(|until| now < *until) {
             let kept = credentials.clone();
             cache
                 .lock()
-                .put(answer.reach, repository, &account.who, kept, now, until);
+                .put(answer.key_type, repository, &account.identity, kept, now, until);
         }
         Ok(credentials)
     }
 
     /// The service account data for a plugin; `None` if the plugin is skipped for this pod.
-    async fn account(&self, wanted: &TokenAttributes, pod: &Pod) -> Result<Option<Account>, String> {
+    async fn account(&self, wanted: &TokenAttributes, pod: &Pod) -> Result<Option<Account>, exec::Error> {
         let name = pod::spec(pod).service_account_name.as_deref().unwrap_or_default();
         if name.is_empty() {
             return Ok((!wanted.require_service_account).then(Account::default));
         }
         let api: Api<ServiceAccount> = Api::namespaced(self.client.clone(), pod::namespace(pod));
-        let account = api.get(name).await.map_err(|error| chain(&error))?;
+        let account = api.get(name).await?;
         let Some(annotations) = annotations(wanted, &account) else {
             return Ok(None);
         };
         let audience = &wanted.service_account_token_audience;
-        let token = self.tokens.get(pod, audience, TOKEN_S).await?.token;
-        let who = who(wanted.cache_type, &account, &annotations, &token);
+        let token = self.tokens.token(pod, audience, TOKEN_S).await?.token;
+        let identity = identity(wanted.cache_type, &account, &annotations, &token);
         Ok(Some(Account {
             token,
             annotations,
-            who,
+            identity,
         }))
     }
 }
@@ -158,7 +156,7 @@ fn annotations(wanted: &TokenAttributes, account: &ServiceAccount) -> Option<BTr
 }
 
 /// The identity part of a cache key. It never contains the token.
-fn who(
+fn identity(
     cache_type: CacheType,
     account: &ServiceAccount,
     annotations: &BTreeMap<String, String>,

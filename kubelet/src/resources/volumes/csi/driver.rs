@@ -1,6 +1,6 @@
 //! The capabilities and Node service of one CSI driver. Requests contain secrets and are never logged.
 
-use crate::resources::cri;
+use super::Error;
 use crate::system::socket;
 use keelson_proto::csi::v1::{
     NodeExpandVolumeRequest, NodeGetCapabilitiesRequest, NodeGetCapabilitiesResponse, NodeGetInfoRequest,
@@ -55,36 +55,36 @@ pub struct Driver {
 
 impl Driver {
     /// Reads the node info and capabilities of the driver at `endpoint`.
-    pub async fn connect(endpoint: &Path) -> Result<(Self, NodeGetInfoResponse), String> {
+    pub(crate) async fn open(endpoint: &Path) -> Result<(Self, NodeGetInfoResponse), Error> {
         let mut driver = Driver {
             node: NodeClient::new(socket::channel(PathBuf::from(endpoint))),
             capabilities: Capabilities::default(),
         };
         let mut node = driver.node.clone();
-        let info = answered(node.node_get_info(limited(NodeGetInfoRequest {})).await)?;
+        let info = unwrap_response(node.node_get_info(limited(NodeGetInfoRequest {})).await)?;
         let can = node.node_get_capabilities(limited(NodeGetCapabilitiesRequest {}));
-        driver.capabilities = Capabilities::new(&answered(can.await)?);
+        driver.capabilities = Capabilities::new(&unwrap_response(can.await)?);
         Ok((driver, info))
     }
 
-    pub async fn stage(&self, request: NodeStageVolumeRequest) -> Result<(), String> {
-        answered(self.node.clone().node_stage_volume(limited(request)).await).map(drop)
+    pub(crate) async fn node_stage(&self, request: NodeStageVolumeRequest) -> Result<(), Error> {
+        unwrap_response(self.node.clone().node_stage_volume(limited(request)).await).map(drop)
     }
 
-    pub async fn publish(&self, request: NodePublishVolumeRequest) -> Result<(), String> {
-        answered(self.node.clone().node_publish_volume(limited(request)).await).map(drop)
+    pub(crate) async fn node_publish(&self, request: NodePublishVolumeRequest) -> Result<(), Error> {
+        unwrap_response(self.node.clone().node_publish_volume(limited(request)).await).map(drop)
     }
 
-    pub async fn expand(&self, request: NodeExpandVolumeRequest) -> Result<(), String> {
-        answered(self.node.clone().node_expand_volume(limited(request)).await).map(drop)
+    pub(crate) async fn node_expand(&self, request: NodeExpandVolumeRequest) -> Result<(), Error> {
+        unwrap_response(self.node.clone().node_expand_volume(limited(request)).await).map(drop)
     }
 
-    pub async fn unpublish(&self, request: NodeUnpublishVolumeRequest) -> Result<(), String> {
-        gone(self.node.clone().node_unpublish_volume(limited(request)).await)
+    pub(crate) async fn node_unpublish(&self, request: NodeUnpublishVolumeRequest) -> Result<(), Error> {
+        ignore_not_found(self.node.clone().node_unpublish_volume(limited(request)).await)
     }
 
-    pub async fn unstage(&self, request: NodeUnstageVolumeRequest) -> Result<(), String> {
-        gone(self.node.clone().node_unstage_volume(limited(request)).await)
+    pub(crate) async fn node_unstage(&self, request: NodeUnstageVolumeRequest) -> Result<(), Error> {
+        ignore_not_found(self.node.clone().node_unstage_volume(limited(request)).await)
     }
 }
 
@@ -94,22 +94,20 @@ fn limited<T>(message: T) -> Request<T> {
     request
 }
 
-fn answered<T>(answer: Result<Response<T>, Status>) -> Result<T, String> {
-    answer
-        .map(Response::into_inner)
-        .map_err(|status| cri::describe(&status))
+fn unwrap_response<T>(answer: Result<Response<T>, Status>) -> Result<T, Error> {
+    Ok(answer?.into_inner())
 }
 
 /// A volume the driver does not know any more is as good as taken away.
-fn gone<T>(answer: Result<Response<T>, Status>) -> Result<(), String> {
+fn ignore_not_found<T>(answer: Result<Response<T>, Status>) -> Result<(), Error> {
     match answer {
         Err(status) if status.code() == Code::NotFound => Ok(()),
-        other => answered(other).map(drop),
+        other => unwrap_response(other).map(drop),
     }
 }
 
 /// Whether one of the versions a driver speaks is a 1.x.
-pub fn check_versions(versions: &[String]) -> Result<(), String> {
+pub(crate) fn check_versions(versions: &[String]) -> Result<(), Error> {
     let major = |version: &String| {
         let digits = version.trim_start_matches('v').split('.').next()?;
         digits.parse::<u32>().ok()
@@ -121,14 +119,8 @@ pub fn check_versions(versions: &[String]) -> Result<(), String> {
         .max()
     {
         Some(1) => Ok(()),
-        Some(_) => Err(format!(
-            "highest supported version reported by driver is {}, must be v1.x",
-            versions.join(", ")
-        )),
-        None => Err(format!(
-            "could not find a highest supported version from versions ([{}]) reported by this driver",
-            versions.join(" ")
-        )),
+        Some(_) => Err(Error::OldVersion(versions.to_vec())),
+        None => Err(Error::NoVersion(versions.to_vec())),
     }
 }
 

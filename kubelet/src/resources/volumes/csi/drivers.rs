@@ -1,5 +1,6 @@
 //! The CSI drivers that are registered on this node.
 
+use super::Error;
 use super::driver::{self, Driver};
 use super::node_info::{NodeInfo, Record};
 use std::collections::BTreeMap;
@@ -35,32 +36,31 @@ impl Drivers {
     }
 
     /// Makes the node's CSINode, which others look for though no driver is there.
-    pub async fn initialize(&self) -> Result<(), String> {
-        self.record.lock().await.initialize().await
+    pub(crate) async fn ensure_csi_node(&self) -> Result<(), Error> {
+        self.record.lock().await.ensure().await
     }
 
     /// Takes a driver that serves at `endpoint`; a later registration of the same name replaces an earlier one.
-    pub async fn register(
+    pub(crate) async fn add(
         &self,
         registration: Registration,
         name: &str,
         endpoint: &Path,
         versions: &[String],
-    ) -> Result<(), String> {
-        driver::check_versions(versions).map_err(|why| {
-            format!(
-                "validation failed for CSI Driver {name} at endpoint {}: {why}",
-                endpoint.display()
-            )
+    ) -> Result<(), Error> {
+        driver::check_versions(versions).map_err(|error| Error::Invalid {
+            driver: name.into(),
+            endpoint: endpoint.into(),
+            source: Box::new(error),
         })?;
-        let (driver, info) = Driver::connect(endpoint).await?;
-        let info = NodeInfo::new(name, info)?;
+        let (driver, info) = Driver::open(endpoint).await?;
+        let info = NodeInfo::from_response(name, info)?;
         let record = self.record.lock().await;
         let is_newer = |entry: &Entry| entry.registration > registration;
         if self.known.borrow().get(name).is_some_and(is_newer) {
             return Ok(());
         }
-        record.install(&info).await?;
+        record.publish(&info).await?;
         let entry = Entry { registration, driver };
         self.known
             .send_modify(|known| drop(known.insert(name.to_owned(), entry)));
@@ -76,20 +76,20 @@ impl Drivers {
             return;
         }
         self.known.send_modify(|known| drop(known.remove(name)));
-        match record.uninstall(name).await {
+        match record.unpublish(name).await {
             Ok(()) => tracing::info!(driver = name, "CSI driver unregistered"),
-            Err(error) => tracing::warn!(driver = name, error, "failed to remove a driver from the CSINode"),
+            Err(error) => tracing::warn!(driver = name, %error, "failed to remove a driver from the CSINode"),
         }
     }
 
     /// The driver, as soon as it is there.
-    pub async fn get(&self, name: &str) -> Result<Driver, String> {
+    pub(crate) async fn wait_for(&self, name: &str) -> Result<Driver, Error> {
         let mut known = self.known.subscribe();
         let registered = known.wait_for(|known| known.contains_key(name));
         let found = tokio::time::timeout(REGISTRATION_WAIT, registered).await;
         let entry = found.ok().and_then(|known| known.ok()?.get(name).cloned());
         entry
             .map(|entry| entry.driver)
-            .ok_or_else(|| format!("driver name {name} not found in the list of registered CSI drivers"))
+            .ok_or_else(|| Error::NotRegistered(name.into()))
     }
 }

@@ -1,12 +1,12 @@
 //! Expands the file system of a resized volume and updates its claim.
 
+use super::Error;
 use super::driver::Driver;
 use super::mounter::{Csi, text};
 use super::source::Source;
 use crate::quantity;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use keelson_base::error::chain;
 use keelson_client::EventType;
 use keelson_proto::csi::v1::{CapacityRange, NodeExpandVolumeRequest};
 use kube::Resource;
@@ -55,12 +55,12 @@ impl Csi {
         staging: &Path,
         target: &Path,
         group: Option<u32>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Error> {
         let Some(growth) = source.growth.as_ref().filter(|_| driver.capabilities.expands) else {
             return Ok(());
         };
         let claims: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), &growth.namespace);
-        let claim = claims.get(&growth.claim).await.map_err(|error| chain(&error))?;
+        let claim = claims.get(&growth.claim).await?;
         let reported = claim
             .status
             .as_ref()
@@ -83,12 +83,11 @@ impl Csi {
                 .secrets("NodeExpandSecretRef", source.expand_secret.as_ref())
                 .await?,
         };
-        driver.expand(request).await?;
+        driver.node_expand(request).await?;
         let patch = Patch::Strategic(status(growth));
-        let told = claims
+        claims
             .patch_status(&growth.claim, &PatchParams::default(), &patch)
-            .await;
-        told.map_err(|error| chain(&error))?;
+            .await?;
         let message = format!(
             "MountVolume.NodeExpandVolume succeeded for volume {:?} {}",
             source.name, self.node_name

@@ -32,7 +32,7 @@ impl Id {
 }
 
 /// Held while a driver works on the volume.
-pub type Turn = Arc<tokio::sync::Mutex<()>>;
+pub type VolumeLock = Arc<tokio::sync::Mutex<()>>;
 
 #[derive(Default)]
 struct Volume {
@@ -40,7 +40,7 @@ struct Volume {
     /// Others attach it to the node and detach it.
     attachable: bool,
     staged: bool,
-    turn: Turn,
+    lock: VolumeLock,
 }
 
 /// The volumes of the node.
@@ -81,11 +81,11 @@ impl Held {
     }
 
     /// A pod wants a volume.
-    pub fn hold(&self, id: &Id, pod_uid: &str, attachable: bool) -> Turn {
+    pub fn hold(&self, id: &Id, pod_uid: &str, attachable: bool) -> VolumeLock {
         self.change(id, |volume| {
             volume.pods.insert(pod_uid.to_owned());
             volume.attachable = attachable;
-            volume.turn.clone()
+            volume.lock.clone()
         })
     }
 
@@ -105,11 +105,11 @@ impl Held {
     }
 
     /// The lock that serializes a volume's operations.
-    pub fn turn(&self, id: &Id) -> Turn {
+    pub fn lock_of(&self, id: &Id) -> VolumeLock {
         let volumes = self.volumes.lock();
         volumes
             .get(id)
-            .map(|volume| volume.turn.clone())
+            .map(|volume| volume.lock.clone())
             .unwrap_or_default()
     }
 

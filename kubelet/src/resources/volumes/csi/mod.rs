@@ -2,6 +2,7 @@
 
 pub mod driver;
 pub mod drivers;
+mod error;
 pub mod growth;
 pub mod held;
 pub mod mounter;
@@ -11,4 +12,5 @@ pub mod saved;
 pub mod source;
 
 pub use drivers::Drivers;
+pub(crate) use error::Error;
 pub use mounter::Csi;

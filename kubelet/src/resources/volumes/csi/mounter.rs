@@ -2,6 +2,7 @@
 //!
 //! The data needed to undo a call is on disk before the call. Calls are idempotent and are repeated after a restart.
 
+use super::Error;
 use super::driver::Driver;
 use super::held::{Held, Id};
 use super::saved::{self, Saved};
@@ -13,7 +14,6 @@ use crate::rules::pod;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, Pod, Secret, SecretReference};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSIDriverSpec, VolumeAttachment};
-use keelson_base::error::chain;
 use keelson_client::{Informer, Recorder};
 use keelson_proto::csi::v1::{
     NodePublishVolumeRequest, NodeStageVolumeRequest, NodeUnpublishVolumeRequest, NodeUnstageVolumeRequest,
@@ -106,10 +106,10 @@ impl Csi {
         group: Option<u32>,
     ) -> Result<(PathBuf, Option<Timestamp>), MountError> {
         let failed = |step| {
-            move |why| MountError {
+            move |error: Error| MountError {
                 step,
                 volume: source.name.clone(),
-                why,
+                why: error.to_string(),
             }
         };
         let spec = self.driver_spec(source).await.map_err(failed("SetUp"))?;
@@ -127,13 +127,13 @@ impl Csi {
         }
         let id = Id::new(&source.driver, &source.handle);
         let attaches = !source.is_inline && spec.attach_required != Some(false);
-        let turn = self.held.hold(&id, pod::uid(pod), attaches);
+        let lock = self.held.hold(&id, pod::uid(pod), attaches);
         let context = match attaches {
             true => self.attachment(&id).await.map_err(failed("WaitForAttach"))?,
             false => Texts::new(),
         };
-        let driver = (self.drivers.get(&source.driver).await).map_err(failed("SetUp"))?;
-        let _turn = turn.lock().await;
+        let driver = (self.drivers.wait_for(&source.driver).await).map_err(failed("SetUp"))?;
+        let _guard = lock.lock().await;
         let staging = match driver.capabilities.stages && !source.is_inline {
             true => {
                 (self.stage(&id, source, &driver, &context, group).await).map_err(failed("MountDevice"))?
@@ -164,7 +164,7 @@ impl Csi {
         driver: &Driver,
         spec: &CSIDriverSpec,
         publish: Publish,
-    ) -> Result<(), String> {
+    ) -> Result<(), Error> {
         let saved = Saved {
             attachment: names::attachment(&source.driver, &source.handle, &self.node_name),
             driver: source.driver.clone(),
@@ -189,12 +189,12 @@ impl Csi {
             &saved,
             &names::pod_volumes(&self.root, pod::uid(pod)).join(&source.name),
         )?;
-        driver.publish(request).await?;
+        driver.node_publish(request).await?;
         let takes = publish.is_new && source.takes_group(spec, driver.capabilities);
         match publish.group.filter(|_| takes) {
             None => Ok(()),
-            Some(group) => (ownership::give_for(pod, publish.target, group).await)
-                .map_err(|error| format!("applyFSGroup failed for vol {}: {error}", source.handle)),
+            Some(group) => (ownership::apply_for_pod(pod, publish.target, group).await)
+                .map_err(|error| Error::FsGroup(source.handle.clone(), error)),
         }
     }
 
@@ -206,7 +206,7 @@ impl Csi {
         driver: &Driver,
         context: &Texts,
         group: Option<u32>,
-    ) -> Result<PathBuf, String> {
+    ) -> Result<PathBuf, Error> {
         let directory = names::staging_dir(&self.root, &id.driver, &id.handle);
         let place = directory.join(STAGED);
         if self.done.lock().contains(&place) {
@@ -219,7 +219,7 @@ impl Csi {
         };
         self.held.staged(id);
         write(&saved, &directory)?;
-        std::fs::create_dir_all(&place).map_err(|error| format!("{}: {error}", place.display()))?;
+        std::fs::create_dir_all(&place).map_err(|error| Error::Path(place.clone(), error))?;
         let request = NodeStageVolumeRequest {
             volume_id: id.handle.clone(),
             publish_context: context.clone(),
@@ -230,30 +230,25 @@ impl Csi {
                 .await?,
             volume_context: source.attributes(),
         };
-        driver.stage(request).await?;
+        driver.node_stage(request).await?;
         self.done.lock().insert(place.clone());
         Ok(place)
     }
 
     /// Takes every volume back from a pod whose containers are gone.
-    pub async fn unmount_all(self: &Arc<Self>, pod_uid: &str) -> Result<(), String> {
+    pub(crate) async fn unpublish_all(self: &Arc<Self>, pod_uid: &str) -> Result<(), Error> {
         let volumes = saved::list(&names::pod_volumes(&self.root, pod_uid));
         if !volumes.is_empty() {
             // Parts of the volumes, mounted by the kubelet.
             let parts = pod_dir(&self.root, pod_uid).join("volume-subpaths");
-            mount::unmount_below(&parts).map_err(|error| format!("{}: {error}", parts.display()))?;
+            mount::unmount_below(&parts).map_err(|error| Error::Path(parts, error))?;
         }
         let mut failed = None;
         for (directory, saved) in volumes {
             match self.unmount(&directory, &saved).await {
                 Ok(()) => self.held.release(&Id::new(&saved.driver, &saved.handle), pod_uid),
                 // The others go all the same: pods on other nodes may wait for them.
-                Err(why) => {
-                    let name = &saved.name;
-                    failed = Some(format!(
-                        "UnmountVolume.TearDown failed for volume {name:?} : {why}"
-                    ));
-                }
+                Err(error) => failed = Some(Error::TearDown(saved.name, Box::new(error))),
             }
         }
         if failed.is_none() {
@@ -269,16 +264,16 @@ impl Csi {
         failed.map_or(Ok(()), Err)
     }
 
-    async fn unmount(&self, directory: &Path, saved: &Saved) -> Result<(), String> {
+    async fn unmount(&self, directory: &Path, saved: &Saved) -> Result<(), Error> {
         let target = directory.join(PUBLISHED);
-        let driver = self.drivers.get(&saved.driver).await?;
-        let turn = self.held.turn(&Id::new(&saved.driver, &saved.handle));
-        let _turn = turn.lock().await;
+        let driver = self.drivers.wait_for(&saved.driver).await?;
+        let lock = self.held.lock_of(&Id::new(&saved.driver, &saved.handle));
+        let _guard = lock.lock().await;
         let request = NodeUnpublishVolumeRequest {
             volume_id: saved.handle.clone(),
             target_path: text(&target),
         };
-        driver.unpublish(request).await?;
+        driver.node_unpublish(request).await?;
         self.done.lock().remove(&target);
         remove(directory, PUBLISHED)
     }
@@ -289,19 +284,20 @@ impl Csi {
             if let Err(error) = self.unstage(&id).await {
                 tracing::warn!(
                     driver = id.driver,
-                    volume = id.handle,
-                    error,
+                    volume = id.handle, %error,
                     "failed to unstage a volume; retrying"
                 );
             }
         }
     }
 
-    async fn unstage(&self, id: &Id) -> Result<(), String> {
-        let driver = self.drivers.get(&id.driver).await?;
-        let turn = self.held.turn(id);
+    async fn unstage(&self, id: &Id) -> Result<(), Error> {
+        let driver = self.drivers.wait_for(&id.driver).await?;
+        let lock = self.held.lock_of(id);
         // Another operation is in progress; garbage collection retries later.
-        let Ok(_turn) = turn.try_lock() else { return Ok(()) };
+        let Ok(_guard) = lock.try_lock() else {
+            return Ok(());
+        };
         if !self.held.idle().contains(id) {
             return Ok(());
         }
@@ -312,7 +308,7 @@ impl Csi {
             staging_target_path: text(&place),
         };
         self.done.lock().remove(&place);
-        driver.unstage(request).await?;
+        driver.node_unstage(request).await?;
         remove(&directory, STAGED)?;
         self.held.unstaged(id);
         Ok(())
@@ -328,31 +324,31 @@ impl Csi {
     }
 
     /// Waits until the volume is attached, and returns its publish context.
-    async fn attachment(&self, id: &Id) -> Result<Texts, String> {
-        let attached = self.wait_attached(&names::volume(&id.driver, &id.handle)).await;
-        attached.map_err(|error| error.to_string())?;
+    async fn attachment(&self, id: &Id) -> Result<Texts, Error> {
+        self.wait_attached(&names::volume(&id.driver, &id.handle)).await?;
         let name = names::attachment(&id.driver, &id.handle, &self.node_name);
         let attachments: Api<VolumeAttachment> = Api::all(self.client.clone());
-        let found = attachments.get(&name).await.map_err(|error| {
-            let (volume, error) = (&id.handle, chain(&error));
-            format!("volume {volume} has GET error for volume attachment {name}: {error}")
-        })?;
+        let found = attachments
+            .get(&name)
+            .await
+            .map_err(|source| Error::AttachmentUnreadable {
+                volume: id.handle.clone(),
+                name: name.clone(),
+                source,
+            })?;
         let status = found.status.unwrap_or_default();
         match found.metadata.deletion_timestamp {
             None if status.attached => Ok(status.attachment_metadata.into_iter().flatten().collect()),
-            None => Err(format!("volume attachment {name} is not attached")),
-            Some(_) => Err("volume attachment is being deleted".into()),
+            None => Err(Error::AttachmentPending(name)),
+            Some(_) => Err(Error::AttachmentDeleted),
         }
     }
 
     /// The CSIDriver's spec, after checking that it supports the volume's lifecycle.
-    async fn driver_spec(&self, source: &Source) -> Result<CSIDriverSpec, String> {
+    async fn driver_spec(&self, source: &Source) -> Result<CSIDriverSpec, Error> {
         let drivers: Api<CSIDriver> = Api::all(self.client.clone());
-        let driver = drivers
-            .get_opt(&source.driver)
-            .await
-            .map_err(|error| chain(&error))?;
-        source.check_lifecycle(driver.as_ref())?;
+        let driver = drivers.get_opt(&source.driver).await?;
+        source.validate_lifecycle(driver.as_ref())?;
         Ok(driver.map(|driver| driver.spec).unwrap_or_default())
     }
 
@@ -360,19 +356,26 @@ impl Csi {
         &self,
         what: &str,
         reference: Option<&SecretReference>,
-    ) -> Result<Texts, String> {
+    ) -> Result<Texts, Error> {
         let Some(reference) = reference else {
             return Ok(Texts::new());
         };
         let namespace = reference.namespace.as_deref().unwrap_or_default();
         let name = reference.name.as_deref().unwrap_or_default();
-        let failed = |why: String| format!("fetching {what} {namespace}/{name} failed: {why}");
+        let failed = |error| Error::Secret {
+            field: what.into(),
+            secret: format!("{namespace}/{name}"),
+            source: Box::new(error),
+        };
         let secrets: Api<Secret> = Api::namespaced(self.client.clone(), namespace);
-        let secret = secrets.get(name).await.map_err(|error| failed(chain(&error)))?;
+        let secret = secrets
+            .get(name)
+            .await
+            .map_err(|error| failed(Error::Api(error)))?;
         let data = secret.data.into_iter().flatten();
         data.map(|(key, value)| match String::from_utf8(value.0) {
             Ok(value) => Ok((key, value)),
-            Err(_) => Err(failed(format!("the value of {key} is not valid UTF-8"))),
+            Err(_) => Err(failed(Error::NotText(key))),
         })
         .collect()
     }
@@ -383,11 +386,11 @@ impl Csi {
         mut request: NodePublishVolumeRequest,
         pod: &Pod,
         driver: &CSIDriverSpec,
-    ) -> Result<NodePublishVolumeRequest, String> {
+    ) -> Result<NodePublishVolumeRequest, Error> {
         let mut tokens = BTreeMap::new();
         for wanted in driver.token_requests.iter().flatten() {
             let seconds = wanted.expiration_seconds.unwrap_or(3600);
-            let held = self.tokens.get(pod, &wanted.audience, seconds).await?;
+            let held = self.tokens.token(pod, &wanted.audience, seconds).await?;
             let status = json!({"token": held.token, "expirationTimestamp": held.expires.to_string()});
             tokens.insert(wanted.audience.clone(), status);
         }
@@ -423,20 +426,15 @@ pub(super) fn text(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 
-fn write(saved: &Saved, directory: &Path) -> Result<(), String> {
+fn write(saved: &Saved, directory: &Path) -> Result<(), Error> {
     let written = saved.write(directory);
-    written.map_err(|error| {
-        format!(
-            "failed to save volume info data: {}: {error}",
-            directory.display()
-        )
-    })
+    written.map_err(|error| Error::Save(directory.into(), error))
 }
 
 /// Removes the directory of a volume, with what the driver may have left mounted.
-fn remove(directory: &Path, place: &str) -> Result<(), String> {
+fn remove(directory: &Path, place: &str) -> Result<(), Error> {
     let removed = mount::unmount_below(directory).and_then(|()| Saved::remove(directory, place));
-    removed.map_err(|error| format!("failed to clean mount dir {}: {error}", directory.display()))
+    removed.map_err(|error| Error::Clean(directory.into(), error))
 }
 
 #[cfg(test)]

@@ -1,9 +1,9 @@
 //! Publishes CSI drivers in the CSINode object and the node's labels and annotation. Callers serialize writes.
 
+use super::Error;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::storage::v1::{CSINode, CSINodeDriver, CSINodeSpec, VolumeNodeResources};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
-use keelson_base::error::chain;
 use keelson_proto::csi::v1::NodeGetInfoResponse;
 use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams};
 use serde_json::{Value, json};
@@ -27,9 +27,9 @@ pub struct NodeInfo {
 }
 
 impl NodeInfo {
-    pub fn new(driver: &str, answer: NodeGetInfoResponse) -> Result<Self, String> {
+    pub(crate) fn from_response(driver: &str, answer: NodeGetInfoResponse) -> Result<Self, Error> {
         if answer.node_id.is_empty() {
-            return Err("error adding CSI driver node info: driverNodeID must not be empty".into());
+            return Err(Error::NoNodeId);
         }
         let most = answer.max_volumes_per_node;
         let topology = answer.accessible_topology.unwrap_or_default();
@@ -87,16 +87,18 @@ fn node_ids(node: &Node, driver: &str, id: Option<&str>) -> Value {
 }
 
 /// The node's labels and annotation for a driver. Conflicting labels are not overwritten.
-fn node_patch(node: &Node, info: &NodeInfo) -> Result<Value, String> {
+fn node_patch(node: &Node, info: &NodeInfo) -> Result<Value, Error> {
     let labels = node.metadata.labels.as_ref();
     for (key, value) in &info.topology {
         if let Some(old) = labels
             .and_then(|labels| labels.get(key))
             .filter(|old| *old != value)
         {
-            return Err(format!(
-                "detected topology value collision: driver reported {key:?}:{value:?} but existing label is {key:?}:{old:?}"
-            ));
+            return Err(Error::Topology {
+                key: key.clone(),
+                value: value.clone(),
+                old: old.clone(),
+            });
         }
     }
     let ids = node_ids(node, &info.driver, Some(&info.node_id));
@@ -141,47 +143,47 @@ impl Record {
     }
 
     /// Makes the CSINode where there is none.
-    pub async fn initialize(&self) -> Result<(), String> {
+    pub(crate) async fn ensure(&self) -> Result<(), Error> {
         self.change(|_| None).await
     }
 
     /// Publishes a driver.
-    pub async fn install(&self, info: &NodeInfo) -> Result<(), String> {
+    pub(crate) async fn publish(&self, info: &NodeInfo) -> Result<(), Error> {
         let nodes: Api<Node> = Api::all(self.client.clone());
-        let node = nodes.get(&self.name).await.map_err(|error| chain(&error))?;
+        let node = nodes.get(&self.name).await?;
         self.patch(&nodes, node_patch(&node, info)?).await?;
         self.change(|drivers| with_driver(drivers, info)).await
     }
 
     /// Unpublishes a driver. Its topology labels stay.
-    pub async fn uninstall(&self, driver: &str) -> Result<(), String> {
+    pub(crate) async fn unpublish(&self, driver: &str) -> Result<(), Error> {
         self.change(|drivers| without_driver(drivers, driver)).await?;
         let nodes: Api<Node> = Api::all(self.client.clone());
-        let node = nodes.get(&self.name).await.map_err(|error| chain(&error))?;
+        let node = nodes.get(&self.name).await?;
         let annotations = json!({NODE_ID: node_ids(&node, driver, None)});
         self.patch(&nodes, json!({"metadata": {"annotations": annotations}}))
             .await
     }
 
-    async fn patch(&self, nodes: &Api<Node>, patch: Value) -> Result<(), String> {
+    async fn patch(&self, nodes: &Api<Node>, patch: Value) -> Result<(), Error> {
         let patched = nodes
             .patch(&self.name, &PatchParams::default(), &Patch::Merge(patch))
             .await;
-        patched.map(drop).map_err(|error| chain(&error))
+        patched.map(drop).map_err(Error::Api)
     }
 
     /// Updates the driver list, retrying on conflicts.
     async fn change(
         &self,
         change: impl Fn(&[CSINodeDriver]) -> Option<Vec<CSINodeDriver>>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Error> {
         let mut pause = PAUSE;
         let mut tries = 0;
         loop {
             tries += 1;
             match self.try_change(&change).await {
                 Err(error) if tries == TRIES => {
-                    return Err(format!("error updating CSINode {}: {}", self.name, chain(&error)));
+                    return Err(Error::CsiNode(self.name.clone(), error));
                 }
                 Err(_) => tokio::time::sleep(pause).await,
                 Ok(()) => return Ok(()),
@@ -228,7 +230,7 @@ mod tests {
             max_volumes_per_node: most,
             accessible_topology: Some(Topology { segments }),
         };
-        NodeInfo::new(driver, answer).unwrap()
+        NodeInfo::from_response(driver, answer).unwrap()
     }
 
     #[test]
@@ -242,7 +244,7 @@ mod tests {
         assert_eq!((changed.len(), &*changed[1].name), (2, "a"));
         assert_eq!(without_driver(&changed, "a").unwrap().len(), 1);
         assert_eq!(without_driver(&one, "b"), None);
-        assert!(NodeInfo::new("a", NodeGetInfoResponse::default()).is_err());
+        assert!(NodeInfo::from_response("a", NodeGetInfoResponse::default()).is_err());
     }
 
     #[test]
@@ -257,7 +259,9 @@ mod tests {
             json!({"annotations": {NODE_ID: r#"{"a":"id-1","b":"x"}"#}, "labels": {"example.com/zone": "z"}})
         );
         let elsewhere = node(json!({"example.com/zone": "y"}), "");
-        let refused = node_patch(&elsewhere, &info("a", "z", 0)).unwrap_err();
+        let refused = node_patch(&elsewhere, &info("a", "z", 0))
+            .unwrap_err()
+            .to_string();
         assert!(
             refused.starts_with("detected topology value collision"),
             "{refused}"

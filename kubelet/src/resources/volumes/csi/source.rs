@@ -1,5 +1,6 @@
 //! Builds the parameters of CSI requests from a pod, its claim and its volume. Pure.
 
+use super::Error;
 use super::driver::Capabilities;
 use super::growth::Growth;
 use super::names;
@@ -95,22 +96,25 @@ impl Source {
     }
 
     /// Checks `volumeLifecycleModes`. A driver without a CSIDriver object supports only persistent volumes.
-    pub fn check_lifecycle(&self, driver: Option<&CSIDriver>) -> Result<(), String> {
+    pub(crate) fn validate_lifecycle(&self, driver: Option<&CSIDriver>) -> Result<(), Error> {
         let (mode, name) = (self.lifecycle(), &self.driver);
         let Some(driver) = driver else {
             return match self.is_inline {
                 false => Ok(()),
-                true => Err(format!(
-                    "volume mode {mode:?} not supported by driver {name} (no CSIDriver object)"
-                )),
+                true => Err(Error::NoDriverObject {
+                    mode,
+                    driver: name.clone(),
+                }),
             };
         };
         let modes = driver.spec.volume_lifecycle_modes.as_deref().unwrap_or_default();
         match modes.iter().any(|one| one == mode) {
             true => Ok(()),
-            false => Err(format!(
-                "volume mode {mode:?} not supported by driver {name} (only supports {modes:?})"
-            )),
+            false => Err(Error::Lifecycle {
+                mode,
+                driver: name.clone(),
+                supported: modes.to_vec(),
+            }),
         }
     }
 
@@ -289,21 +293,22 @@ mod tests {
         let driver = |modes: Value| -> CSIDriver {
             read(json!({"metadata": {"name": "d"}, "spec": {"volumeLifecycleModes": modes}}))
         };
-        let refused = source.check_lifecycle(None).unwrap_err();
+        let refused = source.validate_lifecycle(None).unwrap_err().to_string();
         assert_eq!(
             refused,
             "volume mode \"Ephemeral\" not supported by driver d (no CSIDriver object)"
         );
         let refused = source
-            .check_lifecycle(Some(&driver(json!(["Persistent"]))))
-            .unwrap_err();
+            .validate_lifecycle(Some(&driver(json!(["Persistent"]))))
+            .unwrap_err()
+            .to_string();
         assert!(refused.ends_with("(only supports [\"Persistent\"])"), "{refused}");
         assert!(
             source
-                .check_lifecycle(Some(&driver(json!(["Ephemeral"]))))
+                .validate_lifecycle(Some(&driver(json!(["Ephemeral"]))))
                 .is_ok()
         );
-        assert!(persistent(json!([]), "").check_lifecycle(None).is_ok());
+        assert!(persistent(json!([]), "").validate_lifecycle(None).is_ok());
         assert_eq!(source.publish_secret.unwrap().namespace, pod.metadata.namespace);
     }
 
@@ -315,9 +320,9 @@ mod tests {
             pod_info_on_mount: Some(true),
             ..CSIDriverSpec::default()
         };
-        let told = source.attributes_for(&pod, &asks);
-        assert_eq!(told["csi.storage.k8s.io/ephemeral"], "true");
-        assert_eq!(told["csi.storage.k8s.io/serviceAccount.name"], "sa");
+        let attributes = source.attributes_for(&pod, &asks);
+        assert_eq!(attributes["csi.storage.k8s.io/ephemeral"], "true");
+        assert_eq!(attributes["csi.storage.k8s.io/serviceAccount.name"], "sa");
         assert_eq!(persistent(json!([]), "").attributes_for(&pod, &asks).len(), 6);
     }
 }

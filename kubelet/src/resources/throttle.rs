@@ -10,59 +10,59 @@ use tokio::time::Instant;
 /// The operations in progress.
 #[derive(Clone, Copy, Debug, Default)]
 struct Load {
-    /// Starts that run or wait for their turn, and pods being stopped.
-    wanted: usize,
+    /// Starts that run or are queued, and pods being stopped.
+    active: usize,
     /// Removals that wait.
     removals: usize,
 }
 
 impl Load {
     fn lets_remove(self) -> bool {
-        self.wanted == 0 || self.removals > limits::REMOVALS_HELD_MAX
+        self.active == 0 || self.removals > limits::REMOVALS_HELD_MAX
     }
 }
 
-/// The turns of one node. The semaphores are never closed.
-pub struct Turns {
+/// The limits of one node. The semaphores are never closed.
+pub struct Throttle {
     starts: Semaphore,
     removals: Semaphore,
     load: watch::Sender<Load>,
 }
 
-/// Counts as work that goes before removals while it lives.
-pub struct Wanted<'a>(&'a watch::Sender<Load>);
+/// A start or stop in progress, which delays removals.
+pub struct Activity<'a>(&'a watch::Sender<Load>);
 
-/// A start's turn.
-pub struct Start<'a> {
+/// Permission to create one sandbox or container.
+pub struct StartPermit<'a> {
     _permit: Option<SemaphorePermit<'a>>,
-    _wanted: Wanted<'a>,
+    _active: Activity<'a>,
 }
 
-impl Turns {
+impl Throttle {
     pub fn new(starts: usize) -> Self {
-        Turns {
+        Throttle {
             starts: Semaphore::new(starts),
             removals: Semaphore::new(limits::REMOVALS_MAX),
             load: watch::Sender::default(),
         }
     }
 
-    /// Waits for the turn to create a sandbox or a container.
-    pub async fn start(&self) -> Start<'_> {
-        let wanted = self.stop();
-        Start {
+    /// Waits for a permit to create a sandbox or a container.
+    pub async fn start(&self) -> StartPermit<'_> {
+        let active = self.stop();
+        StartPermit {
             _permit: self.starts.acquire().await.ok(),
-            _wanted: wanted,
+            _active: active,
         }
     }
 
     /// Stopping a pod never waits, but delays removals.
-    pub fn stop(&self) -> Wanted<'_> {
-        self.load.send_modify(|load| load.wanted += 1);
-        Wanted(&self.load)
+    pub fn stop(&self) -> Activity<'_> {
+        self.load.send_modify(|load| load.active += 1);
+        Activity(&self.load)
     }
 
-    /// Waits for the turn to remove something dead.
+    /// Waits for a permit to remove something dead.
     pub async fn removal(&self) -> Option<SemaphorePermit<'_>> {
         self.removal_within(limits::REMOVALS_HELD_LONGEST).await
     }
@@ -78,9 +78,9 @@ impl Turns {
     }
 }
 
-impl Drop for Wanted<'_> {
+impl Drop for Activity<'_> {
     fn drop(&mut self) {
-        self.0.send_modify(|load| load.wanted -= 1);
+        self.0.send_modify(|load| load.active -= 1);
     }
 }
 
@@ -111,11 +111,11 @@ mod tests {
 
     #[tokio::test]
     async fn removals_wait_for_starts_and_stops() {
-        let turns = Turns::new(1);
-        let first = turns.start().await;
-        let mut second = pin!(turns.start());
+        let throttle = Throttle::new(1);
+        let first = throttle.start().await;
+        let mut second = pin!(throttle.start());
         assert!(poll!(&mut second).is_pending());
-        let mut removal = pin!(turns.removal_within(LONG));
+        let mut removal = pin!(throttle.removal_within(LONG));
         assert!(poll!(&mut removal).is_pending());
         drop(first);
         assert!(
@@ -126,7 +126,7 @@ mod tests {
             panic!("the first start is over");
         };
         drop(second);
-        let stop = turns.stop();
+        let stop = throttle.stop();
         assert!(poll!(&mut removal).is_pending());
         drop(stop);
         assert!(poll!(&mut removal).is_ready());
@@ -134,16 +134,16 @@ mod tests {
 
     #[tokio::test]
     async fn a_removal_is_held_only_so_long() {
-        let turns = Turns::new(1);
-        let _start = turns.start().await;
-        assert!(turns.removal_within(Duration::ZERO).await.is_some());
+        let throttle = Throttle::new(1);
+        let _start = throttle.start().await;
+        assert!(throttle.removal_within(Duration::ZERO).await.is_some());
     }
 
     #[tokio::test]
     async fn so_many_removals_wait_and_no_more() {
-        let turns = Turns::new(1);
-        let _start = turns.start().await;
-        let removal = || Box::pin(turns.removal_within(LONG));
+        let throttle = Throttle::new(1);
+        let _start = throttle.start().await;
+        let removal = || Box::pin(throttle.removal_within(LONG));
         let mut held: Vec<_> = (0..limits::REMOVALS_HELD_MAX).map(|_| removal()).collect();
         for one in &mut held {
             assert!(poll!(one).is_pending());
