@@ -183,3 +183,39 @@ async fn target_without_a_selector_is_not_scaled() {
         .unwrap();
     assert!(failure.message.contains("selector is required"));
 }
+
+#[test]
+fn utilization_is_relative_to_pod_level_requests() {
+    let now: Timestamp = "2030-01-01T01:00:00Z".parse().unwrap();
+    let target = serde_json::from_value(json!({"type": "Utilization", "averageUtilization": 50})).unwrap();
+    let sample = Sample {
+        milli: 400,
+        at: now,
+        window_s: 15,
+    };
+    let samples = [("a".to_owned(), sample)].into();
+    let replicas = |resources: Value, resource, container| {
+        let mut pod = Pod::clone(&pod("a", "Running", true));
+        pod.spec.as_mut().unwrap().resources = serde_json::from_value(resources).unwrap();
+        let (subject, pods) = (Subject { resource, container }, [Arc::new(pod)]);
+        propose(1, subject, &target, &pods, &samples, (0.1, 0.1), now).map(|proposal| proposal.replicas)
+    };
+    // The container requests 200m of CPU and no memory.
+    let (cpu, memory) = (
+        json!({"requests": {"cpu": "400m"}}),
+        json!({"requests": {"memory": "100m"}}),
+    );
+    assert_eq!(replicas(cpu.clone(), "cpu", None), Ok(2));
+    assert_eq!(replicas(cpu.clone(), "cpu", Some("c")), Ok(4));
+    assert_eq!(replicas(memory.clone(), "cpu", None), Ok(4));
+    assert_eq!(replicas(memory, "memory", None), Ok(8));
+    assert_eq!(
+        replicas(cpu, "memory", None).unwrap_err(),
+        "missing pod-level request for memory in Pod a"
+    );
+    let limits_only = replicas(json!({"limits": {"cpu": "1"}}), "memory", None);
+    assert_eq!(
+        limits_only.unwrap_err(),
+        "missing request for memory in container c of Pod a"
+    );
+}

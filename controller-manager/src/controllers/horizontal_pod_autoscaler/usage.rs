@@ -8,9 +8,10 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{MetricTarget, MetricValueStatus};
-use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use keelson_machinery::quantity::Quantity;
+use keelson_rules::resources::{PodResources, is_pod_level};
 
 /// A pod's figures count from this long after its start on, or once it was ready (`--horizontal-pod-autoscaler-cpu-
 /// initialization-period`).
@@ -116,8 +117,32 @@ fn is_starting(pod: &Pod, sample: &Sample, now: Timestamp) -> bool {
     }
 }
 
-/// What a pod requests of the subject, in thousandths.
+/// What a pod requests of the subject, in thousandths. Pod-level requests count unless the subject is one container.
 fn request(pod: &Pod, subject: Subject<'_>) -> Result<i64, String> {
+    let has_pod_level_requests = |spec: &&PodSpec| {
+        let requests = spec
+            .resources
+            .as_ref()
+            .and_then(|resources| resources.requests.as_ref());
+        requests.is_some_and(|requests| requests.keys().any(|name| is_pod_level(name)))
+    };
+    match pod.spec.as_ref().filter(has_pod_level_requests) {
+        Some(spec) if subject.container.is_none() => PodResources::from_spec(spec)
+            .requests()
+            .get(subject.resource)
+            .map(Quantity::milli_value)
+            .ok_or_else(|| {
+                format!(
+                    "missing pod-level request for {} in Pod {}",
+                    subject.resource,
+                    name_of(pod)
+                )
+            }),
+        _ => container_requests(pod, subject),
+    }
+}
+
+fn container_requests(pod: &Pod, subject: Subject<'_>) -> Result<i64, String> {
     let spec = pod.spec.as_ref();
     let sidecars = spec
         .and_then(|spec| spec.init_containers.as_ref())
