@@ -78,7 +78,7 @@ fn main() {
     );
     for (kind, app, spec) in kinds() {
         let mut scheduler = scheduler(nodes);
-        // A pod that must be alone on its node has no more places than there are nodes.
+        // With anti-affinity, at most one pod fits on each node.
         let count = if app == "away" { pods.min(nodes) } else { pods };
         for n in 0..count {
             let pod = serde_json::from_value(pod(&format!("pod-{n}"), app, &spec)).unwrap();

@@ -1,8 +1,8 @@
 //! Pods that wait to be scheduled: ready now (by priority, then age), backing off, refused until something changes,
 //! or gated.
 //!
-//! Pure: the time is given, in milliseconds of a clock that never goes back. Invariant: a pod is in exactly one place,
-//! which `places` names.
+//! Pure: the time is given, in milliseconds of a clock that never goes back. Invariant: a pod is in exactly one sub-queue,
+//! which its entry names.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
@@ -60,11 +60,11 @@ struct Entry {
     /// When its last attempt failed.
     failed_at: Millis,
     refused_by: PluginSet,
-    place: Place,
+    sub_queue: SubQueue,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Place {
+enum SubQueue {
     Active(ActiveKey),
     Backoff(BackoffKey),
     Unschedulable,
@@ -94,7 +94,7 @@ pub struct Queue {
     sequence: u64,
 }
 
-/// Pods per place, for metrics.
+/// Pods per sub-queue, for metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Depths {
     pub active: usize,
@@ -123,20 +123,20 @@ impl Queue {
                 first_seen: now,
                 failed_at: 0,
                 refused_by: PluginSet::default(),
-                place: Place::Gated,
+                sub_queue: SubQueue::Gated,
             };
-            self.place(uid, entry, if gated { None } else { Some(now) });
+            self.activate_or_gate(uid, entry, if gated { None } else { Some(now) });
             return;
         };
-        let was = entry.place.clone();
+        let was = entry.sub_queue.clone();
         let changed = entry.pod.class.id != pod.class.id;
         entry.pod = pod;
         match was {
-            _ if gated => self.place(uid, entry, None),
-            Place::Gated => self.place(uid, entry, Some(now)),
+            _ if gated => self.activate_or_gate(uid, entry, None),
+            SubQueue::Gated => self.activate_or_gate(uid, entry, Some(now)),
             // A change of the pod itself may be what it lacked.
-            Place::Unschedulable if changed => self.wake(uid, entry, now),
-            place => self.put(uid, entry, place),
+            SubQueue::Unschedulable if changed => self.wake(uid, entry, now),
+            sub_queue => self.put(uid, entry, sub_queue),
         }
     }
 
@@ -179,7 +179,7 @@ impl Queue {
         } else {
             PluginSet::ALL
         };
-        let place = Place::Unschedulable;
+        let sub_queue = SubQueue::Unschedulable;
         let entry = Entry {
             pod,
             attempts,
@@ -187,10 +187,10 @@ impl Queue {
             first_seen,
             failed_at: now,
             refused_by,
-            place: place.clone(),
+            sub_queue: sub_queue.clone(),
         };
         match failure {
-            Failure::Refused(_) => self.put(uid, entry, place),
+            Failure::Refused(_) => self.put(uid, entry, sub_queue),
             Failure::Error => self.back_off(uid, entry, true),
         }
     }
@@ -245,7 +245,7 @@ impl Queue {
         self.entries.values().map(|e| &e.pod)
     }
 
-    /// Pods per place.
+    /// Pods per sub-queue.
     pub fn depths(&self) -> Depths {
         let (active, backoff) = (self.active.len(), self.backing_off.len());
         let unschedulable = self.unschedulable.len();
@@ -264,7 +264,7 @@ impl Queue {
         {
             let uid = uid.clone();
             if let Some(entry) = self.take(&uid) {
-                self.place(uid, entry, Some(now));
+                self.activate_or_gate(uid, entry, Some(now));
             }
         }
         let max = self.backoff.unschedulable_max.as_millis() as u64;
@@ -282,47 +282,47 @@ impl Queue {
         if entry.failed_at + self.backoff.after(entry.attempts) > now {
             self.back_off(uid, entry, false);
         } else {
-            self.place(uid, entry, Some(now));
+            self.activate_or_gate(uid, entry, Some(now));
         }
     }
 
     fn back_off(&mut self, uid: Uid, entry: Entry, strict: bool) {
         self.sequence += 1;
         let at = entry.failed_at + self.backoff.after(entry.attempts);
-        self.put(uid, entry, Place::Backoff((at, strict, self.sequence)));
+        self.put(uid, entry, SubQueue::Backoff((at, strict, self.sequence)));
     }
 
     /// Active since `now`, or gated.
-    fn place(&mut self, uid: Uid, entry: Entry, now: Option<Millis>) {
-        let place = match now {
-            None => Place::Gated,
+    fn activate_or_gate(&mut self, uid: Uid, entry: Entry, now: Option<Millis>) {
+        let sub_queue = match now {
+            None => SubQueue::Gated,
             Some(now) => {
                 self.sequence += 1;
                 let queued_at = if entry.attempts == 0 { entry.queued_at } else { now };
-                Place::Active((Reverse(entry.pod.class.priority), queued_at, self.sequence))
+                SubQueue::Active((Reverse(entry.pod.class.priority), queued_at, self.sequence))
             }
         };
-        self.put(uid, entry, place);
+        self.put(uid, entry, sub_queue);
     }
 
-    fn put(&mut self, uid: Uid, mut entry: Entry, place: Place) {
-        match &place {
-            Place::Active(key) => _ = self.active.insert((*key, uid.clone())),
-            Place::Backoff(key) => _ = self.backing_off.insert((*key, uid.clone())),
-            Place::Unschedulable => _ = self.unschedulable.insert(uid.clone()),
-            Place::Gated => {}
+    fn put(&mut self, uid: Uid, mut entry: Entry, sub_queue: SubQueue) {
+        match &sub_queue {
+            SubQueue::Active(key) => _ = self.active.insert((*key, uid.clone())),
+            SubQueue::Backoff(key) => _ = self.backing_off.insert((*key, uid.clone())),
+            SubQueue::Unschedulable => _ = self.unschedulable.insert(uid.clone()),
+            SubQueue::Gated => {}
         }
-        entry.place = place;
+        entry.sub_queue = sub_queue;
         self.entries.insert(uid, entry);
     }
 
     fn take(&mut self, uid: &Uid) -> Option<Entry> {
         let entry = self.entries.remove(uid)?;
-        match &entry.place {
-            Place::Active(key) => _ = self.active.remove(&(*key, uid.clone())),
-            Place::Backoff(key) => _ = self.backing_off.remove(&(*key, uid.clone())),
-            Place::Unschedulable => _ = self.unschedulable.remove(uid),
-            Place::Gated => {}
+        match &entry.sub_queue {
+            SubQueue::Active(key) => _ = self.active.remove(&(*key, uid.clone())),
+            SubQueue::Backoff(key) => _ = self.backing_off.remove(&(*key, uid.clone())),
+            SubQueue::Unschedulable => _ = self.unschedulable.remove(uid),
+            SubQueue::Gated => {}
         }
         Some(entry)
     }

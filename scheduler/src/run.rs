@@ -16,10 +16,10 @@ use tokio::sync::{Semaphore, oneshot};
 use crate::config::File;
 use crate::config::flags::Flags;
 use crate::decision::scheduler::Scheduler;
+use crate::driver;
 use crate::driver::metrics::Metrics;
 use crate::driver::recorder::Recorder;
 use crate::driver::resource_metrics::ResourceMetrics;
-use crate::driver::{self, Surroundings};
 use crate::extenders::Extenders;
 use crate::limits::VOLUME_WAITS_MAX;
 use crate::queue::Backoff;
@@ -50,7 +50,7 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
 
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let recorder = Recorder::start(client.clone(), host.trim().to_owned());
-    let around = Surroundings {
+    let context = driver::Context {
         client: client.clone(),
         recorder,
         extenders: Arc::new(Extenders::new(&file.extenders, client.clone()).await?),
@@ -65,12 +65,12 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
     };
     let scheduler = Scheduler::new(profiles, backoff);
     if !file.leader_election.leader_elect.unwrap_or(flags.leader_elect) {
-        driver::run(scheduler, around, std::future::ready(()), shutdown).await;
+        driver::run(scheduler, context, std::future::ready(()), shutdown).await;
         return Ok(());
     }
     // The loop runs from the start, so that a follower's state is warm; only decisions wait for the lease.
     let (won, lead) = oneshot::channel::<()>();
-    let looping = driver::run(scheduler, around, async { _ = lead.await }, shutdown.clone());
+    let looping = driver::run(scheduler, context, async { _ = lead.await }, shutdown.clone());
     let waiting = shutdown.clone();
     let lead = || async move {
         _ = won.send(());

@@ -51,7 +51,7 @@ pub fn evaluate(input: Input, pod: &Pod) -> Result<NodeIndex, Diagnosis> {
         }
     }
     match feasible.len() {
-        // Reasons are worked out only when they are told.
+        // Reasons are computed only when they are reported.
         0 => Err(diagnose(input, &mut cycle, pod, &active)),
         1 => Ok(feasible[0]),
         _ => Ok(best(input, &mut cycle, class, &feasible)),

@@ -31,10 +31,13 @@ use crate::limits::{EVENTS_MAX, EVENTS_PER_TURN, WRITES_MAX};
 use crate::model::pod::{Pod, Uid};
 use crate::queue::{Failure, Millis};
 
+/// The earlier name of `Context`.
+pub use self::Context as Surroundings;
+
 /// What the loop needs besides the scheduler.
 #[derive(Clone)]
-pub struct Surroundings {
-    /// Places for pods whose claims wait for their volumes: the others of `WRITES_MAX` are for those that do not.
+pub struct Context {
+    /// Limits the pods that wait for their volumes, so that they cannot use up `WRITES_MAX`.
     pub volume_waits: Arc<Semaphore>,
     pub client: Client,
     pub extenders: Arc<Extenders>,
@@ -46,7 +49,7 @@ pub struct Surroundings {
 
 struct Driver {
     scheduler: Scheduler,
-    around: Surroundings,
+    context: Context,
     sender: mpsc::Sender<Message>,
     started: Instant,
     unsynced: usize,
@@ -58,17 +61,12 @@ struct Driver {
 }
 
 /// Runs the loop until shutdown. Decisions start when `lead` resolves.
-pub async fn run(
-    scheduler: Scheduler,
-    around: Surroundings,
-    lead: impl Future<Output = ()>,
-    shutdown: Shutdown,
-) {
+pub async fn run(scheduler: Scheduler, context: Context, lead: impl Future<Output = ()>, shutdown: Shutdown) {
     let (sender, mut receiver) = mpsc::channel(EVENTS_MAX);
-    watches::start(&around.client, &sender);
+    watches::start(&context.client, &sender);
     let mut driver = Driver {
         scheduler,
-        around,
+        context,
         sender,
         started: Instant::now(),
         unsynced: watches::KINDS,
@@ -87,7 +85,7 @@ pub async fn run(
             tokio::task::yield_now().await;
             continue;
         }
-        driver.around.metrics.show(driver.scheduler.queue.depths());
+        driver.context.metrics.show(driver.scheduler.queue.depths());
         let due = driver.wait();
         tokio::select! {
             Some(message) = receiver.recv() => driver.take_in(message),
@@ -130,7 +128,7 @@ impl Driver {
             Message::Synced => {
                 self.unsynced = self.unsynced.saturating_sub(1);
                 if self.unsynced == 0 {
-                    self.around.synced.store(true, Ordering::Relaxed);
+                    self.context.synced.store(true, Ordering::Relaxed);
                     tracing::info!(nodes = self.scheduler.cluster.live_count(), "caches are synced");
                 }
             }
@@ -156,10 +154,10 @@ impl Driver {
         let Some(popped) = self.scheduler.next(self.now()) else {
             return false;
         };
-        let (around, pod, attempts) = (self.around.clone(), popped.pod.clone(), popped.attempts);
+        let (context, pod, attempts) = (self.context.clone(), popped.pod.clone(), popped.attempts);
         let mut advice = None;
-        if around.extenders.are_interested(&pod) {
-            match around
+        if context.extenders.are_interested(&pod) {
+            match context
                 .extenders
                 .consult(&pod, self.scheduler.feasible_nodes(&pod))
                 .await
@@ -169,8 +167,8 @@ impl Driver {
                     let now = self.now();
                     self.scheduler.queue.requeue(popped, Failure::Error, now);
                     self.write(pod.uid.clone(), async move {
-                        report_error(&around, &pod, keelson_base::error::chain(&error)).await;
-                        count(&around, &pod, "error", began);
+                        report_error(&context, &pod, keelson_base::error::chain(&error)).await;
+                        count(&context, &pod, "error", began);
                         Message::Written(pod.uid.clone())
                     });
                     return true;
@@ -178,8 +176,8 @@ impl Driver {
             }
         }
         let decision = self.scheduler.decide_on(popped, advice.as_ref(), self.now());
-        around.metrics.algorithm.observe(began.elapsed().as_secs_f64());
-        self.write(pod.uid.clone(), carry_out(around, decision, began, attempts));
+        context.metrics.algorithm.observe(began.elapsed().as_secs_f64());
+        self.write(pod.uid.clone(), carry_out(context, decision, began, attempts));
         true
     }
 
@@ -201,17 +199,17 @@ impl Driver {
     }
 }
 
-async fn carry_out(around: Surroundings, decision: Decision, began: Instant, attempts: u32) -> Message {
+async fn carry_out(context: Context, decision: Decision, began: Instant, attempts: u32) -> Message {
     match decision {
         Decision::Bind {
             pod,
             node,
             reservation,
         } => {
-            let success = bind(&around, &pod, &node, reservation.as_deref()).await;
-            count(&around, &pod, if success { "scheduled" } else { "error" }, began);
+            let success = bind(&context, &pod, &node, reservation.as_deref()).await;
+            count(&context, &pod, if success { "scheduled" } else { "error" }, began);
             if success {
-                around.metrics.attempts_per_pod.observe(attempts.into());
+                context.metrics.attempts_per_pod.observe(attempts.into());
             }
             Message::Bound {
                 uid: pod.uid.clone(),
@@ -225,10 +223,10 @@ async fn carry_out(around: Surroundings, decision: Decision, began: Instant, att
             victims,
             deallocation,
         } => {
-            count(&around, &pod, "unschedulable", began);
-            refuse(&around, &pod, message, nomination, &victims).await;
+            count(&context, &pod, "unschedulable", began);
+            refuse(&context, &pod, message, nomination, &victims).await;
             if let Some(claim) = deallocation
-                && let Err(error) = writes::deallocate(&around.client, &claim).await
+                && let Err(error) = writes::deallocate(&context.client, &claim).await
             {
                 tracing::warn!(
                     pod = pod.full_name(),
@@ -240,13 +238,13 @@ async fn carry_out(around: Surroundings, decision: Decision, began: Instant, att
     }
 }
 
-fn count(around: &Surroundings, pod: &Pod, result: &'static str, began: Instant) {
+fn count(context: &Context, pod: &Pod, result: &'static str, began: Instant) {
     let attempt = Attempt {
         result,
         profile: pod.class.scheduler_name.to_string(),
     };
-    around.metrics.attempts.get_or_create(&attempt).inc();
-    around
+    context.metrics.attempts.get_or_create(&attempt).inc();
+    context
         .metrics
         .attempt_duration
         .get_or_create(&attempt)
@@ -254,41 +252,41 @@ fn count(around: &Surroundings, pod: &Pod, result: &'static str, began: Instant)
 }
 
 async fn write_binding(
-    around: &Surroundings,
+    context: &Context,
     pod: &Pod,
     node: &str,
     reservation: Option<&Reservation>,
 ) -> Result<(), BindError> {
     if let Some(reservation) = reservation {
         // Boxed, so that the task of an ordinary pod stays small.
-        Box::pin(prebind::run(&around.client, pod, reservation)).await?;
+        Box::pin(prebind::run(&context.client, pod, reservation)).await?;
     }
-    match around.extenders.binder(pod) {
+    match context.extenders.binder(pod) {
         Some(extender) => Ok(extender.bind(pod, node).await?),
-        None => writes::bind(&around.client, pod, node).await,
+        None => writes::bind(&context.client, pod, node).await,
     }
 }
 
-async fn bind(around: &Surroundings, pod: &Arc<Pod>, node: &str, reservation: Option<&Reservation>) -> bool {
-    let waits = reservation.map(|_| around.volume_waits.try_acquire());
+async fn bind(context: &Context, pod: &Arc<Pod>, node: &str, reservation: Option<&Reservation>) -> bool {
+    let waits = reservation.map(|_| context.volume_waits.try_acquire());
     let Ok(_place) = waits.transpose() else {
         return false;
     };
-    match write_binding(around, pod, node, reservation).await {
+    match write_binding(context, pod, node, reservation).await {
         Ok(()) => {
             let note = format!("Successfully assigned {} to {node}", pod.full_name());
             tracing::debug!(pod = pod.full_name(), node, "bound");
-            around
+            context
                 .recorder
                 .record(Occurrence::new(pod, "Normal", "Scheduled", "Binding", note));
             let age = jiff::Timestamp::now().as_second() - pod.created_s;
-            around.metrics.sli.observe(age.max(0) as f64);
+            context.metrics.sli.observe(age.max(0) as f64);
 
             true
         }
         Err(error) => {
             report_error(
-                around,
+                context,
                 pod,
                 format!("binding rejected: {}", keelson_base::error::chain(&error)),
             )
@@ -298,7 +296,7 @@ async fn bind(around: &Surroundings, pod: &Arc<Pod>, node: &str, reservation: Op
     }
 }
 
-async fn report_error(around: &Surroundings, pod: &Arc<Pod>, error: String) {
+async fn report_error(context: &Context, pod: &Arc<Pod>, error: String) {
     tracing::warn!(pod = pod.full_name(), error, "scheduling failed; retrying");
     let patch = writes::refusal_patch(
         pod,
@@ -307,18 +305,18 @@ async fn report_error(around: &Surroundings, pod: &Arc<Pod>, error: String) {
         &Nomination::Keep,
         jiff::Timestamp::now(),
     );
-    around.recorder.record(Occurrence::new(
+    context.recorder.record(Occurrence::new(
         pod,
         "Warning",
         "FailedScheduling",
         "Scheduling",
         error,
     ));
-    write_status(around, pod, patch).await;
+    write_status(context, pod, patch).await;
 }
 
 async fn refuse(
-    around: &Surroundings,
+    context: &Context,
     pod: &Arc<Pod>,
     message: String,
     nomination: Nomination,
@@ -327,7 +325,7 @@ async fn refuse(
     tracing::debug!(pod = pod.full_name(), message, "unschedulable");
 
     let note = message.clone();
-    around.recorder.record(Occurrence::new(
+    context.recorder.record(Occurrence::new(
         pod,
         "Warning",
         "FailedScheduling",
@@ -342,17 +340,17 @@ async fn refuse(
         &nomination,
         jiff::Timestamp::now(),
     );
-    write_status(around, pod, patch).await;
+    write_status(context, pod, patch).await;
     let Nomination::Node(node) = &nomination else {
         return;
     };
-    around.metrics.preemption_attempts.inc();
-    around.metrics.preemption_victims.observe(victims.len() as f64);
+    context.metrics.preemption_attempts.inc();
+    context.metrics.preemption_victims.observe(victims.len() as f64);
     for victim in victims.iter().filter(|v| !v.deleting) {
-        match writes::evict(&around.client, pod, victim).await {
+        match writes::evict(&context.client, pod, victim).await {
             Ok(()) => {
                 let note = format!("Preempted by pod {} on node {node}", pod.uid.0);
-                around
+                context
                     .recorder
                     .record(Occurrence::new(victim, "Normal", "Preempted", "Preempting", note));
             }
@@ -364,9 +362,9 @@ async fn refuse(
     }
 }
 
-async fn write_status(around: &Surroundings, pod: &Pod, patch: Option<serde_json::Value>) {
+async fn write_status(context: &Context, pod: &Pod, patch: Option<serde_json::Value>) {
     let Some(patch) = patch else { return };
-    if let Err(error) = writes::patch_status(&around.client, pod, patch).await {
+    if let Err(error) = writes::patch_status(&context.client, pod, patch).await {
         let error = keelson_base::error::chain(&error);
         tracing::warn!(pod = pod.full_name(), error, "cannot write the pod's status");
     }

@@ -35,7 +35,7 @@ pub enum Message {
         uid: Uid,
         success: bool,
     },
-    /// What a refused pod is told has been written.
+    /// The status of an unschedulable pod has been written.
     Written(Uid),
 }
 

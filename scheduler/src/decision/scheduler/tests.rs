@@ -12,7 +12,7 @@ use crate::framework::profile::Defaults;
 use crate::model::labels::Selector;
 use crate::testing::{node, node_with};
 
-/// A cluster under one default profile, driven by events at a clock that stands still unless told.
+/// A cluster under one default profile, driven by events with a manual clock.
 struct World {
     scheduler: Scheduler,
     now: Millis,

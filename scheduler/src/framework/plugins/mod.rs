@@ -248,7 +248,7 @@ impl PluginSet {
     }
 }
 
-/// Turns scores round 0..=100 so that the largest becomes 100 (or 0 when `reverse`).
+/// Scales scores to 0..=100 so that the largest becomes 100 (or 0 when `reverse`).
 pub fn default_normalize(scores: &mut [i64], reverse: bool) {
     let max = scores.iter().copied().max().unwrap_or(0);
     for score in scores {
@@ -272,7 +272,7 @@ mod tests {
             assert!(PLUGINS[..at].iter().all(|r| r.name != row.name), "{}", row.name);
             assert_eq!((row.make)(&args).score.is_some(), row.weight > 0, "{}", row.name);
         }
-        assert!(PLUGINS.len() <= 32, "a PluginSet has 32 places");
+        assert!(PLUGINS.len() <= 32, "a PluginSet has 32 bits");
     }
 
     #[test]
