@@ -11,8 +11,8 @@ use anyhow::{Context, bail};
 use nix::sys::signal::{SigSet, SigmaskHow, Signal, kill, sigprocmask};
 use nix::unistd::Pid;
 
-use crate::Start;
 use crate::events::{Event, Events};
+use crate::flags::Start;
 use crate::unit_file::{Service, ordered, parse};
 
 /// How long `stop` waits for the supervisor, which itself gives each service its `TimeoutStopSec`.

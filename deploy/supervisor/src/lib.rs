@@ -8,12 +8,15 @@
 
 mod daemon;
 mod events;
+mod flags;
 mod unit_file;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+
+pub use flags::Start;
 
 /// The command line.
 #[derive(Debug, Parser)]
@@ -37,23 +40,6 @@ enum Command {
         #[arg(long)]
         run_dir: PathBuf,
     },
-}
-
-/// Flags of `start`.
-#[derive(clap::Args, Clone, Debug)]
-pub struct Start {
-    /// Directory of NAME.service files.
-    #[arg(long)]
-    pub units: PathBuf,
-    /// Directory of pid files and of the readiness socket.
-    #[arg(long)]
-    pub run_dir: PathBuf,
-    /// Directory of log files.
-    #[arg(long)]
-    pub log_dir: PathBuf,
-    /// Stay in the foreground.
-    #[arg(long)]
-    pub foreground: bool,
 }
 
 /// Runs the command.
