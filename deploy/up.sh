@@ -109,12 +109,8 @@ RUNTIME
 }
 
 build() {
-    local programs=(kube-store kube-apiserver kube-controller-manager kube-scheduler kubelet kube-proxy
-        kubeadm keelson-supervisor)
-    mapfile -t -O ${#programs[@]} programs < <(addon_programs)
     say "building with the $profile profile"
-    (cd "$repo" && name_the_build && cargo build --profile "$profile" --locked --bins "${programs[@]/#/--package=}") ||
-        fail "the build failed"
+    build_programs "$(cd "$repo" && realpath -m "$target/$profile")" --profile "$profile" || fail "the build failed"
     bin=${KEELSON_BIN:-$target/$profile}
 }
 

@@ -4,6 +4,23 @@
 # Prints the name of each program under addons/, which is also its crate's name.
 addon_programs() { grep -h -m 1 '^name = ' "$repo"/addons/*/Cargo.toml | cut -d'"' -f2; }
 
+# build_programs DIR [CARGO OPTION...]: compiles every program. DIR is where cargo puts them with these options.
+build_programs() {
+    local packages=(kube-store kube-apiserver kube-controller-manager kube-scheduler kubelet kube-proxy
+        keelson-ingress keelson-supervisor keelson-multicall)
+    (cd "$repo" && name_the_build && cargo build --locked --bins "${packages[@]/#/--package=}" "${@:2}") && link_shared_programs "$1"
+}
+
+# link_shared_programs DIR: gives keelson-multicall the names of the programs that it contains. The array `emulator`,
+# if set, is the command that runs programs of another architecture.
+link_shared_programs() {
+    local names name
+    names=$("${emulator[@]}" "$1/keelson-multicall" --list) || return
+    for name in $names; do
+        [ "$1/$name" -ef "$1/keelson-multicall" ] || ln -f "$1/keelson-multicall" "$1/$name" || return
+    done
+}
+
 # In a git tree, exports the commit and date that the programs report as their version.
 name_the_build() {
     git rev-parse HEAD > /dev/null 2>&1 || return 0

@@ -68,7 +68,7 @@ compile() {
         options=(--target "$triple" --config "target.$triple.linker=\"$tools-gcc\"")
         bin=$target/$triple/release
     fi
-    (cd "$repo" && name_the_build && cargo build --release --locked "${options[@]}" --bins "${programs[@]/#/--package=}")
+    build_programs "$bin" --release "${options[@]}"
 }
 
 run() { "${emulator[@]}" "$lib/bin/$1" "${@:2}"; }
@@ -79,7 +79,12 @@ stage_programs() {
     for name in "${programs[@]}"; do
         [ -x "$bin/$name" ] || fail "$bin/$name is missing"
         [ "$(od -An -j18 -N1 -tu1 "$bin/$name")" -eq $elf ] || fail "$bin/$name is not an $arch program"
-        "$tools-strip" -o "$lib/bin/$name" "$bin/$name"
+        if [ "$bin/$name" -ef "$bin/keelson-multicall" ]; then
+            [ -e "$lib/bin/keelson-multicall" ] || "$tools-strip" -o "$lib/bin/keelson-multicall" "$bin/$name"
+            ln -s keelson-multicall "$lib/bin/$name"
+        else
+            "$tools-strip" -o "$lib/bin/$name" "$bin/$name"
+        fi
     done
     for name in kubeadm kubelet kube-store; do ln -s "../lib/keelson/bin/$name" "$root/usr/bin/"; done
     CC=$tools-gcc ARCH=$arch "$repo/deploy/images/build.sh" "$lib" pause
@@ -101,7 +106,8 @@ stage_documentation() {
     run kubeadm completion bash > "$share/bash-completion/completions/kubeadm"
     run kubeadm completion zsh > "$share/zsh/vendor-completions/_kubeadm"
     run kubeadm completion fish > "$share/fish/vendor_completions.d/kubeadm.fish"
-    install -D -m 644 -t "$share/doc/keelson" "$repo"/docs/*.md
+    install -D -m 644 -t "$share/doc/keelson" "$repo"/docs/*.{md,png}
+    for name in decisions howto reference; do install -D -m 644 -t "$share/doc/keelson/$name" "$repo/docs/$name"/*.md; done
     install -D -m 644 -t "$share/doc/keelson/systemd" "$repo"/deploy/systemd/*.service
     install -m 644 "$repo/LICENSE" "$share/doc/keelson/copyright"
 }

@@ -6,7 +6,7 @@ use clap::Parser;
 use cloud_controller_manager::{COMPONENT, Flags, run};
 use keelson_base::{logging, runtime};
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     let flags = Flags::parse();
     logging::init(&flags.logging);
     flags.unused.warn();

@@ -6,7 +6,7 @@ use clap::Parser;
 use keelson_base::{logging, notify, runtime};
 use keelson_dashboard::{Flags, Server};
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     let flags = Flags::parse();
     logging::init(&flags.logging);
     runtime::main("keelson-dashboard", runtime::WORKERS_FEW, |shutdown| async move {

@@ -6,7 +6,7 @@ use clap::Parser;
 use cluster_dns::flags::Flags;
 use keelson_base::{logging, runtime};
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     let flags = Flags::parse();
     logging::init(&flags.logging);
     runtime::main("cluster-dns", runtime::WORKERS_FEW, |shutdown| {

@@ -6,7 +6,7 @@ use clap::Parser;
 use keelson_base::{logging, runtime};
 use keelson_metrics::flags::Flags;
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     let flags = Flags::parse();
     logging::init(&flags.logging);
     runtime::main("keelson-metrics", runtime::WORKERS_FEW, |shutdown| {

@@ -2,6 +2,6 @@
 
 use clap::Parser;
 
-fn main() -> std::process::ExitCode {
+pub(crate) fn main() -> std::process::ExitCode {
     kubeadm::cli::run(kubeadm::cli::Cli::parse())
 }
