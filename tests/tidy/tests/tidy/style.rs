@@ -3,13 +3,14 @@
 //! Sizes work as a ratchet: a file named in `OVERSIZED` may not grow past its entry, and no other may be added
 //! without a reason beside it.
 
-#![expect(clippy::unwrap_used, reason = "a tree that cannot be read fails the test")]
-
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
+use keelson_tidy::PROGRAMS;
 use serde_json::Value;
+
+use crate::{report, root};
 
 /// Lines of a file before its inline tests.
 const FILE_LINES_MAX: usize = 600;
@@ -38,30 +39,6 @@ const PURE: &[&str] = &[
     "keelson-store-mvcc",
 ];
 
-/// Programs: none may depend on another.
-const PROGRAMS: &[&str] = &[
-    "kube-store",
-    "kube-apiserver",
-    "kube-scheduler",
-    "kube-controller-manager",
-    "kubelet",
-    "kube-proxy",
-    "cluster-dns",
-    "keelson-network",
-    "kubeadm",
-    "keelson-supervisor",
-    "keelson-metrics",
-    "keelson-local-storage",
-    "keelson-logs",
-    "keelson-ingress",
-    "keelson-dashboard",
-    "cloud-controller-manager",
-];
-
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
-}
-
 fn sources() -> Vec<(String, String)> {
     let found = files(".rs");
     assert!(found.len() > 50, "the walk found only {} files", found.len());
@@ -88,10 +65,6 @@ fn files(suffix: &str) -> Vec<(String, String)> {
     }
     found.sort();
     found
-}
-
-fn report(what: &str, wrong: &[String]) {
-    assert!(wrong.is_empty(), "{what}:\n{}", wrong.join("\n"));
 }
 
 #[test]
@@ -157,8 +130,43 @@ fn nothing_is_left_for_later_or_left_out() {
     report("left for later, or left out of the tests", &wrong);
 }
 
-/// Direct dependencies (not those of tests) by package, of the whole graph.
-fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
+/// Manifests turn off test programs that would be empty. A test in such a place would never run.
+#[test]
+fn no_test_is_in_a_target_with_tests_turned_off() {
+    let (metadata, sources) = (metadata(), sources());
+    let packages = metadata["packages"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(|package| package["source"].is_null());
+    let mut wrong = Vec::new();
+    for target in packages.flat_map(|package| package["targets"].as_array().unwrap()) {
+        let main = Path::new(target["src_path"].as_str().unwrap());
+        let main = main.strip_prefix(root().canonicalize().unwrap()).unwrap();
+        let (is_library, is_program) = (target["kind"][0] == "lib", target["kind"][0] == "bin");
+        let owns_directory = is_library || !root().join(main).with_file_name("lib.rs").exists();
+        let owns = |path: &Path| path == main || owns_directory && path.starts_with(main.parent().unwrap());
+        for (path, text) in sources.iter().filter(|(path, _)| owns(Path::new(path))) {
+            let has_tests = text.contains("#[test]") || text.contains("#[tokio::test");
+            let comments = text.lines().filter(|line| line.trim_start().starts_with("//"));
+            let mut openings = comments
+                .filter_map(|line| Some(line.split_once("```")?.1))
+                .step_by(2);
+            let has_examples = openings.any(|language| ["", "rust", "no_run"].contains(&language));
+            if (is_library || is_program) && has_tests && target["test"] == false
+                || is_library && has_examples && target["doctest"] == false
+            {
+                wrong.push(path.clone());
+            }
+        }
+    }
+    report(
+        "tests that never run; see `test` and `doctest` in Cargo.toml",
+        &wrong,
+    );
+}
+
+fn metadata() -> Value {
     let output = Command::new(env!("CARGO"))
         .args(["metadata", "--format-version", "1", "--locked"])
         .current_dir(root())
@@ -169,7 +177,12 @@ fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
         "{}",
         String::from_utf8_lossy(&output.stderr)
     );
-    let metadata: Value = serde_json::from_slice(&output.stdout).unwrap();
+    serde_json::from_slice(&output.stdout).unwrap()
+}
+
+/// Direct dependencies (not those of tests) by package, of the whole graph.
+fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
+    let metadata = metadata();
     let name_of: BTreeMap<&str, &str> = metadata["packages"]
         .as_array()
         .unwrap()
@@ -228,13 +241,13 @@ fn pure_crates_do_not_reach_the_runtime() {
 #[test]
 fn programs_do_not_depend_on_each_other() {
     let edges = dependencies();
-    for program in PROGRAMS {
+    for (program, _) in PROGRAMS {
         let direct = edges
             .get(*program)
             .unwrap_or_else(|| panic!("no package {program}"));
         let others: Vec<&String> = direct
             .iter()
-            .filter(|name| PROGRAMS.contains(&name.as_str()))
+            .filter(|name| PROGRAMS.iter().any(|(program, _)| program == name))
             .collect();
         assert!(others.is_empty(), "{program} depends on {others:?}");
     }
@@ -266,7 +279,7 @@ fn only_the_api_server_depends_on_its_crates() {
     let others = libraries
         .iter()
         .map(String::as_str)
-        .chain(PROGRAMS.iter().copied());
+        .chain(PROGRAMS.iter().map(|(program, _)| *program));
     for user in others.filter(|name| *name != "kube-apiserver") {
         for used in &private {
             assert!(

@@ -1,0 +1,80 @@
+//! In every program, a top-level module uses only the modules that `lib.rs` declares after it, so they form no cycle.
+
+use keelson_tidy::source::{self, File, compact, is, walk};
+use keelson_tidy::{PROGRAMS, imports};
+
+use crate::{report, root};
+
+fn sources(directory: &str) -> Vec<File> {
+    source::read(&root().join(directory).join("src")).unwrap()
+}
+
+fn layers(files: &[File]) -> Vec<String> {
+    imports::declared(files.iter().find(|file| file.path == "lib.rs").unwrap())
+}
+
+#[test]
+fn modules_use_only_lower_layers() {
+    let mut upward = Vec::new();
+    for (_, directory) in PROGRAMS {
+        let files = sources(directory);
+        let layers = layers(&files);
+        // A name that is no module, such as an alias from `compat`, ranks above all.
+        let rank = |module: &str| layers.iter().position(|name| name == module);
+        for file in files.iter().filter(|file| file.modules()[0] != "compat") {
+            let wrong = imports::used(file)
+                .into_iter()
+                .filter(|used| rank(used) < rank(file.modules()[0]));
+            upward.extend(wrong.map(|used| format!("{directory}/src/{} uses crate::{used}", file.path)));
+        }
+    }
+    report("imports from a higher layer", &upward);
+}
+
+#[test]
+fn api_server_layers_follow_the_request_path() {
+    let declared = layers(&sources("apiserver"));
+    let path = ["server", "filters", "handlers", "registry", "cache", "storage"];
+    assert!(
+        path.map(|layer| declared.iter().position(|name| name == layer).unwrap())
+            .is_sorted()
+    );
+}
+
+/// Counts the types `Result<_, String>`.
+fn string_errors(file: &File) -> usize {
+    let mut count = 0;
+    walk(&file.tokens, &mut |tokens| {
+        for at in (0..tokens.len()).filter(|at| is(&tokens[*at], "Result")) {
+            let mut depth = 0;
+            let end = (at + 1..tokens.len()).find(|end| {
+                let closes = is(&tokens[*end], ">") && !is(&tokens[end - 1], "-");
+                depth += i32::from(is(&tokens[*end], "<")) - i32::from(closes);
+                depth == 0
+            });
+            count += usize::from(end.is_some_and(|end| compact(&tokens[at..=end]).ends_with(",String>")));
+        }
+    });
+    count
+}
+
+#[test]
+fn counts_only_strings_in_the_error_position() {
+    let text = "fn f(a: Result<Vec<u8>, String>, b: Result<Map<u8, String>, E>) -> io::Result<String> { Result::Ok }";
+    assert_eq!(string_errors(&File::parse("f.rs", text).unwrap()), 1);
+}
+
+#[test]
+fn kubelet_and_kubeadm_errors_are_types() {
+    let mut wrong = Vec::new();
+    for directory in ["kubelet", "deploy/kubeadm"] {
+        let own = sources(directory)
+            .into_iter()
+            .filter(|file| file.modules()[0] != "compat");
+        wrong.extend(
+            own.filter(|file| string_errors(file) > 0)
+                .map(|file| format!("{directory}/src/{}", file.path)),
+        );
+    }
+    report("files with Result<_, String>", &wrong);
+}
