@@ -121,6 +121,9 @@ const ENTRIES: &[Entry] = &[
     ),
 ];
 
+/// Listed, but not renewed here.
+const KUBELET: Entry = embedded("kubelet.conf", "the kubelet's client certificate");
+
 /// [`ENTRIES`], and the certificates of the optional add-ons that this node runs.
 fn entries(layout: &Layout) -> Vec<Entry> {
     let mut entries = ENTRIES.to_vec();
@@ -154,23 +157,39 @@ pub fn render_expiration(layout: &Layout, now: Timestamp) -> anyhow::Result<Stri
         ]
         .map(str::to_owned),
     ];
-    for entry in &entries(layout) {
-        let external = external(layout, entry.ca);
-        rows.push(match present(layout, entry)? {
-            Some(pem) => {
-                let [ends, left] = end(&pem, now).with_context(|| format!("certificate {}", entry.name))?;
-                [entry.name.to_owned(), ends, left, ca_name(entry.ca), external]
-            }
-            None => [
-                format!("!MISSING! {}", entry.name),
-                String::new(),
-                String::new(),
-                String::new(),
-                String::new(),
-            ],
-        });
+    let is_worker = is_worker(layout);
+    for entry in entries(layout).iter().chain([&KUBELET]) {
+        // A worker has no CA key, yet renews its certificates through the API.
+        let external = if is_worker {
+            "no".to_owned()
+        } else {
+            external(layout, entry.ca)
+        };
+        let is_kubelet = entry.name == KUBELET.name;
+        rows.push(
+            match present(layout, entry).or_else(|error| if is_kubelet { Ok(None) } else { Err(error) })? {
+                None if is_worker && !is_kubelet => continue,
+                Some(pem) => {
+                    let [ends, left] =
+                        end(&pem, now).with_context(|| format!("certificate {}", entry.name))?;
+                    [entry.name.to_owned(), ends, left, ca_name(entry.ca), external]
+                }
+                None => [
+                    format!("!MISSING! {}", entry.name),
+                    String::new(),
+                    String::new(),
+                    String::new(),
+                    String::new(),
+                ],
+            },
+        );
     }
     let mut text = table(&rows);
+    text.push('\n');
+    Ok(text + &render_authorities(layout, is_worker, now)?)
+}
+
+fn render_authorities(layout: &Layout, is_worker: bool, now: Timestamp) -> anyhow::Result<String> {
     let mut rows = vec![
         [
             "CERTIFICATE AUTHORITY",
@@ -182,12 +201,21 @@ pub fn render_expiration(layout: &Layout, now: Timestamp) -> anyhow::Result<Stri
     ];
     let mut cas = CAS;
     cas.sort_by_key(|(file, _)| ca_name(file));
-    for (file, _) in cas {
+    for (file, _) in cas.into_iter().filter(|(file, _)| !is_worker || *file == "ca") {
         let name = ca_name(file);
         let path = layout.pki_file(&format!("{file}.crt"));
         rows.push(if path.exists() {
             let [ends, left] = end(&read(&path)?, now).with_context(|| format!("certificate {name}"))?;
-            [name, ends, left, external(layout, file)]
+            [
+                name,
+                ends,
+                left,
+                if is_worker {
+                    "-".to_owned()
+                } else {
+                    external(layout, file)
+                },
+            ]
         } else {
             [
                 format!("!MISSING! {name}"),
@@ -197,9 +225,27 @@ pub fn render_expiration(layout: &Layout, now: Timestamp) -> anyhow::Result<Stri
             ]
         });
     }
-    text.push('\n');
-    text.push_str(&table(&rows));
-    Ok(text)
+    Ok(table(&rows))
+}
+
+fn is_worker(layout: &Layout) -> bool {
+    Settings::load(layout).is_ok_and(|found| found.is_some_and(|settings| !settings.node.control_plane))
+}
+
+/// The files whose certificates are expired or not yet valid, apart from the kubelet's.
+pub(crate) fn out_of_date(layout: &Layout, now: Timestamp) -> Vec<std::path::PathBuf> {
+    let is_invalid = |entry: &Entry| {
+        let validity = Validity::of(&present(layout, entry).ok()??).ok()?;
+        (now < validity.start || validity.end < now).then(|| path_of(layout, entry))
+    };
+    entries(layout).iter().filter_map(is_invalid).collect()
+}
+
+fn path_of(layout: &Layout, entry: &Entry) -> std::path::PathBuf {
+    match entry.file {
+        Some(file) => layout.pki_file(&format!("{file}.crt")),
+        None => layout.conf_dir().join(entry.name),
+    }
 }
 
 /// A CA without a local key is managed externally.
@@ -210,10 +256,7 @@ fn external(layout: &Layout, ca: &str) -> String {
 
 /// The certificate's PEM, where there is one.
 fn present(layout: &Layout, entry: &Entry) -> anyhow::Result<Option<String>> {
-    let path = match entry.file {
-        Some(file) => layout.pki_file(&format!("{file}.crt")),
-        None => layout.conf_dir().join(entry.name),
-    };
+    let path = path_of(layout, entry);
     if !path.exists() {
         return Ok(None);
     }
@@ -344,6 +387,11 @@ pub fn renew(layout: &Layout, name: &str) -> anyhow::Result<()> {
             "{name} is a CA: a new CA needs every certificate and kubeconfig replaced, which renew does not do"
         );
     }
+    if is_worker(layout) || name == KUBELET.name {
+        bail!(
+            "kubelets and workers renew their certificates themselves; after an expiry, run 'kubeadm repair certificates'"
+        );
+    }
     let policy =
         Settings::load(layout)?.map_or_else(Policy::default, |settings| Policy::of(&settings.cluster));
     let _lock = lock(layout)?;
@@ -364,6 +412,10 @@ pub fn renew(layout: &Layout, name: &str) -> anyhow::Result<()> {
     }
     if !found {
         bail!("no certificate named {name:?}: see 'kubeadm certs check-expiration'");
+    }
+    let kubelet = embedded_certificate(&layout.conf("kubelet")).and_then(|pem| Validity::of(&pem));
+    if kubelet.is_ok_and(|validity| validity.end < Timestamp::now()) {
+        crate::io::output::warn("the kubelet's certificate has expired: run 'kubeadm repair certificates'");
     }
     println!("\nDone renewing certificates. The components load them without a restart.");
     Ok(())
@@ -517,6 +569,39 @@ mod tests {
                 .unwrap_err()
                 .to_string()
                 .contains("no certificate named")
+        );
+    }
+
+    #[test]
+    fn worker_lists_only_its_own_certificates() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut settings = Settings {
+            layout: made(dir.path()),
+            ..sample()
+        };
+        settings.node.control_plane = false;
+        settings.save().unwrap();
+        for file in ["pki/ca.key", "pki/apiserver.crt", "pki/etcd/ca.crt", "admin.conf"] {
+            std::fs::remove_file(dir.path().join(file)).unwrap();
+        }
+        let text = render_expiration(&settings.layout, Timestamp::now()).unwrap();
+        assert!(
+            text.contains("\nkubelet.conf ") && !text.contains("MISSING") && !text.contains("yes"),
+            "{text}"
+        );
+        let error = renew(&settings.layout, "all").unwrap_err();
+        assert!(error.to_string().contains("kubeadm repair certificates"));
+    }
+
+    #[test]
+    fn finds_expired_and_premature_certificates() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = made(dir.path());
+        let count =
+            |days: i64| out_of_date(&layout, Timestamp::now() + SignedDuration::from_hours(24 * days)).len();
+        assert_eq!(
+            [count(-2), count(0), count(366)],
+            [ENTRIES.len(), 0, ENTRIES.len()]
         );
     }
 
