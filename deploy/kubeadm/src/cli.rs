@@ -127,7 +127,7 @@ pub fn run(cli: Cli) -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("error: {error:#}");
+            eprintln!("error: {}", crate::io::text::describe(&error));
             ExitCode::from(exit_code(&error))
         }
     }

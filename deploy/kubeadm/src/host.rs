@@ -2,6 +2,7 @@
 
 pub mod certs;
 pub mod cri;
+pub(crate) mod health;
 pub mod release;
 pub mod scratch;
 pub mod services;

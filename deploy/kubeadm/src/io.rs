@@ -3,4 +3,5 @@
 pub mod files;
 pub mod output;
 pub mod process;
+pub(crate) mod text;
 pub mod yaml;

@@ -9,7 +9,9 @@ use clap::{Args, Subcommand};
 use super::node::{LayoutArgs, warn_without_effect};
 use crate::commands::upgrade::{self, Plan};
 use crate::model::configuration::{self, or_seconds};
-use crate::operations::{api, status};
+use crate::operations::api;
+use crate::operations::status::observe;
+use crate::operations::status::verdict::Verdict;
 
 #[derive(Debug, Subcommand)]
 pub enum UpgradeCommand {
@@ -73,13 +75,15 @@ pub async fn run(command: &UpgradeCommand) -> anyhow::Result<()> {
             let settings = args.paths.node()?;
             let plan = plan(args, settings.node.control_plane).await?;
             if settings.node.control_plane {
-                let mut rows = vec![["NODE", "CURRENT", "TARGET"].map(str::to_owned)];
-                let nodes = status::gather(&api::any_admin(&settings).await?).await?;
-                rows.extend(
-                    nodes.into_iter().map(|(name, node)| {
-                        [name, node.report.version, keelson_base::version::FULL.to_owned()]
-                    }),
-                );
+                let mut rows = vec![["NODE", "CURRENT", "TARGET", "SETTINGS"].map(str::to_owned)];
+                let client = api::any_admin(&settings).await?;
+                let mut seen = observe::through_api(&client).await?;
+                seen.settings_hash = observe::settings_hash(&client, &settings).await;
+                let Verdict { nodes, details, .. } = Verdict::of(&seen);
+                rows.extend(nodes.into_iter().map(|(name, node)| {
+                    let state = details[&name].settings_column();
+                    [&name, &node.report.version, keelson_base::version::FULL, state].map(str::to_owned)
+                }));
                 println!("\n{}", crate::io::output::table(&rows));
             }
             plan.check_health()?;

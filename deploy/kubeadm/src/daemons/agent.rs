@@ -23,15 +23,16 @@ use tokio::task::spawn_blocking;
 
 use crate::certificates::pki::Policy;
 use crate::host::certs;
+use crate::io::text::describe;
 use crate::model::addons::optional;
 use crate::model::servers::Servers;
 use crate::model::settings::Settings;
 use crate::operations::addons::{credentials, selection};
-use crate::operations::status::{Health, Problems, REPORT_LIFETIME, Report};
+use crate::operations::status::{self, Health, Problems, Published, REPORT_LIFETIME};
 use crate::operations::{api, backup, cluster, encryption, legacy};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(15);
-/// The interval while a unit is down, which usually means that it is starting.
+/// The interval while a unit is not healthy, which usually means that it is starting.
 const REPORT_INTERVAL_DOWN: Duration = Duration::from_secs(2);
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -46,14 +47,19 @@ impl Failures {
     fn note(&self, task: &'static str, outcome: anyhow::Result<()>) -> anyhow::Result<()> {
         let mut tasks = self.0.borrow_mut();
         let (count, _) = tasks.remove(task).unwrap_or_default();
-        outcome.inspect_err(|error| drop(tasks.insert(task, (count.saturating_add(1), format!("{error:#}")))))
+        outcome.inspect_err(|error| drop(tasks.insert(task, (count.saturating_add(1), describe(error)))))
     }
 
     fn lasting(&self) -> Problems {
         let tasks = self.0.borrow();
         let lasting = tasks.iter().filter(|(_, (count, _))| *count >= FAILURES_REPORTED);
         lasting
-            .map(|(task, (_, error))| ((*task).to_owned(), error.clone()))
+            .map(|(task, (_, error))| {
+                (
+                    (*task).to_owned(),
+                    format!("{error}; see the log of keelson-agent"),
+                )
+            })
             .collect()
     }
 }
@@ -115,7 +121,7 @@ pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
 async fn withdraw_report(client: &Client, settings: &Settings) -> anyhow::Result<()> {
     let (nodes, name) = (kube::Api::<Node>::all(client.clone()), &settings.node.name);
     let withdraw = async {
-        match Report::of(&nodes.get(name).await?) {
+        match Published::of(&nodes.get(name).await?) {
             Some(report) => report.publish(&nodes, name, Timestamp::UNIX_EPOCH).await,
             None => Ok(()),
         }
@@ -157,7 +163,7 @@ async fn control_node_tasks(client: &Client, settings: &Arc<Settings>, failures:
 async fn repeat(name: &str, pause: Duration, task: impl AsyncFn() -> anyhow::Result<()>) {
     let mut last = None;
     loop {
-        let error = task().await.err().map(|error| format!("{error:#}"));
+        let error = task().await.err().map(|error| describe(&error));
         if error.is_some() && error != last {
             tracing::warn!(error, "failed to {name}; retrying");
         }
@@ -189,7 +195,7 @@ async fn track_control_nodes(client: &Client, settings: &Settings) -> anyhow::Re
         if nodes.is_empty() {
             Ok(())
         } else {
-            Servers::new(settings, &nodes).write(&settings.layout)
+            Servers::record(settings, &nodes)
         }
     })
     .await
@@ -251,19 +257,23 @@ async fn report(
             _ = tokio::time::timeout(interval, problems.changed()) => {}
         }
         let Some(node) = &node else { continue };
-        let own = settings.clone();
-        let mut report = spawn_blocking(move || Report::collect(&own)).await??;
-        report.problems.clone_from(&problems.borrow());
-        report.problems.extend(failures.lasting());
-        let down = report.components.values().any(|health| *health == Health::Down);
+        let mut current = status::local::measure(settings).await?;
+        current.report.problems.extend(problems.borrow().clone());
+        current.report.problems.extend(failures.lasting());
+        let current = current.sanitized();
+        let down = current
+            .report
+            .components
+            .values()
+            .any(|health| *health != Health::Healthy);
         interval = if down {
             REPORT_INTERVAL_DOWN
         } else {
             REPORT_INTERVAL
         };
         let now = Timestamp::now();
-        if Report::of(node).is_none_or(|published| report.supersedes(published, now)) {
-            report
+        if Published::of(node).is_none_or(|published| current.supersedes(published, now)) {
+            current
                 .publish(&nodes, &settings.node.name, now + REPORT_LIFETIME)
                 .await?;
         }
@@ -283,7 +293,10 @@ mod tests {
                 .note("backup", Err(anyhow::anyhow!("disk full")))
                 .unwrap_err();
         }
-        assert_eq!(failures.lasting()["backup"], "disk full");
+        assert_eq!(
+            failures.lasting()["backup"],
+            "disk full; see the log of keelson-agent"
+        );
         failures.note("backup", Ok(())).unwrap();
         assert!(failures.lasting().is_empty());
     }

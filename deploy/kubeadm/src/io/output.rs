@@ -9,7 +9,7 @@ pub(crate) fn say(phase: &str, what: impl std::fmt::Display) {
 }
 
 pub(crate) fn warn(what: impl std::fmt::Display) {
-    eprintln!("warning: {what}");
+    eprintln!("warning: {}", super::text::message(&what.to_string()));
 }
 
 /// The narrowest column of a table, without the space after it.
@@ -29,7 +29,7 @@ pub fn table<const N: usize>(rows: &[[String; N]]) -> String {
         let cells: Vec<String> = row
             .iter()
             .zip(&widths)
-            .map(|(cell, width)| format!("{cell:width$}"))
+            .map(|(cell, width)| cell.clone() + &" ".repeat(width.saturating_sub(cell.chars().count())))
             .collect();
         format!("{}\n", cells.join("   ").trim_end())
     };

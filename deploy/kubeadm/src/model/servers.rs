@@ -40,6 +40,29 @@ impl Servers {
         files::write_public(&layout.api_servers(), &serde_json::to_string_pretty(self)?)
     }
 
+    /// Writes the list together with the nodes' names, for a status without the API.
+    pub(crate) fn record(settings: &Settings, listed: &ControlNodes) -> anyhow::Result<()> {
+        let mut record = serde_json::json!(Self::new(settings, listed));
+        record["names"] = serde_json::json!(listed);
+        files::write_public(&settings.layout.api_servers(), &format!("{record:#}"))
+    }
+
+    /// The control nodes as last seen by this node. One without a recorded name goes by its address.
+    pub(crate) fn recorded_control_nodes(settings: &Settings) -> ControlNodes {
+        #[derive(Default, Deserialize)]
+        struct Record {
+            names: ControlNodes,
+        }
+        let text = files::read(&settings.layout.api_servers()).unwrap_or_default();
+        let mut nodes = serde_json::from_str::<Record>(&text).unwrap_or_default().names;
+        for address in Self::other_control_nodes(settings) {
+            if !nodes.values().any(|named| *named == address) {
+                nodes.insert(address.ip().to_string(), address);
+            }
+        }
+        nodes
+    }
+
     /// The other control nodes, as last seen by this node.
     pub fn other_control_nodes(settings: &Settings) -> Vec<SocketAddr> {
         let mut nodes = Self::read(&settings.layout.api_servers())

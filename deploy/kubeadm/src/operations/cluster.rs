@@ -23,6 +23,11 @@ impl Cluster {
                 .with_context(|| format!("read ConfigMap {name}"))?;
             documents.extend(found.data.unwrap_or_default().into_values());
         }
+        Self::from_uploaded(&documents)
+    }
+
+    /// Parses the documents of both ConfigMaps.
+    pub(crate) fn from_uploaded(documents: &[String]) -> anyhow::Result<Self> {
         let stored = configuration::parse(&documents.join("\n---\n"))
             .context("invalid configuration in ConfigMap kubeadm-config or kubelet-config")?;
         let mut cluster = Self {

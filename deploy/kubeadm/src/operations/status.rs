@@ -1,35 +1,35 @@
 //! `kubeadm status`, and the per-node report behind it, which agents keep in a Node annotation.
 
+mod advice;
+pub(crate) mod local;
+pub(crate) mod observe;
+mod tables;
+pub(crate) mod verdict;
+
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use kube::api::{Api, ListParams, Patch, PatchParams};
+use kube::api::{Api, Patch, PatchParams};
 use kube::{Client, ResourceExt};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use self::verdict::Verdict;
+use crate::host::health::Disk;
 use crate::host::{certs, services};
-use crate::io::output::{short_duration, table};
+use crate::io::text::{printable, word};
 use crate::model::settings::Settings;
-use crate::model::store::{self, Store};
 use crate::operations::{api, backup, cluster};
 use crate::render::units;
 
 const ANNOTATION: &str = "keelson.io/status";
-const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How many components, problems and notices of one report are kept.
+const ENTRIES_MAX: usize = 32;
+const PROBLEM_BYTES_MAX: usize = 400;
 /// How long a published report is trusted. Agents renew it after half of this.
 pub const REPORT_LIFETIME: SignedDuration = SignedDuration::from_mins(10);
-
-/// Each lease, and the component that competes for it.
-const LEASES: [(&str, &str); 3] = [
-    ("kube-controller-manager", "kube-controller-manager"),
-    ("kube-scheduler", "kube-scheduler"),
-    ("keelson-virtual-ip", units::AGENT),
-];
 
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
 pub enum Health {
@@ -39,7 +39,7 @@ pub enum Health {
     Unknown,
 }
 
-/// Why units could not be installed or the agent's tasks keep failing, by unit or task.
+/// The cause and next step of each failure, by unit or task.
 pub type Problems = BTreeMap<String, String>;
 
 /// What a node says about itself.
@@ -60,8 +60,12 @@ pub struct Report {
 }
 
 impl Report {
+    /// The state of this node's units, without probing them.
     pub fn collect(settings: &Settings) -> anyhow::Result<Self> {
-        let running = services::running(settings.manager, &settings.layout)?;
+        Self::of_units(settings, &services::running(settings.manager, &settings.layout)?)
+    }
+
+    fn of_units(settings: &Settings, running: &BTreeMap<String, u32>) -> anyhow::Result<Self> {
         let health = |name: &str| {
             (
                 name.to_owned(),
@@ -86,8 +90,14 @@ impl Report {
         })
     }
 
+    /// The report in a Node's annotation. Its texts are safe to print.
     pub fn of(node: &Node) -> Option<Self> {
-        serde_json::from_str(node.annotations().get(ANNOTATION)?).ok()
+        Published::of(node).map(|published| published.report)
+    }
+
+    fn fail(&mut self, unit: &str, health: Health, problem: String) {
+        self.components.insert(unit.to_owned(), health);
+        self.problems.insert(unit.to_owned(), problem);
     }
 
     /// Whether the published report differs from this one or must be renewed.
@@ -96,13 +106,89 @@ impl Report {
         published != *self || end.is_none_or(|end| end.0 < now + REPORT_LIFETIME / 2)
     }
 
-    pub async fn publish(mut self, nodes: &Api<Node>, name: &str, until: Timestamp) -> anyhow::Result<()> {
-        self.valid_until = Some(Time(until));
+    pub async fn publish(self, nodes: &Api<Node>, name: &str, until: Timestamp) -> anyhow::Result<()> {
+        let published = Published {
+            report: self,
+            facts: Facts::default(),
+        };
+        published.publish(nodes, name, until).await
+    }
+}
+
+/// Measurements that accompany a [`Report`].
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Facts {
+    pub settings_hash: Option<String>,
+    pub node_disk: Option<Disk>,
+    pub store_disk: Option<Disk>,
+    /// What deserves attention in a healthy unit.
+    pub notices: BTreeMap<String, String>,
+}
+
+/// The content of a Node's annotation.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Published {
+    #[serde(flatten)]
+    pub report: Report,
+    #[serde(flatten)]
+    pub facts: Facts,
+}
+
+impl Published {
+    pub(crate) fn of(node: &Node) -> Option<Self> {
+        serde_json::from_str(node.annotations().get(ANNOTATION)?)
+            .ok()
+            .map(Self::sanitized)
+    }
+
+    /// Escapes and shortens every text, since a node can write anything into its own annotation.
+    pub(crate) fn sanitized(self) -> Self {
+        let Self { report, facts } = self;
+        let lines = |entries: Problems| {
+            let line = |(key, text): (String, String)| {
+                (word(&key.replace(' ', "-")), printable(&text, PROBLEM_BYTES_MAX))
+            };
+            entries.into_iter().take(ENTRIES_MAX).map(line).collect()
+        };
+        let components = report.components.into_iter().take(ENTRIES_MAX);
+        Self {
+            report: Report {
+                version: word(&report.version),
+                hostname: word(&report.hostname),
+                components: components
+                    .map(|(unit, health)| (word(&unit.replace(' ', "-")), health))
+                    .collect(),
+                certificates_expire: report.certificates_expire.as_deref().map(word),
+                last_backup: report.last_backup.as_deref().map(word),
+                problems: lines(report.problems),
+                valid_until: report.valid_until,
+            },
+            facts: Facts {
+                settings_hash: facts.settings_hash.as_deref().map(word),
+                notices: lines(facts.notices),
+                ..facts
+            },
+        }
+    }
+
+    /// Whether the annotation differs from this or must be renewed.
+    pub(crate) fn supersedes(&self, published: Self, now: Timestamp) -> bool {
+        self.facts != published.facts || self.report.supersedes(published.report, now)
+    }
+
+    pub(crate) async fn publish(
+        mut self,
+        nodes: &Api<Node>,
+        name: &str,
+        until: Timestamp,
+    ) -> anyhow::Result<()> {
+        self.report.valid_until = Some(Time(until));
         let patch = json!({"metadata": {"annotations": {ANNOTATION: serde_json::to_string(&self)?}}});
-        Ok(nodes
+        nodes
             .patch(name, &PatchParams::default(), &Patch::Merge(patch))
-            .await
-            .map(drop)?)
+            .await?;
+        Ok(())
     }
 }
 
@@ -120,7 +206,7 @@ impl NodeStatus {
     fn of(node: &Node, now: Timestamp) -> Self {
         let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
         let mut report = Report::of(node).unwrap_or_else(|| Report {
-            version: info.map(|info| info.kubelet_version.clone()).unwrap_or_default(),
+            version: info.map(|info| word(&info.kubelet_version)).unwrap_or_default(),
             components: [
                 ("kubelet".to_owned(), Health::Healthy),
                 (units::AGENT.to_owned(), Health::Unknown),
@@ -148,15 +234,18 @@ impl NodeStatus {
         }
     }
 
-    fn probed(&mut self, component: &str, healthy: bool) {
-        self.report.components.insert(
-            component.to_owned(),
-            if healthy {
-                Health::Healthy
-            } else {
-                Health::Unhealthy
-            },
-        );
+    /// Replaces what the node reported about a component.
+    fn probed(&mut self, component: &str, problem: Option<String>) {
+        self.report.problems.remove(component);
+        match problem {
+            Some(problem) => self.report.fail(component, Health::Unhealthy, problem),
+            None => {
+                _ = self
+                    .report
+                    .components
+                    .insert(component.to_owned(), Health::Healthy)
+            }
+        }
     }
 
     pub fn is_healthy(&self) -> bool {
@@ -175,29 +264,7 @@ pub type Status = BTreeMap<String, NodeStatus>;
 
 /// Reads every node's report and the leaders.
 pub async fn gather(client: &Client) -> anyhow::Result<Status> {
-    let nodes = Api::<Node>::all(client.clone())
-        .list(&ListParams::default())
-        .await?;
-    let mut status: Status = nodes
-        .iter()
-        .map(|node| (node.name_any(), NodeStatus::of(node, Timestamp::now())))
-        .collect();
-    for (lease, component) in LEASES {
-        let lease = Api::<Lease>::namespaced(client.clone(), "kube-system")
-            .get_opt(lease)
-            .await?;
-        let holder = lease
-            .and_then(|lease| lease.spec?.holder_identity)
-            .unwrap_or_default()
-            .to_lowercase();
-        if let Some(node) = status
-            .values_mut()
-            .find(|node| holder.starts_with(&format!("{}_", node.report.hostname)))
-        {
-            node.leads.push(component);
-        }
-    }
-    Ok(status)
+    Ok(Verdict::of(&observe::through_api(client).await?).nodes)
 }
 
 /// Replaces the reported health of API servers and store members with direct probes.
@@ -206,70 +273,19 @@ pub async fn probe_control_plane(
     settings: &Settings,
     status: &mut Status,
 ) -> anyhow::Result<()> {
-    let nodes = cluster::control_nodes(client).await?;
-    let members = if settings.has_store() && !nodes.is_empty() {
-        Store::on(settings, nodes.values()).health()?
-    } else {
-        Vec::new()
+    let probes = observe::control_plane(settings, &cluster::control_nodes(client).await?).await;
+    let mut verdict = Verdict {
+        nodes: std::mem::take(status),
+        ..Verdict::default()
     };
-    for (name, address) in nodes {
-        let node = status.entry(name).or_default();
-        let ready = tokio::time::timeout(
-            PROBE_TIMEOUT,
-            api::get(&api::admin_at(settings, address).await?, "/readyz"),
-        )
-        .await;
-        node.probed("kube-apiserver", matches!(ready, Ok(Ok(_))));
-        if let Some(member) = members
-            .iter()
-            .find(|member| member.endpoint.starts_with(&store::client_url(address.ip())))
-        {
-            node.probed("kube-store", member.healthy && !member.is_learner);
-            node.leads.extend(member.is_leader.then_some("kube-store"));
-        }
-    }
+    verdict.apply_probes(&probes, None);
+    *status = verdict.nodes;
     Ok(())
 }
 
 /// A table of nodes and a table of components.
 pub fn render(status: &Status, now: Timestamp) -> String {
-    let mut nodes =
-        vec![["NODE", "READY", "VERSION", "CERTIFICATES EXPIRE", "LAST BACKUP"].map(str::to_owned)];
-    let mut components = vec![["NODE", "COMPONENT", "HEALTH", "LEADER"].map(str::to_owned)];
-    let until = |time: &Option<String>| Some(time.as_ref()?.parse::<Timestamp>().ok()?.duration_since(now));
-    let mut problems = String::new();
-    for (name, NodeStatus { ready, leads, report }) in status {
-        problems.extend(
-            report
-                .problems
-                .iter()
-                .map(|(unit, why)| format!("\n{name}: {unit}: {why:?}\n")),
-        );
-        let expiry = until(&report.certificates_expire).map(short_duration);
-        let backup = until(&report.last_backup).map(|age| format!("{} ago", short_duration(-age)));
-        let [expiry, backup] = [expiry, backup].map(|text| text.unwrap_or_else(|| "-".to_owned()));
-        nodes.push([
-            name.clone(),
-            ready.to_string(),
-            report.version.clone(),
-            expiry,
-            backup,
-        ]);
-        for (component, health) in &report.components {
-            let leader = if leads.contains(&component.as_str()) {
-                "yes"
-            } else {
-                ""
-            };
-            components.push([
-                name.clone(),
-                component.clone(),
-                format!("{health:?}"),
-                leader.to_owned(),
-            ]);
-        }
-    }
-    format!("{}\n{}{problems}", table(&nodes), table(&components))
+    tables::render(status, &BTreeMap::new(), false, now)
 }
 
 #[cfg(test)]

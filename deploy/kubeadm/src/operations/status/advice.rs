@@ -1,0 +1,31 @@
+//! The next step for each kind of failure.
+
+pub(super) const QUORUM: &str =
+    "start the other control nodes, or if they are lost for good run 'kubeadm repair quorum'";
+pub(super) const MEMBER: &str = "run 'kubeadm repair member' on that node";
+pub(super) const QUOTA: &str = "delete objects and run 'kube-store compact', or raise quota-backend-bytes";
+pub(super) const DISK: &str = "free disk space";
+pub(super) const ADDRESS: &str = "restore the address, or run 'kubeadm repair address' on that node";
+pub(super) const CERTIFICATES: &str = "run 'kubeadm repair certificates' on that node";
+
+/// Reading a unit's log on another node.
+pub(super) fn log(unit: &str) -> String {
+    format!("see 'journalctl -u {unit}' on that node")
+}
+
+/// The step for an error of the store, if it is a known one.
+pub(super) fn for_store(error: &str) -> Option<&'static str> {
+    let error = error.to_lowercase();
+    let known = [
+        ("corrupt", MEMBER),
+        ("disk full", DISK),
+        ("disk is full", DISK),
+        ("no space left", DISK),
+        ("nospace", QUOTA),
+        ("database space exceeded", QUOTA),
+        ("no leader", QUORUM),
+    ];
+    known
+        .into_iter()
+        .find_map(|(text, step)| error.contains(text).then_some(step))
+}

@@ -1,0 +1,138 @@
+//! Measures this machine: its units, their health endpoints, its address, certificates and disks.
+
+use std::io::ErrorKind;
+
+use jiff::Timestamp;
+use serde_json::json;
+use sha2::{Digest, Sha256};
+
+use super::{Facts, Health, Published, Report, advice};
+use crate::host::health::{self, Disk, Endpoint};
+use crate::host::services;
+use crate::io::text::describe;
+use crate::model::layout::Layout;
+use crate::model::settings::Settings;
+use crate::model::{addons, configuration};
+use crate::render::{objects, units};
+
+/// How keelson-network says that it has made way for another pod network.
+const WITHDRAWN: &str = "withdrawn: ";
+
+/// This node's current report. It needs no API server.
+pub(crate) async fn measure(settings: &Settings) -> anyhow::Result<Published> {
+    let own = settings.clone();
+    let (mut report, running) = tokio::task::spawn_blocking(move || {
+        let running = services::running(own.manager, &own.layout)?;
+        anyhow::Ok((Report::of_units(&own, &running)?, running))
+    })
+    .await??;
+    let mut facts = Facts {
+        settings_hash: settings_hash(settings),
+        node_disk: Disk::of(&settings.layout.kubelet()),
+        store_disk: settings
+            .has_store()
+            .then(|| Disk::of(&settings.store_dir()))
+            .flatten(),
+        ..Facts::default()
+    };
+    let probes = report
+        .components
+        .keys()
+        .map(async |unit| match running.get(unit) {
+            Some(pid) => (unit.clone(), Health::Unhealthy, probe(unit, *pid).await.err()),
+            None => (unit.clone(), Health::Down, Some(anyhow::anyhow!("not running"))),
+        });
+    for (unit, health, error) in futures::future::join_all(probes).await {
+        let Some(cause) = error.as_ref().map(describe) else {
+            continue;
+        };
+        if cause.starts_with(WITHDRAWN) {
+            facts.notices.insert(unit, cause);
+            continue;
+        }
+        let known = (unit == "kube-store")
+            .then(|| advice::for_store(&cause))
+            .flatten();
+        let step = known.map_or_else(|| format!("see {}", settings.log_of(&unit)), str::to_owned);
+        report.fail(&unit, health, format!("{cause}; {step}"));
+    }
+    let address = settings.node.address;
+    if std::net::UdpSocket::bind((address, 0)).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
+    {
+        let problem = format!("no interface has {address}; {}", advice::ADDRESS);
+        report.problems.insert("address".to_owned(), problem);
+    }
+    Ok(Published { report, facts })
+}
+
+async fn probe(unit: &str, pid: u32) -> anyhow::Result<()> {
+    let command = health::command_line(pid);
+    let Some(endpoint) = Endpoint::of(unit, &command, &health::configuration(&command)) else {
+        return Ok(());
+    };
+    let refused = |error: &anyhow::Error| {
+        let cause = error.downcast_ref::<std::io::Error>();
+        cause.is_some_and(|cause| cause.kind() == ErrorKind::ConnectionRefused)
+    };
+    match endpoint.check().await {
+        // Before 0.3, keelson-network had no health endpoint.
+        Err(error) if unit == addons::NETWORK.unit && refused(&error) => Ok(()),
+        Err(error) if unit == units::BALANCER => Err(error.context("it reaches no API server")),
+        outcome => outcome,
+    }
+}
+
+/// Identifies the cluster-wide settings that a node runs with, in the form in which they are uploaded.
+pub(super) fn settings_hash(settings: &Settings) -> Option<String> {
+    let standard = Settings {
+        layout: Layout::default(),
+        ..settings.clone()
+    };
+    let mut uploaded = settings.cluster.config_map(&settings.endpoint())["data"].take();
+    let text = configuration::take(&mut uploaded, "/ClusterConfiguration")?;
+    let mut config = crate::io::yaml::parse(text.as_str()?).ok()?;
+    // The version has a column of its own.
+    configuration::take(&mut config, "/kubernetesVersion");
+    let all = json!([config, uploaded, objects::kubelet_configuration(&standard).ok()?]);
+    Some(format!("{:x}", Sha256::digest(all.to_string()))[..12].to_owned())
+}
+
+/// Whether a report's earliest certificate has expired.
+pub(super) fn has_expired_certificate(report: &Report, now: Timestamp) -> bool {
+    let end = report
+        .certificates_expire
+        .as_ref()
+        .and_then(|time| time.parse::<Timestamp>().ok());
+    end.is_some_and(|end| end < now)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::cluster::Cluster;
+
+    #[test]
+    fn settings_hash_survives_upload_and_detects_changes() {
+        let founder = crate::model::settings::tests::sample();
+        let standard = Settings {
+            layout: Layout::default(),
+            ..founder.clone()
+        };
+        let maps = [
+            founder.cluster.config_map(&founder.endpoint()),
+            objects::kubelet_config_map(&objects::kubelet_configuration(&standard).unwrap()),
+        ];
+        let documents = maps
+            .iter()
+            .flat_map(|map| map["data"].as_object().unwrap().values());
+        let documents: Vec<_> = documents.map(|text| text.as_str().unwrap().to_owned()).collect();
+        let mut joined = Settings {
+            cluster: Cluster::from_uploaded(&documents).unwrap(),
+            ..standard
+        };
+        joined.node.address = "192.0.2.8".parse().unwrap();
+        assert_eq!(settings_hash(&joined).unwrap(), settings_hash(&founder).unwrap());
+        joined.cluster.kubelet.as_mut().unwrap()["maxPods"] = 7.into();
+        assert_ne!(settings_hash(&joined), settings_hash(&founder));
+    }
+}

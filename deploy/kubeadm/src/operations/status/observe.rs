@@ -1,0 +1,255 @@
+//! Collects what the verdict needs, from the API and from the components themselves.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use futures::StreamExt;
+use jiff::Timestamp;
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use kube::api::{Api, ListParams};
+use kube::{Client, ResourceExt};
+use serde_json::json;
+
+use super::local;
+use super::verdict::{ControlNode, LEASES, Member, Observations};
+use crate::host::health::Endpoint;
+use crate::host::store_client;
+use crate::io::process;
+use crate::io::text::describe;
+use crate::model::cluster::{Cluster, ControlNodes};
+use crate::model::servers::Servers;
+use crate::model::settings::Settings;
+use crate::model::store::Store;
+use crate::operations::{api, cluster};
+
+const LIST_TIMEOUT: Duration = Duration::from_secs(20);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
+const CONCURRENT_PROBES: usize = 256;
+/// The Lease in `kube-system` that is written to see whether writes work.
+const PROBE_LEASE: &str = "keelson-status-probe";
+
+async fn within<T>(limit: Duration, call: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    let outcome = tokio::time::timeout(limit, call).await;
+    outcome.unwrap_or_else(|_| Err(anyhow!("no response in {} s", limit.as_secs())))
+}
+
+/// What the API says about all nodes. Nothing is probed or written.
+pub(crate) async fn through_api(client: &Client) -> anyhow::Result<Observations> {
+    let read = async {
+        let nodes = Api::<Node>::all(client.clone())
+            .list(&ListParams::default())
+            .await?;
+        let leases = |namespace| Api::<Lease>::namespaced(client.clone(), namespace);
+        let heartbeats = match leases("kube-node-lease").list(&ListParams::default()).await {
+            // A restricted kubeconfig still gets the nodes' conditions.
+            Err(kube::Error::Api(status)) if status.code == 403 => Vec::new(),
+            listed => listed?.items,
+        };
+        let mut leaders = Vec::new();
+        for (name, _) in LEASES {
+            leaders.extend(leases("kube-system").get_opt(name).await?);
+        }
+        Ok(Observations {
+            nodes: nodes.items,
+            heartbeats: heartbeats
+                .into_iter()
+                .map(|lease| (lease.name_any(), lease))
+                .collect(),
+            leaders,
+            ..Observations::at(Timestamp::now())
+        })
+    };
+    within(LIST_TIMEOUT, read).await
+}
+
+/// Everything that this node can find out, with or without the API.
+pub(crate) async fn from_node(settings: &Settings) -> anyhow::Result<Observations> {
+    let read = async {
+        if settings.node.control_plane {
+            let client = api::any_admin(settings).await?;
+            anyhow::Ok((through_api(&client).await?, client))
+        } else {
+            // A worker may read only its own Node.
+            let client = api::kubelet(settings).await?;
+            let nodes = Api::<Node>::all(client.clone());
+            let own = within(REQUEST_TIMEOUT, async {
+                Ok(nodes.get_opt(&settings.node.name).await?)
+            })
+            .await?;
+            Ok((
+                Observations {
+                    nodes: Vec::from_iter(own),
+                    ..Observations::at(Timestamp::now())
+                },
+                client,
+            ))
+        }
+    };
+    let (own, read) = tokio::join!(local::measure(settings), read);
+    let mut control_nodes = Servers::recorded_control_nodes(settings);
+    let (mut seen, client) = match read {
+        Ok((seen, client)) => (seen, Some(client)),
+        Err(error) => {
+            let api_error = Some(describe(&error));
+            (
+                Observations {
+                    api_error,
+                    ..Observations::at(Timestamp::now())
+                },
+                None,
+            )
+        }
+    };
+    seen.own = Some((settings.node.name.clone(), own?));
+    if let Some(client) = &client {
+        let (listed, wanted) = tokio::join!(
+            within(REQUEST_TIMEOUT, cluster::control_nodes(client)),
+            settings_hash(client, settings)
+        );
+        control_nodes = listed.unwrap_or(control_nodes);
+        seen.settings_hash = wanted;
+    }
+    if settings.node.control_plane {
+        control_nodes.insert(settings.node.name.clone(), settings.api_address());
+    } else if client.is_some() {
+        return Ok(seen);
+    }
+    let write = async { write_probe(client.as_ref()?).await.err() };
+    let (control, write, kubelets, external) = tokio::join!(
+        control_plane(settings, &control_nodes),
+        write,
+        unreachable_kubelets(&seen.nodes),
+        external_members(settings)
+    );
+    Ok(Observations {
+        control_nodes: control,
+        write_error: write.as_ref().map(describe),
+        unreachable_kubelets: kubelets,
+        external_members: external,
+        ..seen
+    })
+}
+
+/// The hash that a node has once it runs with the cluster's current settings.
+pub(crate) async fn settings_hash(client: &Client, settings: &Settings) -> Option<String> {
+    let cluster = within(REQUEST_TIMEOUT, Cluster::fetch(client)).await.ok()?;
+    local::settings_hash(&Settings {
+        cluster,
+        ..settings.clone()
+    })
+}
+
+/// Probes each control node's API server and, from a control node, its store member.
+pub(super) async fn control_plane(
+    settings: &Settings,
+    nodes: &ControlNodes,
+) -> BTreeMap<String, ControlNode> {
+    let probe = async |(name, address): (&String, &SocketAddr)| {
+        let member = async {
+            if !settings.has_store() {
+                return None;
+            }
+            members(Store::on(settings, [address])).await.pop()
+        };
+        let (server, member) = tokio::join!(api_server(settings, *address), member);
+        let api_error = server.err().as_ref().map(describe);
+        (name.clone(), ControlNode { api_error, member })
+    };
+    futures::future::join_all(nodes.iter().map(&probe))
+        .await
+        .into_iter()
+        .collect()
+}
+
+async fn api_server(settings: &Settings, address: SocketAddr) -> anyhow::Result<()> {
+    let endpoint = Endpoint {
+        address,
+        tls: true,
+        path: "/readyz",
+    };
+    endpoint.check().await?;
+    // This request verifies the server's certificate, and passes where anonymous ones are refused.
+    let verified = async {
+        if settings.node.control_plane {
+            api::get(&api::admin_at(settings, address).await?, "/readyz")
+                .await
+                .map(drop)
+        } else {
+            api::probe(&api::probe_client(
+                &address.to_string(),
+                &settings.layout.pki_file("ca.crt"),
+            )?)
+            .await
+        }
+    };
+    within(REQUEST_TIMEOUT, verified).await
+}
+
+async fn external_members(settings: &Settings) -> Vec<Member> {
+    if settings.node.control_plane && !settings.has_store() {
+        members(Store::of(settings)).await
+    } else {
+        Vec::new()
+    }
+}
+
+/// Asks each endpoint for its state. If that is impossible, the result is one unhealthy member.
+async fn members(store: Store) -> Vec<Member> {
+    let ask = move || {
+        let flags = store.flags(["endpoints", "cacert", "cert", "key"]);
+        let output = process::output(store_client::command()?.arg("status").args(flags))?;
+        serde_json::from_str(&output).context("parse the output of kube-store")
+    };
+    let asked = tokio::task::spawn_blocking(ask)
+        .await
+        .unwrap_or_else(|error| Err(error.into()));
+    asked.unwrap_or_else(|error| {
+        vec![Member {
+            errors: vec![describe(&error)],
+            ..Member::default()
+        }]
+    })
+}
+
+/// Reads can succeed while every write fails.
+async fn write_probe(client: &Client) -> anyhow::Result<()> {
+    let lease = json!({
+        "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
+        "metadata": {"name": PROBE_LEASE, "namespace": "kube-system"},
+        "spec": {"renewTime": MicroTime(Timestamp::now())},
+    });
+    within(REQUEST_TIMEOUT, api::ensure(client, &lease)).await
+}
+
+/// The kubelets that do not respond at the address that `kubectl logs` would use.
+async fn unreachable_kubelets(nodes: &[Node]) -> BTreeMap<String, String> {
+    let probe = async |node: &Node| {
+        let status = node.status.as_ref()?;
+        let internal = status
+            .addresses
+            .as_ref()?
+            .iter()
+            .find(|one| one.type_ == "InternalIP")?;
+        let port = status.daemon_endpoints.as_ref()?.kubelet_endpoint.as_ref()?.port;
+        let port = u16::try_from(port).ok().filter(|port| *port != 0)?;
+        let address = SocketAddr::new(internal.address.parse().ok()?, port);
+        // The node chooses this address, so nothing is sent to it.
+        let connect = async { Ok(tokio::net::TcpStream::connect(address).await?) };
+        let error = within(CONNECT_TIMEOUT, connect).await.err()?;
+        Some((
+            node.name_any(),
+            format!("cannot connect to {address}: {}", describe(&error)),
+        ))
+    };
+    futures::stream::iter(nodes.iter().filter(|node| api::is_ready(node)))
+        .map(&probe)
+        .buffer_unordered(CONCURRENT_PROBES)
+        .filter_map(std::future::ready)
+        .collect()
+        .await
+}

@@ -1,0 +1,465 @@
+//! The verdict: the health of every component, with cause and next step, as a function of what was observed.
+//!
+//! A direct probe overrides a report. A report counts only while it and its node's heartbeat are recent.
+
+use std::collections::BTreeMap;
+
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::Node;
+use kube::ResourceExt;
+use serde::{Deserialize, Serialize};
+
+use super::{Facts, Health, NodeStatus, PROBLEM_BYTES_MAX, Published, Status, advice, local};
+use crate::host::health::Disk;
+use crate::io::output::short_duration;
+use crate::io::text::{printable, word};
+use crate::render::units;
+
+/// Each lease, and the component that competes for it.
+pub(super) const LEASES: [(&str, &str); 3] = [
+    ("kube-controller-manager", "kube-controller-manager"),
+    ("kube-scheduler", "kube-scheduler"),
+    ("keelson-virtual-ip", units::AGENT),
+];
+const STORE: &str = "kube-store";
+const API_SERVER: &str = "kube-apiserver";
+/// Less headroom than this, on a disk or below the quota, earns a notice.
+const HEADROOM_PERCENT_MIN: u8 = 10;
+/// Node conditions that are bad when true, and what to do about them.
+const PRESSURES: [(&str, &str); 4] = [
+    ("DiskPressure", advice::DISK),
+    ("MemoryPressure", "move pods away or add memory"),
+    ("PIDPressure", "find the pod that starts too many processes"),
+    (
+        "NetworkUnavailable",
+        "see the log of the pod network on that node",
+    ),
+];
+
+/// A store member's answer to `kube-store status`.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Member {
+    pub endpoint: String,
+    pub healthy: bool,
+    pub is_leader: bool,
+    pub is_learner: bool,
+    /// Missing if the member did not respond.
+    pub cluster_id: Option<String>,
+    pub has_quorum: Option<bool>,
+    pub db_size_in_use: u64,
+    /// 0: no quota.
+    pub db_size_quota: u64,
+    pub errors: Vec<String>,
+}
+
+impl Member {
+    pub(super) fn quota_used_percent(&self) -> Option<u64> {
+        self.db_size_in_use
+            .saturating_mul(100)
+            .checked_div(self.db_size_quota)
+    }
+}
+
+/// The direct probes of one control node.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ControlNode {
+    pub api_error: Option<String>,
+    pub member: Option<Member>,
+}
+
+/// The inputs of the verdict.
+#[derive(Debug, Default)]
+pub(crate) struct Observations {
+    pub now: Timestamp,
+    /// This machine's name and fresh report.
+    pub own: Option<(String, Published)>,
+    /// Why the nodes could not be read.
+    pub api_error: Option<String>,
+    pub write_error: Option<String>,
+    pub nodes: Vec<Node>,
+    /// The kubelets' Leases.
+    pub heartbeats: BTreeMap<String, Lease>,
+    pub leaders: Vec<Lease>,
+    pub control_nodes: BTreeMap<String, ControlNode>,
+    pub external_members: Vec<Member>,
+    pub unreachable_kubelets: BTreeMap<String, String>,
+    /// The hash of the cluster's current settings.
+    pub settings_hash: Option<String>,
+}
+
+impl Observations {
+    pub(super) fn at(now: Timestamp) -> Self {
+        Self {
+            now,
+            ..Self::default()
+        }
+    }
+}
+
+/// What the output shows about a node besides its [`NodeStatus`].
+#[derive(Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Details {
+    #[serde(flatten)]
+    pub facts: Facts,
+    pub settings_are_current: Option<bool>,
+    pub store: Option<Member>,
+}
+
+/// The state of the cluster.
+#[derive(Debug, Default)]
+pub(crate) struct Verdict {
+    pub nodes: Status,
+    pub details: BTreeMap<String, Details>,
+    /// The API is down, so readiness is unknown and most nodes are missing.
+    pub partial: bool,
+}
+
+impl Verdict {
+    pub(crate) fn of(seen: &Observations) -> Self {
+        let mut verdict = Self {
+            partial: seen.api_error.is_some(),
+            ..Self::default()
+        };
+        for node in &seen.nodes {
+            verdict.add_node(node, seen);
+        }
+        if let Some((name, own)) = &seen.own {
+            verdict.add_own(name, own.clone(), seen);
+        }
+        for node in &seen.nodes {
+            verdict.apply_conditions(node, seen);
+        }
+        verdict.apply_probes(&seen.control_nodes, seen.write_error.as_deref());
+        verdict.apply_leaders(seen);
+        for (name, node) in &mut verdict.nodes {
+            let details = verdict.details.entry(name.clone()).or_default();
+            apply_details(node, details, seen);
+            explain_the_rest(node);
+        }
+        verdict
+    }
+
+    pub(crate) fn is_healthy(&self) -> bool {
+        !self.nodes.is_empty() && self.nodes.values().all(NodeStatus::is_healthy)
+    }
+
+    fn add_node(&mut self, node: &Node, seen: &Observations) {
+        let name = node.name_any();
+        let mut status = NodeStatus::of(node, seen.now);
+        let components = &mut status.report.components;
+        for unit in ["kubelet", units::AGENT] {
+            components.entry(unit.to_owned()).or_insert(Health::Unknown);
+        }
+        let silent = condition(node, "Ready").is_none_or(|(status, _)| status == "Unknown");
+        let cause = match seen
+            .heartbeats
+            .get(&name)
+            .and_then(|lease| overdue(lease, seen.now))
+        {
+            Some(age) => Some(format!("no heartbeat for {}", short_duration(age))),
+            None => silent.then(|| "no heartbeat".to_owned()),
+        };
+        let mut facts = Published::of(node).unwrap_or_default().facts;
+        if cause.is_some() || components[units::AGENT] == Health::Unknown {
+            // Only the settings stay as they were while nobody reports.
+            facts = Facts {
+                settings_hash: facts.settings_hash,
+                ..Facts::default()
+            };
+            status.report.problems.clear();
+        }
+        if let Some(cause) = cause {
+            status.ready = false;
+            for unit in Vec::from_iter(status.report.components.keys().cloned()) {
+                let step = "start the machine, or run 'kubeadm status' on it";
+                status
+                    .report
+                    .fail(&unit, Health::Unknown, format!("{cause}; {step}"));
+            }
+        }
+        self.nodes.insert(name.clone(), status);
+        self.details.insert(
+            name,
+            Details {
+                facts,
+                ..Details::default()
+            },
+        );
+    }
+
+    /// Replaces this machine's report, keeping what only its agent knows: the failures of its tasks.
+    fn add_own(&mut self, name: &str, own: Published, seen: &Observations) {
+        let Published { mut report, facts } = own.sanitized();
+        let registered = self.nodes.contains_key(name);
+        let node = self.nodes.entry(name.to_owned()).or_default();
+        for (task, problem) in std::mem::take(&mut node.report.problems) {
+            let was_probed = node
+                .report
+                .components
+                .get(&task)
+                .is_some_and(|health| *health != Health::Healthy);
+            if !was_probed && task != "address" {
+                report.problems.entry(task).or_insert(problem);
+            }
+        }
+        let problem = match &seen.api_error {
+            Some(error) => Some((
+                "API",
+                format!("cannot be read: {error}; fix the other rows first"),
+            )),
+            None if !registered => Some(("Node", "not registered; restart the kubelet".to_owned())),
+            None => None,
+        };
+        report
+            .problems
+            .extend(problem.map(|(row, text)| (row.to_owned(), text)));
+        for member in seen.external_members.iter().filter(|member| !member.healthy) {
+            let problem = format!("{}; repair the external etcd", member.errors.join(", "));
+            report
+                .problems
+                .insert(word(&format!("etcd:{}", member.endpoint)), problem);
+        }
+        node.report = report;
+        self.details.insert(
+            name.to_owned(),
+            Details {
+                facts,
+                ..Details::default()
+            },
+        );
+    }
+
+    fn apply_conditions(&mut self, node: &Node, seen: &Observations) {
+        let name = node.name_any();
+        let NodeStatus { report, ready, .. } = self.nodes.entry(name.clone()).or_default();
+        if report.components.get("kubelet") != Some(&Health::Healthy) {
+            return;
+        }
+        if let Some(error) = seen.unreachable_kubelets.get(&name) {
+            let step = "check the machine, its firewall and its address ('kubeadm repair address')";
+            report.fail("kubelet", Health::Unhealthy, format!("{error}; {step}"));
+            if seen.own.as_ref().is_none_or(|(own, _)| *own != name) {
+                for unit in Vec::from_iter(
+                    report
+                        .components
+                        .keys()
+                        .filter(|unit| *unit != "kubelet")
+                        .cloned(),
+                ) {
+                    report.fail(
+                        &unit,
+                        Health::Unknown,
+                        "the node is unreachable; see its kubelet row".to_owned(),
+                    );
+                }
+            }
+        } else if !*ready {
+            let cause = match condition(node, "Ready") {
+                Some(("False", message)) => printable(message, PROBLEM_BYTES_MAX / 2),
+                _ => "no heartbeat".to_owned(),
+            };
+            let problem = format!("the node is not ready: {cause}; {}", advice::log("kubelet"));
+            report.fail("kubelet", Health::Unhealthy, problem);
+        }
+        for (kind, step) in PRESSURES {
+            if let Some(("True", message)) = condition(node, kind) {
+                let problem = format!("{}; {step}", printable(message, PROBLEM_BYTES_MAX / 2));
+                report.problems.insert(kind.to_owned(), problem);
+            }
+        }
+    }
+
+    pub(super) fn apply_probes(&mut self, probes: &BTreeMap<String, ControlNode>, write_error: Option<&str>) {
+        let members: Vec<&Member> = probes.values().filter_map(|node| node.member.as_ref()).collect();
+        let write_problem = write_error.map(|error| {
+            let step = advice::for_store(error).map_or_else(|| advice::log(API_SERVER), str::to_owned);
+            format!("writes fail: {error}; {step}")
+        });
+        for (name, probe) in probes {
+            let node = self.nodes.entry(name.clone()).or_default();
+            let store = probe
+                .member
+                .as_ref()
+                .map(|member| store_problem(member, &members));
+            let step = match store {
+                Some(Some(_)) => "fix kube-store first".to_owned(),
+                _ => advice::log(API_SERVER),
+            };
+            let problem = probe.api_error.as_ref().map(|error| format!("{error}; {step}"));
+            node.probed(API_SERVER, problem.or_else(|| write_problem.clone()));
+            if let (Some(member), Some(problem)) = (&probe.member, store) {
+                node.leads
+                    .extend((member.is_leader && member.has_quorum != Some(false)).then_some(STORE));
+                node.probed(STORE, problem);
+                self.details.entry(name.clone()).or_default().store = Some(member.clone());
+            }
+        }
+    }
+
+    fn apply_leaders(&mut self, seen: &Observations) {
+        for (name, component) in LEASES {
+            let mut current = seen
+                .leaders
+                .iter()
+                .filter(|lease| overdue(lease, seen.now).is_none());
+            let lease = current.find(|lease| lease.name_any() == name);
+            let Some(holder) = lease.and_then(|lease| lease.spec.as_ref()?.holder_identity.as_ref()) else {
+                continue;
+            };
+            let holder = holder.to_lowercase();
+            // A worker can claim any host name, but cannot give itself this label.
+            let leader = seen
+                .nodes
+                .iter()
+                .filter(|node| {
+                    holder.starts_with(&format!("{}_", self.nodes[&node.name_any()].report.hostname))
+                })
+                .max_by_key(|node| {
+                    node.labels()
+                        .contains_key("node-role.kubernetes.io/control-plane")
+                });
+            if let Some(leader) = leader {
+                self.nodes
+                    .entry(leader.name_any())
+                    .or_default()
+                    .leads
+                    .push(component);
+            }
+        }
+    }
+}
+
+/// The status and message of a node's condition.
+fn condition<'a>(node: &'a Node, kind: &str) -> Option<(&'a str, &'a str)> {
+    let found = node
+        .status
+        .as_ref()?
+        .conditions
+        .as_ref()?
+        .iter()
+        .find(|one| one.type_ == kind)?;
+    Some((&found.status, found.message.as_deref().unwrap_or_default()))
+}
+
+/// The age of a Lease that was not renewed in time. The API server's time stamp covers a holder whose clock is slow.
+fn overdue(lease: &Lease, now: Timestamp) -> Option<SignedDuration> {
+    let spec = lease.spec.as_ref()?;
+    let written = lease
+        .managed_fields()
+        .iter()
+        .filter_map(|entry| Some(entry.time.as_ref()?.0));
+    let renewed = written.chain(spec.renew_time.as_ref().map(|time| time.0)).max()?;
+    let age = now.duration_since(renewed);
+    (age.as_secs() > spec.lease_duration_seconds.unwrap_or(0).clamp(40, 600).into()).then_some(age)
+}
+
+/// Why a member is not healthy, given all members.
+fn store_problem(member: &Member, all: &[&Member]) -> Option<String> {
+    let errors = member.errors.join(", ");
+    let Some(id) = &member.cluster_id else {
+        let step = format!("start the machine, or {}", advice::log(STORE));
+        return (!member.healthy)
+            .then(|| format!("{errors}; {}", advice::for_store(&errors).unwrap_or(&step)));
+    };
+    let ids = || all.iter().filter_map(|other| other.cluster_id.as_ref());
+    let count = |id: &String| ids().filter(|other| *other == id).count();
+    if let Some(other) = ids().find(|other| *other != id && count(other) >= count(id)) {
+        let step = if count(other) > count(id) {
+            advice::MEMBER
+        } else {
+            "run 'kubeadm repair member' on the node that lost its data"
+        };
+        return Some(format!(
+            "it belongs to cluster {id}, other members to {other}; {step}"
+        ));
+    }
+    // For a member that does not report its quorum, those that this node cannot reach count as lost.
+    let voters = all.iter().filter(|other| !other.is_learner);
+    let responding = voters
+        .clone()
+        .filter(|other| other.cluster_id.as_ref() == Some(id))
+        .count();
+    if member.has_quorum == Some(false) || (member.has_quorum.is_none() && responding * 2 <= voters.count()) {
+        let total = all.len();
+        return Some(format!(
+            "no quorum, {responding} of {total} members respond; {}",
+            advice::QUORUM
+        ));
+    }
+    if !member.healthy {
+        let step = advice::for_store(&errors).map_or_else(|| advice::log(STORE), str::to_owned);
+        return Some(format!("{errors}; {step}"));
+    }
+    member
+        .is_learner
+        .then(|| "it is still a learner; run 'kubeadm join' on that node again".to_owned())
+}
+
+/// Judges disks, quota, certificates and settings.
+fn apply_details(node: &mut NodeStatus, details: &mut Details, seen: &Observations) {
+    let Facts {
+        notices,
+        node_disk,
+        store_disk,
+        settings_hash,
+    } = &mut details.facts;
+    for (unit, disk) in [("kubelet", *node_disk), (STORE, *store_disk)] {
+        match disk {
+            Some(Disk { full: true, .. }) => {
+                let problem = format!("its disk is full; {}", advice::DISK);
+                node.report.fail(unit, Health::Unhealthy, problem);
+            }
+            Some(Disk { free_percent, .. }) if free_percent < HEADROOM_PERCENT_MIN => {
+                notices.insert(
+                    unit.to_owned(),
+                    format!("{free_percent}% of its disk is free; {}", advice::DISK),
+                );
+            }
+            _ => {}
+        }
+    }
+    let used = details.store.as_ref().and_then(Member::quota_used_percent);
+    if let Some(used) = used.filter(|used| *used > (100 - HEADROOM_PERCENT_MIN).into()) {
+        notices.insert(
+            STORE.to_owned(),
+            format!("{used}% of its quota is used; {}", advice::QUOTA),
+        );
+    }
+    if local::has_expired_certificate(&node.report, seen.now) {
+        let problem = format!("a certificate has expired; {}", advice::CERTIFICATES);
+        node.report.problems.insert("certificates".to_owned(), problem);
+    }
+    let hashes = settings_hash.as_ref().zip(seen.settings_hash.as_ref());
+    details.settings_are_current = hashes.map(|(own, wanted)| own == wanted);
+    if details.settings_are_current == Some(false) {
+        let notice = "it runs with old settings; run 'kubeadm upgrade node' on that node";
+        notices.insert(units::AGENT.to_owned(), notice.to_owned());
+    }
+}
+
+/// Afterwards, a component is healthy if and only if it has no problem, and every text is safe to print.
+fn explain_the_rest(node: &mut NodeStatus) {
+    let report = &mut node.report;
+    for (unit, health) in &mut report.components {
+        let problem = match health {
+            Health::Healthy if report.problems.contains_key(unit) => {
+                *health = Health::Unhealthy;
+                continue;
+            }
+            Health::Healthy => continue,
+            Health::Unknown => format!("the node's agent does not report; {}", advice::log(units::AGENT)),
+            Health::Down => format!("not running; {}", advice::log(unit)),
+            Health::Unhealthy => format!("its health check fails; {}", advice::log(unit)),
+        };
+        report.problems.entry(unit.clone()).or_insert(problem);
+    }
+    for problem in report.problems.values_mut() {
+        *problem = printable(problem, 2 * PROBLEM_BYTES_MAX);
+    }
+}
+
+#[cfg(test)]
+mod tests;

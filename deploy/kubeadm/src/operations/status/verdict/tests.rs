@@ -1,0 +1,296 @@
+//! The verdict on a cluster of three control nodes and a worker, with one fault at a time.
+
+use serde_json::{Value, json};
+
+use super::super::ANNOTATION;
+use super::*;
+
+const NOW: &str = "2030-01-01T00:00:00Z";
+
+fn report() -> Value {
+    json!({
+        "version": "v1", "hostname": "host", "validUntil": "2030-01-01T00:05:00Z", "settingsHash": "a",
+        "components": {"kubelet": "Healthy", "keelson-agent": "Healthy", "keelson-ingress": "Healthy"},
+    })
+}
+
+fn node(name: &str, report: &Value, conditions: Value) -> Node {
+    let metadata = json!({"name": name, "annotations": {ANNOTATION: report.to_string()}});
+    serde_json::from_value(json!({"metadata": metadata, "status": {"conditions": conditions}})).unwrap()
+}
+
+fn ready(name: &str, report: &Value) -> Node {
+    node(name, report, json!([{"type": "Ready", "status": "True"}]))
+}
+
+fn cluster() -> Observations {
+    let member = Member {
+        healthy: true,
+        cluster_id: Some("aa".into()),
+        has_quorum: Some(true),
+        db_size_in_use: 1,
+        db_size_quota: 100,
+        ..Member::default()
+    };
+    let control = ControlNode {
+        api_error: None,
+        member: Some(member),
+    };
+    Observations {
+        own: Some(("c1".into(), serde_json::from_value(report()).unwrap())),
+        nodes: ["c1", "c2", "c3", "w"].map(|name| ready(name, &report())).into(),
+        control_nodes: ["c1", "c2", "c3"]
+            .map(|name| (name.to_owned(), control.clone()))
+            .into(),
+        settings_hash: Some("a".into()),
+        ..Observations::at(NOW.parse().unwrap())
+    }
+}
+
+fn member<'a>(seen: &'a mut Observations, name: &str) -> &'a mut Member {
+    seen.control_nodes.get_mut(name).unwrap().member.as_mut().unwrap()
+}
+
+/// Checks which rows are bad, and that the first one's explanation contains the given texts.
+#[track_caller]
+fn assert_bad(seen: &Observations, rows: &[&str], texts: &[&str]) {
+    let verdict = Verdict::of(seen);
+    let mut problems = BTreeMap::new();
+    for (name, node) in &verdict.nodes {
+        for (unit, health) in &node.report.components {
+            assert_eq!(
+                *health != Health::Healthy,
+                node.report.problems.contains_key(unit),
+                "{name} {unit}"
+            );
+        }
+        problems.extend(
+            node.report
+                .problems
+                .iter()
+                .map(|(row, text)| (format!("{name} {row}"), text)),
+        );
+    }
+    let mut expected = rows.to_vec();
+    expected.sort_unstable();
+    assert_eq!(Vec::from_iter(problems.keys()), expected);
+    assert_eq!(verdict.is_healthy(), rows.is_empty());
+    for text in texts {
+        assert!(problems[rows[0]].contains(text), "{}", problems[rows[0]]);
+    }
+}
+
+#[test]
+fn intact_cluster_is_healthy() {
+    assert_bad(&cluster(), &[], &[]);
+    assert!(!Verdict::of(&Observations::default()).is_healthy());
+}
+
+#[test]
+fn lost_quorum_shows_without_the_api() {
+    for has_quorum in [Some(false), None] {
+        let mut seen = Observations {
+            api_error: Some("timeout".into()),
+            nodes: Vec::new(),
+            ..cluster()
+        };
+        for name in ["c2", "c3"] {
+            *member(&mut seen, name) = Member {
+                errors: vec!["no route".into()],
+                ..Member::default()
+            };
+        }
+        member(&mut seen, "c1").has_quorum = has_quorum;
+        seen.control_nodes
+            .values_mut()
+            .for_each(|node| node.api_error = Some("etcd".into()));
+        let rows = [
+            "c1 kube-store",
+            "c2 kube-store",
+            "c3 kube-store",
+            "c1 kube-apiserver",
+            "c2 kube-apiserver",
+            "c3 kube-apiserver",
+            "c1 API",
+        ];
+        assert_bad(&seen, &rows, &["no quorum, 1 of 3", "kubeadm repair quorum"]);
+    }
+}
+
+#[test]
+fn member_of_another_cluster_is_unhealthy() {
+    let mut seen = cluster();
+    member(&mut seen, "c2").cluster_id = Some("bb".into());
+    assert_bad(
+        &seen,
+        &["c2 kube-store"],
+        &["cluster bb", "kubeadm repair member"],
+    );
+    seen.control_nodes.remove("c3");
+    assert_bad(
+        &seen,
+        &["c1 kube-store", "c2 kube-store"],
+        &["the node that lost its data"],
+    );
+}
+
+#[test]
+fn quota_alarm_and_full_disk_name_their_cure() {
+    let mut seen = cluster();
+    let alarmed = member(&mut seen, "c2");
+    (alarmed.healthy, alarmed.errors) = (false, vec!["memberID:1 alarm:NOSPACE".into()]);
+    assert_bad(&seen, &["c2 kube-store"], &["NOSPACE", "kube-store compact"]);
+
+    let mut seen = cluster();
+    seen.own.as_mut().unwrap().1.facts.store_disk = Some(Disk {
+        free_percent: 0,
+        full: true,
+    });
+    assert_bad(&seen, &["c1 kube-store"], &["disk is full", "free disk space"]);
+}
+
+#[test]
+fn failing_writes_are_unhealthy() {
+    let seen = Observations {
+        write_error: Some("mvcc: database space exceeded".into()),
+        ..cluster()
+    };
+    let rows = ["c1 kube-apiserver", "c2 kube-apiserver", "c3 kube-apiserver"];
+    assert_bad(&seen, &rows, &["writes fail", "kube-store compact"]);
+}
+
+#[test]
+fn ready_node_from_a_backup_is_not_trusted() {
+    let mut seen = cluster();
+    seen.unreachable_kubelets.insert("w".into(), "no route".into());
+    assert_bad(
+        &seen,
+        &["w kubelet", "w keelson-agent", "w keelson-ingress"],
+        &["no route", "kubeadm repair address"],
+    );
+
+    let mut seen = cluster();
+    let mut lease = json!({"spec": {"renewTime": "2029-12-31T23:58:00.000000Z"}});
+    seen.heartbeats
+        .insert("w".into(), serde_json::from_value(lease.clone()).unwrap());
+    assert_bad(
+        &seen,
+        &["w kubelet", "w keelson-agent", "w keelson-ingress"],
+        &["no heartbeat for 2m"],
+    );
+    assert!(!Verdict::of(&seen).nodes["w"].ready);
+
+    // The same Lease, just written by a node with a slow clock.
+    lease["metadata"] = json!({"managedFields": [{"time": NOW}]});
+    seen.heartbeats
+        .insert("w".into(), serde_json::from_value(lease).unwrap());
+    assert_bad(&seen, &[], &[]);
+}
+
+#[test]
+fn worker_faults_show_with_their_cause() {
+    let with = |worker: Node| {
+        let mut seen = cluster();
+        seen.nodes[3] = worker;
+        seen
+    };
+    let changed = |changes: Value| {
+        let mut report = report();
+        crate::model::configuration::overlay(&mut report, &changes);
+        with(ready("w", &report))
+    };
+    let ingress = json!({"problems": {"keelson-ingress": "cannot listen"}});
+    assert_bad(&changed(ingress), &["w keelson-ingress"], &["cannot listen"]);
+    let expired = json!({"certificatesExpire": "2029-01-01T00:00:00Z"});
+    assert_bad(
+        &changed(expired),
+        &["w certificates"],
+        &["kubeadm repair certificates"],
+    );
+    let stale = json!({"validUntil": "2029-01-01T00:00:00Z"});
+    assert_bad(
+        &changed(stale),
+        &["w keelson-agent", "w keelson-ingress"],
+        &["does not report"],
+    );
+    assert_bad(
+        &with(ready("w", &json!({}))),
+        &["w kubelet", "w keelson-agent"],
+        &[],
+    );
+    let no_network = json!([{"type": "Ready", "status": "False", "message": "cni plugin not initialized"}]);
+    assert_bad(
+        &with(node("w", &report(), no_network)),
+        &["w kubelet"],
+        &["cni plugin"],
+    );
+}
+
+#[test]
+fn old_settings_and_low_headroom_are_notices() {
+    let mut seen = Observations {
+        settings_hash: Some("b".into()),
+        ..cluster()
+    };
+    member(&mut seen, "c2").db_size_in_use = 95;
+    assert_bad(&seen, &[], &[]);
+    let verdict = Verdict::of(&seen);
+    assert_eq!(verdict.details["w"].settings_are_current, Some(false));
+    let text = verdict.render(seen.now);
+    assert!(
+        text.contains("kubeadm upgrade node") && text.contains("95% of its quota"),
+        "{text}"
+    );
+}
+
+#[test]
+fn worker_text_cannot_forge_or_break_the_output() {
+    let long = "x".repeat(70_000);
+    let inputs = [
+        b"v1".as_slice(),
+        b"\x1b[2J\nc9   kube-store   Healthy",
+        long.as_bytes(),
+    ];
+    let pieces = [
+        "\n", "\r", "\x1b]0;", "\u{9b}", "\u{202e}", "\t", "   ", "\\", "\0",
+    ];
+    keelson_testkit::mutations::feed(&inputs, &pieces, 100, |bytes| {
+        let text = String::from_utf8_lossy(bytes);
+        let key: &str = &text;
+        let report = json!({
+            "version": text, "hostname": text, "certificatesExpire": text, "lastBackup": text, "settingsHash": text,
+            "components": {key: "Down", "kubelet": "Healthy", "keelson-agent": "Healthy"},
+            "problems": {key: text}, "notices": {"kubelet": text},
+        });
+        let conditions = json!([
+            {"type": "Ready", "status": "False", "message": text},
+            {"type": "DiskPressure", "status": "True", "message": text},
+        ]);
+        let mut seen = cluster();
+        seen.nodes[3] = node("w", &report, conditions);
+        let mut without_agent = ready("x", &json!(text));
+        without_agent
+            .status
+            .as_mut()
+            .unwrap()
+            .node_info
+            .get_or_insert_default()
+            .kubelet_version = text.to_string();
+        seen.nodes.push(without_agent);
+
+        let verdict = Verdict::of(&seen);
+        for line in verdict.render(seen.now).lines() {
+            assert!(
+                line.len() < 1000 && line.bytes().all(|byte| (b' '..=b'~').contains(&byte)),
+                "{line:?}"
+            );
+            let first = line.split(' ').next().unwrap();
+            assert!(
+                ["", "NODE", "c1", "c2", "c3", "w", "x"].contains(&first),
+                "{line:?}"
+            );
+        }
+        let json = verdict.to_json().to_string();
+        assert!(json.is_ascii() && json.len() < 10_000);
+    });
+}
