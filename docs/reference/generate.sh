@@ -5,11 +5,64 @@ set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 bin=${KEELSON_BIN:-${CARGO_TARGET_DIR:-$here/../../target}/debug}
 
+# Converts help text to Markdown. Each section becomes a table with one row per entry.
+tabulate() {
+    awk '
+        function text(s,    parts, count, i, out) {
+            gsub(/\|/, "\\|", s)
+            count = split(s, parts, "`")
+            for (i = 1; i <= count; i++) {
+                if (i % 2) { gsub(/</, "\\&lt;", parts[i]); gsub(/\*/, "\\*", parts[i]) }
+                out = out (i > 1 ? "`" : "") parts[i]
+            }
+            gsub(/\n/, "<br>", out)
+            return out
+        }
+        function end_row(    value) {
+            if (name == "") return
+            if (match(about, / ?\[default: [^]]*\]/)) {
+                value = substr(about, RSTART, RLENGTH - 1)
+                sub(/ ?\[default: /, "", value)
+                about = substr(about, 1, RSTART - 1) substr(about, RSTART + RLENGTH)
+            }
+            sub(/ ?\[possible values: true, false\]/, "", about)
+            gsub(/\|/, "\\|", name)
+            if (name !~ /^(-h, --help|help)$/)
+                print "| `" name "` |" (has_defaults ? " " text(value == "\"\"" ? "" : value) " |" : "") " " text(about) " |"
+            name = about = ""
+        }
+        /^$/ { next }
+        /^ / && in_table {
+            line = $0
+            sub(/^ +/, "", line)
+            if (length($0) - length(line) >= 8) {
+                gsub(/  +/, " ", line)
+                about = about (about == "" ? "" : line ~ /^(- |Possible values:)/ ? "\n" : " ") line
+                next
+            }
+            end_row()
+            name = line
+            if (match(line, /  +/)) { name = substr(line, 1, RSTART - 1); about = substr(line, RSTART + RLENGTH) }
+            next
+        }
+        { end_row(); in_table = 0 }
+        /^Usage: / { print "\n`" substr($0, 8) "`"; next }
+        /^[A-Za-z].*:$/ {
+            in_table = 1
+            has_defaults = /^(Options|Arguments):/
+            print "\n| " substr($0, 1, length($0) - 1) (has_defaults ? " | Default" : "") " | Description |"
+            print "|---|---|" (has_defaults ? "---|" : "")
+            next
+        }
+        { sub(/^ +/, ""); print "\n" text($0) }
+        END { end_row() }'
+}
+
 # section HEADING PROGRAM [SUBCOMMAND]...: the command's help, then that of its subcommands.
 section() {
     local help command
     help=$(env -i "$bin/$2" "${@:3}" --help | sed 's/ *$//')
-    printf '%s %s\n\n~~~text\n%s\n~~~\n\n' "$1" "${*:2}" "$help"
+    printf '%s %s\n%s\n\n' "$1" "${*:2}" "$(tabulate <<< "$help")"
     sed -n '/^Commands:/,/^$/s/^  \([a-z][a-z-]*\).*/\1/p' <<< "$help" | while read -r command; do
         [ "$command" = help ] || section '##' "${@:2}" "$command"
     done
