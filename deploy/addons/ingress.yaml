@@ -62,7 +62,7 @@ kind: Role
 metadata: {name: "keelson:ingress-controller", namespace: keelson-ingress}
 rules:
   - {apiGroups: [""], resources: [secrets], verbs: [create, update, delete]}
-  - {apiGroups: [""], resources: [configmaps], verbs: [create, update]}
+  - {apiGroups: [""], resources: [configmaps], verbs: [create, update, delete]}
   - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [get, create, update]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

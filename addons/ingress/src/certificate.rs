@@ -9,7 +9,9 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
-use crate::routing::wildcard_for;
+use crate::limits::CERTIFICATE_BYTES_MAX;
+use crate::routing::hosts::wildcard_for;
+use crate::routing::quota::Exceeded;
 
 /// On a copy in the add-on's namespace: the `NAMESPACE/NAME` of the original Secret.
 pub const SOURCE_ANNOTATION: &str = "ingress.keelson.io/source";
@@ -29,6 +31,29 @@ pub enum CertificateError {
     Validity(String, String),
     #[error("has a certificate that is not valid for {0}")]
     Name(String),
+    #[error("has more than {CERTIFICATE_BYTES_MAX} bytes in tls.crt and tls.key")]
+    TooLarge,
+    #[error("is ignored: {0}")]
+    Quota(#[from] Exceeded),
+}
+
+/// Stands in the cache for the data of a Secret that is too large. The API accepts no such key.
+const OVERSIZED: &str = "(oversized)";
+
+/// Drops from a cached Secret all but a certificate and key of acceptable size.
+pub fn trim(secret: &mut Secret) {
+    secret.metadata.annotations = None;
+    secret.metadata.labels = None;
+    if let Some(data) = &mut secret.data {
+        data.retain(|key, _| key == "tls.crt" || key == "tls.key");
+    }
+    if size(secret) > CERTIFICATE_BYTES_MAX {
+        secret.data = Some([(OVERSIZED.to_owned(), Default::default())].into());
+    }
+}
+
+pub fn size(secret: &Secret) -> usize {
+    secret.data.iter().flatten().map(|(_, value)| value.0.len()).sum()
 }
 
 /// The Secret that `copy` was made from.
@@ -38,6 +63,13 @@ pub fn source_of(copy: &Secret) -> Option<Key> {
 }
 
 pub fn load(secret: &Secret) -> Result<CertifiedKey, CertificateError> {
+    if secret
+        .data
+        .as_ref()
+        .is_some_and(|data| data.contains_key(OVERSIZED))
+    {
+        return Err(CertificateError::TooLarge);
+    }
     let field = |name: &str| {
         let bytes = secret
             .data

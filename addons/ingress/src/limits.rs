@@ -25,9 +25,44 @@ pub const ENDPOINT_PENALTY: Duration = Duration::from_secs(10);
 pub const IDLE_CONNECTIONS_MAX: usize = 256;
 pub const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub const REGEX_BYTES_MAX: usize = 256 * 1024;
+/// One path expression: its text, its capturing groups, and its size when compiled.
+pub const EXPRESSION_TEXT_BYTES_MAX: usize = 4096;
+pub const EXPRESSION_GROUPS_MAX: usize = 32;
+pub const EXPRESSION_BYTES_MAX: usize = 256 * 1024;
+/// NFA states times path bytes, summed over the expressions of one namespace that a request is matched against.
+pub const MATCH_STEPS_MAX: usize = 4_000_000;
+/// Namespaces in one `share-hosts-with` annotation.
+pub const GUESTS_MAX: usize = 256;
+/// The certificate chain and key of one Secret.
+pub const CERTIFICATE_BYTES_MAX: usize = 64 * 1024;
+pub const LIMIT_FACTOR_MAX: usize = 100;
+pub const HOST_HOLD_DEFAULT: Duration = Duration::from_secs(300);
+pub const HOST_HOLD_MAX: Duration = Duration::from_secs(720 * 3600);
+/// The entries of one ConfigMap of the record, which the API limits to 1 MiB.
+pub const RECORD_BYTES_MAX: usize = 1_000_000;
+
+/// Per namespace. The setting `namespace-limit-factors` multiplies all but `HOST_BYTES`.
+pub mod namespace {
+    pub const INGRESSES: usize = 2000;
+    pub const HOSTS: usize = 2000;
+    /// Each host counts with the name of its namespace, so that all fit the record.
+    pub const HOST_BYTES: usize = 640 * 1024;
+    pub const PATHS: usize = 10_000;
+    pub const TEXT_BYTES: usize = 2 << 20;
+    pub const EXPRESSIONS: usize = 1000;
+    pub const EXPRESSION_BYTES: usize = 16 << 20;
+    pub const CERTIFICATES: usize = 1000;
+    pub const CERTIFICATE_BYTES: usize = 8 << 20;
+}
+
 /// Changes that arrive within this time after an update share the next one.
 pub const UPDATE_INTERVAL_MIN: Duration = Duration::from_millis(20);
 pub const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// Events expire after an hour, so lasting problems are reported again.
 pub const EVENT_REPEAT_INTERVAL: Duration = Duration::from_secs(1800);
+pub const EVENT_MESSAGE_BYTES_MAX: usize = 1024;
+/// For one Ingress.
+pub const WARNINGS_PER_REASON_MAX: usize = 5;
+/// The writes of one plan, or the events of one `EVENT_ROUND`, that concern the same namespace.
+pub const TURNS_PER_ROUND: usize = 10;
+pub const EVENT_ROUND: Duration = Duration::from_secs(1);

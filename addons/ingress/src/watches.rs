@@ -12,8 +12,9 @@ use tokio::sync::{Notify, watch};
 
 use crate::limits::UPDATE_INTERVAL_MIN;
 use crate::proxy::Shared;
-use crate::routing::compile::{Objects, compile};
-use crate::routing::{Table, ownership};
+use crate::routing::Table;
+use crate::routing::compile::{Compiler, Objects};
+use crate::routing::options::is_controller_annotation;
 use crate::{COMPONENT, certificate};
 
 pub const SERVICE_LABEL: &str = "kubernetes.io/service-name";
@@ -36,10 +37,7 @@ pub struct Watches {
 impl Watches {
     pub fn start(client: &Client) -> Self {
         let informers = Informers::new(client.clone());
-        let config_map = |namespace, name| {
-            let only = watcher::Config::default().fields(&format!("metadata.name={name}"));
-            informer(Api::namespaced(client.clone(), namespace), only)
-        };
+        let own_settings = watcher::Config::default().fields(&format!("metadata.name={COMPONENT}"));
         let slices = informers.get_trimmed(|slice: &mut EndpointSlice| {
             slice
                 .endpoints
@@ -57,12 +55,15 @@ impl Watches {
             )
         });
         Self {
-            ingresses: informers.get(),
+            ingresses: informers.get_trimmed(trim_ingress),
             classes: informers.get(),
             services: informers.get_trimmed(|service: &mut Service| service.metadata.annotations = None),
             slices,
-            settings: config_map("kube-system", COMPONENT),
-            owners: config_map(COMPONENT, ownership::RECORD),
+            settings: informer(Api::namespaced(client.clone(), "kube-system"), own_settings),
+            owners: informer(
+                Api::namespaced(client.clone(), COMPONENT),
+                watcher::Config::default(),
+            ),
             copies: informer(
                 Api::namespaced(client.clone(), COMPONENT),
                 watcher::Config::default(),
@@ -79,10 +80,6 @@ impl Watches {
 
     pub fn settings(&self) -> Arc<ConfigMap> {
         self.settings.list().pop().unwrap_or_default()
-    }
-
-    pub fn owners(&self) -> Option<Arc<ConfigMap>> {
-        self.owners.list().pop()
     }
 
     /// Returns once `shared` has the current state, and keeps updating it in the background.
@@ -102,11 +99,12 @@ impl Watches {
         notify_on(&self.slices, &endpoints);
         let target = shared.clone();
         self.copies.on(move |event| update_certificate(&target, event));
-        self.update_routes(&shared);
+        let mut compiler = Compiler::default();
+        self.update_routes(&mut compiler, &shared);
         tokio::spawn(async move {
             loop {
                 tokio::select! {
-                    () = routes.notified() => self.update_routes(&shared),
+                    () = routes.notified() => self.update_routes(&mut compiler, &shared),
                     () = endpoints.notified() => self.update_endpoints(&shared.table()),
                 }
                 self.endpoints_updated.send_replace(());
@@ -115,15 +113,12 @@ impl Watches {
         });
     }
 
-    fn update_routes(&self, shared: &Shared) {
-        let table = compile(Objects {
+    fn update_routes(&self, compiler: &mut Compiler, shared: &Shared) {
+        let table = compiler.compile(Objects {
             ingresses: self.ingresses.list(),
             classes: self.classes.list(),
             settings: self.settings(),
-            recorded_owners: self
-                .owners()
-                .and_then(|record| record.data.clone())
-                .unwrap_or_default(),
+            record: self.owners.list(),
         });
         self.update_endpoints(&table);
         shared.set_table(table);
@@ -137,6 +132,14 @@ impl Watches {
                 &self.slices_of(&backend.service),
             );
         }
+    }
+}
+
+fn trim_ingress(ingress: &mut Ingress) {
+    let metadata = &mut ingress.metadata;
+    (metadata.labels, metadata.owner_references, metadata.finalizers) = (None, None, None);
+    if let Some(annotations) = &mut metadata.annotations {
+        annotations.retain(|key, _| is_controller_annotation(key));
     }
 }
 

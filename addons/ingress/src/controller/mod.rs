@@ -1,5 +1,7 @@
 //! The elected instance's work: recording host owners, copying certificates, and writing status and events.
 
+mod owners;
+mod pacing;
 mod plans;
 
 use std::collections::HashMap;
@@ -13,15 +15,17 @@ use keelson_base::metrics::Registry;
 use keelson_client::informer::informer_trimmed;
 use keelson_client::{Informer, Key, Recorder, election};
 use keelson_controller::runtime::WorkError;
-use keelson_controller::{Executor, Metrics, Note, Plan, Queue, drive};
+use keelson_controller::{Executor, Metrics, Plan, Queue, drive};
 use kube::Api;
 use kube::runtime::watcher;
 use parking_lot::Mutex;
 
-use crate::COMPONENT;
-use crate::limits::EVENT_REPEAT_INTERVAL;
+use crate::limits::{EVENT_REPEAT_INTERVAL, EVENT_ROUND};
 use crate::proxy::Shared;
 use crate::watches::Watches;
+use crate::{COMPONENT, certificate};
+use pacing::Reports;
+use plans::LoadedSecrets;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Task {
@@ -33,16 +37,14 @@ enum Task {
 
 const TASKS: [Task; 4] = [Task::Hosts, Task::Certificates, Task::Backends, Task::Status];
 
-/// When each current problem, identified by object UID and message, was last reported.
-type Reported = HashMap<(Option<String>, String), Instant>;
-
 struct Controller {
     watches: Arc<Watches>,
     shared: Arc<Shared>,
     secrets: Informer<Secret>,
     executor: Executor,
     recorder: Recorder,
-    reported: Mutex<HashMap<Task, Reported>>,
+    reports: Mutex<HashMap<Task, Reports>>,
+    loaded: Mutex<LoadedSecrets>,
 }
 
 /// Stands for election until shutdown. Losing the lease does not affect the proxy.
@@ -52,12 +54,13 @@ pub async fn run(watches: Arc<Watches>, shared: Arc<Shared>, registry: &Registry
     // Some charts keep certificates in Opaque Secrets, so only Helm's large release records are left out.
     let selection = watcher::Config::default().fields("type!=helm.sh/release.v1");
     let controller = Arc::new(Controller {
-        secrets: informer_trimmed(Api::all(client.clone()), selection, keep_certificate_only),
+        secrets: informer_trimmed(Api::all(client.clone()), selection, certificate::trim),
         executor: Executor::new(client.clone(), watches.informers.clone(), recorder.clone()),
         recorder,
         watches,
         shared,
-        reported: Mutex::default(),
+        reports: Mutex::default(),
+        loaded: Mutex::default(),
     });
     tokio::select! {
         () = controller.secrets.synced() => {}
@@ -75,14 +78,6 @@ pub async fn run(watches: Arc<Watches>, shared: Arc<Shared>, registry: &Registry
     };
     while let Err(error) = election::run(client.clone(), lease.clone(), None, shutdown.clone(), lead).await {
         tracing::warn!("{error}");
-    }
-}
-
-fn keep_certificate_only(secret: &mut Secret) {
-    secret.metadata.annotations = None;
-    secret.metadata.labels = None;
-    if let Some(data) = &mut secret.data {
-        data.retain(|key, _| key == "tls.crt" || key == "tls.key");
     }
 }
 
@@ -110,7 +105,7 @@ impl Controller {
     fn plan(&self, task: Task) -> Plan {
         let (table, watches) = (self.shared.table(), &self.watches);
         match task {
-            Task::Hosts => plans::plan_hosts(&table, watches.owners().as_deref()),
+            Task::Hosts => owners::plan(&table, Timestamp::now()),
             Task::Backends => plans::plan_backends(&table),
             Task::Certificates => {
                 let secret = |key: &Key| self.secrets.get_key(key);
@@ -119,6 +114,7 @@ impl Controller {
                     &watches.settings(),
                     secret,
                     &watches.copies.list(),
+                    &mut self.loaded.lock(),
                     Timestamp::now(),
                 )
             }
@@ -134,32 +130,27 @@ impl Controller {
     }
 
     async fn sync(self: Arc<Self>, task: Task) -> Result<Option<Duration>, WorkError> {
-        let plan = self.plan(task);
-        self.report(task, plan.report.notes);
+        let mut plan = self.plan(task);
+        self.report(task, &mut plan);
+        plan.again_after(EVENT_REPEAT_INTERVAL / 2);
         let mut outcome = Ok(());
         // One plan per write, so that a rejected write does not hold back other objects.
         for action in plan.actions {
             outcome = outcome.and(self.executor.execute(Plan::of(vec![action])).await);
         }
         outcome?;
-        Ok(Some(EVENT_REPEAT_INTERVAL / 2))
+        Ok(plan.retry_after)
     }
 
-    /// Records an event for each problem that is new or was last reported long ago.
-    fn report(&self, task: Task, problems: Vec<Note>) {
-        let mut reported = self.reported.lock();
-        let current = reported.entry(task).or_default();
-        let previous = std::mem::take(current);
-        for note in problems {
-            let id = (note.object.uid.clone(), note.message.clone());
-            let recent = previous
-                .get(&id)
-                .copied()
-                .filter(|at| at.elapsed() < EVENT_REPEAT_INTERVAL);
-            if current.insert(id, recent.unwrap_or_else(Instant::now)).is_none() && recent.is_none() {
-                self.recorder
-                    .event_on(note.object, note.type_, note.reason, note.message);
-            }
+    fn report(&self, task: Task, plan: &mut Plan) {
+        let mut reports = self.reports.lock();
+        let reports = reports.entry(task).or_default();
+        for note in reports.due(std::mem::take(&mut plan.report.notes), Instant::now()) {
+            self.recorder
+                .event_on(note.object, note.type_, note.reason, note.message);
+        }
+        if reports.has_backlog {
+            plan.again_after(EVENT_ROUND);
         }
     }
 }

@@ -1,4 +1,6 @@
 //! The controller's decisions, as pure functions from the routing table to writes and events.
+//!
+//! A plan has only a few writes for each namespace. Each write changes a watched object, which leads to the next plan.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,14 +13,19 @@ use keelson_client::Key;
 use keelson_controller::{Action, Note, Plan, Verb};
 use kube::ResourceExt;
 use kube::api::ObjectMeta;
+use rustls::sign::CertifiedKey;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
+use super::pacing::Round;
 use crate::COMPONENT;
 use crate::certificate::{self, CertificateError, SOURCE_ANNOTATION};
-use crate::routing::{Table, ownership};
+use crate::limits::namespace::CERTIFICATE_BYTES;
+use crate::routing::hosts::namespace;
+use crate::routing::warnings::Warnings;
+use crate::routing::{Table, quota};
 
-fn own_metadata(name: String) -> ObjectMeta {
+pub fn own_metadata(name: String) -> ObjectMeta {
     ObjectMeta {
         namespace: Some(COMPONENT.to_owned()),
         name: Some(name),
@@ -26,45 +33,16 @@ fn own_metadata(name: String) -> ObjectMeta {
     }
 }
 
-/// Records the owner of each host and reports the table's warnings.
-pub fn plan_hosts(table: &Table, record: Option<&ConfigMap>) -> Plan {
-    let owners = table
-        .owners
-        .iter()
-        .map(|(host, owner)| (ownership::record_key(host), owner.clone()));
-    let data = Some(BTreeMap::from_iter(owners)).filter(|data| !data.is_empty());
-    let mut plan = Plan::nothing();
-    plan.report.notes.clone_from(&table.warnings);
-    if data.as_ref() != record.and_then(|record| record.data.as_ref()) {
-        plan.actions.push(match record {
-            Some(record) => Action::update(&ConfigMap {
-                data,
-                ..record.clone()
-            }),
-            None => Action::create(&ConfigMap {
-                metadata: own_metadata(ownership::RECORD.to_owned()),
-                data,
-                ..ConfigMap::default()
-            }),
-        });
-    }
-    plan
-}
-
 pub fn plan_backends(table: &Table) -> Plan {
-    let mut plan = Plan::nothing();
-    for route in table.routes() {
-        if let Some(backend) = &route.backend
-            && let Err(error) = backend.endpoints()
-        {
-            let message = format!("Service {} {error}", backend.service.name);
-            plan.note(Note::warning(
-                route.ingress.as_ref(),
-                "BackendUnavailable",
-                message,
-            ));
+    let mut warnings = Warnings::default();
+    for (ingress, backend) in &table.backend_uses {
+        if let Err(error) = backend.endpoints() {
+            let message = format_args!("Service {} {error}", backend.service.name);
+            warnings.add(ingress, "BackendUnavailable", message);
         }
     }
+    let mut plan = Plan::nothing();
+    plan.report.notes = warnings.notes;
     plan
 }
 
@@ -76,12 +54,19 @@ pub fn secrets_in_use(table: &Table) -> impl Iterator<Item = &Key> {
         .chain(&table.settings.default_certificate)
 }
 
+type Loaded = Result<Arc<CertifiedKey>, CertificateError>;
+
+/// The result of loading each Secret in use. Loading an RSA key takes milliseconds, so it is done once per version.
+#[derive(Default)]
+pub struct LoadedSecrets(BTreeMap<Key, (Arc<Secret>, Loaded)>);
+
 /// Copies the Secrets in use for the proxies. A Secret that becomes unusable keeps its last working copy.
 pub fn plan_certificates(
     table: &Table,
     settings: &ConfigMap,
     secret: impl Fn(&Key) -> Option<Arc<Secret>>,
     copies: &[Arc<Secret>],
+    cache: &mut LoadedSecrets,
     now: Timestamp,
 ) -> Plan {
     let mut plan = Plan::nothing();
@@ -89,46 +74,60 @@ pub fn plan_certificates(
         .iter()
         .filter_map(|copy| Some((certificate::source_of(copy)?, copy.as_ref())))
         .collect();
-    let mut loaded = BTreeMap::new();
+    let (mut round, mut previous) = (Round::default(), std::mem::take(&mut cache.0));
+    let mut bytes: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut loaded: BTreeMap<&Key, Loaded> = BTreeMap::new();
     for key in secrets_in_use(table) {
         loaded.entry(key).or_insert_with(|| {
             let source = secret(key).ok_or(CertificateError::Missing)?;
+            let bytes = bytes.entry(&key.namespace).or_default();
+            *bytes +=
+                certificate::size(&source).max(unused.get(key).map_or(0, |copy| certificate::size(copy)));
+            let bytes_max = CERTIFICATE_BYTES * table.settings.limit_factor(&key.namespace);
+            quota::check(*bytes, bytes_max, "bytes of certificates")?;
             let copy = unused.remove(key);
-            certificate::load(&source).inspect(|_| plan.actions.extend(write_copy(&source, copy)))
+            let outcome = match previous.remove(key) {
+                Some((version, outcome)) if Arc::ptr_eq(&version, &source) => outcome,
+                _ => certificate::load(&source).map(Arc::new),
+            };
+            let write = outcome.as_ref().ok().and_then(|_| write_copy(&source, copy));
+            plan.actions
+                .extend(write.filter(|_| round.take_turn(&key.namespace)));
+            cache.0.insert(key.clone(), (source, outcome.clone()));
+            outcome
         });
     }
-    plan.actions.extend(unused.into_values().map(Action::delete));
+    let unused = unused
+        .into_iter()
+        .filter(|(key, _)| round.take_turn(&key.namespace));
+    plan.actions.extend(unused.map(|(_, copy)| Action::delete(copy)));
     let problem = |key: &Key, host: &str| {
         let checked = loaded[key]
-            .as_ref()
-            .map_err(Clone::clone)
-            .and_then(|key| certificate::check(key, host, now));
+            .clone()
+            .and_then(|key| certificate::check(&key, host, now));
         checked.err().map(|error| format!("Secret {} {error}", key.name))
     };
+    let mut warnings = Warnings::default();
     for used in &table.certificate_uses {
         if let Some(message) = problem(&used.secret, &used.host) {
-            plan.note(Note::warning(
-                used.ingress.as_ref(),
-                "InvalidCertificate",
-                message,
-            ));
+            warnings.add(&used.ingress, "InvalidCertificate", message);
         }
     }
-    if let Some(message) = table
-        .settings
-        .default_certificate
-        .as_ref()
-        .and_then(|key| problem(key, ""))
-    {
+    plan.report.notes = warnings.notes;
+    let default = table.settings.default_certificate.as_ref();
+    if let Some(message) = default.and_then(|key| problem(key, "")) {
         plan.note(Note::warning(settings, "InvalidCertificate", message));
     }
     plan
 }
 
 fn write_copy(source: &Secret, copy: Option<&Secret>) -> Option<Action> {
+    if copy.is_some_and(|copy| copy.data == source.data) {
+        return None;
+    }
     let data = source.data.clone();
     if let Some(copy) = copy {
-        return (copy.data != data).then(|| Action::update(&Secret { data, ..copy.clone() }));
+        return Some(Action::update(&Secret { data, ..copy.clone() }));
     }
     let key = Key::of(source).to_string();
     let mut copy = Secret {
@@ -175,12 +174,15 @@ pub fn plan_status(table: &Table, ingresses: &[Arc<Ingress>], addresses: &[Addre
         .iter()
         .map(|ingress| &ingress.metadata.uid)
         .collect();
+    let mut round = Round::default();
     let outdated = ingresses.iter().map(Arc::as_ref).filter(|ingress| {
         let current = ingress
             .status
             .as_ref()
             .and_then(|status| status.load_balancer.as_ref()?.ingress.as_deref());
-        ours.contains(&ingress.metadata.uid) && current != Some(addresses)
+        ours.contains(&ingress.metadata.uid)
+            && current != Some(addresses)
+            && round.take_turn(namespace(ingress))
     });
     let patch = json!({"status": {"loadBalancer": {"ingress": addresses}}});
     Plan::of(
@@ -204,6 +206,7 @@ mod tests {
             &ConfigMap::default(),
             secret,
             copies,
+            &mut LoadedSecrets::default(),
             now.parse().unwrap(),
         );
         (
@@ -250,6 +253,50 @@ mod tests {
                 (vec![], format!("Secret tls {error}"))
             );
         }
+    }
+
+    #[test]
+    fn certificates_are_limited_and_copied_in_turns() {
+        let padded = |bytes: usize| {
+            let mut secret = tls_secret("*.test");
+            secret
+                .data
+                .as_mut()
+                .unwrap()
+                .get_mut("tls.crt")
+                .unwrap()
+                .0
+                .extend(vec![b'\n'; bytes]);
+            certificate::trim(&mut secret);
+            secret
+        };
+        let too_large = format!("Secret tls {}", CertificateError::TooLarge);
+        assert_eq!(plan(Some(padded(70_000)), &[], NOW), (vec![], too_large));
+
+        let site = |key: String, host: String| {
+            let mut site = ingress(&key, &host, &["/"]);
+            site["spec"]["tls"] = json!([{"secretName": host}]);
+            site
+        };
+        let many = (0..140).map(|n| site(format!("b/{n}"), format!("{n}.test")));
+        let table = table(&Vec::from_iter(
+            many.chain([site("a/web".into(), "a.test".into())]),
+        ));
+        let secret = Arc::new(padded(60_000));
+        let (settings, mut cache) = (ConfigMap::default(), LoadedSecrets::default());
+        let plan = plan_certificates(
+            &table,
+            &settings,
+            |_| Some(secret.clone()),
+            &[],
+            &mut cache,
+            NOW.parse().unwrap(),
+        );
+        assert_eq!(plan.actions.len(), crate::limits::TURNS_PER_ROUND + 1);
+        let is_refusal = |note: &Note| {
+            note.object.namespace.as_deref() == Some("b") && note.message.ends_with("bytes of certificates")
+        };
+        assert!(!plan.report.notes.is_empty() && plan.report.notes.iter().all(is_refusal));
     }
 
     #[test]

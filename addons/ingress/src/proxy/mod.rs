@@ -91,6 +91,8 @@ pub enum Error {
     Forbidden,
     #[error("no Ingress matches this host and path")]
     NoRoute,
+    #[error("the path is too long for this host's rules")]
+    PathTooLong,
     #[error("the request body is too large")]
     TooLarge,
     #[error("the Service has no available endpoint")]
@@ -113,6 +115,7 @@ impl Error {
             Self::BadRequest => StatusCode::BAD_REQUEST,
             Self::Forbidden => StatusCode::FORBIDDEN,
             Self::NoRoute => StatusCode::NOT_FOUND,
+            Self::PathTooLong => StatusCode::URI_TOO_LONG,
             Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
             Self::NoEndpoint | Self::Overloaded => StatusCode::SERVICE_UNAVAILABLE,
             Self::Connect(_) | Self::Http(_) | Self::UnexpectedUpgrade => StatusCode::BAD_GATEWAY,

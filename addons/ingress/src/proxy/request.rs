@@ -19,10 +19,7 @@ use super::connection::{Connection, Tunnel};
 use super::headers;
 use crate::limits::TUNNEL_IDLE_TIMEOUT;
 use crate::routing::backend::{Endpoints, Protocol};
-use crate::routing::{Route, Table, path};
-
-/// Never redirected, so that a host's first certificate can be issued.
-const ACME_CHALLENGES: &[u8] = b"/.well-known/acme-challenge/";
+use crate::routing::{ACME_CHALLENGES, Miss, Route, Table, path};
 
 enum Decision {
     Redirect(HeaderValue),
@@ -113,7 +110,10 @@ fn decide(
         .ok_or(Error::BadRequest)?;
     let (host, port) = headers::split_authority(&authority).ok_or(Error::BadRequest)?;
     let path = path::normalize(head.uri.path()).ok_or(Error::BadRequest)?;
-    let route = table.route(&host, &path).ok_or(Error::NoRoute)?;
+    let route = table.route(&host, &path).map_err(|miss| match miss {
+        Miss::NoRoute => Error::NoRoute,
+        Miss::TooCostly => Error::PathTooLong,
+    })?;
     let options = &route.options;
     let origin = connection
         .peer
@@ -127,7 +127,8 @@ fn decide(
             .map(|query| format!("?{query}"))
             .unwrap_or_default()
     };
-    if route.redirect_to_https && !origin.https && !path.starts_with(ACME_CHALLENGES) {
+    // Challenges are exempt, so that a host's first certificate can be issued.
+    if route.redirect_to_https && !origin.https && !path.starts_with(ACME_CHALLENGES.as_bytes()) {
         let location = format!("https://{host}{}{}", head.uri.path(), query());
         return location
             .try_into()

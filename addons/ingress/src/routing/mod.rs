@@ -2,38 +2,73 @@
 
 pub mod backend;
 pub mod compile;
+mod expression;
+pub mod hosts;
 pub mod options;
 pub mod ownership;
 pub mod path;
+pub mod quota;
+pub mod record;
+mod reservations;
+mod rules;
 pub mod settings;
+mod unlisted;
+pub mod warnings;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use k8s_openapi::api::networking::v1::Ingress;
 use keelson_client::Key;
-use keelson_controller::Note;
 
+use crate::limits::MATCH_STEPS_MAX;
 use backend::{Backend, Port};
+use hosts::{namespace, wildcard_for};
 use options::Options;
 use path::Matcher;
+use record::Record;
 use settings::Settings;
+use unlisted::Unlisted;
+use warnings::Warnings;
+
+pub const ACME_CHALLENGES: &str = "/.well-known/acme-challenge/";
 
 /// A snapshot of all routes. Only the endpoints of its backends change after it is built.
 #[derive(Default)]
 pub struct Table {
     pub settings: Settings,
-    /// Routes by host pattern, in order of precedence. The empty pattern holds the rules without a host.
-    routes: HashMap<String, Vec<Arc<Route>>>,
-    /// The TLS Secret of every owned host pattern.
+    /// By host pattern.
+    sites: HashMap<String, Site>,
+    /// The rules without a host. Like every list of routes, it is in order of precedence.
+    hostless: Vec<Arc<Route>>,
+    /// By host: the routes of the namespaces that may answer ACME challenges for any host.
+    challenges: HashMap<String, Vec<Arc<Route>>>,
+    /// The TLS Secret of every owned host pattern. The empty pattern has that of unlisted hosts.
     certificates: HashMap<String, Option<Key>>,
+    pub unlisted: Unlisted,
     pub backends: BTreeMap<(Key, Port), Arc<Backend>>,
-    /// The Ingresses of our classes, oldest first.
+    pub backend_uses: Vec<(Arc<Ingress>, Arc<Backend>)>,
+    /// The Ingresses that are served, oldest first.
     pub ingresses: Vec<Arc<Ingress>>,
-    /// The namespace that owns each host pattern.
-    pub owners: BTreeMap<String, String>,
+    /// By host pattern.
+    pub owners: BTreeMap<String, Owner>,
+    /// The record that `owners` was derived from.
+    pub record: Record,
     pub certificate_uses: Vec<CertificateUse>,
-    pub warnings: Vec<Note>,
+    pub warnings: Warnings,
+}
+
+#[derive(Default)]
+struct Site {
+    routes: Vec<Arc<Route>>,
+    /// The namespace whose rules without a host apply if no route matches.
+    fallback: Option<String>,
+}
+
+pub struct Owner {
+    pub namespace: String,
+    /// Whether one of its Ingresses still names the host.
+    pub is_named: bool,
 }
 
 pub struct Route {
@@ -43,7 +78,7 @@ pub struct Route {
     /// `None` if the rule is unusable.
     pub backend: Option<Arc<Backend>>,
     pub redirect_to_https: bool,
-    /// An access restriction cannot be enforced, so every request is denied.
+    /// A protection cannot be enforced, so every request is denied.
     pub blocked: bool,
 }
 
@@ -54,38 +89,95 @@ pub struct CertificateUse {
     pub secret: Key,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Miss {
+    NoRoute,
+    /// Matching the path against a namespace's expressions would take too long.
+    TooCostly,
+}
+
 impl Table {
     /// `host` is in lower case without a port, and `path` is normalized.
-    pub fn route(&self, host: &str, path: &[u8]) -> Option<&Arc<Route>> {
-        by_host(&self.routes, host)?
-            .iter()
-            .find(|route| route.matcher.matches(path))
-    }
-
-    pub fn routes(&self) -> impl Iterator<Item = &Arc<Route>> {
-        self.routes.values().flatten()
+    pub fn route(&self, host: &str, path: &[u8]) -> Result<&Arc<Route>, Miss> {
+        let mut search = Search {
+            path,
+            steps: BTreeMap::new(),
+        };
+        if let Some(challenges) = self.challenges.get(host)
+            && let Some(route) = challenges.iter().find(|route| search.matches(route))
+        {
+            return Ok(route);
+        }
+        let found = match self.by_host(&self.sites, host) {
+            Some(site) => {
+                let is_own =
+                    |route: &&Arc<Route>| site.fallback.as_deref() == Some(namespace(&route.ingress));
+                let mut routes = site.routes.iter().chain(self.hostless.iter().filter(is_own));
+                routes.find(|route| search.matches(route))
+            }
+            None => self.hostless.iter().find(|route| {
+                search.matches(route)
+                    && self
+                        .unlisted
+                        .may_serve(&self.settings, namespace(&route.ingress), host)
+            }),
+        };
+        found.ok_or_else(|| search.miss())
     }
 
     /// The Secrets that may serve a TLS server name, in order of precedence.
     pub fn secrets_for(&self, host: &str) -> impl Iterator<Item = &Key> {
-        by_host(&self.certificates, host)
-            .into_iter()
-            .flatten()
-            .chain(&self.settings.default_certificate)
+        let own = match self.by_host(&self.certificates, host) {
+            Some(secret) => secret.as_ref(),
+            None => {
+                let secret = self.certificates.get("").and_then(Option::as_ref);
+                secret.filter(|secret| self.unlisted.may_serve(&self.settings, &secret.namespace, host))
+            }
+        };
+        own.into_iter().chain(&self.settings.default_certificate)
+    }
+
+    /// A wildcard does not cover a name that is reserved for others.
+    fn by_host<'a, T>(&self, map: &'a HashMap<String, T>, host: &str) -> Option<&'a T> {
+        map.get(host).or_else(|| {
+            let wildcard = wildcard_for(host)?;
+            let entry = map.get(&wildcard)?;
+            let owner = self.owners.get(&wildcard);
+            let covers = owner.is_none_or(|owner| self.settings.reservations.permits(host, &owner.namespace));
+            covers.then_some(entry)
+        })
     }
 }
 
-fn by_host<'a, T>(map: &'a HashMap<String, T>, host: &str) -> Option<&'a T> {
-    map.get(host)
-        .or_else(|| map.get(&wildcard_for(host)?))
-        .or_else(|| map.get(""))
+/// The matching of one request's path. A namespace that uses up its steps matches nothing more, so that the request does
+/// not reach a less restricted route.
+struct Search<'a> {
+    path: &'a [u8],
+    steps: BTreeMap<&'a str, usize>,
 }
 
-/// The wildcard pattern that covers `host`. A wildcard stands for exactly one label.
-pub fn wildcard_for(host: &str) -> Option<String> {
-    let (label, parent) = host.split_once('.')?;
-    (!label.is_empty()).then(|| format!("*.{parent}"))
+impl<'a> Search<'a> {
+    fn matches(&mut self, route: &'a Route) -> bool {
+        let cost = route.matcher.cost(self.path);
+        if cost > 0 || !self.steps.is_empty() {
+            let steps = self.steps.entry(namespace(&route.ingress)).or_default();
+            *steps = steps.saturating_add(cost);
+            if *steps > MATCH_STEPS_MAX {
+                return false;
+            }
+        }
+        route.matcher.matches(self.path)
+    }
+
+    fn miss(&self) -> Miss {
+        match self.steps.values().any(|steps| *steps > MATCH_STEPS_MAX) {
+            true => Miss::TooCostly,
+            false => Miss::NoRoute,
+        }
+    }
 }
 
+#[cfg(test)]
+mod isolation_tests;
 #[cfg(test)]
 pub mod tests;

@@ -13,7 +13,7 @@ use kube::ResourceExt;
 
 use super::backend::Protocol;
 use super::ownership::SHARE_ANNOTATION;
-use crate::limits::READ_TIMEOUT_DEFAULT;
+use crate::limits::{GUESTS_MAX, READ_TIMEOUT_DEFAULT};
 
 /// The prefixes under which options are read.
 const OWN_PREFIXES: [&str; 3] = [
@@ -75,6 +75,8 @@ pub enum OptionError {
     Unsupported,
     #[error("must be {0}")]
     Invalid(&'static str),
+    #[error("counts only up to namespace number {GUESTS_MAX}")]
+    TooManyGuests,
 }
 
 /// What an unenforceable restriction blocks.
@@ -149,6 +151,9 @@ impl Options {
 
     fn annotate(&mut self, key: &str, value: &str) -> Result<(), OptionError> {
         match key.split_once('/').unwrap_or((key, "")) {
+            _ if key == SHARE_ANNOTATION && value.split(',').nth(GUESTS_MAX).is_some() => {
+                return Err(OptionError::TooManyGuests);
+            }
             _ if key == SHARE_ANNOTATION => {}
             (prefix, name) if OWN_PREFIXES.contains(&prefix) => self.set(name, value)?,
             ("kubernetes.io", "ingress.allow-http") => self.force_ssl_redirect |= !boolean(value)?,
@@ -196,6 +201,18 @@ impl Options {
         let listed = |networks: &[IpNet]| networks.iter().any(|network| network.contains(&client));
         (self.allowed.is_empty() || listed(&self.allowed)) && !listed(&self.denied)
     }
+}
+
+/// Whether an annotation is addressed to an ingress controller.
+pub fn is_controller_annotation(key: &str) -> bool {
+    let prefix = key.split('/').next().unwrap_or(key);
+    key.starts_with("kubernetes.io/ingress.") || CONTROLLERS.iter().any(|part| prefix.contains(part))
+}
+
+/// Whether an annotation of `ingress` may keep some clients out.
+pub fn restricts_access(ingress: &Ingress) -> bool {
+    let mut annotations = ingress.annotations().iter();
+    annotations.any(|(key, value)| is_controller_annotation(key) && block_for(key, value.trim()).is_some())
 }
 
 /// What must be blocked when this annotation or setting cannot be applied.

@@ -1,103 +1,228 @@
 //! Decides which namespace owns each host.
 //!
-//! The first namespace to name a host keeps it for as long as one of its Ingresses names it. Age alone would let an old
-//! Ingress be edited to take any host, so the controller records the owners, and recorded owners come first.
+//! Reservations come first, then the record, then what this process granted for its previous table. An Ingress's age counts
+//! only if it was never edited, because an old one can be changed to name any host. A recorded host stays with its owner
+//! until the controller removes the entry, some time after the last Ingress stopped naming it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::rc::Rc;
 use std::sync::Arc;
 
 use k8s_openapi::api::networking::v1::Ingress;
 use kube::ResourceExt;
 
-use super::wildcard_for;
+use super::hosts::{named_hosts, namespace, wildcard_for};
+use super::reservations::{ANY, Reservations};
+use crate::limits::GUESTS_MAX;
 
 /// Lists the namespaces, or `*`, that may also use the hosts of the annotated Ingress.
 pub const SHARE_ANNOTATION: &str = "ingress.keelson.io/share-hosts-with";
-/// The ConfigMap in the add-on's namespace that records the owners.
-pub const RECORD: &str = "host-owners";
+/// The owner of a host whose claims cannot be ordered.
+pub const NOBODY: &str = "";
 
-/// The key of a host in the record. ConfigMap keys cannot contain `*`, and hosts cannot contain `_`.
-pub fn record_key(host: &str) -> String {
-    host.replace('*', "_")
+/// A host pattern and a namespace.
+type Claim<'a> = (&'a str, &'a str);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Conflict<'a> {
+    #[error("namespace {owner} owns {pattern}")]
+    Owned { pattern: &'a str, owner: &'a str },
+    #[error("namespace {owner} owns {host} in that domain")]
+    Covers { host: &'a str, owner: &'a str },
+    #[error("its domain is reserved for other namespaces")]
+    Reserved,
+    #[error("no new host is accepted while the setting reserved-domains is invalid")]
+    InvalidReservations,
+    #[error("another namespace names it too, and it is unknown which came first; one must withdraw")]
+    Undecided,
 }
 
-pub fn namespace(ingress: &Ingress) -> &str {
-    ingress.metadata.namespace.as_deref().unwrap_or_default()
+pub struct Inputs<'a> {
+    /// Oldest first.
+    pub served: &'a [&'a Arc<Ingress>],
+    /// These keep the hosts that their namespace owns, and get no others.
+    pub refused: &'a [&'a Arc<Ingress>],
+    pub recorded: &'a [(String, &'a str)],
+    /// The owners in the previous table.
+    pub granted: &'a BTreeMap<String, String>,
+    pub reservations: &'a Reservations,
 }
 
-/// The host of each rule; empty for a rule without one.
-pub fn rule_hosts(ingress: &Ingress) -> impl Iterator<Item = &str> {
-    let rules = ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
-    rules.map(|rule| rule.host.as_deref().unwrap_or_default())
-}
-
-/// Each TLS host with the name of its Secret. An entry without hosts applies to the hosts that no entry names.
-pub fn tls_hosts(ingress: &Ingress) -> BTreeMap<&str, Option<&str>> {
-    let mut hosts = BTreeMap::new();
-    for tls in ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten()) {
-        let secret = tls.secret_name.as_deref().filter(|name| !name.is_empty());
-        let named = tls.hosts.as_deref().unwrap_or_default();
-        hosts.extend(named.iter().map(|host| (host.as_str(), secret)));
-        if named.is_empty() {
-            let catch_all = rule_hosts(ingress).next().is_none().then_some("");
-            for host in rule_hosts(ingress).chain(catch_all) {
-                hosts.entry(host).or_insert(secret);
-            }
-        }
-    }
-    hosts
-}
-
-#[derive(Default)]
 pub struct Ownership<'a> {
+    reservations: &'a Reservations,
     pub owners: BTreeMap<&'a str, &'a str>,
-    /// Host, the namespace that offers it, and the namespace it is offered to.
-    shares: BTreeSet<(&'a str, &'a str, &'a str)>,
+    /// The owned hosts, spelled backwards so that those of one domain are adjacent.
+    by_domain: BTreeMap<Vec<u8>, &'a str>,
+    /// The oldest Ingress that makes each claim.
+    claims: HashMap<Claim<'a>, &'a Ingress>,
+    /// The lists of namespaces that each claimant invites.
+    guests: HashMap<Claim<'a>, Vec<Rc<HashSet<&'a str>>>>,
+    /// Wildcards with the namespaces that used their domain before them. Release 0.2 accepted such wildcards.
+    predecessors: HashSet<(String, &'a str)>,
+    conflicts: HashMap<Claim<'a>, Conflict<'a>>,
 }
 
 impl<'a> Ownership<'a> {
-    /// `ingresses` are ordered oldest first.
-    pub fn new(ingresses: &'a [Arc<Ingress>], record: &BTreeMap<String, String>) -> Self {
-        let mut ownership = Self::default();
-        let mut claims = Vec::new();
-        for ingress in ingresses {
-            let claimant = namespace(ingress);
-            let guests = ingress
-                .annotations()
-                .get(SHARE_ANNOTATION)
-                .into_iter()
-                .flat_map(|list| list.split(','));
-            for host in rule_hosts(ingress)
-                .chain(tls_hosts(ingress).into_keys())
-                .filter(|host| !host.is_empty())
-            {
-                ownership
-                    .shares
-                    .extend(guests.clone().map(|guest| (host, claimant, guest.trim())));
-                if record
-                    .get(&record_key(host))
-                    .is_some_and(|owner| owner == claimant)
-                {
-                    ownership.owners.insert(host, claimant);
-                }
-                claims.push((host, claimant));
-            }
-        }
-        for (host, claimant) in claims {
-            if ownership.conflict(host, claimant).is_none() {
-                ownership.owners.entry(host).or_insert(claimant);
-            }
-        }
+    pub fn new(inputs: &Inputs<'a>) -> Self {
+        let mut ownership = Self {
+            reservations: inputs.reservations,
+            owners: BTreeMap::new(),
+            by_domain: BTreeMap::new(),
+            claims: HashMap::new(),
+            guests: HashMap::new(),
+            predecessors: HashSet::new(),
+            conflicts: HashMap::new(),
+        };
+        let claims = ownership.collect_claims(inputs.served);
+        ownership.apply_record(inputs);
+        ownership.find_predecessors(&claims);
+        ownership.decide(claims, inputs.granted);
         ownership
     }
 
-    /// The host pattern and its owner that keep `claimant` from using `host`, if any.
-    pub fn conflict(&self, host: &str, claimant: &str) -> Option<(&'a str, &'a str)> {
-        let owned = |pattern: &str| self.owners.get_key_value(pattern);
-        let (&pattern, &owner) = owned(host).or_else(|| owned(&wildcard_for(host)?))?;
-        let shared = [claimant, "*"]
-            .into_iter()
-            .any(|guest| self.shares.contains(&(pattern, owner, guest)));
-        (owner != claimant && !shared).then_some((pattern, owner))
+    /// Why `claimant` may not use `host`, which one of its served Ingresses names.
+    pub fn conflict(&self, host: &'a str, claimant: &'a str) -> Option<Conflict<'a>> {
+        self.conflicts.get(&(host, claimant)).copied()
+    }
+
+    /// The oldest Ingress of `namespace` that names `host`.
+    pub fn named_by(&self, host: &'a str, namespace: &'a str) -> Option<&'a Ingress> {
+        self.claims.get(&(host, namespace)).copied()
+    }
+
+    /// Whether `namespace` owns `pattern` or is its owner's guest.
+    pub fn admits(&self, pattern: &str, namespace: &str) -> bool {
+        self.owners
+            .get_key_value(pattern)
+            .is_some_and(|(&pattern, &owner)| {
+                let mut lists = self.guests.get(&(pattern, owner)).into_iter().flatten();
+                owner == namespace || lists.any(|list| list.contains(namespace) || list.contains(ANY))
+            })
+    }
+
+    /// Returns the distinct claims, oldest first.
+    fn collect_claims(&mut self, ingresses: &[&'a Arc<Ingress>]) -> Vec<Claim<'a>> {
+        let mut ordered = Vec::new();
+        for &ingress in ingresses {
+            let list = ingress.annotations().get(SHARE_ANNOTATION);
+            let guests = list.map(|list| Rc::new(list.split(',').take(GUESTS_MAX).map(str::trim).collect()));
+            for claim in named_hosts(ingress).map(|host| (host, namespace(ingress))) {
+                if let Some(guests) = &guests {
+                    self.guests.entry(claim).or_default().push(Rc::clone(guests));
+                }
+                self.claims.entry(claim).or_insert_with(|| {
+                    ordered.push(claim);
+                    ingress.as_ref()
+                });
+            }
+        }
+        ordered
+    }
+
+    fn apply_record(&mut self, inputs: &Inputs<'a>) {
+        let mut recorded: Vec<Claim> = inputs
+            .recorded
+            .iter()
+            .map(|(host, owner)| (host.as_str(), *owner))
+            .filter(|(host, owner)| self.reservations.permits(host, owner))
+            .collect();
+        if !inputs.refused.is_empty() {
+            let recorded: HashSet<_> = recorded.iter().copied().collect();
+            for &ingress in inputs.refused {
+                let claims = named_hosts(ingress).map(|host| (host, namespace(ingress)));
+                for claim in claims.filter(|claim| recorded.contains(claim)) {
+                    self.claims.entry(claim).or_insert(ingress.as_ref());
+                }
+            }
+        }
+        // Entries can disagree after a rollback. One that is in use wins.
+        recorded.sort_by_cached_key(|claim| !self.claims.contains_key(claim));
+        recorded.into_iter().for_each(|claim| _ = self.grant(claim));
+    }
+
+    fn find_predecessors(&mut self, claims: &[Claim<'a>]) {
+        let mut earlier = HashSet::new();
+        for &(host, claimant) in claims {
+            if self.owners.get(host) == Some(&claimant)
+                && earlier.insert(host)
+                && let Some(wildcard) = wildcard_for(host)
+                && !earlier.contains(wildcard.as_str())
+                && self.owners.contains_key(wildcard.as_str())
+            {
+                self.predecessors.insert((wildcard, claimant));
+            }
+        }
+    }
+
+    fn decide(&mut self, mut claims: Vec<Claim<'a>>, granted: &BTreeMap<String, String>) {
+        let was_granted = |(host, claimant): Claim| granted.get(host).is_some_and(|owner| owner == claimant);
+        // A wildcard precedes the names that its guests took under it.
+        claims.sort_by_cached_key(|&claim| match was_granted(claim) {
+            true => u8::from(!claim.0.starts_with('*')),
+            false => 2,
+        });
+        let (mut unproven, mut undecided) = (HashSet::new(), HashSet::new());
+        for &claim in &claims {
+            let is_new = !self.owners.contains_key(claim.0) && !was_granted(claim);
+            let frozen = (is_new && self.reservations.incomplete).then_some(Conflict::InvalidReservations);
+            if let Some(conflict) = self.find_conflict(claim).or(frozen) {
+                if let Conflict::Owned { pattern, .. } = conflict
+                    && unproven.contains(pattern)
+                {
+                    undecided.insert(pattern);
+                }
+                self.conflicts.insert(claim, conflict);
+            } else if self.grant(claim) && is_new && self.claims[&claim].metadata.generation > Some(1) {
+                unproven.insert(claim.0);
+            }
+        }
+        for claim in claims.into_iter().filter(|claim| undecided.contains(claim.0)) {
+            self.owners.insert(claim.0, NOBODY);
+            self.conflicts.insert(claim, Conflict::Undecided);
+        }
+    }
+
+    /// Returns false if the host has an owner already.
+    fn grant(&mut self, (host, owner): Claim<'a>) -> bool {
+        let is_free = !self.owners.contains_key(host);
+        if is_free {
+            self.owners.insert(host, owner);
+            self.by_domain.insert(host.bytes().rev().collect(), host);
+        }
+        is_free
+    }
+
+    fn find_conflict(&self, (host, claimant): Claim<'a>) -> Option<Conflict<'a>> {
+        let permitted = self.reservations.permits(host, claimant);
+        let refusal = |pattern, owner| match permitted {
+            true => Conflict::Owned { pattern, owner },
+            false => Conflict::Reserved,
+        };
+        if let Some(&owner) = self.owners.get(host) {
+            return (!self.admits(host, claimant)).then(|| refusal(host, owner));
+        }
+        if let Some(wildcard) = wildcard_for(host)
+            && let Some((&pattern, &owner)) = self.owners.get_key_value(wildcard.as_str())
+            && self.reservations.permits(host, owner)
+        {
+            let came_first = permitted && self.predecessors.contains(&(wildcard, claimant));
+            return (!came_first && !self.admits(pattern, claimant)).then(|| refusal(pattern, owner));
+        }
+        if !permitted {
+            return Some(Conflict::Reserved);
+        }
+        self.covered_host(host, claimant)
+    }
+
+    /// Another namespace's host in the domain of `wildcard`. That namespace may want further names there.
+    fn covered_host(&self, wildcard: &str, claimant: &str) -> Option<Conflict<'a>> {
+        let domain: Vec<u8> = wildcard.strip_prefix("*.")?.bytes().rev().collect();
+        self.by_domain
+            .range(domain.clone()..)
+            .take_while(|(name, _)| name.starts_with(&domain))
+            .filter(|(name, _)| matches!(name.get(domain.len()), None | Some(b'.')))
+            .map(|(_, &host)| (host, self.owners[host]))
+            .find(|(host, owner)| !self.admits(host, claimant) && self.reservations.permits(wildcard, owner))
+            .map(|(host, owner)| Conflict::Covers { host, owner })
     }
 }

@@ -1,11 +1,11 @@
 //! Normalizes, matches and rewrites request paths.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
-use regex::bytes::{Regex, RegexBuilder};
 
-use crate::limits::REGEX_BYTES_MAX;
+use super::expression::Expression;
 
 /// The characters that RFC 3986 does not allow in a path.
 #[rustfmt::skip]
@@ -35,7 +35,7 @@ pub enum Matcher {
     Exact(Vec<u8>),
     /// Whole segments; stored without a trailing slash.
     Prefix(Vec<u8>),
-    Regex(Regex),
+    Regex(Arc<Expression>),
     /// A default backend.
     Any,
 }
@@ -49,16 +49,12 @@ impl Matcher {
         Self::Prefix(percent_decode_str(path.trim_end_matches('/')).collect())
     }
 
-    /// Case-insensitive and anchored at the start, as in ingress-nginx.
-    pub fn regex(path: &str) -> Result<Self, regex::Error> {
-        RegexBuilder::new(&format!("^{path}"))
-            .case_insensitive(true)
-            .unicode(false)
-            .dot_matches_new_line(true)
-            .size_limit(REGEX_BYTES_MAX)
-            .dfa_size_limit(REGEX_BYTES_MAX)
-            .build()
-            .map(Self::Regex)
+    /// An upper bound of the steps that `matches` takes beyond comparing text.
+    pub fn cost(&self, path: &[u8]) -> usize {
+        match self {
+            Self::Regex(regex) => regex.cost(path),
+            _ => 0,
+        }
     }
 
     pub fn matches(&self, path: &[u8]) -> bool {
@@ -75,7 +71,7 @@ impl Matcher {
         match self {
             Self::Exact(exact) => (2, 0, exact),
             Self::Prefix(prefix) => (1, prefix.len(), prefix),
-            Self::Regex(regex) => (1, regex.as_str().len() - "^".len(), regex.as_str().as_bytes()),
+            Self::Regex(regex) => (1, regex.text.len(), regex.text.as_bytes()),
             Self::Any => (0, 0, &[]),
         }
     }
@@ -84,7 +80,13 @@ impl Matcher {
     pub fn rewrite(&self, path: &[u8], target: &str) -> Option<String> {
         let mut result = Vec::new();
         match self {
-            Self::Regex(regex) => regex.captures(path)?.expand(target.as_bytes(), &mut result),
+            Self::Regex(regex) => {
+                let groups = regex.groups(path);
+                let append = |group: usize, result: &mut Vec<u8>| {
+                    result.extend(groups.get(group - 1).copied().unwrap_or_default())
+                };
+                regex_automata::util::interpolate::bytes(target.as_bytes(), append, |_| None, &mut result);
+            }
             Self::Exact(_) | Self::Prefix(_) => result.extend(target.as_bytes()),
             Self::Any => result.extend(path),
         }

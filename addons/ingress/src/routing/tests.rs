@@ -1,11 +1,12 @@
 //! Routing tests, and the objects that the crate's other tests share.
 
 use k8s_openapi::ByteString;
-use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::api::core::v1::{ConfigMap, Secret};
+use keelson_controller::Note;
 use serde_json::{Value, from_value, json};
 
 use super::backend::BackendError;
-use super::compile::{CONTROLLER, Objects, compile};
+use super::compile::{CONTROLLER, Compiler, Objects};
 use super::*;
 
 /// A path that starts with `=` is exact. Each backend is a Service named after its path.
@@ -21,6 +22,27 @@ pub fn ingress(key: &str, host: &str, paths: &[&str]) -> Value {
 
 fn backend(name: &str) -> Value {
     json!({"service": {"name": name, "port": {"number": 80}}})
+}
+
+/// Replaces the rules by one without paths for each host.
+pub fn with_hosts(mut ingress: Value, hosts: impl Iterator<Item = String>) -> Value {
+    ingress["spec"]["rules"] = hosts.map(|host| json!({"host": host})).collect();
+    ingress
+}
+
+pub fn edited(mut ingress: Value) -> Value {
+    ingress["metadata"]["generation"] = 2.into();
+    ingress
+}
+
+pub fn config_map(name: &str, data: Value) -> Arc<ConfigMap> {
+    Arc::new(from_value(json!({"metadata": {"name": name}, "data": data})).unwrap())
+}
+
+/// The summary of host owners in a cluster that never served unlisted hosts.
+pub fn summary(owners: Value) -> Arc<ConfigMap> {
+    let summary = json!({"metadata": {"name": record::SUMMARY}, "data": owners});
+    Arc::new(from_value(annotated(summary, record::HOSTLESS_ANNOTATION, "")).unwrap())
 }
 
 pub fn with_tls(mut ingress: Value, host: &str) -> Value {
@@ -47,7 +69,7 @@ pub fn tls_secret(host: &str) -> Secret {
 }
 
 /// `ingresses` are given oldest first.
-fn objects(ingresses: &[Value]) -> Objects {
+pub fn objects(ingresses: &[Value]) -> Objects {
     let class = json!({"metadata": {"name": "keelson"}, "spec": {"controller": CONTROLLER}});
     let class = annotated(class, "ingressclass.kubernetes.io/is-default-class", "true");
     let dated = ingresses.iter().cloned().zip(2000..).map(|(mut ingress, year)| {
@@ -61,12 +83,16 @@ fn objects(ingresses: &[Value]) -> Objects {
     }
 }
 
+pub fn compile(objects: Objects) -> Table {
+    Compiler::default().compile(objects)
+}
+
 pub fn table(ingresses: &[Value]) -> Table {
     compile(objects(ingresses))
 }
 
 /// The namespace and Service that get a request, or the status it is refused with.
-fn lookup(table: &Table, host: &str, path: &str) -> String {
+pub fn lookup(table: &Table, host: &str, path: &str) -> String {
     let Some(path) = path::normalize(path) else {
         return "400".into();
     };
@@ -74,21 +100,22 @@ fn lookup(table: &Table, host: &str, path: &str) -> String {
         .route(host, &path)
         .map(|route| (route.blocked, &route.backend))
     {
-        None => "404".into(),
-        Some((true, _)) => "403".into(),
-        Some((_, None)) => "503".into(),
-        Some((_, Some(backend))) => format!("{} {}", backend.service.namespace, backend.service.name),
+        Err(Miss::NoRoute) => "404".into(),
+        Err(Miss::TooCostly) => "414".into(),
+        Ok((true, _)) => "403".into(),
+        Ok((_, None)) => "503".into(),
+        Ok((_, Some(backend))) => format!("{} {}", backend.service.namespace, backend.service.name),
     }
 }
 
-fn warnings(table: &Table) -> Vec<String> {
+pub fn warnings(table: &Table) -> Vec<String> {
     let line = |note: &Note| format!("{} {}", note.object.name.as_ref().unwrap(), note.reason);
-    let mut lines: Vec<_> = table.warnings.iter().map(line).collect();
+    let mut lines: Vec<_> = table.warnings.notes.iter().map(line).collect();
     lines.dedup();
     lines
 }
 
-fn certificate_namespace<'a>(table: &'a Table, host: &str) -> Option<&'a str> {
+pub fn certificate_namespace<'a>(table: &'a Table, host: &str) -> Option<&'a str> {
     table.secrets_for(host).next().map(|key| key.namespace.as_str())
 }
 
@@ -155,17 +182,17 @@ fn another_namespace_cannot_take_a_host_or_its_certificate() {
         let other = annotated(other, ownership::SHARE_ANNOTATION, "*");
         let newer = objects(&[owner.clone(), other.clone()]);
         let mut older_but_edited = objects(&[other.clone(), owner]);
-        let record = BTreeMap::from([(ownership::record_key(pattern), "one".to_owned())]);
-        older_but_edited.recorded_owners = record.clone();
+        older_but_edited.record = vec![summary(json!({record::key(pattern): "one"}))];
         for table in [newer, older_but_edited].map(compile) {
             assert_eq!(lookup(&table, "x.a.test", "/login"), "one /");
             assert_eq!(certificate_namespace(&table, "x.a.test"), Some("one"));
-            assert_eq!(warnings(&table), ["other HostConflict"]);
+            let claimed = (pattern == "x.a.test").then_some("owner HostClaimed");
+            assert_eq!(
+                warnings(&table),
+                Vec::from_iter(claimed.into_iter().chain(["other HostConflict"]))
+            );
         }
-        let released = compile(Objects {
-            recorded_owners: record,
-            ..objects(&[other])
-        });
+        let released = table(&[other]);
         assert_eq!(lookup(&released, "x.a.test", "/login"), "two /login");
     }
 }

@@ -1,0 +1,235 @@
+//! Plans the writes that keep the record of host owners current.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::ConfigMap;
+use keelson_controller::{Action, Plan};
+use keelson_machinery::time::format_rfc3339;
+use kube::ResourceExt;
+
+use super::plans::own_metadata;
+use crate::limits::RECORD_BYTES_MAX;
+use crate::routing::record::{self, HOSTLESS_ANNOTATION, NAME_PREFIX, SUMMARY};
+use crate::routing::{Owner, Table};
+
+type Data = BTreeMap<String, String>;
+
+/// Records the owner of each host and reports the table's warnings.
+///
+/// Every write is based on the record that the table was compiled from, so one from an outdated table fails.
+pub fn plan(table: &Table, now: Timestamp) -> Plan {
+    let mut plan = Plan::nothing();
+    plan.report.notes.clone_from(&table.warnings.notes);
+    let recorded = table.record.by_namespace.keys();
+    let mut hosts: BTreeMap<&str, Vec<_>> = recorded
+        .map(|namespace| (namespace.as_str(), Vec::new()))
+        .collect();
+    for (host, owner) in &table.owners {
+        hosts
+            .entry(&owner.namespace)
+            .or_default()
+            .push((record::key(host), owner));
+    }
+    for (namespace, hosts) in &hosts {
+        let current = table.record.by_namespace.get(*namespace).map(AsRef::as_ref);
+        let data = entries(hosts, current, table.settings.host_hold, now, &mut plan);
+        plan.actions.extend(match current {
+            Some(current) if data.is_empty() => Some(Action::delete(current)),
+            None if data.is_empty() => None,
+            _ => write(format!("{NAME_PREFIX}{namespace}"), current, |map| {
+                map.data = Some(data)
+            }),
+        });
+    }
+    let established = Vec::from_iter(table.unlisted.established.iter().map(String::as_str)).join(",");
+    plan.actions.extend(write(
+        SUMMARY.to_owned(),
+        table.record.summary.as_deref(),
+        |map| {
+            map.data = Some(summary(&hosts)).filter(|data| !data.is_empty());
+            map.annotations_mut()
+                .insert(HOSTLESS_ANNOTATION.to_owned(), established);
+        },
+    ));
+    plan
+}
+
+/// One namespace's entries. Hosts that it no longer names stay for the time of `hold`, if there is room.
+fn entries(
+    hosts: &[(String, &Owner)],
+    current: Option<&ConfigMap>,
+    hold: Duration,
+    now: Timestamp,
+    plan: &mut Plan,
+) -> Data {
+    let named = hosts.iter().filter(|(_, owner)| owner.is_named);
+    let mut entries: Vec<_> = named.map(|(key, _)| (key.clone(), String::new())).collect();
+    for (key, _) in hosts.iter().filter(|(_, owner)| !owner.is_named) {
+        let recorded = current.and_then(|map| map.data.as_ref()?.get(key)?.parse().ok());
+        let released: Timestamp = recorded.unwrap_or(now);
+        let left = hold.saturating_sub(now.duration_since(released).try_into().unwrap_or_default());
+        if !left.is_zero() {
+            plan.again_after(left);
+            entries.push((key.clone(), format_rfc3339(released)));
+        }
+    }
+    fitting(entries.into_iter())
+}
+
+/// The hosts in use. Namespaces with few bytes go first, so a large one displaces only itself.
+fn summary(hosts: &BTreeMap<&str, Vec<(String, &Owner)>>) -> Data {
+    let mut namespaces: Vec<_> = hosts.values().collect();
+    namespaces.sort_by_cached_key(|hosts| hosts.iter().map(|(key, _)| key.len()).sum::<usize>());
+    let named = namespaces
+        .into_iter()
+        .flatten()
+        .filter(|(_, owner)| owner.is_named);
+    fitting(named.map(|(key, owner)| (key.clone(), owner.namespace.clone())))
+}
+
+/// As many of the first entries as fit a ConfigMap.
+fn fitting(entries: impl Iterator<Item = (String, String)>) -> Data {
+    /// JSON's quotes and separators.
+    const ENTRY_OVERHEAD: usize = 6;
+    let mut bytes = 0;
+    entries
+        .take_while(|(key, value)| {
+            bytes += key.len() + value.len() + ENTRY_OVERHEAD;
+            bytes <= RECORD_BYTES_MAX
+        })
+        .collect()
+}
+
+fn write(name: String, current: Option<&ConfigMap>, change: impl FnOnce(&mut ConfigMap)) -> Option<Action> {
+    let mut wanted = current.cloned().unwrap_or_else(|| ConfigMap {
+        metadata: own_metadata(name),
+        ..ConfigMap::default()
+    });
+    change(&mut wanted);
+    match current {
+        Some(current) => (*current != wanted).then(|| Action::update(&wanted)),
+        None => Some(Action::create(&wanted)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use keelson_controller::Verb;
+    use serde_json::{Value, from_value, json};
+
+    use super::*;
+    use crate::routing::compile::Objects;
+    use crate::routing::tests::{compile, edited, ingress, lookup, objects, with_hosts};
+
+    /// The add-on's ConfigMaps, under a controller that restarts before every table.
+    #[derive(Default)]
+    struct Cluster(BTreeMap<String, Arc<ConfigMap>>);
+
+    impl Cluster {
+        fn settle(&mut self, ingresses: &[Value], second: i64) -> Table {
+            for _ in 0..5 {
+                let table = compile(Objects {
+                    record: self.0.values().cloned().collect(),
+                    ..objects(ingresses)
+                });
+                let actions = plan(&table, Timestamp::from_second(second).unwrap()).actions;
+                if actions.is_empty() {
+                    return table;
+                }
+                for Action {
+                    verb, target, body, ..
+                } in actions
+                {
+                    assert!(body.to_string().len() < 1 << 20, "{} is too large", target.name);
+                    match verb {
+                        Verb::Delete => self.0.remove(&target.name),
+                        _ => self.0.insert(target.name, Arc::new(from_value(body).unwrap())),
+                    };
+                }
+            }
+            panic!("the record does not settle");
+        }
+    }
+
+    #[test]
+    fn namespaces_at_their_limits_do_not_overflow_the_record() {
+        let long = vec!["x".repeat(57); 4].join(".");
+        let large = |namespace: &str| {
+            let hosts = (0..2000).map(|number| format!("{number}.{long}.{namespace}"));
+            with_hosts(ingress(&format!("{namespace}/large"), "", &[]), hosts)
+        };
+        let mut ingresses = vec![
+            ingress("b/old", "old.test", &["/"]),
+            large("b"),
+            large("c"),
+            large("d"),
+            large("e"),
+        ];
+        ingresses.push(ingress("a/web", "a.test", &["/"]));
+        let mut cluster = Cluster::default();
+        cluster.settle(&ingresses, 0);
+        assert_eq!(cluster.0[SUMMARY].data.as_ref().unwrap()["a.test"], "a");
+        cluster.0.remove(SUMMARY);
+        ingresses[0] = edited(ingress("b/old", "a.test", &["/"]));
+        assert_eq!(lookup(&cluster.settle(&ingresses, 0), "a.test", "/"), "a /");
+    }
+
+    #[test]
+    fn waiting_claim_wins_only_after_the_hold() {
+        let [owner, waiting] = ["a/web", "b/web"].map(|key| ingress(key, "a.test", &["/"]));
+        let mut cluster = Cluster::default();
+        for (ingresses, second, expected) in [
+            (vec![&owner, &waiting], 0, "a /"),
+            (vec![&waiting], 1000, "404"),
+            (vec![&waiting, &owner], 1299, "a /"),
+            (vec![&waiting], 2000, "404"),
+            (vec![&waiting], 2299, "404"),
+            (vec![&waiting], 2300, "b /"),
+            (vec![&owner, &waiting], 2301, "b /"),
+        ] {
+            let table = cluster.settle(&Vec::from_iter(ingresses.into_iter().cloned()), second);
+            assert_eq!(lookup(&table, "a.test", "/"), expected, "{second}");
+        }
+        assert_eq!(Vec::from_iter(cluster.0.keys()), [SUMMARY, "hosts.b"]);
+    }
+
+    #[test]
+    fn summary_of_release_0_2_is_honoured_also_after_a_rollback() {
+        let ingresses = ["b/web", "a/web"].map(|key| ingress(key, "*.a.test", &["/"]));
+        let mut cluster = Cluster::default();
+        for owner in ["a", "b"] {
+            let summary = json!({"metadata": {"name": SUMMARY}, "data": {"_.a.test": owner}});
+            cluster
+                .0
+                .insert(SUMMARY.to_owned(), Arc::new(from_value(summary).unwrap()));
+            assert_eq!(
+                lookup(&cluster.settle(&ingresses, 0), "x.a.test", "/"),
+                format!("{owner} /")
+            );
+            assert_eq!(
+                Vec::from_iter(cluster.0.keys()),
+                [SUMMARY, &format!("hosts.{owner}")]
+            );
+        }
+    }
+
+    #[test]
+    fn rules_without_a_host_keep_their_reach_only_if_they_predate_the_upgrade() {
+        let mut ingresses = vec![
+            ingress("a/shop", "shop.a.test", &["/"]),
+            ingress("old/web", "", &["/old"]),
+        ];
+        let mut cluster = Cluster::default();
+        cluster.settle(&ingresses, 0);
+        ingresses.push(ingress("new/web", "", &["/new"]));
+        let table = cluster.settle(&ingresses, 0);
+        assert_eq!(
+            ["/old", "/new"].map(|path| lookup(&table, "www.a.test", path)),
+            ["old /old", "404"]
+        );
+    }
+}

@@ -1,0 +1,385 @@
+//! Fills a table with the rules and certificates of Ingresses whose hosts have been assigned.
+
+use std::collections::{BTreeSet, HashMap};
+use std::fmt::Display;
+use std::sync::Arc;
+
+use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend};
+use keelson_client::Key;
+
+use super::backend::{Backend, Port};
+use super::expression::{Expression, ExpressionError, Expressions, literal_prefix};
+use super::hosts::{namespace, rule_hosts, tls_hosts, wildcard_for};
+use super::options::{Block, Options, restricts_access};
+use super::ownership::{Conflict, NOBODY, Ownership};
+use super::path::Matcher;
+use super::quota::Exceeded;
+use super::{ACME_CHALLENGES, CertificateUse, Owner, Route, Table};
+
+pub struct Builder<'a> {
+    table: Table,
+    ownership: Ownership<'a>,
+    expressions: &'a mut Expressions,
+    secure_hosts: BTreeSet<&'a str>,
+    /// Hosts with their owners. The empty host stands for a namespace's rules without a host.
+    blocked_hosts: BTreeSet<(&'a str, &'a str)>,
+    /// The certificates of wildcards that a namespace does not own, by namespace and wildcard. They serve its own hosts.
+    private_wildcards: HashMap<(&'a str, String), CertificateUse>,
+}
+
+impl<'a> Builder<'a> {
+    pub fn new(table: Table, ownership: Ownership<'a>, expressions: &'a mut Expressions) -> Self {
+        Self {
+            table,
+            ownership,
+            expressions,
+            secure_hosts: BTreeSet::new(),
+            blocked_hosts: BTreeSet::new(),
+            private_wildcards: HashMap::new(),
+        }
+    }
+
+    fn warn(&mut self, ingress: &Ingress, reason: &'static str, message: impl Display) {
+        self.table.warnings.add(ingress, reason, message);
+    }
+
+    fn owns(&self, ingress: &Ingress, host: &str) -> bool {
+        self.ownership.owners.get(host) == Some(&namespace(ingress))
+    }
+
+    /// The wildcard that covers `host`, if `namespace` may use it.
+    fn own_wildcard(&self, host: &str, namespace: &str) -> Option<String> {
+        wildcard_for(host).filter(|wildcard| self.ownership.admits(wildcard, namespace))
+    }
+
+    fn may_use(&mut self, ingress: &'a Ingress, host: &'a str) -> bool {
+        let claimant = namespace(ingress);
+        let Some(conflict) = self.ownership.conflict(host, claimant) else {
+            return true;
+        };
+        let mut remark = "";
+        if let Conflict::Owned { pattern, owner } = conflict {
+            match self.ownership.named_by(pattern, owner) {
+                Some(owning) if pattern == host => {
+                    let message = format_args!("Namespace {claimant} waits for host {host} to be released");
+                    self.warn(owning, "HostClaimed", message);
+                }
+                None if owner != NOBODY => remark = " until its hold ends",
+                _ => {}
+            }
+        }
+        self.warn(
+            ingress,
+            "HostConflict",
+            format_args!("Host {host} is ignored: {conflict}{remark}"),
+        );
+        false
+    }
+
+    /// Requests meant for a restricted Ingress must not reach its namespace's other rules.
+    pub fn refuse(&mut self, ingress: &'a Ingress, exceeded: Exceeded) {
+        let mut effect = "";
+        if restricts_access(ingress) {
+            effect = ". Its hosts answer 403, because it restricts access";
+            for host in rule_hosts(ingress) {
+                if host.is_empty() || self.owns(ingress, host) {
+                    self.blocked_hosts.insert((host, namespace(ingress)));
+                }
+            }
+        }
+        self.warn(
+            ingress,
+            "LimitExceeded",
+            format_args!("The Ingress is ignored: {exceeded}{effect}"),
+        );
+    }
+
+    pub fn options(&mut self, ingress: &Ingress) -> Arc<Options> {
+        let defaults = self.table.settings.defaults.clone();
+        Arc::new(defaults.annotated(ingress, &mut self.table.warnings.notes))
+    }
+
+    /// Records what applies to whole hosts: certificates and restrictions.
+    pub fn add_hosts(&mut self, ingress: &'a Arc<Ingress>, options: &Options) {
+        let namespace = namespace(ingress);
+        for host in rule_hosts(ingress) {
+            if options.block == Some(Block::Hosts) && self.owns(ingress, host) {
+                self.blocked_hosts.insert((host, namespace));
+            }
+        }
+        for (host, secret) in tls_hosts(ingress) {
+            if self.owns(ingress, host) {
+                self.secure_hosts.insert(host);
+            }
+            let may_use = self.may_use(ingress, host);
+            let Some(secret) = secret else { continue };
+            let wanted = CertificateUse {
+                ingress: ingress.clone(),
+                host: host.to_owned(),
+                secret: Key::new(namespace, secret),
+            };
+            if may_use {
+                self.add_certificate(wanted);
+            } else if host.starts_with('*') {
+                self.private_wildcards
+                    .entry((namespace, host.to_owned()))
+                    .or_insert(wanted);
+            }
+        }
+    }
+
+    fn add_certificate(&mut self, wanted: CertificateUse) {
+        let CertificateUse {
+            ingress,
+            host,
+            secret,
+        } = &wanted;
+        let (settings, name) = (&self.table.settings, &secret.name);
+        if host.is_empty()
+            && !self
+                .table
+                .unlisted
+                .may_set_certificate(settings, &secret.namespace)
+        {
+            let message = format_args!(
+                "Secret {name} is ignored for unlisted hosts: name a host, or have an administrator set \
+                 default-ssl-certificate or hostless-namespaces"
+            );
+            return self.warn(ingress, "CertificateConflict", message);
+        }
+        let entitled = match host.as_str() {
+            "" => settings.default_certificate.is_none(),
+            host => self.owns(ingress, host),
+        };
+        let chosen = self.table.certificates.entry(host.clone()).or_default();
+        if entitled && chosen.get_or_insert_with(|| secret.clone()) == secret {
+            self.table.certificate_uses.push(wanted);
+        } else {
+            let message =
+                format_args!("Secret {name} is ignored: the certificate for host {host:?} is set elsewhere");
+            self.warn(ingress, "CertificateConflict", message);
+        }
+    }
+
+    /// A host without a certificate gets its wildcard's, unless that belongs to an unrelated namespace.
+    pub fn inherit_certificates(&mut self) {
+        for (&host, &owner) in &self.ownership.owners {
+            let shared = self.own_wildcard(host, owner);
+            let mut inherited = shared.and_then(|wildcard| self.table.certificates.get(&wildcard)?.clone());
+            let certificate = self.table.certificates.entry(host.to_owned()).or_default();
+            if certificate.is_some() {
+                continue;
+            }
+            let private =
+                wildcard_for(host).and_then(|wildcard| self.private_wildcards.get(&(owner, wildcard)));
+            if let Some(private) = private {
+                inherited = Some(private.secret.clone());
+                self.table.certificate_uses.push(CertificateUse {
+                    ingress: private.ingress.clone(),
+                    host: host.to_owned(),
+                    secret: private.secret.clone(),
+                });
+            }
+            if inherited.is_some() {
+                *certificate = inherited;
+                self.secure_hosts.insert(host);
+            }
+        }
+    }
+
+    pub fn add_rules(&mut self, ingress: &'a Arc<Ingress>, options: &Arc<Options>) {
+        let Some(spec) = &ingress.spec else { return };
+        let chosen = self.table.settings.hostless_namespaces.as_ref();
+        if chosen.is_some_and(|chosen| !chosen.contains(namespace(ingress)))
+            && rule_hosts(ingress).all(str::is_empty)
+        {
+            let message =
+                "Unlisted hosts are not served: this namespace is not in the setting hostless-namespaces";
+            self.warn(ingress, "HostConflict", message);
+        }
+        let mut hosts = BTreeSet::from([""]);
+        for rule in spec.rules.iter().flatten() {
+            let host = rule.host.as_deref().unwrap_or_default();
+            if !self.may_use(ingress, host) {
+                continue;
+            }
+            if hosts.insert(host) {
+                self.table.sites.entry(host.to_owned()).or_default();
+            }
+            for path in rule.http.iter().flat_map(|http| &http.paths) {
+                self.add_path(ingress, options, host, path);
+            }
+        }
+        let Some(backend) = &spec.default_backend else {
+            return;
+        };
+        for host in hosts {
+            let route = self.route(ingress, options, host, Matcher::Any, Some(backend));
+            self.insert(host, "The default backend", route);
+        }
+    }
+
+    /// Serves the paths of an ACME solver, whoever owns their hosts.
+    pub fn add_challenges(&mut self, ingress: &Arc<Ingress>) {
+        let options = self.options(ingress);
+        for rule in ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten()) {
+            let host = rule.host.as_deref().unwrap_or_default();
+            for path in rule.http.iter().flat_map(|http| &http.paths) {
+                let matcher = Matcher::exact(path.path.as_deref().unwrap_or(ACME_CHALLENGES));
+                let route = Arc::new(self.route(ingress, &options, host, matcher, Some(&path.backend)));
+                self.table
+                    .challenges
+                    .entry(host.to_owned())
+                    .or_default()
+                    .push(route);
+            }
+        }
+    }
+
+    fn add_path(
+        &mut self,
+        ingress: &Arc<Ingress>,
+        options: &Arc<Options>,
+        host: &str,
+        rule: &HTTPIngressPath,
+    ) {
+        let path = rule.path.as_deref().unwrap_or("/");
+        let matcher = match rule.path_type.as_str() {
+            "Exact" => Ok(Matcher::exact(path)),
+            _ if options.use_regex || options.rewrite_target.is_some() => {
+                let factor = self.table.settings.limit_factor(namespace(ingress));
+                self.expressions
+                    .get(namespace(ingress), path, factor)
+                    .map(Matcher::Regex)
+            }
+            "Prefix" => Ok(Matcher::prefix(path)),
+            _ => Ok(Matcher::prefix(path.strip_suffix("/*").unwrap_or(path))),
+        };
+        let route = match matcher {
+            Ok(matcher) => self.route(ingress, options, host, matcher, Some(&rule.backend)),
+            Err(error) => {
+                let matcher = self.stand_in(ingress, path, &error);
+                self.route(ingress, options, host, matcher, None)
+            }
+        };
+        self.insert(host, format_args!("Path {path}"), route);
+    }
+
+    /// Keeps the requests meant for an unusable expression from reaching a less restricted rule.
+    fn stand_in(&mut self, ingress: &Ingress, path: &str, error: &ExpressionError) -> Matcher {
+        let mut literal = literal_prefix(path);
+        if path[literal.len()..].starts_with(['?', '*', '{']) {
+            // The last character is optional.
+            literal = &literal[..literal.floor_char_boundary(literal.len().saturating_sub(1))];
+        }
+        match error {
+            ExpressionError::Quota(_) => {
+                self.warn(
+                    ingress,
+                    "LimitExceeded",
+                    format_args!("Some paths get 503: {error}"),
+                );
+            }
+            _ => self.warn(
+                ingress,
+                "InvalidPath",
+                format_args!("Requests for {literal} get 503: {error}"),
+            ),
+        }
+        let rank = if restricts_access(ingress) { path } else { literal };
+        Matcher::Regex(Expression::literal(rank, literal))
+    }
+
+    fn route(
+        &mut self,
+        ingress: &Arc<Ingress>,
+        options: &Arc<Options>,
+        host: &str,
+        matcher: Matcher,
+        backend: Option<&IngressBackend>,
+    ) -> Route {
+        let owner = self
+            .ownership
+            .owners
+            .get(host)
+            .copied()
+            .unwrap_or(namespace(ingress));
+        let blocked = options.block.is_some() || self.blocked_hosts.contains(&(host, owner));
+        Route {
+            ingress: ingress.clone(),
+            matcher,
+            options: options.clone(),
+            backend: backend.and_then(|backend| self.backend(ingress, backend)),
+            redirect_to_https: options.force_ssl_redirect
+                || options.ssl_redirect && self.secure_hosts.contains(host),
+            blocked,
+        }
+    }
+
+    fn backend(&mut self, ingress: &Arc<Ingress>, backend: &IngressBackend) -> Option<Arc<Backend>> {
+        let Some(service) = &backend.service else {
+            self.warn(
+                ingress,
+                "BackendUnavailable",
+                "Resource backends are not supported",
+            );
+            return None;
+        };
+        let port = service.port.clone().unwrap_or_default();
+        let port = match port.name.filter(|name| !name.is_empty()) {
+            Some(name) => Port::Name(name),
+            None => Port::Number(port.number.unwrap_or_default()),
+        };
+        let entry = self
+            .table
+            .backends
+            .entry((Key::new(namespace(ingress), &service.name), port));
+        let backend =
+            entry.or_insert_with_key(|(service, port)| Arc::new(Backend::new(service.clone(), port.clone())));
+        self.table.backend_uses.push((ingress.clone(), backend.clone()));
+        Some(backend.clone())
+    }
+
+    /// Of equal rules the first wins. One without a host is kept behind the winner, which may not apply to every host.
+    fn insert(&mut self, host: &str, rule: impl Display, route: Route) {
+        let routes = match host {
+            "" => &mut self.table.hostless,
+            _ => &mut self.table.sites.entry(host.to_owned()).or_default().routes,
+        };
+        let precedence = route.matcher.precedence();
+        let start = routes.partition_point(|other| other.matcher.precedence() > precedence);
+        let end = routes.partition_point(|other| other.matcher.precedence() >= precedence);
+        if start < end {
+            let winner = Key::of(routes[start].ingress.as_ref());
+            let host = if host.is_empty() { "unlisted hosts" } else { host };
+            let message = format_args!("{rule} is ignored for {host}: Ingress {winner} has the same rule");
+            self.table.warnings.add(&route.ingress, "PathConflict", message);
+        }
+        if start == end || host.is_empty() {
+            routes.insert(end, Arc::new(route));
+        }
+    }
+
+    /// Lets a host fall back to its own namespace's rules without a host, and to no other namespace's.
+    pub fn finish(mut self) -> Table {
+        for (&host, &owner) in &self.ownership.owners {
+            // A host that appears only in `spec.tls` is protected too.
+            let is_blocked = self.blocked_hosts.contains(&(host, owner));
+            let wildcard = self.own_wildcard(host, owner);
+            if is_blocked || !wildcard.is_some_and(|wildcard| self.table.sites.contains_key(&wildcard)) {
+                self.table.sites.entry(host.to_owned()).or_default();
+            }
+            if let Some(site) = self.table.sites.get_mut(host) {
+                site.fallback = (!is_blocked).then(|| owner.to_owned());
+            }
+            if owner != NOBODY {
+                let owner = Owner {
+                    namespace: owner.to_owned(),
+                    is_named: self.ownership.named_by(host, owner).is_some(),
+                };
+                self.table.owners.insert(host.to_owned(), owner);
+            }
+        }
+        self.table
+    }
+}
