@@ -22,6 +22,7 @@ use tokio::sync::Semaphore;
 
 use super::authorizer_webhook::AuthorizerWebhook;
 use super::limits::BLOCKING_REVIEWS_MAX;
+use super::revoked::{self, RevokedUsers};
 use crate::outbound::kubeconfig::Remote;
 use crate::registry::Backend;
 
@@ -93,6 +94,7 @@ pub struct AuthorizerChain {
     abac: Option<Arc<Abac>>,
     decisions: Family<[(&'static str, String); 3], Counter>,
     blocked_threads: Semaphore,
+    revoked: RevokedUsers,
 }
 
 impl AuthorizerChain {
@@ -105,6 +107,7 @@ impl AuthorizerChain {
             abac: abac.map(Arc::new),
             decisions: Family::default(),
             blocked_threads: Semaphore::new(BLOCKING_REVIEWS_MAX),
+            revoked: RevokedUsers::default(),
         };
         let help = "Final decisions by authorizer";
         backend.metrics.registry().register(
@@ -171,10 +174,18 @@ impl AuthorizerChain {
         })
     }
 
+    /// Whether the user belongs to an expelled node.
+    pub(crate) fn is_revoked(&self, user: &UserInfo) -> bool {
+        self.revoked.contains(self.reader.as_ref(), &user.name)
+    }
+
     /// The first opinion in the chain; without one, the reasons of all authorizers.
     pub async fn decide(&self, request: &Attributes) -> Verdict {
         if request.user.in_group(MASTERS) {
             return (Decision::Allow, String::new()).into();
+        }
+        if self.is_revoked(&request.user) {
+            return (Decision::Deny, revoked::REASON.to_owned()).into();
         }
         let links = self.links.read().clone();
         let (mut reasons, mut error) = (Vec::new(), None);

@@ -8,6 +8,7 @@ mod issuer_keys;
 mod legacy_tokens;
 mod limits;
 pub(crate) mod review_client;
+mod revoked;
 mod token_webhook;
 mod tokens;
 

@@ -206,6 +206,7 @@ pub struct Event {
     /// The removed object, at the revision of this event.
     gone: OnceLock<Arc<Entry>>,
     frames: [OnceLock<Bytes>; FRAME_KINDS],
+    summary: OnceLock<Arc<Event>>,
 }
 
 /// Encodings worth keeping per event: they are the same for every watcher.
@@ -246,12 +247,25 @@ impl Event {
             new,
             gone: OnceLock::new(),
             frames: Default::default(),
+            summary: OnceLock::new(),
         }
     }
 
     /// The same change with a frame cache of its own.
     pub(super) fn for_watchers(&self) -> Arc<Self> {
         Arc::new(Self::new(self.revision, self.old.clone(), self.new.clone()))
+    }
+
+    /// The same change between reduced objects, made once for all watchers.
+    pub(crate) fn summary(&self, reduce: fn(&Entry) -> Arc<Entry>) -> Arc<Self> {
+        let make = || {
+            Self::new(
+                self.revision,
+                self.old.as_deref().map(reduce),
+                self.new.as_deref().map(reduce),
+            )
+        };
+        self.summary.get_or_init(|| Arc::new(make())).clone()
     }
 
     /// Fails if either state is unreadable.

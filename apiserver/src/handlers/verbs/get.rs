@@ -18,7 +18,10 @@ pub async fn serve(api: &Api, context: &Context, target: &Target) -> Result<Resp
             "the export parameter, deprecated since v1.14, is no longer supported",
         ));
     }
-    let entry = fetch(api, context, target).await?;
+    let mut entry = fetch(api, context, target).await?;
+    if super::pod_summary::applies(context, target) {
+        entry = super::pod_summary::of(&entry);
+    }
     object::respond_cached(&target.served, &entry, target.form, target.view)
 }
 

@@ -38,7 +38,10 @@ pub async fn serve(api: &Api, context: &Context, target: &Target) -> Result<Resp
         Err(Refusal::Status(status)) => return Err(status),
         Err(Refusal::Expired(after)) => return expired(&after, target),
     };
-    let (meta, listing) = meta(listing, &options, target);
+    let (meta, mut listing) = meta(listing, &options, target);
+    if super::pod_summary::applies(context, target) {
+        listing.entries = super::pod_summary::of_all(&listing.entries).await;
+    }
     list::respond(&target.served, listing.entries, &meta, target.form, target.view).await
 }
 

@@ -12,6 +12,7 @@ pub mod list;
 pub mod list_options;
 pub(super) mod owners;
 pub mod patch;
+mod pod_summary;
 mod privileged;
 pub mod rules;
 pub mod update;

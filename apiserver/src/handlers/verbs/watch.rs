@@ -12,8 +12,8 @@ use rand::Rng;
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::time::{Instant, Sleep};
 
-use super::Target;
 use super::list_options::ListOptions;
+use super::{Target, pod_summary};
 use crate::cache::entry::Event;
 use crate::cache::{Entry, Selection, Subscription};
 use crate::handlers::Api;
@@ -67,7 +67,10 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
             let events = api.metrics.watches.of(&target.served.info);
             let mut watch = Watch::new(target.served.clone(), subscription, framer, events, &options);
             watch.converting = converting;
-            watch.stream().left_stream()
+            watch.summarizes = pod_summary::applies(context, target);
+            let (authorizers, user) = (api.authorizers.clone(), context.user.clone());
+            let is_allowed = move |_: &Rope| std::future::ready(!authorizers.is_revoked(&user));
+            watch.stream().take_while(is_allowed).left_stream()
         }
         // As upstream: the stream opens, and says that it cannot go on.
         Err(status) => futures::stream::iter([framer.error(&status).into()]).right_stream(),
@@ -172,6 +175,8 @@ struct Watch {
     is_table: bool,
     /// `None`: objects are cached in the version asked for.
     converting: Option<Converting>,
+    /// Whether pods are sent as summaries.
+    summarizes: bool,
     /// An ERROR event was sent; the watch ends.
     has_failed: bool,
 }
@@ -205,6 +210,7 @@ impl Watch {
             next_bookmark: Box::pin(tokio::time::sleep_until(next_bookmark(end))),
             end,
             converting: None,
+            summarizes: false,
             has_failed: false,
         }
     }
@@ -256,6 +262,8 @@ impl Watch {
             && let Some(entry) = self.subscription.initial.get(self.shown)
         {
             let before = gathered.len();
+            let summary = self.summarizes.then(|| pod_summary::of(entry));
+            let entry = summary.as_ref().unwrap_or(entry);
             if let Err(status) = self.framer.initial(&self.served, entry, &mut gathered) {
                 return Some(self.framer.error(&status).into());
             }
@@ -308,6 +316,9 @@ impl Watch {
         }
         self.told = self.told.max(event.revision);
         let kind = self.selection.event(&event)?;
+        if self.summarizes {
+            event = event.summary(pod_summary::of);
+        }
         let frame = self.framer.event(&self.served, &event, kind);
         let frame = frame.unwrap_or_else(|status| Some(self.framer.error(&status)))?;
         self.events.sent(frame.len());

@@ -5,8 +5,12 @@
 mod auditing;
 mod authorizers;
 mod backend;
+mod connections;
 mod fairness;
 mod flags;
+mod nodes;
 mod permissions;
 mod server;
+mod stores;
 mod tokens;
+mod workers;
