@@ -60,7 +60,7 @@ pub fn run(command: &ConfigCommand) -> anyhow::Result<()> {
             let mut all = configuration::read_documents(old_config)?;
             configuration::to_current(&mut all);
             match new_config {
-                Some(path) => files::write_secret(path, &documents(&all))?,
+                Some(path) => files::write_private(path, &documents(&all))?,
                 None => print!("{}", documents(&all)),
             }
         }

@@ -2,10 +2,12 @@
 
 use std::fs::{self, File, Permissions};
 use std::io::{ErrorKind, Write};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
+use tempfile::NamedTempFile;
 
 /// Reads a text file; the error names it.
 pub fn read(path: &Path) -> anyhow::Result<String> {
@@ -22,37 +24,135 @@ pub fn write_public(path: &Path, text: &str) -> anyhow::Result<()> {
     replace(path, 0o644, |file| Ok(file.write_all(text.as_bytes())?))
 }
 
-/// Replaces a file atomically. The owner is kept, so that a running non-root service can read the new content.
+/// Writes a file at a path that the user named. It belongs to the caller, whoever owned the previous one.
+pub(crate) fn write_private(path: &Path, text: &str) -> anyhow::Result<()> {
+    replace_private(None, path, |file| Ok(file.write_all(text.as_bytes())?))
+}
+
+/// Replaces a file atomically. The owner is kept, so that a running non-root service can read the new content, unless
+/// another user could have created the previous file.
 pub fn replace(
     path: &Path,
     mode: u32,
     fill: impl FnOnce(&mut File) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    replace_staged(None, path, mode, fill)
+    commit([stage(None, path, mode, service_owner(path), fill)?])
 }
 
-/// As [`replace`], with the incomplete file in `staging`, which must be on the same file system.
-pub(crate) fn replace_staged(
+/// As [`write_private`]. The incomplete file is in `staging`, which must be on the same file system.
+pub(crate) fn replace_private(
+    staging: Option<&Path>,
+    path: &Path,
+    fill: impl FnOnce(&mut File) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    commit([stage(staging, path, 0o600, None, fill)?])
+}
+
+/// Replaces a key and its certificate. Both are on disk before either is renamed, so a full disk cannot split them.
+pub(crate) fn write_pair(key: (&Path, &str), cert: (&Path, &str)) -> anyhow::Result<()> {
+    let staged = |(path, text): (&Path, &str), mode| {
+        stage(None, path, mode, service_owner(path), |file| {
+            Ok(file.write_all(text.as_bytes())?)
+        })
+    };
+    commit([staged(key, 0o600)?, staged(cert, 0o644)?])
+}
+
+/// A complete temporary file and its destination.
+type Staged = (NamedTempFile, PathBuf);
+
+fn stage(
     staging: Option<&Path>,
     path: &Path,
     mode: u32,
+    owner: Option<(u32, u32)>,
     fill: impl FnOnce(&mut File) -> anyhow::Result<()>,
-) -> anyhow::Result<()> {
-    let write = || -> anyhow::Result<()> {
+) -> anyhow::Result<Staged> {
+    let write = || -> anyhow::Result<Staged> {
         let path = std::path::absolute(path)?;
         let parent = path.parent().context("not a file name")?;
         fs::create_dir_all(parent)?;
-        let mut staged = tempfile::NamedTempFile::new_in(staging.unwrap_or(parent))?;
+        let mut staged = NamedTempFile::new_in(staging.unwrap_or(parent))?;
         fill(staged.as_file_mut())?;
         staged.as_file().set_permissions(Permissions::from_mode(mode))?;
-        if let Ok(old) = fs::metadata(&path) {
-            std::os::unix::fs::fchown(staged.as_file(), Some(old.uid()), Some(old.gid()))?;
+        if let Some((user, group)) = owner {
+            std::os::unix::fs::fchown(staged.as_file(), Some(user), Some(group))?;
         }
         staged.as_file().sync_all()?;
-        staged.persist(&path)?;
-        Ok(File::open(parent)?.sync_all()?)
+        Ok((staged, path))
     };
     write().with_context(|| format!("write {}", path.display()))
+}
+
+fn commit<const N: usize>(staged: [Staged; N]) -> anyhow::Result<()> {
+    let mut paths = Vec::new();
+    for (file, path) in staged {
+        file.persist(&path)
+            .with_context(|| format!("write {}", path.display()))?;
+        paths.push(path);
+    }
+    for dir in paths.iter().filter_map(|path| path.parent()) {
+        File::open(dir)
+            .and_then(|dir| dir.sync_all())
+            .with_context(|| format!("sync {}", dir.display()))?;
+    }
+    Ok(())
+}
+
+/// The user and group of an existing file, if only root or the caller can have put it there.
+fn service_owner(path: &Path) -> Option<(u32, u32)> {
+    let old = fs::metadata(path).ok()?;
+    is_exclusive(std::path::absolute(path).ok()?.parent()?).then(|| (old.uid(), old.gid()))
+}
+
+/// Whether only root and the caller can create and rename entries in a directory.
+fn is_exclusive(dir: &Path) -> bool {
+    fs::metadata(dir).is_ok_and(|dir| {
+        let others = if dir.gid() == 0 { 0o002 } else { 0o022 };
+        [0, nix::unistd::geteuid().as_raw()].contains(&dir.uid()) && dir.mode() & others == 0
+    })
+}
+
+/// Whether another user created the entry in a directory that everyone can write, such as `/tmp`.
+pub(crate) fn is_planted(path: &Path) -> bool {
+    let is_shared = |dir: &Path| fs::metadata(dir).is_ok_and(|dir| dir.mode() & 0o1002 == 0o1002);
+    path.parent().is_some_and(is_shared)
+        && path
+            .symlink_metadata()
+            .is_ok_and(|file| file.uid() != nix::unistd::geteuid().as_raw())
+}
+
+/// A directory of ours, under a path that the owner of a directory above it cannot redirect.
+pub(crate) struct Pinned {
+    _open: File,
+    pub(crate) path: PathBuf,
+}
+
+impl Pinned {
+    /// Fails if the directory has already been exchanged for someone else's.
+    pub(crate) fn new(dir: &Path) -> anyhow::Result<Self> {
+        let open = File::open(dir).with_context(|| format!("open {}", dir.display()))?;
+        if dir.ancestors().all(is_exclusive) {
+            return Ok(Self {
+                _open: open,
+                path: dir.to_owned(),
+            });
+        }
+        // Unlike /proc/self, this also works in a child process.
+        let process = Path::new("/proc").join(fs::read_link("/proc/self").context("read /proc/self")?);
+        let path = process.join(format!("fd/{}", open.as_raw_fd()));
+        // A network file system may map the caller to another user, so compare with a new file.
+        let (own, found) = (
+            NamedTempFile::new_in(&path)?.as_file().metadata()?,
+            open.metadata()?,
+        );
+        ensure!(
+            own.uid() == found.uid() && !dir.is_symlink(),
+            "{} was replaced by another user",
+            dir.display()
+        );
+        Ok(Self { _open: open, path })
+    }
 }
 
 /// Removes a file if it exists.
@@ -80,4 +180,45 @@ pub fn name(path: &Path) -> &str {
     path.file_name()
         .and_then(|name| name.to_str())
         .unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn keeps_no_owner_in_a_shared_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+        fs::write(&path, "").unwrap();
+        for (mode, is_kept) in [(0o755, true), (0o1777, false)] {
+            fs::set_permissions(dir.path(), Permissions::from_mode(mode)).unwrap();
+            assert_eq!(service_owner(&path).is_some(), is_kept);
+        }
+    }
+
+    #[test]
+    fn replaces_a_link_instead_of_its_target() {
+        let dir = tempfile::tempdir().unwrap();
+        let (link, target) = (dir.path().join("link"), dir.path().join("target"));
+        fs::write(&target, "other").unwrap();
+        symlink(&target, &link).unwrap();
+        write_private(&link, "secret").unwrap();
+        assert!(!link.is_symlink() && read(&target).unwrap() == "other");
+    }
+
+    #[test]
+    fn pinned_directory_survives_an_exchange() {
+        let root = tempfile::tempdir().unwrap();
+        fs::set_permissions(root.path(), Permissions::from_mode(0o777)).unwrap();
+        let (dir, moved) = (root.path().join("scratch"), root.path().join("moved"));
+        fs::create_dir(&dir).unwrap();
+        let pinned = Pinned::new(&dir).unwrap();
+        fs::rename(&dir, &moved).unwrap();
+        fs::create_dir(&dir).unwrap();
+        write_secret(&pinned.path.join("key"), "secret").unwrap();
+        assert!(entries(&dir).is_empty() && moved.join("key").exists());
+    }
 }

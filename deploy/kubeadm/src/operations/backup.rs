@@ -63,6 +63,7 @@ fn list(settings: &Settings, reason: &str) -> Vec<(Timestamp, PathBuf)> {
     };
     files::entries(&settings.backup_dir())
         .into_iter()
+        .filter(|path| !files::is_planted(path))
         .filter_map(dated)
         .collect()
 }
@@ -108,11 +109,12 @@ pub fn take_and_prune(settings: &Settings, reason: &str) -> anyhow::Result<PathB
 /// Writes a backup to `path`.
 pub fn take(settings: &Settings, path: &Path) -> anyhow::Result<()> {
     let scratch = Scratch::beside(path)?;
+    let dir = files::Pinned::new(scratch.path())?;
     let keys = shared_keys::read(settings)?;
     let store = Store::of(settings);
     // A member that is cut off would serve an ever older snapshot and push good backups out.
     store.members().context("the store has no quorum")?;
-    store.save_snapshot(&scratch.path().join(SNAPSHOT))?;
+    store.save_snapshot(&dir.path.join(SNAPSHOT))?;
     ensure!(
         keys == shared_keys::read(settings)?,
         "the keys changed during the backup; run it again"
@@ -126,7 +128,7 @@ pub fn take(settings: &Settings, path: &Path) -> anyhow::Result<()> {
             servers,
             keys,
         },
-        scratch.path(),
+        &dir.path,
         path,
     )
 }
@@ -146,7 +148,7 @@ fn checksums(dir: &Path) -> anyhow::Result<String> {
 fn pack(manifest: &Manifest, dir: &Path, path: &Path) -> anyhow::Result<()> {
     files::write_secret(&dir.join(MANIFEST), &serde_json::to_string_pretty(manifest)?)?;
     std::fs::write(dir.join(CHECKSUMS), checksums(dir)?)?;
-    files::replace_staged(Some(dir), path, 0o600, |file| {
+    files::replace_private(Some(dir), path, |file| {
         let mut archive = tar::Builder::new(file);
         for name in [CHECKSUMS, MANIFEST, SNAPSHOT] {
             archive.append_path_with_name(dir.join(name), name)?;
