@@ -3,6 +3,9 @@
 //! The current file is published in a ConfigMap, sealed with a key derived from `sa.key`, which is never in the store.
 //! Each control node's agent copies it to disk. A rotation publishes three versions and, after each, waits until
 //! every API server reports that version's hash, so no server ever writes what another cannot read.
+//!
+//! Each version carries a growing generation in a comment, and a node refuses to go back to an earlier one. Files of
+//! Keelson 0.2, which copies the comment but does not write it, have generation 0.
 
 use std::time::Duration;
 
@@ -17,6 +20,7 @@ use kube::{Client, ResourceExt};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
+use crate::host::services;
 use crate::io::output::say;
 use crate::io::{files, yaml};
 use crate::model::encryption::{FILE, is_managed};
@@ -27,6 +31,7 @@ use crate::operations::cluster::{self, config_maps};
 
 pub const CONFIG_MAP: &str = "keelson-encryption";
 
+const GENERATION: &str = "# Generation ";
 const PAGE: u32 = 100;
 const CONCURRENT_WRITES: usize = 8;
 
@@ -41,7 +46,7 @@ pub fn ensure_file(settings: &Settings, encrypt: bool) -> anyhow::Result<()> {
         .into_iter()
         .chain([identity()])
         .collect();
-    files::write_secret(&path, &render(&providers))
+    files::write_secret(&path, &render(&providers, 0))
 }
 
 fn identity() -> Value {
@@ -56,12 +61,37 @@ fn new_provider() -> Value {
     json!({"secretbox": {"keys": [{"name": name, "secret": STANDARD.encode(secret)}]}})
 }
 
-fn render(providers: &[Value]) -> String {
-    let body = yaml::render(&json!({
+fn render(providers: &[Value], generation: i64) -> String {
+    let mut body = yaml::render(&json!({
         "apiVersion": "apiserver.config.k8s.io/v1", "kind": "EncryptionConfiguration",
         "resources": [{"resources": ["secrets"], "providers": providers}],
     }));
+    if generation > 0 {
+        body.insert_str(0, &format!("{GENERATION}{generation}\n"));
+    }
     format!("{}\n{body}", header(&body))
+}
+
+fn generation(text: &str) -> i64 {
+    text.lines()
+        .find_map(|line| line.strip_prefix(GENERATION)?.parse().ok())
+        .unwrap_or(0)
+}
+
+/// Whether a published file may replace the installed one. `in_use` is false on a node that is still joining.
+fn is_successor(installed: &str, published: &str, in_use: bool) -> anyhow::Result<bool> {
+    if generation(published) > 0 {
+        return Ok(generation(published) > generation(installed));
+    }
+    // Without a generation, accept only the next of the stages that 0.2's rotation publishes.
+    let (old, new) = (providers(installed)?, providers(published)?);
+    let (Some((last, rest)), Some(first)) = (old.split_last(), old.first()) else {
+        return Ok(true);
+    };
+    let adds = new.len() == old.len() + 1 && new.starts_with(&old);
+    let activates = *last != identity() && new.split_first() == Some((last, rest));
+    let drops = new == [first.clone(), identity()] && !old.starts_with(&new);
+    Ok(!in_use || adds || activates || drops)
 }
 
 fn header(body: &str) -> String {
@@ -140,7 +170,16 @@ pub async fn fetch(client: &Client, settings: &Settings) -> anyhow::Result<()> {
     );
     match files::read(&path) {
         Ok(old) if old == text => return Ok(()),
-        Ok(old) => require_unedited(&old)?,
+        Ok(old) => {
+            require_unedited(&old)?;
+            let in_use = !services::present(&settings.layout, &["kube-apiserver"]).is_empty();
+            ensure!(
+                is_successor(&old, &text, in_use)?,
+                "ConfigMap {CONFIG_MAP} holds older keys than {}, which is kept: delete the ConfigMap to publish \
+                 this file again or, if the whole store was set back, move the file away",
+                path.display()
+            );
+        }
         Err(_) => {}
     }
     files::write_secret(&path, &text)
@@ -153,13 +192,17 @@ pub async fn rotate(settings: &Settings) -> anyhow::Result<()> {
         "kubeadm does not manage this cluster's encryption configuration"
     );
     let client = api::admin(settings).await?;
+    fetch(&client, settings).await?;
     let mut current = published(&client, settings).await?;
     let text = unseal(settings, &current)?;
     wait_until_loaded(&client, settings, &text).await?;
     let [readable, active, only] = stages(&providers(&text)?, new_provider());
+    // The clock keeps the numbers growing even after a rotation by 0.2 has dropped them.
+    let mut number = generation(&text).max(jiff::Timestamp::now().as_second());
     let mut publish = async |what: &str, providers: &[Value]| {
         say("encryption", what);
-        let text = render(providers);
+        number += 1;
+        let text = render(providers, number);
         // The resource version makes one of two concurrent rotations stop here.
         let next = seal(settings, current.clone(), &text)?;
         current = config_maps(&client)
@@ -254,7 +297,7 @@ mod tests {
     fn servers_one_stage_apart_read_each_others_writes() {
         for old in [vec![identity()], vec![new_provider(), identity()]] {
             let new = new_provider();
-            let mut all = vec![providers(&render(&old)).unwrap()];
+            let mut all = vec![providers(&render(&old, 1)).unwrap()];
             all.extend(stages(&old, new.clone()));
             assert!(
                 all.windows(2)
@@ -266,6 +309,54 @@ mod tests {
 
     #[test]
     fn detects_an_edited_file() {
-        assert!(providers(&render(&[identity()]).replace("secrets", "configmaps")).is_err());
+        assert!(providers(&render(&[identity()], 0).replace("secrets", "configmaps")).is_err());
+    }
+
+    /// The files of two rotations, numbered from `first` on; 0 leaves them without generations.
+    fn history(start: Vec<Value>, first: i64) -> Vec<String> {
+        let mut lists = vec![start];
+        for _ in 0..2 {
+            lists.extend(stages(lists.last().unwrap(), new_provider()));
+        }
+        lists.dedup();
+        let number = |index: i64| {
+            if first == 0 || index == 0 {
+                0
+            } else {
+                first + index
+            }
+        };
+        lists
+            .iter()
+            .zip(0..)
+            .map(|(list, index)| render(list, number(index)))
+            .collect()
+    }
+
+    #[test]
+    fn accepts_each_next_stage_and_no_earlier_file() {
+        for start in [vec![identity()], vec![new_provider(), identity()]] {
+            for first in [0, 100] {
+                let files = history(start.clone(), first);
+                for (index, installed) in files.iter().enumerate().skip(1) {
+                    assert!(is_successor(&files[index - 1], installed, true).unwrap());
+                    for earlier in &files[..index] {
+                        assert!(
+                            !is_successor(installed, earlier, true).unwrap(),
+                            "{first} {index}"
+                        );
+                    }
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn rotation_without_generations_can_follow_one_with_them() {
+        let keys = [new_provider(), identity()];
+        let [readable, _, only] = stages(&keys, new_provider());
+        assert!(is_successor(&render(&keys, 7), &render(&readable, 0), true).unwrap());
+        // A joining node may have received its file before a whole rotation.
+        assert!(is_successor(&render(&keys, 0), &render(&only, 0), false).unwrap());
     }
 }
