@@ -1,6 +1,7 @@
 //! The cluster's certificates, with upstream's names, subjects and usages, and how they are issued.
 //!
-//! Keys are ECDSA P-256 unless configured otherwise. Existing files are kept, so an operator can supply a CA.
+//! Keys are ECDSA P-256 unless configured otherwise, except for the service account key. Existing files are kept, so an
+//! operator can supply a CA.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -13,7 +14,7 @@ use rcgen::{
     KeyUsagePurpose, PublicKeyData, RsaKeySize, SanType,
 };
 
-use crate::io::files::{read, write_public, write_secret};
+use crate::io::files::{read, write_pair, write_public, write_secret};
 use crate::model::cluster::Cluster;
 use crate::model::configuration::{KeyAlgorithm, or_seconds};
 use crate::model::settings::{Settings, split_endpoint};
@@ -22,6 +23,11 @@ use crate::model::settings::{Settings, split_endpoint};
 pub const LEAF_DAYS: i32 = 365;
 /// Default validity of a CA.
 pub const CA_DAYS: i32 = 3650;
+/// The user as which the API server calls kubelets.
+pub(crate) const KUBELET_CLIENT: &str = "kube-apiserver-kubelet-client";
+pub(crate) const STORE_CHECKER: &str = "kube-etcd-healthcheck-client";
+/// The CA of the dashboard, whose names are also the API server's.
+pub(crate) const DASHBOARD_CA: &str = "dashboard-ca";
 const DAY: u64 = 24 * 60 * 60;
 
 /// Key type and lifetimes of new certificates.
@@ -146,7 +152,6 @@ pub fn leaves(settings: &Settings) -> anyhow::Result<Vec<Leaf>> {
 /// The API server's serving and client certificates.
 fn api_leaves(settings: &Settings) -> anyhow::Result<Vec<Leaf>> {
     let client = Leaf::client;
-    let kubelet_client = subject("kube-apiserver-kubelet-client", &["kubeadm:cluster-admins"]);
     Ok(vec![
         Leaf {
             file: "apiserver",
@@ -156,7 +161,7 @@ fn api_leaves(settings: &Settings) -> anyhow::Result<Vec<Leaf>> {
             client: false,
             sans: server_sans(settings)?,
         },
-        client("apiserver-kubelet-client", "ca", kubelet_client),
+        client("apiserver-kubelet-client", "ca", subject(KUBELET_CLIENT, &[])),
         client(
             "front-proxy-client",
             "front-proxy-ca",
@@ -190,7 +195,7 @@ fn store_leaves(settings: &Settings) -> Vec<Leaf> {
     let checker = Leaf {
         file: "etcd/healthcheck-client",
         ca: "etcd/ca",
-        subject: subject("kube-etcd-healthcheck-client", &["system:masters"]),
+        subject: subject(STORE_CHECKER, &[]),
         server: false,
         client: true,
         sans: vec![],
@@ -235,11 +240,39 @@ pub struct Issued {
 
 /// Generates a CA if it is missing.
 pub fn ensure_ca(dir: &Path, file: &str, common_name: &str, policy: Policy) -> anyhow::Result<Made> {
+    ensure_ca_with(dir, file, common_name, policy, || policy.key())
+}
+
+/// Generates the dashboard's CA if it is missing. Its key is derived from the cluster CA's by a one-way function, so
+/// all control nodes have the same one without transferring it, also after a restore.
+pub(crate) fn ensure_dashboard_ca(dir: &Path, policy: Policy) -> anyhow::Result<Made> {
+    use aws_lc_rs::agreement::{ECDH_P256, PrivateKey};
+    use aws_lc_rs::encoding::{AsDer, Pkcs8V1Der};
+    use sha2::{Digest, Sha256};
+    ensure_ca_with(dir, DASHBOARD_CA, "keelson-dashboard-ca", policy, || {
+        let secret = read_key(dir, "ca")?.serialize_der();
+        let scalar = Sha256::new()
+            .chain_update(DASHBOARD_CA)
+            .chain_update(secret)
+            .finalize();
+        let der: Pkcs8V1Der<'_> = PrivateKey::from_private_key(&ECDH_P256, &scalar)?.as_der()?;
+        let der: &[u8] = der.as_ref();
+        Ok(KeyPair::try_from(der)?)
+    })
+}
+
+fn ensure_ca_with(
+    dir: &Path,
+    file: &str,
+    common_name: &str,
+    policy: Policy,
+    make_key: impl FnOnce() -> anyhow::Result<KeyPair>,
+) -> anyhow::Result<Made> {
     let (cert, key) = (dir.join(format!("{file}.crt")), dir.join(format!("{file}.key")));
     if cert.exists() {
         return Ok(Made::Existing);
     }
-    let pair = policy.key()?;
+    let pair = make_key()?;
     let mut params = CertificateParams::new(vec![common_name.to_owned()]).context("CA parameters")?;
     params.distinguished_name.push(DnType::CommonName, common_name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -274,8 +307,8 @@ pub fn ensure_leaf(dir: &Path, leaf: &Leaf, policy: Policy) -> anyhow::Result<Ma
 /// Replaces a certificate and its key.
 pub fn renew_leaf(dir: &Path, leaf: &Leaf, policy: Policy) -> anyhow::Result<()> {
     let issued = issue(dir, leaf, policy)?;
-    write_secret(&dir.join(format!("{}.key", leaf.file)), &issued.key)?;
-    write_public(&dir.join(format!("{}.crt", leaf.file)), &issued.cert)
+    let [key, cert] = ["key", "crt"].map(|ending| dir.join(format!("{}.{ending}", leaf.file)));
+    write_pair((&key, &issued.key), (&cert, &issued.cert))
 }
 
 /// Generates a key and has the leaf's CA in `dir` certify it.
@@ -362,12 +395,17 @@ fn validity(params: &mut CertificateParams, lifetime: Duration) {
     params.not_after = (now + lifetime).into();
 }
 
-/// Generates the service account key pair if it is missing.
+/// Generates the service account key pair if it is missing. RSA replaces the default algorithm, because some identity
+/// federations accept only RS256 tokens.
 pub fn ensure_service_account_key(dir: &Path, policy: Policy) -> anyhow::Result<Made> {
     if dir.join("sa.key").exists() {
         return Ok(Made::Existing);
     }
-    let pair = policy.key()?;
+    let algorithm = match policy.algorithm {
+        KeyAlgorithm::P256 => KeyAlgorithm::Rsa2048,
+        chosen => chosen,
+    };
+    let pair = Policy { algorithm, ..policy }.key()?;
     write_public(&dir.join("sa.pub"), &pair.public_key_pem())?;
     write_secret(&dir.join("sa.key"), &pair.serialize_pem())?;
     Ok(Made::New)
@@ -417,5 +455,38 @@ mod tests {
                 .unwrap();
             assert_eq!(name, leaf.subject.common_name);
         }
+    }
+
+    #[test]
+    fn no_certificate_file_has_a_group() {
+        for leaf in leaves(&crate::model::settings::tests::sample()).unwrap() {
+            assert!(leaf.subject.organizations.is_empty(), "{}", leaf.file);
+        }
+    }
+
+    #[test]
+    fn service_account_key_is_rsa_by_default() {
+        let dir = tempfile::tempdir().unwrap();
+        ensure_service_account_key(dir.path(), Policy::default()).unwrap();
+        assert!(
+            read_key(dir.path(), "sa")
+                .unwrap()
+                .is_compatible(&rcgen::PKCS_RSA_SHA256)
+        );
+    }
+
+    #[test]
+    fn control_nodes_derive_the_same_dashboard_ca() {
+        let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
+        let [first, second, foreign] = dirs.each_ref().map(tempfile::TempDir::path);
+        for dir in [first, foreign] {
+            ensure_ca(dir, "ca", "kubernetes", Policy::default()).unwrap();
+        }
+        fs::copy(first.join("ca.key"), second.join("ca.key")).unwrap();
+        let [first, second, foreign] = [first, second, foreign].map(|dir| {
+            ensure_dashboard_ca(dir, Policy::default()).unwrap();
+            read_key(dir, DASHBOARD_CA).unwrap().public_key_pem()
+        });
+        assert!(first == second && first != foreign);
     }
 }

@@ -59,13 +59,20 @@ impl Source {
     }
 }
 
-pub fn run(command: CertsCommand) -> anyhow::Result<()> {
+pub async fn run(command: CertsCommand) -> anyhow::Result<()> {
     match command {
         CertsCommand::CheckExpiration(paths) => print!(
             "{}",
             certs::render_expiration(&paths.layout(), jiff::Timestamp::now())?
         ),
-        CertsCommand::Renew { name, paths } => certs::renew(&paths.layout(), &name)?,
+        CertsCommand::Renew { name, paths } => {
+            let had_group = !certs::overprivileged(&paths.layout()).is_empty();
+            let renewed = certs::renew(&paths.layout(), &name);
+            if had_group {
+                crate::operations::rights::bind_after_renewal(&paths.layout()).await;
+            }
+            renewed?;
+        }
         CertsCommand::CertificateKey => println!("{}", crate::model::sealing::Key::generate().reveal()),
         CertsCommand::GenerateCsr {
             source,
@@ -106,7 +113,7 @@ fn generate_requests(settings: &Settings, kubeconfig_dir: Option<PathBuf>) -> an
         ensure!(!path.exists(), "{} already exists", path.display());
     }
     for (path, text) in &output {
-        files::write_secret(path, text)?;
+        files::write_private(path, text)?;
         println!("{}", path.display());
     }
     Ok(())

@@ -1,11 +1,12 @@
-//! Certificate expiry and renewal. A renewed certificate keeps its subject, names and usages.
+//! Certificate expiry and renewal. A renewed certificate keeps its subject, names and usages, except for
+//! the excess groups of earlier releases.
 //!
 //! The kubelet rotates its own certificate.
 
 use std::path::Path;
 
 use anyhow::{Context, bail};
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use keelson_base::kubeconfig::Kubeconfig;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -14,6 +15,7 @@ use crate::certificates::kubeconfig;
 use crate::certificates::pki::{self, CAS, Leaf, Policy, Subject, Validity};
 use crate::io::files::{read, write_public};
 use crate::io::output::{short_duration, table};
+use crate::model::addons::optional::{DASHBOARD, Optional};
 use crate::model::layout::Layout;
 use crate::model::settings::Settings;
 
@@ -133,11 +135,16 @@ fn entries(layout: &Layout) -> Vec<Entry> {
             entries.extend(
                 addon
                     .serves_tls
-                    .then(|| leaf(addon.unit, addon.unit, "ca", addon.unit)),
+                    .then(|| leaf(addon.unit, addon.unit, serving_ca(layout, &addon), addon.unit)),
             );
         }
     }
     entries
+}
+
+fn serving_ca(layout: &Layout, addon: &Optional) -> &'static str {
+    let has_own = *addon == DASHBOARD && external(layout, pki::DASHBOARD_CA) == "no";
+    if has_own { pki::DASHBOARD_CA } else { "ca" }
 }
 
 /// A CA's name: its file with dashes, `etcd-ca`.
@@ -280,7 +287,8 @@ pub fn embedded_certificate(path: &Path) -> anyhow::Result<String> {
 pub fn earliest_expiry(layout: &Layout) -> Option<Timestamp> {
     let leaves = entries(layout)
         .into_iter()
-        .filter_map(|entry| present(layout, &entry).ok()?);
+        .filter_map(|entry| present(layout, &entry).ok()?)
+        .filter(|pem| !is_renewed_daily(pem, Timestamp::now()));
     let cas = CAS
         .iter()
         .filter_map(|(file, _)| read(&layout.pki_file(&format!("{file}.crt"))).ok());
@@ -288,6 +296,20 @@ pub fn earliest_expiry(layout: &Layout) -> Option<Timestamp> {
         .chain(cas)
         .chain(embedded_certificate(&layout.conf("kubelet")).ok());
     all.filter_map(|pem| Some(Validity::of(&pem).ok()?.end)).min()
+}
+
+/// Whether this is a short-lived add-on certificate of a worker whose renewal is not overdue.
+fn is_renewed_daily(pem: &str, now: Timestamp) -> bool {
+    let is_addon = |leaf: Leaf| {
+        leaf.subject.organizations.iter().any(|group| {
+            group.starts_with("keelson:") && leaf.subject.common_name.starts_with(&format!("{group}:"))
+        })
+    };
+    let is_on_time = |validity: Validity| {
+        validity.end.duration_since(validity.start) < SignedDuration::from_hours(48)
+            && !validity.is_due(now - SignedDuration::from_hours(1))
+    };
+    Validity::of(pem).is_ok_and(is_on_time) && leaf_like(&embedded("", ""), pem).is_ok_and(is_addon)
 }
 
 /// Renews the certificates that are due and whose CA key is present. One failure does not stop the others.
@@ -302,9 +324,10 @@ pub fn renew_due(layout: &Layout, policy: Policy, now: Timestamp) -> anyhow::Res
             return Ok(());
         }
         tracing::info!(certificate = entry.name, "renewing certificate");
+        let leaf = leaf_like(entry, &old)?;
         match entry.file {
-            Some(_) => recertify(layout, &leaf_like(entry, &old)?, policy),
-            None => renew_one(layout, entry, &old, policy),
+            Some(_) if !has_excess_group(&leaf) => recertify(layout, &leaf, policy),
+            _ => renew_one(layout, entry, &old, policy),
         }
     };
     let mut outcome = Ok(());
@@ -315,6 +338,60 @@ pub fn renew_due(layout: &Layout, policy: Policy, now: Timestamp) -> anyhow::Res
         outcome = outcome.and(renew(entry).with_context(|| format!("renew {}", entry.name)));
     }
     outcome
+}
+
+/// Earlier releases put two users that need no group into an administrators' group.
+fn has_excess_group(leaf: &Leaf) -> bool {
+    let is_admin = |group: &String| ["kubeadm:cluster-admins", "system:masters"].contains(&group.as_str());
+    [pki::KUBELET_CLIENT, pki::STORE_CHECKER].contains(&leaf.subject.common_name.as_str())
+        && leaf.subject.organizations.iter().any(is_admin)
+}
+
+fn overprivileged_entries(layout: &Layout) -> impl Iterator<Item = (&'static Entry, String)> {
+    ENTRIES
+        .iter()
+        .filter_map(|entry| Some((entry, present(layout, entry).ok()??)))
+        .filter(|(entry, pem)| leaf_like(entry, pem).is_ok_and(|leaf| has_excess_group(&leaf)))
+}
+
+/// The names of the certificates that have a group which they do not need.
+pub(crate) fn overprivileged(layout: &Layout) -> Vec<&'static str> {
+    overprivileged_entries(layout)
+        .map(|(entry, _)| entry.name)
+        .collect()
+}
+
+/// Replaces the [`overprivileged`] certificates and their keys, except those of an external CA.
+pub(crate) fn replace_overprivileged(layout: &Layout, policy: Policy) -> anyhow::Result<()> {
+    let _lock = lock(layout)?;
+    overprivileged_entries(layout)
+        .filter(|(entry, _)| external(layout, entry.ca) == "no")
+        .try_for_each(|(entry, pem)| {
+            renew_one(layout, entry, &pem, policy).with_context(|| format!("replace {}", entry.name))
+        })
+}
+
+/// Generates or completes an add-on's serving certificate. Earlier releases had the cluster's CA sign the dashboard's,
+/// which made it valid for the API server; such a certificate is replaced with its key.
+pub(crate) fn ensure_serving(settings: &Settings, leaf: &Leaf) -> anyhow::Result<()> {
+    let (layout, policy) = (&settings.layout, Policy::of(&settings.cluster));
+    let _lock = lock(layout)?;
+    if leaf.ca == pki::DASHBOARD_CA {
+        pki::ensure_dashboard_ca(&layout.pki(), policy)?;
+        if is_from_cluster_ca(layout, leaf.file).unwrap_or(false) {
+            pki::renew_leaf(&layout.pki(), leaf, policy)?;
+        }
+    }
+    pki::ensure_leaf(&layout.pki(), leaf, policy)?;
+    add_missing_names(settings, leaf)
+}
+
+fn is_from_cluster_ca(layout: &Layout, file: &str) -> anyhow::Result<bool> {
+    let der = |file: &str| anyhow::Ok(pem::parse(read(&layout.pki_file(&format!("{file}.crt")))?)?);
+    let (cert, ca) = (der(file)?, der("ca")?);
+    let (_, cert) = X509Certificate::from_der(cert.contents())?;
+    let (_, ca) = X509Certificate::from_der(ca.contents())?;
+    Ok(cert.issuer().as_raw() == ca.subject().as_raw())
 }
 
 /// Serializes renewals until the result is dropped.
@@ -425,7 +502,10 @@ fn renew_one(layout: &Layout, entry: &Entry, old: &str, policy: Policy) -> anyho
     if external(layout, entry.ca) == "yes" {
         bail!("{}.key is missing: the CA is managed externally", entry.ca);
     }
-    let leaf = leaf_like(entry, old)?;
+    let mut leaf = leaf_like(entry, old)?;
+    if has_excess_group(&leaf) {
+        leaf.subject.organizations.clear();
+    }
     if entry.file.is_some() {
         return pki::renew_leaf(&layout.pki(), &leaf, policy);
     }
@@ -637,5 +717,63 @@ mod tests {
         assert_eq!(after_days(240), before);
         let after = after_days(245);
         assert!(after[0] != before[0] && after[1] != before[1] && after[2] == before[2]);
+    }
+
+    #[test]
+    fn every_renewal_drops_the_excess_group_and_the_key() {
+        const FILE: &str = "apiserver-kubelet-client";
+        let renewals: [fn(&Layout) -> anyhow::Result<()>; 3] = [
+            |layout| replace_overprivileged(layout, Policy::default()),
+            |layout| renew(layout, FILE),
+            |layout| {
+                renew_due(
+                    layout,
+                    Policy::default(),
+                    Timestamp::now() + SignedDuration::from_hours(24 * 300),
+                )
+            },
+        ];
+        for renewal in renewals {
+            let dir = tempfile::tempdir().unwrap();
+            let layout = made(dir.path());
+            let old = Leaf::client(
+                FILE,
+                "ca",
+                pki::subject(pki::KUBELET_CLIENT, &["kubeadm:cluster-admins"]),
+            );
+            pki::renew_leaf(&layout.pki(), &old, Policy::default()).unwrap();
+            let key = || read(&layout.pki_file("apiserver-kubelet-client.key")).unwrap();
+            let old_key = key();
+            assert_eq!(overprivileged(&layout), [FILE]);
+            renewal(&layout).unwrap();
+            assert!(overprivileged(&layout).is_empty() && key() != old_key);
+        }
+    }
+
+    #[test]
+    fn dashboard_certificate_of_the_cluster_ca_is_replaced_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let settings = Settings {
+            layout: made(dir.path()),
+            ..sample()
+        };
+        let (layout, leaf) = (&settings.layout, DASHBOARD.serving_leaf(&settings).unwrap());
+        pki::renew_leaf(
+            &layout.pki(),
+            &Leaf {
+                ca: "ca",
+                ..leaf.clone()
+            },
+            Policy::default(),
+        )
+        .unwrap();
+        let keys = [(); 3].map(|()| {
+            let key = read(&layout.pki_file("keelson-dashboard.key")).unwrap();
+            ensure_serving(&settings, &leaf).unwrap();
+            key
+        });
+        assert!(keys[0] != keys[1] && keys[1] == keys[2]);
+        assert!(!is_from_cluster_ca(layout, leaf.file).unwrap());
+        assert_eq!(serving_ca(layout, &DASHBOARD), pki::DASHBOARD_CA);
     }
 }

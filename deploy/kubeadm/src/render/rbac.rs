@@ -2,16 +2,23 @@
 
 use serde_json::{Value, json};
 
+use crate::certificates::pki;
 use crate::model::addons::{self, Addon};
 use crate::model::token::NODE_TOKEN_GROUP;
 
 const GROUP: &str = "rbac.authorization.k8s.io";
-const JOINING: Subject = ("Group", NODE_TOKEN_GROUP);
-const NODES: Subject = ("Group", "system:nodes");
+const JOINING: Subject<'static> = ("Group", NODE_TOKEN_GROUP);
+const NODES: Subject<'static> = ("Group", "system:nodes");
 const SYSTEM: Option<&str> = Some("kube-system");
 
+pub(crate) const DNS_POLICY: &str = "keelson-cluster-dns";
+
+/// Keelson's API server denies everything to the nodes and add-ons that are bound to this role.
+const REVOKED: &str = "keelson:revoked";
+const EXPELLED_LABEL: &str = "keelson.io/expelled";
+
 /// Kind and name.
-type Subject = (&'static str, &'static str);
+type Subject<'a> = (&'a str, &'a str);
 
 /// Binds the group of `admin.conf`. Unlike `system:masters`, this access can be revoked.
 pub fn admins() -> Value {
@@ -20,6 +27,16 @@ pub fn admins() -> Value {
         "kubeadm:cluster-admins",
         "cluster-admin",
         &[("Group", "kubeadm:cluster-admins")],
+    )
+}
+
+/// Lets the API server call kubelets, and nothing else.
+pub(crate) fn kubelet_client() -> Value {
+    binding(
+        None,
+        "kubeadm:apiserver-kubelet-client",
+        "system:kubelet-api-admin",
+        &[("User", pki::KUBELET_CLIENT)],
     )
 }
 
@@ -127,7 +144,17 @@ pub fn addon_rules(addon: Addon, shared: bool) -> Vec<Value> {
             ),
         ]
         .concat(),
-        _ => grant(None, addon.group, &[rule("", &["nodes"], &read)], &to).into(),
+        _ => [
+            grant(None, addon.group, &[rule("", &["nodes"], &read)], &to),
+            // Events about Nodes are in this namespace.
+            grant(
+                Some("default"),
+                addon.group,
+                &[rule("", &["events"], &["create", "patch"])],
+                &to,
+            ),
+        ]
+        .concat(),
     }
 }
 
@@ -148,33 +175,115 @@ pub fn network_policy_rules(enforced: bool) -> [Value; 2] {
 
 /// Confines a worker's DNS process to the EndpointSlice that serves its own node, which RBAC cannot express.
 pub fn dns_policy() -> [Value; 2] {
-    let (name, version, group) = (
-        "keelson-cluster-dns",
-        "admissionregistration.k8s.io/v1",
-        addons::DNS.group,
-    );
     let own_name =
         "(request.operation == 'DELETE' ? oldObject : object).metadata.name == 'kube-dns-' + variables.node";
     let own_node = "request.operation == 'DELETE' || \
         object.metadata.labels['kubernetes.io/service-name'] == 'kube-dns' && object.endpoints.all(e, \
         e.nodeName == variables.node && e.hints.forNodes.map(n, n.name) == [variables.node])";
+    // The owner makes the garbage collector remove the slice of a Node that does not exist.
+    let one_address = "request.operation == 'DELETE' || \
+        object.addressType != 'FQDN' && object.endpoints.map(e, size(e.addresses)) == [1] && \
+        has(object.metadata.ownerReferences) && \
+        object.metadata.ownerReferences.map(o, [o.apiVersion, o.kind, o.name]) == [['v1', 'Node', variables.node]]";
     let message = "cluster-dns may only publish the kube-dns endpoint of its own node";
+    let is_worker = format!("request.userInfo.username.startsWith('{}:')", addons::DNS.group);
     let spec = json!({
-        "matchConstraints": {"resourceRules": [{
-            "apiGroups": ["discovery.k8s.io"], "apiVersions": ["v1"], "resources": ["endpointslices"],
-            "operations": ["CREATE", "UPDATE", "DELETE"],
-        }]},
-        "matchConditions": [{"name": "dns", "expression": format!("request.userInfo.username.startsWith('{group}:')")}],
+        "matchConstraints": {"resourceRules": [slice_writes(&["CREATE", "UPDATE", "DELETE"])]},
+        "matchConditions": [{"name": "dns", "expression": is_worker}],
         "variables": [{"name": "node", "expression": "request.userInfo.username.split(':')[2]"}],
-        "validations": [{"expression": own_name, "message": message}, {"expression": own_node, "message": message}],
+        "validations": ([own_name, own_node, one_address].map(|check| json!({"expression": check, "message": message}))),
     });
+    policy(DNS_POLICY, &spec, None)
+}
+
+/// Compares the address in a worker's DNS slice with its Node's. The policy runs once for each Node, so it selects only
+/// slices with the label that [`dns_policy`] requires.
+pub(crate) fn dns_address_policy() -> [Value; 2] {
+    let is_own_node = format!(
+        "request.userInfo.username == '{}:' + params.metadata.name",
+        addons::DNS.group
+    );
+    let spec = json!({
+        "paramKind": {"apiVersion": "v1", "kind": "Node"},
+        "matchConstraints": {
+            "resourceRules": [slice_writes(&["CREATE", "UPDATE"])],
+            "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "kube-system"}},
+            "objectSelector": {"matchLabels": {"kubernetes.io/service-name": "kube-dns"}},
+        },
+        "matchConditions": [{"name": "own-node", "expression": is_own_node}],
+        "validations": [{
+            "expression": "has(params.status.addresses) && object.endpoints.all(e, e.addresses.all(address, \
+                params.status.addresses.exists(own, own.address == address)))",
+            "message": "cluster-dns may only publish an address that its Node reports",
+        }],
+    });
+    policy("keelson-cluster-dns-address", &spec, Some(json!({})))
+}
+
+/// The name of the ClusterRoleBinding that marks a node as expelled.
+pub(crate) fn expulsion_name(node: &str) -> String {
+    format!("{REVOKED}:{node}")
+}
+
+/// Revokes all identities of a worker. Upstream's API server ignores the binding, so a policy also keeps the node from
+/// registering and from getting certificates.
+pub(crate) fn expulsion(node: &str) -> Vec<Value> {
+    let addons = addons::ALL.into_iter().chain(addons::optional_on_workers());
+    let users: Vec<String> = addons
+        .map(|addon| addon.worker_user(node))
+        .chain([format!("system:node:{node}")])
+        .collect();
+    let subjects = Vec::from_iter(users.iter().map(|user| ("User", user.as_str())));
+    let mut revocation = binding(None, &expulsion_name(node), REVOKED, &subjects);
+    revocation["metadata"]["labels"] = json!({EXPELLED_LABEL: "true"});
+    // No API has this resource. With the rule, only those who hold every right can bind the role.
+    let [role, _] = grant(
+        None,
+        REVOKED,
+        &[rule("keelson.io", &["revocations"], &["use"])],
+        &[],
+    );
+    let creates = |group: &str, resource: &str| json!({"apiGroups": [group], "apiVersions": ["*"], "resources": [resource], "operations": ["CREATE"]});
+    let spec = json!({
+        "paramKind": {"apiVersion": format!("{GROUP}/v1"), "kind": "ClusterRoleBinding"},
+        "matchConstraints": {"resourceRules": [
+            creates("", "nodes"), creates("certificates.k8s.io", "certificatesigningrequests"),
+        ]},
+        "matchConditions": [{"name": "node", "expression": "request.userInfo.username.startsWith('system:node:')"}],
+        "validations": [{
+            "expression": "!has(params.subjects) || params.subjects.all(s, s.name != request.userInfo.username)",
+            "message": "this node was expelled from the cluster",
+        }],
+    });
+    let selector = json!({"matchLabels": {EXPELLED_LABEL: "true"}});
     [
-        json!({"apiVersion": version, "kind": "ValidatingAdmissionPolicy", "metadata": {"name": name}, "spec": spec}),
-        json!({
-            "apiVersion": version, "kind": "ValidatingAdmissionPolicyBinding", "metadata": {"name": name},
-            "spec": {"policyName": name, "validationActions": ["Deny"]},
-        }),
+        [role, revocation],
+        policy("keelson-expelled-nodes", &spec, Some(selector)),
     ]
+    .concat()
+}
+
+fn slice_writes(operations: &[&str]) -> Value {
+    json!({
+        "apiGroups": ["discovery.k8s.io"], "apiVersions": ["v1"], "resources": ["endpointslices"],
+        "operations": operations,
+    })
+}
+
+/// An admission policy, and a binding that enforces it for each parameter object that the selector finds.
+fn policy(name: &str, spec: &Value, parameters: Option<Value>) -> [Value; 2] {
+    let version = "admissionregistration.k8s.io/v1";
+    let mut binding = json!({"policyName": name, "validationActions": ["Deny"]});
+    if let Some(selector) = parameters {
+        binding["paramRef"] = json!({"selector": selector, "parameterNotFoundAction": "Allow"});
+    }
+    [
+        ("ValidatingAdmissionPolicy", spec),
+        ("ValidatingAdmissionPolicyBinding", &binding),
+    ]
+    .map(
+        |(kind, spec)| json!({"apiVersion": version, "kind": kind, "metadata": {"name": name}, "spec": spec}),
+    )
 }
 
 fn rule(group: &str, resources: &[&str], verbs: &[&str]) -> Value {
@@ -194,7 +303,7 @@ fn role_kind(namespace: Option<&str>) -> &'static str {
 }
 
 /// A role, and a binding of the same name.
-fn grant(namespace: Option<&str>, name: &str, rules: &[Value], to: &[Subject]) -> [Value; 2] {
+fn grant(namespace: Option<&str>, name: &str, rules: &[Value], to: &[Subject<'_>]) -> [Value; 2] {
     let role = json!({
         "apiVersion": format!("{GROUP}/v1"), "kind": role_kind(namespace),
         "metadata": {"name": name, "namespace": namespace}, "rules": rules,
@@ -202,7 +311,7 @@ fn grant(namespace: Option<&str>, name: &str, rules: &[Value], to: &[Subject]) -
     [role, binding(namespace, name, name, to)]
 }
 
-fn binding(namespace: Option<&str>, name: &str, role: &str, to: &[Subject]) -> Value {
+fn binding(namespace: Option<&str>, name: &str, role: &str, to: &[Subject<'_>]) -> Value {
     let subjects: Value = to
         .iter()
         .map(|(kind, name)| json!({"apiGroup": GROUP, "kind": kind, "name": name}))
