@@ -1,8 +1,10 @@
 //! The units of the optional add-ons.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::Path;
 
 use super::{Sandbox, Unit, text};
+use crate::io::output::warn;
 use crate::model::addons::optional::{self, Optional};
 use crate::model::configuration::with_extra_args;
 use crate::model::service_manager::ServiceManager;
@@ -59,12 +61,33 @@ pub fn unit(settings: &Settings, addon: &Optional) -> Unit {
             .owns
             .extend((flag == "--state-dir").then(|| dir.to_owned()));
     }
+    hide_backups(settings, addon, &flags, &mut sandbox);
     Unit {
         after: vec![super::BALANCER],
         // Killed after ordinary pods, but before the components that the node needs.
         oom_score: -500,
         sandbox: (!layout.is_local()).then_some(sandbox),
         ..super::unit(settings, addon.unit, addon.description, flags)
+    }
+}
+
+/// Backups hold the CA keys. A directory that also holds the add-on's own files cannot be hidden from it.
+fn hide_backups(settings: &Settings, addon: &Optional, flags: &[String], sandbox: &mut Sandbox) {
+    let dir = settings.backup_dir();
+    if !settings.node.control_plane || sandbox.hides.contains(&text(&dir)) {
+        return;
+    }
+    let mut values = flags
+        .iter()
+        .filter_map(|flag| Some(Path::new(flag.split_once('=')?.1)));
+    if values.any(|path| path.starts_with(&dir)) || settings.bin_dir.starts_with(&dir) {
+        warn(format!(
+            "{} has files in {}, which therefore cannot be hidden from it: give backups a directory of their own",
+            addon.unit,
+            dir.display()
+        ));
+    } else {
+        sandbox.hides.push(text(&dir));
     }
 }
 
@@ -90,7 +113,8 @@ fn metrics(settings: &Settings) -> Vec<String> {
 }
 
 fn local_storage(settings: &Settings, sandbox: &mut Sandbox) -> Vec<String> {
-    sandbox.capabilities = vec!["CAP_DAC_OVERRIDE", "CAP_FOWNER"];
+    // Project quotas need CAP_SYS_ADMIN. The system call filter still forbids mounts.
+    sandbox.capabilities = vec!["CAP_DAC_OVERRIDE", "CAP_FOWNER", "CAP_SYS_ADMIN"];
     let dir = settings.layout.addon_data(optional::LOCAL_STORAGE.name);
     let mut flags = vec![node_ip(settings), format!("--data-dir={}", text(&dir))];
     flags.extend(controller(settings));
@@ -160,4 +184,22 @@ pub fn dashboard_address(settings: &Settings) -> SocketAddr {
         settings.node.address
     };
     SocketAddr::new(address, 10443)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hides_the_configured_backup_directory_unless_the_addon_needs_it() {
+        let mut settings = crate::model::settings::tests::sample();
+        settings.layout = crate::model::layout::Layout::default();
+        for (dir, is_hidden) in [("/srv/backups", true), ("/var/lib", false)] {
+            settings.cluster.keelson.backup.directory = Some(dir.into());
+            for addon in [optional::LOCAL_STORAGE, optional::LOGS] {
+                let hides = unit(&settings, &addon).sandbox.unwrap().hides;
+                assert_eq!(hides.iter().any(|path| path == dir), is_hidden, "{dir}");
+            }
+        }
+    }
 }
