@@ -14,7 +14,7 @@ use crate::io::yaml;
 use crate::model::addons::optional::{self, Optional};
 use crate::model::settings::Settings;
 use crate::operations::addons::switch::{self, State};
-use crate::operations::addons::{manifest, selection};
+use crate::operations::addons::{manifest, placement, selection};
 use crate::operations::{api, status};
 use crate::render::units;
 
@@ -29,7 +29,14 @@ pub enum AddonCommand {
         output: Output,
     },
     /// Start add-ons on the whole cluster
-    Enable(SwitchArgs),
+    Enable {
+        #[command(flatten)]
+        switch: SwitchArgs,
+        /// Limit the ingress, and with it the TLS keys, to the control nodes and the workers with these labels, such as
+        /// node-restriction.kubernetes.io/ingress=true. An empty value lifts the limit [default: unchanged]
+        #[arg(long)]
+        node_selector: Option<String>,
+    },
     /// Stop add-ons on the whole cluster and delete their API objects; settings and volumes are kept
     Disable(SwitchArgs),
 }
@@ -53,12 +60,23 @@ fn addon_name() -> impl TypedValueParser<Value = Optional> {
 pub async fn run(command: AddonCommand) -> anyhow::Result<()> {
     match command {
         AddonCommand::List { paths, output } => list(&connect(&paths).await?.1, output).await?,
-        AddonCommand::Enable(SwitchArgs {
-            names,
-            paths,
-            timeout,
-        }) => {
+        AddonCommand::Enable {
+            switch:
+                SwitchArgs {
+                    names,
+                    paths,
+                    timeout,
+                },
+            node_selector,
+        } => {
             let (settings, client) = connect(&paths).await?;
+            if let Some(selector) = &node_selector {
+                anyhow::ensure!(
+                    names == [optional::INGRESS],
+                    "--node-selector applies to the ingress add-on alone"
+                );
+                placement::choose(&client, selector).await?;
+            }
             switch::enable(&client, &settings, &names).await?;
             for addon in &names {
                 say(
@@ -110,9 +128,12 @@ async fn list(client: &Client, output: Output) -> anyhow::Result<()> {
         status::gather(client).await?,
     );
     let mut rows = vec![["NAME", "STATE", "RUNNING", "DESCRIPTION"].map(str::to_owned)];
-    let mut entries = Vec::new();
+    let (mut entries, placement) = (Vec::new(), placement::fetch(client).await?);
     for addon in optional::ALL {
-        let (enabled, nodes) = (enabled.contains(&addon), switch::states(&addon, &status));
+        let (enabled, nodes) = (
+            enabled.contains(&addon),
+            switch::chosen_states(&addon, &status, &placement),
+        );
         let running = nodes.values().filter(|state| **state == State::Running).count();
         let (state, wanted) = if enabled {
             ("enabled", nodes.len())

@@ -1,8 +1,10 @@
 //! The essential add-ons and their identities.
 
 pub mod optional;
+pub(crate) mod placement;
 
 use crate::model::cluster::Cluster;
+use crate::model::configuration::Arg;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Addon {
@@ -13,6 +15,34 @@ pub struct Addon {
     pub user: &'static str,
     /// The group on workers, where the user is `GROUP:NODE`.
     pub group: &'static str,
+}
+
+impl Addon {
+    /// The add-on's user on a worker.
+    pub(crate) fn worker_user(self, node: &str) -> String {
+        format!("{}:{node}", self.group)
+    }
+}
+
+/// The identities of the optional add-ons that workers can run.
+pub(crate) fn optional_on_workers() -> impl Iterator<Item = Addon> {
+    optional::ALL
+        .into_iter()
+        .filter(|addon| addon.on_workers)
+        .filter_map(|addon| addon.identity)
+}
+
+/// The API server's environment variable that hides pod environments from the add-ons that watch all pods. Upstream's
+/// server ignores it.
+pub(crate) fn pod_summary_groups() -> Arg {
+    let groups = [Some(NETWORK), optional::LOGS.identity]
+        .into_iter()
+        .flatten()
+        .map(|addon| addon.group);
+    Arg {
+        name: "KEELSON_POD_SUMMARY_GROUPS".to_owned(),
+        value: Vec::from_iter(groups).join(","),
+    }
 }
 
 pub const PROXY: Addon = Addon {

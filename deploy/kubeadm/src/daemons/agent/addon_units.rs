@@ -6,8 +6,8 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
 use crate::certificates::kubeconfig;
-use crate::certificates::pki::{self, Policy};
-use crate::host::{certs, services};
+use crate::certificates::pki;
+use crate::host::{certs, hardening, services};
 use crate::io::files;
 use crate::model::addons::optional::{self, Optional};
 use crate::model::settings::Settings;
@@ -58,9 +58,7 @@ async fn prepare(client: &Client, settings: &Settings, addon: &Optional) -> anyh
         file.display()
     );
     if addon.serves_tls {
-        let leaf = addon.serving_leaf(settings)?;
-        pki::ensure_leaf(&settings.layout.pki(), &leaf, Policy::of(&settings.cluster))?;
-        certs::add_missing_names(settings, &leaf)?;
+        certs::ensure_serving(settings, &addon.serving_leaf(settings)?)?;
     }
     match addon.identity {
         None => Ok(()),
@@ -93,7 +91,11 @@ fn start(settings: &Settings, addons: &[Optional]) -> anyhow::Result<()> {
     services::prepare(manager, &changed)?;
     for unit in &changed {
         tracing::info!(unit = unit.name, "starting an add-on");
-        files::write_public(&services::unit_file(layout, unit.name), &units::render(unit))?;
+        hardening::write_config(
+            settings,
+            &services::unit_file(layout, unit.name),
+            &units::render(unit),
+        )?;
     }
     services::start(
         manager,

@@ -1,19 +1,22 @@
 //! Approves and signs workers' requests for add-on certificates. Every control node does; the first write wins.
 
+use anyhow::{Context, anyhow};
 use futures::TryStreamExt;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest as Csr;
+use k8s_openapi::api::core::v1::Node;
 use kube::api::{Api, Patch, PatchParams};
 use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Client, ResourceExt};
 use serde_json::json;
 
-use crate::certificates::pki::{self, Policy};
-use crate::model::addons;
+use crate::certificates::pki::{self, Leaf};
 use crate::model::settings::Settings;
-use crate::operations::addons::credentials;
-use crate::operations::api;
-use crate::render::rbac;
+use crate::operations::addons::{credentials, placement};
+use crate::operations::{expulsion, rights};
+
+/// The certificate that a request gets, or why it gets none.
+type Review = anyhow::Result<(Leaf, rcgen::PublicKey)>;
 
 /// Handles requests until the watch fails.
 pub async fn run(client: &Client, settings: &Settings) -> anyhow::Result<()> {
@@ -21,35 +24,33 @@ pub async fn run(client: &Client, settings: &Settings) -> anyhow::Result<()> {
     let ours = watcher::Config::default().fields(&format!("spec.signerName={}", credentials::SIGNER));
     let mut requests = std::pin::pin!(watcher(api.clone(), ours).applied_objects());
     while let Some(csr) = requests.try_next().await? {
-        let conditions = csr
-            .status
-            .as_ref()
-            .and_then(|status| status.conditions.as_deref())
-            .unwrap_or_default();
-        if credentials::certificate(&csr).is_some()
-            || conditions.iter().any(|condition| condition.type_ != "Approved")
-        {
+        if credentials::certificate(&csr).is_some() || credentials::refusal(&csr).is_some() {
             continue;
         }
-        let checked = credentials::entitlement(&csr.spec).and_then(|leaf| {
-            let request =
-                rcgen::CertificateSigningRequestParams::from_pem(str::from_utf8(&csr.spec.request.0)?)?;
-            Ok((leaf, request.public_key))
-        });
-        let decision = |kind: &str, message: String| json!({"conditions": [{"type": kind, "status": "True", "reason": "NodeAddon", "message": message}]});
-        let (subresource, status) = match (checked, conditions.is_empty()) {
-            (Err(_), false) => continue,
-            (Err(error), true) => ("approval", decision("Denied", error.to_string())),
-            (Ok(_), true) => (
+        let mut conditions = csr
+            .status
+            .clone()
+            .and_then(|status| status.conditions)
+            .unwrap_or_default();
+        let is_approved = !conditions.is_empty();
+        let mut decide = |kind: &str, message: String| {
+            let condition =
+                json!({"type": kind, "status": "True", "reason": "NodeAddon", "message": message});
+            conditions.push(serde_json::from_value(condition)?);
+            anyhow::Ok(json!({"conditions": conditions}))
+        };
+        let (subresource, status) = match (review(client, &csr).await?, is_approved) {
+            (Err(error), true) => ("status", decide("Failed", error.to_string())?),
+            (Err(error), false) => ("approval", decide("Denied", error.to_string())?),
+            (Ok(_), false) => (
                 "approval",
-                decision("Approved", "requested by the add-on's node".to_owned()),
+                decide("Approved", "requested by the add-on's node".to_owned())?,
             ),
-            (Ok((leaf, key)), false) => {
-                if leaf.file == addons::DNS.conf {
-                    // No worker gets this identity before the policy that confines it exists.
-                    api::ensure_all(client, &rbac::dns_policy()).await?;
-                }
-                let pem = pki::sign(&settings.layout.pki(), &leaf, &key, Policy::of(&settings.cluster))?;
+            (Ok((leaf, key)), true) => {
+                // No worker gets an identity before the policies that confine it exist.
+                rights::confine(client, leaf.file).await?;
+                let policy = credentials::worker_policy(&settings.cluster);
+                let pem = pki::sign(&settings.layout.pki(), &leaf, &key, policy)?;
                 ("status", json!({"certificate": ByteString(pem.into_bytes())}))
             }
         };
@@ -64,4 +65,39 @@ pub async fn run(client: &Client, settings: &Settings) -> anyhow::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Fails only if the API does, so that no request can stop the signer.
+async fn review(client: &Client, csr: &Csr) -> anyhow::Result<Review> {
+    let (node, leaf, key) = match parse(csr) {
+        Ok(parsed) => parsed,
+        Err(error) => return Ok(Err(error)),
+    };
+    Ok(if expulsion::is_expelled(client, node).await? {
+        Err(anyhow!("node {node} was expelled"))
+    } else if Api::<Node>::all(client.clone())
+        .get_metadata_opt(node)
+        .await?
+        .is_none()
+    {
+        Err(anyhow!("Node {node} does not exist"))
+    } else if !placement::fetch(client).await?.admits(leaf.file, node) {
+        Err(anyhow!("Node {node} does not match the add-on's node selector"))
+    } else {
+        Ok((leaf, key))
+    })
+}
+
+fn parse(csr: &Csr) -> anyhow::Result<(&str, Leaf, rcgen::PublicKey)> {
+    let leaf = credentials::entitlement(&csr.spec)?;
+    let node = csr
+        .spec
+        .username
+        .as_deref()
+        .and_then(|user| user.strip_prefix("system:node:"));
+    let node = node
+        .filter(|node| keelson_machinery::names::is_dns1123_subdomain(node).is_empty())
+        .context("the requester's node name is invalid")?;
+    let request = rcgen::CertificateSigningRequestParams::from_pem(str::from_utf8(&csr.spec.request.0)?)?;
+    Ok((node, leaf, request.public_key))
 }

@@ -15,20 +15,31 @@ use crate::certificates::pki::{self, Issued, Leaf, Policy};
 use crate::host::certs;
 use crate::io::files;
 use crate::model::addons::optional::{self, Optional};
-use crate::model::addons::{Addon, enabled};
+use crate::model::addons::{Addon, enabled, optional_on_workers};
+use crate::model::cluster::Cluster;
 use crate::model::settings::{Settings, split_endpoint};
 
 /// The `signerName` of add-on certificates.
 pub const SIGNER: &str = "keelson.io/node-addon";
 
 const SIGNING_TIMEOUT: Duration = Duration::from_secs(25);
+const LIFETIME_MAX: Duration = Duration::from_secs(24 * 3600);
+
+/// The policy for the certificates of add-ons on workers. They can be short-lived only if agents renew them.
+pub(crate) fn worker_policy(cluster: &Cluster) -> Policy {
+    let mut policy = Policy::of(cluster);
+    if !cluster.keelson.certificate_renewal.disabled {
+        policy.leaf = policy.leaf.min(LIFETIME_MAX);
+    }
+    policy
+}
 
 impl Addon {
     fn leaf(self, node: &str) -> Leaf {
         Leaf::client(
             self.conf,
             "ca",
-            pki::subject(format!("{}:{node}", self.group), &[self.group]),
+            pki::subject(self.worker_user(node), &[self.group]),
         )
     }
 }
@@ -48,9 +59,11 @@ impl Optional {
             // Only the API server connects to it, under the Service's name.
             sans.truncate(1);
         }
+        // Clients trust the cluster's CA for the API server under the same names.
+        let has_own_ca = *self == optional::DASHBOARD && !settings.node.external_ca;
         Ok(Leaf {
             file: self.unit,
-            ca: "ca",
+            ca: if has_own_ca { pki::DASHBOARD_CA } else { "ca" },
             subject: pki::subject(self.unit, &[]),
             server: true,
             client: false,
@@ -65,6 +78,8 @@ pub async fn obtain_credentials(settings: &Settings) -> anyhow::Result<()> {
         return Ok(());
     }
     let client = crate::operations::api::kubelet(settings).await?;
+    // The signer refuses nodes that are not registered.
+    crate::operations::api::wait_registered(&client, settings).await?;
     crate::operations::api::retry(settings.node.timeouts.bootstrap(), async || {
         refresh_credentials(&client, settings).await
     })
@@ -73,50 +88,71 @@ pub async fn obtain_credentials(settings: &Settings) -> anyhow::Result<()> {
 
 /// Obtains the certificates that a worker lacks or that are due for renewal.
 pub async fn refresh_credentials(kubelet: &Client, settings: &Settings) -> anyhow::Result<()> {
+    refresh(kubelet, settings, &installed(settings)).await
+}
+
+/// Exchanges the year-long certificates of earlier releases for short-lived ones.
+pub(crate) async fn shorten(kubelet: &Client, settings: &Settings) -> anyhow::Result<()> {
+    let latest_end = jiff::Timestamp::now() + worker_policy(&settings.cluster).leaf + LIFETIME_MAX;
+    replace_unless(kubelet, settings, &installed(settings), |validity| {
+        validity.end <= latest_end
+    })
+    .await
+}
+
+fn installed(settings: &Settings) -> Vec<Addon> {
     let mut addons = enabled(&settings.cluster);
     addons.extend(
         optional_on_workers()
             .filter(|addon| !crate::host::services::present(&settings.layout, &[addon.unit]).is_empty()),
     );
-    refresh(kubelet, settings, &addons).await
-}
-
-fn optional_on_workers() -> impl Iterator<Item = Addon> {
-    optional::ALL
-        .into_iter()
-        .filter(|addon| addon.on_workers)
-        .filter_map(|addon| addon.identity)
+    addons
 }
 
 /// Like [`refresh_credentials`], for the given add-ons.
 pub(crate) async fn refresh(kubelet: &Client, settings: &Settings, addons: &[Addon]) -> anyhow::Result<()> {
-    for addon in addons {
-        let path = settings.layout.conf(addon.conf);
-        if certs::embedded_certificate(&path)
-            .and_then(|pem| pki::Validity::of(&pem))
-            .is_ok_and(|validity| !validity.is_due(jiff::Timestamp::now()))
-        {
-            continue;
-        }
-        let leaf = addon.leaf(&settings.node.name);
-        let issued = tokio::time::timeout(
-            SIGNING_TIMEOUT,
-            request(kubelet, &leaf, Policy::of(&settings.cluster)),
+    replace_unless(kubelet, settings, addons, |validity| {
+        !validity.is_due(jiff::Timestamp::now())
+    })
+    .await
+}
+
+/// One add-on that fails does not hold the others back.
+async fn replace_unless(
+    kubelet: &Client,
+    settings: &Settings,
+    addons: &[Addon],
+    is_good: impl Fn(pki::Validity) -> bool,
+) -> anyhow::Result<()> {
+    let lacks = |addon: &&Addon| {
+        let pem = certs::embedded_certificate(&settings.layout.conf(addon.conf));
+        !pem.and_then(|pem| pki::Validity::of(&pem)).is_ok_and(&is_good)
+    };
+    let requests = addons
+        .iter()
+        .filter(lacks)
+        .map(|addon| replace(kubelet, settings, *addon));
+    futures::future::join_all(requests).await.into_iter().collect()
+}
+
+async fn replace(kubelet: &Client, settings: &Settings, addon: Addon) -> anyhow::Result<()> {
+    let leaf = addon.leaf(&settings.node.name);
+    let issued = tokio::time::timeout(
+        SIGNING_TIMEOUT,
+        request(kubelet, &leaf, Policy::of(&settings.cluster)),
+    )
+    .await
+    .with_context(|| {
+        format!(
+            "no certificate was issued for {}: check keelson-agent on the control nodes",
+            addon.unit
         )
-        .await
-        .with_context(|| {
-            format!(
-                "no certificate was issued for {}: check keelson-agent on the control nodes",
-                addon.unit
-            )
-        })??;
-        let target = kubeconfig::Target::new(settings, settings.node_server())?;
-        files::write_secret(
-            &path,
-            &target.with_certificate(&leaf.subject.common_name, &issued),
-        )?;
-    }
-    Ok(())
+    })??;
+    let target = kubeconfig::Target::new(settings, settings.node_server())?;
+    files::write_secret(
+        &settings.layout.conf(addon.conf),
+        &target.with_certificate(&leaf.subject.common_name, &issued),
+    )
 }
 
 async fn request(client: &Client, leaf: &Leaf, policy: Policy) -> anyhow::Result<Issued> {
@@ -133,9 +169,12 @@ async fn request(client: &Client, leaf: &Leaf, policy: Policy) -> anyhow::Result
         .context("request an add-on certificate")?
         .name_any();
     let signed = kube::runtime::wait::await_condition(api, &name, |csr: Option<&Csr>| {
-        csr.and_then(certificate).is_some()
+        csr.is_some_and(|csr| certificate(csr).is_some() || refusal(csr).is_some())
     })
     .await?;
+    if let Some(reason) = signed.as_ref().and_then(refusal) {
+        anyhow::bail!("the certificate for {} was refused: {reason}", leaf.file);
+    }
     let cert = signed
         .as_ref()
         .and_then(certificate)
@@ -149,6 +188,15 @@ async fn request(client: &Client, leaf: &Leaf, policy: Policy) -> anyhow::Result
 /// The certificate that was issued for a request.
 pub fn certificate(csr: &Csr) -> Option<&ByteString> {
     csr.status.as_ref()?.certificate.as_ref()
+}
+
+/// Why a request was denied or has failed.
+pub(crate) fn refusal(csr: &Csr) -> Option<&str> {
+    let conditions = csr.status.as_ref()?.conditions.as_ref()?;
+    let refused = conditions
+        .iter()
+        .find(|condition| condition.type_ != "Approved")?;
+    Some(refused.message.as_deref().unwrap_or(&refused.type_))
 }
 
 /// The certificate a requester is entitled to: a node gets add-on identities for its own name only.
@@ -217,5 +265,13 @@ mod tests {
             .is_ok()
         });
         assert_eq!(granted, [true, false]);
+    }
+
+    #[test]
+    fn worker_certificates_last_a_day_unless_renewal_is_off() {
+        let mut cluster = Cluster::default();
+        assert_eq!(worker_policy(&cluster).leaf, LIFETIME_MAX);
+        cluster.keelson.certificate_renewal.disabled = true;
+        assert_eq!(worker_policy(&cluster).leaf, Policy::default().leaf);
     }
 }

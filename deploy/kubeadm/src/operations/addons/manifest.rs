@@ -66,7 +66,9 @@ pub async fn check(client: &Client, addon: &Optional) -> anyhow::Result<()> {
 
 /// Creates or updates the add-on's objects.
 pub async fn apply(client: &Client, settings: &Settings, addon: &Optional) -> anyhow::Result<()> {
+    let placement = super::placement::fetch(client).await?;
     for mut object in objects_of(addon)? {
+        placement.limit(&mut object);
         let settled = async || {
             let found = read(client, &object).await?;
             let deleting = found

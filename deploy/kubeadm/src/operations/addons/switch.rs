@@ -9,6 +9,7 @@ use kube::Client;
 use super::manifest;
 use crate::io::output::warn;
 use crate::model::addons::optional::Optional;
+use crate::model::addons::placement::Placement;
 use crate::model::settings::Settings;
 use crate::operations::addons::selection;
 use crate::operations::api;
@@ -41,6 +42,19 @@ pub fn states<'a>(addon: &Optional, status: &'a Status) -> BTreeMap<&'a str, Sta
         .filter(|(_, node)| addon.on_workers || node.report.components.contains_key("kube-apiserver"))
         .map(|(name, node)| (name.as_str(), state(node)))
         .collect()
+}
+
+/// As [`states`], without the workers that a node selector excludes.
+pub(crate) fn chosen_states<'a>(
+    addon: &Optional,
+    status: &'a Status,
+    placement: &Placement,
+) -> BTreeMap<&'a str, State> {
+    let mut states = states(addon, status);
+    states.retain(|node, _| {
+        placement.admits(addon.unit, node) || status[*node].report.components.contains_key("kube-apiserver")
+    });
+    states
 }
 
 /// Creates the add-ons' API objects, then has the agents start them.
@@ -83,10 +97,13 @@ pub async fn wait(
         return Ok(());
     }
     let reached = async || {
-        let status = status::gather(client).await?;
+        let (status, placement) = (
+            status::gather(client).await?,
+            super::placement::fetch(client).await?,
+        );
         let mut absent = std::collections::BTreeSet::new();
         for addon in addons {
-            for (node, state) in states(addon, &status) {
+            for (node, state) in chosen_states(addon, &status, &placement) {
                 let problem = status[node].report.problems.get(addon.unit);
                 ensure!(
                     state == wanted || state == State::Unknown,

@@ -1,0 +1,114 @@
+//! Expelling a worker, and allowing its name again.
+
+use anyhow::{Context, ensure};
+use k8s_openapi::api::core::v1::{Node, Pod, Secret};
+use k8s_openapi::api::rbac::v1::ClusterRoleBinding;
+use kube::api::{Api, DeleteParams, ListParams};
+use kube::{Client, ResourceExt};
+
+use crate::io::output::{say, warn};
+use crate::model::settings::Settings;
+use crate::operations::{api, cluster};
+use crate::render::rbac;
+
+/// Revokes a worker's identities and deletes its Node and pods. Safe to run again after an interruption.
+pub(crate) async fn expel(settings: &Settings, node: &str) -> anyhow::Result<()> {
+    let client = connect(settings, node).await?;
+    ensure!(
+        node != settings.node.name && !cluster::control_nodes(&client).await?.contains_key(node),
+        "{node} is a control node: it holds the CA keys, so revoking its certificates would not lock it out"
+    );
+    api::ensure_all(&client, &rbac::expulsion(node)).await?;
+    say("expel", format!("Revoked the credentials of {node}"));
+    // The Node goes first, so that the replacements of its pods are scheduled elsewhere.
+    let deleted = Api::<Node>::all(client.clone())
+        .delete(node, &DeleteParams::default())
+        .await;
+    if is_found(deleted).context("delete the Node")? {
+        say("expel", format!("Deleted Node {node}"));
+    } else {
+        warn(format!("there is no Node {node}; check the name"));
+    }
+    let count = delete_pods(&client, node).await?;
+    say(
+        "expel",
+        format!("Deleted {count} pods. Replace the Secrets that this node could read"),
+    );
+    let tokens = ListParams::default()
+        .fields("type=bootstrap.kubernetes.io/token")
+        .limit(1);
+    let tokens = Api::<Secret>::namespaced(client, "kube-system")
+        .list_metadata(&tokens)
+        .await;
+    if !tokens.context("list the bootstrap tokens")?.items.is_empty() {
+        warn("a machine that knows a bootstrap token can join under another name: see 'kubeadm token list'");
+    }
+    Ok(())
+}
+
+/// Without a grace period: no kubelet will confirm the deletion, and a pod's tokens are valid until it is gone.
+async fn delete_pods(client: &Client, node: &str) -> anyhow::Result<usize> {
+    let on_node = ListParams::default().fields(&format!("spec.nodeName={node}"));
+    let pods = Api::<Pod>::all(client.clone())
+        .list_metadata(&on_node)
+        .await
+        .context("list the node's pods")?;
+    for pod in &pods {
+        let (namespace, name) = (pod.namespace().unwrap_or_default(), pod.name_any());
+        let mut at_once = DeleteParams::default().grace_period(0);
+        // A StatefulSet reuses the name on another node.
+        at_once.preconditions = Some(kube::api::Preconditions {
+            uid: pod.uid(),
+            resource_version: None,
+        });
+        match Api::<Pod>::namespaced(client.clone(), &namespace)
+            .delete(&name, &at_once)
+            .await
+        {
+            Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => {}
+            outcome => drop(outcome.with_context(|| format!("delete pod {namespace}/{name}"))?),
+        }
+    }
+    Ok(pods.items.len())
+}
+
+/// Lifts an expulsion.
+pub(crate) async fn readmit(settings: &Settings, node: &str) -> anyhow::Result<()> {
+    let bindings = Api::<ClusterRoleBinding>::all(connect(settings, node).await?);
+    let deleted = bindings
+        .delete(&rbac::expulsion_name(node), &DeleteParams::default())
+        .await;
+    ensure!(
+        is_found(deleted).context("delete the revocation")?,
+        "{node} is not expelled"
+    );
+    say(
+        "readmit",
+        format!("{node} may register again. Its unexpired certificates are valid again too"),
+    );
+    Ok(())
+}
+
+pub(crate) async fn is_expelled(client: &Client, node: &str) -> anyhow::Result<bool> {
+    let bindings = Api::<ClusterRoleBinding>::all(client.clone());
+    Ok(bindings
+        .get_metadata_opt(&rbac::expulsion_name(node))
+        .await?
+        .is_some())
+}
+
+async fn connect(settings: &Settings, node: &str) -> anyhow::Result<Client> {
+    ensure!(
+        keelson_machinery::names::is_dns1123_subdomain(node).is_empty(),
+        "{node:?} is not a valid node name"
+    );
+    ensure!(!settings.cluster.agentless, "run 'kubeadm upgrade apply' first");
+    api::any_admin(settings).await
+}
+
+fn is_found<T>(outcome: kube::Result<T>) -> kube::Result<bool> {
+    match outcome {
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(false),
+        outcome => outcome.map(|_| true),
+    }
+}
