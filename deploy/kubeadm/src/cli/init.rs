@@ -4,8 +4,10 @@ use clap::Args;
 
 use super::node::{ClusterArgs, NodeArgs, PhaseCommand, WorkflowArgs, control_settings, set};
 use crate::commands::init::{self, PHASES};
+use crate::commands::reset::kept;
 use crate::io::output::say;
-use crate::model::configuration::{self, BootstrapToken};
+use crate::model::configuration::{self, BootstrapToken, Configuration};
+use crate::model::settings::Settings;
 use crate::model::token;
 use crate::phases::{self, Options, Run};
 
@@ -36,6 +38,9 @@ pub struct InitArgs {
     /// [default: metrics,local-storage,load-balancer,ingress]
     #[arg(long, global = true)]
     addons: Option<String>,
+    /// Enforce Pod Security, write an audit log, deny external IPs on Services and use strict file modes.
+    #[arg(long, global = true)]
+    hardened: bool,
     /// Do not print the certificate key.
     #[arg(long, global = true)]
     skip_certificate_key_print: bool,
@@ -67,9 +72,16 @@ pub async fn run(args: InitArgs) -> anyhow::Result<()> {
     let _lock = (!file.init.dry_run && !files_only)
         .then(|| paths.layout().lock())
         .transpose()?;
-    let base = if whole { None } else { paths.existing()? };
-    let is_new = base.is_none();
+    let kept = whole.then(|| kept::load(&paths.layout())).transpose()?.flatten();
+    let base = match whole {
+        true => kept.as_ref().map(kept::base).transpose()?,
+        false => paths.existing()?,
+    };
+    let is_new = whole || base.is_none();
     let mut settings = control_settings(&args.node, &args.cluster, &mut file, base)?;
+    if args.hardened {
+        crate::model::hardening::enable(&mut settings)?;
+    }
     if is_new {
         settings.unfinished = Some("init".to_owned());
     }
@@ -80,7 +92,16 @@ pub async fn run(args: InitArgs) -> anyhow::Result<()> {
             format!("Using Kubernetes version: {}", keelson_base::version::KUBERNETES),
         );
     }
-    let options = Options {
+    let options = options(&args, &file, &settings)?;
+    let mut run = Run::new(settings, options);
+    match kept {
+        Some(kept) => kept::resume(&mut run, &selected, &kept).await,
+        None => init::run(&mut run, &selected, whole).await,
+    }
+}
+
+fn options(args: &InitArgs, file: &Configuration, settings: &Settings) -> anyhow::Result<Options> {
+    Ok(Options {
         tokens: file
             .init
             .bootstrap_tokens
@@ -95,7 +116,10 @@ pub async fn run(args: InitArgs) -> anyhow::Result<()> {
             .transpose()?,
         hide_token: args.skip_token_print,
         hide_key: args.skip_certificate_key_print,
-        ..Options::new(&file.init, &settings, paths.interrupted("init")?.as_ref())?
-    };
-    init::run(&mut Run::new(settings, options), &selected, whole).await
+        ..Options::new(
+            &file.init,
+            settings,
+            args.node.paths.interrupted("init")?.as_ref(),
+        )?
+    })
 }
