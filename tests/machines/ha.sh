@@ -63,7 +63,7 @@ addons_are_switched() {
     timed "enabling two add-ons" machine c2 kubeadm addon enable logs dashboard
     equals "" machine c1 pgrep -u root 'keelson-(metr|ingr|lo|dash)|cloud-contr' || return
     shows keelson-metrics.conf machine c1 kubeadm certs check-expiration
-    quietly outside curl --noproxy '*' -sSf --cacert "$work/c1/etc/kubernetes/pki/ca.crt" https://$vip:10443
+    quietly outside curl --noproxy '*' -sSf --cacert "$work/c1/etc/kubernetes/pki/dashboard-ca.crt" https://$vip:10443
     until_true 120 "kubectl top works" k top node w1
     fails_with Forbidden k "${ingress[@]}" get secrets
     fails_with 'its own node' k "${ingress[@]}" delete endpointslice -n keelson-ingress w2-ipv4

@@ -39,7 +39,7 @@ failed_upgrade_rolls_back() {
     before=$(units)
     install_deb u1
     # The last unit to restart is broken, so that every other one has to be rolled back.
-    machine u1 cp /bin/false /usr/lib/keelson/bin/cluster-dns
+    machine u1 cp --remove-destination /bin/false /usr/lib/keelson/bin/cluster-dns
     fails_with 'rolled back: cluster-dns is not healthy' machine u1 kubeadm upgrade apply --yes --health-timeout 40s
     equals "$before" units
     no_container_restarted

@@ -144,7 +144,7 @@ async fn dispatch(command: Command) -> anyhow::Result<()> {
         Command::Init(args) => init::run(*args).await,
         Command::Join(args) => join::run(*args).await,
         Command::Token(command) => token::run(command).await,
-        Command::Certs(command) => certs::run(command),
+        Command::Certs(command) => certs::run(command).await,
         Command::Config(command) => config::run(&command),
         Command::Reset(args) => reset::run(args).await,
         Command::Version(args) => version::run(&args),

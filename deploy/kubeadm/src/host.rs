@@ -2,6 +2,7 @@
 
 pub mod certs;
 pub mod cri;
+pub(crate) mod hardening;
 pub(crate) mod health;
 pub mod release;
 pub mod scratch;

@@ -32,5 +32,4 @@ mod model;
 
 mod io;
 
-#[doc(hidden)]
 pub use compat::*;

@@ -4,6 +4,7 @@ pub mod addons;
 pub mod cluster;
 pub mod configuration;
 pub mod encryption;
+pub(crate) mod hardening;
 pub mod layout;
 pub mod patches;
 pub mod sealing;

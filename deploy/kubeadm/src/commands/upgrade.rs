@@ -173,6 +173,7 @@ impl Plan {
         if new.node.control_plane {
             // Without a key, so that the previous version can still read everything.
             encryption::ensure_file(new, false)?;
+            crate::operations::rights::reduce(&self.client, new).await?;
             if !new.node.external_ca {
                 pki::leaves(new)?
                     .iter()
@@ -180,6 +181,9 @@ impl Plan {
             }
         } else {
             credentials::refresh_credentials(&self.client, new).await?;
+            if let Err(error) = credentials::shorten(&self.client, new).await {
+                warn(format!("keeping long-lived add-on certificates: {error:#}"));
+            }
         }
         if self.cluster_wide {
             for addon in crate::operations::addons::selection::fetch(&self.client)

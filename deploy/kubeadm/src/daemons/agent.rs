@@ -27,7 +27,7 @@ use crate::io::text::describe;
 use crate::model::addons::optional;
 use crate::model::servers::Servers;
 use crate::model::settings::Settings;
-use crate::operations::addons::{credentials, selection};
+use crate::operations::addons::{credentials, placement};
 use crate::operations::status::{self, Health, Problems, Published, REPORT_LIFETIME};
 use crate::operations::{api, backup, cluster, encryption, legacy};
 
@@ -132,7 +132,16 @@ async fn withdraw_report(client: &Client, settings: &Settings) -> anyhow::Result
 async fn control_node_tasks(client: &Client, settings: &Arc<Settings>, failures: &Failures) {
     let mut tasks = vec![
         repeat("install encryption keys", RETRY_DELAY, async || {
-            track_keys(client, settings).await
+            track_keys(client, settings, failures).await
+        })
+        .boxed_local(),
+        repeat("reduce the rights of certificates", RETRY_DELAY, async || {
+            crate::operations::rights::reduce(client, settings).await?;
+            std::future::pending().await
+        })
+        .boxed_local(),
+        repeat("choose the ingress nodes", RETRY_DELAY, async || {
+            placement::follow(client).await
         })
         .boxed_local(),
         repeat("revoke shared add-on rights", RETRY_DELAY, async || {
@@ -210,7 +219,7 @@ async fn track_addons(
         addon_units::reconcile(
             client,
             settings,
-            &selection::enabled_in(found.unwrap_or_default()),
+            &placement::enabled_here(found, settings),
             problems,
         )
         .await
@@ -218,9 +227,9 @@ async fn track_addons(
     .await
 }
 
-async fn track_keys(client: &Client, settings: &Settings) -> anyhow::Result<()> {
+async fn track_keys(client: &Client, settings: &Settings, failures: &Failures) -> anyhow::Result<()> {
     on_change(client, encryption::CONFIG_MAP, async |_| {
-        encryption::fetch(client, settings).await
+        failures.note("encryption keys", encryption::fetch(client, settings).await)
     })
     .await
 }

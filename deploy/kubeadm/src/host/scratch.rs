@@ -31,7 +31,7 @@ impl Scratch {
         let dir = unlocked(path)?;
         // The lock gets its name only once it is held, so that no other command takes this directory for abandoned.
         let new = dir.path().join("lock.new");
-        let lock = File::create(&new)?;
+        let lock = File::create_new(&new)?;
         // Without locks, as on some network file systems, the directory is never taken for abandoned.
         if lock.try_lock().is_ok() {
             std::fs::rename(new, dir.path().join(lock_name()?))?;

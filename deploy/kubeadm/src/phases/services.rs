@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use super::Run;
 use crate::host::{release, services};
 use crate::io::output::say;
-use crate::io::{files, yaml};
+use crate::io::yaml;
 use crate::model::addons;
 use crate::model::servers::Servers;
 use crate::model::service_manager::ServiceManager;
@@ -33,10 +33,11 @@ pub fn files_of(settings: &Settings, unit: &Unit) -> anyhow::Result<Vec<(PathBuf
 /// Writes everything a unit needs to start.
 pub fn install(settings: &Settings, unit: &Unit) -> anyhow::Result<()> {
     release::stage(settings)?;
+    crate::host::hardening::prepare(settings, unit.name)?;
     services::prepare(settings.manager, std::slice::from_ref(unit))?;
     files_of(settings, unit)?
         .iter()
-        .try_for_each(|(path, text)| files::write_public(path, text))
+        .try_for_each(|(path, text)| crate::host::hardening::write_config(settings, path, text))
 }
 
 impl Run {

@@ -42,7 +42,7 @@ pub async fn cluster_config(run: &mut Run, _: &str) -> anyhow::Result<()> {
         // A cluster made by 0.1 does not get the default add-ons.
         crate::operations::addons::selection::record(&client, &[], true).await?;
     }
-    api::ensure(&client, &rbac::admins()).await?;
+    api::ensure_all(&client, &[rbac::admins(), rbac::kubelet_client()]).await?;
     api::ensure_all(&client, &rbac::configuration_rules()).await?;
     cluster::register(&client, &settings.node.name, settings.api_address()).await?;
     api::ensure(&client, &settings.cluster.config_map(&settings.endpoint())).await
