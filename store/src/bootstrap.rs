@@ -7,6 +7,7 @@ use anyhow::bail;
 use futures::future::join_all;
 use keelson_proto::etcd::etcdserverpb as pb;
 
+use crate::advice::REPLACE_MEMBER;
 use crate::config::Config;
 use crate::config::initial::{Members, are_same, look_up};
 use crate::member::genesis::cluster_id;
@@ -40,7 +41,7 @@ pub async fn check_neighbours(
         if welcome.cluster_id != own.cluster_id {
             bail!(
                 "{} belongs to cluster {:x}, but the member at {urls:?} to cluster {:x}: give this member its own data \
-                 directory, or correct --initial-cluster",
+                 directory, or correct --initial-cluster. {REPLACE_MEMBER}",
                 config.data_dir.display(),
                 own.cluster_id,
                 welcome.cluster_id
@@ -114,8 +115,15 @@ pub async fn genesis(config: &Config, dialer: &Dialer) -> anyhow::Result<Genesis
     let (flags, members) = (config.initial.clone(), initial.clone());
     tokio::task::spawn_blocking(move || flags.check_own_urls(&members)).await??;
     let own = initial.own;
+    // Several founders must derive the same ID. A single one need not, so a cluster that it founds again gets another.
+    let salt = Vec::from_iter(
+        (initial.all.len() == 1)
+            .then(rand::random::<[u8; 16]>)
+            .into_iter()
+            .flatten(),
+    );
     let genesis = Genesis {
-        cluster_id: cluster_id(&initial.all, &config.initial.token, &[]),
+        cluster_id: cluster_id(&initial.all, &config.initial.token, &salt),
         member_id: own,
         members: initial.all.clone(),
         peers: Vec::new(),
@@ -128,7 +136,7 @@ pub async fn genesis(config: &Config, dialer: &Dialer) -> anyhow::Result<Genesis
         if welcome.cluster_id != genesis.cluster_id {
             bail!(
                 "the member at {:?} belongs to cluster {:x}, but --initial-cluster and --initial-cluster-token \
-                 describe cluster {:x}: use the same values as the other members, or add this member with `etcdctl \
+                 describe cluster {:x}: use the same values as the other members, or add this member with `kube-store \
                  member add` and start it with --initial-cluster-state=existing",
                 other.peer_ur_ls,
                 welcome.cluster_id,
@@ -138,9 +146,7 @@ pub async fn genesis(config: &Config, dialer: &Dialer) -> anyhow::Result<Genesis
         let me = welcome.members.iter().find(|member| member.id == own);
         if me.is_some_and(|me| !me.name.is_empty()) {
             bail!(
-                "member {own:x} has already been bootstrapped, but {} is empty. Restore its data directory, or remove \
-                 it with `etcdctl member remove {own:x}`, add it again, and start it with \
-                 --initial-cluster-state=existing",
+                "member {own:x} has already been bootstrapped, but {} is empty. {REPLACE_MEMBER}",
                 config.data_dir.display()
             );
         }
@@ -173,15 +179,13 @@ async fn join(config: &Config, dialer: &Dialer, initial: &Members) -> anyhow::Re
                     });
                 }
                 Some(me) => bail!(
-                    "member {:x} has started before, but {} is empty: remove it with `etcdctl member remove {:x}` and \
-                     add it again",
+                    "member {:x} has started before, but {} is empty. {REPLACE_MEMBER}",
                     me.id,
-                    config.data_dir.display(),
-                    me.id
+                    config.data_dir.display()
                 ),
                 None => {
                     last = format!(
-                        "the cluster has no member with the peer URLs {my_urls:?}: add it first with `etcdctl member \
+                        "the cluster has no member with the peer URLs {my_urls:?}: add it first with `kube-store member \
                          add`"
                     );
                 }

@@ -27,10 +27,10 @@ pub async fn check_at_start(shared: &Arc<Shared>, dialer: &Dialer, own: Identity
     let (id, revision) = (own.member_id, hash.hash_revision);
     bail!(
         "member {id:x} found data inconsistency with peers: at revision {revision} its hash differs from {}. \
-         Find the member that differs from the majority with `etcdctl endpoint hashkv --cluster \
-         --rev={revision}`. Replace it: run `etcdctl member remove` and `etcdctl member add`, then start it \
-         with an empty data directory and --initial-cluster-state=existing",
-        different.join(", ")
+         Find the member that differs from the majority with `kube-store hash --endpoints=URLS \
+         --revision={revision}`, and replace it. {}",
+        different.join(", "),
+        crate::advice::REPLACE_MEMBER
     )
 }
 

@@ -1,33 +1,61 @@
 //! kube-store: etcd's v3 API over Raft.
 //!
-//! Layers, one direction: `server` and `service` (the wire) -> `api` -> `member` (Raft, log, apply) -> the crates below.
-//! `member` has no threads, sockets or clock; `driver`, `keeper` and `peer` provide them.
+//! Modules are declared from the highest layer to the lowest, and each uses only those below it. `member` has no
+//! threads, sockets or clock; `driver`, `keeper` and `peer` provide them.
+
+// The command line and the offline commands.
+pub mod cli;
+
+mod recover;
+
+pub mod restore;
+pub mod verify;
+
+// Startup, shutdown and background tasks.
+pub mod run;
+
+mod bootstrap;
+pub mod tasks;
+
+mod corruption;
+mod from_etcd;
+mod id_file;
+mod reexec;
+
+// Configuration.
+pub mod config;
+
+pub mod flags;
+
+pub mod admin;
+
+// The wire: clients and peers.
+pub mod server;
+
+pub mod peer;
+pub mod service;
+
+mod connection_limit;
+pub mod tls;
+mod wait;
+
+// The store's operations.
+pub mod api;
+
+pub mod jwt;
+pub mod tokens;
+
+// Raft, log and applied state.
+pub mod driver;
+pub mod keeper;
+
+pub mod member;
+
+// Used by all layers.
+pub mod metrics;
 
 mod abort_on_panic;
-pub mod admin;
-pub mod api;
-mod bootstrap;
-pub mod config;
-mod connection_limit;
-mod corruption;
-pub mod driver;
-pub mod flags;
-mod from_etcd;
-pub mod jwt;
-pub mod keeper;
+mod advice;
 pub mod limits;
-pub mod member;
-pub mod metrics;
-pub mod peer;
-mod reexec;
-pub mod restore;
-pub mod run;
-pub mod server;
-pub mod service;
-pub mod tasks;
-pub mod tls;
-pub mod tokens;
-pub mod verify;
-mod wait;
 #[cfg(test)]
 mod watched_engine;

@@ -6,7 +6,6 @@
 //! The log is created first and the snapshot renamed last. An interrupted restore therefore cannot be started, and
 //! can be repeated.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
@@ -21,9 +20,9 @@ use sha2::{Digest, Sha256};
 
 use crate::config::Config;
 use crate::flags::Restore;
-use crate::member::Genesis;
 use crate::member::genesis::cluster_id;
 use crate::member::open::{self, Engines, Layout};
+use crate::member::{Genesis, data_loss};
 use crate::run::{SledEngines, layout};
 
 /// Restores a file into `config.data_dir`, which must not hold a member.
@@ -105,8 +104,7 @@ fn origin(asked: &Restore) -> anyhow::Result<Vec<u8>> {
 
 /// Whether a member lives here; its log may be elsewhere.
 fn is_used(disk: &dyn Disk, layout: &Layout) -> bool {
-    let has_files = |dir: &Path| disk.list(dir).is_ok_and(|names| !names.is_empty());
-    layout.has_member(disk) || has_files(&layout.snap) || has_files(&layout.state)
+    layout.has_member(disk) || data_loss::has_remains(disk, layout)
 }
 
 /// Whether a restore was interrupted here: the log of a restored member that has never run, without its snapshot.
@@ -121,7 +119,7 @@ fn is_half_made(disk: &dyn Disk, layout: &Layout) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::path::PathBuf;
+    use std::path::{Path, PathBuf};
 
     use keelson_store_disk::Engine;
     use keelson_store_disk::memory_engine::MemoryEngine;

@@ -18,15 +18,17 @@ use tokio::sync::oneshot;
 use crate::abort_on_panic::AbortOnPanic;
 use crate::api::Api;
 use crate::config::{Config, go_duration};
+use crate::id_file::{IdFile, Mismatch};
 use crate::jwt::Jwt;
 use crate::member::force_new_cluster::force_new_cluster;
 use crate::member::open::{Engines, Layout, OpenError, Opened};
-use crate::member::{Fatal, Input, Loss, Member, Shared, open};
+use crate::member::progress::Progress;
+use crate::member::{Fatal, Input, Loss, Member, Shared, data_loss, open};
 use crate::peer::{Dialer, Identity, Peers};
 use crate::reexec::reexec;
 use crate::server::{self, Services};
 use crate::tls::ListenerTls;
-use crate::{bootstrap, corruption, driver, from_etcd, keeper, tasks};
+use crate::{advice, bootstrap, corruption, driver, from_etcd, keeper, tasks};
 
 /// Time leadership may take to move at the end.
 const TRANSFER_PATIENCE: Duration = Duration::from_secs(2);
@@ -58,21 +60,42 @@ pub fn layout(data_dir: &Path, wal_dir: Option<&Path>) -> Layout {
     layout
 }
 
-/// Says how a member comes back whose disk is not what was written.
+/// Adds the repair to an error that a restart does not cure.
 fn with_advice(error: OpenError, config: &Config) -> anyhow::Error {
-    let is_damage = error.is_damage();
-    let error = anyhow::Error::new(error);
-    if !is_damage {
-        return error;
+    let is_permanent = match &error {
+        OpenError::Disk(error) => error.is_damage(),
+        OpenError::Gap { .. } | OpenError::Genesis { .. } => true,
+        other => other.is_damage(),
+    };
+    if !is_permanent {
+        return error.into();
     }
-    let (name, dir) = (&config.name, config.data_dir.display());
-    let urls = config.initial.peer_urls.join(",");
-    error.context(format!(
-        "{dir} is damaged. To replace this member from its peers, run `etcdctl member list` (find the ID of \
-         {name}), `etcdctl member remove ID`, `etcdctl member add {name} --peer-urls={urls}` and `rm -r \
-         {dir}`, then start it with --initial-cluster-state=existing. For a single-member cluster, run \
-         `kube-store restore` with a saved snapshot and an empty directory"
-    ))
+    advise(&error, config)
+}
+
+fn advise(error: &dyn std::error::Error, config: &Config) -> anyhow::Error {
+    let repair = advice::replace_or_recover(&config.data_dir);
+    anyhow::anyhow!("{}. {repair}", keelson_base::error::chain(error))
+}
+
+/// Adds the repair to a contradiction between the data directory and the ID file.
+fn refuse(mismatch: Mismatch, config: &Config) -> anyhow::Error {
+    match mismatch {
+        Mismatch::Disk(error) => error.into(),
+        Mismatch::OldCopy { .. } => advise(&mismatch, config),
+        _ => anyhow::anyhow!("{mismatch}. {}", advice::REPLACE_MEMBER),
+    }
+}
+
+/// Updates the ID file. A failure does not stop the member: the file may be on another disk, which may be full.
+fn record(id_file: &IdFile, progress: &Progress) {
+    if let Err(error) = id_file.record(progress) {
+        let error = keelson_base::error::chain(&error);
+        tracing::error!(
+            error,
+            "cannot update the ID file, which detects an emptied data directory"
+        );
+    }
 }
 
 /// Runs a member until shutdown.
@@ -96,13 +119,17 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     };
     let admission = config.tls.peers.as_ref().map(|tls| tls.admission.clone());
     let dialer = Dialer::new(config.dialer_tls()?, admission.unwrap_or_default());
-    let opened = open_or_create(&config, &disk, &layout, &dialer).await?;
+    let id_file = IdFile::from_environment();
+    let opened = open_or_create(&config, &disk, &layout, &dialer, &id_file).await?;
     let started = Running::start(&config, jwt, disk, opened, dialer).await;
     if started.as_ref().is_err_and(is_damage) {
         layout.distrust(&RealDisk)?;
     }
     let mut running = started?;
+    // Without quorum there may never be a leader, and the service manager must not wait for one.
+    keelson_base::notify::ready();
     let outcome = running.wait(&config, &shutdown).await;
+    record(&id_file, &Progress::of(&running.shared));
     running.end(outcome, &shutdown).await
 }
 
@@ -112,10 +139,16 @@ async fn open_or_create(
     disk: &Arc<dyn Disk>,
     layout: &Layout,
     dialer: &Dialer,
+    id_file: &IdFile,
 ) -> anyhow::Result<Opened> {
+    anyhow::ensure!(
+        !data_loss::recovery_plan(&config.data_dir).exists(),
+        "a recovery was interrupted: run the same `kubeadm repair` command again, or `kube-store recover {}`",
+        config.data_dir.display()
+    );
+    data_loss::check_log_exists(disk.as_ref(), layout).map_err(|error| with_advice(error, config))?;
     if !layout.has_member(disk.as_ref()) {
-        let genesis = bootstrap::genesis(config, dialer).await?;
-        open::create(disk, layout, &genesis)?;
+        create(config, disk, layout, dialer, id_file).await?;
     }
     remove_unfinished(&layout.snap);
     let open = {
@@ -131,7 +164,18 @@ async fn open_or_create(
     let opened = opened.map_err(|error| with_advice(error, config))?;
     let identity = identity(&opened);
     let last = opened.wal.last_index().max(opened.state.applied().0);
+    let checked = id_file.check(identity.cluster_id, identity.member_id, last);
+    checked.map_err(|mismatch| refuse(mismatch, config))?;
     bootstrap::check_neighbours(config, dialer, identity, &known(&opened), last).await?;
+    // The ID file must not outlive a data directory that a power cut takes back.
+    let _ = disk.sync_dir(&config.data_dir);
+    let progress = Progress {
+        cluster_id: identity.cluster_id,
+        member_id: identity.member_id,
+        applied: opened.state.applied().0,
+        sole_voter: opened.conf_state().voters == [identity.member_id],
+    };
+    record(id_file, &progress);
     tracing::info!(
         cluster = format!("{:x}", identity.cluster_id),
         member = format!("{:x}", identity.member_id),
@@ -140,6 +184,34 @@ async fn open_or_create(
         "opened the data directory"
     );
     Ok(opened)
+}
+
+/// Founds or joins a cluster. A member that has run before may only join its own, as a newly added member.
+async fn create(
+    config: &Config,
+    disk: &Arc<dyn Disk>,
+    layout: &Layout,
+    dialer: &Dialer,
+    id_file: &IdFile,
+) -> anyhow::Result<()> {
+    if !config.joining {
+        id_file
+            .check_first_start()
+            .map_err(|mismatch| refuse(mismatch, config))?;
+    }
+    let genesis = bootstrap::genesis(config, dialer).await?;
+    id_file
+        .check_cluster(genesis.cluster_id)
+        .map_err(|mismatch| refuse(mismatch, config))?;
+    if id_file.progress()?.is_some() {
+        id_file.record(&Progress {
+            cluster_id: genesis.cluster_id,
+            member_id: genesis.member_id,
+            applied: 0,
+            sole_voter: false,
+        })?;
+    }
+    Ok(open::create(disk, layout, &genesis)?)
 }
 
 fn identity(opened: &Opened) -> Identity {
@@ -277,13 +349,13 @@ impl Running {
                 _ = leaders.wait_for(|leader| *leader != 0), if !told_ready => {
                     told_ready = true;
                     tracing::info!("ready to serve client requests");
-                    keelson_base::notify::ready();
                 }
                 _ = removed.wait_for(|removed| *removed) => {
                     tracing::warn!(
                         data_dir = %config.data_dir.display(),
-                        "the member has been permanently removed from the cluster and is stopping. To rejoin, empty its data \
-                         directory, run `etcdctl member add` and start with --initial-cluster-state=existing"
+                        "the member has been permanently removed from the cluster and is stopping. To rejoin, run `kubeadm repair \
+                         member`; without kubeadm, empty its data directory, run `kube-store member add` and start it with \
+                         --initial-cluster-state=existing"
                     );
                     return Ok(());
                 }

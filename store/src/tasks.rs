@@ -1,6 +1,8 @@
-//! Background tasks: publishing member attributes, auto-compaction, disk space, token expiry and corruption checks.
+//! Background tasks: publishing member attributes, auto-compaction, disk space, the progress record, token expiry
+//! and corruption checks.
 
 use std::collections::VecDeque;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -14,6 +16,7 @@ use crate::config::{Compaction, Config};
 use crate::corruption;
 use crate::limits::DISK_RESERVE_BYTES;
 use crate::member::open::Layout;
+use crate::member::progress::Progress;
 use crate::member::pulse::Watchdog;
 use crate::peer::Peers;
 use crate::service::maintenance::CLUSTER_VERSION;
@@ -27,6 +30,9 @@ const PERIODIC_SAMPLES: u32 = 10;
 /// How often it is looked whether the member's thread answers.
 const PULSE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The least time between two writes of the progress record.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(10);
+
 /// Starts all of them; they end with the runtime.
 pub fn start(api: &Arc<Api>, config: &Config, layout: &Layout, disk: Arc<dyn Disk>, peers: Peers) {
     let attributes = MemberAttributes {
@@ -36,6 +42,7 @@ pub fn start(api: &Arc<Api>, config: &Config, layout: &Layout, disk: Arc<dyn Dis
     };
     tokio::spawn(introduce_self(api.clone(), attributes));
     tokio::spawn(watch_pulse(api.clone()));
+    tokio::spawn(record_progress(api.clone(), disk.clone(), Progress::path(layout)));
     tokio::spawn(watch_space(api.clone(), disk, layout.clone()));
     tokio::spawn(expire_tokens(api.clone()));
     if let Some(interval) = config.compare_interval {
@@ -93,19 +100,39 @@ async fn watch_pulse(api: Arc<Api>) {
     }
 }
 
+/// Follows the applied index with the progress record.
+async fn record_progress(api: Arc<Api>, disk: Arc<dyn Disk>, path: PathBuf) {
+    let mut applied = api.shared.applied.subscribe();
+    let mut failing = false;
+    loop {
+        let (progress, disk, path) = (Progress::of(&api.shared), disk.clone(), path.clone());
+        let written = tokio::task::spawn_blocking(move || progress.write(disk.as_ref(), &path)).await;
+        let error = written.ok().and_then(Result::err);
+        if let Some(error) = error.as_ref().filter(|_| !failing) {
+            tracing::warn!(%error, "cannot write the progress record");
+        }
+        failing = error.is_some();
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
+        if applied.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
 /// What is free where least is: log, state and snapshots may be on disks of their own, and a member needs room for each.
 fn least_free(disk: &dyn Disk, layout: &Layout) -> Option<u64> {
     let dirs = [&layout.wal, &layout.state, &layout.snap];
     dirs.iter().filter_map(|dir| disk.free_bytes(dir).ok()).min()
 }
 
-/// Refuses writes before a disk is full, and takes this member's NOSPACE alarm back once there is room below the quota.
+/// Refuses writes before a disk is full, and clears NOSPACE alarms once there is room below the quota.
 async fn watch_space(api: Arc<Api>, disk: Arc<dyn Disk>, layout: Layout) {
     let mut interval = tokio::time::interval(SPACE_INTERVAL);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
         if let Some(free) = least_free(disk.as_ref(), &layout) {
+            api.shared.set_disk_free(free);
             let full = free < DISK_RESERVE_BYTES;
             if api.shared.set_disk_low(full) != full {
                 tracing::warn!(
@@ -119,18 +146,39 @@ async fn watch_space(api: Arc<Api>, disk: Arc<dyn Disk>, layout: Layout) {
                 );
             }
         }
-        let quota = api.options.quota_bytes;
-        let (raised, used) = {
+        clear_space_alarms(&api).await;
+    }
+}
+
+/// Clears this member's alarm. The leader also clears those of members that cannot: removed or unreachable ones.
+async fn clear_space_alarms(api: &Api) {
+    let (alarms, used) = {
+        let state = api.shared.state.read();
+        (
+            state.alarms().list(pb::AlarmType::Nospace as i32),
+            state.bytes_in_use(),
+        )
+    };
+    let quota = api.options.quota_bytes;
+    // A little below, so that it does not flap.
+    if quota != 0 && used >= quota / 100 * 95 {
+        return;
+    }
+    for pb::AlarmMember { member_id, alarm } in alarms {
+        let (is_removed, is_member) = {
             let state = api.shared.state.read();
-            let raised = state.alarms().has(pb::AlarmType::Nospace, api.shared.member_id);
-            (raised, state.bytes_in_use())
+            (
+                state.members().is_removed(member_id),
+                state.members().get(member_id).is_some(),
+            )
         };
-        // A little below, so that it does not flap.
-        if raised && (quota == 0 || used < quota / 100 * 95) {
+        let clears = member_id == api.shared.member_id
+            || api.shared.status().leading && (is_removed || is_member && !api.answers(member_id).await);
+        if clears {
             let disarm = pb::AlarmRequest {
                 action: pb::alarm_request::AlarmAction::Deactivate as i32,
-                member_id: api.shared.member_id,
-                alarm: pb::AlarmType::Nospace as i32,
+                member_id,
+                alarm,
             };
             let _ = api.propose(&Caller::default(), Op::Alarm(disarm)).await;
         }

@@ -11,10 +11,11 @@ use keelson_store_mvcc::Mvcc;
 use keelson_store_mvcc::backend::ReadError;
 use keelson_store_raft::{Entry, EntryType};
 
-use crate::from_etcd;
-use crate::member::Genesis;
-use crate::member::open::Layout;
-use crate::run::layout;
+use crate::id_file::IdFile;
+use crate::member::open::{self, Layout};
+use crate::member::{Genesis, data_loss};
+use crate::run::{SledEngines, layout};
+use crate::{advice, from_etcd};
 
 /// Where the applied state is copied to, below the data directory.
 const COPY: &str = "verify";
@@ -25,43 +26,50 @@ pub fn verify(dir: &Path, wal_dir: Option<&Path>) -> anyhow::Result<()> {
     let disk = RealDisk;
     from_etcd::refuse(&disk, dir, &layout)?;
     let _lock = DirLock::take(dir)?;
-    if !layout.has_member(&disk) {
+    anyhow::ensure!(
+        !data_loss::recovery_plan(dir).exists(),
+        "a recovery was interrupted: run `kube-store recover {}` again",
+        dir.display()
+    );
+    if !layout.has_member(&disk) && !data_loss::has_remains(&disk, &layout) {
         anyhow::bail!(
             "there is no log in {}: specify the data directory of a member, and --wal-dir if its log is elsewhere",
             layout.wal.display()
         );
     }
+    let applied = check_state(dir, &layout)?;
+    check_log_and_snapshots(&layout, applied)
+        .map_err(|error| anyhow::anyhow!("{error:#}. {}", advice::replace_or_recover(dir)))?;
+    println!("ok");
+    Ok(())
+}
+
+fn check_log_and_snapshots(layout: &Layout, applied: u64) -> anyhow::Result<()> {
+    let disk = RealDisk;
+    data_loss::check_log_exists(&disk, layout)?;
     let report = wal::verify(&disk, &layout.wal).context("the log")?;
     println!(
         "log: {} segments, {} frames, entries {} to {}",
         report.segments, report.frames, report.first_index, report.last_index
     );
-    if report.torn_bytes > 0 {
-        println!(
-            "log: the last {} bytes are an incomplete write and will be truncated at startup",
-            report.torn_bytes
-        );
-    } else {
-        check_entries(&layout)?;
-    }
-    let mut newest = 0;
     for file in snapshot::list(&disk, &layout.snap)? {
         snapshot::check_own(&disk, &file.path)?;
-        newest = newest.max(file.index);
         println!(
             "snapshot: {} covers entries up to {}",
             file.path.display(),
             file.index
         );
     }
-    if newest + 1 < report.first_index && report.first_index > 2 {
-        anyhow::bail!(
-            "no snapshot reaches the log, which starts at entry {}",
-            report.first_index
-        );
+    let last = data_loss::check(&disk, layout, &report, applied)?;
+    let genesis = data_loss::genesis_of(layout, &report)?;
+    IdFile::from_environment().check(genesis.cluster_id, genesis.member_id, last)?;
+    if report.torn_bytes == 0 {
+        return check_entries(layout);
     }
-    check_state(dir, &layout, report.first_index, report.last_index)?;
-    println!("ok");
+    println!(
+        "log: the last {} bytes are an incomplete write and will be truncated at startup",
+        report.torn_bytes
+    );
     Ok(())
 }
 
@@ -93,14 +101,15 @@ fn check_entries(layout: &Layout) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn check_state(dir: &Path, layout: &Layout, first: u64, last: u64) -> anyhow::Result<()> {
-    let Some(newest) = RealDisk.list(&layout.state).unwrap_or_default().pop() else {
+/// Returns the applied index, or 0 if the state is missing or damaged.
+fn check_state(dir: &Path, layout: &Layout) -> anyhow::Result<u64> {
+    let Some(newest) = open::generations(&SledEngines, layout).pop() else {
         println!("state: none; it will be rebuilt at startup");
-        return Ok(());
+        return Ok(0);
     };
     // A copy is opened: sled changes its files when it opens them.
-    let copy = StateCopy::make(&layout.state.join(&newest), dir)
-        .context("cannot copy the applied state to check it")?;
+    let copy =
+        StateCopy::make(&layout.engine(newest), dir).context("cannot copy the applied state to check it")?;
     let opened = SledEngine::open(&copy.0).map_err(ReadError::from);
     let checked = opened.and_then(|engine| {
         let mut state = Mvcc::open(Arc::new(engine))?;
@@ -115,16 +124,14 @@ fn check_state(dir: &Path, layout: &Layout, first: u64, last: u64) -> anyhow::Re
                 state.keys(),
                 state.revision()
             );
-            if applied > 0 && (applied + 1 < first || applied > last) {
-                println!("state: does not match the log; it will be rebuilt at startup");
-            }
+            Ok(applied)
         }
         Err(error) if error.is_damage() => {
             println!("state: {error}; it will be rebuilt from snapshot and log at startup");
+            Ok(0)
         }
-        Err(error) => return Err(error).context("cannot check the applied state"),
+        Err(error) => Err(error).context("cannot check the applied state"),
     }
-    Ok(())
 }
 
 /// A copy of an engine, removed when dropped. It has all that is stored, Secrets too: so it is in the data directory, which
@@ -149,7 +156,8 @@ impl Drop for StateCopy {
     }
 }
 
-fn copy_dir(from: &Path, to: &Path) -> anyhow::Result<()> {
+/// Copies a tree into a directory that only its owner can enter.
+pub(crate) fn copy_dir(from: &Path, to: &Path) -> anyhow::Result<()> {
     RealDisk.create_dir(to).map_err(DiskError::io("create", to))?;
     for entry in std::fs::read_dir(from).map_err(DiskError::io("list", from))? {
         let entry = entry?;
@@ -168,8 +176,7 @@ mod tests {
     use std::os::unix::fs::{PermissionsExt, symlink};
 
     use super::*;
-    use crate::member::open::{self, Engines};
-    use crate::run::SledEngines;
+    use crate::member::open::Engines;
 
     /// A new member with an engine; its log is in a directory of its own.
     fn member(dir: &Path) -> (PathBuf, PathBuf) {

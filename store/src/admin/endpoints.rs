@@ -8,7 +8,7 @@ use keelson_store_mvcc::ApiError;
 use tonic::Code;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
-use super::Error;
+use super::{CLIENT_URL, Error, control_node};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -16,10 +16,11 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The members to connect to.
 #[derive(Debug, Args)]
 pub struct Endpoints {
-    /// Comma-separated client URLs, tried in order.
-    #[arg(long = "endpoints", global = true, value_delimiter = ',', default_value = crate::flags::CLIENT_URL)]
+    /// Comma-separated client URLs, tried in order. Defaults to the local member on a control node, otherwise to
+    /// http://localhost:2379.
+    #[arg(long = "endpoints", global = true, value_delimiter = ',')]
     pub urls: Vec<String>,
-    /// CA bundle that verifies the members' certificates.
+    /// CA bundle that verifies the members' certificates. On a control node, this and --cert default to the node's.
     #[arg(long, global = true)]
     cacert: Option<PathBuf>,
     /// Client certificate file.
@@ -34,6 +35,18 @@ pub struct Endpoints {
 }
 
 impl Endpoints {
+    /// The given URLs, or the default.
+    pub(super) fn targets(&self) -> Vec<String> {
+        if !self.urls.is_empty() {
+            return self.urls.clone();
+        }
+        vec![
+            control_node::tls_files()
+                .map_or(CLIENT_URL, |_| control_node::URL)
+                .to_owned(),
+        ]
+    }
+
     /// Connects to one endpoint.
     pub async fn connect(&self, url: &str) -> Result<Channel, Error> {
         let failed = |source| Error::Connect {
@@ -56,6 +69,15 @@ impl Endpoints {
     fn tls(&self) -> Result<ClientTlsConfig, Error> {
         let read = |path: &Path| std::fs::read(path).map_err(Error::file("read", path));
         let mut tls = ClientTlsConfig::new();
+        if self.cacert.is_none()
+            && self.cert.is_none()
+            && let Some([ca, cert, key]) = control_node::tls_files()
+        {
+            let identity = Identity::from_pem(read(&cert)?, read(&key)?);
+            return Ok(tls
+                .ca_certificate(Certificate::from_pem(read(&ca)?))
+                .identity(identity));
+        }
         if let Some(ca) = &self.cacert {
             tls = tls.ca_certificate(Certificate::from_pem(read(ca)?));
         }
@@ -70,8 +92,9 @@ impl Endpoints {
     pub async fn retry<T>(&self, operation: impl AsyncFn(Channel) -> Result<T, Error>) -> Result<T, Error> {
         let start = Instant::now();
         let mut reported = Error::Timeout;
+        let urls = self.targets();
         loop {
-            for url in &self.urls {
+            for url in &urls {
                 match async { operation(self.connect(url).await?).await }.await {
                     // A member's refusal explains more than another member being unreachable.
                     Err(Error::Connect { .. } | Error::Timeout)

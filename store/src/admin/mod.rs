@@ -1,8 +1,10 @@
-//! Administrative subcommands: `member`, `snapshot` and `status`.
+//! Administrative subcommands: `member`, `snapshot`, `status` and those of `maintenance`.
 //!
 //! They use the public etcd API only, so they also work against etcd and older versions. Each prints one JSON document.
 
+mod control_node;
 mod endpoints;
+pub(crate) mod maintenance;
 mod member;
 mod snapshot;
 mod status;
@@ -13,6 +15,9 @@ use clap::Subcommand;
 use serde_json::Value;
 
 use endpoints::Endpoints;
+
+/// The default client URL.
+pub const CLIENT_URL: &str = "http://localhost:2379";
 
 /// An administrative subcommand.
 #[derive(Debug, Subcommand)]

@@ -10,7 +10,8 @@ use super::Error;
 use super::endpoints::{Endpoints, within};
 
 pub async fn run(endpoints: &Endpoints) -> Value {
-    let reports = endpoints.urls.iter().map(async |url| {
+    let urls = endpoints.targets();
+    let reports = urls.iter().map(async |url| {
         let report = fetch(endpoints, url).await;
         report.unwrap_or_else(|error| json!({"endpoint": url, "healthy": false, "errors": [chain(&error)]}))
     });
@@ -22,9 +23,16 @@ async fn fetch(endpoints: &Endpoints, url: &str) -> Result<Value, Error> {
     let request = client.status(pb::StatusRequest {});
     let status = within(endpoints.command_timeout, request).await?.into_inner();
     let header = status.header.unwrap_or_default();
+    // Members report alarms as `memberID:N alarm:NAME`, also without quorum.
+    let alarms = status
+        .errors
+        .iter()
+        .filter_map(|error| Some(error.split_once("alarm:")?.1.trim()));
     Ok(json!({
         "endpoint": url,
         "healthy": status.leader != 0 && status.errors.is_empty(),
+        "hasQuorum": status.leader != 0,
+        "clusterId": format!("{:x}", header.cluster_id),
         "id": format!("{:x}", header.member_id),
         "leader": format!("{:x}", status.leader),
         "isLeader": status.leader == header.member_id,
@@ -32,6 +40,10 @@ async fn fetch(endpoints: &Endpoints, url: &str) -> Result<Value, Error> {
         "version": status.version,
         "revision": header.revision,
         "dbSize": status.db_size,
+        "dbSizeInUse": status.db_size_in_use,
+        "dbSizeQuota": status.db_size_quota,
+        "alarms": std::collections::BTreeSet::from_iter(alarms),
+        "diskFull": status.errors.iter().any(|error| error.starts_with("the disk is full")),
         "raftTerm": status.raft_term,
         "raftIndex": status.raft_index,
         "errors": status.errors,

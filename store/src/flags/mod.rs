@@ -13,9 +13,12 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand};
 use keelson_store_mvcc::limits::LEARNERS_MAX;
 
+pub(crate) use read::parse_command_line;
 pub use read::{PassedOver, parse, parse_with};
 pub use security::Security;
 pub use table::{FEATURE_GATES, SUITES_NOT_OFFERED};
+
+pub use crate::admin::CLIENT_URL;
 
 /// Most by which a restore raises the revision: half of what there is, so that as many are left.
 const REVISION_BUMP_MAX: i64 = 1 << 62;
@@ -34,6 +37,50 @@ pub struct Cli {
     pub command: Option<Command>,
     #[command(flatten)]
     pub flags: Flags,
+}
+
+/// kube-store: a key-value store with etcd's v3 API.
+// What the binary parses. `Cli` and `Command` are public and cannot gain subcommands.
+#[derive(Debug, Parser)]
+#[command(
+    name = "kube-store",
+    version,
+    disable_version_flag = true,
+    args_override_self = true,
+    after_help = table::help()
+)]
+pub(crate) struct CommandLine {
+    #[command(subcommand)]
+    pub command: Option<AnyCommand>,
+    #[command(flatten)]
+    pub flags: Flags,
+}
+
+/// All subcommands.
+#[derive(Debug, Subcommand)]
+pub(crate) enum AnyCommand {
+    #[command(flatten)]
+    Basic(Command),
+    /// Rebuilds a stopped member as a single-member cluster from what is intact in its data directory.
+    Recover(Recover),
+    #[command(flatten)]
+    Maintenance(crate::admin::maintenance::Maintenance),
+}
+
+/// The arguments of `recover`.
+#[derive(Debug, Args)]
+pub(crate) struct Recover {
+    /// The data directory. The old files are kept in it, and it needs space for two copies of the data.
+    pub dir: PathBuf,
+    /// Reports what would be recovered and lost, and changes nothing.
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Continues without the other members, under a new cluster ID. Use only if a majority is lost for good.
+    #[arg(long)]
+    pub drop_other_members: bool,
+    /// Comma-separated peer URLs of the member, if they change.
+    #[arg(long, value_delimiter = ',')]
+    pub peer_urls: Vec<String>,
 }
 
 /// What the binary does besides serving.
@@ -70,9 +117,6 @@ pub struct Restore {
     #[arg(long)]
     pub mark_compacted: bool,
 }
-
-/// Where clients are served and told to come when nothing else is said.
-pub const CLIENT_URL: &str = "http://localhost:2379";
 
 /// A flag that may be given bare or with a value.
 type Switch = bool;

@@ -8,7 +8,7 @@ use keelson_base::settings::Flag;
 
 use super::names::Names;
 use super::table::unimplemented;
-use super::{Cli, FlagError, environment, file};
+use super::{Cli, CommandLine, FlagError, environment, file};
 
 /// What was read and changes nothing.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -41,23 +41,39 @@ impl PassedOver {
 
 /// Reads the command line, and what goes with it: the process's environment or a config file.
 pub fn parse(arguments: impl Iterator<Item = String>) -> Result<(Cli, PassedOver), FlagError> {
-    let variables = std::env::vars_os();
-    let variables =
-        variables.filter_map(|(variable, value)| variable.into_string().ok().zip(value.into_string().ok()));
-    parse_with(arguments, variables)
+    parse_with(arguments, process_variables())
+}
+
+/// `parse` with all subcommands.
+pub(crate) fn parse_command_line(
+    arguments: impl Iterator<Item = String>,
+) -> Result<(CommandLine, PassedOver), FlagError> {
+    read(arguments, process_variables())
+}
+
+fn process_variables() -> impl Iterator<Item = (String, String)> {
+    std::env::vars_os()
+        .filter_map(|(variable, value)| variable.into_string().ok().zip(value.into_string().ok()))
 }
 
 /// `parse` in another environment.
 pub fn parse_with(
-    mut arguments: impl Iterator<Item = String>,
+    arguments: impl Iterator<Item = String>,
     variables: impl Iterator<Item = (String, String)>,
 ) -> Result<(Cli, PassedOver), FlagError> {
+    read(arguments, variables)
+}
+
+fn read<Parsed: Parser>(
+    mut arguments: impl Iterator<Item = String>,
+    variables: impl Iterator<Item = (String, String)>,
+) -> Result<(Parsed, PassedOver), FlagError> {
     let program = arguments.next().unwrap_or_default();
     let (line, ignored) = normalize(arguments)?;
-    let asked = Cli::try_parse_from(once(&program).chain(&line))?;
+    let asked = CommandLine::try_parse_from(once(&program).chain(&line))?;
     let mut passed_over = PassedOver::default();
     if asked.flags.version {
-        return Ok((asked, passed_over));
+        return Ok((Parsed::try_parse_from(once(program).chain(line))?, passed_over));
     }
     let names = Names::new();
     let mut variables = environment::of_etcd(variables);
@@ -71,7 +87,7 @@ pub fn parse_with(
         all.extend(line);
         passed_over.flags.extend(ignored);
     }
-    Ok((Cli::try_parse_from(once(program).chain(all))?, passed_over))
+    Ok((Parsed::try_parse_from(once(program).chain(all))?, passed_over))
 }
 
 /// Whether arguments can be read; why not, in a line.

@@ -7,9 +7,9 @@
 use std::sync::Arc;
 
 use keelson_proto::etcd::etcdserverpb as pb;
-use keelson_store_disk::Disk;
 use keelson_store_disk::snapshot::{self, Seal};
 use keelson_store_disk::wal::Wal;
+use keelson_store_disk::{Disk, DiskError};
 use keelson_store_mvcc::Mvcc;
 use keelson_store_mvcc::backend::Backend;
 use keelson_store_mvcc::command::{Command, MemberChange, MemberChangeKind};
@@ -61,6 +61,11 @@ pub fn force_new_cluster(
         ..Default::default()
     };
     let encoded = keelson_store_raft::encode(&conf_state);
+    // The state is about to run ahead of the log. After a crash it must be rebuilt, not taken for evidence of loss.
+    let mark = layout.damaged();
+    let dir = mark.parent().unwrap_or(&layout.state);
+    layout.distrust(disk.as_ref())?;
+    disk.sync_dir(dir).map_err(DiskError::io("sync", dir))?;
     state.apply_member_change(index, hard_state.term, Some(change), encoded.into());
     state.flush_all(&mut backend)?;
     backend.sync()?;
@@ -70,6 +75,7 @@ pub fn force_new_cluster(
         image.write(backend.engine().as_ref(), writer)
     })?;
     wal.reset(keelson_store_raft::encode(&hard_state).into(), index)?;
+    disk.remove(&mark).map_err(DiskError::io("remove", &mark))?;
     tracing::warn!(
         member = format!("{own:x}"),
         "forced a new single-member cluster: remove --force-new-cluster before the next start, then add \
@@ -123,7 +129,8 @@ fn replay(wal: &Wal, state: &mut Mvcc, backend: &mut Backend) -> Result<(), Open
     Ok(())
 }
 
-fn replay_one(state: &mut Mvcc, entry: Entry) -> Result<(), OpenError> {
+/// Applies one entry as if it were committed.
+pub(crate) fn replay_one(state: &mut Mvcc, entry: Entry) -> Result<(), OpenError> {
     let (index, term) = (entry.index, entry.term);
     let changes_members = entry.get_entry_type() == EntryType::EntryConfChangeV2;
     if changes_members && !entry.context.is_empty() {

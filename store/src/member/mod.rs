@@ -5,9 +5,11 @@
 
 mod batch;
 mod change;
+pub(crate) mod data_loss;
 pub mod force_new_cluster;
 pub mod genesis;
 pub mod open;
+pub(crate) mod progress;
 pub mod pulse;
 mod reads;
 pub mod shared;
@@ -55,9 +57,8 @@ pub enum Fatal {
     #[error(transparent)]
     Log(#[from] LogError),
     #[error(
-        "the log ends at entry {last}, but this member has acknowledged entry {acknowledged}: its disk is an old copy. \
-         Remove this member with `etcdctl member remove`, add it again, and start it with an empty data directory and \
-         --initial-cluster-state=existing"
+        "the log ends at entry {last}, but this member has acknowledged entry {acknowledged}: its disk is an old copy. {}",
+        crate::advice::REPLACE_MEMBER
     )]
     OldDisk { last: u64, acknowledged: u64 },
     #[error(

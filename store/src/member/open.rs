@@ -1,8 +1,8 @@
 //! Opens and verifies a data directory.
 //!
 //! The log and snapshots are authoritative. The engine's content is used if it verifies and the log continues from
-//! it; otherwise it is rebuilt. A transient error, such as too many open files, fails the start and changes
-//! nothing.
+//! it; otherwise it is rebuilt. Evidence of lost data (see `data_loss`), or a transient error such as too many open
+//! files, fails the start and leaves the data as it is.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use keelson_store_mvcc::image::Source;
 use keelson_store_raft::{ConfState, Config, Entry, HardState, Node, SnapshotBase};
 
 use super::wal_log::WalLog;
-use super::{Fatal, Genesis, Keeper, Member, Settings, Shared, Transport};
+use super::{Fatal, Genesis, Keeper, Member, Settings, Shared, Transport, data_loss};
 
 /// Where engines are.
 pub trait Engines: Send + Sync {
@@ -59,7 +59,7 @@ impl Layout {
     }
 
     /// A file that is there while the engine is known to be damaged.
-    fn damaged(&self) -> PathBuf {
+    pub(super) fn damaged(&self) -> PathBuf {
         self.state.with_extension("damaged")
     }
 
@@ -94,9 +94,8 @@ pub enum OpenError {
     #[error("{} holds the log of another program or version: {what}", path.display())]
     Genesis { path: PathBuf, what: String },
     #[error(
-        "{}: neither the applied state nor a snapshot reaches the log, which starts at entry {first}: run `kube-store \
-         restore` again if it was interrupted, restore the directory from a copy, or remove this member from the \
-         cluster and add it again with an empty directory",
+        "{}: no intact snapshot reaches the log, which starts at entry {first}: run `kube-store restore` again if it was \
+         interrupted, or restore the directory from a copy",
         path.display()
     )]
     Gap { path: PathBuf, first: u64 },
@@ -114,7 +113,7 @@ impl OpenError {
 }
 
 /// What was read; `None` if it is damaged.
-pub(super) fn unless_damaged<T>(read: Result<T, ReadError>) -> Result<Option<T>, ReadError> {
+pub(crate) fn unless_damaged<T>(read: Result<T, ReadError>) -> Result<Option<T>, ReadError> {
     match read {
         Ok(read) => Ok(Some(read)),
         Err(error) if error.is_damage() => {
@@ -161,13 +160,22 @@ pub fn create(disk: &Arc<dyn Disk>, layout: &Layout, genesis: &Genesis) -> Resul
 pub fn open(disk: &Arc<dyn Disk>, engines: &dyn Engines, layout: &Layout) -> Result<Opened, OpenError> {
     let is_damaged = disk.open(&layout.damaged(), false).is_ok();
     // Neither needs the other before both are read.
-    let (recovered, newest) = std::thread::scope(|scope| {
+    let (log, newest) = std::thread::scope(|scope| {
         let newest = scope.spawn(|| Newest::open(engines, layout, is_damaged));
-        let recovered = wal::recover(disk.clone(), &layout.wal);
-        (recovered, newest.join())
+        (wal::inspect(disk.as_ref(), &layout.wal), newest.join())
     });
-    let recovered = recovered?;
+    let log = log?;
     let newest = newest.unwrap_or_else(|_| Err(ReadError::damaged("the engine panicked").into()))?;
+    let report = log.report();
+    let genesis = data_loss::genesis_of(layout, &report)?;
+    let applied = newest.state.as_ref().map_or(0, |state| state.applied().0);
+    data_loss::check(disk.as_ref(), layout, &report, applied)?;
+    for old in generations(engines, layout) {
+        if old < newest.generation {
+            engines.discard(&layout.engine(old))?;
+        }
+    }
+    let recovered = log.recover(disk.clone())?;
     if recovered.cut_bytes > 0 {
         tracing::warn!(
             bytes = recovered.cut_bytes,
@@ -175,13 +183,6 @@ pub fn open(disk: &Arc<dyn Disk>, engines: &dyn Engines, layout: &Layout) -> Res
         );
     }
     let mut wal = recovered.wal;
-    let genesis: Genesis =
-        prost::Message::decode(wal.genesis().clone()).map_err(|error: prost::DecodeError| {
-            OpenError::Genesis {
-                path: layout.wal.clone(),
-                what: error.to_string(),
-            }
-        })?;
     let base = newest_base(disk.as_ref(), layout, &genesis, &mut wal)?;
     let (state, generation) = open_state(disk.as_ref(), engines, newest, layout, &genesis, &wal, base.index)?;
     let base = base_below(base, &state, &wal);
@@ -250,6 +251,17 @@ impl Opened {
     }
 }
 
+/// The numbers of the engines, ascending.
+pub(crate) fn generations(engines: &dyn Engines, layout: &Layout) -> Vec<u64> {
+    let names = engines.list(&layout.state);
+    let mut generations: Vec<u64> = names
+        .iter()
+        .filter_map(|name| u64::from_str_radix(name, 16).ok())
+        .collect();
+    generations.sort_unstable();
+    generations
+}
+
 /// The newest engine.
 struct Newest {
     generation: u64,
@@ -258,18 +270,8 @@ struct Newest {
 }
 
 impl Newest {
-    /// Opens it and removes older ones.
     fn open(engines: &dyn Engines, layout: &Layout, is_damaged: bool) -> Result<Self, OpenError> {
-        let mut generations: Vec<u64> = engines
-            .list(&layout.state)
-            .iter()
-            .filter_map(|name| u64::from_str_radix(name, 16).ok())
-            .collect();
-        generations.sort_unstable();
-        let generation = generations.pop().unwrap_or(0);
-        for old in generations {
-            engines.discard(&layout.engine(old))?;
-        }
+        let generation = generations(engines, layout).pop().unwrap_or(0);
         if is_damaged {
             let state = None;
             return Ok(Self { generation, state });
@@ -308,7 +310,7 @@ fn open_state(
             tracing::warn!(
                 applied,
                 first = wal.first_index(),
-                "the applied state does not match the log"
+                "the applied state is behind the log; rebuilding it"
             );
         }
     }
@@ -381,7 +383,8 @@ fn fill(disk: &dyn Disk, engines: &dyn Engines, engine: &Path, file: &Path) -> R
     Mvcc::open(engine)
 }
 
-fn bootstrap(state: &mut Mvcc, genesis: &Genesis) {
+/// Gives an empty state the initial members.
+pub(crate) fn bootstrap(state: &mut Mvcc, genesis: &Genesis) {
     let base = genesis.base();
     if base.index > 0 {
         let conf_state = keelson_store_raft::encode(&base.conf_state);

@@ -16,6 +16,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 
 use super::pulse::{Pulse, Watchdog};
+use crate::limits::DISK_RESERVE_BYTES;
 use crate::metrics::Metrics;
 
 /// A member's part in Raft, as of its last step.
@@ -81,6 +82,7 @@ pub struct Shared {
     disk_full: AtomicBool,
     /// Less is free than is kept for the log.
     disk_low: AtomicBool,
+    disk_free_bytes: AtomicU64,
     /// What every request asks of the state, without its lock: see `note`.
     auth_enabled: AtomicBool,
     bytes_in_use: AtomicU64,
@@ -124,6 +126,7 @@ impl Shared {
             learner: AtomicBool::new(false),
             disk_full: AtomicBool::new(false),
             disk_low: AtomicBool::new(false),
+            disk_free_bytes: AtomicU64::new(0),
             auth_enabled: AtomicBool::new(false),
             bytes_in_use: AtomicU64::new(0),
         };
@@ -277,6 +280,23 @@ impl Shared {
     /// Notes that less is free than is kept for the log, or more; gives what was noted before.
     pub fn set_disk_low(&self, low: bool) -> bool {
         self.disk_low.swap(low, Ordering::Relaxed)
+    }
+
+    /// Notes the free space of the fullest disk.
+    pub(crate) fn set_disk_free(&self, bytes: u64) {
+        self.disk_free_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Why the disk takes no writes, for health reports.
+    pub(crate) fn disk_problem(&self) -> Option<String> {
+        let free = self.disk_free_bytes.load(Ordering::Relaxed);
+        if self.disk_low.load(Ordering::Relaxed) {
+            return Some(format!(
+                "the disk is full: {free} bytes are free, and writes need {DISK_RESERVE_BYTES}"
+            ));
+        }
+        let stalled = self.disk_full.load(Ordering::Relaxed);
+        stalled.then(|| "the disk is full: the log or the applied state cannot be written".to_owned())
     }
 
     /// Whether writes must be refused.

@@ -137,7 +137,7 @@ fn refusal(peers: &Peers, hello: &Hello) -> Option<String> {
     }
     if hello.to != identity.member_id {
         return Some(format!(
-            "this is member {:x}, not {:x}: check the peer URLs of both in `etcdctl member list`",
+            "this is member {:x}, not {:x}: check the peer URLs of both in `kube-store member list`",
             identity.member_id, hello.to
         ));
     }

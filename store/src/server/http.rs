@@ -19,6 +19,8 @@ use crate::service::unary;
 
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain; charset=utf-8";
+/// A readiness check that etcd lacks. It is listed only when it fails.
+const DISK_SPACE: &str = "disk_space";
 /// etcd's words.
 const MISNAMED: &str =
     "CommonName of client sending a request against gateway will be ignored and not used as expected";
@@ -98,6 +100,10 @@ async fn unhealthy(services: &Services, serializable: bool, excluded: &[&str]) -
             return Some(format!("ALARM {name}"));
         }
     }
+    // A liveness probe that tolerates the quota alarm must tolerate this too: a restart frees nothing.
+    if let Some(problem) = shared.disk_problem().filter(|_| !excluded.contains(&"NOSPACE")) {
+        return Some(format!("DISK FULL: {problem}"));
+    }
     if !serializable && *shared.leader.borrow() == 0 {
         return Some("RAFT NO LEADER".to_owned());
     }
@@ -124,6 +130,7 @@ async fn probe(services: &Services, path: &str, query: &str) -> Response<Body> {
             "serializable_read",
             "linearizable_read",
             "non_learner",
+            DISK_SPACE,
         ],
     };
     let mut lines = String::new();
@@ -134,6 +141,7 @@ async fn probe(services: &Services, path: &str, query: &str) -> Response<Body> {
             continue;
         }
         match check(services, name).await {
+            Ok(()) if *name == DISK_SPACE && one.is_none() => {}
             Ok(()) => lines.push_str(&format!("[+]{name} ok\n")),
             Err(reason) => {
                 failed = true;
@@ -169,6 +177,7 @@ async fn check(services: &Services, name: &str) -> Result<(), String> {
             .linearize()
             .await
             .map_err(|error| error.text().to_owned()),
+        DISK_SPACE => shared.disk_problem().map_or(Ok(()), Err),
         "non_learner" if shared.is_learner() => Err("not supported for learner".to_owned()),
         _ => Ok(()),
     }

@@ -88,6 +88,7 @@ impl Maintenance for MaintenanceService {
             let name = alarm.alarm().as_str_name();
             errors.push(format!("memberID:{} alarm:{name} ", alarm.member_id));
         }
+        errors.extend(shared.disk_problem());
         let as_i64 = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
         let in_use = state.bytes_in_use();
         Ok(Response::new(pb::StatusResponse {

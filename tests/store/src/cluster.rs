@@ -57,6 +57,7 @@ pub struct Cluster {
     pub tls: Option<Certificates>,
     program: PathBuf,
     flags: Vec<String>,
+    variables: Vec<(&'static str, PathBuf)>,
 }
 
 impl Cluster {
@@ -106,7 +107,13 @@ impl Cluster {
             tls: plan.tls,
             program: plan.program,
             flags: plan.flags,
+            variables: Vec::new(),
         })
+    }
+
+    /// Sets an environment variable for later starts.
+    pub fn set_variable(&mut self, name: &'static str, path: &Path) {
+        self.variables.push((name, path.to_owned()));
     }
 
     /// The members as `--initial-cluster` names them.
@@ -159,7 +166,8 @@ impl Cluster {
             .args(["--advertise-client-urls", &member.client_url])
             .args(["--listen-peer-urls", &member.peer_url])
             .args(["--initial-advertise-peer-urls", &member.peer_url])
-            .args(&self.flags);
+            .args(&self.flags)
+            .envs(self.variables.iter().cloned());
         if let Some(tls) = &self.tls {
             for prefix in ["", "peer-"] {
                 command

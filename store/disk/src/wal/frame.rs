@@ -222,6 +222,11 @@ pub fn has_later(bytes: &[u8], number: u64) -> bool {
         .any(|header| header.number > number)
 }
 
+/// Bytes to skip at a frame that fails its check: all of it if its header is valid, else up to the next possible start.
+pub fn damaged_bytes(bytes: &[u8]) -> usize {
+    Header::decode(bytes).map_or(UNIT_BYTES, |header| header.frame_bytes())
+}
+
 /// The records of a checked frame.
 pub fn records(records: &Bytes) -> impl Iterator<Item = Result<Record, String>> + '_ {
     let mut at = 0;

@@ -10,6 +10,7 @@
 //! not above the last one replaces the log from there, as Raft's conflict rule requires.
 
 mod frame;
+mod salvage;
 mod scan;
 
 use std::collections::VecDeque;
@@ -18,7 +19,8 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 pub use frame::Record;
-pub use scan::{Recovered, Report, recover, verify};
+pub use salvage::{Salvaged, salvage};
+pub use scan::{Inspected, Recovered, Report, inspect, recover, verify};
 
 use crate::fs::temporary;
 use crate::{Disk, DiskError, DiskFile};

@@ -1,7 +1,7 @@
 //! Reads a log from the start. Recovery truncates a torn tail; verification changes nothing.
 
 use std::collections::VecDeque;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -44,10 +44,46 @@ struct Scan {
     report: Report,
 }
 
+/// A log that has been read and not yet changed.
+pub struct Inspected {
+    dir: PathBuf,
+    scan: Scan,
+}
+
+/// Checks every frame and record without changing anything, so that the caller can decide whether to open the log.
+pub fn inspect(disk: &dyn Disk, dir: &Path) -> Result<Inspected, DiskError> {
+    Ok(Inspected {
+        dir: dir.to_owned(),
+        scan: scan(disk, dir)?,
+    })
+}
+
+impl Inspected {
+    /// What the log holds.
+    pub fn report(&self) -> Report {
+        let scan = &self.scan;
+        Report {
+            segments: scan.segments.len() as u64,
+            first_index: scan.first_index,
+            last_index: scan.last_index,
+            genesis: scan.genesis.clone(),
+            ..scan.report
+        }
+    }
+
+    /// Opens the log as [`recover`] does.
+    pub fn recover(self, disk: Arc<dyn Disk>) -> Result<Recovered, DiskError> {
+        open(disk, &self.dir, self.scan)
+    }
+}
+
 /// Opens an existing log, cutting a torn tail. What is left is durable then: a process that was killed may have written
 /// its last frame, or given a segment its name, and not have waited for the disk.
 pub fn recover(disk: Arc<dyn Disk>, dir: &Path) -> Result<Recovered, DiskError> {
-    let scan = scan(disk.as_ref(), dir)?;
+    inspect(disk.as_ref(), dir)?.recover(disk)
+}
+
+fn open(disk: Arc<dyn Disk>, dir: &Path, scan: Scan) -> Result<Recovered, DiskError> {
     let torn = scan.report.torn_bytes;
     let last = scan
         .segments
@@ -83,17 +119,11 @@ pub fn recover(disk: Arc<dyn Disk>, dir: &Path) -> Result<Recovered, DiskError> 
 
 /// Checks every frame and record without changing anything.
 pub fn verify(disk: &dyn Disk, dir: &Path) -> Result<Report, DiskError> {
-    let scan = scan(disk, dir)?;
-    Ok(Report {
-        segments: scan.segments.len() as u64,
-        first_index: scan.first_index,
-        last_index: scan.last_index,
-        genesis: scan.genesis,
-        ..scan.report
-    })
+    Ok(inspect(disk, dir)?.report())
 }
 
-fn scan(disk: &dyn Disk, dir: &Path) -> Result<Scan, DiskError> {
+/// The numbers of the segments in a directory, ascending.
+pub(super) fn segment_numbers(disk: &dyn Disk, dir: &Path) -> Result<Vec<u64>, DiskError> {
     let mut numbers = Vec::new();
     for name in disk.list(dir).map_err(DiskError::io("list", dir))? {
         let number = name
@@ -102,6 +132,11 @@ fn scan(disk: &dyn Disk, dir: &Path) -> Result<Scan, DiskError> {
         numbers.extend(number);
     }
     numbers.sort_unstable();
+    Ok(numbers)
+}
+
+fn scan(disk: &dyn Disk, dir: &Path) -> Result<Scan, DiskError> {
+    let numbers = segment_numbers(disk, dir)?;
     for pair in numbers.windows(2) {
         if pair[1] != pair[0] + 1 {
             let path = segment_path(dir, pair[0] + 1);

@@ -11,6 +11,7 @@ mod operators;
 mod power;
 mod refusals;
 mod restore;
+mod space;
 mod specification;
 mod transfers;
 mod upgrade;

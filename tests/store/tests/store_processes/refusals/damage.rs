@@ -15,13 +15,13 @@ use super::{
     SERVE, cluster, cluster_of_snapshot, copy, count, files, id_of, join_anew, refused, run, save, write,
 };
 
-fn log_segment(cluster: &Cluster, place: usize) -> anyhow::Result<PathBuf> {
+pub(super) fn log_segment(cluster: &Cluster, place: usize) -> anyhow::Result<PathBuf> {
     files(&cluster.members[place].data.join("member/wal"))?
         .pop()
         .context("a member has a log")
 }
 
-fn flip(file: &Path, place: u64) -> anyhow::Result<()> {
+pub(super) fn flip(file: &Path, place: u64) -> anyhow::Result<()> {
     let open = std::fs::File::options().read(true).write(true).open(file)?;
     let mut byte = [0];
     open.read_exact_at(&mut byte, place)?;
@@ -30,7 +30,7 @@ fn flip(file: &Path, place: u64) -> anyhow::Result<()> {
 }
 
 /// What of a segment is written: behind it there may be room for more.
-fn written(segment: &Path) -> anyhow::Result<Vec<u8>> {
+pub(super) fn written(segment: &Path) -> anyhow::Result<Vec<u8>> {
     let mut bytes = std::fs::read(segment)?;
     let last = bytes.iter().rposition(|byte| *byte != 0);
     bytes.truncate(last.map_or(0, |last| last + 1));
@@ -89,19 +89,16 @@ fn suggested_commands_recover_a_member_with_a_corrupt_log() -> anyhow::Result<()
     let segment = log_segment(&cluster, 2)?;
     flip(&segment, written(&segment)?.len() as u64 / 2)?;
     cluster.start(2)?;
-    let member = &cluster.members[2];
-    let (name, peer, data) = (member.name.clone(), member.peer_url.clone(), member.data.clone());
-    let add = format!("`etcdctl member add {name} --peer-urls={peer}`");
-    let remove_data = format!("`rm -r {}`", data.display());
+    let name = cluster.members[2].name.clone();
     refused(
         &mut cluster,
         2,
         &[
             "is damaged at offset",
-            "`etcdctl member list`",
-            "`etcdctl member remove ID`",
-            &add,
-            &remove_data,
+            "`kubeadm repair member`",
+            "`kube-store member list`",
+            "`kube-store member remove ID`",
+            "`kube-store member add NAME --peer-urls=URLS`",
             "--initial-cluster-state=existing",
         ],
     )?;

@@ -2,6 +2,7 @@
 //! left unchanged. None serves wrong data.
 
 mod damage;
+mod data_loss;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -170,7 +171,7 @@ fn old_copy(leader: usize) -> anyhow::Result<()> {
         2,
         &[
             "its disk is an old copy",
-            "etcdctl member remove",
+            "kube-store member remove",
             "--initial-cluster-state=existing",
         ],
     )?;
@@ -208,7 +209,7 @@ fn an_empty_disk_under_an_old_name_is_refused_until_it_is_added_again() -> anyho
     refused(
         &mut cluster,
         2,
-        &["has already been bootstrapped", "etcdctl member remove"],
+        &["has already been bootstrapped", "kube-store member remove"],
     )?;
     // What the text says works.
     let id = id_of(&cluster, 0, "m2")?;
@@ -275,7 +276,10 @@ fn a_wrong_list_of_members_is_refused() -> anyhow::Result<()> {
     refused(
         &mut cluster,
         2,
-        &["--initial-cluster-token describe cluster", "etcdctl member add"],
+        &[
+            "--initial-cluster-token describe cluster",
+            "kube-store member add",
+        ],
     )?;
     // It is not in the list itself.
     let none = format!("--initial-cluster=m0={}", cluster.members[0].peer_url);
@@ -304,8 +308,11 @@ fn id_of(cluster: &Cluster, place: usize, name: &str) -> anyhow::Result<String> 
 fn join_anew(cluster: &mut Cluster, place: usize, id: &str) -> anyhow::Result<()> {
     let member = &cluster.members[place];
     let peers = format!("--peer-urls={}", member.peer_url);
-    etcdctl(cluster, 0, &["member", "remove", id])?;
-    etcdctl(cluster, 0, &["member", "add", &member.name, &peers])?;
+    for arguments in [&["remove", id][..], &["add", &member.name, &peers]] {
+        let mut command = Command::new(programs::kube_store()?);
+        command.arg("member").args(arguments).arg("--command-timeout=30s");
+        programs::run(command.args(["--endpoints", &cluster.members[0].client_url]))?;
+    }
     std::fs::remove_dir_all(&member.data)?;
     cluster.start_with(place, &["--initial-cluster-state=existing"])
 }
@@ -330,7 +337,7 @@ fn removed_member_exits_cleanly_and_logs_why() -> anyhow::Result<()> {
         let status = ended.with_context(|| format!("it runs on: {text}"))?;
         ensure!(status.success(), "there is nothing to restart it for: {text}");
         ensure!(
-            text.contains(said) && text.contains("etcdctl member add"),
+            text.contains(said) && text.contains("kube-store member add"),
             "{text}"
         );
     }

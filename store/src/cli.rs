@@ -1,0 +1,78 @@
+//! Runs a command line: a member, or one of the subcommands.
+
+use std::io::Write;
+use std::process::ExitCode;
+
+use anyhow::Context;
+use keelson_base::error::chain;
+use serde_json::Value;
+
+use crate::config::Config;
+use crate::config::logging::Logging;
+use crate::flags::{AnyCommand, Command, CommandLine, FlagError, Flags, PassedOver, parse_command_line};
+use crate::service::maintenance::ETCD_VERSION;
+use crate::{admin, recover, restore, run, verify};
+
+/// Threads that serve requests, beside the member's and the keeper's.
+const WORKERS: usize = 2;
+
+/// Runs the process's command line.
+pub fn main() -> ExitCode {
+    let outcome = match parse_command_line(std::env::args()) {
+        Ok((line, passed_over)) => dispatch(line, &passed_over),
+        Err(FlagError::Clap(error)) => error.exit(),
+        Err(error) => Err(error.into()),
+    };
+    outcome.unwrap_or_else(|error| {
+        eprintln!("kube-store: {}", chain(error.as_ref()));
+        ExitCode::FAILURE
+    })
+}
+
+fn dispatch(line: CommandLine, passed_over: &PassedOver) -> anyhow::Result<ExitCode> {
+    let CommandLine { command, flags } = line;
+    if flags.version {
+        println!(
+            "etcd Version: {ETCD_VERSION}\nkube-store Version: {}",
+            env!("CARGO_PKG_VERSION")
+        );
+        return Ok(ExitCode::SUCCESS);
+    }
+    start_logging(&flags)?;
+    if !matches!(
+        command,
+        Some(AnyCommand::Basic(Command::Admin(_)) | AnyCommand::Maintenance(_))
+    ) {
+        passed_over.warn();
+    }
+    let Some(command) = command else {
+        let config = Config::try_from(flags)?;
+        return Ok(keelson_base::runtime::main("kube-store", WORKERS, |shutdown| {
+            run::run(config, shutdown)
+        }));
+    };
+    match command {
+        AnyCommand::Basic(Command::Admin(command)) => print(admin::run(&command)),
+        AnyCommand::Maintenance(command) => print(admin::maintenance::run(&command)),
+        AnyCommand::Basic(Command::Verify { dir }) => {
+            verify::verify(&run::data_dir(&dir), flags.wal_dir.as_deref())
+        }
+        AnyCommand::Basic(Command::Restore(asked)) => restore::restore(&Config::try_from(flags)?, &asked),
+        AnyCommand::Recover(asked) => recover::recover(&asked, flags.wal_dir.as_deref()),
+    }?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Runs an administrative subcommand and prints its output.
+fn print(command: impl Future<Output = Result<Value, admin::Error>>) -> anyhow::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let output = runtime.block_on(command)?;
+    Ok(writeln!(std::io::stdout(), "{output:#}")?)
+}
+
+fn start_logging(flags: &Flags) -> anyhow::Result<()> {
+    let Logging { level, json, outputs } = Logging::try_from(flags)?;
+    keelson_base::logging::init_to(level, json, &outputs).context("cannot open a file of --log-outputs")
+}
