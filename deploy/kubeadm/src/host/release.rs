@@ -61,13 +61,25 @@ pub fn stage(settings: &Settings) -> anyhow::Result<()> {
         return Ok(());
     }
     std::fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
+    link_programs(&source, dir, |from, to| std::fs::hard_link(from, to))
+}
+
+/// Links the programs into `dir`. Across file systems, an executable with several names is copied only once.
+fn link_programs(
+    source: &Path,
+    dir: &Path,
+    link: impl Fn(&Path, &Path) -> std::io::Result<()>,
+) -> anyhow::Result<()> {
+    let mut staged = std::collections::BTreeMap::<_, PathBuf>::new();
     for name in programs() {
         let (Ok(from), to) = (source.join(name).canonicalize(), dir.join(name)) else {
             continue;
         };
-        if !to.exists() && std::fs::hard_link(&from, &to).is_err() {
+        let identity = from.metadata().map(|file| (file.dev(), file.ino()))?;
+        if !to.exists() && link(staged.get(&identity).unwrap_or(&from), &to).is_err() {
             copy_program(&from, &to)?;
         }
+        staged.entry(identity).or_insert(to);
     }
     Ok(())
 }
@@ -88,4 +100,24 @@ pub fn prune(layout: &Layout, keep: &[&Path]) -> anyhow::Result<()> {
         std::fs::remove_dir_all(dir).with_context(|| format!("remove {}", dir.display()))?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shared_executable_is_copied_once_across_file_systems() {
+        let [source, dir] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        std::fs::write(source.path().join("kubeadm"), "shared").unwrap();
+        std::fs::write(source.path().join("kubelet"), "own").unwrap();
+        std::os::unix::fs::symlink("kubeadm", source.path().join("cluster-dns")).unwrap();
+        let link = |from: &Path, to: &Path| match from.parent() == to.parent() {
+            true => std::fs::hard_link(from, to),
+            false => Err(std::io::ErrorKind::CrossesDevices.into()),
+        };
+        link_programs(source.path(), dir.path(), link).unwrap();
+        let links = |name| dir.path().join(name).metadata().unwrap().nlink();
+        assert_eq!(["kubeadm", "cluster-dns", "kubelet"].map(links), [2, 2, 1]);
+    }
 }
