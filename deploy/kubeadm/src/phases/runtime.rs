@@ -49,6 +49,9 @@ pub async fn check(settings: &Settings) -> Option<Failure> {
         }
     };
     if settings.cluster.keelson.network.disabled {
+        if let Some(problem) = foreign_plugins_unreachable(&config["cni"]) {
+            warn(problem);
+        }
         return None;
     }
     for file in files::entries(&settings.layout.cni_conf()) {
@@ -71,16 +74,35 @@ pub async fn check(settings: &Settings) -> Option<Failure> {
     missing_plugins(&config["cni"]).map(|problem| Failure::new("CNI", problem))
 }
 
-fn missing_plugins(cni: &Value) -> Option<String> {
+/// The directories in which the runtime looks for CNI plugins.
+fn plugin_dirs(cni: &Value) -> Vec<&str> {
     let named = cni["binDirs"]
         .as_array()
         .into_iter()
         .flatten()
         .chain([&cni["binDir"]]);
-    let dirs: Vec<&str> = named
+    named
         .filter_map(Value::as_str)
         .filter(|dir| !dir.is_empty())
-        .collect();
+        .collect()
+}
+
+/// Other pod networks install their plugins into one fixed directory, and also need the standard ones.
+fn foreign_plugins_unreachable(cni: &Value) -> Option<String> {
+    let dirs = plugin_dirs(cni);
+    let first = dirs.first()?;
+    if dirs.iter().any(|dir| Path::new(dir) == Path::new("/opt/cni/bin")) {
+        return missing_plugins(cni);
+    }
+    Some(format!(
+        "the runtime looks for CNI plugins in {first}, but most pod networks install theirs into /opt/cni/bin: \
+         run 'mkdir -p /opt/cni/bin && ln -s {first}/* /opt/cni/bin', set bin_dir to /opt/cni/bin in \
+         /etc/containerd/config.toml, and restart containerd"
+    ))
+}
+
+fn missing_plugins(cni: &Value) -> Option<String> {
+    let dirs = plugin_dirs(cni);
     let first = dirs.first()?;
     let missing = ["bridge", "host-local", "loopback"]
         .into_iter()
@@ -139,6 +161,13 @@ fn pinned_sandbox(dump: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn warns_if_another_networks_plugins_would_not_be_found() {
+        let problem = foreign_plugins_unreachable(&serde_json::json!({"binDir": "/usr/lib/cni"}));
+        assert!(problem.unwrap().contains("ln -s /usr/lib/cni/* /opt/cni/bin"));
+        assert_eq!(foreign_plugins_unreachable(&Value::Null), None);
+    }
     use serde_json::json;
 
     #[test]
