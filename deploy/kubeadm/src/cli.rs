@@ -5,6 +5,7 @@ mod addon;
 mod backup;
 mod certs;
 mod config;
+mod diagnose;
 mod init;
 mod join;
 mod node;
@@ -76,6 +77,8 @@ enum Command {
     Version(version::VersionArgs),
     /// Show every component on every node; fail if any is unhealthy
     Status(status::StatusArgs),
+    /// Write a support bundle with this node's status, logs, settings, rules and routes, but no secrets
+    Diagnose(diagnose::DiagnoseArgs),
     /// List, enable and disable optional add-ons
     #[command(subcommand, alias = "addons")]
     Addon(addon::AddonCommand),
@@ -150,6 +153,7 @@ async fn dispatch(command: Command) -> anyhow::Result<()> {
         Command::Version(args) => version::run(&args),
         Command::Addon(command) => addon::run(command).await,
         Command::Status(args) => status::run(args).await,
+        Command::Diagnose(args) => diagnose::run(args).await,
         Command::Upgrade(command) => upgrade::run(&command).await,
         Command::Recovery(command) => recovery::run(command).await,
         Command::Access(command) => access::run(command).await,

@@ -1,9 +1,11 @@
 //! Operations on this machine: its services, container runtime, binaries, certificate files and store member.
 
 pub mod certs;
+pub(crate) mod copies;
 pub mod cri;
 pub(crate) mod hardening;
 pub(crate) mod health;
+pub(crate) mod kubelet_certificate;
 pub mod release;
 pub mod scratch;
 pub mod services;

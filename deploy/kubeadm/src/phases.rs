@@ -3,9 +3,11 @@
 pub mod addons;
 pub mod certs;
 pub mod preflight;
+mod ranges;
 pub mod runtime;
 pub mod services;
 pub mod upload;
+pub(crate) mod worker_address;
 
 use anyhow::{Context, ensure};
 use futures::future::LocalBoxFuture;

@@ -7,7 +7,9 @@ use clap::Args;
 
 use super::node::{NodeArgs, PhaseCommand, WorkflowArgs, set};
 use crate::commands::join::{self, PHASES};
+use crate::io::output::say;
 use crate::model::configuration::{self, Discovery, InitConfiguration, JoinConfiguration};
+use crate::model::settings::{default_address, source_towards_endpoint};
 use crate::phases::{self, Options, Run};
 
 #[derive(Args, Debug)]
@@ -77,6 +79,45 @@ fn local_part(join: JoinConfiguration) -> InitConfiguration {
     }
 }
 
+/// Unless an address was named, takes the one that reaches the API: the default route may lead through NAT.
+fn choose_address(local: &mut InitConfiguration, discovery: &Discovery) {
+    let named = local
+        .local_api_endpoint
+        .advertise_address
+        .is_some_and(|address| !address.is_unspecified());
+    if named
+        || local
+            .node_registration
+            .kubelet_extra_args
+            .iter()
+            .any(|arg| arg.name == "node-ip")
+    {
+        return;
+    }
+    let from_file = || {
+        let file =
+            keelson_base::kubeconfig::Kubeconfig::load(discovery.file.kube_config_path.as_ref()?).ok()?;
+        let url: http::Uri = file.cluster.server.parse().ok()?;
+        Some(format!("{}:443", url.host()?))
+    };
+    let endpoint = from_file().or_else(|| discovery.bootstrap_token.api_server_endpoint.clone());
+    let Some(source) = endpoint.as_deref().and_then(source_towards_endpoint) else {
+        return;
+    };
+    match default_address() {
+        // The node's primary family does not depend on how it finds the cluster.
+        Ok(default) if default.is_ipv4() != source.is_ipv4() => return,
+        Ok(default) if default != source => say(
+            "preflight",
+            format!(
+                "Using {source}, which reaches the API server, instead of {default}; --node-ip overrides this"
+            ),
+        ),
+        _ => {}
+    }
+    local.local_api_endpoint.advertise_address = Some(source);
+}
+
 pub async fn run(mut args: JoinArgs) -> anyhow::Result<()> {
     let mut only = Vec::new();
     if let Some(PhaseCommand::Phase { name }) = &mut args.phase {
@@ -96,6 +137,9 @@ pub async fn run(mut args: JoinArgs) -> anyhow::Result<()> {
     } else {
         paths.existing()?
     };
+    if base.is_none() {
+        choose_address(&mut file.init, &file.join.discovery);
+    }
     let mut settings = args.node.settings(&file, base.clone())?;
     settings.node.control_plane |= args.control_plane || file.join.control_plane.is_some();
     set(&mut settings.node.kubelet, &file.kubelet);

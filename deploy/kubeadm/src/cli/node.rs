@@ -89,8 +89,8 @@ pub struct NodeArgs {
     /// Checks whose errors are shown as warnings, or 'all'.
     #[arg(long, global = true, value_delimiter = ',')]
     pub ignore_preflight_errors: Vec<String>,
-    /// This machine's IP address [default: the source address of the default route]
-    #[arg(long, global = true)]
+    /// This machine's IP address [default: its source address towards the API server, or of the default route]
+    #[arg(long, global = true, visible_alias = "node-ip")]
     pub apiserver_advertise_address: Option<IpAddr>,
     /// The API server's port [default: 6443]
     #[arg(long, global = true)]

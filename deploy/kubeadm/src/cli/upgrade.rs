@@ -41,7 +41,7 @@ pub struct UpgradeArgs {
     /// Do not ask for confirmation.
     #[arg(short, long)]
     yes: bool,
-    /// Upgrade even if a store member is unhealthy or the backup fails. Implies --yes.
+    /// Upgrade even if a store member is unhealthy or the backup fails, or to raise an exceeded quota. Implies --yes.
     #[arg(short, long)]
     force: bool,
     /// Print what would be done without changing anything.
@@ -154,11 +154,18 @@ async fn apply(args: &UpgradeArgs, cluster_wide: bool) -> anyhow::Result<()> {
     let layout = args.paths.layout();
     let _lock = layout.lock()?;
     upgrade::roll_back(&layout).await?;
+    let node = args.paths.node()?;
+    let limit = args
+        .health_timeout
+        .unwrap_or(or_seconds(node.node.timeouts.upgrade_manifests, 120));
+    if let Some(path) = args.config.as_deref().filter(|_| cluster_wide && args.force) {
+        // The plan prints the file's warnings.
+        let file = configuration::from_documents(configuration::read_documents(path)?)?;
+        upgrade::quota::raise_if_exceeded(&node, &file, limit).await?;
+    }
     let plan = plan(args, cluster_wide).await?;
     if cluster_wide && !args.yes && !args.force {
         super::confirm("upgrade")?;
     }
-    let recorded = or_seconds(args.paths.node()?.node.timeouts.upgrade_manifests, 120);
-    plan.apply(args.health_timeout.unwrap_or(recorded), args.force)
-        .await
+    plan.apply(limit, args.force).await
 }

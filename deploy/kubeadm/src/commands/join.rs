@@ -61,6 +61,7 @@ pub async fn run(run: &mut Run, selected: &[&'static Phase], whole: bool) -> any
         }
         return Err(error);
     }
+    services::create_manifest_directory(&run.settings)?;
     run.record(None)?;
     println!(
         "\nThis node has joined the cluster{}:\n* Its kubelet has a client certificate and has registered the node.\n\n\

@@ -4,6 +4,7 @@
 
 mod gate;
 mod journal;
+pub(crate) mod quota;
 
 use std::time::Duration;
 
@@ -169,7 +170,7 @@ impl Plan {
 
     async fn switch(&self, limit: Duration) -> anyhow::Result<()> {
         let new = &self.new;
-        Servers::new(new, &cluster::control_nodes(&self.client).await?).write(&new.layout)?;
+        Servers::record(new, &cluster::control_nodes(&self.client).await?)?;
         if new.node.control_plane {
             // Without a key, so that the previous version can still read everything.
             encryption::ensure_file(new, false)?;
@@ -225,6 +226,7 @@ impl Plan {
     /// The agent comes last: its report tells the control plane that this node is upgraded.
     async fn finish(&self, limit: Duration) -> anyhow::Result<()> {
         let new = &self.new;
+        phases::services::create_manifest_directory(new)?;
         for name in &self.remove {
             services::remove(new.manager, &new.layout, &[name])?;
             crate::commands::reset::clean_up_after(name, &new.bin_dir, &new.layout)?;

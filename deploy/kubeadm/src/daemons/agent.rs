@@ -22,7 +22,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
 use crate::certificates::pki::Policy;
-use crate::host::certs;
+use crate::host::{certs, kubelet_certificate};
 use crate::io::text::describe;
 use crate::model::addons::optional;
 use crate::model::servers::Servers;
@@ -242,7 +242,9 @@ async fn renew(client: &Client, settings: &Arc<Settings>) -> anyhow::Result<()> 
     spawn_blocking(move || {
         // `kubeadm certs renew` replaces keys; it must not interleave with this.
         let _lock = certs::lock(&settings.layout)?;
-        certs::renew_due(&settings.layout, Policy::of(&settings.cluster), Timestamp::now())
+        let now = Timestamp::now();
+        certs::renew_due(&settings.layout, Policy::of(&settings.cluster), now)
+            .and(kubelet_certificate::renew_if_expired(&settings, now))
     })
     .await?
 }

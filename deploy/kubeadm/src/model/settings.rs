@@ -217,22 +217,36 @@ pub fn nth_address(cidr: &str, n: u32) -> anyhow::Result<IpAddr> {
 
 /// The source address of the default route, preferring IPv4.
 pub fn default_address() -> anyhow::Result<IpAddr> {
-    route_source(false)
-        .or_else(|| route_source(true))
-        .context("this host has no default route: set --apiserver-advertise-address")
+    route_source(false).or_else(|| route_source(true)).context(
+        "this host has no default route: name its address with --node-ip or --apiserver-advertise-address",
+    )
 }
 
-/// Asks the kernel which address it would use towards a reserved one. No packet is sent.
+/// The source address towards a reserved address, which only a default route covers.
 fn route_source(ipv6: bool) -> Option<IpAddr> {
-    let (any, far) = if ipv6 {
-        ("[::]:0", "[2001:2::1]:9")
+    source_towards(if ipv6 { "2001:2::1" } else { "198.18.0.1" }.parse().ok()?)
+}
+
+/// Asks the kernel which address it would send from. No packet is sent.
+pub(crate) fn source_towards(destination: IpAddr) -> Option<IpAddr> {
+    let socket = UdpSocket::bind(if destination.is_ipv6() {
+        "[::]:0"
     } else {
-        ("0.0.0.0:0", "198.18.0.1:9")
-    };
-    let socket = UdpSocket::bind(any).ok()?;
-    socket.connect(far).ok()?;
+        "0.0.0.0:0"
+    })
+    .ok()?;
+    socket.connect((destination, 9)).ok()?;
     Some(socket.local_addr().ok()?.ip())
         .filter(|address| !matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local()))
+}
+
+/// The address from which this host reaches `HOST:PORT`, preferring IPv4. A local proxy reveals none.
+pub(crate) fn source_towards_endpoint(endpoint: &str) -> Option<IpAddr> {
+    let servers = std::net::ToSocketAddrs::to_socket_addrs(endpoint).ok()?;
+    let sources = servers.filter_map(|server| source_towards(server.ip()));
+    sources
+        .filter(|source| !source.is_loopback())
+        .min_by_key(IpAddr::is_ipv6)
 }
 
 /// The host's name in the form of a node's.

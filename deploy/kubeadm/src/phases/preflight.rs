@@ -4,8 +4,9 @@ use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::path::Path;
 
 use super::{Run, runtime};
-use crate::io::output::say;
+use crate::io::output::{say, warn};
 use crate::io::{files, process};
+use crate::model::addons::optional::INGRESS;
 use crate::model::service_manager::ServiceManager;
 use crate::model::settings::Settings;
 
@@ -14,6 +15,21 @@ pub async fn run(run: &mut Run, phase: &str) -> anyhow::Result<()> {
     say(phase, "Running pre-flight checks");
     let mut failures = machine(run);
     failures.extend(components(run).await);
+    let ingress = run
+        .settings
+        .cluster
+        .keelson
+        .addons
+        .get(INGRESS.name)
+        .and_then(|addon| addon.enabled);
+    let chosen = run
+        .options
+        .addons
+        .as_ref()
+        .map(|addons| addons.contains(&INGRESS));
+    if chosen.or(ingress).unwrap_or(INGRESS.default) {
+        warn_about_ingress_ports(run);
+    }
     if !run.settings.has_store()
         && let Err(error) = crate::model::store::Store::of(&run.settings).members()
     {
@@ -128,6 +144,7 @@ pub async fn components(run: &Run) -> Vec<Failure> {
             format!("{address} is not an address of this machine: set --apiserver-advertise-address"),
         ));
     }
+    failures.extend(super::ranges::check(settings));
     if run.options.resuming {
         say("preflight", "Resuming an earlier run");
         return failures;
@@ -186,6 +203,34 @@ fn ports(settings: &Settings) -> Vec<Failure> {
         ));
     }
     failures
+}
+
+/// The node works without the ingress, so this only warns.
+pub(crate) fn warn_about_ingress_ports(run: &Run) {
+    if run.options.resuming {
+        return;
+    }
+    let addon = run.settings.cluster.keelson.addons.get(INGRESS.name);
+    let flag = |name: &str| {
+        addon?
+            .extra_args
+            .iter()
+            .rfind(|arg| arg.name == name)
+            .map(|arg| &arg.value)
+    };
+    let address = flag("bind-address").and_then(|ip| ip.parse().ok());
+    let address: std::net::IpAddr = address.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+    for (name, default) in [("http-port", 80), ("https-port", 443)] {
+        let port: u16 = flag(name).and_then(|port| port.parse().ok()).unwrap_or(default);
+        if TcpListener::bind((address, port))
+            .is_err_and(|error| error.kind() == std::io::ErrorKind::AddrInUse)
+        {
+            warn(format!(
+                "port {port} is in use, so the ingress add-on cannot serve on this node: \
+                 free it, or set {name} in addons.ingress.extraArgs"
+            ));
+        }
+    }
 }
 
 /// Fails if something listens on the port.

@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use anyhow::Context;
+
 use super::Run;
 use crate::host::{release, services};
 use crate::io::output::say;
@@ -84,7 +86,11 @@ pub async fn kubelet(run: &mut Run, _: &str) -> anyhow::Result<()> {
         .as_ref()
         .map(|found| found.control_nodes.clone())
         .unwrap_or_default();
-    Servers::new(settings, &control_nodes).write(&settings.layout)?;
+    Servers::record(settings, &control_nodes)?;
+    // A join creates it last, so that undoing one leaves nothing behind.
+    if run.found.is_none() {
+        create_manifest_directory(settings)?;
+    }
     if let Err(error) = super::runtime::import_pause_image(settings).await {
         crate::io::output::warn(format!(
             "cannot import the pause image; the runtime will pull its own: {error:#}"
@@ -113,6 +119,12 @@ pub async fn wait(run: &mut Run, _: &str) -> anyhow::Result<()> {
         ),
     );
     Ok(())
+}
+
+/// Creates the directory for static pods.
+pub(crate) fn create_manifest_directory(settings: &Settings) -> anyhow::Result<()> {
+    let dir = settings.layout.manifests();
+    std::fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))
 }
 
 pub async fn agent(run: &mut Run, _: &str) -> anyhow::Result<()> {

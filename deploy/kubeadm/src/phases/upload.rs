@@ -168,6 +168,15 @@ pub async fn show_join(run: &mut Run, _: &str) -> anyhow::Result<()> {
          Alternatively, if you are the root user, you can run:\n\n  export KUBECONFIG={conf}\n",
         conf = layout.conf("admin").display(),
     );
+    let network = if run.settings.cluster.keelson.network.disabled {
+        "You should now deploy a pod network to the cluster."
+    } else {
+        "The pod network is included; do not install another."
+    };
+    println!(
+        "{network}\nThe components run as services, not as pods, so kube-system has no pods.\n\
+         Run 'kubeadm status' to see them and their health.\n"
+    );
     if let Some(key) = options.certificate_key.as_ref().filter(|_| options.upload_certs) {
         println!(
             "To add a control node within the next two hours, run the following on it as root:\n\n  \

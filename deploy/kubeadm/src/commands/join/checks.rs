@@ -6,7 +6,9 @@ use k8s_openapi::api::core::v1::Node;
 use kube::Api;
 
 use crate::io::output::say;
+use crate::model::addons::optional::INGRESS;
 use crate::model::cluster::{Cluster, ControlNodes};
+use crate::operations::addons::selection;
 use crate::operations::shared_keys::{self, SharedKeys};
 use crate::operations::{api, cluster, discovery};
 use crate::phases::preflight::{self as host, Failure};
@@ -20,6 +22,12 @@ pub async fn preflight(run: &mut Run, phase: &str) -> anyhow::Result<()> {
     host::report(host::machine(run), &run.options.ignore_preflight_errors)?;
     discover(run).await?;
     let mut failures = host::components(run).await;
+    // A cluster of an earlier release may not let joining nodes read its add-ons.
+    if let Ok(Some(enabled)) = selection::fetch(&super::found(run)?.client).await
+        && enabled.contains(&INGRESS)
+    {
+        host::warn_about_ingress_ports(run);
+    }
     let response = super::found(run)?
         .client
         .send(http::Request::get("/version").body(Vec::new().into())?)
@@ -94,6 +102,14 @@ pub async fn discover(run: &mut Run) -> anyhow::Result<()> {
 
 async fn refuse_taken_name(found: &Found, own: &crate::model::settings::Node) -> anyhow::Result<()> {
     let name = &own.name;
+    // Deleting a control node's Node would not be enough, so this advice comes first.
+    for (other, address) in &found.control_nodes {
+        ensure!(
+            other != name && !(own.control_plane && address.ip() == own.address),
+            "control node {other} at {address} has this machine's name or address; if it is gone for good, \
+             run 'kubeadm remove-control-node {other}' and 'kubectl delete node {other}' on another control node"
+        );
+    }
     let node = Api::<Node>::all(found.client.clone())
         .get_opt(name)
         .await
@@ -103,13 +119,6 @@ async fn refuse_taken_name(found: &Found, own: &crate::model::settings::Node) ->
         "a Node with name {name:?} and status \"Ready\" already exists in the cluster. You must delete the \
          existing Node or change the name of this new joining Node"
     );
-    for (other, address) in &found.control_nodes {
-        ensure!(
-            other != name && !(own.control_plane && address.ip() == own.address),
-            "control node {other} at {address} has this machine's name or address; if it is gone for good, \
-             run 'kubeadm remove-control-node {other}' on another control node"
-        );
-    }
     Ok(())
 }
 

@@ -199,7 +199,7 @@ async fn external_members(settings: &Settings) -> Vec<Member> {
 }
 
 /// Asks each endpoint for its state. If that is impossible, the result is one unhealthy member.
-async fn members(store: Store) -> Vec<Member> {
+pub(crate) async fn members(store: Store) -> Vec<Member> {
     let ask = move || {
         let flags = store.flags(["endpoints", "cacert", "cert", "key"]);
         let output = process::output(store_client::command()?.arg("status").args(flags))?;
@@ -217,7 +217,7 @@ async fn members(store: Store) -> Vec<Member> {
 }
 
 /// Reads can succeed while every write fails.
-async fn write_probe(client: &Client) -> anyhow::Result<()> {
+pub(crate) async fn write_probe(client: &Client) -> anyhow::Result<()> {
     let lease = json!({
         "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
         "metadata": {"name": PROBE_LEASE, "namespace": "kube-system"},

@@ -55,7 +55,7 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    pub(super) fn quota_used_percent(&self) -> Option<u64> {
+    pub(crate) fn quota_used_percent(&self) -> Option<u64> {
         self.db_size_in_use
             .saturating_mul(100)
             .checked_div(self.db_size_quota)

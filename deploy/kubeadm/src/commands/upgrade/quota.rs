@@ -1,0 +1,126 @@
+//! Raising the store's quota while it is exceeded. An upgrade writes to the API, so this has to come first.
+
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+
+use super::journal::Journal;
+use crate::host::{services, store_client};
+use crate::io::output::say;
+use crate::io::process;
+use crate::model::configuration::{Arg, Configuration, LocalEtcd};
+use crate::model::settings::Settings;
+use crate::model::store::Store;
+use crate::operations::api;
+use crate::operations::status::observe;
+use crate::phases::services::install;
+use crate::render::units;
+
+const FLAG: &str = "quota-backend-bytes";
+const VARIABLE: &str = "ETCD_QUOTA_BACKEND_BYTES";
+const STORE: &str = "kube-store";
+/// How long writes may keep failing once this member has the new quota.
+const WRITE_LIMIT: Duration = Duration::from_secs(20);
+
+/// The node's settings with the file's quota and no other change; `None` if that is the quota it has.
+fn with_quota_of(old: &Settings, file: &Configuration) -> Option<Settings> {
+    let mut new = old.clone();
+    let (own, wanted) = (&mut new.cluster.config.etcd.local, &file.cluster.etcd.local);
+    let named =
+        |args: &[Arg], name: &str| Vec::from_iter(args.iter().filter(|arg| arg.name == name).cloned());
+    let quota = |etcd: &LocalEtcd| (named(&etcd.extra_args, FLAG), named(&etcd.extra_envs, VARIABLE));
+    if !old.has_store() || !file.has("ClusterConfiguration") || quota(own) == quota(wanted) {
+        return None;
+    }
+    let (flags, variables) = quota(wanted);
+    own.extra_args.retain(|arg| arg.name != FLAG);
+    own.extra_args.extend(flags);
+    own.extra_envs.retain(|arg| arg.name != VARIABLE);
+    own.extra_envs.extend(variables);
+    Some(new)
+}
+
+/// If this node's member is at its quota and the file sets another, restarts the member with that.
+pub(crate) async fn raise_if_exceeded(
+    old: &Settings,
+    file: &Configuration,
+    limit: Duration,
+) -> anyhow::Result<()> {
+    let Some(new) = with_quota_of(old, file) else {
+        return Ok(());
+    };
+    let member = observe::members(Store::of(old)).await.pop().unwrap_or_default();
+    let has_alarm = member.errors.iter().any(|error| error.contains("NOSPACE"));
+    // Members that have the new quota clear the alarm, and this one would raise it again.
+    if !has_alarm && member.quota_used_percent().is_none_or(|used| used < 95) {
+        return Ok(());
+    }
+    say(
+        "upgrade",
+        "The store is at its quota; restarting kube-store with the new one first",
+    );
+    let journal = Journal::begin(old)?;
+    if let Err(error) = restart_store(&new, limit).await {
+        journal
+            .roll_back()
+            .await
+            .context("the rollback failed; retry with 'kubeadm upgrade rollback'")?;
+        return Err(error.context("the store does not start with the new quota, so the old one was put back"));
+    }
+    new.save()?;
+    journal.commit()?;
+    let client = api::admin(&new).await?;
+    api::retry(WRITE_LIMIT, async || {
+        // Before 0.3, the alarm did not clear by itself. If this fails, so does the write.
+        let flags = Store::of(&new).flags(["endpoints", "cacert", "cert", "key"]);
+        if has_alarm && !member.errors.iter().any(|error| error.contains("CORRUPT")) {
+            _ = process::output(store_client::command()?.args(["alarm", "disarm"]).args(flags));
+        }
+        observe::write_probe(&client).await
+    })
+    .await
+    .context(
+        "this member has the new quota, but writes still fail; run the same command on the other control nodes, \
+         then here again, or choose a larger quota",
+    )
+}
+
+async fn restart_store(new: &Settings, limit: Duration) -> anyhow::Result<()> {
+    let pid = || anyhow::Ok(services::running(new.manager, &new.layout)?.get(STORE).copied());
+    let before = pid()?;
+    for unit in units::of(new)?.iter().filter(|unit| unit.name == STORE) {
+        install(new, unit)?;
+    }
+    services::restart(new.manager, &new.layout, &[STORE])?;
+    api::retry(limit, async || {
+        ensure!(pid()?.is_some_and(|pid| Some(pid) != before), "it is not running");
+        Store::of(new).members().map(drop)
+    })
+    .await
+    .with_context(|| format!("see {}", new.log_of(STORE)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn takes_only_the_quota_from_the_file() {
+        let file = |args: &str| {
+            let head = "apiVersion: kubeadm.k8s.io/v1beta4\nkind: ClusterConfiguration\nclusterName: other";
+            crate::model::configuration::parse(&format!("{head}\netcd: {{local: {{extraArgs: [{args}]}}}}"))
+                .unwrap()
+        };
+        let old = crate::model::settings::tests::sample();
+        assert!(with_quota_of(&old, &file("{name: log-level, value: debug}")).is_none());
+        let raising = file("{name: log-level, value: debug}, {name: quota-backend-bytes, value: '99'}");
+        let new = with_quota_of(&old, &raising).unwrap();
+        assert_eq!(
+            new.cluster.config.etcd.local.extra_args,
+            raising.cluster.etcd.local.extra_args[1..]
+        );
+        assert_eq!(new.cluster.name(), old.cluster.name());
+        assert!(with_quota_of(&new, &raising).is_none());
+        assert!(with_quota_of(&new, &Configuration::default()).is_none());
+    }
+}

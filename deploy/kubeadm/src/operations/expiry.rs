@@ -1,0 +1,234 @@
+//! `kubeadm repair certificates`: brings back a node whose certificates are no longer valid.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::Node;
+use serde_json::json;
+
+use crate::certificates::kubeconfig::Target;
+use crate::certificates::pki::{CAS, Policy, Validity};
+use crate::host::{certs, copies, kubelet_certificate, services};
+use crate::io::files;
+use crate::io::output::say;
+use crate::model::settings::Settings;
+use crate::model::token::Token;
+use crate::operations::addons::credentials;
+use crate::operations::api;
+use crate::render::units;
+
+const TOKEN_CHECK_LIMIT: Duration = Duration::from_secs(15);
+/// At this distance, every certificate is due for renewal.
+const FAR_FUTURE: SignedDuration = SignedDuration::from_hours(24 * 365 * 1000);
+
+/// Replaces this node's invalid certificates, and restarts its units. A worker needs a bootstrap token.
+pub(crate) async fn repair(settings: &Settings, token: Option<&Token>, dry_run: bool) -> anyhow::Result<()> {
+    let (layout, now) = (&settings.layout, Timestamp::now());
+    let mut invalid = certs::out_of_date(layout, now);
+    let kubelet = !kubelet_certificate::is_valid(layout, now);
+    invalid.extend(kubelet.then(|| layout.conf("kubelet")));
+    // The mark of a repair that was interrupted after it had replaced the files.
+    let pending = layout.kubelet().join("keelson-repair-certificates");
+    if invalid.is_empty() && !pending.exists() {
+        say("repair", "All certificates of this node are valid");
+        return Ok(());
+    }
+    check(settings, kubelet, token, now)?;
+    let verb = if dry_run { "Would replace" } else { "Replacing" };
+    for path in &invalid {
+        say("repair", format!("{verb} the certificate in {}", path.display()));
+    }
+    say(
+        "repair",
+        "The node's units restart afterwards; containers keep running",
+    );
+    if dry_run {
+        return Ok(());
+    }
+    let bootstrap = match token.filter(|_| kubelet) {
+        Some(token) => Some(bootstrap_kubeconfig(settings, token).await?),
+        None => None,
+    };
+    let current = layout.kubelet().join("pki/kubelet-client-current.pem");
+    copies::keep(
+        layout,
+        "certificates",
+        &[&invalid[..], &Vec::from_iter(kubelet.then_some(current))].concat(),
+    )?;
+    files::write_public(&pending, "")?;
+    if settings.node.control_plane {
+        renew_control_node(settings, kubelet, now)?;
+    } else {
+        renew_worker(settings, bootstrap, &invalid).await?;
+    }
+    restart_and_wait(settings).await?;
+    files::remove_file(&pending)?;
+    say("repair", "The node's certificates are valid again");
+    Ok(())
+}
+
+/// Fails if the repair cannot succeed.
+fn check(settings: &Settings, kubelet: bool, token: Option<&Token>, now: Timestamp) -> anyhow::Result<()> {
+    for (ca, _) in CAS {
+        let path = settings.layout.pki_file(&format!("{ca}.crt"));
+        if let Ok(Validity { start, end }) = files::read(&path).and_then(|pem| Validity::of(&pem)) {
+            ensure!(
+                (start..=end).contains(&now),
+                "the CA {} is valid from {start} to {end}: correct this machine's clock, or replace the CA",
+                path.display()
+            );
+        }
+    }
+    if settings.node.control_plane {
+        ensure!(
+            token.is_none(),
+            "--token is for workers; a control node signs its own certificates"
+        );
+        ensure!(
+            settings.layout.pki_file("ca.key").exists(),
+            "the CA's key is not on this node: have the external CA renew what 'kubeadm certs check-expiration' lists"
+        );
+    } else {
+        ensure!(
+            !kubelet || token.is_some(),
+            "this worker has no valid certificate to ask with: run 'kubeadm token create' on a control node, \
+             then 'kubeadm repair certificates --token TOKEN' here"
+        );
+    }
+    Ok(())
+}
+
+fn renew_control_node(settings: &Settings, kubelet: bool, now: Timestamp) -> anyhow::Result<()> {
+    let (layout, policy) = (&settings.layout, Policy::of(&settings.cluster));
+    let _lock = certs::lock(layout)?;
+    certs::renew_due(layout, policy, now)?;
+    if !certs::out_of_date(layout, Timestamp::now()).is_empty() {
+        // These were issued while the clock was ahead.
+        certs::renew_due(layout, policy, now + FAR_FUTURE)?;
+    }
+    if kubelet {
+        kubelet_certificate::reissue(settings)?;
+    }
+    Ok(())
+}
+
+/// The kubeconfig for TLS bootstrap, once the cluster has accepted its token.
+async fn bootstrap_kubeconfig(settings: &Settings, token: &Token) -> anyhow::Result<String> {
+    let text = Target::new(settings, settings.node_server())?
+        .render("tls-bootstrap-token-user", &json!({"token": token.reveal()}));
+    let nodes = kube::Api::<Node>::all(api::connect_text(&text).await?);
+    api::retry(TOKEN_CHECK_LIMIT, async || {
+        Ok(nodes.get_opt(&settings.node.name).await?)
+    })
+    .await
+    .context(
+        "cannot use the token, so nothing was changed; check it with 'kubeadm token list' on a control node",
+    )?;
+    Ok(text)
+}
+
+async fn renew_worker(
+    settings: &Settings,
+    bootstrap: Option<String>,
+    invalid: &[PathBuf],
+) -> anyhow::Result<()> {
+    let layout = &settings.layout;
+    if let Some(text) = bootstrap {
+        files::write_secret(&layout.conf("bootstrap-kubelet"), &text)?;
+        files::remove_file(&layout.conf("kubelet"))?;
+        services::restart(settings.manager, layout, &["kubelet"])?;
+        say("repair", "Waiting for the kubelet to perform the TLS Bootstrap");
+        api::retry(settings.node.timeouts.bootstrap(), async || {
+            ensure!(
+                kubelet_certificate::is_valid(layout, Timestamp::now()),
+                "the kubelet has no certificate: see {} and 'kubectl get csr'",
+                settings.log_of("kubelet")
+            );
+            Ok(())
+        })
+        .await?;
+    }
+    files::remove_file(&layout.conf("bootstrap-kubelet"))?;
+    // A certificate from the future is not due for renewal, but a missing one is.
+    for path in invalid.iter().filter(|path| **path != layout.conf("kubelet")) {
+        files::remove_file(path)?;
+    }
+    credentials::obtain_credentials(settings).await
+}
+
+/// Ends the back-off and the connections that were made with the old certificates.
+async fn restart_and_wait(settings: &Settings) -> anyhow::Result<()> {
+    let (manager, layout) = (settings.manager, &settings.layout);
+    if manager == crate::model::service_manager::ServiceManager::None {
+        return Ok(());
+    }
+    // The store loads certificates for each new connection, and its restart could cost the quorum.
+    let mut names = services::present(layout, units::ALL);
+    names.retain(|name| ![units::BALANCER, "kube-store"].contains(name));
+    services::restart(manager, layout, &names)?;
+    let nodes = kube::Api::<Node>::all(api::kubelet(settings).await?);
+    api::retry(settings.node.timeouts.control_plane(), async || {
+        Ok(nodes.get_opt(&settings.node.name).await?)
+    })
+    .await
+    .context("the certificates are replaced, but the API does not respond; run 'kubeadm status'")?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::certificates::kubeconfig;
+    use crate::certificates::pki::ensure_ca;
+    use crate::model::configuration::Period;
+    use crate::model::layout::Layout;
+
+    /// A node whose kubeconfigs expire at once.
+    fn expired_node(dir: &std::path::Path) -> Settings {
+        let layout = Layout::new(Some(dir.into()), None);
+        ensure_ca(&layout.pki(), "ca", "kubernetes", Policy::default()).unwrap();
+        let settings = Settings {
+            layout,
+            ..crate::model::settings::tests::sample()
+        };
+        let mut brief = settings.clone();
+        brief.cluster.config.certificate_validity_period = Some(Period(Duration::ZERO));
+        for identity in kubeconfig::identities(&brief) {
+            kubeconfig::write(&brief, &identity).unwrap();
+        }
+        settings
+    }
+
+    #[tokio::test]
+    async fn repairs_a_control_node_once_and_keeps_copies() {
+        let dir = tempfile::tempdir().unwrap();
+        let settings = expired_node(dir.path());
+        let layout = &settings.layout;
+        let old = files::read(&layout.conf("admin")).unwrap();
+
+        repair(&settings, None, true).await.unwrap();
+        assert!(files::read(&layout.conf("admin")).unwrap() == old && !layout.backups().exists());
+
+        for _ in 0..2 {
+            repair(&settings, None, false).await.unwrap();
+            assert!(certs::out_of_date(layout, Timestamp::now()).is_empty());
+            assert!(kubelet_certificate::is_valid(layout, Timestamp::now()));
+            let [copies] = &files::entries(&layout.backups())[..] else {
+                panic!()
+            };
+            assert_eq!(files::read(&copies.join("admin.conf")).unwrap(), old);
+        }
+    }
+
+    #[tokio::test]
+    async fn worker_without_a_token_is_told_how_to_get_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut settings = expired_node(dir.path());
+        settings.node.control_plane = false;
+        let error = repair(&settings, None, false).await.unwrap_err();
+        assert!(error.to_string().contains("kubeadm token create"));
+        assert!(settings.layout.conf("kubelet").exists());
+    }
+}
