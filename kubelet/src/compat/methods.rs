@@ -2,9 +2,13 @@
 
 use crate::resources::volumes::csi::held::{Held, Id, VolumeLock};
 use crate::resources::{devices, release};
+use crate::server::handshake::Handshake;
 use crate::server::stats::{PodStats, summary::Summary, volumes::VolumeStats};
 use crate::worker::{Host, Mailbox, probes::Probes};
+use std::io;
 use std::sync::Arc;
+use tokio::net::TcpStream;
+use tokio_rustls::server::TlsStream;
 
 impl Probes {
     pub fn new(host: Arc<Host>, mailbox: Arc<Mailbox>) -> Self {
@@ -46,5 +50,16 @@ impl Host {
 impl Held {
     pub fn turn(&self, id: &Id) -> VolumeLock {
         self.lock_of(id)
+    }
+}
+
+impl Handshake {
+    /// Gives up after `limit`, so that silent clients cannot use up the server's connections.
+    pub async fn accept_within(
+        &self,
+        stream: TcpStream,
+        limit: std::time::Duration,
+    ) -> io::Result<TlsStream<TcpStream>> {
+        tokio::time::timeout(limit, self.accept(stream)).await?
     }
 }

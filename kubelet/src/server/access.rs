@@ -38,20 +38,21 @@ impl Access {
         })
     }
 
-    /// Authenticates and authorizes a request.
+    /// Authenticates and authorizes a request. Returns whether it had credentials.
     pub(super) async fn check<B>(
         &self,
         certs: &[CertificateDer<'static>],
         request: &Request<B>,
-    ) -> Result<(), (StatusCode, String)> {
+    ) -> Result<bool, (StatusCode, String)> {
         let user = self
             .authenticate(certs, request)
             .await
             .ok_or((StatusCode::UNAUTHORIZED, "Unauthorized".to_owned()))?;
+        let has_credentials = user.name != UserInfo::anonymous().name;
         if !self.authorize {
-            return Ok(());
+            return Ok(has_credentials);
         }
-        let verb = verb(request.method());
+        let verb = verb(request.method(), request.uri().path());
         let subresources = subresources(request.uri().path());
         for subresource in subresources {
             match self
@@ -59,7 +60,7 @@ impl Access {
                 .allowed(&self.attributes(&user, verb, subresource))
                 .await
             {
-                Ok(true) => return Ok(()),
+                Ok(true) => return Ok(has_credentials),
                 Ok(false) => {}
                 Err(why) => {
                     let message = format!(
@@ -138,8 +139,17 @@ fn load_client_ca(path: &Path) -> io::Result<X509> {
     Ok(X509(Arc::new(ca)))
 }
 
-fn verb(method: &Method) -> &'static str {
+/// The routes that run a command in a pod or connect to one.
+pub(super) const STREAMS: [&str; 4] = ["attach", "exec", "portForward", "run"];
+
+fn first_segment(path: &str) -> &str {
+    path.trim_start_matches('/').split('/').next().unwrap_or_default()
+}
+
+/// A WebSocket begins with GET, and must not let a reader of `nodes/proxy` run commands.
+fn verb(method: &Method, path: &str) -> &'static str {
     match *method {
+        _ if STREAMS.contains(&first_segment(path)) => "create",
         Method::POST => "create",
         Method::PUT => "update",
         Method::PATCH => "patch",
@@ -150,8 +160,7 @@ fn verb(method: &Method) -> &'static str {
 
 /// The node subresources that open a path: the fine-grained one first, `proxy` as the old catch-all.
 fn subresources(path: &str) -> &'static [&'static str] {
-    let first = path.trim_start_matches('/').split('/').next().unwrap_or_default();
-    match first {
+    match first_segment(path) {
         "stats" => &["stats"],
         "metrics" => &["metrics"],
         "logs" => &["log"],
@@ -179,5 +188,18 @@ mod tests {
         ] {
             assert_eq!(subresources(path), want, "{path}");
         }
+    }
+
+    #[test]
+    fn streams_need_create_with_any_method() {
+        for path in [
+            "/exec/ns/p/c",
+            "/attach/ns/p/c",
+            "//portForward/ns/p",
+            "/run/ns/p/c",
+        ] {
+            assert_eq!(verb(&Method::GET, path), "create", "{path}");
+        }
+        assert_eq!(verb(&Method::GET, "/containerLogs/ns/p/exec"), "get");
     }
 }

@@ -28,15 +28,6 @@ impl Handshake {
         Self { tls, signed }
     }
 
-    /// Gives up after `limit`, so that silent clients cannot use up the server's connections.
-    pub async fn accept_within(
-        &self,
-        stream: TcpStream,
-        limit: std::time::Duration,
-    ) -> io::Result<TlsStream<TcpStream>> {
-        tokio::time::timeout(limit, self.accept(stream)).await?
-    }
-
     pub async fn accept(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         match &self.signed {
             Some(signed) if signed.current().is_none() => refuse(stream).await,

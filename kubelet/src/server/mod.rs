@@ -1,7 +1,7 @@
 //! The kubelet's server: HTTPS on 10250 for the API server and monitoring, health on the loopback interface.
 //!
 //! Every request is authenticated (client certificate, bearer token by TokenReview, or anonymous where allowed) and
-//! authorized (SubjectAccessReview) before its route runs. HTTP/1.1 only, because streams are upgrades.
+//! authorized (SubjectAccessReview) before its route runs. Only HTTP/1.1 is offered, because streams are upgrades.
 
 mod access;
 
@@ -33,21 +33,15 @@ use http::{Request, Response, StatusCode};
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
 use k8s_openapi::api::core::v1::Node;
+use keelson_base::Shutdown;
 use keelson_base::health::Checks;
+use keelson_base::listener::{Connection, Policy, accept};
 use keelson_base::tls;
-use keelson_base::{Shutdown, accept};
 use keelson_client::Informer;
 use rustls_pki_types::CertificateDer;
-use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::net::TcpListener;
-
-/// How long a client may take for its TLS handshake: places are few.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) type Body = BoxBody<Bytes, std::io::Error>;
 pub(crate) type Answer = Response<Body>;
@@ -108,8 +102,8 @@ pub(crate) async fn listen(
 fn handshake(inputs: &Inputs) -> anyhow::Result<Handshake> {
     let config = &inputs.config;
     let (settings, dir, node) = (&config.server, &config.cert_dir, &config.node_name);
-    let verifier = match settings.client_ca {
-        Some(_) => keelson_base::any_client(),
+    let verifier = match &settings.client_ca {
+        Some(path) => keelson_base::any_client_of(&[path])?,
         None => tls::client_verifier(None)?,
     };
     let port = tls::SecurePort {
@@ -166,50 +160,35 @@ async fn serve_healthz(
 }
 
 async fn serve(listener: TcpListener, handshake: Handshake, server: Arc<Server>, shutdown: Shutdown) {
-    accept(listener, limits::SERVER_CONNECTIONS_MAX, shutdown, |stream| {
+    let policy = Policy::new(limits::SERVER_CONNECTIONS_MAX);
+    accept(listener, policy, shutdown, |stream, connection| {
         let (handshake, server) = (handshake.clone(), server.clone());
         async move {
-            keelson_base::socket::long_lived(&stream);
-            match handshake.accept_within(stream, HANDSHAKE_TIMEOUT).await {
-                Ok(stream) => {
-                    let certs = stream.get_ref().1.peer_certificates();
-                    let certs = certs.map(<[_]>::to_vec).unwrap_or_default();
-                    connection(TokioIo::new(stream), server, certs).await;
-                }
-                Err(error) => tracing::debug!(%error, "TLS handshake failed"),
-            }
+            let Some(stream) = connection.handshake(handshake.accept(stream)).await else {
+                return;
+            };
+            let certs: Arc<[_]> = stream.get_ref().1.peer_certificates().unwrap_or_default().into();
+            let handler = |request| answer(server.clone(), connection.clone(), certs.clone(), request);
+            connection.serve_http(stream, handler).await;
         }
     })
     .await;
 }
 
-async fn connection<S>(stream: S, server: Arc<Server>, certs: Vec<CertificateDer<'static>>)
-where
-    S: hyper::rt::Read + hyper::rt::Write + Unpin + Send + 'static,
-{
-    let certs = Arc::new(certs);
-    let service = service_fn(move |request: Request<Incoming>| {
-        let (server, certs) = (server.clone(), certs.clone());
-        async move { Ok::<_, Infallible>(answer(server, &certs, request).await) }
-    });
-    let served = hyper::server::conn::http1::Builder::new()
-        // For hyper's limit of 30 s for a request's head.
-        .timer(TokioTimer::new())
-        .serve_connection(stream, service)
-        .with_upgrades()
-        .await;
-    if let Err(error) = served {
-        tracing::debug!(%error, "connection ended");
-    }
-}
-
 async fn answer(
     server: Arc<Server>,
-    certs: &[CertificateDer<'static>],
+    connection: Connection,
+    certs: Arc<[CertificateDer<'static>]>,
     request: Request<Incoming>,
 ) -> Answer {
-    match server.access.check(certs, &request).await {
-        Ok(()) => routes::route(server, request).await,
+    match server.access.check(&certs, &request).await {
+        Ok(has_credentials) => {
+            // Every pod has a valid token, so only an authorized client is exempt from the limit per source.
+            if has_credentials {
+                connection.set_authenticated();
+            }
+            routes::route(server, request).await
+        }
         Err((status, why)) => text(status, why),
     }
 }

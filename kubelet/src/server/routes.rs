@@ -1,5 +1,6 @@
 //! The server's paths.
 
+use super::access::STREAMS;
 use super::{Answer, Server, json, logs, metrics, streams, system_logs, text, with_type};
 use crate::rules::pod;
 use crate::server::stats::exposition;
@@ -65,7 +66,12 @@ pub(super) async fn route(server: Arc<Server>, request: Request<Incoming>) -> An
             )
             .await
         }
-        ["exec" | "attach" | "portForward" | "run", ..] => streams::serve(&server, &parts, request).await,
+        [first, ..] if STREAMS.contains(first) => match (request.method(), *first) {
+            (&Method::POST, _) | (&Method::GET, "attach" | "exec" | "portForward") => {
+                streams::serve(&server, &parts, request).await
+            }
+            _ => text(StatusCode::METHOD_NOT_ALLOWED, "405: Method Not Allowed"),
+        },
         _ => text(StatusCode::NOT_FOUND, NOT_FOUND),
     }
 }
