@@ -9,6 +9,7 @@ use anyhow::{Context, bail};
 use jiff::Timestamp;
 use keelson_base::error::chain;
 use keelson_base::kubeconfig::Kubeconfig;
+use rustls_pki_types::{CertificateDer, pem::PemObject};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -19,18 +20,28 @@ const CLIENT: Purpose = Purpose {
 };
 const RETRY: Duration = Duration::from_secs(5);
 
+const REPAIR: &str =
+    "run `kubeadm repair certificates`, on a worker with `--token` from `kubeadm token create`";
+
 /// Makes sure that `--kubeconfig` exists and works, by bootstrap if need be.
 pub async fn ensure(config: &Config) -> anyhow::Result<()> {
-    let (Some(kubeconfig), Some(bootstrap)) = (&config.kubeconfig, &config.bootstrap_kubeconfig) else {
+    let Some(kubeconfig) = &config.kubeconfig else {
         return Ok(());
     };
-    if kubeconfig.exists() && valid_now(kubeconfig) {
+    let problem = match check(kubeconfig, Timestamp::now()) {
+        Ok(()) => return Ok(()),
+        Err(problem) => problem,
+    };
+    let Some(bootstrap) = &config.bootstrap_kubeconfig else {
+        // The clients follow the certificate's file, so the kubelet recovers when it is replaced.
+        if matches!(problem, Unusable::Expired(..)) {
+            tracing::error!("{problem}");
+        }
         return Ok(());
-    }
+    };
     if !bootstrap.exists() {
         bail!(
-            "{} does not exist and neither does {}: nothing to bootstrap with",
-            kubeconfig.display(),
+            "{problem}; {} does not exist, so no new certificate can be requested",
             bootstrap.display()
         );
     }
@@ -71,6 +82,9 @@ pub async fn renew(client: kube::Client, cert_dir: PathBuf, node: String) {
             }
             Err(error) => {
                 tracing::warn!(error = %chain(error.as_ref()), "failed to renew the client certificate; retrying");
+                if life.until <= Timestamp::now() {
+                    tracing::error!("{}", Unusable::Expired(current.clone(), life.until));
+                }
                 tokio::time::sleep(Duration::from_secs(60)).await;
             }
         }
@@ -94,14 +108,32 @@ fn write_kubeconfig(bootstrap: &Path, target: &Path, current: &Path) -> anyhow::
     write_private(target, &keelson_machinery::yaml::to_string(&config))
 }
 
-/// Whether the certificate a kubeconfig names, if it names a file, is still good.
-fn valid_now(kubeconfig: &Path) -> bool {
-    let Ok(config) = Kubeconfig::load(kubeconfig) else {
-        return false;
+/// Why a kubeconfig cannot authenticate the node.
+#[derive(Debug, thiserror::Error)]
+enum Unusable {
+    #[error("{} does not exist", .0.display())]
+    Missing(PathBuf),
+    #[error("{}", chain(.0))]
+    Unreadable(#[from] keelson_base::kubeconfig::Error),
+    #[error("the client certificate of {} is damaged", .0.display())]
+    NoCertificate(PathBuf),
+    #[error("the client certificate of {} expired at {} ({REPAIR})", .0.display(), .1)]
+    Expired(PathBuf, Timestamp),
+}
+
+/// Checks that a kubeconfig's client certificate, if it has one, has not expired.
+fn check(kubeconfig: &Path, now: Timestamp) -> Result<(), Unusable> {
+    if !kubeconfig.exists() {
+        return Err(Unusable::Missing(kubeconfig.into()));
+    }
+    let Some(pem) = Kubeconfig::load(kubeconfig)?.user.certificate_pem()? else {
+        return Ok(());
     };
-    match &config.user.client_certificate {
-        Some(path) => Life::read(path).is_some_and(|life| Timestamp::now() < life.until),
-        None => true,
+    let certificate = CertificateDer::from_pem_slice(&pem).ok();
+    match certificate.as_ref().and_then(Life::of) {
+        None => Err(Unusable::NoCertificate(kubeconfig.into())),
+        Some(life) if life.until <= now => Err(Unusable::Expired(kubeconfig.into(), life.until)),
+        Some(_) => Ok(()),
     }
 }
 
@@ -132,7 +164,7 @@ mod tests {
             text.contains("kubelet-client-current.pem") && !text.contains("a.b"),
             "{text}"
         );
-        assert!(!valid_now(&target), "its certificate is no certificate");
+        assert!(matches!(check(&target, at(3)), Err(Unusable::NoCertificate(_))));
     }
     #[tokio::test]
     async fn a_certificate_is_renewed_before_it_ends() {
@@ -186,5 +218,38 @@ mod tests {
             "certificate signing request csr-1 is denied: No not you"
         );
         assert_eq!(std::fs::read_to_string(&current).unwrap(), old);
+    }
+
+    #[tokio::test]
+    async fn reports_an_expired_certificate_and_its_repair() {
+        use base64::Engine;
+        use clap::Parser;
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("kubelet.conf");
+        let current = in_place(&CLIENT, dir.path(), 9 * SECOND, Duration::ZERO);
+        let embedded = base64::engine::general_purpose::STANDARD.encode(std::fs::read(&current).unwrap());
+        let arguments = [
+            "kubelet",
+            "--hostname-override=n1",
+            "--node-ip=127.0.0.1",
+            "--resolv-conf=",
+            "--bootstrap-kubeconfig=/absent.conf",
+            "--kubeconfig",
+            path.to_str().unwrap(),
+        ];
+        let config = Config::try_from(&crate::settings::flags::Flags::parse_from(arguments)).unwrap();
+        let expected = format!("expired at {} ({REPAIR})", Life::read(&current).unwrap().until);
+        for user in [
+            json!({"client-certificate": current}),
+            json!({"client-certificate-data": embedded}),
+        ] {
+            let file = json!({
+                "clusters": [{"name": "c", "cluster": {"server": "https://127.0.0.1:1"}}], "current-context": "c",
+                "users": [{"name": "u", "user": user}], "contexts": [{"name": "c", "context": {"cluster": "c", "user": "u"}}],
+            });
+            std::fs::write(&path, file.to_string()).unwrap();
+            let error = ensure(&config).await.unwrap_err().to_string();
+            assert!(error.contains(&expected), "{error}");
+        }
     }
 }
