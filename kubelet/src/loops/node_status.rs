@@ -10,6 +10,7 @@ use crate::rules::eviction::pressure::Conditions;
 use crate::rules::node::conditions::Health;
 use crate::rules::node::object;
 use crate::rules::node::posted::{self, Posted};
+use crate::system::machine;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -20,6 +21,7 @@ use keelson_client::{Event, EventType};
 use keelson_proto::cri::v1::StatusResponse;
 use kube::api::{Api, Patch, PatchParams, PostParams};
 use serde_json::{Value, json};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
@@ -48,6 +50,8 @@ pub(crate) struct Inputs {
     pub csi: Arc<Csi>,
     pub iscsi: Iscsi,
     pub external_cloud: bool,
+    /// The node's primary address, unless a cloud owns the addresses.
+    pub address: Option<IpAddr>,
 }
 
 /// How the status is kept.
@@ -301,6 +305,7 @@ async fn in_time<T>(call: impl Future<Output = Result<T, tonic::Status>>) -> Res
 async fn observe(inputs: &Inputs) -> Health {
     let pressure = *inputs.pressure.borrow();
     let mut not_ready = runtime_problems(&in_time(inputs.cri.status()).await);
+    not_ready.extend(inputs.address.and_then(address_problem));
     if *inputs.shutting_down.borrow() {
         not_ready.push("node is shutting down".into());
     }
@@ -310,6 +315,15 @@ async fn observe(inputs: &Inputs) -> Health {
         pid_pressure: pressure.pids,
         not_ready,
     }
+}
+
+/// Pods and the API server cannot reach a node that has lost its address.
+fn address_problem(address: IpAddr) -> Option<String> {
+    (!machine::has_address(address)).then(|| {
+        format!(
+            "no interface has the node's address {address}; if it has changed, run `kubeadm repair address`"
+        )
+    })
 }
 
 /// Why a runtime that answers so keeps the node from being ready. Pure.
@@ -397,5 +411,20 @@ mod tests {
         );
         assert_eq!(sent(&status, true), None);
         assert!(sent(&NodeStatus::default(), true).is_some());
+    }
+
+    #[test]
+    fn reports_an_address_that_no_interface_has() {
+        let problem = address_problem([203, 0, 113, 254].into()).unwrap();
+        assert!(
+            problem.starts_with("no interface has the node's address 203.0.113.254"),
+            "{problem}"
+        );
+        for own in machine::default_address(false)
+            .into_iter()
+            .chain([[127, 0, 0, 2].into()])
+        {
+            assert_eq!(address_problem(own), None);
+        }
     }
 }

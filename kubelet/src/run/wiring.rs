@@ -71,6 +71,12 @@ impl From<&Host> for node_status::Inputs {
             csi: host.volumes.csi.clone(),
             iscsi: host.volumes.iscsi.clone(),
             external_cloud: host.config.external_cloud,
+            address: host
+                .config
+                .node_ips
+                .first()
+                .filter(|_| !host.config.external_cloud)
+                .and_then(|ip| ip.parse().ok()),
         }
     }
 }

@@ -99,6 +99,17 @@ pub fn default_address(prefer_ipv6: bool) -> Option<IpAddr> {
     })
 }
 
+/// Whether an interface has the address. True if the interfaces cannot be listed.
+pub(crate) fn has_address(address: IpAddr) -> bool {
+    let ip = |interface: nix::ifaddrs::InterfaceAddress| {
+        let found = interface.address?;
+        let v4 = found.as_sockaddr_in().map(|v4| IpAddr::from(v4.ip()));
+        v4.or_else(|| found.as_sockaddr_in6().map(|v6| v6.ip().into()))
+    };
+    address.is_loopback()
+        || nix::ifaddrs::getifaddrs().map_or(true, |all| all.filter_map(ip).any(|own| own == address))
+}
+
 fn huge_pages() -> BTreeMap<i64, i64> {
     let pool = |entry: fs::DirEntry| {
         let kib: i64 = entry
