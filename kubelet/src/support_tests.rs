@@ -70,9 +70,15 @@ fn leaves(path: &str, value: &Value) -> Vec<String> {
     }
 }
 
+fn decoded_fields() -> Vec<String> {
+    let mut fields = leaves("", &json!(KubeletConfiguration::default()));
+    fields.push(crate::settings::file::LOOPBACK_GUARD.into());
+    fields
+}
+
 #[test]
 fn every_configuration_field_is_classified() {
-    let decoded = BTreeSet::from_iter(leaves("", &json!(KubeletConfiguration::default())));
+    let decoded = BTreeSet::from_iter(decoded_fields());
     let described = implemented::FIELDS
         .iter()
         .map(|(name, _)| *name)
@@ -87,7 +93,7 @@ fn every_configuration_field_is_classified() {
 
 #[test]
 fn every_upstream_configuration_field_is_known() {
-    let mut known = leaves("", &json!(KubeletConfiguration::default()));
+    let mut known = decoded_fields();
     known.extend(unimplemented::FIELDS.iter().map(|field| field.name().to_owned()));
     for path in include_str!("settings/file/upstream_fields.txt").lines().skip(1) {
         assert!(

@@ -191,6 +191,13 @@ impl Pods {
         }
     }
 
+    /// Has every worker read the runtime's state again.
+    pub(crate) fn relist(&self) {
+        for handle in self.workers.lock().values() {
+            handle.mailbox.put_relist();
+        }
+    }
+
     /// The kubelet itself ends a pod. Without a worker nothing of it is left.
     pub fn evict(&self, uid: &str, eviction: Eviction) {
         self.with_mailbox(uid, |mailbox| mailbox.put_eviction(eviction));

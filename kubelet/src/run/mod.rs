@@ -20,6 +20,7 @@ use crate::resources::volumes::Volumes;
 use crate::resources::{certificates, kernel, runtime_events};
 use crate::rules::eviction::pressure::Pressure;
 use crate::rules::node::object;
+use crate::rules::node::pod_range;
 use crate::rules::runtime::resources::NodeLimits;
 use crate::rules::runtime::security;
 use crate::server::pod_resources;
@@ -129,6 +130,9 @@ fn make_directories(config: &Config) -> anyhow::Result<()> {
 fn follow_machine(config: &Config, host: &Arc<Host>, pods: &Arc<Pods>) {
     tokio::spawn(runtime_events::follow(host.cri.clone(), pods.clone()));
     tokio::spawn(crate::loops::shutdown::run(host.as_ref().into(), pods.clone()));
+    if config.guards_loopback() {
+        tokio::spawn(keelson_hostnet::loopback::guard());
+    }
     if let Some(cpus) = host.cpus.clone() {
         tokio::spawn(cpus.enforce(host.cri.clone()));
     }
@@ -142,6 +146,11 @@ async fn feed(host: &Arc<Host>, pods: &Arc<Pods>) {
     // Environment and host ports depend on services and on the node.
     host.services.synced().await;
     host.node.synced().await;
+    let table = pods.clone();
+    host.node.on(move |event| match event {
+        Event::Modified { old, new } if pod_range::ranges(old) == pod_range::ranges(new) => {}
+        _ => table.relist(),
+    });
     let own = watcher::Config::default().fields(&format!("spec.nodeName={}", host.settings.node_name));
     // A clone has no spare capacity in its lists, whose items take kilobytes each.
     let watched =

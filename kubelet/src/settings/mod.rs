@@ -94,6 +94,13 @@ pub struct Config {
     pub sync_period: Duration,
 }
 
+impl Config {
+    /// `makeIPTablesUtilChains`.
+    pub(crate) fn guards_loopback(&self) -> bool {
+        self.document[file::LOOPBACK_GUARD] != false
+    }
+}
+
 impl TryFrom<&Flags> for Config {
     type Error = Error;
 
@@ -532,5 +539,16 @@ mod tests {
         .server;
         assert!(!server.enabled && !server.debugging_handlers);
         assert_eq!(server.cache_lifetimes.allowed, Duration::from_secs(1));
+    }
+
+    #[test]
+    fn loopback_guard_is_on_unless_disabled() {
+        assert!(config(&[]).unwrap().guards_loopback());
+        assert!(
+            !config(&["--make-iptables-util-chains=false"])
+                .unwrap()
+                .guards_loopback()
+        );
+        assert!(file::decode(serde_json::json!({"makeIPTablesUtilChains": "no"})).is_err());
     }
 }

@@ -2,6 +2,7 @@
 
 use super::{Worker, termination_message};
 use crate::resources::cri;
+use crate::rules::node::pod_range;
 use crate::rules::pod;
 use crate::rules::runtime::labels;
 use crate::rules::runtime::state::{self, ContainerSeen, ContainerState, PodSeen};
@@ -51,7 +52,7 @@ impl Worker {
         let mut seen = PodSeen::default();
         for sandbox in self.host.cri.list_pod_sandbox(filter).await? {
             match self.host.cri.pod_sandbox_status(&sandbox.id).await {
-                Ok(status) => seen.sandboxes.push(state::sandbox(&status)),
+                Ok(status) => seen.sandboxes.push(self.sandbox_from(&status)),
                 Err(status) if status.code() == Code::NotFound => {}
                 Err(status) => return Err(status),
             }
@@ -100,12 +101,22 @@ impl Worker {
 
     pub(super) async fn observe_sandbox(&mut self, id: &str) {
         match self.host.cri.pod_sandbox_status(id).await {
-            Ok(status) => self.seen.runtime.put_sandbox(state::sandbox(&status)),
+            Ok(status) => self.seen.runtime.put_sandbox(self.sandbox_from(&status)),
             Err(status) if status.code() == Code::NotFound => {
                 self.seen.runtime.sandboxes.retain(|s| s.id != id)
             }
             Err(_) => self.mailbox.put_relist(),
         }
+    }
+
+    /// Addresses from an earlier pod range are left out, so that the planner replaces the sandbox.
+    fn sandbox_from(&self, status: &keelson_proto::cri::v1::PodSandboxStatus) -> state::SandboxSeen {
+        let mut sandbox = state::sandbox(status);
+        let node = self.host.node.get("", &self.host.settings.node_name);
+        if node.is_some_and(|node| pod_range::is_outdated(&sandbox, &node)) {
+            sandbox.ips.clear();
+        }
+        sandbox
     }
 
     /// Adds the termination message of a container that ended.

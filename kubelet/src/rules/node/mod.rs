@@ -2,4 +2,5 @@
 
 pub mod conditions;
 pub mod object;
+pub(crate) mod pod_range;
 pub mod posted;

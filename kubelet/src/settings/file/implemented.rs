@@ -46,6 +46,7 @@ pub const FIELDS: &[(&str, &str)] = &[
     ("imageServiceEndpoint", "CRI image socket (default: the runtime's socket)"),
     ("kubeReserved", "Resources reserved for Kubernetes daemons"),
     ("localStorageCapacityIsolation", "Report ephemeral storage and enforce its limits (default true)"),
+    ("makeIPTablesUtilChains", "Drop packets to 127.0.0.0/8 from pods and other hosts, with nftables (default true)"),
     ("maxParallelImagePulls", "Concurrent image pulls (default 5)"),
     ("maxPods", "Maximum number of pods (default 110)"),
     ("memorySwap.swapBehavior", "NoSwap (default) or LimitedSwap; needs cgroup v2"),

@@ -10,6 +10,9 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+/// An implemented field that is read from the document, because `KubeletConfiguration` cannot gain members compatibly.
+pub(crate) const LOOPBACK_GUARD: &str = "makeIPTablesUtilChains";
+
 /// The configuration cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -240,6 +243,12 @@ pub fn decode(mut value: Value) -> Result<KubeletConfiguration, Error> {
     };
     if let Some(fields) = value.as_object_mut() {
         fields.retain(|name, value| !is_unimplemented(name) && !value.is_null());
+        if fields
+            .remove(LOOPBACK_GUARD)
+            .is_some_and(|value| !value.is_boolean())
+        {
+            return Err(invalid(LOOPBACK_GUARD, "must be true or false"));
+        }
     }
     yaml::from_value(value).map_err(|error| match error {
         // serde would go on to list every top-level field.

@@ -62,7 +62,6 @@ pub const FIELDS: &[Setting] = &[
     off("logging.options.text.splitStream", LOGGING),
     field("logging.verbosity", LOGGING),
     field("logging.vmodule", LOGGING),
-    off("makeIPTablesUtilChains", IPTABLES),
     field("maxOpenFiles", "set LimitNOFILE in the systemd unit"),
     valued("memoryManagerPolicy", NUMA).harmless(&["none", "None"]).refused(),
     valued("memoryReservationPolicy", MEMORY_QOS).harmless(&["None"]),

@@ -1,0 +1,74 @@
+//! Finds sandboxes whose addresses are from an earlier pod range of the node. Pure.
+
+use crate::rules::runtime::state::{self, SandboxSeen};
+use ipnet::IpNet;
+use k8s_openapi::api::core::v1::Node;
+use std::net::IpAddr;
+
+/// The node's `spec.podCIDRs`.
+pub(crate) fn ranges(node: &Node) -> &[String] {
+    node.spec
+        .as_ref()
+        .and_then(|spec| spec.pod_cidrs.as_deref())
+        .unwrap_or_default()
+}
+
+/// Whether a sandbox is older than the Node object and has an address outside its ranges.
+///
+/// A network with its own address management ignores the ranges; the age keeps its new sandboxes from being replaced.
+pub(crate) fn is_outdated(sandbox: &SandboxSeen, node: &Node) -> bool {
+    let registered = node.metadata.creation_timestamp.as_ref().map(|time| time.0);
+    let ranges: Vec<IpNet> = ranges(node)
+        .iter()
+        .filter_map(|range| range.parse().ok())
+        .collect();
+    let is_outside = |ip: IpAddr| {
+        let mut family = ranges
+            .iter()
+            .filter(|range| range.addr().is_ipv4() == ip.is_ipv4())
+            .peekable();
+        family.peek().is_some() && !family.any(|range| range.contains(&ip))
+    };
+    let is_older = state::nanos(sandbox.created_at)
+        .zip(registered)
+        .is_some_and(|(own, node)| own < node);
+    is_older
+        && sandbox
+            .ips
+            .iter()
+            .filter_map(|ip| ip.parse().ok())
+            .any(is_outside)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_older_sandboxes_outside_the_range_are_outdated() {
+        let metadata = serde_json::json!({"creationTimestamp": "1970-01-01T00:01:00Z"});
+        for (ranges, created_s, ip, expected) in [
+            (&["10.0.2.0/24"][..], 59, "10.0.1.5", true),
+            (&["10.0.2.0/24"], 59, "10.0.2.5", false),
+            (&["10.0.2.0/24"], 60, "10.0.1.5", false),
+            (&["10.0.2.0/24"], 59, "fd00::5", false),
+            (&["10.0.2.0/24", "fd01::/64"], 59, "fd00::5", true),
+            (&[], 59, "10.0.1.5", false),
+        ] {
+            let node = serde_json::json!({"metadata": metadata, "spec": {"podCIDRs": ranges}});
+            let sandbox = SandboxSeen {
+                id: "s".into(),
+                attempt: 0,
+                ready: true,
+                created_at: created_s * 1_000_000_000,
+                ips: vec![ip.into()],
+                runtime_handler: String::new(),
+            };
+            assert_eq!(
+                is_outdated(&sandbox, &serde_json::from_value(node).unwrap()),
+                expected,
+                "{ip} in {ranges:?}"
+            );
+        }
+    }
+}
