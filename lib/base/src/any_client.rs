@@ -4,12 +4,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::verify_tls13_signature_with_raw_key;
-use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer, UnixTime};
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
-use x509_parser::prelude::{FromDer, X509Certificate};
+use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
+use crate::key_proof;
 use crate::tls::{Hints, TlsError, following_subjects, provider};
 
 /// Takes every client certificate, once the client has proved that it holds the key.
@@ -52,17 +51,7 @@ impl ClientCertVerifier for AnyCertificate {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let key = public_key(cert)?;
-        let key = webpki::RawPublicKeyEntity::try_from(&key).map_err(|_| CertificateError::BadEncoding)?;
-        let schemes = provider().signature_verification_algorithms.mapping.iter();
-        // In TLS 1.2 a scheme does not name the curve, so it maps to several algorithms.
-        let mut algorithms = schemes
-            .filter(|(scheme, _)| *scheme == dss.scheme)
-            .flat_map(|(_, all)| *all);
-        match algorithms.any(|algorithm| key.verify_signature(*algorithm, message, dss.signature()).is_ok()) {
-            true => Ok(HandshakeSignatureValid::assertion()),
-            false => Err(CertificateError::BadSignature.into()),
-        }
+        key_proof::verify_tls12(message, cert, dss)
     }
 
     fn verify_tls13_signature(
@@ -71,19 +60,12 @@ impl ClientCertVerifier for AnyCertificate {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = provider().signature_verification_algorithms;
-        verify_tls13_signature_with_raw_key(message, &public_key(cert)?, dss, &algorithms)
+        key_proof::verify_tls13(message, cert, dss)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         provider().signature_verification_algorithms.supported_schemes()
     }
-}
-
-/// Extracted here because rustls' own certificate parser rejects X.509 v1.
-fn public_key<'a>(cert: &'a CertificateDer<'_>) -> Result<SubjectPublicKeyInfoDer<'a>, Error> {
-    let (_, parsed) = X509Certificate::from_der(cert).map_err(|_| CertificateError::BadEncoding)?;
-    Ok(parsed.tbs_certificate.subject_pki.raw.into())
 }
 
 /// The verifier for [`crate::tls::ServerTls::config_with_verifier`].

@@ -363,7 +363,7 @@ mod tests {
         }
         let (mut other, mut text) = (TcpStream::connect(address).await.unwrap(), String::new());
         other.write_all(b"GET /livez HTTP/1.0\r\n\r\n").await.unwrap();
-        // Shorter than the header timeout, which would free the places.
+        // Shorter than the header timeout, which would free the slots.
         let patience = std::time::Duration::from_secs(20);
         tokio::time::timeout(patience, other.read_to_string(&mut text))
             .await

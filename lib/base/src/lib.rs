@@ -9,6 +9,7 @@ pub mod error;
 pub mod files;
 mod footprint;
 pub mod health;
+mod key_proof;
 pub mod kubeconfig;
 pub mod listener;
 pub mod log_lines;

@@ -14,7 +14,7 @@ mod activity;
 mod connection;
 mod held;
 mod http;
-mod places;
+mod limiter;
 #[cfg(test)]
 mod tests;
 
@@ -25,7 +25,7 @@ use tokio::net::{TcpListener, TcpStream};
 pub use activity::{Activity, OpenRequest};
 pub use connection::Connection;
 pub use held::Held;
-pub use places::Places;
+pub use limiter::ConnectionLimiter;
 
 use crate::Shutdown;
 
@@ -77,7 +77,7 @@ pub async fn accept<F>(
 ) where
     F: Future<Output = ()> + Send + 'static,
 {
-    let places = Places::new(policy);
+    let limiter = ConnectionLimiter::new(policy);
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
@@ -91,7 +91,7 @@ pub async fn accept<F>(
                 continue;
             }
         };
-        let Some(connection) = places.admit(peer) else {
+        let Some(connection) = limiter.admit(peer) else {
             continue;
         };
         crate::socket::long_lived(&stream);

@@ -250,3 +250,59 @@ fn refusal(status: &Status) -> Response<Full<Bytes>> {
     response.headers_mut().insert(http::header::CONTENT_TYPE, json);
     response
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+    use crate::flags::tests::flags;
+
+    #[tokio::test]
+    async fn answers_while_another_source_floods_the_port() {
+        keelson_base::files::raise_limit();
+        let address = std::net::TcpListener::bind("127.0.0.1:0")
+            .unwrap()
+            .local_addr()
+            .unwrap();
+        let component = Component {
+            user_agent: "test".to_owned(),
+            port: address.port(),
+            tolerates_lookup_failure: true,
+        };
+        let (checks, flags) = (Checks::default(), flags("--bind-address=127.0.0.1"));
+        let serving = listen(
+            &component,
+            flags,
+            checks,
+            Registry::default(),
+            Shutdown::default(),
+        );
+        tokio::spawn(serving.await.unwrap());
+        let tls = tokio_rustls::TlsConnector::from(Arc::new(keelson_base::any_server_config(None).unwrap()));
+        let connect = async |host| {
+            let socket = tokio::net::TcpSocket::new_v4().unwrap();
+            socket.bind(([127, 0, 0, host], 0).into()).unwrap();
+            socket.connect(address).await.unwrap()
+        };
+        let mut held = Vec::new();
+        for _ in 0..=limits::CONNECTIONS_MAX {
+            held.push(connect(2).await);
+        }
+        let mut other = tls
+            .connect("localhost".try_into().unwrap(), connect(3).await)
+            .await
+            .unwrap();
+        other.write_all(b"GET /healthz HTTP/1.1\r\n\r\n").await.unwrap();
+        let mut status = [0; 12];
+        other.read_exact(&mut status).await.unwrap();
+        assert_eq!(&status, b"HTTP/1.1 200");
+        // No timeout made the room: the last connection that would have fitted is still open.
+        let unread = held
+            .swap_remove(limits::CONNECTIONS_MAX - 1)
+            .into_std()
+            .unwrap()
+            .peek(&mut [0]);
+        assert_eq!(unread.unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
+    }
+}

@@ -1,4 +1,4 @@
-//! One admitted connection: its place, its timeouts and its orderly close.
+//! One admitted connection: its slot, its timeouts and its orderly close.
 
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -11,16 +11,16 @@ use std::time::Instant;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::places::Key;
-use super::{Activity, Held, OpenRequest, Places, Policy};
+use super::limiter::Key;
+use super::{Activity, ConnectionLimiter, Held, OpenRequest, Policy};
 
-/// A handle to an admitted connection. Its place is free once all clones are dropped.
+/// A handle to an admitted connection. Its slot is free once all clones are dropped.
 #[derive(Clone, Debug)]
-pub struct Connection(Arc<Place>);
+pub struct Connection(Arc<Slot>);
 
 #[derive(Debug)]
-struct Place {
-    places: Places,
+struct Slot {
+    limiter: ConnectionLimiter,
     key: Key,
     peer: SocketAddr,
     state: Arc<State>,
@@ -41,9 +41,9 @@ pub(super) struct State {
 }
 
 impl Connection {
-    pub(super) fn new(places: Places, key: Key, peer: SocketAddr, state: Arc<State>) -> Self {
-        Self(Arc::new(Place {
-            places,
+    pub(super) fn new(limiter: ConnectionLimiter, key: Key, peer: SocketAddr, state: Arc<State>) -> Self {
+        Self(Arc::new(Slot {
+            limiter,
             key,
             peer,
             state,
@@ -69,12 +69,12 @@ impl Connection {
         self.state().closing.notify_one();
     }
 
-    /// Ties the place to `io`, which may outlive the connection's task. [`Self::serve_http`] does this itself.
+    /// Ties the slot to `io`, which may outlive the connection's task. [`Self::serve_http`] does this itself.
     pub fn hold<I>(&self, io: I) -> Held<I> {
         Held::new(io, self.clone())
     }
 
-    /// Returns once the place has been given to another connection.
+    /// Returns once the slot has been given to another connection.
     pub async fn evicted(&self) {
         let eviction = self.state().eviction.notified();
         if !self.state().is_evicted() {
@@ -143,7 +143,7 @@ impl Connection {
     }
 
     pub(super) fn policy(&self) -> &Policy {
-        &self.0.places.policy
+        &self.0.limiter.policy
     }
 
     pub(super) fn state(&self) -> &State {
@@ -151,9 +151,9 @@ impl Connection {
     }
 }
 
-impl Drop for Place {
+impl Drop for Slot {
     fn drop(&mut self) {
-        self.places.release(self.key);
+        self.limiter.release(self.key);
     }
 }
 

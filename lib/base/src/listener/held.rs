@@ -1,4 +1,4 @@
-//! A stream that keeps its connection's place, also after an upgrade, and fails when it is evicted.
+//! A stream that keeps its connection's slot, also after an upgrade, and fails when it is evicted.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;

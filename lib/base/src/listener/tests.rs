@@ -251,7 +251,7 @@ async fn proxy_can_keep_connections_after_401() {
 async fn handshake_times_out() {
     let mut policy = Policy::new(1);
     policy.handshake_timeout = Duration::from_millis(1);
-    let connection = super::Places::new(policy)
+    let connection = super::ConnectionLimiter::new(policy)
         .admit(([127, 0, 0, 1], 1).into())
         .unwrap();
     let stalled = std::future::pending::<Result<(), Infallible>>();

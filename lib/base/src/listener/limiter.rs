@@ -13,13 +13,13 @@ use super::connection::{Connection, State};
 
 /// Minimum time between two warnings about the limits of one port.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
-/// Unauthenticated connections displace authenticated ones until they hold one in this many places. New clients
+/// Unauthenticated connections displace authenticated ones until they hold one in this many slots. New clients
 /// need that room for their handshakes.
 const NEWCOMER_SHARE: usize = 8;
 
 /// Admits the connections of one port, for servers with their own accept loop. Clones share the table.
 #[derive(Clone, Debug)]
-pub struct Places {
+pub struct ConnectionLimiter {
     pub(super) policy: Policy,
     /// Locked before a connection's activity.
     table: Arc<Mutex<Table>>,
@@ -42,7 +42,7 @@ enum Admission {
     Refuse,
 }
 
-impl Places {
+impl ConnectionLimiter {
     pub fn new(policy: Policy) -> Self {
         Self {
             policy,
@@ -50,7 +50,7 @@ impl Places {
         }
     }
 
-    /// Gives a new connection a place, if necessary by evicting another. `None` refuses it.
+    /// Gives a new connection a slot, if necessary by evicting another. `None` refuses it.
     pub fn admit(&self, peer: SocketAddr) -> Option<Connection> {
         let source = source_of(peer.ip());
         let mut table = self.table.lock();
@@ -156,13 +156,18 @@ fn source_of(address: IpAddr) -> IpAddr {
 mod tests {
     use super::*;
 
-    fn admit(places: &Places, address: &str) -> Option<Connection> {
-        places.admit(SocketAddr::new(address.parse().unwrap(), 1))
+    fn admit(limiter: &ConnectionLimiter, address: &str) -> Option<Connection> {
+        limiter.admit(SocketAddr::new(address.parse().unwrap(), 1))
     }
 
-    fn admit_many(places: &Places, address: &str, count: usize, authenticated: bool) -> Vec<Connection> {
+    fn admit_many(
+        limiter: &ConnectionLimiter,
+        address: &str,
+        count: usize,
+        authenticated: bool,
+    ) -> Vec<Connection> {
         let one = |_| {
-            let connection = admit(places, address).unwrap();
+            let connection = admit(limiter, address).unwrap();
             if authenticated {
                 connection.set_authenticated();
             }
@@ -191,46 +196,46 @@ mod tests {
 
     #[test]
     fn source_at_its_limit_loses_its_longest_idle_connection() {
-        let places = Places::new(Policy::new(6));
-        let held = admit_many(&places, "192.0.2.1", 3, false);
+        let limiter = ConnectionLimiter::new(Policy::new(6));
+        let held = admit_many(&limiter, "192.0.2.1", 3, false);
         let _first = held[0].request();
-        let newest = admit(&places, "192.0.2.1").unwrap();
+        let newest = admit(&limiter, "192.0.2.1").unwrap();
         assert_eq!(evicted(&held), [1]);
         let _rest = (held[2].request(), newest.request());
-        assert!(admit(&places, "192.0.2.1").is_none(), "all are busy");
-        assert!(admit(&places, "192.0.2.2").is_some());
+        assert!(admit(&limiter, "192.0.2.1").is_none(), "all are busy");
+        assert!(admit(&limiter, "192.0.2.2").is_some());
         assert_eq!(evicted(&held), [1]);
     }
 
     #[test]
     fn authenticated_clients_behind_one_address_can_use_the_whole_port() {
-        let places = Places::new(Policy::new(16));
-        let held = admit_many(&places, "192.0.2.1", 16, true);
-        assert!(admit(&places, "192.0.2.1").is_none());
+        let limiter = ConnectionLimiter::new(Policy::new(16));
+        let held = admit_many(&limiter, "192.0.2.1", 16, true);
+        assert!(admit(&limiter, "192.0.2.1").is_none());
         assert!(evicted(&held).is_empty());
     }
 
     #[test]
     fn full_port_evicts_from_the_largest_source() {
-        let places = Places::new(Policy::new(16));
-        let held = admit_many(&places, "192.0.2.1", 16, true);
+        let limiter = ConnectionLimiter::new(Policy::new(16));
+        let held = admit_many(&limiter, "192.0.2.1", 16, true);
         let _busy: Vec<_> = held.iter().map(Connection::request).collect();
-        let others = ["192.0.2.2", "192.0.2.3"].map(|address| admit(&places, address).unwrap());
+        let others = ["192.0.2.2", "192.0.2.3"].map(|address| admit(&limiter, address).unwrap());
         assert_eq!(evicted(&held), [14, 15]);
-        assert!(admit(&places, "192.0.2.1").is_none());
+        assert!(admit(&limiter, "192.0.2.1").is_none());
         assert!(evicted(&others).is_empty());
     }
 
     #[test]
     fn many_unauthenticated_sources_evict_only_each_other() {
-        let places = Places::new(Policy::new(16));
-        let held = admit_many(&places, "192.0.2.1", 12, true);
-        let flood = (0..100).map(|host| admit(&places, &format!("198.51.100.{host}")).unwrap());
+        let limiter = ConnectionLimiter::new(Policy::new(16));
+        let held = admit_many(&limiter, "192.0.2.1", 12, true);
+        let flood = (0..100).map(|host| admit(&limiter, &format!("198.51.100.{host}")).unwrap());
         let flood: Vec<_> = flood.collect();
         assert!(evicted(&held).is_empty());
         assert_eq!(evicted(&flood).len(), 96);
         drop((held, flood));
-        let table = places.table.lock();
+        let table = limiter.table.lock();
         assert_eq!((table.total, table.sources.len()), (0, 0));
     }
 }
