@@ -17,9 +17,11 @@ pub fn quote(text: &str) -> String {
             '\n' => out.push_str("\\n"),
             '\r' => out.push_str("\\r"),
             '\t' => out.push_str("\\t"),
-            // Go also escapes unassigned code points; these are printed.
             control if control.is_control() && control.is_ascii() => {
                 out.push_str(&format!("\\x{:02x}", u32::from(control)));
+            }
+            astral if astral > '\u{ffff}' && is_invisible(astral) => {
+                out.push_str(&format!("\\U{:08x}", u32::from(astral)))
             }
             control if is_invisible(control) => out.push_str(&format!("\\u{:04x}", u32::from(control))),
             plain => out.push(plain),
@@ -56,10 +58,9 @@ pub fn number(float: f64) -> Option<Value> {
     Number::from_f64(float).map(Value::Number)
 }
 
+/// The opposite of `unicode.IsPrint`. Rust escapes the same categories, and a combining mark only at a text's start.
 fn is_invisible(letter: char) -> bool {
-    letter.is_control()
-        || (letter.is_whitespace() && letter != ' ')
-        || matches!(letter, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}' | '\u{feff}')
+    !letter.is_ascii() && format!("a{letter}").escape_debug().nth(1) == Some('\\')
 }
 
 /// A value as `%v` prints it: `map[a:[1 2]]`.
@@ -73,5 +74,19 @@ pub fn plain(value: &Value) -> String {
             format!("map[{}]", pairs.collect::<Vec<_>>().join(" "))
         }
         other => other.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quote_escapes_everything_unprintable() {
+        assert_eq!(
+            quote("\u{85}\u{a0}\u{2066}\u{e000}\u{e0001}"),
+            r#""\u0085\u00a0\u2066\ue000\U000e0001""#
+        );
+        assert_eq!(quote("\u{301}é '\u{1f600}"), "\"\u{301}é '\u{1f600}\"");
     }
 }
