@@ -1,7 +1,7 @@
 //! kube-apiserver: the Kubernetes API over an etcd v3 store.
 //!
 //! The modules are layers, declared below from top to bottom. A module may use only those declared after it, which
-//! `tests/api/layers.rs` checks. The rules of each kind are in `keelson-kinds`.
+//! `tests/tidy` checks. The rules of each kind are in `keelson-kinds`.
 
 mod compat;
 

@@ -2,7 +2,7 @@
 
 #![no_main]
 
-#[path = "../../kinds/tests/through/mod.rs"]
+#[path = "../../kinds/tests/kinds/through.rs"]
 mod through;
 
 use keelson_kinds::kinds;

@@ -25,7 +25,6 @@ mod history;
 mod hook;
 mod hostile;
 mod kms_plugin;
-mod layers;
 mod metrics;
 mod operations;
 mod parity;
@@ -39,7 +38,7 @@ mod raw;
 mod relay;
 mod replicas;
 mod rights;
-#[path = "../../kinds/tests/samples/mod.rs"]
+#[path = "../../kinds/tests/kinds/samples.rs"]
 mod samples;
 mod security;
 mod services;

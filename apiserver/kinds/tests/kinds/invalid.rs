@@ -1,7 +1,5 @@
 //! Objects that are refused, each with upstream's exact texts: one table over many kinds.
 
-#![expect(clippy::unwrap_used, reason = "the whole file is a test")]
-
 use keelson_kinds::find;
 use keelson_machinery::Value;
 use serde_json::json;

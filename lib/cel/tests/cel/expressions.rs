@@ -1,7 +1,5 @@
 //! The language and its library, as tables of expressions.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on shall fail")]
-
 use std::sync::Arc;
 
 use keelson_cel::{

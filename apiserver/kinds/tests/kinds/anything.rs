@@ -3,10 +3,9 @@
 //!
 //! By a fixed seed and a fresh one; a failure prints the object and the seed, and `KEELSON_SEED` replays it.
 
-mod through;
-
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use crate::through::goes_through;
 use jiff::Timestamp;
 use keelson_kinds::{Kind, kinds};
 use keelson_machinery::Value;
@@ -16,7 +15,6 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use serde_json::{Map, json};
-use through::goes_through;
 
 /// Objects of each kind by each seed.
 const OBJECTS: usize = 40;

@@ -1,7 +1,5 @@
 //! Mutation tests for tokens, headers, certificates and credential files.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on shall fail")]
-
 use std::sync::Arc;
 
 use base64::Engine;

@@ -2,14 +2,12 @@
 //!
 //! The sample of a kind is the smallest object a client may create. A new kind needs a row here.
 
-mod samples;
-
+use crate::samples::{name, sample};
 use jiff::Timestamp;
 use keelson_kinds::{Kind, kinds};
 use keelson_machinery::Value;
 use keelson_schema::resources;
 use keelson_schema::types::{self, Shape, TypeDef};
-use samples::{name, sample};
 use serde_json::json;
 
 /// Kinds that are answered, not stored: no metadata, no update.

@@ -1,7 +1,5 @@
 //! The committed tables must equal those generated from `tests/spec`. `UPDATE=1` rewrites them.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::path::Path;

@@ -1,7 +1,5 @@
 //! The authentication, authorization and ABAC files, and ID tokens under them.
 
-#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
-
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use keelson_auth::authn::config::AuthenticationConfig;
@@ -12,9 +10,9 @@ use keelson_auth::{Attributes, Authorizer, Decision, UserInfo, authn, authz};
 use keelson_testkit::mutations::feed;
 use serde_json::{Value, json};
 
-const AUTHENTICATION: &str = include_str!("../../fuzz/seeds/auth_config/authentication.yaml");
-const AUTHORIZATION: &str = include_str!("../../fuzz/seeds/auth_config/authorization.yaml");
-const ABAC: &str = include_str!("../../fuzz/seeds/auth_config/abac.jsonl");
+const AUTHENTICATION: &str = include_str!("../../../fuzz/seeds/auth_config/authentication.yaml");
+const AUTHORIZATION: &str = include_str!("../../../fuzz/seeds/auth_config/authorization.yaml");
+const ABAC: &str = include_str!("../../../fuzz/seeds/auth_config/abac.jsonl");
 
 /// A signer and its key set.
 fn signer(algorithm: &'static rcgen::SignatureAlgorithm) -> (Issuer, String) {
@@ -73,6 +71,24 @@ fn claims_map_to_a_user() {
             user.to_value(),
             json!({"username": "ann@example.test", "uid": "7", "groups": ["dev", "ops"], "extra": extra})
         );
+    }
+}
+
+#[test]
+fn only_google_may_omit_the_scheme_of_its_issuer() {
+    let (issuer, keys) = signer(&rcgen::PKCS_ECDSA_P256_SHA256);
+    let keys = KeySet::parse(keys.as_bytes()).unwrap();
+    for (host, accepted) in [("accounts.google.com", true), ("issuer.test", false)] {
+        let config = AUTHENTICATION.replace("url: https://issuer.test", &format!("url: https://{host}"));
+        let config = AuthenticationConfig::parse(config.as_bytes(), &[]).unwrap();
+        let mut claims = claims();
+        claims["iss"] = host.into();
+        let (token, now) = (
+            issuer.sign(&claims).unwrap(),
+            jiff::Timestamp::from_second(2000).unwrap(),
+        );
+        let user = config.jwt[0].authenticate(&Jws::parse(&token).unwrap(), &keys, now);
+        assert_eq!(user.is_ok(), accepted, "{host}: {user:?}");
     }
 }
 

@@ -1,7 +1,5 @@
 //! Definitions that are nearly right: each is refused or served, and what it defines takes any object or refuses it.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on shall fail")]
-
 use jiff::Timestamp;
 use keelson_kinds::custom::CustomResource;
 use keelson_kinds::{Kind, find};

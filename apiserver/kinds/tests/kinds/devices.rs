@@ -1,7 +1,5 @@
 //! Claims for devices, and the slices and classes that offer them: what is refused, with upstream's exact texts.
 
-#![expect(clippy::unwrap_used, reason = "the whole file is a test")]
-
 use keelson_kinds::find;
 use keelson_machinery::Value;
 use serde_json::json;

@@ -1,0 +1,13 @@
+//! Defaults, validation and updates of every kind.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod anything;
+mod conformance;
+mod definitions;
+mod devices;
+mod invalid;
+mod pods;
+mod samples;
+mod through;
+mod updates;

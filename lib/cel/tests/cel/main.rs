@@ -1,0 +1,6 @@
+//! Expressions and hostile input.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod expressions;
+mod hostile;
