@@ -132,7 +132,7 @@ impl TokenAuthenticators {
         };
         let Some(Issuer { authenticator, keys }) = issuers
             .iter()
-            .find(|issuer| token.payload["iss"] == issuer.authenticator.issuer.url)
+            .find(|issuer| issuer.authenticator.is_issuer_of(&token.payload))
         else {
             return Ok(None);
         };

@@ -105,11 +105,17 @@ impl JwtAuthenticator {
         Ok(user)
     }
 
+    /// Whether the claims name this issuer. Google omits the scheme in some of its tokens.
+    pub fn is_issuer_of(&self, claims: &Value) -> bool {
+        let (url, named) = (self.issuer.url.as_str(), &claims["iss"]);
+        named == url || (url == "https://accounts.google.com" && named == "accounts.google.com")
+    }
+
     fn check_registered_claims(&self, claims: &Value, now: Timestamp) -> Result<(), JwtError> {
         let now_s = now.as_duration().as_secs_f64();
         let audiences = strings(&claims["aud"]).unwrap_or_default();
         let not_before = &claims["nbf"];
-        if claims["iss"] != *self.issuer.url {
+        if !self.is_issuer_of(claims) {
             Err(JwtError::Issuer)
         } else if !audiences
             .iter()
