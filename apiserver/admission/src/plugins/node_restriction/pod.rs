@@ -11,6 +11,25 @@ use crate::value::str_of;
 const PODS: GroupResource = GroupResource::new("", "pods");
 const NODES: GroupResource = GroupResource::new("", "nodes");
 
+/// Volume sources that need an API object.
+const VOLUME_REFERENCES: &[(&str, &str)] = &[
+    ("azureFile", "secrets (via azureFile volumes)"),
+    ("configMap", "configmaps (via configmap volumes)"),
+    ("csi", "csidrivers (via CSI volumes)"),
+    ("ephemeral", "persistentvolumeclaims (via ephemeral volumes)"),
+    ("glusterfs", "endpoints (via glusterFS volumes)"),
+    ("persistentVolumeClaim", "persistentvolumeclaims"),
+    ("secret", "secrets (via secret volumes)"),
+];
+/// The same for the sources of a projected volume.
+const PROJECTED_REFERENCES: &[(&str, &str)] = &[
+    ("clusterTrustBundle", "clustertrustbundles"),
+    ("configMap", "configmaps (via projected volumes)"),
+    ("podCertificate", "podcertificates"),
+    ("secret", "secrets (via projected volumes)"),
+    ("serviceAccountToken", "serviceaccounts (via projected volumes)"),
+];
+
 pub(super) fn check(request: &Request<'_>) -> Verdict {
     let own = request.own;
     match (request.a.subresource, request.a.operation) {
@@ -58,28 +77,51 @@ fn create(request: &Request<'_>) -> Verdict {
         format!("node {own:?} can only create pods with spec.nodeName set to itself")
     })?;
     owner(request)?;
-    let account = str_of(&pod["spec"]["serviceAccountName"]);
-    let named = |what: &str| format!("node {own:?} can not create pods that reference {what}");
-    ensure(account.is_empty(), || named("a service account"))?;
-    for (kind, what) in [
-        (Referenced::Secret, "secrets"),
-        (Referenced::ConfigMap, "configmaps"),
-        (Referenced::PersistentVolumeClaim, "persistentvolumeclaims"),
-        (Referenced::ResourceClaim, "resourceclaims"),
-    ] {
-        ensure(!refers_any(pod, kind), || named(what))?;
-    }
-    Ok(())
+    let reference = api_object_reference(pod);
+    ensure(reference.is_none(), || {
+        format!(
+            "node {own:?} can not create pods that reference {}",
+            reference.unwrap_or_default()
+        )
+    })
+}
+
+/// The first kind of API object that the pod depends on, in upstream's words.
+fn api_object_reference(pod: &Value) -> Option<&'static str> {
+    let named = [
+        (refers_any(pod, Referenced::ServiceAccount), "serviceaccounts"),
+        (refers_any(pod, Referenced::Secret), "secrets"),
+        (refers_any(pod, Referenced::ConfigMap), "configmaps"),
+        (pod["spec"]["resourceClaims"].get(0).is_some(), "resourceclaims"),
+    ];
+    let mut volumes = pod["spec"]["volumes"].as_array().into_iter().flatten();
+    let found = named
+        .into_iter()
+        .find_map(|(refers, what)| refers.then_some(what));
+    found.or_else(|| {
+        volumes.find_map(|volume| {
+            let mut projected = volume["projected"]["sources"].as_array().into_iter().flatten();
+            source_reference(volume, VOLUME_REFERENCES)
+                .or_else(|| projected.find_map(|source| source_reference(source, PROJECTED_REFERENCES)))
+        })
+    })
+}
+
+fn source_reference(source: &Value, table: &[(&str, &'static str)]) -> Option<&'static str> {
+    table
+        .iter()
+        .find(|(field, _)| source[field].is_object())
+        .map(|(_, what)| *what)
 }
 
 fn owner(request: &Request<'_>) -> Verdict {
     let own = request.own;
     let references = meta::owner_references(request.object);
-    let [owner] = references else {
-        return ensure(references.is_empty(), || {
-            format!("node {own:?} can only create pods with a single owner reference set to itself")
-        });
-    };
+    ensure(references.len() <= 1, || {
+        format!("node {own:?} can only create pods with a single owner reference set to itself")
+    })?;
+    // Without an owner, a controller would adopt the pod and delete one of its real replicas.
+    let owner = references.first().unwrap_or(&Value::Null);
     let itself = owner["apiVersion"] == "v1" && owner["kind"] == "Node" && owner["name"] == own;
     ensure(itself, || {
         format!("node {own:?} can only create pods with an owner reference set to itself")

@@ -85,7 +85,7 @@ fn mirror_pods_only_and_without_references() {
         ),
         (
             |pod| pod["spec"]["serviceAccountName"] = "default".into(),
-            "node \"n1\" can not create pods that reference a service account",
+            "node \"n1\" can not create pods that reference serviceaccounts",
         ),
         (
             |pod| pod["spec"]["volumes"] = json!([{"secret": {"secretName": "x"}}]),
