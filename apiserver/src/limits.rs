@@ -10,7 +10,7 @@ pub const REQUEST_BODY_DRAIN_MAX: usize = 64 * 1024 * 1024;
 pub const CONNECTIONS_MAX: usize = 16_384;
 /// File descriptors reserved for the store, kubelets and local files.
 pub const FILES_RESERVED: usize = 256;
-/// Connections over the limit that receive 429; further ones wait in the listen queue.
+/// Connections over the limit that receive 429; further ones are closed.
 pub const REFUSALS_MAX: usize = 64;
 /// Time a connection may take for its TLS handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);

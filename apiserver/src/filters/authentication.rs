@@ -6,6 +6,7 @@ use std::time::Instant;
 use http::header::AUTHORIZATION;
 use keelson_auth::authn::{bearer, union};
 use keelson_auth::{AuthError, Credentials, UserInfo};
+use keelson_base::listener::Connection;
 use keelson_machinery::Status;
 
 use super::Filters;
@@ -26,6 +27,12 @@ pub async fn apply(filters: &Filters, context: &mut Context) -> Result<(), Statu
     let user = outcome
         .inspect_err(|error| tracing::info!(%error, peer = %context.peer.address, "authentication failed"));
     let user = user.ok().flatten().ok_or_else(Status::unauthorized)?;
+    // Until now the context's user is the anonymous one.
+    if let Some(connection) = context.parts.extensions.remove::<Connection>()
+        && user.name != context.user.name
+    {
+        connection.set_authenticated();
+    }
     context.user = user.clone();
     // The audit policy decides on the authenticated user, before impersonation.
     if let Some(audit) = &filters.audit {

@@ -5,9 +5,11 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
 use ipnet::IpNet;
+use keelson_base::any_client_of;
 use keelson_base::tls::{SecurePort, certificate_in, following_certificate};
 use rustls::ServerConfig;
 
+use crate::handlers::streams::KUBELET_PROTOCOL;
 use crate::options::Options;
 
 pub fn config(options: &Options) -> anyhow::Result<Arc<ServerConfig>> {
@@ -34,7 +36,18 @@ pub fn config(options: &Options) -> anyhow::Result<Arc<ServerConfig>> {
         sni: &serving.tls_sni_cert_key,
         disable_http2: serving.disable_http2_serving,
     };
-    port.config(certificate).context("invalid --tls-* flags")
+    let bundles = [
+        &options.authn.client_ca_file,
+        &options.authn.requestheader_client_ca_file,
+    ];
+    let bundles: Vec<_> = bundles.into_iter().filter_map(|file| file.as_deref()).collect();
+    let verifier = any_client_of(&bundles).context("--client-ca-file or --requestheader-client-ca-file")?;
+    let config = port.config_verifying(certificate, verifier);
+    let mut config = config.context("invalid --tls-* flags")?;
+    Arc::make_mut(&mut config)
+        .alpn_protocols
+        .insert(0, KUBELET_PROTOCOL.to_vec());
+    Ok(config)
 }
 
 /// The names and addresses of a generated certificate.

@@ -1,10 +1,8 @@
 //! Accepts connections: TLS, HTTP/1.1 or HTTP/2, upgrades, the idle timeout and draining at shutdown.
 
-mod activity;
 mod limit;
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,31 +10,31 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use keelson_auth::authn::client_ca::not_after_s;
-use keelson_base::{Shutdown, socket};
+use keelson_base::listener::{Connection, ConnectionLimiter};
+use keelson_base::{Shutdown, files, socket};
 use rustls::ServerConfig;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio_rustls::TlsAcceptor;
 
-pub use activity::{Activity, Asked};
+pub use keelson_base::listener::{Activity, OpenRequest as Asked};
 pub use limit::Place;
 
-use crate::limits::{
-    DRAIN_TIMEOUT, HANDSHAKE_TIMEOUT, HEADER_BYTES_MAX, HTTP2_STREAM_WINDOW, IDLE_TIMEOUT,
-    REFUSED_IDLE_TIMEOUT,
-};
+use crate::handlers::streams::KUBELET_PROTOCOL;
+use crate::limits::{DRAIN_TIMEOUT, HEADER_BYTES_MAX, HTTP2_STREAM_WINDOW, IDLE_TIMEOUT};
 use crate::request::context::Peer;
 use crate::server::Server;
 use crate::server::coalescing::{Coalesced, coalesce_writes};
 use crate::server::routing::{handle, no_room};
-use limit::ConnectionLimit;
 
 /// State shared by all connections.
 struct Listening {
     server: Arc<Server>,
     acceptor: TlsAcceptor,
     builder: auto::Builder<TokioExecutor>,
-    limit: ConnectionLimit,
+    connections_max: usize,
+    served: ConnectionLimiter,
+    refused: ConnectionLimiter,
     /// Has one receiver for each request that has no response yet.
     handling: watch::Sender<()>,
     shutdown: Shutdown,
@@ -50,11 +48,14 @@ pub async fn serve(
     http2_streams_max: u32,
     shutdown: Shutdown,
 ) {
+    let policy = limit::served(files::raise_limit());
     let listening = Arc::new(Listening {
         server,
         acceptor: TlsAcceptor::from(tls),
         builder: builder(http2_streams_max),
-        limit: ConnectionLimit::new(),
+        connections_max: policy.connections_max,
+        served: ConnectionLimiter::new(policy),
+        refused: ConnectionLimiter::new(limit::refused()),
         handling: watch::Sender::new(()),
         shutdown,
     });
@@ -86,13 +87,21 @@ async fn accept(
     open: &mpsc::Sender<Infallible>,
 ) -> Infallible {
     loop {
-        let waited = listening.limit.wait().await;
         match listener.accept().await {
             Ok((stream, address)) => {
-                let place = listening.limit.take(waited);
+                let served = listening.served.admit(address);
+                let refused = served.is_none();
+                let Some(connection) = served.or_else(|| listening.refused.admit(address)) else {
+                    continue;
+                };
                 let (listening, open) = (listening.clone(), open.clone());
                 tokio::spawn(async move {
-                    connection(&listening, stream, address, place).await;
+                    tokio::select! {
+                        biased;
+                        () = serve_connection(&listening, stream, &connection, refused) => {}
+                        () = connection.evicted() => {}
+                        never = close_at_shutdown(&listening.shutdown, &connection) => match never {},
+                    }
                     drop(open);
                 });
             }
@@ -129,17 +138,24 @@ fn builder(http2_streams_max: u32) -> auto::Builder<TokioExecutor> {
     builder
 }
 
-async fn connection(listening: &Listening, stream: TcpStream, address: SocketAddr, place: Place) {
+async fn close_at_shutdown(shutdown: &Shutdown, connection: &Connection) -> Infallible {
+    shutdown.wait().await;
+    connection.close();
+    std::future::pending().await
+}
+
+async fn serve_connection(listening: &Listening, stream: TcpStream, connection: &Connection, refused: bool) {
     socket::long_lived(&stream);
-    let accepting = listening.acceptor.accept(stream);
-    let stream = match tokio::time::timeout(HANDSHAKE_TIMEOUT, accepting).await {
-        Ok(Ok(stream)) => stream,
-        Ok(Err(error)) => {
-            tracing::debug!(%error, peer = %address, "TLS handshake failed");
-            return;
-        }
-        Err(_) => return,
+    let address = connection.peer();
+    // Boxed, so that an idle connection does not keep the handshake's memory.
+    let handshake = Box::pin(listening.acceptor.accept(connection.hold(stream)));
+    let Some(stream) = connection.handshake(handshake).await else {
+        return;
     };
+    if stream.get_ref().1.alpn_protocol() == Some(KUBELET_PROTOCOL) {
+        tracing::info!(peer = %address, "refused a connection meant for a kubelet: a Node names this server's address");
+        return;
+    }
     let certificates = stream.get_ref().1.peer_certificates();
     let certificates = certificates.map(<[_]>::to_vec).unwrap_or_default();
     let peer = Peer {
@@ -147,48 +163,39 @@ async fn connection(listening: &Listening, stream: TcpStream, address: SocketAdd
         certificate_ends_s: certificates.first().and_then(not_after_s),
         certificates: certificates.into(),
     };
-    let refused = matches!(place, Place::Refused(_));
-    let patience = if refused {
-        REFUSED_IDLE_TIMEOUT
-    } else {
-        IDLE_TIMEOUT
-    };
-    let (activity, most) = (Activity::default(), listening.limit.most());
-    let requests = activity.clone();
-    let goaway = &Notify::new();
-    let chance = listening.server.api.lifecycle.goaway_chance;
-    let service = service_fn(move |request: http::Request<_>| {
-        if request.version() == http::Version::HTTP_2 && rand::random_bool(chance) {
-            goaway.notify_one();
+    let (most, chance) = (
+        listening.connections_max,
+        listening.server.api.lifecycle.goaway_chance,
+    );
+    let service = service_fn(move |mut request: http::Request<_>| {
+        let version = request.version();
+        if version == http::Version::HTTP_2 && rand::random_bool(chance) {
+            connection.close();
         }
+        // For the authentication filter.
+        request.extensions_mut().insert(connection.clone());
         let handling = listening.handling.subscribe();
-        let (server, peer, asked) = (listening.server.clone(), peer.clone(), requests.asked());
+        let (server, peer, connection) = (listening.server.clone(), peer.clone(), connection.clone());
+        let asked = connection.request();
         async move {
             let _handling = handling;
-            match refused {
+            let Ok(mut response) = match refused {
                 true => Ok(no_room(&request, most, asked)),
                 // Boxed, or the stream's task would keep the handler's memory for as long as a watch runs.
                 false => Box::pin(handle(server, peer, asked, request)).await,
-            }
+            };
+            connection.close_if_unauthorized(version, &mut response);
+            Ok::<_, Infallible>(response)
         }
     });
-    let stream = Coalesced::new(stream, place);
-    let serving = listening
-        .builder
-        .serve_connection_with_upgrades(TokioIo::new(stream.clone()), service);
-    let serving = async {
-        let mut serving = std::pin::pin!(serving);
-        tokio::select! {
-            biased;
-            outcome = serving.as_mut() => return outcome,
-            () = activity.idle_for(patience) => {}
-            () = goaway.notified() => {}
-            () = listening.shutdown.wait() => {}
-        }
-        serving.as_mut().graceful_shutdown();
-        serving.await
-    };
-    if let Err(error) = coalesce_writes(serving, stream).await {
+    let stream = Coalesced::new(stream, None);
+    let serving = std::pin::pin!(
+        listening
+            .builder
+            .serve_connection_with_upgrades(TokioIo::new(stream.clone()), service)
+    );
+    let serving = connection.drive(serving, |serving| serving.graceful_shutdown());
+    if let Some(Err(error)) = coalesce_writes(serving, stream).await {
         tracing::debug!(%error, peer = %address, "connection ended");
     }
 }

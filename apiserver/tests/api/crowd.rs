@@ -105,7 +105,7 @@ async fn ten_thousand_idle_connections_and_watches_keep_nobody_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn connections_over_the_limit_receive_429() {
+async fn source_that_fills_the_port_receives_429_and_others_are_served() {
     const PLACES: usize = 40;
     let store = Store::start().await;
     let server = Program::start(&store, FILES_RESERVED + PLACES).await;
@@ -116,7 +116,9 @@ async fn connections_over_the_limit_receive_429() {
         if code != StatusCode::OK {
             break answer;
         }
-        served.push(client);
+        // An idle connection would be evicted.
+        let watch = client.watch(&format!("{MAPS}?watch=true")).await;
+        served.push((client, watch));
         assert!(served.len() <= PLACES, "served beyond the limit");
     };
     assert_eq!(
@@ -131,7 +133,16 @@ async fn connections_over_the_limit_receive_429() {
             .contains(&format!("the limit of {PLACES} is reached")),
         "{refused}"
     );
-    assert_eq!(served[0].get(MAPS).await.0, StatusCode::OK, "who is in is served");
+    assert_eq!(
+        served[0].0.get(MAPS).await.0,
+        StatusCode::OK,
+        "who is in is served"
+    );
+    let other = tokio::process::Command::new("curl")
+        .args(["-sk", "--noproxy", "*", "--interface", "127.0.0.2"])
+        .arg(format!("https://{}/livez", server.address))
+        .output();
+    assert_eq!(String::from_utf8(other.await.unwrap().stdout).unwrap(), "ok");
     drop(served);
     let deadline = Instant::now() + 10 * ANSWER;
     while server.client().await.get(MAPS).await.0 != StatusCode::OK {

@@ -12,6 +12,9 @@ use crate::options::KubeletOptions;
 const NODES: GroupResource = GroupResource::new("", "nodes");
 /// Where a kubelet listens that does not say.
 const PORT: u16 = 10_250;
+/// An ALPN name that marks connections to kubelets. Kubelets ignore it; API servers select it and hang up. A Node that
+/// names an API server's address therefore cannot turn the kubelet client certificate against it.
+pub(crate) const KUBELET_PROTOCOL: &[u8] = b"keelson-kubelet";
 
 /// The kubelets' side of the command line.
 pub struct Kubelets {
@@ -27,11 +30,12 @@ impl Kubelets {
             .kubelet_client_certificate
             .as_deref()
             .zip(options.kubelet_client_key.as_deref());
-        let config = match &options.kubelet_certificate_authority {
+        let mut config = match &options.kubelet_certificate_authority {
             Some(ca) => tls::client_config(ca, own)?,
             // As upstream: the certificates kubelets serve with are of their own making by default.
             None => any_server_config(own)?,
         };
+        config.alpn_protocols = vec![b"http/1.1".to_vec(), KUBELET_PROTOCOL.to_vec()];
         Ok(Self {
             config: Arc::new(config),
             address_types: options.kubelet_preferred_address_types.clone(),

@@ -19,6 +19,7 @@ use crate::request::context::Context;
 use crate::wire::{Body, Response};
 
 pub use crate::outbound::service::endpoints;
+pub(crate) use kubelet::KUBELET_PROTOCOL;
 pub use kubelet::{Kubelets, any_server};
 
 /// Answers a streaming subresource.

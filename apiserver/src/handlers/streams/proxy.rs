@@ -1,14 +1,16 @@
 //! The `proxy` subresource of pods, services and nodes: `[scheme:]name[:port]` and a path.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use keelson_machinery::{GroupResource, ObjectReader, Status, Value};
 use keelson_streams::{Backend, Tls};
 use rand::seq::IndexedRandom;
+use tokio::net::{TcpStream, lookup_host};
 
 use super::kubelet::any_server;
 use crate::handlers::Api;
 use crate::handlers::verbs::{Target, method_not_allowed};
+use crate::limits::DIAL_TIMEOUT;
 use crate::outbound::service::endpoints;
 use crate::request::context::Context;
 use crate::wire::{Body, Response};
@@ -55,7 +57,7 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
     let backend = match target.served.info.resource.as_ref() {
         "pods" => pod(api, target, &place)?,
         "services" => service(api, target, &place)?,
-        "nodes" => api.kubelets.backend(&*api.reader, place.name)?,
+        "nodes" => node(api.kubelets.backend(&*api.reader, place.name)?, &place).await?,
         _ => return Err(method_not_allowed()),
     };
     let (mount, rest) = mount(context.parts.uri.path());
@@ -98,6 +100,44 @@ fn with_scheme(scheme: &str, host: String, port: u16) -> Result<Backend, Status>
     Ok(Backend { host, port, tls })
 }
 
+/// The kubelet, or another port of its node, which is not shown the client certificate.
+async fn node(kubelet: Backend, place: &Place<'_>) -> Result<Backend, Status> {
+    let mut backend = match place.port.parse() {
+        Ok(port) if port != kubelet.port => with_scheme(place.scheme, kubelet.host, port)?,
+        Err(_) if !place.port.is_empty() => {
+            return Err(Status::bad_request(format!("invalid port {:?}", place.port)));
+        }
+        _ => kubelet,
+    };
+    // The checked address is the one dialled: a second lookup could return another.
+    let address = proxyable_address(&backend.host, backend.port).await?;
+    let name = std::mem::replace(&mut backend.host, address.to_string());
+    if let Some(tls) = &mut backend.tls {
+        tls.server_name = Some(name);
+    }
+    Ok(backend)
+}
+
+/// An address of `host`, if all of them may be proxied to. Of several, the first that accepts a connection.
+async fn proxyable_address(host: &str, port: u16) -> Result<IpAddr, Status> {
+    let found = lookup_host((host, port)).await;
+    let found = found.map_err(|error| Status::bad_request(format!("lookup {host}: {error}")))?;
+    let addresses: Vec<SocketAddr> = found.collect();
+    if !addresses.iter().all(|address| is_global_unicast(address.ip())) {
+        return Err(Status::bad_request("address not allowed"));
+    }
+    if let [only] = addresses[..] {
+        return Ok(only.ip());
+    }
+    let connected = tokio::time::timeout(DIAL_TIMEOUT, TcpStream::connect(&addresses[..])).await;
+    let peer = connected
+        .unwrap_or_else(|elapsed| Err(elapsed.into()))
+        .and_then(|stream| stream.peer_addr());
+    let peer =
+        peer.map_err(|error| Status::service_unavailable(format!("dial tcp {host}:{port}: {error}")))?;
+    Ok(peer.ip())
+}
+
 fn pod(api: &Api, target: &Target, place: &Place<'_>) -> Result<Backend, Status> {
     let pod = api
         .reader
@@ -125,16 +165,18 @@ fn has_ip(pod: &Value, ip: &str) -> bool {
     ips.into_iter().flatten().any(|one| one["ip"] == ip) || pod["status"]["podIP"] == ip
 }
 
-/// Whether an address can be a pod's. This machine's own, and those of its link, have things behind them that trust it.
 fn is_proxyable(ip: &str) -> bool {
-    ip.parse::<IpAddr>().is_ok_and(|ip| {
-        let ip = ip.to_canonical();
-        let is_link_local = match ip {
-            IpAddr::V4(v4) => v4.is_link_local() || v4.is_broadcast(),
-            IpAddr::V6(v6) => v6.is_unicast_link_local(),
-        };
-        !(ip.is_loopback() || ip.is_unspecified() || ip.is_multicast() || is_link_local)
-    })
+    ip.parse().is_ok_and(is_global_unicast)
+}
+
+/// Excludes the addresses of this machine and its link, whose services trust it.
+fn is_global_unicast(ip: IpAddr) -> bool {
+    let ip = ip.to_canonical();
+    let is_link_local = match ip {
+        IpAddr::V4(v4) => v4.is_link_local() || v4.is_broadcast(),
+        IpAddr::V6(v6) => v6.is_unicast_link_local(),
+    };
+    !(ip.is_loopback() || ip.is_unspecified() || ip.is_multicast() || is_link_local)
 }
 
 fn container_ports(pod: &Value) -> impl Iterator<Item = &Value> {
@@ -217,6 +259,27 @@ mod tests {
             assert!(!is_proxyable(ip), "{ip}");
         }
         assert!(is_proxyable("10.244.0.5"));
+    }
+
+    #[tokio::test]
+    async fn only_the_kubelet_port_gets_the_kubelet_configuration() {
+        let kubelet = with_scheme("https", "192.0.2.1".to_owned(), 10_250).unwrap();
+        let own = kubelet.tls.clone().unwrap().config;
+        for (id, expected) in [
+            ("n", Some((10_250, Some(true)))),
+            ("http:n:10250", Some((10_250, Some(true)))),
+            ("https:n:6443", Some((6_443, Some(false)))),
+            ("n:9100", Some((9_100, None))),
+            ("n:web", None),
+        ] {
+            let backend = node(kubelet.clone(), &split(id).unwrap()).await.ok();
+            let is_own = |tls: Tls| Arc::ptr_eq(&tls.config, &own);
+            assert_eq!(
+                backend.map(|backend| (backend.port, backend.tls.map(is_own))),
+                expected,
+                "{id}"
+            );
+        }
     }
 
     #[test]

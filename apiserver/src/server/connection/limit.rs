@@ -1,64 +1,35 @@
-//! The connection limit. A few connections over it receive 429; the rest wait in the listen queue.
+//! The listener policy of the secure port. A few connections for which there is no room receive 429.
 
-use std::sync::Arc;
+use keelson_base::listener::Policy;
+use tokio::sync::OwnedSemaphorePermit;
 
-use keelson_base::files;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use crate::limits::{
+    CONNECTIONS_MAX, FILES_RESERVED, HANDSHAKE_TIMEOUT, IDLE_TIMEOUT, REFUSALS_MAX, REFUSED_IDLE_TIMEOUT,
+};
 
-use crate::limits::{CONNECTIONS_MAX, FILES_RESERVED, REFUSALS_MAX};
-
-/// The places of all connections.
-#[derive(Debug)]
-pub struct ConnectionLimit {
-    served: Arc<Semaphore>,
-    refused: Arc<Semaphore>,
-    most: usize,
-}
-
-/// One connection's place, until it is dropped.
+/// A permit that a [`Coalesced`](crate::server::coalescing::Coalesced) stream holds for its caller.
 #[derive(Debug)]
 pub enum Place {
     Served(OwnedSemaphorePermit),
     Refused(OwnedSemaphorePermit),
 }
 
-impl ConnectionLimit {
-    /// `CONNECTIONS_MAX`, or what the process may open beside its own files.
-    pub fn new() -> Self {
-        Self::of(most(files::raise_limit()))
-    }
-
-    fn of(most: usize) -> Self {
-        Self {
-            served: Arc::new(Semaphore::new(most)),
-            refused: Arc::new(Semaphore::new(REFUSALS_MAX)),
-            most,
-        }
-    }
-
-    /// How many connections are served at one time.
-    pub fn most(&self) -> usize {
-        self.most
-    }
-
-    /// Waits until one more connection can be taken, if only to be refused.
-    pub async fn wait(&self) -> Waited {
-        let refusal = self.refused.clone().acquire_owned().await;
-        Waited(refusal.expect("the semaphore is never closed"))
-    }
-
-    /// The place of a connection that was taken.
-    pub fn take(&self, waited: Waited) -> Place {
-        match self.served.clone().try_acquire_owned() {
-            Ok(place) => Place::Served(place),
-            Err(_) => Place::Refused(waited.0),
-        }
-    }
+/// The policy for a process that may open this many files.
+pub fn served(files: usize) -> Policy {
+    let mut policy = Policy::new(most(files));
+    // All clients may come through one balancer and reconnect at once. A full port still evicts from the largest source.
+    policy.per_source_max = policy.connections_max;
+    policy.handshake_timeout = HANDSHAKE_TIMEOUT;
+    (policy.header_timeout, policy.idle_timeout) = (IDLE_TIMEOUT, IDLE_TIMEOUT);
+    policy
 }
 
-/// The right to take one connection.
-#[derive(Debug)]
-pub struct Waited(OwnedSemaphorePermit);
+/// The policy for connections that only receive 429.
+pub fn refused() -> Policy {
+    let mut policy = Policy::new(REFUSALS_MAX);
+    policy.idle_timeout = REFUSED_IDLE_TIMEOUT;
+    policy
+}
 
 fn most(files: usize) -> usize {
     files.saturating_sub(FILES_RESERVED).clamp(1, CONNECTIONS_MAX)
@@ -66,7 +37,7 @@ fn most(files: usize) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use futures::FutureExt;
+    use keelson_base::listener::ConnectionLimiter;
 
     use super::*;
 
@@ -83,21 +54,18 @@ mod tests {
     }
 
     #[test]
-    fn beyond_the_served_some_are_refused_and_the_rest_wait() {
-        let places = ConnectionLimit::of(2);
-        let take = || places.wait().now_or_never().map(|waited| places.take(waited));
-        let served = [take(), take()];
-        assert!(served.iter().all(|place| matches!(place, Some(Place::Served(_)))));
-        let mut refused: Vec<_> = (0..REFUSALS_MAX).map(|_| take()).collect();
-        assert!(
-            refused
-                .iter()
-                .all(|place| matches!(place, Some(Place::Refused(_))))
-        );
-        assert!(take().is_none(), "the next waits");
-        refused.pop();
-        assert!(matches!(take(), Some(Place::Refused(_))));
-        drop((served, refused));
-        assert!(matches!(take(), Some(Place::Served(_))));
+    fn one_source_may_fill_the_port_until_another_needs_room() {
+        let limiter = ConnectionLimiter::new(served(FILES_RESERVED + 8));
+        let admit = |host| limiter.admit(([192, 0, 2, host], 1).into());
+        let busy = |_| {
+            admit(1)
+                .map(|connection| (connection.request(), connection))
+                .unwrap()
+        };
+        let held: Vec<_> = (0..8).map(busy).collect();
+        assert!(admit(1).is_none());
+        assert!(admit(2).is_some());
+        drop(held);
+        assert!(admit(1).is_some());
     }
 }
