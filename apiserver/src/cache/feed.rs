@@ -229,7 +229,7 @@ impl Feed {
         self.progress.set_stream(Some(requests));
         self.connected.store(true, Ordering::Relaxed);
         loop {
-            let response = match self.store.unless_abandoned(endpoint, stream.message()).await {
+            let response = match self.store.next_response(endpoint, &mut stream).await {
                 Ok(Some(response)) => response,
                 Ok(None) => return Ok(()),
                 Err(status) => {

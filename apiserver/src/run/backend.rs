@@ -19,6 +19,7 @@ use crate::registry::reader::CacheReader;
 use crate::registry::{Backend, Registry};
 use crate::storage::Etcd;
 use crate::storage::endpoints::EndpointOptions;
+use crate::storage::identity::{ID_FILE_VARIABLE, Identity};
 use crate::storage::keys::Keys;
 use crate::storage::leases::Leases;
 
@@ -31,23 +32,24 @@ pub fn backend(options: &Options, shutdown: &Shutdown) -> anyhow::Result<Backend
     let metrics = Metrics::default();
     let encryption = Arc::new(encryption(options, &metrics)?);
     let keys = Keys::new(&options.store.etcd_prefix);
-    let connect = |servers: &[String]| {
-        let store = Etcd::new(&EndpointOptions {
+    let connect = |servers: &[String], identity| {
+        let endpoints = EndpointOptions {
             servers: servers.to_vec(),
             ca: options.store.etcd_cafile.clone(),
             cert_key: own.clone(),
-        })?;
+        };
+        let store = Etcd::with_identity(&endpoints, identity)?;
         anyhow::Ok(Progress::start(
             store.with_encryption(encryption.clone()),
             &keys.other("progress"),
         ))
     };
-    let progress = connect(&options.store.etcd_servers)?;
+    let progress = connect(&options.store.etcd_servers, store_identity()?)?;
     let mut overrides = BTreeMap::new();
     for entry in &options.storage.etcd_servers_overrides {
         overrides.insert(
             entry.storage_prefix,
-            connect(&entry.servers).context("--etcd-servers-overrides")?,
+            connect(&entry.servers, Identity::default()).context("--etcd-servers-overrides")?,
         );
     }
     let mut registry = Registry::with_overrides(&progress, &overrides);
@@ -92,6 +94,16 @@ pub fn backend(options: &Options, shutdown: &Shutdown) -> anyhow::Result<Backend
         terminating: shutdown.clone(),
         shutdown: Shutdown::default(),
     })
+}
+
+/// The file comes from the environment, so that upstream's binary can run with the same flags.
+fn store_identity() -> anyhow::Result<Identity> {
+    Ok(
+        match std::env::var_os(ID_FILE_VARIABLE).filter(|file| !file.is_empty()) {
+            Some(file) => Identity::from_file(file.into())?,
+            None => Identity::default(),
+        },
+    )
 }
 
 fn encryption(options: &Options, metrics: &Metrics) -> anyhow::Result<Encryption> {

@@ -45,15 +45,6 @@ const BOOTSTRAP_HOOKS: &[&str] = &[
 ];
 
 pub fn checks(backend: &Backend, done: &bootstrap::Done, options: &StorageOptions) -> Checks {
-    let store = |feed: &Arc<Feed>, timeout: Duration| {
-        let feed = feed.clone();
-        move || {
-            require(
-                feed.is_connected() && feed.store().unresponsive_for() <= timeout,
-                "the store is not responding",
-            )
-        }
-    };
     let (feed, followed, done) = (backend.feed.clone(), backend.followed.clone(), done.clone());
     let cached = move || require(feed.is_ready(), "the watch cache is not synced");
     let crds = move || require(followed.has_started(), "CRDs are not served yet");
@@ -85,6 +76,7 @@ pub fn checks(backend: &Backend, done: &bootstrap::Done, options: &StorageOption
     }
     checks = checks.ready("informer-sync", cached.clone());
     checks = with_hooks(checks, CACHE_HOOKS, cached);
+    checks = checks.live("poststarthook/storage-readiness", storage_readiness(backend));
     checks = with_hooks(checks, CRD_HOOKS, crds);
     checks = with_hooks(checks, BOOTSTRAP_HOOKS, bootstrapped.clone());
     let terminating = backend.terminating.clone();
@@ -93,6 +85,27 @@ pub fn checks(backend: &Backend, done: &bootstrap::Done, options: &StorageOption
         .ready("shutdown", move || {
             require(!terminating.is_set(), "process is shutting down")
         })
+}
+
+fn store(feed: &Arc<Feed>, timeout: Duration) -> impl Fn() -> Result<(), String> + use<> {
+    let feed = feed.clone();
+    move || {
+        if feed.is_connected() && feed.store().unresponsive_for() <= timeout {
+            return Ok(());
+        }
+        let refusal = feed.store().refusal().map(|refusal| refusal.to_string());
+        Err(refusal.unwrap_or_else(|| "the store is not responding".to_owned()))
+    }
+}
+
+/// Passes once the watch caches of all stores are filled.
+fn storage_readiness(backend: &Backend) -> impl Fn() -> Result<(), String> + use<> {
+    let mut feeds = backend.override_feeds.clone();
+    feeds.insert("the main store", backend.feed.clone());
+    move || match feeds.iter().find(|(_, feed)| !feed.is_ready()) {
+        Some((name, _)) => Err(format!("the watch cache of {name} is not synced")),
+        None => Ok(()),
+    }
 }
 
 fn with_hooks(

@@ -1,6 +1,7 @@
 //! `/healthz`, `/livez`, `/readyz`, `/version` and `/metrics`.
 
 use http::StatusCode;
+use http_body_util::BodyExt;
 
 use crate::build_info;
 use crate::limits::STORE_SIZE_WAIT;
@@ -35,7 +36,18 @@ pub async fn serve(server: &Server, context: &Context) -> Option<Response> {
     }
     let query = context.parts.uri.query();
     let response = keelson_base::health::respond(path, query, &server.checks, server.api.metrics.registry())?;
-    Some(response.map(Body::wrap))
+    let failed = response.status().is_server_error();
+    let Some(refusal) = server.api.store.refusal().filter(|_| failed) else {
+        return Some(response.map(Body::wrap));
+    };
+    // Without its store the server cannot authorize a request for the single check, which would give the reason.
+    let (head, body) = response.into_parts();
+    let Ok(body) = body.collect().await;
+    let text = String::from_utf8_lossy(&body.to_bytes()).replace(
+        "[-]etcd failed: reason withheld",
+        &format!("[-]etcd failed: {refusal}"),
+    );
+    Some(Response::from_parts(head, Body::whole(text)))
 }
 
 /// Updates the gauges that are computed at scrape time.

@@ -16,7 +16,7 @@ use crate::handlers::aggregator;
 use crate::handlers::discovery;
 use crate::handlers::encoding::object::respond_status;
 use crate::handlers::verbs;
-use crate::limits::START_WAIT;
+use crate::limits::{START_WAIT, STORE_GONE_WAIT};
 use crate::request::audit;
 use crate::request::context::{Context, Peer};
 use crate::server::Server;
@@ -126,7 +126,14 @@ async fn wait_for_policy(server: &Server, context: &Context) -> Result<(), Statu
     if health::tells_state(&context.info.path) {
         return Ok(());
     }
-    if server.api.feed.wait_ready(START_WAIT).await {
+    let (feed, store) = (&server.api.feed, &server.api.store);
+    if !feed.is_ready()
+        && store.unresponsive_for() > STORE_GONE_WAIT
+        && let Some(refusal) = store.refusal()
+    {
+        return Err(Status::service_unavailable(refusal.to_string()));
+    }
+    if feed.wait_ready(START_WAIT).await {
         server.bootstrapped.wait_policy(START_WAIT).await;
         return Ok(());
     }

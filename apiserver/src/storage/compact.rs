@@ -2,10 +2,13 @@
 //!
 //! The key's version is a logical clock. A server that finds it unchanged after an interval advances it and compacts to the
 //! revision it saw before. History therefore lasts one to two intervals with any number of servers.
+//!
+//! A store at its quota refuses the write to that key. History is then given up at once, without coordination.
 
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
 use keelson_base::Shutdown;
 use keelson_proto::etcd::etcdserverpb as pb;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -14,17 +17,61 @@ use pb::response_op::Response;
 
 use super::{Etcd, StoreError};
 
-const KEY: Bytes = Bytes::from_static(b"compact_rev_key");
+const KEY_NAME: &str = "compact_rev_key";
+const KEY: Bytes = Bytes::from_static(KEY_NAME.as_bytes());
 
-/// Compacts every interval until shutdown.
+/// Time between compactions while the store is full. Watches have this long to read a change before it is discarded.
+const RECLAIM_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Compacts every interval, and whenever the store is full, until shutdown.
 pub async fn run(store: Etcd, interval: Duration, shutdown: Shutdown) {
+    tokio::select! {
+        () = shutdown.wait() => {}
+        () = compact_periodically(&store, interval) => {}
+        () = reclaim_when_full(&store) => {}
+    }
+}
+
+async fn reclaim_when_full(store: &Etcd) {
+    loop {
+        store.out_of_space().await;
+        tracing::warn!(
+            "the store is out of space: compacting its history until it accepts writes; delete objects to make room"
+        );
+        let mut compacted = 0;
+        while let Err(error) = reclaim(store, &mut compacted).await {
+            tracing::debug!(%error, "the store accepts no writes yet");
+            if !error.is_out_of_space() {
+                tokio::time::sleep(RECLAIM_INTERVAL).await;
+            }
+        }
+        tracing::info!(revision = compacted, "the store accepts writes again");
+        // Forgets the refusals from the meantime.
+        store.out_of_space().now_or_never();
+    }
+}
+
+/// Discards all history, then records that in the key, which also tests whether writes succeed.
+async fn reclaim(store: &Etcd, compacted: &mut i64) -> Result<(), StoreError> {
+    let revision = store.revision().await?;
+    tokio::time::sleep(RECLAIM_INTERVAL).await;
+    if revision > *compacted {
+        match store.compact(revision).await {
+            Ok(()) | Err(StoreError::Compacted) => *compacted = revision,
+            Err(error) => return Err(error),
+        }
+    }
+    store
+        .put(KEY_NAME, revision.to_string().into(), 0)
+        .await
+        .map(drop)
+}
+
+async fn compact_periodically(store: &Etcd, interval: Duration) {
     let (mut clock, mut revision) = (0, 0);
     loop {
-        tokio::select! {
-            () = shutdown.wait() => return,
-            () = tokio::time::sleep(interval) => {}
-        }
-        match step(&store, clock, revision).await {
+        tokio::time::sleep(interval).await;
+        match step(store, clock, revision).await {
             Ok(next) => (clock, revision) = next,
             Err(error) => tracing::warn!(%error, "compaction failed; retrying at the next interval"),
         }

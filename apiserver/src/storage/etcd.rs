@@ -22,10 +22,12 @@ use pb::maintenance_client::MaintenanceClient;
 use pb::request_op::Request;
 use pb::response_op::Response;
 use pb::watch_client::WatchClient;
+use tokio::sync::Notify;
 use tonic::transport::Channel;
 use tonic::{Code, Streaming};
 
-use super::endpoints::{EndpointError, EndpointOptions, Endpoints};
+use super::endpoints::{EndpointError, EndpointOptions, Endpoints, cheapest_read};
+use super::identity::{Identity, Refusal};
 use super::keys::range_end;
 use crate::limits::{STORE_FAILOVER_GRACE, STORE_GONE_WAIT, STORE_TIMEOUT};
 
@@ -40,6 +42,13 @@ pub enum StoreError {
     Timeout,
     #[error("the store returned the wrong number of responses for a transaction")]
     Malformed,
+}
+
+impl StoreError {
+    /// Whether the store refused a write because of its quota.
+    pub(super) fn is_out_of_space(&self) -> bool {
+        matches!(self, Self::Rpc(status) if is_out_of_space(status))
+    }
 }
 
 impl From<tonic::Status> for StoreError {
@@ -88,12 +97,22 @@ pub struct Etcd {
     encryption: Arc<Encryption>,
     /// When the oldest unanswered health probe was sent.
     unanswered_since: Arc<Mutex<Option<Instant>>>,
+    /// Wakes the compactor.
+    out_of_space: Arc<Notify>,
 }
 
 impl Etcd {
     pub fn new(options: &EndpointOptions) -> Result<Self, EndpointError> {
+        Self::with_identity(options, Identity::default())
+    }
+
+    pub(crate) fn with_identity(
+        options: &EndpointOptions,
+        identity: Identity,
+    ) -> Result<Self, EndpointError> {
         Ok(Self {
-            endpoints: Arc::new(Endpoints::new(options)?),
+            endpoints: Arc::new(Endpoints::with_identity(options, identity)?),
+            out_of_space: Arc::default(),
             progress: Arc::new(AtomicBool::new(false)),
             encryption: Arc::default(),
             unanswered_since: Arc::default(),
@@ -108,6 +127,32 @@ impl Etcd {
     /// Encrypts and decrypts objects. The client's own methods move values unchanged.
     pub fn encryption(&self) -> &Encryption {
         &self.encryption
+    }
+
+    /// Why an endpoint is refused, if one is. Others may still be in use.
+    pub(crate) fn refusal(&self) -> Option<Refusal> {
+        self.endpoints.refusal()
+    }
+
+    /// Returns once a write has been refused for lack of space, also if that was before the call.
+    pub(super) async fn out_of_space(&self) {
+        self.out_of_space.notified().await;
+    }
+
+    /// The next response of a watch stream of this endpoint.
+    pub(crate) async fn next_response(
+        &self,
+        endpoint: usize,
+        stream: &mut Streaming<pb::WatchResponse>,
+    ) -> tonic::Result<Option<pb::WatchResponse>> {
+        let response = self.unless_abandoned(endpoint, stream.message()).await?;
+        // The cancellation of a watch may come with an empty header.
+        let header = response
+            .as_ref()
+            .filter(|response| !response.canceled)
+            .and_then(|response| response.header.as_ref());
+        self.endpoints.check(endpoint, header)?;
+        Ok(response)
     }
 
     /// A store that never answers.
@@ -171,7 +216,7 @@ impl Etcd {
     }
 
     /// Runs a read, again and on another endpoint where one is unavailable.
-    async fn read<T, F, Fut>(&self, call: F) -> Result<T, StoreError>
+    async fn read<T: Headed, F, Fut>(&self, call: F) -> Result<T, StoreError>
     where
         F: Fn(Channel) -> Fut,
         Fut: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
@@ -180,7 +225,7 @@ impl Etcd {
     }
 
     /// Runs a write, again only where the store has not seen it.
-    async fn write<T, F, Fut>(&self, call: F) -> Result<T, StoreError>
+    async fn write<T: Headed, F, Fut>(&self, call: F) -> Result<T, StoreError>
     where
         F: Fn(Channel) -> Fut,
         Fut: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
@@ -188,7 +233,11 @@ impl Etcd {
         self.call(call, never_sent).await
     }
 
-    async fn call<T, F, Fut>(&self, call: F, again: fn(&tonic::Status) -> bool) -> Result<T, StoreError>
+    async fn call<T: Headed, F, Fut>(
+        &self,
+        call: F,
+        again: fn(&tonic::Status) -> bool,
+    ) -> Result<T, StoreError>
     where
         F: Fn(Channel) -> Fut,
         Fut: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
@@ -204,10 +253,16 @@ impl Etcd {
                 self.endpoints.failed(number);
                 return Err(StoreError::Timeout);
             };
-            let status = match answer {
-                Ok(answer) => return Ok(answer.into_inner()),
+            let status = match answer.map(tonic::Response::into_inner) {
+                Ok(answer) => match self.endpoints.check(number, answer.header()) {
+                    Ok(()) => return Ok(answer),
+                    Err(status) => status,
+                },
                 Err(status) => status,
             };
+            if is_out_of_space(&status) {
+                self.out_of_space.notify_one();
+            }
             if unavailable(&status) {
                 self.endpoints.failed(number);
             }
@@ -273,7 +328,14 @@ impl Etcd {
             lease,
             ..Default::default()
         };
-        self.compare(key, expected, Request::RequestPut(put)).await
+        match self.compare(key, expected, Request::RequestPut(put)).await {
+            // A full store refuses before it compares. A starting server must still learn that its objects exist.
+            Err(error) if error.is_out_of_space() => match Box::pin(self.get(key)).await? {
+                found if found.as_ref().map_or(0, |kv| kv.mod_revision) == expected => Err(error),
+                found => Ok(Written::Conflict(found)),
+            },
+            outcome => outcome,
+        }
     }
 
     /// Puts whatever is there.
@@ -392,13 +454,31 @@ impl Etcd {
     }
 }
 
-/// A linearizable read that returns no data.
-fn cheapest_read() -> pb::RangeRequest {
-    pb::RangeRequest {
-        key: Bytes::from_static(b"compact_rev_key"),
-        count_only: true,
-        ..Default::default()
-    }
+/// A response that names its cluster and revision.
+trait Headed {
+    fn header(&self) -> Option<&pb::ResponseHeader>;
+}
+
+macro_rules! headed {
+    ($($response:ident),*) => {$(
+        impl Headed for pb::$response {
+            fn header(&self) -> Option<&pb::ResponseHeader> {
+                self.header.as_ref()
+            }
+        }
+    )*};
+}
+headed!(
+    RangeResponse,
+    PutResponse,
+    TxnResponse,
+    CompactionResponse,
+    LeaseGrantResponse,
+    StatusResponse
+);
+
+fn is_out_of_space(status: &tonic::Status) -> bool {
+    status.code() == Code::ResourceExhausted && status.message().contains("database space exceeded")
 }
 
 /// Between two tries at a store that none of its endpoints answered for.

@@ -6,6 +6,7 @@ pub mod codec;
 pub mod compact;
 pub mod endpoints;
 pub mod etcd;
+pub(crate) mod identity;
 pub mod keys;
 pub mod leases;
 

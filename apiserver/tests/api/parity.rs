@@ -291,6 +291,7 @@ async fn health_checks_have_upstream_names() {
             "autoregister-completion",
             "poststarthook/bootstrap-controller",
             "poststarthook/crd-informer-synced",
+            "poststarthook/storage-readiness",
         ] {
             assert_eq!(client.get(&format!("/{endpoint}/{check}")).await.0, 200);
         }

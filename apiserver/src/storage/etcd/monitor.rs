@@ -24,8 +24,10 @@ impl Etcd {
             self.unanswered_since.lock().get_or_insert_with(Instant::now);
             let (current, _) = self.endpoints.current();
             let channels = self.endpoints.all().iter().enumerate();
-            let probes =
-                select_ok(channels.map(|(number, channel)| probe(number, channel.clone(), current).boxed()));
+            let probes = select_ok(
+                channels
+                    .map(|(number, channel)| self.probe_endpoint(number, channel.clone(), current).boxed()),
+            );
             if let Ok(Ok((first, _))) = tokio::time::timeout(STORE_PROBE_HEAD_START + timeout, probes).await {
                 *self.unanswered_since.lock() = None;
                 if first != current {
@@ -40,11 +42,13 @@ impl Etcd {
             next_probe.await;
         }
     }
-}
 
-async fn probe(number: usize, channel: Channel, current: usize) -> tonic::Result<usize> {
-    if number != current {
-        tokio::time::sleep(STORE_PROBE_HEAD_START).await;
+    async fn probe_endpoint(&self, number: usize, channel: Channel, current: usize) -> tonic::Result<usize> {
+        if number != current {
+            tokio::time::sleep(STORE_PROBE_HEAD_START).await;
+        }
+        let response = Self::kv(channel).range(cheapest_read()).await?;
+        self.endpoints.check(number, response.get_ref().header.as_ref())?;
+        Ok(number)
     }
-    Etcd::kv(channel).range(cheapest_read()).await.map(|_| number)
 }
