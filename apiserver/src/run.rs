@@ -53,6 +53,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> anyhow::Result<()> {
 /// As `run`.
 pub async fn serve(options: Options, listener: TcpListener, shutdown: Shutdown) -> anyhow::Result<()> {
     log_warnings(&options.warnings());
+    log_warnings(&crate::outbound::proxy::warnings());
     let server_tls = tls::config(&options)?;
     let done = bootstrap::Done::default();
     let server = build(&options, &done, &shutdown)?;

@@ -16,7 +16,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
-use super::dial::Dial;
+use super::proxy::ExternalDial;
 use super::{Client, Error, trust};
 use crate::limits::WEBHOOK_ANSWER_BYTES_MAX;
 
@@ -43,12 +43,12 @@ impl Remote {
     pub fn load(path: &Path) -> Result<Self, String> {
         let Kubeconfig { cluster, user, .. } = Kubeconfig::load(path).map_err(|error| error.to_string())?;
         if cluster.proxy_url.is_some() {
-            tracing::warn!(path = %path.display(), "proxy-url has no effect here: webhooks are called directly");
+            tracing::warn!(path = %path.display(), "proxy-url has no effect here: set HTTPS_PROXY");
         }
         let address = cluster.server.parse::<Uri>();
         Ok(Self {
             address: address.map_err(|error| format!("server {:?}: {error}", cluster.server))?,
-            client: Client::new(connector(&cluster, &user)?),
+            client: Client::external(connector(&cluster, &user)?),
             credentials: Credentials::of(&user)?,
         })
     }
@@ -127,7 +127,7 @@ pub(super) fn present_certificate(config: &mut ClientConfig, user: &User) -> Res
     Ok(())
 }
 
-fn connector(cluster: &Cluster, user: &User) -> Result<HttpsConnector<Dial>, String> {
+fn connector(cluster: &Cluster, user: &User) -> Result<HttpsConnector<ExternalDial>, String> {
     let ca = cluster.ca_pem().map_err(|error| error.to_string())?;
     let mut config = match cluster.insecure_skip_tls_verify {
         true => any_server_config(None).map_err(|error| error.to_string())?,
@@ -142,7 +142,7 @@ fn connector(cluster: &Cluster, user: &User) -> Result<HttpsConnector<Dial>, Str
             Arc::new(FixedServerNameResolver::new(name))
         }
     };
-    let dial = Dial { services: None };
+    let dial = ExternalDial::from_environment();
     Ok(HttpsConnector::new(dial, Arc::new(config), false, resolver))
 }
 

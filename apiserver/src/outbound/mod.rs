@@ -3,6 +3,7 @@
 pub mod dial;
 pub mod identities;
 pub mod kubeconfig;
+pub(crate) mod proxy;
 pub mod service;
 pub mod trust;
 pub mod webhook;
@@ -20,6 +21,7 @@ use hyper_util::rt::{TokioExecutor, TokioTimer};
 
 use crate::limits::{WEBHOOK_IDLE_CONNECTIONS, WEBHOOK_IDLE_TIME};
 use dial::Dial;
+use proxy::ExternalDial;
 
 /// HTTP/2 keep-alive, with client-go's values.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
@@ -42,10 +44,22 @@ pub enum Error {
 
 /// A connection pool; clones share it.
 #[derive(Clone)]
-pub struct Client(legacy::Client<HttpsConnector<Dial>, Payload>);
+pub struct Client(legacy::Client<Connector, Payload>);
+
+type Connector = tower::util::Either<HttpsConnector<Dial>, HttpsConnector<ExternalDial>>;
 
 impl Client {
+    /// A client that connects directly.
     pub fn new(connector: HttpsConnector<Dial>) -> Self {
+        Self::pooling(Connector::Left(connector))
+    }
+
+    /// A client for servers that may be behind the outbound proxy.
+    fn external(connector: HttpsConnector<ExternalDial>) -> Self {
+        Self::pooling(Connector::Right(connector))
+    }
+
+    fn pooling(connector: Connector) -> Self {
         let client = legacy::Client::builder(TokioExecutor::new())
             .timer(TokioTimer::new())
             .pool_timer(TokioTimer::new())
@@ -60,9 +74,9 @@ impl Client {
     /// An HTTPS-only client that trusts a PEM bundle, or the system's roots if it is empty.
     pub fn trusting(ca_bundle: &[u8]) -> Result<Self, Error> {
         let config = trust::config(ca_bundle).map_err(Error::Configuration)?;
-        let mut connector = HttpsConnector::from((Dial { services: None }, Arc::new(config)));
+        let mut connector = HttpsConnector::from((ExternalDial::from_environment(), Arc::new(config)));
         connector.enforce_https();
-        Ok(Self::new(connector))
+        Ok(Self::external(connector))
     }
 
     /// Sends a request and returns as soon as the response headers arrive.

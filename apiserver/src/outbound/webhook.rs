@@ -1,7 +1,6 @@
 //! Calls admission and conversion webhooks. Uses HTTP/1.1, as upstream, so that a Service balances the connections.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,6 +13,7 @@ use serde_json::Value;
 use super::dial::{Dial, Services};
 use super::identities::{Identities, Identity};
 use super::kubeconfig::present_certificate;
+use super::proxy::ExternalDial;
 use super::{Client, trust};
 use crate::limits::{WEBHOOK_ANSWER_BYTES_MAX, WEBHOOK_CLIENTS_MAX};
 
@@ -65,8 +65,10 @@ impl Clients {
         if let Some(identity) = identity {
             present_certificate(&mut tls, &identity.user)?;
         }
-        let connector = HttpsConnector::from((Dial { services }, Arc::new(tls)));
-        let client = Client::new(connector);
+        let client = match services {
+            Some(_) => Client::new(HttpsConnector::from((Dial { services }, tls))),
+            None => Client::external(HttpsConnector::from((ExternalDial::from_environment(), tls))),
+        };
         clients.insert(key, client.clone());
         Ok(client)
     }
