@@ -52,6 +52,24 @@ impl Store {
             Path::new(ETCD).exists(),
             "{ETCD} is missing: `apt-get install etcd-server` brings it, as tests/run.sh does"
         );
+        Self::start_program(ETCD.as_ref(), "").await
+    }
+
+    /// Our own store, from `KEELSON_BIN` or the build directory.
+    pub async fn start_kube_store(flags: &str) -> Self {
+        let built = Path::new(env!("CARGO_BIN_EXE_kube-apiserver")).with_file_name("");
+        let program = std::env::var_os("KEELSON_BIN")
+            .map_or(built, Into::into)
+            .join("kube-store");
+        assert!(
+            program.exists(),
+            "{} is missing: build the workspace",
+            program.display()
+        );
+        Self::start_program(&program, flags).await
+    }
+
+    async fn start_program(program: &Path, flags: &str) -> Self {
         // In memory where that can be: these tests are not about the disk.
         let place = Path::new("/dev/shm");
         let dir = match place.exists() {
@@ -62,7 +80,7 @@ impl Store {
         let url = format!("http://127.0.0.1:{client}");
         let peer = format!("http://127.0.0.1:{peer}");
         let store = Self {
-            process: run_etcd(dir.path(), &url, &peer),
+            process: run_store(program, dir.path(), &url, &peer, flags),
             url,
             peer,
             dir,
@@ -83,7 +101,19 @@ impl Store {
 
     /// Starts it with what it had. It may take a while until it answers.
     pub fn start_again(&mut self) {
-        self.process = run_etcd(self.dir.path(), &self.url, &self.peer);
+        self.process = run_store(ETCD.as_ref(), self.dir.path(), &self.url, &self.peer, "");
+    }
+
+    /// Puts an empty etcd at the same address, as after a replaced disk.
+    pub async fn replace(&mut self, flags: &str) {
+        self.kill();
+        std::fs::remove_dir_all(self.dir.path().join("member")).unwrap();
+        self.process = run_store(ETCD.as_ref(), self.dir.path(), &self.url, &self.peer, flags);
+        let endpoint = tonic::transport::Endpoint::from_shared(self.url.clone()).unwrap();
+        crate::wait::until("etcd answers", async || {
+            endpoint.connect().await.is_ok() && self.range_at("any", 0).await.is_ok()
+        })
+        .await;
     }
 
     /// The value at a key.
@@ -164,8 +194,9 @@ impl Store {
     }
 }
 
-fn run_etcd(dir: &Path, client: &str, peer: &str) -> Child {
-    Command::new(ETCD)
+fn run_store(program: &Path, dir: &Path, client: &str, peer: &str, flags: &str) -> Child {
+    Command::new(program)
+        .args(flags.split_whitespace())
         .args(["--data-dir", dir.to_str().unwrap()])
         .args(["--listen-client-urls", client, "--advertise-client-urls", client])
         .args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer])
@@ -324,10 +355,24 @@ pub async fn connect(address: SocketAddr, config: Arc<rustls::ClientConfig>) -> 
     connected.unwrap()
 }
 
-/// Plain HTTP/2 requests.
+/// Plain HTTP/2 requests. After a 401, which closes the connection, it opens another.
 #[derive(Clone)]
 pub struct Client {
-    sender: SendRequest<Full<Bytes>>,
+    sender: Arc<parking_lot::Mutex<SendRequest<Full<Bytes>>>>,
+    address: SocketAddr,
+    tls: Arc<rustls::ClientConfig>,
+    http2: http2::Builder<TokioExecutor>,
+}
+
+async fn open_http2(
+    address: SocketAddr,
+    tls: &Arc<rustls::ClientConfig>,
+    http2: &http2::Builder<TokioExecutor>,
+) -> SendRequest<Full<Bytes>> {
+    let stream = connect(address, tls.clone()).await;
+    let (sender, connection) = http2.handshake(TokioIo::new(stream)).await.unwrap();
+    tokio::spawn(connection);
+    sender
 }
 
 /// A watch's lines.
@@ -376,10 +421,19 @@ impl Client {
         dir: &Path,
         http2: &http2::Builder<TokioExecutor>,
     ) -> Self {
-        let stream = connect(address, tls_config(dir, "h2")).await;
-        let (sender, connection) = http2.handshake(TokioIo::new(stream)).await.unwrap();
-        tokio::spawn(connection);
-        Self { sender }
+        let tls = tls_config(dir, "h2");
+        let sender = open_http2(address, &tls, http2).await;
+        Self {
+            sender: Arc::new(sender.into()),
+            address,
+            tls,
+            http2: http2.clone(),
+        }
+    }
+
+    /// The connection in use now.
+    pub fn connection(&self) -> SendRequest<Full<Bytes>> {
+        self.sender.lock().clone()
     }
 
     /// Returns once the server says it is ready.
@@ -404,12 +458,15 @@ impl Client {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        let mut sender = self.sender.clone();
+        let mut sender = self.connection();
         sender.ready().await.unwrap();
-        sender
-            .send_request(request.body(Full::new(body.into())).unwrap())
-            .await
-            .unwrap()
+        let request = request.body(Full::new(body.into())).unwrap();
+        let response = sender.send_request(request).await.unwrap();
+        if response.status() == StatusCode::UNAUTHORIZED {
+            let sender = open_http2(self.address, &self.tls, &self.http2).await;
+            *self.sender.lock() = sender;
+        }
+        response
     }
 
     async fn json(

@@ -18,6 +18,11 @@ pub const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// Each user's token is the first column.
 const USERS: &str = "root,root,1,system:masters\nann,ann,2\nben,ben,3\nnode,system:node:n1,4,system:nodes\n";
 
+/// `KEELSON_TEST_APISERVER` names another build, such as the last release.
+pub fn ours() -> PathBuf {
+    std::env::var_os("KEELSON_TEST_APISERVER").map_or(OURS.into(), PathBuf::from)
+}
+
 pub async fn eventually(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(180);
     while !condition().await {
@@ -26,13 +31,13 @@ pub async fn eventually(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     }
 }
 
-/// The working directory of a server, so flags name its files without a path.
-pub struct Files(tempfile::TempDir);
+/// The working directory of a server, so flags name its files without a path, and its environment.
+pub struct Files(tempfile::TempDir, Vec<(&'static str, String)>);
 
 impl Files {
     pub fn new() -> Self {
         keelson_base::tls::install_provider();
-        let files = Self(tempfile::tempdir().unwrap());
+        let files = Self(tempfile::tempdir().unwrap(), Vec::new());
         let key = rcgen::KeyPair::generate().unwrap();
         files.write("sa.key", key.serialize_pem());
         files.write(
@@ -48,6 +53,10 @@ impl Files {
                 .unwrap();
         std::fs::copy(cert, files.dir().join("tls.crt")).unwrap();
         files
+    }
+
+    pub fn set_env(&mut self, name: &'static str, value: impl ToString) {
+        self.1.push((name, value.to_string()));
     }
 
     pub fn dir(&self) -> &Path {
@@ -75,6 +84,8 @@ impl Files {
         );
         let mut command = Command::new(program);
         command.args(line.split_whitespace()).current_dir(self.dir());
+        command.env("KEELSON_POD_SUMMARY_GROUPS", "first-addon,second-addon");
+        command.envs(self.1.iter().cloned());
         command
     }
 }
@@ -104,7 +115,7 @@ pub struct Reply {
 impl Secured {
     pub async fn start(store: &Store, files: &Files, flags: &str) -> Self {
         if std::env::var_os("KEELSON_TEST_UPSTREAM").is_none() {
-            return Self::start_program(OURS.as_ref(), &store.url, files, flags).await;
+            return Self::start_program(&ours(), &store.url, files, flags).await;
         }
         let program = keelson_testkit::upstream::program("kube-apiserver");
         // Upstream would otherwise close the test's connection after each 401.
@@ -112,8 +123,18 @@ impl Secured {
         Self::start_program(&program, &store.url, files, flags).await
     }
 
-    /// The server's output goes to the file `log`.
     pub async fn start_program(program: &Path, store_url: &str, files: &Files, flags: &str) -> Self {
+        let server = Self::spawn(program, store_url, files, flags).await;
+        eventually("the server is ready", async || {
+            server.get("root", "/readyz").await.code == 200
+                && server.get("root", "/api/v1/namespaces/default").await.code == 200
+        })
+        .await;
+        server
+    }
+
+    /// Does not wait for readiness. The server's output goes to the file `log`.
+    pub async fn spawn(program: &Path, store_url: &str, files: &Files, flags: &str) -> Self {
         let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
         let log = std::fs::File::create(files.dir().join("log")).unwrap();
         let mut process = Process(
@@ -128,17 +149,11 @@ impl Secured {
             tokio::net::TcpStream::connect(address).await.is_ok()
         })
         .await;
-        let server = Self {
+        Self {
             _process: process,
             port: address.port(),
             client: Client::connect(address, files.dir()).await,
-        };
-        eventually("the server is ready", async || {
-            server.get("root", "/readyz").await.code == 200
-                && server.get("root", "/api/v1/namespaces/default").await.code == 200
-        })
-        .await;
-        server
+        }
     }
 
     /// An empty token sends no credentials.
