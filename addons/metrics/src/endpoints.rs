@@ -164,7 +164,7 @@ async fn probe(url: &Uri, client: Option<Client>) -> anyhow::Result<Client> {
             let mut config = kube::Config::new(url.clone());
             config.accept_invalid_certs = true;
             config.root_cert = Some(Vec::new());
-            keelson_client::connect_config(config, crate::USER_AGENT)?
+            keelson_client::connect_config(config, crate::user_agent::USER_AGENT)?
         }
     };
     let request = http::Request::get("/livez").body(kube::client::Body::empty())?;

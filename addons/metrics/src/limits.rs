@@ -6,6 +6,11 @@ use std::time::Duration;
 pub const SCRAPE_BYTES_MAX: usize = 8 << 20;
 /// Scrapes in flight.
 pub const SCRAPES_MAX: usize = 64;
+/// Further scrapes in flight, of nodes whose last scrape failed or took longer than `SCRAPE_SLOW`.
+pub const SLOW_SCRAPES_MAX: usize = 32;
+pub const SCRAPE_SLOW: Duration = Duration::from_secs(2);
+/// Containers that are kept of one node's response.
+pub const CONTAINERS_MAX: usize = 4_096;
 pub const SCRAPE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time between a node's first two scrapes, which yield its first CPU rate.
 pub const FIRST_WINDOW: Duration = Duration::from_secs(1);

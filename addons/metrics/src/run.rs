@@ -13,12 +13,12 @@ use keelson_serving::Component;
 use kube::Api;
 use kube::runtime::watcher;
 
-use crate::USER_AGENT;
 use crate::api::MetricsApi;
 use crate::endpoints::Endpoints;
 use crate::flags::Flags;
 use crate::limits::{DRAIN, FIRST_WINDOW};
 use crate::scrape::Scraper;
+use crate::user_agent::USER_AGENT;
 
 /// Runs until shutdown.
 pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use http::{Request, StatusCode, Uri};
 use http_body_util::{BodyExt, Limited};
@@ -18,7 +18,9 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
 use crate::flags::Flags;
-use crate::limits::{FIRST_WINDOW, SCRAPE_BYTES_MAX, SCRAPE_TIMEOUT, SCRAPES_MAX};
+use crate::limits::{
+    FIRST_WINDOW, SCRAPE_BYTES_MAX, SCRAPE_SLOW, SCRAPE_TIMEOUT, SCRAPES_MAX, SLOW_SCRAPES_MAX,
+};
 use crate::samples::{self, PerNode};
 use crate::usage::{Reading, next_readings};
 
@@ -44,6 +46,8 @@ pub struct Scraper {
     address_types: Vec<String>,
     resolution: Duration,
     permits: Semaphore,
+    /// Slow and failing nodes wait for these, so that they cannot take the others' permits.
+    slow_permits: Semaphore,
     scrapes: Family<[(&'static str, &'static str); 1], Counter>,
     pub readings: Readings,
 }
@@ -64,6 +68,7 @@ impl Scraper {
             address_types: flags.kubelet_preferred_address_types.clone(),
             resolution: flags.metric_resolution,
             permits: Semaphore::new(SCRAPES_MAX),
+            slow_permits: Semaphore::new(SLOW_SCRAPES_MAX),
             scrapes,
             readings: Readings::default(),
         }
@@ -81,22 +86,33 @@ impl Scraper {
             if tasks.get(&name).map(|(url, _)| url) == url.as_ref() {
                 continue;
             }
+            let is_changed = tasks.contains_key(&name);
             if let Some((_, task)) = tasks.remove(&name) {
                 task.abort();
                 _ = task.await;
                 self.readings.write().remove(&name);
             }
             if let Some(url) = url {
-                let task = tokio::spawn(self.clone().follow(name.clone(), url.clone()));
+                let task = tokio::spawn(self.clone().follow(name.clone(), url.clone(), is_changed));
                 tasks.insert(name, (url, task));
             }
         }
     }
 
-    async fn follow(self: Arc<Self>, node: String, url: Uri) {
-        let (mut client, mut failures) = (None, 0u32);
+    /// A node that has changed its address starts late and as a slow one, so that it gains nothing by doing so often.
+    async fn follow(self: Arc<Self>, node: String, url: Uri, is_changed: bool) {
+        let (mut client, mut failures, mut is_slow) = (None, 0u32, is_changed);
+        if is_changed {
+            tokio::time::sleep(FIRST_WINDOW).await;
+        }
         loop {
-            let permit = self.permits.acquire().await;
+            let permits = if is_slow {
+                &self.slow_permits
+            } else {
+                &self.permits
+            };
+            let permit = permits.acquire().await;
+            let began = Instant::now();
             let fetched = tokio::time::timeout(SCRAPE_TIMEOUT, self.fetch(&mut client, &url)).await;
             let (result, pause) = match fetched.unwrap_or(Err(ScrapeError::Timeout)) {
                 Ok(text) => {
@@ -113,6 +129,7 @@ impl Scraper {
                 }
             };
             drop(permit);
+            is_slow = failures > 0 || began.elapsed() > SCRAPE_SLOW;
             self.scrapes.get_or_create(&[("result", result)]).inc();
             tokio::time::sleep(pause).await;
         }
@@ -139,7 +156,7 @@ impl Scraper {
             None => {
                 let mut config = self.config.clone();
                 config.cluster_url = url.clone();
-                keelson_client::connect_config(config, crate::USER_AGENT)?
+                keelson_client::connect_config(config, crate::user_agent::USER_AGENT)?
             }
         };
         let mut request = Request::new(kube::client::Body::empty());
@@ -190,6 +207,37 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[tokio::test]
+    async fn failing_node_leaves_the_main_permits_to_others() {
+        use clap::Parser;
+        keelson_base::tls::install_provider();
+        let kubelet = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = https_url("127.0.0.1", kubelet.local_addr().unwrap().port().into()).unwrap();
+        let flags = Flags::parse_from([
+            "test",
+            "--node-name=n",
+            "--node-ip=127.0.0.1",
+            "--kubelet-insecure-tls",
+        ]);
+        let scraper = Arc::new(Scraper::new(
+            kube::Config::new(url.clone()),
+            &flags,
+            &Registry::default(),
+        ));
+        tokio::spawn(scraper.clone().follow("n".to_owned(), url, false));
+        let free = || {
+            (
+                scraper.permits.available_permits(),
+                scraper.slow_permits.available_permits(),
+            )
+        };
+        let first = kubelet.accept().await.unwrap();
+        assert_eq!(free(), (SCRAPES_MAX - 1, SLOW_SCRAPES_MAX));
+        drop(first);
+        let _retry = kubelet.accept().await.unwrap();
+        assert_eq!(free(), (SCRAPES_MAX, SLOW_SCRAPES_MAX - 1));
+    }
 
     #[test]
     fn uses_the_first_preferred_address_type() {
