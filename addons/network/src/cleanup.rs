@@ -5,15 +5,20 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use keelson_hostnet::{command, loopback, nft};
 
-use crate::cni::file_names;
+use crate::cni::{self, file_names};
 use crate::netlink::Netlink;
 use crate::{forwarding, host_ports, policy, render};
 
 /// Removes everything, including the bridge and the allocated addresses. Continues after errors and returns the first.
 pub async fn cleanup(cni_conf_dir: &Path, cni_state_dir: &Path) -> Result<()> {
-    withdraw(cni_conf_dir)
-        .await
-        .and(Netlink::connect()?.delete_link(render::BRIDGE).await)
+    // Flannel and the runtimes' sample networks use the same name for their bridge.
+    let has_pod_state = cni_state_dir.join("networks").join(render::NETWORK).exists();
+    let owns_bridge = has_pod_state || !cni::configured_ranges(cni_conf_dir).is_empty();
+    let mut outcome = withdraw(cni_conf_dir).await;
+    if owns_bridge {
+        outcome = outcome.and(Netlink::connect()?.delete_link(render::BRIDGE).await);
+    }
+    outcome
         .and(remove_host_ports("ip").await)
         .and(remove_host_ports("ip6").await)
         .and(loopback::remove().await.map_err(Into::into))
@@ -24,7 +29,7 @@ pub async fn cleanup(cni_conf_dir: &Path, cni_state_dir: &Path) -> Result<()> {
 pub(crate) async fn withdraw(cni_conf_dir: &Path) -> Result<()> {
     let netlink = Netlink::connect()?;
     forwarding::remove().await;
-    remove(&cni_conf_dir.join(render::CONF_FILE))
+    cni::remove_conf(cni_conf_dir)
         .and(netlink.retain_routes(|_, _| false).await)
         .and(netlink.delete_link(render::VXLAN).await)
         .and(nft::apply(&render::nft_delete()).await.map_err(Into::into))

@@ -1,52 +1,96 @@
-//! The CNI configuration directory: writes our file and detects another pod network's.
+//! Our file in the CNI configuration directory. Service meshes append their plugins to it.
 
-use std::io::Write;
+use std::io::{ErrorKind, Write};
 use std::path::Path;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use ipnet::IpNet;
+use serde_json::Value;
 
-use crate::directory_watch::DirectoryWatch;
 use crate::render::{CONF_FILE, NETWORK};
 
-/// Replaces our file atomically, so that the runtime never reads half of it.
-pub fn write_conf(dir: &Path, text: &str) -> Result<()> {
-    let path = dir.join(CONF_FILE);
-    if std::fs::read_to_string(&path).is_ok_and(|present| present == text) {
+/// Sets our own fields and plugins, and keeps the others. The runtime never sees half of the file.
+pub fn update_conf(dir: &Path, text: &str) -> Result<()> {
+    let (path, present) = (dir.join(CONF_FILE), read_conf(dir));
+    ensure!(
+        !is_other_network(&present),
+        "{} configures another network; rename or remove it",
+        path.display()
+    );
+    let merged = merge(present.clone(), &serde_json::from_str(text)?);
+    if merged == present {
         return Ok(());
     }
     let write = || {
         let temporary = dir.join(".10-keelson.tmp");
         let mut file = std::fs::File::create(&temporary)?;
-        file.write_all(text.as_bytes())?;
+        file.write_all(format!("{merged:#}\n").as_bytes())?;
         file.sync_all()?;
         std::fs::rename(&temporary, &path)
     };
     write().with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// Waits until the runtime would use another pod network, and returns the name of its file.
-pub async fn superseded(dir: &Path) -> Result<String> {
-    let watch = DirectoryWatch::new()?;
-    loop {
-        watch.follow(dir)?;
-        let read = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap_or_default();
-        if let Some(name) = file_names(dir)
-            .into_iter()
-            .find(|name| supersedes(name, &read(name)))
-        {
-            return Ok(name);
-        }
-        watch.changed().await?;
+/// Removes our file, unless it configures another network.
+pub fn remove_conf(dir: &Path) -> Result<()> {
+    if is_other_network(&read_conf(dir)) {
+        return Ok(());
+    }
+    let path = dir.join(CONF_FILE);
+    match std::fs::remove_file(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        outcome => outcome.with_context(|| format!("cannot remove {}", path.display())),
     }
 }
 
-/// Runtimes use the first file by name. Multus and chained copies of our configuration still depend on us.
-fn supersedes(name: &str, text: &str) -> bool {
-    let is_conf = [".conf", ".conflist", ".json"]
-        .iter()
-        .any(|suffix| name.ends_with(suffix));
-    let is_other = serde_json::from_str::<serde_json::Value>(text).is_ok_and(|conf| conf["name"] != NETWORK);
-    is_conf && name < CONF_FILE && is_other && !text.contains("\"multus")
+/// The pod ranges in our file.
+pub fn configured_ranges(dir: &Path) -> Vec<IpNet> {
+    let conf = read_conf(dir);
+    let plugins = items(&conf["plugins"]).iter().filter(|_| conf["name"] == NETWORK);
+    let ranges = plugins.flat_map(|plugin| items(&plugin["ipam"]["ranges"]));
+    ranges
+        .filter_map(|set| set[0]["subnet"].as_str()?.parse().ok())
+        .collect()
+}
+
+/// `Null` if the file is missing or damaged.
+fn read_conf(dir: &Path) -> Value {
+    let bytes = std::fs::read(dir.join(CONF_FILE)).unwrap_or_default();
+    serde_json::from_slice(&bytes).unwrap_or_default()
+}
+
+fn is_other_network(conf: &Value) -> bool {
+    conf["name"].as_str().is_some_and(|name| name != NETWORK)
+}
+
+/// Plugins are identified by their type. One of ours that is missing goes where `ours` has it.
+fn merge(present: Value, ours: &Value) -> Value {
+    let mut plugins = items(&present["plugins"]).to_vec();
+    plugins.retain(|plugin| plugin["type"].is_string());
+    for (position, own) in items(&ours["plugins"]).iter().enumerate() {
+        match plugins.iter_mut().find(|plugin| plugin["type"] == own["type"]) {
+            Some(plugin) => *plugin = with_fields(plugin.take(), own),
+            None => plugins.insert(position.min(plugins.len()), own.clone()),
+        }
+    }
+    let mut merged = with_fields(present, ours);
+    merged["plugins"] = plugins.into();
+    merged
+}
+
+fn with_fields(mut object: Value, fields: &Value) -> Value {
+    if !object.is_object() {
+        return fields.clone();
+    }
+    for (key, value) in fields.as_object().into_iter().flatten() {
+        object[key] = value.clone();
+    }
+    object
+}
+
+/// The elements of an array; none for any other value.
+pub fn items(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
 }
 
 /// The names in a directory; none if it does not exist.
@@ -59,20 +103,28 @@ pub fn file_names(dir: &Path) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
-    fn only_an_independent_network_that_sorts_first_supersedes_ours() {
-        for (name, text, expected) in [
-            ("05-cilium.conflist", r#"{"name": "cilium"}"#, true),
-            ("10-flannel.conflist", r#"{"name": "cbr0"}"#, true),
-            ("10-flannel.conflist.bak", r#"{"name": "cbr0"}"#, false),
-            ("10-calico.conflist", "", false),
-            ("87-podman.conflist", r#"{"name": "podman"}"#, false),
-            ("00-multus.conf", r#"{"type": "multus-shim"}"#, false),
-            ("02-mesh.conflist", r#"{"name": "keelson"}"#, false),
+    fn repairs_a_damaged_file_and_leaves_another_networks_alone() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(CONF_FILE);
+        let ours = json!({"name": NETWORK, "plugins": [{"type": "bridge"}, {"type": "portmap"}]});
+        for damaged in [
+            "",
+            "{\"name\": \"kee",
+            "[1]",
+            "{\"plugins\": [1, {\"type\": \"portmap\"}]}",
         ] {
-            assert_eq!(supersedes(name, text), expected, "{name}");
+            std::fs::write(&path, damaged).unwrap();
+            update_conf(dir.path(), &ours.to_string()).unwrap();
+            assert_eq!(read_conf(dir.path()), ours, "{damaged}");
         }
+        std::fs::write(&path, r#"{"name": "other"}"#).unwrap();
+        assert!(update_conf(dir.path(), &ours.to_string()).is_err());
+        remove_conf(dir.path()).unwrap();
+        assert_eq!(read_conf(dir.path()), json!({"name": "other"}));
     }
 }

@@ -7,6 +7,21 @@ use ipnet::IpNet;
 
 use crate::plan::Backend;
 
+/// The default of `--health-port`.
+pub(crate) const HEALTH_PORT: u16 = 10265;
+
+/// Connects pods across nodes and enforces NetworkPolicy.
+#[derive(Parser, Clone, Debug)]
+#[command(name = "keelson-network", version = keelson_base::version::FULL, args_override_self = true)]
+#[non_exhaustive]
+pub struct CommandLine {
+    #[command(flatten)]
+    pub flags: Flags,
+    /// Port for health checks on 127.0.0.1. 0 disables it.
+    #[arg(long, default_value_t = HEALTH_PORT)]
+    pub health_port: u16,
+}
+
 /// Connects pods across nodes and enforces NetworkPolicy.
 #[derive(Parser, Clone, Debug)]
 #[command(name = "keelson-network", version = keelson_base::version::FULL, args_override_self = true)]

@@ -1,23 +1,36 @@
 //! The pod network: CNI configuration, routes to other nodes' pods, masquerading and NetworkPolicy, for IPv4 and IPv6.
 //!
-//! `plan` and `render` compute the desired state from Nodes and the host's addresses. `routing` applies it through
-//! `netlink` and `table`. `policy` and `forwarding` run beside it. Each restores what another program removes.
+//! `members` checks the Nodes against each other and the `host`. `plan` and `render` compute the desired state from them,
+//! and `routing` applies it through `netlink`, `table` and `cni`. `policy` and `forwarding` run beside it. Each restores
+//! what another program removes. Modules are listed from the highest layer to the lowest.
+
+pub mod run;
 
 pub mod cleanup;
+mod readiness;
+mod routing;
+mod takeover;
+
+mod forwarding;
+pub mod host_ports;
+mod policy;
+mod sysctl;
+
 mod cni;
 mod directory_watch;
 pub mod flags;
-mod forwarding;
-pub mod host_ports;
+mod members;
 mod netlink;
-pub mod plan;
-mod policy;
-pub mod render;
-mod routing;
-pub mod run;
-mod sysctl;
 mod table;
 mod wake;
+
+mod host;
+
+mod problem;
+
+pub mod render;
+
+pub mod plan;
 
 /// The earlier path of `run`, kept for code outside this crate.
 #[doc(hidden)]

@@ -4,12 +4,12 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use keelson_base::{logging, runtime};
-use keelson_network::flags::Flags;
+use keelson_network::flags::CommandLine;
 
 pub(crate) fn main() -> ExitCode {
-    let flags = Flags::parse();
-    logging::init(&flags.logging);
+    let command = CommandLine::parse();
+    logging::init(&command.flags.logging);
     runtime::main("keelson-network", runtime::WORKERS_FEW, |shutdown| {
-        keelson_network::run::run(flags, shutdown)
+        keelson_network::run::run_command(command, shutdown)
     })
 }

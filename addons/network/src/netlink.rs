@@ -1,5 +1,6 @@
-//! Reads and writes routes and the VXLAN device through rtnetlink.
+//! Reads and writes routes, the VXLAN device and the bridge's address through rtnetlink.
 //!
+//! Routes are only ever added exclusively, so the kernel refuses to replace another program's.
 //! Only differences are written, because every write causes a notification and with it another pass.
 
 use std::collections::BTreeSet;
@@ -9,13 +10,16 @@ use anyhow::{Context, Result};
 use futures::TryStreamExt;
 use ipnet::IpNet;
 use keelson_hostnet::{interfaces, routes};
-use rtnetlink::packet_route::address::AddressHeaderFlags;
+use rtnetlink::packet_route::AddressFamily;
+use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
 use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
 use rtnetlink::packet_route::neighbour::NeighbourFlags;
+use rtnetlink::packet_route::route::{RouteAttribute, RouteProtocol, RouteScope};
 use rtnetlink::{Handle, LinkUnspec, LinkVxlan, RouteMessageBuilder};
 
+use crate::host::Host;
 use crate::plan::{Desired, Link, Tunnel, Via};
-use crate::render::{PROTOCOL, VXLAN};
+use crate::render::{BRIDGE, PROTOCOL, VXLAN};
 
 /// Linux's default port, which Flannel also uses. IANA's 4789 stays free for other tunnels.
 const VXLAN_PORT: u16 = 8472;
@@ -29,6 +33,31 @@ pub struct Netlink(Handle);
 impl Netlink {
     pub fn connect() -> Result<Self> {
         Ok(Self(interfaces::connect()?))
+    }
+
+    /// The addresses and routes of the host, without the ranges of the CNI configuration.
+    pub async fn host(&self) -> Result<Host> {
+        let (bridge, tunnel) = (self.index(BRIDGE).await?, self.index(VXLAN).await?);
+        let mut host = Host::default();
+        for (net, index) in interfaces::addresses(&self.0).await? {
+            if Some(index) == bridge {
+                host.bridge.push(net);
+            } else if Some(index) != tunnel {
+                host.addresses.push(net);
+            }
+        }
+        for route in routes::main_table(&self.0).await? {
+            let is_on_bridge =
+                bridge.is_some_and(|index| route.attributes.contains(&RouteAttribute::Oif(index)));
+            if is_on_bridge || u8::from(route.header.protocol) == PROTOCOL {
+                continue;
+            }
+            match routes::destination(&route) {
+                Some(destination) => host.routes.push((destination, routes::gateway(&route))),
+                None => host.default_gateways.extend(routes::gateway(&route)),
+            }
+        }
+        Ok(host)
     }
 
     /// The interfaces that have these addresses, in the same order.
@@ -67,6 +96,10 @@ impl Netlink {
         }
     }
 
+    async fn index(&self, name: &str) -> Result<Option<u32>> {
+        Ok(self.link(name).await?.map(|link| link.header.index))
+    }
+
     /// Deletes a device if it exists.
     pub async fn delete_link(&self, name: &str) -> Result<()> {
         let Some(link) = self.link(name).await? else {
@@ -76,24 +109,79 @@ impl Netlink {
         deleted.with_context(|| format!("cannot delete {name}"))
     }
 
-    /// Brings the tunnel and the routes to `desired`. `applied` is the argument of the last successful call.
-    pub async fn apply(&self, desired: &Desired, applied: Option<&Desired>) -> Result<()> {
-        let device = match &desired.tunnel {
+    /// Removes an address of the bridge and sets another, if any.
+    pub async fn replace_bridge_address(&self, old: IpNet, new: Option<IpNet>) -> Result<()> {
+        let replace = async {
+            let index = self.index(BRIDGE).await?.context("the device was deleted")?;
+            if let Some(new) = new {
+                self.set_address(index, new).await?;
+            }
+            self.delete_address(index, old).await
+        };
+        replace
+            .await
+            .with_context(|| format!("cannot renumber {BRIDGE} from {old}"))
+    }
+
+    async fn set_address(&self, index: u32, net: IpNet) -> Result<()> {
+        let mut request = self
+            .0
+            .address()
+            .add(index, net.addr(), net.prefix_len())
+            .replace();
+        request.message_mut().header.flags |= AddressHeaderFlags::Nodad;
+        Ok(request.execute().await?)
+    }
+
+    async fn delete_address(&self, index: u32, net: IpNet) -> Result<()> {
+        let mut message = AddressMessage::default();
+        message.header.family = match net {
+            IpNet::V4(_) => AddressFamily::Inet,
+            IpNet::V6(_) => AddressFamily::Inet6,
+        };
+        (message.header.index, message.header.prefix_len) = (index, net.prefix_len());
+        message.attributes.push(AddressAttribute::Address(net.addr()));
+        Ok(self.0.address().del(message).execute().await?)
+    }
+
+    /// Creates or deletes the VXLAN device. Returns its index, or 0 if there is none.
+    pub async fn apply_tunnel(&self, desired: &Desired) -> Result<u32> {
+        match &desired.tunnel {
             Some(tunnel) => self
                 .set_up_tunnel(tunnel, desired)
                 .await
-                .context("cannot set up VXLAN")?,
-            None => self.delete_link(VXLAN).await.map(|()| 0)?,
+                .context("cannot set up VXLAN"),
+            None => self.delete_link(VXLAN).await.map(|()| 0),
+        }
+    }
+
+    /// Brings the routes to `desired`, and returns the first error. `applied` is the argument of the last call.
+    pub async fn apply_routes(
+        &self,
+        desired: &Desired,
+        applied: Option<&Desired>,
+        device: u32,
+    ) -> Result<()> {
+        let changed = applied.iter().flat_map(|applied| &applied.routes);
+        let changed = changed.filter(|(net, via)| desired.routes.get(net) != Some(via));
+        let mut outdated = BTreeSet::new();
+        for (net, via) in changed {
+            self.forget_peer(via, desired, device).await;
+            outdated.insert(*net);
+        }
+        let wanted = |net, gateway| {
+            desired.routes.get(&net).map(Via::gateway) == Some(gateway) && !outdated.contains(&net)
         };
-        let wanted = |net, gateway| desired.routes.get(&net).map(Via::gateway) == Some(gateway);
         let present = self.retain_routes(wanted).await?;
         let mut outcome = Ok(());
         for (net, via) in &desired.routes {
-            if !present.contains(net) || applied.and_then(|applied| applied.routes.get(net)) != Some(via) {
-                // One bad Node must not cut off the others.
-                let added = self.add_route(*net, via, device).await;
-                outcome = outcome.and(added.with_context(|| format!("cannot add the route to {net}")));
-            }
+            // One bad Node must not cut off the others.
+            let added = match (present.contains(net), applied) {
+                (false, _) => self.add_route(*net, via, device).await,
+                (true, None) => self.set_peer(via, device).await,
+                (true, Some(_)) => Ok(()),
+            };
+            outcome = outcome.and(added.with_context(|| format!("cannot add the route to {net}")));
         }
         outcome
     }
@@ -124,11 +212,17 @@ impl Netlink {
         }
         // The host's own packets get this source address, so that replies return through the tunnel.
         let present = interfaces::addresses(&self.0).await?;
-        for cidr in &desired.pod_cidrs {
-            if !present.contains(&(cidr.network().into(), index)) {
-                let mut request = self.0.address().add(index, cidr.network(), cidr.max_prefix_len());
-                request.message_mut().header.flags |= AddressHeaderFlags::Nodad;
-                request.execute().await?;
+        let own: Vec<IpNet> = desired
+            .pod_cidrs
+            .iter()
+            .map(|cidr| cidr.network().into())
+            .collect();
+        for net in own.iter().filter(|net| !present.contains(&(**net, index))) {
+            self.set_address(index, *net).await?;
+        }
+        for (net, _) in present.iter().filter(|(_, device)| *device == index) {
+            if net.prefix_len() == net.max_prefix_len() && !own.contains(net) {
+                self.delete_address(index, *net).await?;
             }
         }
         Ok(index)
@@ -139,32 +233,87 @@ impl Netlink {
             .destination_prefix(net.addr(), net.prefix_len())?
             .gateway(via.gateway())?
             .protocol(PROTOCOL.into());
+        if matches!(via, Via::Tunnel { .. }) {
+            self.set_peer(via, device).await?;
+            route = route.output_interface(device).onlink();
+        }
+        Ok(self.0.route().add(route.build()).execute().await?)
+    }
+
+    /// Sets the tunnel's neighbour and forwarding entries for a node.
+    async fn set_peer(&self, via: &Via, device: u32) -> Result<()> {
         if let Via::Tunnel { gateway, mac, remote } = via {
             let neighbour = self.0.neighbours().add(device, *gateway).link_layer_address(mac);
             neighbour.replace().execute().await?;
             let forwarding = self.0.neighbours().add_bridge(device, mac).destination(*remote);
             forwarding.flags(NeighbourFlags::Own).replace().execute().await?;
-            route = route.output_interface(device).onlink();
         }
-        Ok(self.0.route().add(route.build()).replace().execute().await?)
+        Ok(())
+    }
+
+    /// Deletes the entries of `old` that `desired` does not use, or a Node could add any number by changing its address.
+    async fn forget_peer(&self, old: &Via, desired: &Desired, device: u32) {
+        let Via::Tunnel { gateway, mac, remote } = old else {
+            return;
+        };
+        let neighbours = self.0.neighbours();
+        let has_mac = |via: &Via| matches!(via, Via::Tunnel { mac: used, .. } if used == mac);
+        let mut unused = Vec::new();
+        if !desired.routes.values().any(|via| via.gateway() == *gateway) {
+            unused.push(neighbours.add(device, *gateway));
+        }
+        if !desired.routes.values().any(has_mac) {
+            let forwarding = neighbours.add_bridge(device, mac).destination(*remote);
+            unused.push(forwarding.flags(NeighbourFlags::Own));
+        }
+        for mut entry in unused {
+            // It is gone already if the device was deleted.
+            _ = neighbours.del(entry.message_mut().clone()).execute().await;
+        }
     }
 
     /// Deletes our routes unless `keep` accepts their destination and gateway. Returns the remaining destinations.
     pub async fn retain_routes(&self, keep: impl Fn(IpNet, IpAddr) -> bool) -> Result<BTreeSet<IpNet>> {
         let mut kept = BTreeSet::new();
         for route in routes::with_protocol(&self.0, PROTOCOL).await? {
-            match routes::destination_and_gateway(&route) {
-                Some((net, gateway)) if keep(net, gateway) => _ = kept.insert(net),
-                _ => self
-                    .0
-                    .route()
-                    .del(route)
-                    .execute()
-                    .await
-                    .context("cannot delete a route")?,
+            let (destination, gateway) = (routes::destination(&route), routes::gateway(&route));
+            if destination
+                .zip(gateway)
+                .is_some_and(|(net, gateway)| keep(net, gateway))
+            {
+                kept.extend(destination);
+                continue;
+            }
+            let deleted = self.0.route().del(route).execute().await;
+            deleted.context("cannot delete a route")?;
+            // Only a route that replaced its own network's has its gateway inside its destination.
+            if let Some((net, gateway)) = destination.zip(gateway)
+                && net.contains(&gateway)
+                && gateway != net.network()
+            {
+                self.restore_connected_route(net).await?;
             }
         }
         Ok(kept)
+    }
+
+    /// Releases up to 0.2.0 replaced the route of a host network that was equal to a pod range.
+    async fn restore_connected_route(&self, network: IpNet) -> Result<()> {
+        let (bridge, present) = (self.index(BRIDGE).await?, interfaces::addresses(&self.0).await?);
+        let is_connected = |(net, index): &(IpNet, u32)| net.trunc() == network && Some(*index) != bridge;
+        let Some((net, index)) = present.into_iter().find(is_connected) else {
+            return Ok(());
+        };
+        let route = RouteMessageBuilder::<IpAddr>::new()
+            .destination_prefix(network.addr(), network.prefix_len())?
+            .pref_source(net.addr())?
+            .output_interface(index)
+            .protocol(RouteProtocol::Kernel)
+            .scope(RouteScope::Link);
+        match self.0.route().add(route.build()).execute().await {
+            Err(rtnetlink::Error::NetlinkError(error)) if error.raw_code() == -nix::libc::EEXIST => Ok(()),
+            outcome => outcome.with_context(|| format!("cannot restore the route to {network}")),
+        }
     }
 }
 

@@ -34,26 +34,38 @@ pub struct Member {
 impl Member {
     /// Keeps the pod CIDRs in the families of `cluster_cidrs`. `None` while the node has none, or no address.
     pub fn new(node: &Node, cluster_cidrs: &[IpNet]) -> Option<Self> {
-        let spec = node.spec.as_ref()?;
-        let cidrs = spec.pod_cidrs.as_deref().unwrap_or(spec.pod_cidr.as_slice());
-        let cidrs = cidrs.iter().filter_map(|cidr| cidr.parse::<IpNet>().ok());
+        Self::claimed(node, cluster_cidrs)
+            .filter(|member| !member.pod_cidrs.is_empty() && !member.addresses.is_empty())
+    }
+
+    /// What the Node says, unchecked and possibly incomplete.
+    pub(crate) fn claimed(node: &Node, cluster_cidrs: &[IpNet]) -> Option<Self> {
+        let cidrs = node
+            .spec
+            .iter()
+            .flat_map(|spec| spec.pod_cidrs.as_deref().unwrap_or(spec.pod_cidr.as_slice()));
+        let cidrs = cidrs.filter_map(|cidr| cidr.parse::<IpNet>().ok());
         let enabled = |cidr: &IpNet| {
             cluster_cidrs
                 .iter()
                 .any(|all| same_family(all.addr(), cidr.addr()))
         };
-        let first = |is_ipv6| internal_ips(node).find(|ip| ip.is_ipv6() == is_ipv6);
-        let member = Self {
+        Some(Self {
             name: node.metadata.name.clone()?,
             pod_cidrs: cidrs.filter(enabled).map(|cidr| cidr.trunc()).collect(),
-            addresses: [false, true].into_iter().filter_map(first).collect(),
-        };
-        (!member.pod_cidrs.is_empty() && !member.addresses.is_empty()).then_some(member)
+            addresses: primary_ips(node),
+        })
     }
 
     fn address_like(&self, other: IpAddr) -> Option<IpAddr> {
         self.addresses.iter().copied().find(|ip| same_family(*ip, other))
     }
+}
+
+/// The first InternalIP of each family, IPv4 first.
+pub(crate) fn primary_ips(node: &Node) -> Vec<IpAddr> {
+    let first = |is_ipv6| internal_ips(node).find(|ip| ip.is_ipv6() == is_ipv6);
+    [false, true].into_iter().filter_map(first).collect()
 }
 
 /// The InternalIP addresses of a Node.
@@ -166,7 +178,7 @@ fn tunnel_to(cidr: IpNet, remote: IpAddr) -> Via {
 }
 
 /// A locally administered MAC: the IPv4 address itself, or 40 bits of the FNV-1a hash of the IPv6 address.
-fn mac(address: IpAddr) -> [u8; 6] {
+pub(crate) fn mac(address: IpAddr) -> [u8; 6] {
     match address {
         IpAddr::V4(address) => {
             let [a, b, c, d] = address.octets();

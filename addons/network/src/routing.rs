@@ -1,18 +1,23 @@
-//! Keeps routes, masquerading and the CNI configuration in line with the Nodes.
+//! Keeps routes, masquerading, the bridge's address and the CNI configuration in line with the Nodes.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use k8s_openapi::api::core::v1::Node;
-use keelson_client::Informer;
+use keelson_base::health::Condition;
+use keelson_client::{EventType, Informer, Recorder};
 use keelson_hostnet::monitor::Monitor;
 use keelson_hostnet::nft::Family;
 use tokio::sync::Notify;
 
 use crate::flags::Flags;
+use crate::host::{Host, bridge_address};
+use crate::members::{Checker, Members};
 use crate::netlink::Netlink;
 use crate::plan::{self, Desired, Member};
+use crate::problem::{Fault, Problem};
 use crate::table::Table;
 use crate::{cni, render, wake};
 
@@ -20,79 +25,184 @@ const RETRY: Duration = Duration::from_secs(2);
 /// Minimum time between passes. Every pod start causes a burst of link notifications.
 const PAUSE: Duration = Duration::from_millis(200);
 
-struct Router<'a> {
+/// The pod network of one node.
+pub struct Router<'a> {
     flags: &'a Flags,
+    name: &'a str,
+    nodes: &'a Informer<Node>,
+    recorder: Recorder,
     netlink: Netlink,
     /// Indexed by whether the family is IPv6.
     masquerade: [Table; 2],
+    members: Members,
     applied: Option<Desired>,
-    conf: String,
+    reported: BTreeSet<Problem>,
 }
 
-/// Reconciles after every change of the Nodes or the kernel's state.
-pub async fn run(flags: &Flags, name: &str, nodes: &Informer<Node>) -> Result<()> {
-    let (rules, routes) = (Monitor::nftables()?, Monitor::routes()?);
-    let changed = Arc::new(Notify::new());
-    wake::on_change(nodes, &changed);
-    let mut router = Router {
-        flags,
-        netlink: Netlink::connect()?,
-        masquerade: [Family::Ip, Family::Ip6].map(|family| Table::new(family, render::TABLE, "postrouting")),
-        applied: None,
-        conf: String::new(),
-    };
-    nodes.synced().await;
-    loop {
-        let members: Vec<_> = nodes
-            .list()
-            .iter()
-            .filter_map(|node| Member::new(node, &flags.cluster_cidr))
-            .collect();
-        let Some(own) = members.iter().find(|member| member.name == name) else {
-            tracing::info!(
-                node = name,
-                "waiting for an InternalIP and a pod CIDR in a family of --cluster-cidr"
-            );
-            changed.notified().await;
-            continue;
-        };
-        if let Err(error) = router.reconcile(own, &members).await {
-            tracing::warn!("cannot set up the pod network; retrying: {error:#}");
-            tokio::time::sleep(RETRY).await;
-            continue;
-        }
-        tokio::time::sleep(PAUSE).await;
-        tokio::select! {
-            () = changed.notified() => {}
-            () = rules.changed() => {}
-            () = routes.changed() => {}
+impl<'a> Router<'a> {
+    pub fn new(
+        flags: &'a Flags,
+        name: &'a str,
+        nodes: &'a Informer<Node>,
+        recorder: Recorder,
+    ) -> Result<Self> {
+        Ok(Self {
+            flags,
+            name,
+            nodes,
+            recorder,
+            netlink: Netlink::connect()?,
+            masquerade: [Family::Ip, Family::Ip6]
+                .map(|family| Table::new(family, render::TABLE, "postrouting")),
+            members: Members::default(),
+            applied: None,
+            reported: BTreeSet::new(),
+        })
+    }
+
+    /// Reconciles after every change of the Nodes or the kernel's state, and whenever `changed` is notified.
+    pub async fn run(mut self, changed: &Arc<Notify>, ready: &Condition) -> Result<()> {
+        let (rules, routes) = (Monitor::nftables()?, Monitor::routes()?);
+        wake::on_change(self.nodes, changed);
+        self.nodes.synced().await;
+        let mut last_error = None;
+        loop {
+            let error = self.reconcile().await.err().map(|error| format!("{error:#}"));
+            self.report();
+            if let Some(error) = error.as_ref().filter(|_| error != last_error) {
+                tracing::warn!("cannot set up the pod network; retrying: {error}");
+            }
+            let problem = self.reported.iter().find(|problem| problem.breaks(self.name));
+            match problem.map(Problem::to_string).or_else(|| error.clone()) {
+                Some(reason) => ready.fail(reason),
+                None => ready.pass(),
+            }
+            last_error = error;
+            if self.applied.is_some() || last_error.is_none() {
+                tokio::time::sleep(PAUSE).await;
+            }
+            tokio::select! {
+                () = changed.notified() => {}
+                () = rules.changed(), if last_error.is_none() => {}
+                () = routes.changed(), if last_error.is_none() => {}
+                () = tokio::time::sleep(RETRY), if last_error.is_some() => {}
+            }
         }
     }
-}
 
-impl Router<'_> {
-    async fn reconcile(&mut self, own: &Member, members: &[Member]) -> Result<()> {
+    async fn reconcile(&mut self) -> Result<()> {
+        let mut host = self.netlink.host().await?;
+        host.configured = cni::configured_ranges(&self.flags.cni_conf_dir);
+        let checker = Checker {
+            own: self.name,
+            cluster_cidrs: &self.flags.cluster_cidr,
+            host: &host,
+        };
+        self.members = checker.check(&self.nodes.list(), &self.members);
+        let claimed = self.nodes.get("", self.name);
+        let claimed = claimed.and_then(|node| Member::new(&node, &self.flags.cluster_cidr));
+        let Some((claimed, own)) = claimed.zip(self.members.get(self.name).cloned()) else {
+            bail!(
+                "waiting for Node {} to have an InternalIP and a pod range in a family of --cluster-cidr; check \
+                 the kubelet and kube-controller-manager",
+                self.name
+            );
+        };
+        // Before the bridge loses its address, so that no new pod sets it again.
+        let is_refused = own.pod_cidrs.len() < claimed.pod_cidrs.len();
+        if is_refused {
+            cni::remove_conf(&self.flags.cni_conf_dir)?;
+        }
+        self.renumber_bridge(&own, &host).await?;
         let links = self.netlink.links_of(&own.addresses).await?;
-        let desired = plan::plan(own, members, &links, self.flags.backend)
-            .with_context(|| format!("no interface has the node's address {:?}", own.addresses))?;
+        let mut desired = plan::plan(&own, &self.members.all, &links, self.flags.backend).with_context(|| {
+            format!(
+                "no interface has the node's address {:?}; restore the address or change the kubelet's --node-ip",
+                own.addresses
+            )
+        })?;
+        self.yield_to_foreign_routes(&mut desired, &host);
         for cidr in &desired.pod_cidrs {
             let table = &mut self.masquerade[usize::from(cidr.addr().is_ipv6())];
             table
                 .ensure(&render::masquerade(*cidr, &self.flags.cluster_cidr))
                 .await?;
         }
-        let applied = self.applied.take();
-        self.netlink.apply(&desired, applied.as_ref()).await?;
-        // Written last, because it makes the node Ready, and only on change, because service meshes add plugins to it.
-        let conf = render::cni_conf(&desired);
-        if conf != self.conf {
-            cni::write_conf(&self.flags.cni_conf_dir, &conf)?;
-            self.conf = conf;
+        let device = self.netlink.apply_tunnel(&desired).await?;
+        let routed = self
+            .netlink
+            .apply_routes(&desired, self.applied.as_ref(), device)
+            .await;
+        // Written last, because it makes the node Ready. One Node whose route fails must not prevent that.
+        if !is_refused {
+            cni::update_conf(&self.flags.cni_conf_dir, &render::cni_conf(&desired))?;
         }
-        if applied.as_ref() != Some(&desired) {
+        if self.applied.as_ref() != Some(&desired) && !is_refused {
             tracing::info!(pod_cidrs = ?desired.pod_cidrs, routes = desired.routes.len(), "the pod network is set up");
         }
         self.applied = Some(desired);
+        routed
+    }
+
+    /// The bridge plugin refuses to attach pods while the bridge has the address of another range.
+    async fn renumber_bridge(&mut self, own: &Member, host: &Host) -> Result<()> {
+        let wanted: Vec<_> = own.pod_cidrs.iter().copied().map(bridge_address).collect();
+        let stale = host.stale_bridge_addresses(&own.pod_cidrs, &self.flags.cluster_cidr);
+        for old in &stale {
+            let new = wanted
+                .iter()
+                .find(|new| new.addr().is_ipv6() == old.addr().is_ipv6());
+            self.netlink.replace_bridge_address(*old, new.copied()).await?;
+            let message = format!(
+                "Pod range {} is no longer in use; its pods must be recreated",
+                old.trunc()
+            );
+            self.warn(self.name, "PodCIDRChanged", message);
+        }
+        let is_numbered = host
+            .bridge
+            .iter()
+            .any(|net| net.addr().is_ipv4() && wanted.contains(net));
+        if !is_numbered && wanted.iter().any(|net| net.addr().is_ipv4()) {
+            let foreign = host
+                .bridge
+                .iter()
+                .filter(|net| net.addr().is_ipv4() && !stale.contains(net));
+            let problems = foreign.map(|net| Problem::new(self.name, Fault::ForeignBridgeAddress(*net)));
+            self.members.problems.extend(problems);
+        }
         Ok(())
+    }
+
+    /// Leaves out the ranges that another program routes. That is a problem unless its route leads to their node.
+    fn yield_to_foreign_routes(&mut self, desired: &mut Desired, host: &Host) {
+        for member in &self.members.all {
+            for range in &member.pod_cidrs {
+                let Some(gateway) = host.foreign_route(*range) else {
+                    continue;
+                };
+                desired.routes.remove(range);
+                if gateway.is_none_or(|gateway| !member.addresses.contains(&gateway)) {
+                    let problem = Problem::new(&member.name, Fault::ForeignRoute(*range));
+                    self.members.problems.push(problem);
+                }
+            }
+        }
+    }
+
+    /// Reports each problem once while it lasts.
+    fn report(&mut self) {
+        let present: BTreeSet<_> = self.members.problems.iter().cloned().collect();
+        for Problem { node, fault } in present.difference(&self.reported) {
+            self.warn(node, fault.reason(), format!("On node {}: {fault}", self.name));
+        }
+        self.reported = present;
+    }
+
+    fn warn(&self, node: &str, reason: &str, message: String) {
+        tracing::warn!(node, reason, "{message}");
+        if let Some(node) = self.nodes.get("", node) {
+            self.recorder.event(&*node, EventType::Warning, reason, message);
+        }
     }
 }

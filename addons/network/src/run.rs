@@ -1,36 +1,54 @@
 //! Starts the reconcile loops, and stops them when another pod network takes over.
 
+use std::sync::Arc;
+
 use anyhow::{Context, Result};
-use k8s_openapi::api::core::v1::{Node, NodeSpec, NodeStatus};
+use k8s_openapi::api::core::v1::{Node, NodeAddress, NodeSpec, NodeStatus};
 use keelson_base::Shutdown;
+use keelson_client::Recorder;
 use keelson_client::informer::informer_trimmed;
 use keelson_hostnet::loopback;
 use kube::Api;
 use kube::runtime::watcher;
 use tokio::sync::Notify;
 
-use crate::flags::Flags;
+use crate::flags::{CommandLine, Flags, HEALTH_PORT};
 use crate::policy::Enforcer;
-use crate::{cleanup, cni, forwarding, routing, sysctl};
+use crate::readiness::Readiness;
+use crate::routing::Router;
+use crate::{cleanup, forwarding, plan, sysctl, takeover};
+
+/// [`run_command`] with the default health port.
+pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
+    let health_port = HEALTH_PORT;
+    run_command(CommandLine { flags, health_port }, shutdown).await
+}
 
 /// Runs until shutdown; with `--cleanup`, once.
-pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
+pub async fn run_command(command: CommandLine, shutdown: Shutdown) -> Result<()> {
+    let flags = &command.flags;
     if flags.cleanup {
         return cleanup::cleanup(&flags.cni_conf_dir, &flags.cni_state_dir).await;
     }
     // Also after a withdrawal, because `portmap` never resets `route_localnet`.
     tokio::spawn(loopback::guard());
+    let ready = Readiness::serve(command.health_port, &shutdown).await;
+    let changed = Arc::new(Notify::new());
     let file = tokio::select! {
         biased;
         () = shutdown.wait() => return Ok(()),
-        file = cni::superseded(&flags.cni_conf_dir) => file?,
-        outcome = serve(&flags) => return outcome,
+        file = takeover::superseded(flags, &changed, &ready.precedence) => file?,
+        outcome = serve(flags, &changed, &ready) => return outcome,
     };
     tracing::warn!(
         file,
         "another CNI configuration takes precedence: removing this network's routes and rules, including \
          NetworkPolicy enforcement. Recreate this node's pods to move them to the new network"
     );
+    ready.policy.pass();
+    ready.precedence.fail(format!(
+        "withdrawn: the CNI configuration {file} takes precedence; to return, remove it and restart keelson-network"
+    ));
     cleanup::withdraw(&flags.cni_conf_dir).await?;
     // Only a restart resumes, because the other network may remove its file briefly during an upgrade.
     keelson_base::notify::ready();
@@ -38,7 +56,7 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
     Ok(())
 }
 
-async fn serve(flags: &Flags) -> Result<()> {
+async fn serve(flags: &Flags, changed: &Arc<Notify>, ready: &Readiness) -> Result<()> {
     let host = || std::fs::read_to_string("/proc/sys/kernel/hostname").map(|h| h.trim().to_lowercase());
     let name = match flags.node_name.clone() {
         Some(name) => name,
@@ -49,13 +67,15 @@ async fn serve(flags: &Flags) -> Result<()> {
     let user_agent = concat!("keelson-network/", env!("CARGO_PKG_VERSION"));
     let client = keelson_client::connect(flags.kubeconfig.as_deref(), user_agent).await?;
     let nodes = informer_trimmed(Api::all(client.clone()), watcher::Config::default(), trim);
+    let recorder = Recorder::new(client.clone(), "keelson-network", Some(&name));
+    let router = Router::new(flags, &name, &nodes, recorder)?;
     keelson_base::notify::ready();
     let pods_may_start = Notify::new();
     let routing = async {
         pods_may_start.notified().await;
-        routing::run(flags, &name, &nodes).await
+        router.run(changed, &ready.routing).await
     };
-    let policy = enforcer.run(client, &nodes, &pods_may_start);
+    let policy = enforcer.run(client, &nodes, &pods_may_start, &ready.policy);
     tokio::try_join!(policy, routing, forwarding::run(&flags.cluster_cidr)).map(drop)
 }
 
@@ -63,15 +83,19 @@ async fn serve(flags: &Flags) -> Result<()> {
 fn trim(node: &mut Node) {
     node.metadata.annotations = None;
     node.metadata.labels = None;
+    node.metadata.finalizers = None;
     let spec = node.spec.take().unwrap_or_default();
     node.spec = Some(NodeSpec {
         pod_cidr: spec.pod_cidr,
         pod_cidrs: spec.pod_cidrs,
         ..NodeSpec::default()
     });
-    let addresses = node.status.take().and_then(|s| s.addresses);
+    let addresses = plan::primary_ips(node).into_iter().map(|ip| NodeAddress {
+        type_: "InternalIP".to_owned(),
+        address: ip.to_string(),
+    });
     node.status = Some(NodeStatus {
-        addresses,
+        addresses: Some(addresses.collect()),
         ..NodeStatus::default()
     });
 }

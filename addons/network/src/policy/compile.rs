@@ -33,6 +33,8 @@ pub struct Cluster {
     pub pods: Vec<Arc<Pod>>,
     pub namespaces: HashMap<String, Arc<Namespace>>,
     pub node_ips: Addresses,
+    /// By node name. A kubelet writes its pods' addresses, so only those in its own ranges count.
+    pub pod_ranges: HashMap<String, Vec<IpNet>>,
 }
 
 /// The other end of a connection.
@@ -114,15 +116,13 @@ fn endpoints<'a>(
     let (mut endpoints, mut local_pods) = (BTreeMap::new(), HashMap::new());
     for pod in pods {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-        let is_local = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()) == Some(node);
+        let pod_node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref());
+        let is_local = pod_node == Some(node);
         if is_local {
             local_pods.insert((namespace, pod.metadata.name.as_ref()), pod);
         }
-        let ips = pod
-            .status
-            .iter()
-            .flat_map(|status| status.pod_ips.iter().flatten());
-        for ip in ips.filter_map(|ip| ip.ip.parse().ok()) {
+        let ranges = pod_node.and_then(|name| cluster.pod_ranges.get(name));
+        for ip in status_ips(pod, ranges.map_or(&[], Vec::as_slice)) {
             endpoints.insert(
                 ip,
                 Endpoint {
@@ -163,6 +163,15 @@ fn endpoints<'a>(
         }
     }
     endpoints
+}
+
+fn status_ips(pod: &Pod, ranges: &[IpNet]) -> impl Iterator<Item = IpAddr> {
+    let ips = pod
+        .status
+        .iter()
+        .flat_map(|status| status.pod_ips.iter().flatten());
+    ips.filter_map(|ip| ip.ip.parse().ok())
+        .filter(|ip: &IpAddr| ranges.iter().any(|range| range.contains(ip)))
 }
 
 impl Compiler<'_> {

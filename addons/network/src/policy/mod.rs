@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use k8s_openapi::api::core::v1::Node;
+use keelson_base::health::Condition;
 use keelson_client::Informer;
 use keelson_hostnet::monitor::Monitor;
 use keelson_hostnet::nft::{self, Family};
@@ -22,6 +23,8 @@ use tokio::sync::Notify;
 
 use crate::directory_watch::DirectoryWatch;
 use crate::flags::Flags;
+use crate::host::Host;
+use crate::members::{Checker, Members};
 use crate::table::Table;
 use compile::{Cluster, compile};
 use watches::{State, Watches};
@@ -60,18 +63,37 @@ impl<'a> Enforcer<'a> {
     }
 
     /// Follows the cluster's policies, and notifies `safe` once pods may start.
-    pub async fn run(mut self, client: Client, nodes: &Informer<Node>, safe: &Notify) -> Result<()> {
+    pub async fn run(
+        mut self,
+        client: Client,
+        nodes: &Informer<Node>,
+        safe: &Notify,
+        ready: &Condition,
+    ) -> Result<()> {
         if !self.flags.network_policy {
             safe.notify_one();
             return Ok(());
         }
         let (rules, watches) = (Monitor::nftables()?, Watches::start(client, nodes));
+        let checker = Checker {
+            own: self.node,
+            cluster_cidrs: &self.flags.cluster_cidr,
+            host: &Host::default(),
+        };
+        let mut members = Members::default();
         loop {
-            let state = watches.state();
+            members = checker.check(&nodes.list(), &members);
+            let state = watches.state(&members);
             if let Err(error) = self.reconcile(&state).await {
                 tracing::error!("cannot apply network policies; retrying: {error:#}");
+                ready.fail(format!("cannot apply network policies: {error:#}"));
                 tokio::time::sleep(RETRY).await;
                 continue;
+            }
+            match state {
+                State::Forbidden => ready
+                    .fail("not allowed to read NetworkPolicies, Pods and Namespaces; run kubeadm upgrade"),
+                _ => ready.pass(),
             }
             if self.is_active || !matches!(state, State::Unknown) {
                 safe.notify_one();

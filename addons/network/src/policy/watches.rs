@@ -14,7 +14,8 @@ use kube::{Api, Client, ResourceExt};
 use tokio::sync::Notify;
 
 use super::compile::{Cluster, MIRROR_ANNOTATION};
-use crate::{plan, wake};
+use crate::members::Members;
+use crate::wake;
 
 const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(5);
@@ -98,7 +99,7 @@ impl Watches {
         informer
     }
 
-    pub fn state(&self) -> State {
+    pub fn state(&self, members: &Members) -> State {
         match (self.policies.get().map(Informer::list), self.workloads.get()) {
             (None, _) if self.is_forbidden.load(Ordering::Relaxed) => State::Forbidden,
             (None, _) => State::Unknown,
@@ -112,11 +113,15 @@ impl Watches {
                     .into_iter()
                     .map(|ns| (ns.name_any(), ns))
                     .collect(),
-                node_ips: self
-                    .nodes
-                    .list()
+                node_ips: members
+                    .all
                     .iter()
-                    .flat_map(|node| plan::internal_ips(node))
+                    .flat_map(|member| member.addresses.clone())
+                    .collect(),
+                pod_ranges: members
+                    .all
+                    .iter()
+                    .map(|member| (member.name.clone(), member.pod_cidrs.clone()))
                     .collect(),
             }),
         }

@@ -1,7 +1,7 @@
-//! A minimal API server: list and watch over HTTP/1.1, with the name as the only selector.
+//! A minimal API server: list and watch over HTTP/1.1, with the name as the only selector. It records what is posted.
 
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 
@@ -17,6 +17,7 @@ pub struct Api {
     pub failing: Mutex<Option<(&'static str, u16)>>,
     /// The resources that a client has listed and then watched.
     pub watched: Mutex<Vec<String>>,
+    posted: Mutex<Vec<Value>>,
 }
 
 impl Api {
@@ -26,6 +27,14 @@ impl Api {
 
     pub fn delete(&self, resource: &'static str, object: Value) {
         self.append(resource, "DELETED", object);
+    }
+
+    /// Whether an Event with this reason was posted about the object with this name.
+    pub fn has_event(&self, name: &str, reason: &str) -> bool {
+        let posted = self.posted.lock();
+        posted
+            .iter()
+            .any(|event| event["involvedObject"]["name"] == name && event["reason"] == reason)
     }
 
     fn append(&self, resource: &'static str, kind: &str, mut object: Value) {
@@ -45,8 +54,18 @@ impl Api {
     }
 
     fn respond(&self, mut stream: &TcpStream) -> Option<()> {
-        let lines = BufReader::new(stream).lines().map_while(Result::ok);
+        let mut reader = BufReader::new(stream);
+        let lines = reader.by_ref().lines().map_while(Result::ok);
         let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+        if head.first()?.starts_with("POST") {
+            let object: Value = serde_json::Deserializer::from_reader(reader)
+                .into_iter()
+                .next()?
+                .ok()?;
+            self.posted.lock().push(object.clone());
+            let response = format!("HTTP/1.1 201 \r\nconnection: close\r\n\r\n{object}");
+            return stream.write_all(response.as_bytes()).ok();
+        }
         let (path, query) = head.first()?.split(' ').nth(1)?.split_once('?')?;
         let resource = path.rsplit('/').next()?;
         let parameter = |prefix| query.split('&').find_map(|pair| pair.strip_prefix(prefix));

@@ -163,7 +163,8 @@ impl Node {
             format!("10.244.{}.0/24", self.number),
             format!("fd00:244:0:{}::/64", self.number),
         ];
-        json!({"metadata": {"name": self.name()}, "spec": {"podCIDRs": cidrs}, "status": {"addresses": addresses}})
+        let metadata = json!({"name": self.name(), "creationTimestamp": "2026-01-01T00:00:00Z"});
+        json!({"metadata": metadata, "spec": {"podCIDRs": cidrs}, "status": {"addresses": addresses}})
     }
 
     pub fn write(&self, name: &str, content: &Value) {
@@ -204,6 +205,26 @@ impl Node {
             ],
             flags,
         )
+    }
+
+    /// keelson-network's answer about the pod network: `ok`, or the reason why not.
+    pub fn readiness(&self) -> String {
+        let response = self
+            .netns
+            .get(([127, 0, 0, 1], 10265).into(), "/readyz/pod-network");
+        response.map(|(_, body)| body).unwrap_or_default()
+    }
+
+    #[track_caller]
+    pub fn wait_unready(&self, reason: &str) {
+        eventually(reason, || {
+            let found = self.readiness();
+            if found.contains(reason) {
+                reason.to_owned()
+            } else {
+                found
+            }
+        });
     }
 
     pub fn proxy(&self, flags: &[&str]) -> Process {

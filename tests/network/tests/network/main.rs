@@ -5,6 +5,9 @@
 
 mod api;
 mod bed;
+mod false_nodes;
+mod host_conflicts;
+mod listeners;
 mod load_balancer;
 mod loopback;
 mod model;

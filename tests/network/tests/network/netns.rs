@@ -1,7 +1,8 @@
 //! Anonymous network namespaces, which disappear with the test process, and TCP and UDP probes from them.
 
 use std::fs::File;
-use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
+use std::io::{Read, Write};
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::AsRawFd;
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -62,6 +63,19 @@ impl Netns {
                 _ = udp.send_to(&port.to_be_bytes(), client);
             }
         });
+    }
+
+    /// The status and body of an HTTP response.
+    pub fn get(&self, address: SocketAddr, path: &str) -> Option<(u16, String)> {
+        let mut stream = self.enter(|| TcpStream::connect(address)).ok()?;
+        stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+        stream
+            .write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())
+            .ok()?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response).ok()?;
+        let (head, body) = response.split_once("\r\n\r\n")?;
+        Some((head.split(' ').nth(1)?.parse().ok()?, body.to_owned()))
     }
 
     /// A non-blocking UDP socket with a fresh source port.

@@ -1,0 +1,141 @@
+//! Detects that the container runtime has changed to another pod network.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Result;
+use keelson_base::health::Condition;
+use serde_json::Value;
+use tokio::sync::Notify;
+
+use crate::cni::{file_names, items};
+use crate::directory_watch::DirectoryWatch;
+use crate::flags::Flags;
+use crate::render::{CONF_FILE, NETWORK};
+
+const CONTAINERD_CONFIG: &str = "/etc/containerd/config.toml";
+/// Where runtimes look for plugins unless they are told otherwise.
+const DEFAULT_PLUGIN_DIRS: [&str; 3] = ["/opt/cni/bin", "/usr/lib/cni", "/usr/libexec/cni"];
+/// How often a missing plugin is looked for. Its directory may not exist yet, so it cannot be watched.
+const PLUGIN_RETRY: Duration = Duration::from_secs(1);
+
+/// Waits until the runtime can use another pod network, and returns the name of its file. Notifies `changed` of every
+/// change in the configuration directory.
+///
+/// While the other network's plugin is missing, no pod can move to it. Ours then stays for the running pods.
+pub async fn superseded(flags: &Flags, changed: &Notify, ready: &Condition) -> Result<String> {
+    let (dir, watch) = (&flags.cni_conf_dir, DirectoryWatch::new()?);
+    let mut last_problem = None;
+    loop {
+        watch.follow(dir)?;
+        let read = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap_or_default();
+        let first = file_names(dir)
+            .into_iter()
+            .filter(|name| supersedes(name, &read(name)))
+            .min();
+        let mut problem = None;
+        if let Some(name) = first {
+            let conf = serde_json::from_str(&read(&name)).unwrap_or_default();
+            let dirs = plugin_dirs(&std::fs::read_to_string(CONTAINERD_CONFIG).unwrap_or_default());
+            let Some(plugin) =
+                missing_plugin(&conf, &dirs).filter(|_| !has_pods(&conf, &flags.cni_state_dir))
+            else {
+                return Ok(name);
+            };
+            problem = Some(format!(
+                "new pods cannot start: {name} takes precedence, but its plugin {plugin:?} is not in {dirs:?}, \
+                 where the runtime looks; link the plugin there or remove the file"
+            ));
+        }
+        if problem != last_problem {
+            problem.iter().for_each(|problem| tracing::warn!("{problem}"));
+            problem
+                .as_ref()
+                .map_or_else(|| ready.pass(), |problem| ready.fail(problem));
+            last_problem = problem;
+        }
+        tokio::select! {
+            outcome = watch.changed() => {
+                outcome?;
+                changed.notify_one();
+            }
+            () = tokio::time::sleep(PLUGIN_RETRY), if last_problem.is_some() => {}
+        }
+    }
+}
+
+/// Runtimes use the first file by name. Multus and chained copies of our configuration still depend on us.
+fn supersedes(name: &str, text: &str) -> bool {
+    let is_conf = [".conf", ".conflist", ".json"]
+        .iter()
+        .any(|suffix| name.ends_with(suffix));
+    let is_other = serde_json::from_str::<Value>(text).is_ok_and(|conf| conf["name"] != NETWORK);
+    is_conf && name < CONF_FILE && is_other && !text.contains("\"multus")
+}
+
+/// The directories that `bin_dir` or `bin_dirs` name in containerd's configuration, or else the usual ones.
+fn plugin_dirs(config: &str) -> Vec<PathBuf> {
+    let settings = config
+        .lines()
+        .filter(|line| line.trim_start().starts_with("bin_dir"));
+    let words = settings.flat_map(|line| line.split('#').next().unwrap_or(line).split(['"', '\'']));
+    let named: Vec<_> = words
+        .filter(|word| word.starts_with('/'))
+        .map(PathBuf::from)
+        .collect();
+    if named.is_empty() {
+        return DEFAULT_PLUGIN_DIRS.map(PathBuf::from).into();
+    }
+    named
+}
+
+fn missing_plugin<'a>(conf: &'a Value, dirs: &[PathBuf]) -> Option<&'a str> {
+    let plugins = items(&conf["plugins"]).iter().chain([conf]);
+    plugins
+        .filter_map(|plugin| plugin["type"].as_str())
+        .find(|plugin| !dirs.iter().any(|dir| dir.join(plugin).exists()))
+}
+
+/// A cached result proves that the runtime has found the plugins, wherever they are.
+fn has_pods(conf: &Value, state_dir: &Path) -> bool {
+    let prefix = format!("{}-", conf["name"].as_str().unwrap_or_default());
+    let results = file_names(&state_dir.join("results"));
+    results.iter().any(|name| name.starts_with(&prefix))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_independent_network_that_sorts_first_supersedes_ours() {
+        for (name, text, expected) in [
+            ("05-cilium.conflist", r#"{"name": "cilium"}"#, true),
+            ("10-flannel.conflist", r#"{"name": "cbr0"}"#, true),
+            ("10-flannel.conflist.bak", r#"{"name": "cbr0"}"#, false),
+            ("10-calico.conflist", "", false),
+            ("87-podman.conflist", r#"{"name": "podman"}"#, false),
+            ("00-multus.conf", r#"{"type": "multus-shim"}"#, false),
+            ("02-mesh.conflist", r#"{"name": "keelson"}"#, false),
+        ] {
+            assert_eq!(supersedes(name, text), expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn reads_plugin_directories_from_containerds_configuration() {
+        for (config, expected) in [
+            (
+                "  bin_dir = \"/usr/lib/cni\" # \"/old\"\nconf_dir = \"/etc\"",
+                &["/usr/lib/cni"][..],
+            ),
+            ("bin_dir = ''\nbin_dirs = ['/a', '/b']", &["/a", "/b"]),
+            ("# bin_dir = \"/a\"", &DEFAULT_PLUGIN_DIRS),
+        ] {
+            assert_eq!(
+                plugin_dirs(config),
+                Vec::from_iter(expected.iter().map(PathBuf::from))
+            );
+        }
+    }
+}
