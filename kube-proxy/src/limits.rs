@@ -6,7 +6,7 @@ use std::time::Duration;
 pub const EVENTS_MAX: usize = 512;
 /// How long a failed transaction waits before the next.
 pub const RETRY: Duration = Duration::from_secs(1);
-/// Connections an HTTP server has at once.
+/// Connections of each health, metrics or health check node port. One source may hold half of them.
 pub const CONNECTIONS_MAX: usize = 32;
 /// Conntrack deletions per sync; the rest follow in the next one.
 pub const FLOWS_MAX: usize = 256;

@@ -1,6 +1,5 @@
 //! A small HTTP server for health and metrics: GET only, one answer per path.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -9,9 +8,8 @@ use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::Incoming;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo};
-use keelson_base::{Shutdown, accept};
+use keelson_base::Shutdown;
+use keelson_base::listener::{self, Connection, Policy};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::limits::CONNECTIONS_MAX;
@@ -68,25 +66,14 @@ pub async fn serve(
     let listener = TcpListener::bind(address)
         .await
         .with_context(|| format!("cannot listen on {address}"))?;
-    Ok(tokio::spawn(accept(
-        listener,
-        CONNECTIONS_MAX,
-        shutdown,
-        move |stream| connection(stream, handler.clone()),
-    )))
+    let serve = move |stream, connection| serve_connection(stream, connection, handler.clone());
+    let policy = Policy::new(CONNECTIONS_MAX);
+    Ok(tokio::spawn(listener::accept(listener, policy, shutdown, serve)))
 }
 
-async fn connection(stream: TcpStream, handler: Handler) {
-    let service = service_fn(|request: Request<Incoming>| {
-        let answer = handler(request.uri().path());
-        async move { Ok::<_, Infallible>(response(answer)) }
-    });
-    let served = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new())
-        .serve_connection(TokioIo::new(stream), service)
-        .await;
-    if let Err(error) = served {
-        tracing::debug!(%error, "connection ended");
-    }
+async fn serve_connection(stream: TcpStream, connection: Connection, handler: Handler) {
+    let respond = |request: Request<Incoming>| std::future::ready(response(handler(request.uri().path())));
+    connection.serve_http(stream, respond).await;
 }
 
 fn response(answer: Answer) -> Response<Full<Bytes>> {

@@ -12,12 +12,12 @@ use hickory_proto::rr::{RData, Record};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use crate::cache::Cache;
 use crate::config::Config;
-use crate::limits::{FORWARDED_MAX, RESOLVER_PENALTY, RESOLVER_TIMEOUT, RESOLVERS_MAX, TTL};
+use crate::limits::{RESOLVER_PENALTY, RESOLVER_TIMEOUT, RESOLVERS_MAX, TTL};
+use crate::shares::Shares;
 
 /// A configuration with what was learned under it. Queries in flight keep the old one, so they cannot fill the new cache.
 #[derive(Default)]
@@ -49,7 +49,7 @@ pub struct Forwarder {
     own: HashSet<IpAddr>,
     /// The modification time and nameservers of `path`.
     read: Mutex<(Option<SystemTime>, Vec<SocketAddr>)>,
-    permits: Semaphore,
+    shares: Shares,
     generation: Mutex<Arc<Generation>>,
 }
 
@@ -61,7 +61,7 @@ impl Forwarder {
             own,
             read: Mutex::default(),
             generation: Mutex::default(),
-            permits: Semaphore::new(FORWARDED_MAX),
+            shares: Shares::default(),
         }
     }
 
@@ -85,6 +85,11 @@ impl Forwarder {
 
     /// Resolves an encoded query and returns the encoded response.
     pub async fn ask(&self, query: &[u8], by_tcp: bool) -> Result<Vec<u8>> {
+        self.ask_for(Ipv4Addr::UNSPECIFIED.into(), query, by_tcp).await
+    }
+
+    /// Like [`Self::ask`], within the share of `client`.
+    pub(crate) async fn ask_for(&self, client: IpAddr, query: &[u8], by_tcp: bool) -> Result<Vec<u8>> {
         let generation = self.generation.lock().clone();
         if let Some(response) = generation.cache.lock().get(query, Instant::now()) {
             return Ok(response);
@@ -94,7 +99,7 @@ impl Forwarder {
         if let Some(records) = generation.config.host(question.name()) {
             return respond(&request, question, records);
         }
-        let Ok(_permit) = self.permits.try_acquire() else {
+        let Some(_permit) = self.shares.try_acquire(client.to_canonical()) else {
             return Err(Error::new(
                 ErrorKind::QuotaExceeded,
                 "too many queries are being forwarded",

@@ -2,16 +2,23 @@
 //!
 //! `zone` holds the records, `answer` resolves queries (pure), `server` and `forward` do the I/O, and `publish`
 //! maintains this node's EndpointSlice. Schema: Kubernetes DNS-Based Service Discovery 1.1.0.
+//! Modules are listed from the highest layer to the lowest.
+
+pub mod run;
+
+mod config_watch;
+
+pub mod server;
 
 pub mod answer;
+pub mod forward;
+
 mod cache;
 pub mod config;
-mod config_watch;
 pub mod flags;
-pub mod forward;
-pub mod limits;
 pub mod publish;
 mod reply;
-pub mod run;
-pub mod server;
+mod shares;
 pub mod zone;
+
+pub mod limits;

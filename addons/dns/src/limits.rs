@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 /// Queries being forwarded at once; more are answered SERVFAIL.
-pub const FORWARDED_MAX: usize = 256;
-/// TCP connections at once; more wait in the listen queue.
+pub const FORWARDED_MAX: usize = 512;
+/// The share of `FORWARDED_MAX` that one client address may take.
+pub(crate) const FORWARDED_PER_CLIENT_MAX: usize = 128;
+/// TCP connections at once. One source may hold half of them; beyond that, it loses its oldest.
 pub const CONNECTIONS_MAX: usize = 128;
 /// How long a TCP client may be silent.
 pub const IDLE: Duration = Duration::from_secs(10);

@@ -11,6 +11,7 @@ use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{DNSClass, Name, Record, RecordType};
 use ipnet::IpNet;
 use keelson_base::Shutdown;
+use keelson_base::listener::{self, Connection, Policy};
 use keelson_base::metrics::Registry;
 use parking_lot::RwLock;
 use prometheus_client::encoding::EncodeLabelSet;
@@ -18,7 +19,6 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use crate::answer::{Answer, Resolver};
@@ -98,7 +98,7 @@ impl Server {
                     response.insert_additionals(additionals);
                     response
                 }
-                Answer::Forward => match self.forwarder.ask(packet, by_tcp).await {
+                Answer::Forward => match self.forwarder.ask_for(client, packet, by_tcp).await {
                     Ok(answer) if answer.len() <= limit => {
                         self.count(by_tcp, ResponseCode::from_low(answer[3] & 0x0f));
                         return Some(answer);
@@ -107,7 +107,10 @@ impl Server {
                     Err(error) => self.failed(&request, &error),
                 },
                 Answer::ForwardAlias { answers, target } => {
-                    match self.follow(answers, target, question.query_type(), by_tcp).await {
+                    match self
+                        .follow(client, answers, target, question.query_type(), by_tcp)
+                        .await
+                    {
                         Ok(answers) => {
                             let mut response = reply::to(&request, ResponseCode::NoError);
                             response.insert_answers(answers);
@@ -157,6 +160,7 @@ impl Server {
     /// What a name outside the cluster has, behind the aliases that led there.
     async fn follow(
         &self,
+        client: IpAddr,
         mut answers: Vec<Record>,
         target: Name,
         kind: RecordType,
@@ -166,7 +170,7 @@ impl Server {
         query.metadata.recursion_desired = true;
         query.add_query(Query::query(target, kind));
         let query = query.to_vec().map_err(std::io::Error::other)?;
-        let answer = self.forwarder.ask(&query, by_tcp).await?;
+        let answer = self.forwarder.ask_for(client, &query, by_tcp).await?;
         let answer = Message::from_vec(&answer).map_err(std::io::Error::other)?;
         answers.extend(answer.answers);
         Ok(answers)
@@ -231,24 +235,17 @@ pub async fn udp(server: Arc<Server>, socket: UdpSocket, shutdown: Shutdown) {
 
 /// Serves TCP until shutdown.
 pub async fn tcp(server: Arc<Server>, listener: TcpListener, shutdown: Shutdown) {
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    loop {
-        let Ok(place) = places.clone().acquire_owned().await else {
-            return;
-        };
-        let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
-            () = shutdown.wait() => return,
-        };
-        let Ok((stream, client)) = accepted else { continue };
+    // Connections are never marked as busy. The pods of a node share one IPv6 /64 and so count as one source, and one
+    // of them must not be able to have the others refused.
+    let serve = |stream, admitted: Connection| {
         let server = server.clone();
-        tokio::spawn(async move {
-            let _place = place;
-            if let Err(error) = connection(&server, stream, client.ip()).await {
+        async move {
+            if let Err(error) = connection(&server, stream, admitted.peer().ip()).await {
                 tracing::trace!(%error, "TCP connection closed");
             }
-        });
-    }
+        }
+    };
+    listener::accept(listener, Policy::new(CONNECTIONS_MAX), shutdown, serve).await;
 }
 
 async fn connection(server: &Server, mut stream: TcpStream, client: IpAddr) -> Result<()> {
@@ -271,6 +268,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::limits::FORWARDED_MAX;
     use crate::zone::SliceFacts;
 
     fn server(endpoints: usize) -> Server {
@@ -358,6 +356,39 @@ mod tests {
             server.respond(&response, [10, 1, 1, 1].into(), false).await,
             None,
             "no question"
+        );
+    }
+
+    #[tokio::test]
+    async fn forwards_for_another_client_while_one_uses_its_whole_share() {
+        let (server, resolver) = (Arc::new(server(0)), UdpSocket::bind("127.0.0.1:0").await.unwrap());
+        let servers = format!("['{}']", resolver.local_addr().unwrap());
+        let config = crate::config::Config::parse(&[("upstreamNameservers".to_owned(), servers)].into());
+        server.forwarder.configure(config.unwrap());
+        let forward = |name: &'static str, client: &'static str| {
+            let server = server.clone();
+            tokio::spawn(async move { ask(&server, &query(name, None), client, false).await })
+        };
+        let mut buffer = [0; 512];
+        for _ in 0..FORWARDED_MAX {
+            // Each query is either refused or reaches the resolver, which does not respond.
+            tokio::select! {
+                _ = forward("slow.test.", "10.1.1.1") => {}
+                _ = resolver.recv(&mut buffer) => {}
+            }
+        }
+        let other = forward("other.test.", "10.1.1.2");
+        tokio::spawn(async move {
+            let (length, from) = resolver.recv_from(&mut buffer).await.unwrap();
+            let response = reply::to(
+                &Message::from_vec(&buffer[..length]).unwrap(),
+                ResponseCode::NXDomain,
+            );
+            resolver.send_to(&response.to_vec().unwrap(), from).await.unwrap();
+        });
+        assert_eq!(
+            other.await.unwrap().metadata.response_code,
+            ResponseCode::NXDomain
         );
     }
 }
