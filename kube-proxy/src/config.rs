@@ -6,44 +6,13 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail};
 use clap::Parser;
-use keelson_base::settings::{Setting, check_fields, describe_fields, valued};
+use keelson_base::settings::check_fields;
 use keelson_machinery::yaml;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::flags::{BIND, Flags, LOCAL, LOOPBACK, MODE_NAMES, MODES, OBSOLETE, OOM, RESYNC};
-
-const CLIENT: &str = "API requests always use JSON and are not rate limited";
-const LOGGING: &str = "logging is configured by -v and --logging-format";
-const WINDOWS: &str = "Windows is not supported";
-
-/// Fields without effect. The zero values that generated files contain cause no warning.
-const UNIMPLEMENTED: &[Setting] = &[
-    valued("bindAddressHardFail", BIND).harmless(&["true"]),
-    valued("clientConnection.acceptContentTypes", CLIENT),
-    valued("clientConnection.burst", CLIENT),
-    valued("clientConnection.contentType", CLIENT).harmless(&["application/json"]),
-    valued("clientConnection.qps", CLIENT),
-    valued("configSyncPeriod", RESYNC),
-    valued("detectLocal", LOCAL),
-    valued("enableProfiling", "profiling endpoints are not served"),
-    valued("featureGates", "this program has no switchable features"),
-    valued("iptables.localhostNodePorts", LOOPBACK),
-    valued("iptables.syncPeriod", RESYNC),
-    valued("ipvs", MODES),
-    valued("logging", LOGGING),
-    valued("nftables.syncPeriod", RESYNC),
-    valued("oomScoreAdj", OOM),
-    valued("portRange", OBSOLETE),
-    valued("showHiddenMetricsForVersion", "all metrics are always exposed"),
-    valued("windowsRunAsService", WINDOWS),
-    valued("winkernel", WINDOWS),
-];
-
-/// The section of `--help` about the file.
-pub(crate) fn help() -> String {
-    describe_fields("KubeProxyConfiguration", UNIMPLEMENTED)
-}
+use crate::flags::{Flags, MODE_NAMES};
+use crate::unimplemented::UNIMPLEMENTED;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]

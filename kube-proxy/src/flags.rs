@@ -7,10 +7,12 @@ use clap::{ArgAction, Parser};
 use ipnet::IpNet;
 use keelson_base::settings::{COMMON, Flag, Table, Unused, switch, valued};
 
+use crate::unimplemented::{BIND, LOCAL, LOOPBACK, MODES, OBSOLETE, OOM, RESYNC};
+
 /// Forwards traffic for Service addresses to their endpoints.
 #[derive(Parser, Clone, Debug)]
 #[command(name = "kube-proxy", version = keelson_base::version::FULL, args_override_self = true,
-          after_long_help = crate::config::help())]
+          after_long_help = crate::unimplemented::help())]
 pub struct Flags {
     /// The path to the configuration file.
     #[arg(long)]
@@ -118,14 +120,6 @@ impl Flags {
 /// Upstream flags that are not implemented.
 #[derive(Clone, Debug)]
 pub struct Unneeded;
-
-pub(crate) const MODES: &str = "only the nftables mode is implemented";
-pub(crate) const LOOPBACK: &str = "NodePorts are not served on loopback addresses";
-pub(crate) const RESYNC: &str = "rules are synced when the API or the kernel reports a change";
-pub(crate) const BIND: &str = "failing to bind the health or metrics port is always fatal";
-pub(crate) const OOM: &str = "set OOMScoreAdjust= in the systemd unit";
-pub(crate) const OBSOLETE: &str = "upstream does not use it either";
-pub(crate) const LOCAL: &str = "traffic from pods is recognized by CIDR only";
 
 impl Table for Unneeded {
     const FLAGS: &'static [&'static [Flag]] = &[

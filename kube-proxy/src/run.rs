@@ -5,6 +5,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result};
 use keelson_base::Shutdown;
 use keelson_base::metrics::Registry;
+use keelson_client::Recorder;
 use keelson_hostnet::loopback;
 use keelson_machinery::time::parse_std_duration;
 use tokio::sync::mpsc;
@@ -58,8 +59,9 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
 
     let (sender, receiver) = mpsc::channel(EVENTS_MAX);
     watch(&client, &name, &sender);
+    let recorder = Recorder::new(client, "kube-proxy", Some(&name));
     tokio::select! {
-        outcome = proxy.run(receiver, pause) => outcome,
+        outcome = proxy.run(receiver, pause, recorder) => outcome,
         () = shutdown.wait() => Ok(()),
     }
 }

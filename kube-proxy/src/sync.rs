@@ -5,8 +5,10 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::Result;
+use k8s_openapi::api::core::v1::ObjectReference;
 use keelson_base::Shutdown;
 use keelson_base::metrics::Registry;
+use keelson_client::{EventType, Recorder};
 use keelson_hostnet::monitor::Monitor;
 use keelson_hostnet::nft::{self, Sentinel};
 use prometheus_client::metrics::counter::Counter;
@@ -21,6 +23,7 @@ use crate::kernel::{self, Sysctl};
 use crate::limits::RETRY;
 use crate::model::{Entry, Family, NodeInfo, ServiceName};
 use crate::node_ports::NodePorts;
+use crate::precedence::Denied;
 use crate::render::{Dialect, TABLE};
 use crate::service_rules::Context;
 use crate::table::Table;
@@ -66,6 +69,10 @@ pub struct Proxy {
     model: BTreeMap<ServiceName, Entry>,
     /// Services that changed since the last successful sync, with their state at that time.
     changed: BTreeMap<ServiceName, Entry>,
+    /// As of the last successful sync.
+    denied: Denied,
+    /// For Events, of the Services that have external or load balancer addresses.
+    uids: BTreeMap<ServiceName, String>,
     /// UDP addresses whose conntrack entries still have to be checked.
     unchecked: Frontends,
     /// Set again after the first rules have made the kernel load conntrack.
@@ -109,6 +116,8 @@ impl Proxy {
             v6: Some(table(Family::V6, nft::Family::Ip6)),
             model: BTreeMap::new(),
             changed: BTreeMap::new(),
+            denied: Denied::default(),
+            uids: BTreeMap::new(),
             unchecked: Frontends::new(),
             sysctls: kernel::sysctls(flags)?,
             unsynced: KINDS,
@@ -119,7 +128,12 @@ impl Proxy {
     }
 
     /// Syncs after every change, at most once per `pause`. Lost rules wait for at most `RETRY`.
-    pub async fn run(mut self, mut receiver: mpsc::Receiver<Message>, pause: Duration) -> Result<()> {
+    pub async fn run(
+        mut self,
+        mut receiver: mpsc::Receiver<Message>,
+        pause: Duration,
+        recorder: Recorder,
+    ) -> Result<()> {
         let (rules, addresses) = (Monitor::nftables()?, Monitor::addresses()?);
         while self.unsynced > 0 {
             let Some(message) = receiver.recv().await else {
@@ -148,7 +162,7 @@ impl Proxy {
                         self.take_in(message);
                     }
                     earliest = Instant::now() + pause;
-                    match self.sync().await {
+                    match self.sync(&recorder).await {
                         Ok(()) => is_due = !self.unchecked.is_empty(),
                         Err(error) => {
                             self.metrics.failures.inc();
@@ -177,7 +191,16 @@ impl Proxy {
                     ..node
                 };
             }
-            Message::Service(name, info) => self.change(name, |entry| entry.info = info),
+            Message::Service(name, uid, info) => {
+                let is_external = info
+                    .iter()
+                    .any(|info| info.external_ips.len() + info.load_balancer_ips.len() > 0);
+                match uid.filter(|_| is_external) {
+                    Some(uid) => self.uids.insert(name.clone(), uid),
+                    None => self.uids.remove(&name),
+                };
+                self.change(name, |entry| entry.info = info);
+            }
             Message::Slice(name, slice_name, slice) => self.change(name, |entry| {
                 match slice {
                     Some(slice) => entry.slices.insert(slice_name, slice),
@@ -196,21 +219,30 @@ impl Proxy {
         }
     }
 
-    async fn sync(&mut self) -> Result<()> {
+    async fn sync(&mut self, recorder: &Recorder) -> Result<()> {
         let began = Instant::now();
         let addresses = self.node_ports.fetch(&self.context.node).await?;
         let rebuilt = self.write_rules(&addresses).await?;
         kernel::set(&std::mem::take(&mut self.sysctls));
+        let denied = Denied::of(&self.model);
         for (name, old) in std::mem::take(&mut self.changed) {
-            let new = self.model.get(&name).map(|entry| frontends(entry, &addresses));
-            let old = frontends(&old, &self.node_port_ips);
+            let new = self
+                .model
+                .get(&name)
+                .map(|entry| frontends(&denied.apply(&name, entry), &addresses));
+            let old = frontends(&self.denied.apply(&name, &old), &self.node_port_ips);
             self.unchecked
                 .extend(conntrack::changed(&old, &new.unwrap_or_default()));
         }
-        if rebuilt || addresses != self.node_port_ips {
-            let all = self.model.values().flat_map(|entry| frontends(entry, &addresses));
-            self.unchecked.extend(all);
+        for (name, ip) in denied.beyond(&self.denied) {
+            self.report_denied(name, ip, recorder);
         }
+        if rebuilt || addresses != self.node_port_ips {
+            let entries = self.model.iter().map(|(name, entry)| denied.apply(name, entry));
+            self.unchecked
+                .extend(entries.flat_map(|entry| frontends(&entry, &addresses)));
+        }
+        self.denied = denied;
         self.node_port_ips = addresses;
         // This follows the rules, or the next packet would recreate a stale entry.
         if let Err(error) = kernel::clear_stale_flows(&mut self.unchecked).await {
@@ -225,6 +257,22 @@ impl Proxy {
         self.health.updated();
         self.metrics.syncs.observe(began.elapsed().as_secs_f64());
         Ok(())
+    }
+
+    fn report_denied(&self, name: &ServiceName, ip: IpAddr, recorder: &Recorder) {
+        let message = format!(
+            "Address {ip} is ignored: it is a cluster IP, or the load balancer address of another namespace"
+        );
+        tracing::warn!(service = %name, "{message}");
+        let service = ObjectReference {
+            api_version: Some("v1".to_owned()),
+            kind: Some("Service".to_owned()),
+            namespace: Some(name.namespace.clone()),
+            name: Some(name.name.clone()),
+            uid: self.uids.get(name).cloned(),
+            ..ObjectReference::default()
+        };
+        recorder.event_on(service, EventType::Warning, "AddressConflict", message);
     }
 
     /// Returns whether a table was rebuilt from scratch.

@@ -1,11 +1,13 @@
 //! Tracks the kernel's table and computes the next transaction.
 //!
-//! Only changed Services are recomputed. If two Services claim the same address and port, the first keeps it.
+//! Only changed Services are recomputed. If two Services claim the same address and port, and `precedence` denies it to
+//! neither, the first keeps it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use crate::frame::frame;
 use crate::model::{Entry, Family, ServiceName};
+use crate::precedence::Denied;
 use crate::render::{Dialect, Transaction};
 use crate::rules::{Key, Map, Piece};
 use crate::service_rules::{Context, service_rules};
@@ -18,6 +20,7 @@ pub struct Table {
     frame: Piece,
     services: BTreeMap<ServiceName, Piece>,
     owners: HashMap<(Map, Key), ServiceName>,
+    denied: Denied,
     /// Refused for now because another service owns one of its keys.
     waiting: BTreeSet<ServiceName>,
     /// False until a transaction succeeded, and after one failed: then the next one starts from nothing.
@@ -33,6 +36,7 @@ impl Table {
             frame: Piece::default(),
             services: BTreeMap::new(),
             owners: HashMap::new(),
+            denied: Denied::default(),
             waiting: BTreeSet::new(),
             known: false,
         }
@@ -71,14 +75,29 @@ impl Table {
         } else {
             changed.clone()
         };
-        // Those that wait for a key may get it now: after the ones that may give it up.
-        let waiting = std::mem::take(&mut self.waiting);
-        names.retain(|n| !waiting.contains(n));
-        for name in names.into_iter().chain(waiting) {
-            let wanted = model
-                .get(&name)
-                .map(|entry| service_rules(entry, &self.context, family))
-                .unwrap_or_default();
+        let denied = Denied::of(model);
+        let differences = denied.beyond(&self.denied).chain(self.denied.beyond(&denied));
+        names.extend(differences.map(|(name, _)| name.clone()));
+        self.denied = denied;
+        names.append(&mut self.waiting);
+        let piece = |name: ServiceName| {
+            let entry = model.get(&name).map(|entry| self.denied.apply(&name, entry));
+            let wanted = entry.map(|entry| service_rules(&entry, &self.context, family));
+            (name, wanted.unwrap_or_default())
+        };
+        let pieces: Vec<_> = names.into_iter().map(piece).collect();
+        // All keys are given up before any is taken, so that the order of the names does not matter.
+        for (name, wanted) in &pieces {
+            let old = self
+                .services
+                .get(name)
+                .into_iter()
+                .flat_map(|old| old.elements.keys());
+            for key in old.filter(|key| !wanted.elements.contains_key(key)) {
+                self.owners.remove(key);
+            }
+        }
+        for (name, wanted) in pieces {
             self.change(&mut transaction, name, wanted);
         }
         self.known = true;
@@ -105,9 +124,6 @@ impl Table {
         }
         let old = self.services.remove(&name).unwrap_or_default();
         transaction.change(self.dialect, &old, &wanted);
-        for key in old.elements.keys() {
-            self.owners.remove(key);
-        }
         for key in wanted.elements.keys() {
             self.owners.insert(key.clone(), name.clone());
         }

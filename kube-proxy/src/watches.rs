@@ -11,7 +11,8 @@ use crate::model::{NodeInfo, ServiceInfo, ServiceName, Slice};
 
 /// An event for the sync loop.
 pub enum Message {
-    Service(ServiceName, Option<ServiceInfo>),
+    /// With the Service's UID.
+    Service(ServiceName, Option<String>, Option<ServiceInfo>),
     Slice(ServiceName, String, Option<Slice>),
     Node(NodeInfo),
     Synced,
@@ -37,9 +38,10 @@ pub fn watch(client: &Client, node: &str, sender: &mpsc::Sender<Message>) {
     forward(services, sender, move |change| match change {
         Change::Applied(service) => Some(Message::Service(
             parse(&namespaced_key(&service)),
+            service.metadata.uid.clone(),
             ServiceInfo::new(&service),
         )),
-        Change::Gone(key) => Some(Message::Service(parse(&key), None)),
+        Change::Gone(key) => Some(Message::Service(parse(&key), None, None)),
         Change::Synced => Some(Message::Synced),
     });
     // A slice's key carries its service, which is not known any more when it is gone.

@@ -1,9 +1,9 @@
 //! kube-proxy against a real kernel: firewall reloads, conntrack, node port addresses and health checks.
 
-use std::io::{Read, Write};
-use std::net::{TcpStream, UdpSocket};
+use std::net::{IpAddr, UdpSocket};
+use std::time::Duration;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::bed::{Bed, DUAL_STACK, host_ips, ips, service_ips};
 use crate::eventually;
@@ -91,13 +91,7 @@ fn local_traffic_policy_drains_terminating_endpoints_and_serves_other_nodes() {
     let external = ips("198.51.100.1", "2001:db8:1::1");
     let spec = json!({"externalTrafficPolicy": "Local", "healthCheckNodePort": 31000, "externalIPs": external,
         "ports": [{"port": 8, "targetPort": 80}]});
-    let status = |ip| {
-        let mut stream = bed.outside.enter(|| TcpStream::connect((ip, 31000))).ok()?;
-        stream.write_all(b"GET /healthz HTTP/1.0\r\n\r\n").ok()?;
-        let mut response = String::new();
-        stream.read_to_string(&mut response).ok()?;
-        response.split(' ').nth(1)?.parse::<u16>().ok()
-    };
+    let status = |ip| Some(bed.outside.get((ip, 31000).into(), "/healthz")?.0);
     for (ready, code) in [(true, 200), (false, 503)] {
         bed.service(
             1,
@@ -122,7 +116,65 @@ fn sleeps_while_an_initial_list_is_missing() {
     });
     eventually(true, || {
         let before = proxy.counters_if_asleep();
-        std::thread::sleep(std::time::Duration::from_millis(100));
+        std::thread::sleep(Duration::from_millis(100));
         before.is_some() && before == proxy.counters_if_asleep()
     });
+}
+
+#[test]
+fn external_addresses_capture_no_cluster_ip_or_load_balancer_address() {
+    let bed = Bed::new();
+    let node = &bed.nodes[0];
+    let _network = node.network(&[DUAL_STACK]);
+    let pod = node.pod("x", "p");
+    let balanced = ips("198.51.100.1", "2001:db8:1::1");
+    let targets = [service_ips(2), balanced.clone()].concat();
+    let status = |ips: &[IpAddr]| json!({"loadBalancer": {"ingress": Value::from_iter(ips.iter().map(|ip| json!({"ip": ip})))}});
+    // The port of the pod that responds tells the Services apart.
+    let publish = |namespace: &str, number, target: u16, mut spec: Value, status: Value| {
+        for (ip, family) in pod.ips.iter().zip(["IPv4", "IPv6"]) {
+            let metadata = json!({"namespace": namespace, "name": family, "labels": {"kubernetes.io/service-name": namespace}});
+            let slice = json!({"metadata": metadata, "addressType": family, "endpoints": [{"addresses": [ip]}],
+                "ports": [{"port": target, "protocol": "UDP"}]});
+            bed.api.apply("endpointslices", slice);
+        }
+        (spec["type"], spec["clusterIPs"]) = ("LoadBalancer".into(), json!(service_ips(number)));
+        spec["ports"] = json!([{"port": 8, "protocol": "UDP"}]);
+        let metadata = json!({"namespace": namespace, "name": namespace});
+        bed.api.apply(
+            "services",
+            json!({"metadata": metadata, "spec": spec, "status": status}),
+        );
+    };
+    let responders = || {
+        let flows = Vec::from_iter(targets.iter().map(|ip| node.netns.udp((*ip, 8).into())));
+        std::thread::sleep(Duration::from_millis(40));
+        let mut port = [0; 2];
+        Vec::from_iter(
+            flows
+                .iter()
+                .map(|flow| flow.recv(&mut port).map_or(0, |_| u16::from_be_bytes(port))),
+        )
+    };
+    let proxy = node.proxy(&[]);
+    publish(
+        "a",
+        1,
+        81,
+        json!({"externalIPs": targets[1..]}),
+        status(&targets[..1]),
+    );
+    eventually([81; 4], responders);
+    publish("owner", 2, 80, json!({}), status(&balanced));
+    eventually([80; 4], responders);
+    eventually(true, || bed.api.has_event("a", "AddressConflict"));
+    drop(proxy);
+    node.netns.sh("nft flush ruleset");
+    let _proxy = node.proxy(&[]);
+    eventually([80; 4], responders);
+    bed.api.delete(
+        "services",
+        json!({"metadata": {"namespace": "owner", "name": "owner"}}),
+    );
+    eventually([81; 4], responders);
 }
