@@ -9,9 +9,11 @@ use keelson_base::settings::{COMMON, Flag, Table, Unused, switch, valued};
 use keelson_machinery::time::parse_std_duration;
 use keelson_serving::leader::LeaderFlags;
 
+pub const COMPONENT: &str = "cloud-controller-manager";
+
 /// Initializes Nodes, maintains pod routes, and gives LoadBalancer Services addresses that it announces by ARP and NDP.
 #[derive(Parser, Debug)]
-#[command(name = crate::COMPONENT, version = keelson_base::version::FULL)]
+#[command(name = COMPONENT, version = keelson_base::version::FULL)]
 pub struct Flags {
     /// Path to a kubeconfig file. Defaults to the in-cluster configuration.
     #[arg(long)]

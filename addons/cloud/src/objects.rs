@@ -43,6 +43,12 @@ pub fn node_ips<'a>(node: &'a Node, type_: &'a str) -> impl Iterator<Item = IpAd
         .filter_map(|entry| entry.address.parse().ok())
 }
 
+/// The first address of each family. A kubelet can list any number of addresses, true or not.
+pub fn primary_ips(node: &Node, type_: &str) -> Vec<IpAddr> {
+    let first = |is_ipv6| node_ips(node, type_).find(|ip| ip.is_ipv6() == is_ipv6);
+    [false, true].into_iter().filter_map(first).collect()
+}
+
 pub fn node_condition(node: &Node, type_: &str) -> bool {
     let mut conditions = node
         .status

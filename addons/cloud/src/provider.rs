@@ -24,6 +24,8 @@ pub trait Provider: Send + Sync + 'static {
         &self,
         service: &Service,
     ) -> impl Future<Output = Result<Vec<IpAddr>, Self::Error>> + Send;
+    /// Whether the Service must give up its addresses, even if it can get no others.
+    fn is_revoked(&self, service: &Service) -> bool;
     /// Services get no finalizer, so this is not called for one that is deleted while there is no leader.
     fn delete_load_balancer(&self, service: &Key) -> impl Future<Output = Result<(), Self::Error>> + Send;
     /// Waits for a change of configuration that may affect every load balancer. Cancel safe.

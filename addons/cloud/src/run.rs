@@ -10,10 +10,10 @@ use keelson_base::metrics::Registry;
 use keelson_client::{Informers, Recorder, election};
 use keelson_controller::{Executor, Metrics};
 
+use crate::announcer;
 use crate::bare_metal::{self, BareMetal};
 use crate::controllers::{self, Context};
-use crate::flags::{Controller, Flags};
-use crate::{COMPONENT, announcer};
+use crate::flags::{COMPONENT, Controller, Flags};
 
 /// Runs until shutdown.
 pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {

@@ -10,7 +10,7 @@ use kube::ResourceExt;
 
 use super::SETTINGS;
 use super::pools::{self, InvalidPool, Pools, Range};
-use crate::objects::{load_balancer_ips, node_ips};
+use crate::objects::{load_balancer_ips, primary_ips};
 
 const POOL_ANNOTATIONS: [&str; 3] = [
     "keelson.io/address-pool",
@@ -35,6 +35,10 @@ pub enum Error {
     InvalidPool(#[from] InvalidPool),
     #[error("address pool {pool:?} has no free {family} address")]
     Exhausted { pool: String, family: String },
+    #[error("address pool {0:?} is reserved for other namespaces")]
+    ReservedPool(String),
+    #[error("the requested address {0} is reserved for other namespaces")]
+    ReservedAddress(IpAddr),
     #[error("the requested address {0} is in use")]
     InUse(IpAddr),
     #[error("the requested address {0} is not in a pool that this Service uses")]
@@ -46,6 +50,8 @@ pub enum Error {
 }
 
 /// The addresses that `service` may not have. Of two Services with the same address, the older keeps it.
+///
+/// A Node's address is not handed out, but takes none away either, because its kubelet can claim any.
 pub fn taken(
     service: &Service,
     services: &[Arc<Service>],
@@ -66,12 +72,18 @@ pub fn taken(
             .filter(|(holder, _)| **holder != key)
             .flat_map(|(_, ips)| ips),
     );
-    taken.extend(
-        nodes
-            .iter()
-            .flat_map(|node| node_ips(node, "InternalIP").chain(node_ips(node, "ExternalIP"))),
-    );
+    let of_node =
+        |node: &Arc<Node>| [primary_ips(node, "InternalIP"), primary_ips(node, "ExternalIP")].concat();
+    taken.extend(nodes.iter().flat_map(of_node).filter(|ip| !own.contains(ip)));
     taken
+}
+
+/// Whether `ip` is reserved for other namespaces than that of `service`.
+pub fn is_reserved(service: &Service, pools: &Pools, ip: IpAddr) -> bool {
+    let namespace = service.metadata.namespace.as_deref().unwrap_or_default();
+    pools
+        .reserved_for_others(namespace)
+        .any(|range| range.contains(ip))
 }
 
 /// One address per IP family: the requested one, or else the current one, or else the first free one.
@@ -92,21 +104,27 @@ pub fn allocate(service: &Service, pools: &Pools, taken: &BTreeSet<IpAddr>) -> R
             .iter()
             .filter(|(name, _)| named.is_none_or(|named| named == *name));
         usable
-            .flat_map(|(_, ranges)| ranges)
+            .flat_map(|(_, pool)| &pool.ranges)
             .any(|range| range.contains(ip))
     };
+    let is_closed = |ip| pools.closed.iter().any(|range| range.contains(ip));
+    let namespace = service.namespace().unwrap_or_default();
     let mut chosen = Vec::new();
     for family in spec.ip_families.iter().flatten() {
         let of_family = |ip: &IpAddr| ip.is_ipv6() == (family == "IPv6");
         // A typing error in a pool must not renumber its Services.
         let keepable = |ip: &IpAddr| !taken.contains(ip) && (in_pool(*ip) || !pools.invalid.is_empty());
         let current = load_balancer_ips(service).find(of_family).filter(keepable);
+        let current = current.filter(|ip| !is_reserved(service, pools, *ip));
         let optional = !chosen.is_empty() && spec.ip_family_policy.as_deref() == Some("PreferDualStack");
         chosen.push(match (requested.iter().copied().find(of_family), current) {
+            (Some(ip), _) if is_reserved(service, pools, ip) => return Err(Error::ReservedAddress(ip)),
+            (Some(ip), _) if is_closed(ip) && current != Some(ip) => return Err(Error::NotInPool(ip)),
             (Some(ip), _) if taken.contains(&ip) => return Err(Error::InUse(ip)),
             (Some(ip), _) if !in_pool(ip) => return Err(Error::NotInPool(ip)),
             (Some(ip), _) | (None, Some(ip)) => ip,
-            (None, None) => match first_free(pools, named.unwrap_or(DEFAULT_POOL), family, taken) {
+            (None, None) => match first_free(pools, named.unwrap_or(DEFAULT_POOL), &namespace, family, taken)
+            {
                 Err(_) if optional => continue,
                 found => found?,
             },
@@ -118,20 +136,32 @@ pub fn allocate(service: &Service, pools: &Pools, taken: &BTreeSet<IpAddr>) -> R
     Ok(chosen)
 }
 
-fn first_free(pools: &Pools, pool: &str, family: &str, taken: &BTreeSet<IpAddr>) -> Result<IpAddr, Error> {
+fn first_free(
+    pools: &Pools,
+    pool: &str,
+    namespace: &str,
+    family: &str,
+    taken: &BTreeSet<IpAddr>,
+) -> Result<IpAddr, Error> {
     if let Some(invalid) = pools.invalid.iter().find(|invalid| invalid.pool == pool) {
         return Err(invalid.clone().into());
     }
-    let ranges: &[Range] = pools
+    let found = pools
         .valid
         .get(pool)
         .ok_or_else(|| Error::NoPool(pool.to_owned()))?;
-    let mut addresses = ranges
+    if !found.admits(namespace) {
+        return Err(Error::ReservedPool(pool.to_owned()));
+    }
+    let excluded: Vec<&Range> = pools
+        .reserved_for_others(namespace)
+        .chain(&pools.closed)
+        .collect();
+    found
+        .ranges
         .iter()
         .filter(|range| range.is_ipv6() == (family == "IPv6"))
-        .flat_map(|range| range.all);
-    addresses
-        .find(|ip| !taken.contains(ip))
+        .find_map(|range| range.first_free(taken, &excluded))
         .ok_or_else(|| Error::Exhausted {
             pool: pool.to_owned(),
             family: family.to_owned(),
@@ -219,6 +249,89 @@ mod tests {
             let mut service = service("a", "10.0.0.9", json!({}));
             service.annotations_mut().insert(key.into(), value.into());
             check(&service, "10.0.0.0/24", expected);
+        }
+    }
+
+    #[test]
+    fn a_node_cannot_take_an_address_away_or_block_a_pool() {
+        check(&service("a", "10.0.0.2", json!({})), "10.0.0.0/24", "[10.0.0.2]");
+        let listed = (1..=9).map(|host| json!({"type": "ExternalIP", "address": format!("10.0.0.{host}")}));
+        let node = from_value(json!({"status": {"addresses": Value::from_iter(listed)}})).unwrap();
+        let taken = taken(
+            &service("a", "", json!({})),
+            &[],
+            &[Arc::new(node)],
+            &BTreeMap::new(),
+        );
+        assert_eq!(taken, [[10, 0, 0, 1].into()].into());
+    }
+
+    /// `default` includes the addresses of `own`.
+    fn allocate_in(namespace: &str, own: &str, mut service: Service) -> String {
+        service.metadata.namespace = Some(namespace.to_owned());
+        let data = json!({"default": "10.0.0.1-10.0.0.9, fd00::/63", "own": format!("10.0.0.1-10.0.0.4, fd00::/64, {own}")});
+        let pools = Pools::read(&from_value(json!({"data": data})).unwrap());
+        allocate(&service, &pools, &BTreeSet::new())
+            .map_or_else(|error| error.to_string(), |ips| format!("{ips:?}"))
+    }
+
+    fn from_own_pool() -> Service {
+        let mut service = service("s", "", json!({}));
+        service
+            .annotations_mut()
+            .insert(POOL_ANNOTATIONS[0].into(), "own".into());
+        service
+    }
+
+    #[test]
+    fn reserved_addresses_go_only_to_their_namespaces() {
+        let own = "namespace=a\nnamespace = b";
+        let requesting = service("s", "", json!({"loadBalancerIP": "10.0.0.2"}));
+        let dual = service("s", "", json!({"ipFamilyPolicy": "RequireDualStack"}));
+        for (service, owner, other) in [
+            (
+                from_own_pool(),
+                "[10.0.0.1]",
+                "address pool \"own\" is reserved for other namespaces",
+            ),
+            (
+                requesting,
+                "[10.0.0.2]",
+                "the requested address 10.0.0.2 is reserved for other namespaces",
+            ),
+            (service("s", "10.0.0.2", json!({})), "[10.0.0.2]", "[10.0.0.5]"),
+            (dual, "[10.0.0.1, fd00::1]", "[10.0.0.5, fd00:0:0:1::]"),
+        ] {
+            assert_eq!(allocate_in("b", own, service.clone()), owner);
+            assert_eq!(allocate_in("c", own, service), other);
+        }
+    }
+
+    #[test]
+    fn a_mistyped_reservation_closes_the_pool_and_renumbers_nothing() {
+        for own in [
+            "namespace=",
+            "namespace=A",
+            "namespaces=a",
+            "namespace: a",
+            "namespace=a,b",
+            "namespace=a b",
+            "namespace=*",
+        ] {
+            assert!(
+                allocate_in("a", own, from_own_pool()).contains("or namespace=NAME"),
+                "{own}"
+            );
+            let requesting = service("s", "", json!({"loadBalancerIP": "10.0.0.2"}));
+            assert!(
+                allocate_in("c", own, requesting).contains("not in a pool"),
+                "{own}"
+            );
+            assert_eq!(allocate_in("c", own, service("s", "", json!({}))), "[10.0.0.5]");
+            assert_eq!(
+                allocate_in("a", own, service("s", "10.0.0.2", json!({}))),
+                "[10.0.0.2]"
+            );
         }
     }
 }

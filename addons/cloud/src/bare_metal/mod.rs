@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use rtnetlink::RouteMessageBuilder;
 use rtnetlink::packet_route::route::RouteMessage;
 
-use crate::objects::{node_addresses, node_ips};
+use crate::objects::{load_balancer_ips, node_addresses, node_ips};
 use crate::provider::{Instance, Provider, Route};
 use pools::Pools;
 
@@ -76,6 +76,10 @@ impl BareMetal {
             reserved: Mutex::default(),
         }
     }
+
+    fn pools(&self) -> Pools {
+        Pools::read(&self.settings.list().pop().unwrap_or_default())
+    }
 }
 
 impl Provider for BareMetal {
@@ -112,12 +116,17 @@ impl Provider for BareMetal {
     }
 
     async fn ensure_load_balancer(&self, service: &Service) -> Result<Vec<IpAddr>, Error> {
-        let pools = Pools::read(&self.settings.list().pop().unwrap_or_default());
+        let pools = self.pools();
         let mut reserved = self.reserved.lock();
         let taken = allocation::taken(service, &self.services.list(), &self.nodes.list(), &reserved);
         let addresses = allocation::allocate(service, &pools, &taken)?;
         reserved.insert(Key::of(service), addresses.clone());
         Ok(addresses)
+    }
+
+    fn is_revoked(&self, service: &Service) -> bool {
+        let pools = self.pools();
+        load_balancer_ips(service).any(|ip| allocation::is_reserved(service, &pools, ip))
     }
 
     async fn delete_load_balancer(&self, service: &Key) -> Result<(), Error> {

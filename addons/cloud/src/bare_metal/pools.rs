@@ -1,13 +1,19 @@
-//! Address pools. Each key of the ConfigMap names a pool, and its value lists addresses, ranges and CIDRs.
+//! Address pools. Each key of the ConfigMap names a pool. Its value lists addresses, ranges and CIDRs, and with
+//! `namespace=NAME` the only namespaces that may use them.
+//!
+//! The reservation is part of the value, so that any mistake in it makes the pool invalid and thus closes it.
 
-use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use ipnet::{IpAddrRange, IpNet, Ipv4AddrRange, Ipv6AddrRange};
+use ipnet::{IpAddrRange, IpNet, Ipv4AddrRange};
 use k8s_openapi::api::core::v1::ConfigMap;
+use keelson_machinery::names::is_dns1123_label;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("pool {pool}: {entry:?} is not a unicast address, a range FIRST-LAST or a CIDR without host bits")]
+#[error(
+    "pool {pool}: {entry:?} is not a unicast address, a range FIRST-LAST, a CIDR without host bits or namespace=NAME"
+)]
 pub struct InvalidPool {
     pub pool: String,
     entry: String,
@@ -15,27 +21,60 @@ pub struct InvalidPool {
 
 #[derive(Default)]
 pub struct Pools {
-    pub valid: BTreeMap<String, Vec<Range>>,
+    pub valid: BTreeMap<String, Pool>,
     pub invalid: Vec<InvalidPool>,
+    /// The ranges of invalid pools. They may be meant to be reserved, so no other pool hands them out.
+    pub closed: Vec<Range>,
+}
+
+#[derive(Default)]
+pub struct Pool {
+    pub ranges: Vec<Range>,
+    /// Empty if the pool is open to all.
+    namespaces: BTreeSet<String>,
+}
+
+impl Pool {
+    pub fn admits(&self, namespace: &str) -> bool {
+        self.namespaces.is_empty() || self.namespaces.contains(namespace)
+    }
 }
 
 impl Pools {
     pub fn read(map: &ConfigMap) -> Self {
         let mut pools = Self::default();
         for (name, text) in map.data.iter().flatten() {
-            match entries(text)
-                .map(|entry| Range::parse(entry).ok_or(entry))
-                .collect()
-            {
-                Ok(ranges) => _ = pools.valid.insert(name.clone(), ranges),
-                Err(entry) => pools.invalid.push(InvalidPool {
-                    pool: name.clone(),
-                    entry: entry.to_owned(),
-                }),
+            let (mut pool, mut invalid) = (Pool::default(), None);
+            for entry in entries(text) {
+                match (Range::parse(entry), namespace(entry)) {
+                    (Some(range), _) => pool.ranges.push(range),
+                    (_, Some(namespace)) => _ = pool.namespaces.insert(namespace.to_owned()),
+                    _ => _ = invalid.get_or_insert(entry),
+                }
             }
+            let Some(entry) = invalid else {
+                pools.valid.insert(name.clone(), pool);
+                continue;
+            };
+            pools.closed.extend(pool.ranges);
+            pools.invalid.push(InvalidPool {
+                pool: name.clone(),
+                entry: entry.to_owned(),
+            });
         }
         pools
     }
+
+    /// The ranges that are reserved for other namespaces. That holds even where an open pool lists them too.
+    pub fn reserved_for_others(&self, namespace: &str) -> impl Iterator<Item = &Range> {
+        let others = self.valid.values().filter(move |pool| !pool.admits(namespace));
+        others.flat_map(|pool| &pool.ranges)
+    }
+}
+
+fn namespace(entry: &str) -> Option<&str> {
+    let (key, name) = entry.split_once('=')?;
+    (key.trim() == "namespace" && is_dns1123_label(name.trim()).is_empty()).then_some(name.trim())
 }
 
 /// Splits at commas and line ends, and drops `#` comments.
@@ -59,7 +98,6 @@ pub fn addresses(text: &str) -> Option<Vec<IpAddr>> {
 pub struct Range {
     first: IpAddr,
     last: IpAddr,
-    pub all: IpAddrRange,
 }
 
 impl Range {
@@ -71,13 +109,26 @@ impl Range {
                 (first.trim().parse().ok()?, last.trim().parse().ok()?)
             }
         };
-        let all = match (first, last) {
-            (IpAddr::V4(first), IpAddr::V4(last)) => Ipv4AddrRange::new(first, last).into(),
-            (IpAddr::V6(first), IpAddr::V6(last)) => Ipv6AddrRange::new(first, last).into(),
-            _ => return None,
-        };
         let unicast = |ip: IpAddr| !(ip.is_unspecified() || ip.is_loopback() || ip.is_multicast());
-        (first <= last && unicast(first) && unicast(last)).then_some(Self { first, last, all })
+        let is_ordered = first.is_ipv6() == last.is_ipv6() && first <= last;
+        (is_ordered && unicast(first) && unicast(last)).then_some(Self { first, last })
+    }
+
+    /// The lowest address that is neither `taken` nor in `excluded`, whose ranges are skipped in one step.
+    pub fn first_free(&self, taken: &BTreeSet<IpAddr>, excluded: &[&Range]) -> Option<IpAddr> {
+        let mut address = self.first;
+        while address <= self.last {
+            let last_unavailable = match excluded.iter().find(|range| range.contains(address)) {
+                Some(range) => range.last,
+                None if taken.contains(&address) => address,
+                None => return Some(address),
+            };
+            address = match last_unavailable {
+                IpAddr::V4(ip) => Ipv4Addr::from_bits(ip.to_bits().checked_add(1)?).into(),
+                IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits().checked_add(1)?).into(),
+            };
+        }
+        None
     }
 
     pub fn is_ipv6(&self) -> bool {

@@ -73,6 +73,10 @@ impl<P: Provider> Controller<P> {
                     }
                     Ok(ips) => assign(service, &ips, Timestamp::now()),
                     Err(_) if foreign => None,
+                    Err(_) if provider.is_revoked(service) => {
+                        provider.delete_load_balancer(&key).await.map_err(failed)?;
+                        Some(revoke(service))
+                    }
                     Err(failure) => return self.fail(service, failure.error),
                 }
             }
@@ -156,6 +160,16 @@ fn release(service: &Service) -> Option<Action> {
             "Deleted load balancer",
         ))
     })
+}
+
+fn revoke(service: &Service) -> Action {
+    let status =
+        json!({"loadBalancer": {"ingress": null}, "conditions": [{"type": ASSIGNED, "$patch": "delete"}]});
+    patch_status(service, &status).on_success(Note::warning(
+        service,
+        "AddressRevoked",
+        "The load balancer address is reserved for other namespaces",
+    ))
 }
 
 fn patch_status(service: &Service, status: &Value) -> Action {
