@@ -3,7 +3,17 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
+use crate::model::layout::Layout;
 use crate::model::settings::Settings;
+
+/// The environment variable that names [`id_file`] to the store and the API server.
+pub(crate) const ID_FILE_VARIABLE: &str = "KEELSON_STORE_ID_FILE";
+
+/// The file that records which store cluster this node belongs to. It lives with the keys: it must survive the loss of
+/// the data directory, and every release's `reset` removes it from there.
+pub(crate) fn id_file(layout: &Layout) -> PathBuf {
+    layout.pki_file("store/cluster-id")
+}
 
 pub fn client_url(address: IpAddr) -> String {
     format!("https://{}", SocketAddr::new(address, 2379))

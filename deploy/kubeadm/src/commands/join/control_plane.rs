@@ -4,9 +4,10 @@ use anyhow::Context;
 
 use super::found;
 use crate::certificates::{kubeconfig, pki};
+use crate::io::files;
 use crate::io::output::say;
 use crate::model::servers::Servers;
-use crate::model::store::Store;
+use crate::model::store::{self, Store};
 use crate::operations::{api, cluster, encryption};
 use crate::phases::{Run, certs};
 use crate::render::units;
@@ -58,6 +59,9 @@ pub async fn join_store(run: &mut Run, phase: &str) -> anyhow::Result<()> {
         // An interrupted join may have promoted this member already, and the quorum may depend on it.
         run.install(&["kube-store"])?;
         run.start_queued()?;
+    } else {
+        // It may have been copied from another node along with the keys.
+        files::remove_file(&store::id_file(&run.settings.layout))?;
     }
     register(run).await?;
     let store = Store::on(&run.settings, &Servers::other_control_nodes(&run.settings));

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::{Sandbox, Unit, text, unit};
-use crate::model::configuration::{Component, with_extra_args};
+use crate::model::configuration::{Arg, Component, with_extra_args};
 use crate::model::settings::Settings;
 use crate::model::{encryption, store};
 
@@ -35,7 +35,11 @@ pub fn allow_named_files(settings: &Settings, unit: &mut Unit) {
         let path = Path::new(value);
         let public =
             path.starts_with(settings.layout.pki()) && (value.ends_with(".crt") || value.ends_with(".pub"));
-        foreign |= !public && !sandbox.owns.iter().any(|own| own == value);
+        let needed = path
+            .parent()
+            .filter(|_| flag == "--audit-log-path")
+            .unwrap_or(path);
+        foreign |= !public && !sandbox.owns.iter().any(|own| Path::new(own) == needed);
         if sandbox
             .volumes
             .iter()
@@ -66,6 +70,23 @@ fn elected(base: Unit, sandbox: Sandbox, extra: &Component) -> Unit {
     }
 }
 
+/// The variable is an extension that upstream's binaries ignore.
+fn with_id_file(settings: &Settings, extra: &[Arg]) -> Vec<Arg> {
+    let id_file = Arg {
+        name: store::ID_FILE_VARIABLE.to_owned(),
+        value: text(&store::id_file(&settings.layout)),
+    };
+    [&[id_file], extra].concat()
+}
+
+/// Lets a unit write the store's ID file: the member does, or with an external etcd the API server.
+fn records_id(settings: &Settings, mut sandbox: Sandbox) -> Sandbox {
+    let dir = store::id_file(&settings.layout).parent().map(text);
+    sandbox.owns.extend(dir.clone());
+    sandbox.writes.extend(dir);
+    sandbox
+}
+
 fn kube_apiserver(settings: &Settings) -> Unit {
     let pki = |name: &str| text(&settings.layout.pki_file(name));
     let extra = &settings.cluster.config.api_server;
@@ -78,6 +99,7 @@ fn kube_apiserver(settings: &Settings) -> Unit {
     .map(pki)
     .into();
     owns.extend(settings.has_store().then(|| pki("apiserver-etcd-client.key")));
+    owns.extend(crate::model::hardening::owned_paths(settings));
     let mut flags = apiserver_flags(settings);
     flags.extend(store::Store::of(settings).flags([
         "etcd-servers",
@@ -90,15 +112,22 @@ fn kube_apiserver(settings: &Settings) -> Unit {
         flags.push(format!("--encryption-provider-config={}", pki(encryption::FILE)));
         flags.push("--encryption-provider-config-automatic-reload=true".to_owned());
     }
-    let sandbox = Sandbox {
+    let mut sandbox = Sandbox {
         capabilities: Vec::from_iter((settings.node.bind_port < 1024).then_some("CAP_NET_BIND_SERVICE")),
         hides: ["ca.key", "front-proxy-ca.key", "etcd/ca.key"].map(pki).into(),
         volumes: extra.extra_volumes.clone(),
         ..Sandbox::user(CONTROL_USER, owns)
     };
+    if !settings.has_store() {
+        sandbox = records_id(settings, sandbox);
+    }
     Unit {
         after: vec!["kube-store"],
-        environment: extra.extra_envs.clone(),
+        environment: [
+            vec![crate::model::addons::pod_summary_groups()],
+            with_id_file(settings, &extra.extra_envs),
+        ]
+        .concat(),
         sandbox: Some(sandbox),
         ..unit(
             settings,
@@ -140,8 +169,8 @@ fn kube_store(settings: &Settings) -> Unit {
         pki("etcd/peer.key"),
     ];
     Unit {
-        environment: extra.extra_envs.clone(),
-        sandbox: Some(Sandbox::user("keelson-store", owns)),
+        environment: with_id_file(settings, &extra.extra_envs),
+        sandbox: Some(records_id(settings, Sandbox::user("keelson-store", owns))),
         ..unit(
             settings,
             "kube-store",

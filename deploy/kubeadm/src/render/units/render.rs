@@ -1,6 +1,7 @@
 //! The text of a unit file: quoting, restart policy and sandbox.
 
 use super::{Sandbox, Unit};
+use crate::model::store;
 
 /// The start of every unit file.
 pub const HEADER: &str = "# Written by kubeadm and replaced on upgrade.";
@@ -64,7 +65,11 @@ pub fn render(unit: &Unit) -> String {
         }
         .to_owned(),
     );
-    lines.extend(unit.sandbox.iter().flat_map(sandbox));
+    lines.extend(
+        unit.sandbox
+            .iter()
+            .flat_map(|confined| sandbox(confined, id_dir(unit))),
+    );
     format!(
         "{HEADER} Put local changes in a drop-in.\n\
          [Unit]\nDescription={}\nDocumentation=man:kubeadm(1)\nWants=network-online.target\n\
@@ -75,11 +80,41 @@ pub fn render(unit: &Unit) -> String {
     )
 }
 
-fn sandbox(sandbox: &Sandbox) -> Vec<String> {
+/// The directory of the store's ID file, if the unit writes it.
+fn id_dir(unit: &Unit) -> Option<&str> {
+    let variable = unit
+        .environment
+        .iter()
+        .find(|variable| variable.name == store::ID_FILE_VARIABLE)?;
+    let (dir, _) = variable.value.rsplit_once('/')?;
+    unit.sandbox
+        .as_ref()?
+        .writes
+        .iter()
+        .any(|path| path == dir)
+        .then_some(dir)
+}
+
+/// A unit that writes the ID file creates its missing directories. That file keeps it from mistaking them for a new node's.
+fn create_directories(sandbox: &Sandbox, id_dir: &str) -> Vec<String> {
+    let create = |dir: &String| match dir == id_dir {
+        // The API server reads the file as another user.
+        true => format!("ExecStartPre=-+install -d -m 0755 {}", argument(dir)),
+        false => format!("ExecStartPre=-+mkdir -p {}", argument(dir)),
+    };
+    sandbox.writes.iter().map(create).collect()
+}
+
+fn sandbox(sandbox: &Sandbox, id_dir: Option<&str>) -> Vec<String> {
     let capabilities = sandbox.capabilities.join(" ");
     let mut lines = vec![String::new(), format!("CapabilityBoundingSet={capabilities}")];
     if let Some(user) = sandbox.user {
         lines.push(format!("AmbientCapabilities={capabilities}\nUser={user}"));
+        lines.extend(
+            id_dir
+                .into_iter()
+                .flat_map(|dir| create_directories(sandbox, dir)),
+        );
         if !sandbox.owns.is_empty() {
             let paths: Vec<String> = sandbox.owns.iter().map(|path| argument(path)).collect();
             lines.push(format!(
@@ -95,6 +130,9 @@ fn sandbox(sandbox: &Sandbox) -> Vec<String> {
             ));
         }
         lines.push(UNPRIVILEGED.to_owned());
+        if sandbox.capabilities.contains(&"CAP_SYS_ADMIN") {
+            lines.push("SystemCallFilter=quotactl_fd".to_owned());
+        }
         if sandbox.capabilities.contains(&"CAP_NET_RAW") {
             lines.push("RestrictAddressFamilies=AF_PACKET".to_owned());
         }
@@ -102,8 +140,12 @@ fn sandbox(sandbox: &Sandbox) -> Vec<String> {
         lines.push("ProtectSystem=yes".to_owned());
     }
     lines.push(CONFINED.to_owned());
-    // The agent must start even if its backup directory was deleted.
-    let optional = if sandbox.user.is_none() { "-" } else { "" };
+    // The agent must start even if its backup directory was deleted, and so must the commands that create directories.
+    let optional = if sandbox.user.is_none() || id_dir.is_some() {
+        "-"
+    } else {
+        ""
+    };
     lines.extend(
         sandbox
             .writes
