@@ -1,7 +1,8 @@
-//! The commands that set up, change and remove a node.
+//! The commands that set up, change, repair and remove a node.
 
 pub mod init;
 pub mod join;
+pub(crate) mod repair;
 pub mod reset;
 pub mod restore;
 pub mod upgrade;

@@ -1,5 +1,7 @@
 //! The top-level commands that back up, restore and repair a cluster.
 
+mod repair;
+
 use clap::Subcommand;
 
 use super::backup;
@@ -11,6 +13,9 @@ pub enum RecoveryCommand {
     Backup(backup::BackupArgs),
     /// Make this machine the only control node of a backed-up cluster
     Restore(Box<backup::RestoreArgs>),
+    /// Repair this node after an accident
+    #[command(subcommand)]
+    Repair(repair::RepairCommand),
     /// Point this worker at a control plane that has moved
     Reconnect {
         /// HOST:PORT of an API server
@@ -31,6 +36,7 @@ pub async fn run(command: RecoveryCommand) -> anyhow::Result<()> {
     match command {
         RecoveryCommand::Backup(args) => backup::save(args),
         RecoveryCommand::Restore(args) => backup::restore(*args).await,
+        RecoveryCommand::Repair(command) => repair::run(command).await,
         RecoveryCommand::Reconnect { endpoint, paths } => {
             let _lock = paths.layout().lock()?;
             crate::commands::restore::reconnect(paths.node()?, &endpoint).await

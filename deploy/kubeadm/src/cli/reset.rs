@@ -5,12 +5,13 @@ use std::path::PathBuf;
 use anyhow::Context;
 use clap::{Args, Subcommand};
 
-use super::node::{NodeArgs, warn_without_effect};
+use super::node::{LayoutArgs, NodeArgs, warn_without_effect};
 use crate::commands::reset;
 use crate::io::output::{say, warn};
 use crate::model::configuration::{self, ResetConfiguration};
-use crate::model::layout::bin_dir;
+use crate::model::layout::{Layout, bin_dir};
 use crate::model::service_manager::ServiceManager;
+use crate::model::settings::Settings;
 use crate::phases::runtime;
 
 const PHASES: [&str; 3] = ["preflight", "remove-etcd-member", "cleanup-node"];
@@ -37,7 +38,7 @@ pub struct ResetArgs {
     /// Do not ask for confirmation.
     #[arg(short, long, global = true)]
     force: bool,
-    /// Keep certificates, administrators' kubeconfigs and the store, so that 'init' resumes the same cluster.
+    /// Keep certificates, administrators' kubeconfigs, settings and the store, so that 'init' resumes the same cluster.
     #[arg(long, global = true)]
     keep_data: bool,
     /// Phases to skip.
@@ -78,13 +79,26 @@ impl ResetArgs {
     }
 }
 
-pub async fn run(mut args: ResetArgs) -> anyhow::Result<()> {
-    args.merge(configuration::read(args.config.as_deref())?.reset)?;
-    let layout = args.node.paths.layout();
-    let recorded = crate::model::settings::Settings::load(&layout).unwrap_or_else(|error| {
+/// The node's layout and settings: its record, or what an earlier `--keep-data` has kept.
+fn find_node(paths: &LayoutArgs) -> (Layout, Option<Settings>) {
+    let layout = paths.layout();
+    let found = Settings::load(&layout).and_then(|found| match found {
+        None => reset::kept::load(&layout),
+        found => Ok(found),
+    });
+    let recorded = found.unwrap_or_else(|error| {
         warn(format!("{error:#}; assuming default settings"));
         None
     });
+    match &recorded {
+        Some(settings) if paths.cert_dir.is_none() => (settings.layout.clone(), recorded),
+        _ => (layout, recorded),
+    }
+}
+
+pub async fn run(mut args: ResetArgs) -> anyhow::Result<()> {
+    args.merge(configuration::read(args.config.as_deref())?.reset)?;
+    let (layout, recorded) = find_node(&args.node.paths);
     let recorded = recorded.as_ref();
     let socket = args
         .node

@@ -2,6 +2,7 @@
 //!
 //! Pods go first, then kernel state, then files. A failed step is reported and the others still run.
 
+pub(crate) mod kept;
 pub mod membership;
 mod mounts;
 
@@ -47,7 +48,7 @@ pub struct Reset<'a> {
     pub bin_dir: &'a Path,
     /// `/sys/fs/cgroup`.
     pub cgroup_root: &'a Path,
-    /// Keep certificates, administrators' kubeconfigs and the store: the next `init` finds the same cluster.
+    /// Keep certificates, administrators' kubeconfigs, settings and the store: the next `init` finds the same cluster.
     pub keep_data: bool,
     /// The data directory of this node's store member, if it has one.
     pub store_dir: Option<PathBuf>,
@@ -200,6 +201,11 @@ fn remove_files(reset: &Reset<'_>) -> anyhow::Result<()> {
     say("reset", format!("Deleting contents of directories: {dirs:?}"));
     dirs.iter().try_for_each(|dir| remove_dir(dir))?;
     scratch::remove_abandoned(&layout.store())?;
+    if reset.keep_data {
+        kept::save(layout)?;
+    } else {
+        remove_file(&kept::path(layout))?;
+    }
     remove_configuration(
         layout,
         if reset.keep_data {
@@ -217,16 +223,14 @@ fn remove_configuration(layout: &Layout, kubeconfigs: &[&str]) -> anyhow::Result
         .iter()
         .filter(|_| kubeconfigs.contains(&"admin"))
         .map(|addon| layout.conf(addon.unit));
-    let others = [
-        layout.proxy_config(),
-        layout.api_servers(),
-        layout.rollback(),
-        layout.record(),
-    ];
+    // A kept member needs to find the others.
+    let servers = (!kept::path(layout).exists()).then(|| layout.api_servers());
+    let others = [layout.proxy_config(), layout.rollback(), layout.record()];
     kubeconfigs
         .iter()
         .map(|name| layout.conf(name))
         .chain(addons)
+        .chain(servers)
         .chain(others)
         .try_for_each(|file| remove_file(&file))?;
     if !layout.is_local() {

@@ -46,6 +46,24 @@ pub struct Health {
     pub is_learner: bool,
 }
 
+/// What the repairs need to know of an endpoint. One that does not answer has only its URL.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Probe {
+    pub endpoint: String,
+    pub cluster_id: String,
+    pub leader: String,
+    pub is_learner: bool,
+    /// The last entry that the member knows to be committed.
+    pub raft_index: u64,
+}
+
+impl Probe {
+    pub fn has_quorum(&self) -> bool {
+        !matches!(self.leader.as_str(), "" | "0")
+    }
+}
+
 impl Store {
     fn call<T: DeserializeOwned>(&self, arguments: &[&str]) -> anyhow::Result<T> {
         let output = process::output(command()?.args(arguments).args(self.flags([
@@ -93,6 +111,45 @@ impl Store {
             self.call::<IgnoredAny>(&["member", "remove", &member.id])?;
         }
         Ok(())
+    }
+
+    /// The member of a node: the one at its address or, after that has changed, the one with its name.
+    fn find(&self, name: &str, address: IpAddr) -> anyhow::Result<Option<Member>> {
+        let members = self.members()?;
+        let at_address = members
+            .iter()
+            .find(|member| member.peer_urls.contains(&peer_url(address)));
+        Ok(at_address
+            .or(members.iter().find(|member| member.name == name))
+            .cloned())
+    }
+
+    /// Removes a node's member if it has one.
+    pub(crate) fn remove_node(&self, name: &str, address: IpAddr) -> anyhow::Result<()> {
+        match self.find(name, address)? {
+            Some(member) => self
+                .call::<IgnoredAny>(&["member", "remove", &member.id])
+                .map(drop),
+            None => Ok(()),
+        }
+    }
+
+    /// Gives a node's member the peer URL of its address.
+    pub(crate) fn move_member(&self, name: &str, address: IpAddr) -> anyhow::Result<()> {
+        let member = self.find(name, address)?;
+        let id = member
+            .with_context(|| format!("{name} has no store member: run 'kubeadm repair member'"))?
+            .id;
+        self.call::<IgnoredAny>(&["member", "update", &id, "--peer-urls", &peer_url(address)])
+            .map(drop)
+    }
+
+    /// Asks each endpoint for its own view, which needs no quorum.
+    pub(crate) fn probe(&self) -> anyhow::Result<Vec<Probe>> {
+        if self.endpoints.is_empty() {
+            return Ok(Vec::new());
+        }
+        self.call(&["status"])
     }
 
     /// The health of each endpoint.

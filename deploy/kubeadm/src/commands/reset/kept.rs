@@ -1,0 +1,92 @@
+//! The settings that `reset --keep-data` leaves on a control node, and the `init` that resumes from them.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, ensure};
+
+use crate::commands::init;
+use crate::commands::repair::address;
+use crate::host::release;
+use crate::io::files;
+use crate::io::output::say;
+use crate::model::layout::Layout;
+use crate::model::servers::Servers;
+use crate::model::settings::Settings;
+use crate::phases::{Phase, Run};
+
+pub(super) fn path(layout: &Layout) -> PathBuf {
+    layout.conf_dir().join("keelson-kept.json")
+}
+
+/// Keeps the node's record, if it is a control node's.
+pub(super) fn save(layout: &Layout) -> anyhow::Result<()> {
+    match Settings::load(layout) {
+        Ok(Some(settings)) if settings.node.control_plane => {
+            files::write_secret(&path(layout), &files::read(&layout.record())?)
+        }
+        // The caller has warned about an unreadable record.
+        _ => Ok(()),
+    }
+}
+
+/// The kept settings, if there are any.
+pub(crate) fn load(layout: &Layout) -> anyhow::Result<Option<Settings>> {
+    let path = path(layout);
+    if !path.exists() {
+        return Ok(None);
+    }
+    let settings: Settings =
+        serde_json::from_str(&files::read(&path)?).with_context(|| format!("parse {}", path.display()))?;
+    // A copied state directory must not direct commands at the original.
+    let is_own = self::path(&settings.layout).canonicalize().ok() == path.canonicalize().ok();
+    Ok((is_own && settings.layout.pki_file("ca.crt").exists()).then_some(settings))
+}
+
+/// What the flags of `init` are applied to: the kept settings, with this kubeadm's binaries and the machine's address.
+pub(crate) fn base(kept: &Settings) -> anyhow::Result<Settings> {
+    let mut settings = kept.clone();
+    settings.bin_dir = release::directory(&kept.layout)?;
+    // Without a default route, a flag must name the address, or preflight refuses the old one.
+    if let Ok(current) = address::current(kept.node.address) {
+        address::set_address(&mut settings, current);
+    }
+    Ok(settings)
+}
+
+/// Runs `init` on the kept data.
+pub(crate) async fn resume(
+    run: &mut Run,
+    selected: &[&'static Phase],
+    kept: &Settings,
+) -> anyhow::Result<()> {
+    let dir = kept.store_dir();
+    ensure!(
+        !kept.has_store() || (run.settings.store_dir() == dir && dir.join("member").exists()),
+        "'kubeadm reset --keep-data' kept a cluster whose store belongs in {}; to start a new one, run 'kubeadm reset'",
+        dir.display()
+    );
+    say(
+        "init",
+        "Resuming the cluster that 'kubeadm reset --keep-data' kept, with its settings",
+    );
+    let (old, new) = (kept.node.address, run.settings.node.address);
+    if old != new {
+        run.settings.node.address = old;
+        address::set_address(&mut run.settings, new);
+    }
+    run.options.resuming = true;
+    let mut others = Servers::other_control_nodes(kept);
+    others.retain(|other| other.ip() != new);
+    let moves = old != new && !run.options.dry_run;
+    if moves && !others.is_empty() {
+        address::update_member(&run.settings, &others).await?;
+    }
+    init::run(run, selected, true).await?;
+    if moves {
+        address::update_member(&run.settings, &others).await?;
+    }
+    if run.options.dry_run {
+        return Ok(());
+    }
+    files::remove_file(&path(&run.settings.layout))
+}
