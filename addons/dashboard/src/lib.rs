@@ -2,12 +2,14 @@
 //!
 //! Invariant: this program has no API credentials. A forwarded request carries only the bearer token that came with it.
 
+mod server;
+
+mod routes;
+
 mod assets;
 mod flags;
 mod forward;
 mod limits;
-mod routes;
-mod server;
 
 pub use flags::Flags;
 pub use server::Server;

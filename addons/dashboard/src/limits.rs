@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Open browser connections. More wait in the listen queue.
+/// Open browser connections.
 pub const CONNECTIONS_MAX: usize = 256;
 /// Concurrent requests on a connection, which all tabs of a browser share.
 pub const STREAMS_MAX: u32 = 250;
@@ -12,10 +12,6 @@ pub const HEADER_BYTES_MAX: u32 = 64 * 1024;
 pub const BODY_BYTES_MAX: usize = 16 * 1024;
 /// Data that is buffered per response and per side for a browser that reads slowly.
 pub const STREAM_BUFFER_BYTES: u32 = 128 * 1024;
-/// Time for the TLS handshake and the first request.
-pub const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// A connection is closed this long after its last request began. The page renews its watches more often.
-pub const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Time to read a request's body and receive the API server's response headers.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(65);
 /// Time to connect to the API server.

@@ -1,22 +1,22 @@
-//! Accepts TLS connections from browsers and closes the idle ones.
+//! Accepts TLS connections from browsers.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::Context;
 use http::uri::Authority;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper::body::Incoming;
+use hyper_util::rt::TokioExecutor;
 use hyper_util::server::conn::auto::Builder;
-use keelson_base::{Shutdown, accept, self_signed, socket, tls};
+use keelson_base::listener::{Connection, Policy, accept};
+use keelson_base::{Shutdown, self_signed, tls};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Notify;
 use tokio_rustls::TlsAcceptor;
 
-use crate::forward::Forwarder;
+use crate::flags::Flags;
+use crate::forward::{self, Forwarder};
+use crate::limits;
 use crate::routes::Routes;
-use crate::{Flags, limits};
 
 /// A dashboard that is bound to its port.
 pub struct Server {
@@ -54,8 +54,9 @@ impl Server {
 
     /// Accepts connections until shutdown.
     pub async fn serve(self, shutdown: Shutdown) {
-        accept(self.listener, limits::CONNECTIONS_MAX, shutdown, |stream| {
-            serve_until_idle(stream, self.shared.clone())
+        let policy = Policy::new(limits::CONNECTIONS_MAX);
+        accept(self.listener, policy, shutdown, |stream, connection| {
+            serve_connection(stream, connection, self.shared.clone())
         })
         .await;
     }
@@ -73,36 +74,27 @@ fn acceptor(flags: &Flags) -> anyhow::Result<TlsAcceptor> {
     Ok(tls::server_config(certificate, verifier, &["h2", "http/1.1"], &tls::Offer::default())?.into())
 }
 
-async fn serve_until_idle(stream: TcpStream, shared: Arc<Shared>) {
-    let activity = Notify::new();
-    let idle = async {
-        let mut limit = limits::FIRST_REQUEST_TIMEOUT;
-        while tokio::time::timeout(limit, activity.notified()).await.is_ok() {
-            limit = limits::IDLE_TIMEOUT;
-        }
+async fn serve_connection(stream: TcpStream, connection: Connection, shared: Arc<Shared>) {
+    let Some(stream) = connection.handshake(shared.acceptor.accept(stream)).await else {
+        return;
     };
-    tokio::select! {
-        () = idle => tracing::debug!("closing an idle connection"),
-        served = serve_connection(stream, shared, &activity) => if let Err(error) = served {
-            tracing::debug!(%error, "connection failed");
-        },
-    }
-}
-
-async fn serve_connection(stream: TcpStream, shared: Arc<Shared>, activity: &Notify) -> std::io::Result<()> {
-    socket::long_lived(&stream);
-    let peer = stream.peer_addr()?.ip();
-    let stream = TokioIo::new(shared.acceptor.accept(stream).await?);
     let api = Arc::new(Forwarder::new(
         shared.api_server.clone(),
         shared.api_tls.clone(),
-        peer,
+        connection.peer().ip(),
     ));
-    let service = service_fn(|request| {
-        activity.notify_one();
-        let (shared, api) = (shared.clone(), api.clone());
-        async move { Ok::<_, Infallible>(shared.routes.respond(request, &api).await) }
-    });
+    let handler = |request: http::Request<Incoming>| {
+        let (shared, api, connection) = (shared.clone(), api.clone(), connection.clone());
+        async move {
+            let is_forwarded = request.uri().path().starts_with(forward::PREFIX);
+            let response = shared.routes.respond(request, &api).await;
+            // Only requests with a token are forwarded, and the API server has accepted this one.
+            if is_forwarded && response.status().is_success() {
+                connection.set_authenticated();
+            }
+            response
+        }
+    };
     let mut builder = Builder::new(TokioExecutor::new());
     builder.http1().max_buf_size(limits::HEADER_BYTES_MAX as usize);
     builder
@@ -110,8 +102,5 @@ async fn serve_connection(stream: TcpStream, shared: Arc<Shared>, activity: &Not
         .max_concurrent_streams(limits::STREAMS_MAX)
         .max_header_list_size(limits::HEADER_BYTES_MAX)
         .max_send_buf_size(limits::STREAM_BUFFER_BYTES as usize);
-    builder
-        .serve_connection(stream, service)
-        .await
-        .map_err(std::io::Error::other)
+    connection.serve_http_with(stream, &builder, handler).await;
 }

@@ -210,3 +210,22 @@ async fn serves_only_the_embedded_files() {
         );
     }
 }
+
+#[tokio::test]
+async fn answers_while_another_source_floods_the_port() {
+    let dashboard = Dashboard::start("api").await;
+    let port: u16 = dashboard.url.rsplit(':').next().unwrap().parse().unwrap();
+    let mut held = Vec::new();
+    for _ in 0..300 {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 2], 0).into()).unwrap();
+        held.push(socket.connect(([127, 0, 0, 1], port).into()).await.unwrap());
+    }
+    assert_eq!(dashboard.send("GET", "/healthz", &[], "").await.status(), 200);
+    // No timeout made the room: the newest connection is still open.
+    let newest = held.pop().unwrap().into_std().unwrap();
+    let unread = newest.peek(&mut [0]).unwrap_err();
+    assert_eq!(unread.kind(), std::io::ErrorKind::WouldBlock);
+    held[0].readable().await.unwrap();
+    assert_eq!(held[0].try_read(&mut [0]).unwrap_or(0), 0, "the oldest is closed");
+}
