@@ -5,6 +5,7 @@ metadata: {name: "keelson:logs"}
 rules:
   - {apiGroups: [""], resources: [pods], verbs: [list, watch]}
   - {apiGroups: [""], resources: [services], verbs: [get]}
+  - {apiGroups: [""], resources: [events], verbs: [create, patch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -17,7 +18,6 @@ kind: Role
 metadata: {name: "keelson:logs", namespace: kube-system}
 rules:
   - {apiGroups: [""], resources: [configmaps, secrets], resourceNames: [keelson-logs], verbs: [get, list, watch]}
-  - {apiGroups: [""], resources: [events], verbs: [create, patch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

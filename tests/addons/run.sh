@@ -2,10 +2,18 @@
 # Runs the transcripts in this directory, one at a time, on a throwaway cluster with all add-ons. Needs root.
 #   tests/addons/run.sh [NAME...]
 # Build first, with `cargo build --workspace --all-targets`.
+# The transcript opensearch is slow. It runs only if named, and needs micromamba or a conda environment in OPENSEARCH.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 PROMETHEUS=$(tests/reference/fetch.sh prometheus)
 RSYSLOG=$(tests/reference/fetch.sh rsyslog)
 export PROMETHEUS RSYSLOG=${RSYSLOG%/bin} KEELSON_SUITES=addons
+selection='binary(scenarios)'
+if [[ " $* " = *' opensearch '* ]]; then
+    export OPENSEARCH=${OPENSEARCH:-${CARGO_TARGET_DIR:-$PWD/target}/reference/opensearch}
+    [ -d "$OPENSEARCH" ] || micromamba create --quiet --yes --prefix "$OPENSEARCH" --channel conda-forge opensearch
+else
+    selection+=' - test(opensearch)'
+fi
 exec tests/cluster.sh --addons all \
-    cargo nextest run --workspace --locked --test-threads 1 -E 'binary(scenarios)' "$@"
+    cargo nextest run --workspace --locked --test-threads 1 -E "$selection" "$@"

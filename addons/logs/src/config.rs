@@ -9,6 +9,8 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use url::Url;
 
+use crate::limits::{DATAGRAM_BYTES, DATAGRAM_BYTES_MAX, STREAM_MESSAGE_BYTES, SYSLOG_MESSAGE_BYTES_MIN};
+
 pub type Data = BTreeMap<String, String>;
 
 #[derive(Debug, thiserror::Error)]
@@ -29,6 +31,10 @@ pub enum ConfigError {
     Index,
     #[error("excludeNamespaces must be namespace names, separated by commas; found {0:?}")]
     Namespace(String),
+    #[error(
+        "maxMessageBytes must be a number of at least {SYSLOG_MESSAGE_BYTES_MIN}, and at most {DATAGRAM_BYTES_MAX} for UDP"
+    )]
+    MessageSize,
     #[error("ca.crt must hold certificates in PEM format")]
     Authority,
     #[error("the Secret must have the keys username and password, or token, or apiKey; syslog takes none")]
@@ -42,7 +48,7 @@ pub enum ConfigError {
 pub enum Protocol {
     Elasticsearch { index: String },
     Loki,
-    Syslog,
+    Syslog { message_bytes_max: usize },
 }
 
 pub struct Config {
@@ -57,17 +63,20 @@ pub struct Config {
 impl Config {
     pub fn parse(mut data: Data, secret: &Data) -> Result<Self, ConfigError> {
         let mut take = |key: &str| data.remove(key).map(|value| trim(&value).to_owned());
+        let address = take("url").unwrap_or_default();
         let protocol = match take("sink").unwrap_or_default().to_lowercase().as_str() {
             "elasticsearch" => Protocol::Elasticsearch {
                 index: index(take("index"))?,
             },
             "loki" => Protocol::Loki,
-            "syslog" if secret.is_empty() => Protocol::Syslog,
+            "syslog" if secret.is_empty() => Protocol::Syslog {
+                message_bytes_max: message_bytes_max(take("maxMessageBytes"), &address)?,
+            },
             "syslog" => return Err(ConfigError::Credentials),
             _ => return Err(ConfigError::Sink),
         };
         let mut config = Self {
-            url: url(&take("url").unwrap_or_default(), &protocol)?,
+            url: url(&address, &protocol)?,
             excluded_namespaces: namespaces(&take("excludeNamespaces").unwrap_or_default())?,
             headers: HeaderMap::new(),
             authorities: None,
@@ -118,7 +127,7 @@ fn url(text: &str, protocol: &Protocol) -> Result<Url, ConfigError> {
     let (schemes, endpoint): (&[&str], _) = match protocol {
         Protocol::Elasticsearch { .. } => (&["http", "https"], "/_bulk"),
         Protocol::Loki => (&["http", "https"], "/loki/api/v1/push"),
-        Protocol::Syslog => (&["tcp", "tls", "udp"], ""),
+        Protocol::Syslog { .. } => (&["tcp", "tls", "udp"], ""),
     };
     let url = Url::parse(text)
         .ok()
@@ -143,6 +152,17 @@ fn index(given: Option<String>) -> Result<String, ConfigError> {
             .chars()
             .all(|c| matches!(c, 'a'..='z' | '0'..='9' | '-' | '_' | '.'));
     is_valid.then_some(index).ok_or(ConfigError::Index)
+}
+
+fn message_bytes_max(given: Option<String>, address: &str) -> Result<usize, ConfigError> {
+    let (default, most) = match Url::parse(address).is_ok_and(|url| url.scheme() == "udp") {
+        true => (DATAGRAM_BYTES, DATAGRAM_BYTES_MAX),
+        false => (STREAM_MESSAGE_BYTES, usize::MAX),
+    };
+    let bytes = given.map_or(Some(default), |text| text.parse().ok());
+    bytes
+        .filter(|bytes| (SYSLOG_MESSAGE_BYTES_MIN..=most).contains(bytes))
+        .ok_or(ConfigError::MessageSize)
 }
 
 fn namespaces(list: &str) -> Result<Vec<String>, ConfigError> {
@@ -215,6 +235,8 @@ pub mod tests {
             ("sink=syslog url=http://a", "", "tcp, tls, udp"),
             ("sink=loki url=http://me:hunter2@a", "", "in the Secret"),
             ("sink=loki url=http://a index=b", "", "\"index\""),
+            ("sink=syslog url=tcp://a maxMessageBytes=8k", "", "at least 2048"),
+            ("sink=syslog url=udp://a maxMessageBytes=70000", "", "for UDP"),
             ("sink=loki url=https://a ca.crt=b", "", "PEM"),
             ("sink=loki url=http://a excludeNamespaces=a;b", "", "\"a;b\""),
             ("sink=elasticsearch url=http://a index=logs-%Y", "", "index must"),

@@ -11,7 +11,7 @@ const UNITS: &str = "kube-store,kube-apiserver,kube-controller-manager,kube-sche
 
 /// Ships container and component logs to the sink in the ConfigMap kube-system/keelson-logs.
 #[derive(Parser, Clone, Debug)]
-#[command(name = crate::PROGRAM, version = keelson_base::version::FULL)]
+#[command(name = crate::program::PROGRAM, version = keelson_base::version::FULL)]
 pub struct Flags {
     /// Path to a kubeconfig file. Defaults to the in-cluster configuration.
     #[arg(long)]

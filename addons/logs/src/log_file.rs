@@ -24,7 +24,10 @@ pub struct LogFile {
     stem: OsString,
     /// As of the last `refresh`.
     pub metadata: Metadata,
+    /// After what was read.
     pub position: Position,
+    /// After what the sink has taken.
+    pub delivered: Position,
 }
 
 impl LogFile {
@@ -34,6 +37,7 @@ impl LogFile {
         Ok(Self {
             metadata: file.metadata()?,
             position: Position::default(),
+            delivered: Position::default(),
             stem: path.file_prefix().unwrap_or_default().to_owned(),
             file,
         })
@@ -44,7 +48,7 @@ impl LogFile {
         self.metadata = self.file.metadata()?;
         let offset = self.position.offset;
         if self.metadata.len() < offset || self.position_at(offset)? != self.position {
-            self.position = Position::default();
+            (self.position, self.delivered) = Default::default();
         }
         Ok(())
     }

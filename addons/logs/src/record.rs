@@ -34,6 +34,16 @@ pub enum Origin {
     Component(String),
 }
 
+impl Origin {
+    /// Equal for the lines of one container or component, also if the pod's labels change.
+    pub fn source(&self) -> (&str, &str) {
+        match self {
+            Self::Container(container) => (&container.pod_uid, &container.name),
+            Self::Component(name) => ("", name),
+        }
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Container {
     pub namespace: String,
@@ -89,6 +99,20 @@ pub mod tests {
             time: Timestamp::constant(86400, 123_456_789),
             is_stderr: false,
             message: message.into(),
+        }
+    }
+
+    /// A line of a pod in `namespace` that has these label keys.
+    pub fn labelled(namespace: &str, keys: impl IntoIterator<Item = String>, message: &str) -> Record {
+        let container = Container {
+            namespace: namespace.into(),
+            pod_uid: namespace.into(),
+            labels: keys.into_iter().map(|key| (key, "x".into())).collect(),
+            ..Container::default()
+        };
+        Record {
+            origin: Arc::new(Origin::Container(container)),
+            ..record(message)
         }
     }
 

@@ -15,11 +15,11 @@ use kube::{Api, Client};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use crate::PROGRAM;
 use crate::config::{Config, ConfigError};
 use crate::flags::Flags;
 use crate::limits::SHUTDOWN_GRACE;
 use crate::metrics::Metrics;
+use crate::program::PROGRAM;
 use crate::shipper::{Destination, Shipper};
 use crate::sink::Sink;
 
@@ -65,7 +65,7 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
         recorder,
         metrics,
         shutdown: shutdown.clone(),
-        last_warning: None,
+        last_warnings: Default::default(),
     };
     let deadline = async {
         shutdown.wait().await;

@@ -1,11 +1,12 @@
 //! The main loop: read a batch, deliver it, store the positions.
 
+use std::collections::HashMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use k8s_openapi::api::core::v1::{ConfigMap, Pod};
+use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference, Pod};
 use keelson_base::Shutdown;
 use keelson_client::{EventType, Informer, Recorder};
 use tokio::sync::{mpsc, watch};
@@ -14,10 +15,11 @@ use tokio::time::sleep;
 use crate::checkpoint::Checkpoint;
 use crate::discovery::Discovery;
 use crate::flags::Flags;
-use crate::limits::{JOURNAL_QUEUE, LINGER, RETRY_MAX, RETRY_MIN};
+use crate::journal_queue::JournalQueue;
+use crate::limits::{HOLD, JOURNAL_QUEUE, LABEL_FIELDS_MAX, LINGER, RETRY_MAX, RETRY_MIN};
 use crate::metrics::Metrics;
-use crate::record::{Container, Record};
-use crate::sink::{Rejection, Sink};
+use crate::record::{Container, Origin, Record};
+use crate::sink::{Outcome, Rejection, Sink};
 use crate::tailer::Tailer;
 
 /// How often the same warning is repeated. Warnings are shipped too, so an unlimited rate would feed itself.
@@ -36,7 +38,8 @@ pub struct Shipper {
     pub recorder: Recorder,
     pub metrics: Metrics,
     pub shutdown: Shutdown,
-    pub last_warning: Option<(String, Instant)>,
+    /// By event reason.
+    pub last_warnings: HashMap<&'static str, (String, Instant)>,
 }
 
 impl Shipper {
@@ -59,7 +62,8 @@ impl Shipper {
     async fn ship(&mut self) -> anyhow::Result<()> {
         let mut checkpoint = Checkpoint::load(&self.flags.state_dir);
         let mut tailer = self.tailer(&checkpoint).context("cannot watch log files")?;
-        let (queue, mut journal) = mpsc::channel(JOURNAL_QUEUE);
+        let (queue, incoming) = mpsc::channel(JOURNAL_QUEUE);
+        let mut journal = JournalQueue::new(incoming);
         if self.flags.journal {
             tokio::spawn(crate::journal::follow(
                 self.flags.journal_units.clone(),
@@ -67,31 +71,28 @@ impl Shipper {
                 queue,
             ));
         }
-        let mut batch: Vec<Record> = Vec::new();
         while !self.shutdown.is_set() && self.destination.borrow().is_some() {
-            batch.extend(std::iter::from_fn(|| journal.try_recv().ok()).take(JOURNAL_QUEUE));
-            if let Some(last) = batch.last() {
-                checkpoint.journal_cursor = Some(last.position.clone());
-            }
+            let mut batch = journal.read(Instant::now());
             let journal_has_more = batch.len() >= JOURNAL_QUEUE / 2;
             let files_have_more = tailer.read(&mut batch);
             if batch.is_empty() {
                 tokio::select! {
                     () = tailer.changed() => {}
-                    Some(record) = journal.recv() => batch.push(record),
+                    () = journal.ready() => {}
                     _ = self.destination.changed() => {}
                     () = self.shutdown.wait() => {}
                 }
                 continue;
             }
-            checkpoint.files = tailer.positions();
-            let delivered = tokio::select! {
-                delivered = self.deliver(std::mem::take(&mut batch)) => delivered,
+            let held = tokio::select! {
+                held = self.deliver(batch) => held,
                 never = keep_refreshed(&mut tailer) => match never {},
             };
-            if !delivered {
-                break;
-            }
+            let Some(held) = held else { break };
+            let until = Instant::now() + HOLD;
+            held.iter().for_each(|origin| tailer.hold(origin, until));
+            checkpoint.files = tailer.positions();
+            checkpoint.journal_cursor = journal.settle(&held, until).or(checkpoint.journal_cursor);
             if let Err(error) = checkpoint.save(&self.flags.state_dir) {
                 self.warn(
                     "CheckpointFailed",
@@ -124,23 +125,31 @@ impl Shipper {
         ))
     }
 
-    /// Retries until the batch is delivered. Returns false at shutdown, or when the destination is removed.
-    async fn deliver(&mut self, mut batch: Vec<Record>) -> bool {
-        let mut pause = RETRY_MIN;
+    /// Retries until the batch is delivered, and returns the sources whose lines the sink does not take at present.
+    /// Returns `None` at shutdown, or when the destination is removed.
+    async fn deliver(&mut self, mut batch: Vec<Record>) -> Option<Vec<Arc<Origin>>> {
+        let (mut pause, mut held) = (RETRY_MIN, Vec::new());
         loop {
-            let Some(destination) = self.destination.borrow_and_update().clone() else {
-                return false;
-            };
-            batch.retain(|record| !destination.sink.excludes(record));
+            let destination = self.destination.borrow_and_update().clone()?;
+            batch.retain(|record| !destination.sink.excludes(record) && !held.contains(&record.origin));
             if batch.is_empty() {
-                return true;
+                return Some(held);
             }
-            match destination.sink.send(&batch).await {
-                Ok((count, rejection)) => {
-                    batch.drain(..count);
-                    self.count(count, rejection);
+            let outcome = destination.sink.send(&batch).await;
+            destination
+                .sink
+                .take_label_offenders()
+                .into_iter()
+                .for_each(|offender| self.report_labels(offender));
+            match outcome {
+                Ok(outcome) => {
+                    let taken = batch
+                        .drain(..outcome.count)
+                        .filter(|record| !outcome.held.contains(&record.origin));
+                    self.report(taken.count(), &outcome);
+                    held.extend(outcome.held);
                     if batch.is_empty() {
-                        return true;
+                        return Some(held);
                     }
                 }
                 Err(error) => {
@@ -154,25 +163,44 @@ impl Shipper {
                     );
                     tokio::select! {
                         () = sleep(pause) => pause = RETRY_MAX.min(pause * 2),
-                        Ok(()) = self.destination.changed() => (pause, self.last_warning) = (RETRY_MIN, None),
-                        () = self.shutdown.wait() => return false,
+                        Ok(()) = self.destination.changed() => (pause, self.last_warnings) = (RETRY_MIN, HashMap::new()),
+                        () = self.shutdown.wait() => return None,
                     }
                 }
             }
         }
     }
 
-    fn count(&mut self, mut sent: usize, rejection: Option<Rejection>) {
-        if let Some(Rejection { lines, reason }) = rejection {
+    fn report(&mut self, mut sent: usize, outcome: &Outcome) {
+        if let Some(Rejection { lines, reason }) = &outcome.rejection {
             sent -= lines;
-            self.metrics.rejected.inc_by(lines as u64);
+            self.metrics.rejected.inc_by(*lines as u64);
             self.warn("LinesRejected", &format!("the sink rejected lines: {reason}"));
         }
         self.metrics.sent.inc_by(sent as u64);
+        for (reason, message) in &outcome.warnings {
+            self.warn(reason, message);
+        }
     }
 
-    fn warn(&mut self, reason: &str, message: &str) {
-        if self.last_warning.as_ref().is_some_and(|(last, time)| {
+    fn report_labels(&self, container: Container) {
+        let pod = ObjectReference {
+            api_version: Some("v1".to_owned()),
+            kind: Some("Pod".to_owned()),
+            namespace: Some(container.namespace),
+            name: Some(container.pod),
+            uid: Some(container.pod_uid),
+            ..ObjectReference::default()
+        };
+        let message = format!(
+            "This namespace's pods have more than {LABEL_FIELDS_MAX} label keys. Log records carry the others in kubernetes.extra_labels"
+        );
+        self.recorder
+            .event_on(pod, EventType::Warning, "TooManyLogLabels", message);
+    }
+
+    fn warn(&mut self, reason: &'static str, message: &str) {
+        if self.last_warnings.get(reason).is_some_and(|(last, time)| {
             time.elapsed()
                 < if last == message {
                     WARNING_PERIOD
@@ -182,7 +210,8 @@ impl Shipper {
         }) {
             return;
         }
-        self.last_warning = Some((message.to_owned(), Instant::now()));
+        self.last_warnings
+            .insert(reason, (message.to_owned(), Instant::now()));
         tracing::warn!("{message}");
         if let Some(destination) = &*self.destination.borrow() {
             self.recorder

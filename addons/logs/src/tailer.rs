@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
+use std::time::Instant;
 
 use crate::checkpoint::Positions;
 use crate::discovery::{Discovery, Found};
@@ -21,6 +22,8 @@ struct Source {
     files: Vec<LogFile>,
     /// When it was last read. The lowest goes first, so that a noisy source starves no other.
     turn: u64,
+    /// Set while the sink refuses its stream.
+    held_until: Option<Instant>,
 }
 
 pub struct Tailer {
@@ -70,7 +73,7 @@ impl Tailer {
             }
             source
                 .files
-                .retain(|file| !file.is_deleted() || file.unread_bytes() > 0);
+                .retain(|file| !file.is_deleted() || file.delivered.offset < file.metadata.len());
             if source.files.iter().any(|file| file.unread_bytes() > 0)
                 && let Origin::Container(container) = Arc::make_mut(&mut source.origin)
             {
@@ -84,10 +87,21 @@ impl Tailer {
         self.report_backlog();
     }
 
-    /// Adds to `batch`, and returns whether more can be read at once.
+    /// Adds to `batch`, and returns whether more can be read at once. The previous batch counts as delivered.
     pub fn read(&mut self, batch: &mut Vec<Record>) -> bool {
+        for source in self.sources.values_mut() {
+            source
+                .files
+                .iter_mut()
+                .for_each(|file| file.delivered = file.position);
+            source.held_until.take_if(|until| *until <= Instant::now());
+        }
         self.refresh();
-        let mut sources: Vec<_> = self.sources.iter_mut().collect();
+        let mut sources: Vec<_> = self
+            .sources
+            .iter_mut()
+            .filter(|(_, source)| source.held_until.is_none())
+            .collect();
         sources.sort_by_key(|(_, source)| source.turn);
         let (mut bytes, before) = (0, batch.len());
         for (name, source) in sources {
@@ -100,7 +114,27 @@ impl Tailer {
             bytes += records.iter().map(|record| record.message.len()).sum::<usize>();
             batch.extend(records);
         }
-        self.report_backlog() > 0 && batch.len() > before
+        self.report_backlog();
+        let free = self.sources.values().filter(|source| source.held_until.is_none());
+        batch.len() > before
+            && free
+                .flat_map(|source| &source.files)
+                .any(|file| file.unread_bytes() > 0)
+    }
+
+    /// Takes back what the last batch has of `origin`, to be read again after `until`.
+    pub fn hold(&mut self, origin: &Origin, until: Instant) {
+        for source in self
+            .sources
+            .values_mut()
+            .filter(|source| source.origin.source() == origin.source())
+        {
+            source.held_until = Some(until);
+            source
+                .files
+                .iter_mut()
+                .for_each(|file| file.position = file.delivered);
+        }
     }
 
     /// The positions after everything that was read.
@@ -120,10 +154,9 @@ impl Tailer {
         self.sources.values().flat_map(|source| &source.files)
     }
 
-    fn report_backlog(&self) -> u64 {
-        let bytes = self.files().map(LogFile::unread_bytes).sum();
+    fn report_backlog(&self) {
+        let bytes: u64 = self.files().map(LogFile::unread_bytes).sum();
         self.metrics.backlog_bytes.set(bytes as i64);
-        bytes
     }
 
     fn open_new_files(&mut self) {
@@ -173,10 +206,12 @@ impl Tailer {
             .get_mut(&found.source)
             .and_then(|files| files.remove(&inode))
             .unwrap_or_default();
+        file.delivered = file.position;
         let new = || Source {
             origin: Arc::new(found.origin.clone()),
             files: Vec::new(),
             turn: 0,
+            held_until: None,
         };
         self.sources
             .entry(found.source.clone())
@@ -360,6 +395,25 @@ mod tests {
         let mut tailer = start(dir.path(), Positions::new());
         assert_eq!(next_batch(&mut tailer).len(), BATCH_RECORDS);
         assert_eq!(next_batch(&mut tailer)[0], "quiet");
+    }
+
+    #[tokio::test]
+    async fn held_source_is_read_again_later_even_if_its_pod_is_deleted() {
+        let dir = tempdir().unwrap();
+        append(dir.path(), "held/0.log", "1\n");
+        let mut tailer = start(dir.path(), Positions::new());
+        assert_eq!(drain(&mut tailer), ["1"]);
+        let (before, mut batch) = (tailer.positions(), Vec::new());
+        let path = append(dir.path(), "held/0.log", "2\n");
+        tailer.read(&mut batch);
+        fs::remove_file(path).unwrap();
+        tailer.refresh();
+        tailer.hold(&batch[0].origin, Instant::now() + SETTLE * 1000);
+        assert_eq!(tailer.positions(), before);
+        append(dir.path(), "other/0.log", "free\n");
+        assert_eq!(drain(&mut tailer), ["free"]);
+        tailer.hold(&batch[0].origin, Instant::now());
+        assert_eq!(drain(&mut tailer), ["2"]);
     }
 
     #[tokio::test]

@@ -45,9 +45,16 @@ fn labels<'a>(record: &'a Record, node: &'a str) -> BTreeMap<&'static str, &'a s
 /// Loki stores the valid entries of a push and reports the others with 400. A 400 that names no entry may come from a
 /// proxy or a wrong port, and must not discard logs.
 pub fn outcome(status: StatusCode, body: &[u8], lines: usize) -> Result<Option<Rejection>, SendError> {
+    let says = |text: &str| String::from_utf8_lossy(body).to_lowercase().contains(text);
     match status {
+        StatusCode::TOO_MANY_REQUESTS if says("stream limit") => {
+            Err(SendError::Stream("Loki's limit on active streams"))
+        }
+        StatusCode::TOO_MANY_REQUESTS if says("per stream rate limit") => {
+            Err(SendError::Stream("Loki's rate limit per stream"))
+        }
         _ if status.is_success() => Ok(None),
-        StatusCode::BAD_REQUEST if String::from_utf8_lossy(body).contains("entry") => Ok(Some(Rejection {
+        StatusCode::BAD_REQUEST if says("entry") => Ok(Some(Rejection {
             lines,
             reason: "some entries are outside Loki's limits on age, order or size".to_owned(),
         })),

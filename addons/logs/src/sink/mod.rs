@@ -2,16 +2,24 @@
 
 mod address;
 mod elasticsearch;
+mod label_budget;
 mod loki;
 mod syslog;
 mod transport;
 
-use http::StatusCode;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use http::{Method, StatusCode};
+use parking_lot::Mutex;
+
+use self::elasticsearch::Labels;
+use self::label_budget::LabelBudget;
 use self::transport::Transport;
 use crate::config::{Config, ConfigError, Protocol};
 use crate::limits::SEND_TIMEOUT;
-use crate::record::{Origin, Record};
+use crate::record::{Container, Origin, Record};
 
 /// A failure after which the batch is sent again.
 #[derive(Debug, thiserror::Error)]
@@ -29,6 +37,9 @@ pub enum SendError {
     NotBulk,
     #[error("the index does not accept documents: {0}")]
     Index(String),
+    /// The sink accepts other streams.
+    #[error("{0} is reached")]
+    Stream(&'static str),
 }
 
 /// Lines that the sink will never accept.
@@ -38,10 +49,24 @@ pub struct Rejection {
     pub reason: String,
 }
 
+/// What became of the first `count` records of a batch.
+#[derive(Debug, Default, PartialEq)]
+pub struct Outcome {
+    pub count: usize,
+    pub rejection: Option<Rejection>,
+    /// The sources whose lines must be sent again later.
+    pub held: Vec<Arc<Origin>>,
+    /// Event reasons and messages for problems that lost no line.
+    pub warnings: Vec<(&'static str, String)>,
+}
+
 pub struct Sink {
     config: Config,
     transport: Transport,
     node: String,
+    labels: Mutex<LabelBudget>,
+    /// The server has given a final answer to the index template.
+    template_sent: AtomicBool,
 }
 
 impl Sink {
@@ -50,6 +75,8 @@ impl Sink {
             transport: Transport::new(&config, client)?,
             config,
             node,
+            labels: Mutex::default(),
+            template_sent: AtomicBool::new(false),
         })
     }
 
@@ -57,52 +84,96 @@ impl Sink {
         matches!(&*record.origin, Origin::Container(of) if self.config.excluded_namespaces.contains(&of.namespace))
     }
 
-    /// Sends as many of the first records as fit a request, and returns their number.
-    pub async fn send(&self, mut records: &[Record]) -> Result<(usize, Option<Rejection>), SendError> {
-        loop {
-            let outcome = tokio::time::timeout(SEND_TIMEOUT, self.send_all(records)).await;
-            match outcome.unwrap_or(Err(SendError::Timeout)) {
+    /// The containers whose labels newly exceeded their namespace's share of an index.
+    pub fn take_label_offenders(&self) -> Vec<Container> {
+        std::mem::take(&mut self.labels.lock().offenders)
+    }
+
+    /// Sends as many of the first records as fit a request.
+    pub async fn send(&self, mut records: &[Record]) -> Result<Outcome, SendError> {
+        let outcome = loop {
+            match self.send_in_time(records).await {
                 Err(SendError::Status(status @ StatusCode::PAYLOAD_TOO_LARGE)) => match records.len() {
                     ..=1 => {
-                        return Ok((
-                            1,
-                            Some(Rejection {
-                                lines: 1,
-                                reason: status.to_string(),
-                            }),
-                        ));
+                        break Ok(Outcome::from(Some(Rejection {
+                            lines: 1,
+                            reason: status.to_string(),
+                        })));
                     }
                     count => records = &records[..count / 2],
                 },
-                Err(error) => {
-                    self.transport.address.forget();
-                    return Err(error);
-                }
-                Ok(rejection) => return Ok((records.len(), rejection)),
+                Err(SendError::Stream(_)) => break self.send_each_source(records).await,
+                outcome => break outcome,
             }
+        };
+        if outcome.is_err() {
+            // The server may have been replaced.
+            self.transport.address.forget();
+            self.template_sent.store(false, Ordering::Relaxed);
         }
+        outcome.map(|outcome| Outcome {
+            count: records.len(),
+            ..outcome
+        })
     }
 
-    async fn send_all(&self, records: &[Record]) -> Result<Option<Rejection>, SendError> {
+    /// Finds out whose streams are refused, which a response tells for one stream at most.
+    async fn send_each_source(&self, records: &[Record]) -> Result<Outcome, SendError> {
+        let mut sources: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for record in records {
+            sources
+                .entry(record.origin.source())
+                .or_default()
+                .push(record.clone());
+        }
+        let mut total = Outcome::default();
+        for records in sources.values() {
+            match self.send_in_time(records).await {
+                Ok(Outcome {
+                    rejection: Some(mut rejection),
+                    ..
+                }) => {
+                    rejection.lines += total.rejection.as_ref().map_or(0, |earlier| earlier.lines);
+                    total.rejection = Some(rejection);
+                }
+                Ok(_) => {}
+                Err(error @ SendError::Stream(_)) => {
+                    total.held.push(records[0].origin.clone());
+                    total.warnings = vec![(
+                        "StreamsRefused",
+                        format!("{error}; the refused streams wait and the others continue"),
+                    )];
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(total)
+    }
+
+    async fn send_in_time(&self, records: &[Record]) -> Result<Outcome, SendError> {
+        let outcome = tokio::time::timeout(SEND_TIMEOUT, self.send_all(records)).await;
+        outcome.unwrap_or(Err(SendError::Timeout))
+    }
+
+    async fn send_all(&self, records: &[Record]) -> Result<Outcome, SendError> {
         let Self {
             config,
             transport,
             node,
+            ..
         } = self;
         match &config.protocol {
-            Protocol::Elasticsearch { index } => {
-                let body = elasticsearch::encode(records, node, index);
-                let (status, body) = transport.post(config, "application/x-ndjson", body).await?;
-                elasticsearch::outcome(status, &body, records.len())
-            }
+            Protocol::Elasticsearch { index } => self.index(records, index).await,
             Protocol::Loki => {
                 let (status, body) = transport
                     .post(config, "application/json", loki::encode(records, node))
                     .await?;
-                loki::outcome(status, &body, records.len())
+                loki::outcome(status, &body, records.len()).map(Outcome::from)
             }
-            Protocol::Syslog => {
-                let messages = records.iter().map(|record| syslog::encode(record, node));
+            Protocol::Syslog { message_bytes_max } => {
+                let messages = records
+                    .iter()
+                    .flat_map(|record| syslog::encode(record, node, *message_bytes_max));
                 match config.url.scheme() {
                     "udp" => transport.send_datagrams(messages).await?,
                     _ => {
@@ -111,85 +182,70 @@ impl Sink {
                             .await?
                     }
                 }
-                Ok(None)
+                Ok(Outcome::default())
             }
+        }
+    }
+
+    /// Lines that do not fit the mapping are sent again with their labels as text, and then without them.
+    async fn index(&self, records: &[Record], index: &str) -> Result<Outcome, SendError> {
+        let mut outcome = Outcome::default();
+        if let Some(reason) = self.create_template(index).await? {
+            outcome.warnings.push((
+                "TemplateRefused",
+                format!("cannot create the index template: {reason}"),
+            ));
+        }
+        let (mut pending, mut refusal) = (Vec::from_iter(records), None);
+        for labels in [Labels::Fields, Labels::Text, Labels::Omitted] {
+            let body = elasticsearch::encode(&pending, &self.node, index, labels, &mut self.labels.lock());
+            let (status, body) = self
+                .transport
+                .post(&self.config, "application/x-ndjson", body)
+                .await?;
+            let misfits = elasticsearch::misfits(status, &body, pending.len())?;
+            pending = misfits.iter().map(|(position, _)| pending[*position]).collect();
+            let Some((_, reason)) = misfits.into_iter().next() else {
+                let message = refusal
+                    .map(|reason| format!("lines were stored without fields for their labels: {reason}"));
+                outcome
+                    .warnings
+                    .extend(message.map(|message| ("LabelsRefused", message)));
+                return Ok(outcome);
+            };
+            refusal = Some(reason);
+        }
+        outcome.rejection = refusal.map(|reason| Rejection {
+            lines: pending.len(),
+            reason,
+        });
+        Ok(outcome)
+    }
+
+    /// Returns the reason if the server refuses. Lines are sent all the same: an account that can only append is enough.
+    async fn create_template(&self, index: &str) -> Result<Option<String>, SendError> {
+        if self.template_sent.load(Ordering::Relaxed) {
+            return Ok(None);
+        }
+        let (path, body) = elasticsearch::template(self.config.url.path(), index);
+        let (status, body) = self
+            .transport
+            .request(&self.config, Method::PUT, &path, "application/json", body)
+            .await?;
+        let is_passing = matches!(status.as_u16(), 429 | 503);
+        self.template_sent.store(!is_passing, Ordering::Relaxed);
+        Ok(elasticsearch::template_refusal(status, &body))
+    }
+}
+
+impl From<Option<Rejection>> for Outcome {
+    fn from(rejection: Option<Rejection>) -> Self {
+        Self {
+            rejection,
+            ..Self::default()
         }
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-    use http_body_util::{BodyExt, Empty};
-    use hyper::body::Incoming;
-    use hyper_util::rt::TokioIo;
-    use tokio::net::{TcpListener, UdpSocket};
-
-    use super::*;
-    use crate::config::tests::parse;
-    use crate::limits::DATAGRAM_BYTES_MAX;
-    use crate::record::tests::record;
-
-    fn sink(settings: &str, secret: &str) -> Sink {
-        Sink::new(parse(settings, secret).unwrap(), "one".into(), None).unwrap()
-    }
-
-    async fn accept_small_pushes(
-        request: http::Request<Incoming>,
-    ) -> http::Result<http::Response<Empty<Bytes>>> {
-        assert_eq!(request.uri(), "/loki/api/v1/push");
-        assert_eq!(request.headers()["authorization"], "Basic YTpi");
-        assert_eq!(request.headers()["x-scope-orgid"], "team");
-        let bytes = request.into_body().collect().await.unwrap().to_bytes().len();
-        http::Response::builder()
-            .status(if bytes > 1000 { 413 } else { 204 })
-            .body(Empty::new())
-    }
-
-    #[tokio::test]
-    async fn oversized_line_is_rejected_alone() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let settings = format!(
-            "sink=loki tenant=team url=http://{}",
-            listener.local_addr().unwrap()
-        );
-        tokio::spawn(async move {
-            while let Ok((stream, _)) = listener.accept().await {
-                let service = hyper::service::service_fn(accept_small_pushes);
-                tokio::spawn(
-                    hyper::server::conn::http1::Builder::new()
-                        .serve_connection(TokioIo::new(stream), service),
-                );
-            }
-        });
-        let sink = sink(&settings, "username=a password=b\n");
-        let records = ["a", "b", &"c".repeat(1000), "d"].map(record);
-        assert_eq!(sink.send(&records).await.unwrap(), (2, None));
-        assert!(matches!(sink.send(&records[2..]).await.unwrap(), (1, Some(_))));
-        assert_eq!(sink.send(&records[3..]).await.unwrap(), (1, None));
-    }
-
-    #[tokio::test]
-    async fn syslog_batch_fails_if_the_receiver_exits_without_reading() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let sink = sink(
-            &format!("sink=syslog url=tcp://{}", listener.local_addr().unwrap()),
-            "",
-        );
-        tokio::spawn(async move { listener.accept().await.unwrap().0.peek(&mut [0]).await });
-        assert!(matches!(sink.send(&[record("a")]).await, Err(SendError::Io(_))));
-    }
-
-    #[tokio::test]
-    async fn datagrams_are_unframed_and_truncated() {
-        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-        let sink = sink(
-            &format!("sink=syslog url=udp://{}", socket.local_addr().unwrap()),
-            "",
-        );
-        sink.send(&[record(&"x".repeat(70_000))]).await.unwrap();
-        let mut datagram = vec![0; 70_000];
-        assert_eq!(socket.recv(&mut datagram).await.unwrap(), DATAGRAM_BYTES_MAX);
-        assert!(datagram.starts_with(b"<14>1 "));
-    }
-}
+mod tests;

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{Request, StatusCode, header};
+use http::{Method, Request, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper_util::rt::TokioIo;
 use rustls::RootCertStore;
@@ -17,7 +17,7 @@ use url::Position;
 use super::SendError;
 use super::address::Address;
 use crate::config::{Config, ConfigError};
-use crate::limits::{DATAGRAM_BYTES_MAX, RESPONSE_BYTES_MAX};
+use crate::limits::RESPONSE_BYTES_MAX;
 
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
@@ -47,9 +47,24 @@ impl Transport {
         content_type: &str,
         body: String,
     ) -> Result<(StatusCode, Bytes), SendError> {
-        let mut request = Request::post(&config.url[Position::BeforePath..Position::AfterQuery])
+        let target = &config.url[Position::BeforePath..Position::AfterQuery];
+        self.request(config, Method::POST, target, content_type, body)
+            .await
+    }
+
+    pub async fn request(
+        &self,
+        config: &Config,
+        method: Method,
+        target: &str,
+        content_type: &str,
+        body: String,
+    ) -> Result<(StatusCode, Bytes), SendError> {
+        let mut request = Request::builder()
+            .method(method)
+            .uri(target)
             .header(header::HOST, config.url.authority())
-            .header(header::USER_AGENT, crate::PROGRAM)
+            .header(header::USER_AGENT, crate::program::PROGRAM)
             .header(header::CONTENT_TYPE, content_type)
             .body(Full::<Bytes>::from(body))
             .map_err(io::Error::other)?;
@@ -89,9 +104,7 @@ impl Transport {
         let socket = UdpSocket::bind(if target.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).await?;
         socket.connect(target).await?;
         for message in messages {
-            socket
-                .send(&message.as_bytes()[..message.floor_char_boundary(DATAGRAM_BYTES_MAX)])
-                .await?;
+            socket.send(message.as_bytes()).await?;
         }
         Ok(())
     }
