@@ -31,6 +31,12 @@ pub const EXPRESSION_GROUPS_MAX: usize = 32;
 pub const EXPRESSION_BYTES_MAX: usize = 256 * 1024;
 /// NFA states times path bytes, summed over the expressions of one namespace that a request is matched against.
 pub const MATCH_STEPS_MAX: usize = 4_000_000;
+/// The target of a rewrite or redirect.
+pub const TARGET_BYTES_MAX: usize = 4096;
+pub const SNIPPET_BYTES_MAX: usize = 16 * 1024;
+pub const BURST_MULTIPLIER_DEFAULT: u32 = 5;
+/// How often clients that are within their rate limits are forgotten.
+pub const RATE_SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 /// Namespaces in one `share-hosts-with` annotation.
 pub const GUESTS_MAX: usize = 256;
 /// The certificate chain and key of one Secret.
@@ -41,7 +47,7 @@ pub const HOST_HOLD_MAX: Duration = Duration::from_secs(720 * 3600);
 /// The entries of one ConfigMap of the record, which the API limits to 1 MiB.
 pub const RECORD_BYTES_MAX: usize = 1_000_000;
 
-/// Per namespace. The setting `namespace-limit-factors` multiplies all but `HOST_BYTES`.
+/// Per namespace. The setting `namespace-limit-factors` multiplies all but `HOST_BYTES` and `RATE_LIMITED_CLIENTS`.
 pub mod namespace {
     pub const INGRESSES: usize = 2000;
     pub const HOSTS: usize = 2000;
@@ -53,6 +59,7 @@ pub mod namespace {
     pub const EXPRESSION_BYTES: usize = 16 << 20;
     pub const CERTIFICATES: usize = 1000;
     pub const CERTIFICATE_BYTES: usize = 8 << 20;
+    pub const RATE_LIMITED_CLIENTS: usize = 16_384;
 }
 
 /// Changes that arrive within this time after an update share the next one.

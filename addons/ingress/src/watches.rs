@@ -14,7 +14,7 @@ use crate::limits::UPDATE_INTERVAL_MIN;
 use crate::proxy::Shared;
 use crate::routing::Table;
 use crate::routing::compile::{Compiler, Objects};
-use crate::routing::options::is_controller_annotation;
+use crate::routing::protection::is_controller_annotation;
 use crate::{COMPONENT, certificate};
 
 pub const SERVICE_LABEL: &str = "kubernetes.io/service-name";

@@ -7,6 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
+use super::rate::Permit;
 use super::{Error, Shared};
 
 /// The activity of one client connection.
@@ -50,7 +51,11 @@ impl Activity {
         }
     }
 
-    pub fn begin(self: &Arc<Self>, timeout: Duration) -> Result<Arc<Exchange>, Error> {
+    pub fn begin(
+        self: &Arc<Self>,
+        timeout: Duration,
+        permit: Option<Permit>,
+    ) -> Result<Arc<Exchange>, Error> {
         let now = Instant::now();
         self.state.lock().exchanges += 1;
         self.extend(now + timeout);
@@ -60,6 +65,7 @@ impl Activity {
             timeout,
             progressed: Mutex::new(now),
             too_large: AtomicBool::new(false),
+            _permit: permit,
         };
         if others >= self.shared.requests_max {
             return Err(Error::Overloaded);
@@ -75,6 +81,7 @@ pub struct Exchange {
     progressed: Mutex<Instant>,
     /// Set when the request body exceeds its limit, which HTTP/2 reports only as a reset stream.
     pub too_large: AtomicBool,
+    _permit: Option<Permit>,
 }
 
 impl Exchange {

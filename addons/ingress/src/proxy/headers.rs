@@ -9,6 +9,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Uri, Version};
 use ipnet::IpNet;
 
 use crate::routing::backend::Protocol;
+use crate::routing::snippet::HeaderChange;
 
 static FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 static FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
@@ -144,6 +145,15 @@ pub fn remove_hop_by_hop(headers: &mut HeaderMap, also: impl Fn(&str) -> bool) {
     headers.remove(CONNECTION);
     for name in names {
         headers.remove(name);
+    }
+}
+
+pub fn change(headers: &mut HeaderMap, changes: &[HeaderChange]) {
+    for change in changes {
+        match change {
+            HeaderChange::Add(name, value) => _ = headers.append(name, value.clone()),
+            HeaderChange::Remove(name) => _ = headers.remove(name),
+        }
     }
 }
 

@@ -10,6 +10,7 @@ mod connection;
 mod headers;
 mod metrics;
 mod pool;
+mod rate;
 mod request;
 mod server;
 
@@ -37,6 +38,7 @@ pub struct Shared {
     pub certificates: RwLock<HashMap<Key, Arc<CertifiedKey>>>,
     self_signed: Arc<dyn ResolvesServerCert>,
     metrics: Metrics,
+    rate_limiter: rate::RateLimiter,
     connections_max: usize,
     requests_max: i64,
     idle_timeout: Duration,
@@ -49,6 +51,7 @@ impl Shared {
             certificates: RwLock::default(),
             self_signed: self_signed::certificate(vec!["ingress.local".to_owned()])?,
             metrics: Metrics::new(registry),
+            rate_limiter: rate::RateLimiter::default(),
             connections_max: flags.max_connections.get() as usize,
             requests_max: flags.max_requests.get().into(),
             idle_timeout: flags.idle_timeout,
@@ -99,6 +102,8 @@ pub enum Error {
     NoEndpoint,
     #[error("too many requests in progress")]
     Overloaded,
+    #[error("too many requests from this client")]
+    RateLimited,
     #[error("cannot connect to the backend")]
     Connect(#[from] std::io::Error),
     #[error("the request to the backend failed")]
@@ -117,7 +122,7 @@ impl Error {
             Self::NoRoute => StatusCode::NOT_FOUND,
             Self::PathTooLong => StatusCode::URI_TOO_LONG,
             Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
-            Self::NoEndpoint | Self::Overloaded => StatusCode::SERVICE_UNAVAILABLE,
+            Self::NoEndpoint | Self::Overloaded | Self::RateLimited => StatusCode::SERVICE_UNAVAILABLE,
             Self::Connect(_) | Self::Http(_) | Self::UnexpectedUpgrade => StatusCode::BAD_GATEWAY,
             Self::Timeout => StatusCode::GATEWAY_TIMEOUT,
         }

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use http::header::{CONNECTION, CONTENT_TYPE, LOCATION, UPGRADE};
+use http::header::{CONNECTION, CONTENT_TYPE, LOCATION, SERVER, UPGRADE};
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 use http_body::Body as _;
@@ -16,13 +16,14 @@ use tokio::time::Instant;
 use super::Error;
 use super::body::Body;
 use super::connection::{Connection, Tunnel};
-use super::headers;
+use super::headers::{self, Origin};
+use super::rate::Permit;
 use crate::limits::TUNNEL_IDLE_TIMEOUT;
 use crate::routing::backend::{Endpoints, Protocol};
 use crate::routing::{ACME_CHALLENGES, Miss, Route, Table, path};
 
 enum Decision {
-    Redirect(HeaderValue),
+    Redirect(StatusCode, HeaderValue),
     Forward(Destination),
 }
 
@@ -32,6 +33,7 @@ struct Destination {
     turn: usize,
     protocol: Protocol,
     upgrade: Option<OnUpgrade>,
+    permit: Option<Permit>,
 }
 
 pub async fn handle(
@@ -50,8 +52,8 @@ pub async fn handle(
     drop(table);
     let outcome = match decision {
         Ok(Decision::Forward(destination)) => forward(&connection, destination, head, body).await,
-        Ok(Decision::Redirect(location)) => {
-            let mut response = local_response(&connection, StatusCode::PERMANENT_REDIRECT, Body::Empty);
+        Ok(Decision::Redirect(status, location)) => {
+            let mut response = local_response(&connection, status, Body::Empty);
             response.headers_mut().insert(LOCATION, location);
             Ok(response)
         }
@@ -63,14 +65,19 @@ pub async fn handle(
         let error = outcome.as_ref().err().map(|error| chain(error));
         tracing::info!(request, status = status.as_u16(), elapsed = ?start.elapsed(), error, "access");
     }
-    Ok(outcome.unwrap_or_else(|error| {
+    let mut response = outcome.unwrap_or_else(|error| {
         let body = if is_head {
             Body::Empty
         } else {
             Body::Text(format!("{status}: {error}\n").into())
         };
         local_response(&connection, status, body)
-    }))
+    });
+    response
+        .headers_mut()
+        .entry(SERVER)
+        .or_insert(HeaderValue::from_static("keelson"));
+    Ok(response)
 }
 
 /// The request for the access log, without its query, which often carries credentials.
@@ -121,31 +128,33 @@ fn decide(
     let origin = origin
         .filter(|origin| !route.blocked && options.admits(origin.ip))
         .ok_or(Error::Forbidden)?;
-    let query = || {
-        head.uri
-            .query()
-            .map(|query| format!("?{query}"))
-            .unwrap_or_default()
-    };
-    // Challenges are exempt, so that a host's first certificate can be issued.
-    if route.redirect_to_https && !origin.https && !path.starts_with(ACME_CHALLENGES.as_bytes()) {
-        let location = format!("https://{host}{}{}", head.uri.path(), query());
-        return location
-            .try_into()
-            .map(Decision::Redirect)
-            .map_err(|_| Error::BadRequest);
+    if let Some(redirect) = redirect(route, &origin, &host, &path, head)? {
+        return Ok(redirect);
     }
+    let limiter = &connection.shared.rate_limiter;
+    let admit = || {
+        limiter.admit(
+            &route.ingress,
+            origin.ip,
+            &options.rate,
+            Instant::now().into_std(),
+        )
+    };
+    let permit = options
+        .rate
+        .apply_to(origin.ip)
+        .then(|| admit().ok_or(Error::RateLimited))
+        .transpose()?;
     if body.size_hint().lower() > options.body_bytes_max {
         return Err(Error::TooLarge);
     }
     let backend = route.backend.as_ref().ok_or(Error::NoEndpoint)?;
     let endpoints = backend.endpoints().map_err(|_| Error::NoEndpoint)?;
-    if let Some(target) = &options.rewrite_target {
-        let rewritten = route
-            .matcher
-            .rewrite(&path, target)
-            .and_then(|path| (path + &query()).parse().ok());
-        head.uri = rewritten.ok_or(Error::BadRequest)?;
+    if let Some(rewrite) = &route.rewrite {
+        let target = rewrite.apply(&path, &route.matcher.groups(&path), head.uri.query());
+        head.uri = target
+            .and_then(|target| target.parse().ok())
+            .ok_or(Error::BadRequest)?;
     }
 
     let mut protocol = options.protocol.unwrap_or(endpoints.protocol);
@@ -165,7 +174,31 @@ fn decide(
         turn: backend.next_turn(),
         protocol,
         upgrade,
+        permit,
     }))
+}
+
+fn redirect(
+    route: &Route,
+    origin: &Origin,
+    host: &str,
+    path: &[u8],
+    head: &Parts,
+) -> Result<Option<Decision>, Error> {
+    let target = head.uri.path_and_query().map_or("/", |target| target.as_str());
+    // Challenges are exempt, so that a host's first certificate can be issued.
+    if route.redirect_to_https && !origin.https && !path.starts_with(ACME_CHALLENGES.as_bytes()) {
+        let location = format!("https://{host}{target}")
+            .try_into()
+            .map_err(|_| Error::BadRequest)?;
+        return Ok(Some(Decision::Redirect(StatusCode::PERMANENT_REDIRECT, location)));
+    }
+    let configured = route
+        .options
+        .redirects
+        .iter()
+        .find_map(|redirect| redirect.apply(target));
+    Ok(configured.map(|(status, location)| Decision::Redirect(status, location)))
 }
 
 async fn forward(
@@ -175,7 +208,9 @@ async fn forward(
     body: Incoming,
 ) -> Result<Response<Body>, Error> {
     let options = &to.route.options;
-    let exchange = connection.activity.begin(options.read_timeout)?;
+    let exchange = connection
+        .activity
+        .begin(options.read_timeout, to.permit.clone())?;
     let request = Request::from_parts(head, Body::relay(body, &exchange, options.body_bytes_max, None));
     let sent = tokio::select! {
         biased;
@@ -195,10 +230,11 @@ async fn forward(
             backend: hyper::upgrade::on(&mut response),
             exchange: connection
                 .activity
-                .begin(options.read_timeout.max(TUNNEL_IDLE_TIMEOUT))?,
+                .begin(options.read_timeout.max(TUNNEL_IDLE_TIMEOUT), to.permit)?,
         });
         return Ok(response.map(|_| Body::Empty));
     }
     headers::remove_hop_by_hop(response.headers_mut(), |_| false);
+    headers::change(response.headers_mut(), &options.response_headers);
     Ok(response.map(|body| Body::relay(body, &exchange, u64::MAX, lease)))
 }

@@ -239,6 +239,61 @@ async fn applies_annotations() {
 }
 
 #[tokio::test]
+async fn enforces_protections_in_the_forms_of_ingress_nginx() {
+    let backend = [echo().await];
+    for (name, value, expected) in [
+        ("rewrite-target", "/public$uri", "seen-uri: /public/admin?a\r"),
+        (
+            "rewrite-target",
+            "/public?via=ingress",
+            "seen-uri: /public?via=ingress&a\r",
+        ),
+        ("rewrite-target", "/", "seen-uri: /admin?a\r"),
+        ("force-ssl-redirect", "1", "location: https://a.test/admin?a"),
+        ("haproxy.org/ssl-redirect", "true", "308 Permanent"),
+        ("proxy-body-size", "1Ki", "HTTP/1.1 413"),
+        ("proxy-body-size", "1025b", "200 OK"),
+        ("denylist-source-range", "::ffff:127.0.0.1", "403 Forbidden"),
+        (
+            "permanent-redirect",
+            "https://b.test$request_uri",
+            "location: https://b.test/admin?a",
+        ),
+        ("temporal-redirect", "https://b.test", "302 Found"),
+        (
+            "configuration-snippet",
+            "more_set_headers 'Server: shop';",
+            "server: shop",
+        ),
+        ("limit-whitelist", "10.0.0.0/8", "server: keelson"),
+    ] {
+        let proxy = Proxy::start("", annotated(web(), name, value), &backend).await;
+        let rest = format!("Content-Length: 1025\n\n{}", "x".repeat(1025));
+        assert_has(&proxy.ask("POST /admin?a", &rest).await, &[expected]);
+    }
+}
+
+#[tokio::test]
+async fn limits_each_clients_rate_and_concurrency() {
+    let slow = annotated(annotated(web(), "limit-rpm", "1"), "limit-burst-multiplier", "1");
+    let exempt = annotated(slow.clone(), "limit-whitelist", "127.0.0.1");
+    for (ingress, last) in [(slow, "from this client"), (exempt, "200 OK")] {
+        let proxy = Proxy::start("", ingress, &[echo().await]).await;
+        for expected in ["200 OK", "200 OK", last] {
+            assert_has(&proxy.ask("GET /", "\n").await, &[expected]);
+        }
+    }
+    let (backend, address) = listener().await;
+    let proxy = Proxy::start("", annotated(web(), "limit-connections", "1"), &[address]).await;
+    let _client = proxy.send("GET /", "\n").await;
+    let _pending = next_request(&backend).await;
+    assert_has(
+        &proxy.ask("GET /", "\n").await,
+        &["503 Service", "from this client"],
+    );
+}
+
+#[tokio::test]
 async fn reuses_backend_connections() {
     let proxy = Proxy::start("", web(), &[echo().await]).await;
     let mut ports = std::collections::HashSet::new();

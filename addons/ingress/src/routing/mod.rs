@@ -7,12 +7,16 @@ pub mod hosts;
 pub mod options;
 pub mod ownership;
 pub mod path;
+pub mod protection;
 pub mod quota;
 pub mod record;
 mod reservations;
+mod rewrite;
 mod rules;
 pub mod settings;
+pub mod snippet;
 mod unlisted;
+mod values;
 pub mod warnings;
 
 use std::collections::{BTreeMap, HashMap};
@@ -27,6 +31,7 @@ use hosts::{namespace, wildcard_for};
 use options::Options;
 use path::Matcher;
 use record::Record;
+use rewrite::Rewrite;
 use settings::Settings;
 use unlisted::Unlisted;
 use warnings::Warnings;
@@ -77,6 +82,7 @@ pub struct Route {
     pub options: Arc<Options>,
     /// `None` if the rule is unusable.
     pub backend: Option<Arc<Backend>>,
+    pub rewrite: Option<Arc<Rewrite>>,
     pub redirect_to_https: bool,
     /// A protection cannot be enforced, so every request is denied.
     pub blocked: bool,

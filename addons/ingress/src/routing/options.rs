@@ -1,11 +1,14 @@
 //! Per-Ingress options, read from annotations.
 //!
-//! Invariant: an access restriction is either enforced or blocks the Ingress.
+//! Invariant: a protection is either enforced or blocks the Ingress.
 
+use std::collections::HashMap;
 use std::net::IpAddr;
 use std::num::NonZeroU32;
+use std::sync::Arc;
 use std::time::Duration;
 
+use http::StatusCode;
 use ipnet::IpNet;
 use k8s_openapi::api::networking::v1::Ingress;
 use keelson_controller::Note;
@@ -13,7 +16,11 @@ use kube::ResourceExt;
 
 use super::backend::Protocol;
 use super::ownership::SHARE_ANNOTATION;
-use crate::limits::{GUESTS_MAX, READ_TIMEOUT_DEFAULT};
+use super::protection::{Block, block_for, is_controller_annotation};
+use super::rewrite::{Redirect, Rewrite};
+use super::snippet::{HeaderChange, Snippet};
+use super::values::{OptionError, boolean, networks, number, size};
+use crate::limits::{BURST_MULTIPLIER_DEFAULT, GUESTS_MAX, READ_TIMEOUT_DEFAULT};
 
 /// The prefixes under which options are read.
 const OWN_PREFIXES: [&str; 3] = [
@@ -21,70 +28,15 @@ const OWN_PREFIXES: [&str; 3] = [
     "nginx.ingress.kubernetes.io",
     "ingress.kubernetes.io",
 ];
-/// Parts of the annotation prefixes of ingress controllers.
-const CONTROLLERS: &[&str] = &[
-    "ingress.",
-    "nginx.",
-    "traefik.",
-    "haproxy",
-    "konghq.com",
-    "projectcontour.io",
-    "apisix",
-    "zalando.org",
-    "higress.io",
-    "f5.com",
-    "gke.io",
-    "getambassador.io",
+const ALLOWLIST: &str = "allowlist-source-range";
+const DENYLIST: &str = "denylist-source-range";
+/// The options whose default is safe to use in place of an invalid value.
+const UNPROTECTIVE: &[&str] = &[
+    "proxy-read-timeout",
+    "limit-allowlist",
+    "permanent-redirect-code",
+    "temporal-redirect-code",
 ];
-/// Parts of annotation names that restrict access, or that refer to configuration which may.
-const RESTRICTIONS: &[&str] = &[
-    "auth",
-    "jwt",
-    "oidc",
-    "whitelist",
-    "allow",
-    "blacklist",
-    "blocklist",
-    "deny",
-    "source-range",
-    "cidrs",
-    "security",
-    "waf",
-    "owasp",
-    "protect",
-    "snippet",
-    "middleware",
-    "plugin",
-    "polic",
-    "skipper-",
-    "config-backend",
-    "private",
-];
-/// The same for restrictions that apply to a whole host.
-const HOST_RESTRICTIONS: &[&str] = &[
-    "auth-tls",
-    "server-snippet",
-    "tls.options",
-    "client-ca",
-    "passthrough",
-];
-
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum OptionError {
-    #[error("is not supported")]
-    Unsupported,
-    #[error("must be {0}")]
-    Invalid(&'static str),
-    #[error("counts only up to namespace number {GUESTS_MAX}")]
-    TooManyGuests,
-}
-
-/// What an unenforceable restriction blocks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Block {
-    Paths,
-    Hosts,
-}
 
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -95,11 +47,31 @@ pub struct Options {
     pub read_timeout: Duration,
     pub body_bytes_max: u64,
     pub use_regex: bool,
-    /// With groups written as `${1}`.
-    pub rewrite_target: Option<String>,
+    pub rewrite: Option<Arc<Rewrite>>,
+    /// The temporary one, which takes precedence, and the permanent one.
+    pub redirects: [Redirect; 2],
+    pub rate: RateLimits,
+    pub response_headers: Arc<[HeaderChange]>,
     pub block: Option<Block>,
-    allowed: Vec<IpNet>,
-    denied: Vec<IpNet>,
+    allowed: Arc<[IpNet]>,
+    denied: Arc<[IpNet]>,
+}
+
+/// For each client address. 0 means no limit.
+#[derive(Clone, Debug, Default)]
+pub struct RateLimits {
+    pub per_second: u32,
+    pub per_minute: u32,
+    /// A client may be ahead of a rate by this many seconds or minutes.
+    pub burst_multiplier: u32,
+    pub in_progress: u32,
+    exempt: Arc<[IpNet]>,
+}
+
+impl RateLimits {
+    pub fn apply_to(&self, client: IpAddr) -> bool {
+        [self.per_second, self.per_minute, self.in_progress] != [0; 3] && !is_listed(&self.exempt, client)
+    }
 }
 
 impl Default for Options {
@@ -111,10 +83,16 @@ impl Default for Options {
             read_timeout: READ_TIMEOUT_DEFAULT,
             body_bytes_max: u64::MAX,
             use_regex: false,
-            rewrite_target: None,
+            rewrite: None,
+            redirects: [StatusCode::FOUND, StatusCode::MOVED_PERMANENTLY].map(Redirect::unset),
+            rate: RateLimits {
+                burst_multiplier: BURST_MULTIPLIER_DEFAULT,
+                ..RateLimits::default()
+            },
+            response_headers: Arc::default(),
             block: None,
-            allowed: Vec::new(),
-            denied: Vec::new(),
+            allowed: Arc::default(),
+            denied: Arc::default(),
         }
     }
 }
@@ -123,25 +101,45 @@ impl Options {
     /// Applies the annotations of `ingress`. Warnings never quote a value, which may be a credential.
     pub fn annotated(mut self, ingress: &Ingress, warnings: &mut Vec<Note>) -> Self {
         let (mut ignored, mut blocking) = (Vec::new(), Vec::new());
-        for (key, value) in ingress.annotations() {
-            let Err(error) = self.annotate(key, value.trim()) else {
-                continue;
+        let (mut address_lists, mut requires_https) = (HashMap::new(), false);
+        for (key, value) in ingress
+            .annotations()
+            .iter()
+            .filter(|(key, _)| is_controller_annotation(key))
+        {
+            let value = value.trim();
+            let (prefix, name) = key.split_once('/').unwrap_or(("", key));
+            let outcome = match canonical(name) {
+                _ if key == SHARE_ANNOTATION && value.split(',').nth(GUESTS_MAX).is_some() => {
+                    Err(OptionError::TooManyGuests)
+                }
+                _ if key == SHARE_ANNOTATION || key == "kubernetes.io/ingress.class" => Ok(()),
+                name if !OWN_PREFIXES.contains(&prefix) || name == "allow-http" => self
+                    .translate(name, value)
+                    .map(|required| requires_https |= required),
+                ALLOWLIST if value.is_empty() => {
+                    Err(OptionError::Invalid("a list with at least one address"))
+                }
+                name @ (ALLOWLIST | DENYLIST) if *address_lists.entry(name).or_insert(value) != value => {
+                    Err(OptionError::Contradiction)
+                }
+                name => self.set(name, value),
             };
-            let block = block_for(key, value.trim());
-            self.block = self.block.max(block);
-            let list = if block.is_some() {
-                &mut blocking
-            } else {
-                &mut ignored
-            };
-            list.push(format!("{key} {error}"));
+            if let Err(error) = outcome {
+                let list = match self.fail(key, value, &error) {
+                    true => &mut blocking,
+                    false => &mut ignored,
+                };
+                list.push(format!("{key} {error}"));
+            }
         }
+        self.force_ssl_redirect |= requires_https;
         if !ignored.is_empty() {
             warnings.push(Note::warning(ingress, "AnnotationIgnored", ignored.join("; ")));
         }
         if !blocking.is_empty() {
             let message = format!(
-                "Requests get 403 because an annotation that may restrict access cannot be enforced: {}",
+                "Requests get 403 because an annotation that may protect the backend cannot be enforced: {}",
                 blocking.join("; ")
             );
             warnings.push(Note::warning(ingress, "AccessBlocked", message));
@@ -149,48 +147,80 @@ impl Options {
         self
     }
 
-    fn annotate(&mut self, key: &str, value: &str) -> Result<(), OptionError> {
-        match key.split_once('/').unwrap_or((key, "")) {
-            _ if key == SHARE_ANNOTATION && value.split(',').nth(GUESTS_MAX).is_some() => {
-                return Err(OptionError::TooManyGuests);
+    /// Takes the consequence of an annotation or setting that cannot be applied. Returns whether it blocks requests.
+    pub fn fail(&mut self, key: &str, value: &str, error: &OptionError) -> bool {
+        let name = canonical(key.rsplit('/').next().unwrap_or(key));
+        let block = match error {
+            OptionError::Unsupported => block_for(key, value),
+            OptionError::TooManyGuests | OptionError::HeaderVariables => None,
+            // Templates leave empty what is unset.
+            _ if UNPROTECTIVE.contains(&name) || value.is_empty() && name != ALLOWLIST => None,
+            _ => Some(Block::Paths),
+        };
+        // The block must cover the requests that the paths were meant to match.
+        self.use_regex |= block.is_some() && (name.contains("regex") || name == "rewrite-target");
+        self.block = self.block.max(block);
+        block.is_some()
+    }
+
+    /// Applies another controller's annotation that has an equivalent here. Returns whether it requires HTTPS.
+    fn translate(&mut self, name: &str, value: &str) -> Result<bool, OptionError> {
+        match name {
+            "ingress.allow-http" | "allow-http" => return boolean(value).map(|allowed| !allowed),
+            "router.entrypoints" => match value.replace(' ', "").as_str() {
+                "websecure" => return Ok(true),
+                "web" | "web,websecure" | "websecure,web" => self.ssl_redirect = false,
+                _ => return Err(OptionError::Invalid("web, websecure or both")),
+            },
+            "router.tls" | "ssl-redirect" | "force-ssl-redirect" | "redirect-to-https" | "http-to-https" => {
+                // Some name the port.
+                return Ok(value == "443" || boolean(value)?);
             }
-            _ if key == SHARE_ANNOTATION => {}
-            (prefix, name) if OWN_PREFIXES.contains(&prefix) => self.set(name, value)?,
-            ("kubernetes.io", "ingress.allow-http") => self.force_ssl_redirect |= !boolean(value)?,
-            ("traefik.ingress.kubernetes.io", "router.entrypoints") => {
-                match value.replace(' ', "").as_str() {
-                    "websecure" => self.force_ssl_redirect = true,
-                    "web" | "web,websecure" | "websecure,web" => self.ssl_redirect = false,
-                    _ => return Err(OptionError::Invalid("web, websecure or both")),
-                }
+            "client-max-body-size" | "proxy-body-size" => {
+                self.body_bytes_max = self.body_bytes_max.min(size(value)?)
             }
-            (prefix, _) if CONTROLLERS.iter().any(|part| prefix.contains(part)) => {
-                return Err(OptionError::Unsupported);
-            }
-            _ => {}
+            _ => return Err(OptionError::Unsupported),
         }
-        Ok(())
+        Ok(false)
     }
 
     pub fn set(&mut self, name: &str, value: &str) -> Result<(), OptionError> {
-        match name {
+        match canonical(name) {
             "ssl-redirect" => self.ssl_redirect = boolean(value)?,
             "force-ssl-redirect" => self.force_ssl_redirect = boolean(value)?,
             "use-regex" => self.use_regex = boolean(value)?,
-            "allowlist-source-range" | "whitelist-source-range" => self.allowed = networks(value)?,
-            "denylist-source-range" => self.denied = networks(value)?,
-            "rewrite-target" => self.rewrite_target = Some(template(value)?),
-            "proxy-body-size" => {
-                self.body_bytes_max = size(value).ok_or(OptionError::Invalid("a size such as 8m"))?
-            }
+            ALLOWLIST => self.allowed = networks(value)?,
+            DENYLIST if value.is_empty() => {}
+            DENYLIST => self.denied = networks(value)?,
+            "rewrite-target" => self.rewrite = Some(Arc::new(Rewrite::parse(value)?)),
+            "temporal-redirect" => self.redirects[0].set_url(value)?,
+            "temporal-redirect-code" => self.redirects[0].set_status(value)?,
+            "permanent-redirect" => self.redirects[1].set_url(value)?,
+            "permanent-redirect-code" => self.redirects[1].set_status(value)?,
+            "proxy-body-size" => self.body_bytes_max = size(value)?,
+            "limit-rps" => self.rate.per_second = number(value)?,
+            "limit-rpm" => self.rate.per_minute = number(value)?,
+            "limit-burst-multiplier" => self.rate.burst_multiplier = number(value)?,
+            "limit-connections" => self.rate.in_progress = number(value)?,
+            "limit-allowlist" => self.rate.exempt = networks(value)?,
             "proxy-read-timeout" => {
                 let seconds = value.trim_end_matches('s').parse::<NonZeroU32>();
                 let seconds = seconds.map_err(|_| OptionError::Invalid("a positive number of seconds"))?;
                 self.read_timeout = Duration::from_secs(seconds.get().into());
             }
+            "backend-protocol" if value.eq_ignore_ascii_case("auto_http") => self.protocol = None,
             "backend-protocol" => {
-                self.protocol =
-                    Some(Protocol::named(value).ok_or(OptionError::Invalid("HTTP, HTTPS, GRPC or GRPCS"))?);
+                let protocol = Protocol::named(value)
+                    .ok_or(OptionError::Invalid("HTTP, HTTPS, AUTO_HTTP, GRPC or GRPCS"))?;
+                self.protocol = Some(protocol);
+            }
+            "configuration-snippet" => {
+                let snippet = Snippet::parse(value)
+                    .ok_or(OptionError::Invalid("limited to add_header and more_set_headers"))?;
+                self.response_headers = snippet.changes.into();
+                if snippet.has_variables {
+                    return Err(OptionError::HeaderVariables);
+                }
             }
             _ => return Err(OptionError::Unsupported),
         }
@@ -198,73 +228,18 @@ impl Options {
     }
 
     pub fn admits(&self, client: IpAddr) -> bool {
-        let listed = |networks: &[IpNet]| networks.iter().any(|network| network.contains(&client));
-        (self.allowed.is_empty() || listed(&self.allowed)) && !listed(&self.denied)
+        (self.allowed.is_empty() || is_listed(&self.allowed, client)) && !is_listed(&self.denied, client)
     }
 }
 
-/// Whether an annotation is addressed to an ingress controller.
-pub fn is_controller_annotation(key: &str) -> bool {
-    let prefix = key.split('/').next().unwrap_or(key);
-    key.starts_with("kubernetes.io/ingress.") || CONTROLLERS.iter().any(|part| prefix.contains(part))
-}
-
-/// Whether an annotation of `ingress` may keep some clients out.
-pub fn restricts_access(ingress: &Ingress) -> bool {
-    let mut annotations = ingress.annotations().iter();
-    annotations.any(|(key, value)| is_controller_annotation(key) && block_for(key, value.trim()).is_some())
-}
-
-/// What must be blocked when this annotation or setting cannot be applied.
-pub fn block_for(key: &str, value: &str) -> Option<Block> {
-    let name = key.rsplit('/').next().unwrap_or(key).to_ascii_lowercase();
-    let has = |parts: &[&str]| parts.iter().any(|part| name.contains(part));
-    if matches!(value, "" | "false" | "off") || has(&["cors", "ssl-policy", "affinity"]) {
-        return None;
-    }
-    if has(HOST_RESTRICTIONS) {
-        return Some(Block::Hosts);
-    }
-    // Entry points and schemes keep an Ingress off the public listeners.
-    (has(RESTRICTIONS) || has(&["entrypoints"]) || value == "internal").then_some(Block::Paths)
-}
-
-pub fn boolean(value: &str) -> Result<bool, OptionError> {
-    value
-        .to_ascii_lowercase()
-        .parse()
-        .map_err(|_| OptionError::Invalid("true or false"))
-}
-
-pub fn networks(value: &str) -> Result<Vec<IpNet>, OptionError> {
-    let items = value.split(',').flat_map(str::split_whitespace);
-    items
-        .map(|item| item.parse().or_else(|_| item.parse::<IpAddr>().map(IpNet::from)))
-        .collect::<Result<_, _>>()
-        .map_err(|_| OptionError::Invalid("a comma-separated list of addresses and CIDRs"))
-}
-
-/// nginx's size syntax, in which 0 means no limit.
-fn size(value: &str) -> Option<u64> {
-    let digits = value.trim_end_matches(char::is_alphabetic);
-    let unit = ["", "k", "m", "g"]
-        .iter()
-        .position(|unit| unit.eq_ignore_ascii_case(&value[digits.len()..]))?;
-    match digits.parse().ok()? {
-        0u64 => Some(u64::MAX),
-        number => number.checked_mul(1 << (10 * unit)),
+fn canonical(name: &str) -> &str {
+    match name {
+        "whitelist-source-range" => ALLOWLIST,
+        "limit-whitelist" => "limit-allowlist",
+        name => name,
     }
 }
 
-fn template(value: &str) -> Result<String, OptionError> {
-    let only_groups = value
-        .split('$')
-        .skip(1)
-        .all(|rest| matches!(rest.as_bytes(), [b'1'..=b'9', ..]));
-    if !only_groups || !value.starts_with(['/', '$']) || value.contains('?') {
-        return Err(OptionError::Invalid("a path, optionally with $1 to $9"));
-    }
-    Ok((1..=9).fold(value.to_owned(), |text, group| {
-        text.replace(&format!("${group}"), &format!("${{{group}}}"))
-    }))
+fn is_listed(networks: &[IpNet], client: IpAddr) -> bool {
+    networks.iter().any(|network| network.contains(&client))
 }

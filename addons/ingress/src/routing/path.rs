@@ -1,17 +1,11 @@
-//! Normalizes, matches and rewrites request paths.
+//! Normalizes and matches request paths.
 
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
+use percent_encoding::percent_decode_str;
 
 use super::expression::Expression;
-
-/// The characters that RFC 3986 does not allow in a path.
-#[rustfmt::skip]
-const ESCAPED: &AsciiSet = &CONTROLS
-    .add(b' ').add(b'"').add(b'#').add(b'%').add(b'<').add(b'>').add(b'?').add(b'[').add(b'\\').add(b']').add(b'^')
-    .add(b'`').add(b'{').add(b'|').add(b'}');
 
 /// Decodes escapes and merges slashes, so that no other spelling of a path avoids its rule.
 ///
@@ -24,7 +18,7 @@ pub fn normalize(path: &str) -> Option<Cow<'_, [u8]>> {
     is_unambiguous(&path).then_some(path)
 }
 
-fn is_unambiguous(path: &[u8]) -> bool {
+pub fn is_unambiguous(path: &[u8]) -> bool {
     // Some servers also end a segment at a backslash or semicolon.
     let mut segments = path.split(|byte| matches!(byte, b'/' | b'\\' | b';'));
     path.starts_with(b"/") && !path.contains(&0) && !segments.any(|segment| matches!(segment, b"." | b".."))
@@ -76,23 +70,11 @@ impl Matcher {
         }
     }
 
-    /// Expands `target` with the groups captured from `path`. Returns `None` if the result has a dot segment.
-    pub fn rewrite(&self, path: &[u8], target: &str) -> Option<String> {
-        let mut result = Vec::new();
+    /// What the groups of an expression capture from `path`.
+    pub fn groups<'a>(&self, path: &'a [u8]) -> Vec<&'a [u8]> {
         match self {
-            Self::Regex(regex) => {
-                let groups = regex.groups(path);
-                let append = |group: usize, result: &mut Vec<u8>| {
-                    result.extend(groups.get(group - 1).copied().unwrap_or_default())
-                };
-                regex_automata::util::interpolate::bytes(target.as_bytes(), append, |_| None, &mut result);
-            }
-            Self::Exact(_) | Self::Prefix(_) => result.extend(target.as_bytes()),
-            Self::Any => result.extend(path),
+            Self::Regex(regex) => regex.groups(path),
+            _ => Vec::new(),
         }
-        if !result.starts_with(b"/") {
-            result.insert(0, b'/');
-        }
-        is_unambiguous(&result).then(|| percent_encode(&result, ESCAPED).to_string())
     }
 }

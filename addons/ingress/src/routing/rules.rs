@@ -10,9 +10,10 @@ use keelson_client::Key;
 use super::backend::{Backend, Port};
 use super::expression::{Expression, ExpressionError, Expressions, literal_prefix};
 use super::hosts::{namespace, rule_hosts, tls_hosts, wildcard_for};
-use super::options::{Block, Options, restricts_access};
+use super::options::Options;
 use super::ownership::{Conflict, NOBODY, Ownership};
 use super::path::Matcher;
+use super::protection::{Block, restricts_access};
 use super::quota::Exceeded;
 use super::{ACME_CHALLENGES, CertificateUse, Owner, Route, Table};
 
@@ -246,7 +247,7 @@ impl<'a> Builder<'a> {
         let path = rule.path.as_deref().unwrap_or("/");
         let matcher = match rule.path_type.as_str() {
             "Exact" => Ok(Matcher::exact(path)),
-            _ if options.use_regex || options.rewrite_target.is_some() => {
+            _ if options.use_regex || options.rewrite.is_some() => {
                 let factor = self.table.settings.limit_factor(namespace(ingress));
                 self.expressions
                     .get(namespace(ingress), path, factor)
@@ -255,13 +256,15 @@ impl<'a> Builder<'a> {
             "Prefix" => Ok(Matcher::prefix(path)),
             _ => Ok(Matcher::prefix(path.strip_suffix("/*").unwrap_or(path))),
         };
-        let route = match matcher {
+        let mut route = match matcher {
             Ok(matcher) => self.route(ingress, options, host, matcher, Some(&rule.backend)),
             Err(error) => {
                 let matcher = self.stand_in(ingress, path, &error);
                 self.route(ingress, options, host, matcher, None)
             }
         };
+        // As in ingress-nginx, where many manifests have the target `/` on the path `/`.
+        route.rewrite = options.rewrite.clone().filter(|rewrite| rewrite.text != path);
         self.insert(host, format_args!("Path {path}"), route);
     }
 
@@ -310,6 +313,7 @@ impl<'a> Builder<'a> {
             matcher,
             options: options.clone(),
             backend: backend.and_then(|backend| self.backend(ingress, backend)),
+            rewrite: None,
             redirect_to_https: options.force_ssl_redirect
                 || options.ssl_redirect && self.secure_hosts.contains(host),
             blocked,

@@ -1,6 +1,7 @@
 //! Cluster-wide settings, from ConfigMap `kube-system/keelson-ingress`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
@@ -10,8 +11,9 @@ use keelson_controller::Note;
 use keelson_machinery::names::{is_dns1123_label, is_dns1123_subdomain};
 use keelson_machinery::time::parse_std_duration;
 
-use super::options::{OptionError, Options, block_for, boolean, networks};
+use super::options::Options;
 use super::reservations::{ANY, Reservations};
+use super::values::{OptionError, boolean, networks};
 use crate::limits::{HOST_HOLD_DEFAULT, HOST_HOLD_MAX, LIMIT_FACTOR_MAX};
 
 const RESERVED_DOMAINS: &str = "reserved-domains";
@@ -22,7 +24,7 @@ pub struct Settings {
     /// The options of an Ingress without annotations.
     pub defaults: Options,
     /// Peers whose `X-Forwarded-*` headers are believed.
-    pub trusted_proxies: Vec<IpNet>,
+    pub trusted_proxies: Arc<[IpNet]>,
     pub default_certificate: Option<Key>,
     pub access_log: bool,
     pub reservations: Reservations,
@@ -57,7 +59,10 @@ impl Settings {
                 Err(error) if key == HOSTLESS_NAMESPACES => (error, "unlisted hosts are not served"),
                 Err(OptionError::Unsupported) => match settings.defaults.set(key, value) {
                     Ok(()) => continue,
-                    Err(error) => (error, settings.block_for(key, value)),
+                    Err(error) if settings.defaults.fail(key, value, &error) => {
+                        (error, "all requests get 403")
+                    }
+                    Err(error) => (error, "it is ignored"),
                 },
                 Err(error) => (error, "it is ignored"),
             };
@@ -74,13 +79,6 @@ impl Settings {
     pub fn limit_factor(&self, namespace: &str) -> usize {
         let factor = self.limit_factors.get(namespace).or(self.limit_factors.get(ANY));
         factor.copied().unwrap_or(1)
-    }
-
-    /// Handles a default that cannot be applied, and returns the effect.
-    fn block_for(&mut self, key: &str, value: &str) -> &'static str {
-        let block = block_for(key, value);
-        self.defaults.block = self.defaults.block.max(block);
-        block.map_or("it is ignored", |_| "all requests get 403")
     }
 
     fn set(&mut self, key: &str, value: &str) -> Result<(), OptionError> {

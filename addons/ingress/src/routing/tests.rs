@@ -239,20 +239,22 @@ fn guests_add_paths_but_no_certificate() {
     );
 }
 
+/// Compares the answers for `/` and `/a` and the warning, when the Ingress of `/a` has this annotation.
+fn check(name: &str, value: &str, expected: [&str; 2], warning: &str) {
+    let table = table(&[
+        ingress("n/web", "a.test", &["/"]),
+        annotated(ingress("n/a", "a.test", &["/a"]), name, value),
+    ]);
+    assert_eq!(
+        ["/", "/a"].map(|path| lookup(&table, "a.test", path)),
+        expected,
+        "{name}: {value}"
+    );
+    assert_eq!(warnings(&table).concat(), warning, "{name}: {value}");
+}
+
 #[test]
-fn unsupported_annotations_warn_and_restrictions_fail_closed() {
-    let check = |name, value, expected: [&str; 2], warning: &str| {
-        let table = table(&[
-            ingress("n/web", "a.test", &["/"]),
-            annotated(ingress("n/a", "a.test", &["/a"]), name, value),
-        ]);
-        assert_eq!(
-            ["/", "/a"].map(|path| lookup(&table, "a.test", path)),
-            expected,
-            "{name}"
-        );
-        assert_eq!(warnings(&table).concat(), warning, "{name}");
-    };
+fn unsupported_or_invalid_protections_fail_closed() {
     for name in [
         "auth-url",
         "auth-type",
@@ -267,12 +269,79 @@ fn unsupported_annotations_warn_and_restrictions_fail_closed() {
     }
     check("auth-tls-secret", "x", ["403", "403"], "a AccessBlocked");
     for (name, value) in [
-        ("cors-allow-origin", "*"),
-        ("enable-global-auth", "false"),
+        ("rewrite-target", "/public/$host"),
+        ("rewrite-target", "https://b.test/"),
+        ("proxy-ssl-verify", "on"),
+        ("proxy-ssl-protocols", "TLSv1.3"),
+        ("limit-rps", "-1"),
+        ("limit-connections", "ten"),
+        ("limit-rate", "100"),
+        ("global-rate-limit", "10"),
+        ("force-ssl-redirect", "yes"),
+        ("ssl-redirect", "off"),
+        ("use-regex", "yes"),
         ("proxy-body-size", "é"),
+        ("proxy-body-size", "1.5m"),
+        ("backend-protocol", "TLS"),
+        ("permanent-redirect", "b.test"),
+        ("whitelist-source-range", ","),
+        ("whitelist-source-range", ""),
+        ("whitelist-source-range", "off"),
+        ("denylist-source-range", ", "),
+        ("kubernetes.io/ingress.allow-http", "never"),
+        ("haproxy.org/allow-list", ""),
+        ("haproxy.org/rate-limit-requests", "10"),
+        ("haproxy.org/path-rewrite", "/public"),
+        ("nginx.org/ssl-services", "web"),
+        ("konghq.com/protocols", "https"),
+    ] {
+        check(name, value, ["n /", "403"], "a AccessBlocked");
+    }
+}
+
+#[test]
+fn blocked_ingress_covers_the_paths_of_its_expressions() {
+    for name in ["rewrite-target", "use-regex"] {
+        let table = table(&[
+            ingress("n/web", "", &["/"]),
+            annotated(ingress("n/a", "", &["/a/(.*)"]), name, "x"),
+        ]);
+        assert_eq!(lookup(&table, "", "/a/b"), "403", "{name}");
+    }
+}
+
+#[test]
+fn contradicting_allowlists_fail_closed() {
+    let both = annotated(
+        ingress("n/web", "", &["/"]),
+        "allowlist-source-range",
+        "10.0.0.0/8",
+    );
+    let both = annotated(both, "whitelist-source-range", "0.0.0.0/0");
+    assert_eq!(lookup(&table(&[both]), "", "/"), "403");
+}
+
+#[test]
+fn harmless_annotations_block_nothing() {
+    for (name, value) in [
+        ("cors-allow-origin", "*"),
+        ("cors-allow-methods", "GET"),
+        ("enable-global-auth", "False"),
+        ("enable-rewrite-log", "true"),
+        ("proxy-ssl-verify", "off"),
+        ("proxy-ssl-protocols", "TLSv1.2 TLSv1.3"),
+        ("proxy-redirect-from", "default"),
+        ("proxy-body-size", ""),
+        ("proxy-read-timeout", "long"),
+        ("limit-rate", "0"),
+        ("limit-whitelist", "office"),
+        ("configuration-snippet", "more_set_headers 'Request-Id: $req_id';"),
+        ("alb.ingress.kubernetes.io/scheme", "internet-facing"),
     ] {
         check(name, value, ["n /", "n /a"], "a AnnotationIgnored");
     }
+    check("limit-whitelist", "10.0.0.0/8", ["n /", "n /a"], "");
+    check("backend-protocol", "AUTO_HTTP", ["n /", "n /a"], "");
     check("cert-manager.io/private-key-size", "1", ["n /", "n /a"], "");
 }
 

@@ -1,0 +1,134 @@
+//! Reads an nginx `configuration-snippet` that does nothing but set response headers.
+
+use http::{HeaderName, HeaderValue};
+
+use crate::limits::SNIPPET_BYTES_MAX;
+
+/// The proxy alone decides how a message is delimited.
+const FRAMING_HEADERS: &[&str] = &[
+    "connection",
+    "content-length",
+    "keep-alive",
+    "te",
+    "transfer-encoding",
+    "upgrade",
+];
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum HeaderChange {
+    Add(HeaderName, HeaderValue),
+    Remove(HeaderName),
+}
+
+#[derive(Debug, Default)]
+pub struct Snippet {
+    pub changes: Vec<HeaderChange>,
+    /// Headers with nginx variables were left out.
+    pub has_variables: bool,
+}
+
+impl Snippet {
+    /// Returns `None` if the snippet may do anything else.
+    pub fn parse(text: &str) -> Option<Self> {
+        let mut snippet = Self::default();
+        for directive in directives(text).filter(|_| text.len() <= SNIPPET_BYTES_MAX)? {
+            match Vec::from_iter(directive.iter().map(String::as_str))[..] {
+                ["add_header", name, value] | ["add_header", name, value, "always"] => {
+                    snippet.add(name, value)?
+                }
+                ["more_set_headers", ref headers @ ..] if !headers.iter().any(|one| one.starts_with('-')) => {
+                    for header in headers {
+                        let (name, value) = header.split_once(':').unwrap_or((header, ""));
+                        snippet.changes.push(HeaderChange::Remove(header_name(name)?));
+                        snippet.add(name, value.trim())?;
+                    }
+                }
+                _ => return None,
+            }
+        }
+        Some(snippet)
+    }
+
+    fn add(&mut self, name: &str, value: &str) -> Option<()> {
+        let change = HeaderChange::Add(
+            header_name(name)?,
+            value.replace(['\r', '\n'], " ").try_into().ok()?,
+        );
+        if value.contains('$') {
+            self.has_variables = true;
+        } else if !value.is_empty() {
+            self.changes.push(change);
+        }
+        Some(())
+    }
+}
+
+fn header_name(text: &str) -> Option<HeaderName> {
+    let name: HeaderName = text.trim().parse().ok()?;
+    (!FRAMING_HEADERS.contains(&name.as_str())).then_some(name)
+}
+
+/// The words of each directive. Returns `None` for blocks and for incomplete text.
+fn directives(text: &str) -> Option<Vec<Vec<String>>> {
+    let (mut directives, mut words) = (Vec::new(), Vec::new());
+    let mut rest = text.chars().take(SNIPPET_BYTES_MAX).peekable();
+    while let Some(first) = rest.next() {
+        let mut word = String::new();
+        match first {
+            ';' => directives.push(std::mem::take(&mut words)),
+            '#' => _ = rest.find(|c| *c == '\n'),
+            '{' | '}' => return None,
+            '"' | '\'' => {
+                while let Some(c) = Some(rest.next()?).filter(|c| *c != first) {
+                    word.push(if c == '\\' {
+                        rest.next_if(|c| "\"'\\".contains(*c)).unwrap_or(c)
+                    } else {
+                        c
+                    });
+                }
+                words.push(word);
+            }
+            _ if first.is_whitespace() => {}
+            _ => {
+                word.push(first);
+                word.extend(std::iter::from_fn(|| {
+                    rest.next_if(|c| !c.is_whitespace() && !";{".contains(*c))
+                }));
+                words.push(word);
+            }
+        }
+    }
+    words.is_empty().then_some(directives)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn accepts_only_response_headers() {
+        let text = "# Safety\r\nadd_header A 'x; \\'y' always;\nmore_set_headers \"B: $req_id\";";
+        let snippet = Snippet::parse(text).unwrap();
+        let [a, b] = ["a", "b"].map(HeaderName::from_static);
+        assert_eq!(
+            snippet.changes,
+            [
+                HeaderChange::Add(a, HeaderValue::from_static("x; 'y")),
+                HeaderChange::Remove(b)
+            ]
+        );
+        assert!(snippet.has_variables);
+        for text in [
+            "add_header A b; deny all;",
+            "add_header A b#; deny all;",
+            "add_header A b; deny all",
+            "add_header A \"b; deny all;",
+            "if ($a) { add_header A b; }",
+            "add_header Content-Length 0;",
+            "more_set_headers -s 404 'A: b';",
+            "proxy_set_header X-User '';",
+        ] {
+            assert!(Snippet::parse(text).is_none(), "{text}");
+        }
+    }
+}
