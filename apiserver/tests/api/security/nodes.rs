@@ -78,39 +78,23 @@ async fn api_server_refuses_connections_meant_for_a_kubelet() {
     }
 }
 
-#[tokio::test]
-async fn mirror_pods_need_their_node_as_owner_and_reference_nothing() {
-    let (store, files) = (Store::start().await, Files::new());
-    let server = Secured::start(&store, &files, "--enable-admission-plugins=NodeRestriction").await;
-    let node = create_node(&server, "n1", "n1", 10250).await;
-    let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "n1", "uid": node["metadata"]["uid"], "controller": true});
-    let create = async |owners: Value, (field, value): (&str, Value)| {
-        let mut pod = pod("static", "n1");
-        pod["metadata"]["annotations"] = json!({"kubernetes.io/config.mirror": "x"});
-        pod["metadata"]["ownerReferences"] = owners;
-        pod["spec"][field] = value;
-        server
-            .send("node", Method::POST, &format!("{PODS}?dryRun=All"), &[], &pod)
-            .await
-    };
-    let volume = |name: &str, source: Value| ("volumes", json!([{"name": "v", name: source}]));
-    let projected = |source: Value| volume("projected", json!({"sources": [source]}));
-    let harmless = async || {
-        create(json!([owner]), projected(json!({"downwardAPI": {}})))
-            .await
-            .code
-            == 201
-    };
-    super::server::eventually("a plain mirror pod is admitted", harmless).await;
+/// A field of a pod's spec and its value.
+type Change = (&'static str, Value);
 
-    let refusal = "pods \"static\" is forbidden: node \"n1\" can";
-    let ownerless = create(json!([]), volume("emptyDir", json!({}))).await;
-    let expected = format!("{refusal} only create pods with an owner reference set to itself");
-    assert_eq!(ownerless.json["message"], expected);
+fn volume(kind: &str, source: Value) -> Change {
+    ("volumes", json!([{"name": "v", kind: source}]))
+}
+
+fn projected(source: Value) -> Change {
+    volume("projected", json!({"sources": [source]}))
+}
+
+/// Every way to reference an API object, and its name in the refusal.
+fn references() -> Vec<(Change, &'static str)> {
     let claim =
         json!({"spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1"}}}});
     let certificate = json!({"signerName": "a.test/b", "keyType": "ED25519", "credentialBundlePath": "p"});
-    for (change, what) in [
+    vec![
         (("serviceAccountName", json!("default")), "serviceaccounts"),
         (("imagePullSecrets", json!([{"name": "s"}])), "secrets"),
         (volume("configMap", json!({"name": "m"})), "configmaps"),
@@ -149,7 +133,37 @@ async fn mirror_pods_need_their_node_as_owner_and_reference_nothing() {
             projected(json!({"podCertificate": certificate})),
             "podcertificates",
         ),
-    ] {
+    ]
+}
+
+#[tokio::test]
+async fn mirror_pods_need_their_node_as_owner_and_reference_nothing() {
+    let (store, files) = (Store::start().await, Files::new());
+    let server = Secured::start(&store, &files, "--enable-admission-plugins=NodeRestriction").await;
+    let node = create_node(&server, "n1", "n1", 10250).await;
+    let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "n1", "uid": node["metadata"]["uid"], "controller": true});
+    let create = async |owners: Value, (field, value): (&str, Value)| {
+        let mut pod = pod("static", "n1");
+        pod["metadata"]["annotations"] = json!({"kubernetes.io/config.mirror": "x"});
+        pod["metadata"]["ownerReferences"] = owners;
+        pod["spec"][field] = value;
+        server
+            .send("node", Method::POST, &format!("{PODS}?dryRun=All"), &[], &pod)
+            .await
+    };
+    let harmless = async || {
+        create(json!([owner]), projected(json!({"downwardAPI": {}})))
+            .await
+            .code
+            == 201
+    };
+    super::server::eventually("a plain mirror pod is admitted", harmless).await;
+
+    let refusal = "pods \"static\" is forbidden: node \"n1\" can";
+    let ownerless = create(json!([]), volume("emptyDir", json!({}))).await;
+    let expected = format!("{refusal} only create pods with an owner reference set to itself");
+    assert_eq!(ownerless.json["message"], expected);
+    for (change, what) in references() {
         let reply = create(json!([owner]), change).await;
         assert_eq!(
             reply.json["message"],
