@@ -1,6 +1,7 @@
 //! Exec, HTTP, TCP and gRPC handlers for lifecycle hooks and probes. Callers set the deadlines.
 
 use crate::resources::cri::{self, Cri};
+use crate::rules::http_get;
 use crate::settings::limits;
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper_util::rt::TokioIo;
@@ -15,6 +16,7 @@ use url::{Position, Url};
 
 const HOOK_AGENT: &str = "kube-lifecycle/1.36";
 const REDIRECTS_MAX: usize = 10;
+const RESPONSE_HEADERS_MAX: usize = 1000;
 
 /// Why a hook or a probe failed, in the words of upstream's clients.
 #[derive(Debug, thiserror::Error)]
@@ -29,8 +31,10 @@ pub(crate) enum Error {
     },
     #[error("invalid handler: tcpSocket is not supported in lifecycle hooks")]
     TcpHook,
-    #[error("couldn't find port: intstr in container")]
-    Port,
+    #[error("port {0:?} not found in the container")]
+    PortName(String),
+    #[error("invalid port number: {0}")]
+    PortNumber(i32),
     #[error("dial tcp {}: {}", .0, os_text(.1))]
     Dial(String, std::io::Error),
     #[error("Get \"{url}\": {source}")]
@@ -130,21 +134,23 @@ async fn http_hook(container: &Container, get: &HTTPGetAction, ip: &str) -> Resu
 /// The number of a port that may be a name.
 pub(crate) fn port(container: &Container, port: &IntOrString) -> Result<u16, Error> {
     let number = match port {
-        IntOrString::Int(n) => Some(*n),
-        IntOrString::String(name) => match container
-            .ports
-            .iter()
-            .flatten()
-            .find(|p| p.name.as_deref() == Some(name))
-        {
-            Some(p) => Some(p.container_port),
-            None => name.parse().ok(),
-        },
+        IntOrString::Int(number) => *number,
+        IntOrString::String(name) => {
+            let named = container
+                .ports
+                .iter()
+                .flatten()
+                .find(|port| port.name.as_deref() == Some(name));
+            named
+                .map(|port| port.container_port)
+                .or_else(|| name.parse().ok())
+                .ok_or_else(|| Error::PortName(name.clone()))?
+        }
     };
-    number
-        .and_then(|n| u16::try_from(n).ok())
-        .filter(|n| *n > 0)
-        .ok_or(Error::Port)
+    u16::try_from(number)
+        .ok()
+        .filter(|number| *number > 0)
+        .ok_or(Error::PortNumber(number))
 }
 
 pub fn join(host: &str, port: u16) -> String {
@@ -173,12 +179,11 @@ pub(crate) async fn http_get(
 ) -> Result<HttpAnswer, Error> {
     let host = get.host.as_deref().filter(|h| !h.is_empty()).unwrap_or(ip);
     let scheme = get.scheme.as_deref().unwrap_or("HTTP");
-    let path = get.path.as_deref().unwrap_or_default();
+    let mut target = http_get::target(get.path.as_deref().unwrap_or_default());
     let text = format!(
-        "{}://{}/{}",
+        "{}://{}{target}",
         scheme.to_lowercase(),
         join(host, port(container, &get.port)?),
-        path.strip_prefix('/').unwrap_or(path)
     );
     let fail = |error| Error::Get {
         url: text.clone(),
@@ -186,13 +191,16 @@ pub(crate) async fn http_get(
     };
     let mut url = Url::parse(&text).map_err(|e| fail(e.into()))?;
     for _ in 0..REDIRECTS_MAX {
-        let answer = request(&url, get, agent).await.map_err(fail)?;
+        let answer = request(&url, &target, get, agent).await.map_err(fail)?;
         let location = answer
             .location
             .as_ref()
             .filter(|_| matches!(answer.status, 301..=303 | 307 | 308));
         match location.map(|location| url.join(location)) {
-            Some(Ok(next)) if next.host() == url.host() => url = next,
+            Some(Ok(next)) if next.host() == url.host() => {
+                target = next[Position::BeforePath..Position::AfterQuery].to_owned();
+                url = next;
+            }
             Some(Err(error)) => return Err(fail(Error::Location(error))),
             _ => return Ok(answer),
         }
@@ -200,26 +208,12 @@ pub(crate) async fn http_get(
     Err(fail(Error::Redirects))
 }
 
-async fn request(url: &Url, get: &HTTPGetAction, agent: &str) -> Result<HttpAnswer, Error> {
+async fn request(url: &Url, target: &str, get: &HTTPGetAction, agent: &str) -> Result<HttpAnswer, Error> {
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
     let address = join(host, url.port_or_known_default().unwrap_or_default());
-    let mut request = http::Request::get(&url[Position::BeforePath..Position::AfterQuery]);
-    let headers = get.http_headers.as_deref().unwrap_or_default();
-    for header in headers {
-        request = request.header(&header.name, &header.value);
-    }
-    for (name, value) in [
-        ("Host", address.as_str()),
-        ("User-Agent", agent),
-        ("Accept", "*/*"),
-        ("Connection", "close"),
-    ] {
-        if !headers
-            .iter()
-            .any(|header| header.name.eq_ignore_ascii_case(name))
-        {
-            request = request.header(name, value);
-        }
+    let mut request = http::Request::get(target);
+    for (name, value) in http_get::headers(get, &address, agent) {
+        request = request.header(name, value);
     }
     let request = request.body(Empty::new())?;
     let stream = TcpStream::connect(&address)
@@ -248,7 +242,15 @@ async fn exchange<S>(stream: S, request: http::Request<Empty<bytes::Bytes>>) -> 
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    // Applications are tested against Go's client, so responses that it reads must pass.
+    let (mut sender, connection) = hyper::client::conn::http1::Builder::new()
+        .title_case_headers(true)
+        .allow_obsolete_multiline_headers_in_responses(true)
+        .allow_spaces_after_header_name_in_responses(true)
+        .ignore_invalid_headers_in_responses(true)
+        .max_headers(RESPONSE_HEADERS_MAX)
+        .handshake(TokioIo::new(stream))
+        .await?;
     let driver = tokio::spawn(connection);
     let answer = sender.send_request(request).await;
     let answer = match answer {
@@ -355,6 +357,8 @@ mod tests {
                 "/local" => "302 Found\r\nLocation: /failing",
                 "/remote" => "302 Found\r\nLocation: http://other.invalid/",
                 "/loop" => "302 Found\r\nLocation: /loop",
+                "/folded" => "200 OK\r\nPolicy: a;\r\n  b",
+                "/spaces" => "200 OK\r\nA : b\r\nC D: e",
                 _ => "500 Internal Server Error",
             };
             stream
@@ -373,6 +377,18 @@ mod tests {
             let get = serde_json::from_value(serde_json::json!({"path": path, "port": port})).unwrap();
             let answer = http_get(&Container::default(), &get, "127.0.0.1", "test").await;
             assert_eq!(answer.ok().map(|answer| answer.status), status, "{path}");
+        }
+    }
+
+    #[tokio::test]
+    async fn accepts_the_unusual_headers_that_go_accepts() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        tokio::spawn(serve_redirects(listener));
+        for path in ["/folded", "/spaces"] {
+            let get = serde_json::from_value(serde_json::json!({"path": path, "port": port})).unwrap();
+            let answer = http_get(&Container::default(), &get, "127.0.0.1", "test").await;
+            assert_eq!(answer.unwrap().status, 200, "{path}");
         }
     }
 }

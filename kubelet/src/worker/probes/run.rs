@@ -95,6 +95,9 @@ async fn http_once(
             tracing::debug!(status = answer.status, body = %answer.body, "HTTP probe failed");
             Outcome::Failure(format!("HTTP probe failed with statuscode: {}", answer.status))
         }
+        Err(why @ (handlers::Error::PortName(_) | handlers::Error::PortNumber(_))) => {
+            Outcome::Unknown(why.to_string())
+        }
         Err(why) => failure(why),
     }
 }
@@ -109,7 +112,7 @@ fn timed_out(container: &Container, ip: &str, probe: &Probe) -> String {
         } else {
             "http"
         };
-        let path = get.path.as_deref().unwrap_or("/");
+        let path = crate::rules::http_get::target(get.path.as_deref().unwrap_or_default());
         return format!(
             "Get \"{scheme}://{}{path}\": context deadline exceeded (Client.Timeout exceeded while awaiting headers)",
             handlers::join(host, port)

@@ -1,0 +1,126 @@
+//! The request of an `httpGet` probe or hook, as upstream's client sends it. Pure.
+
+use k8s_openapi::api::core::v1::HTTPGetAction;
+
+/// The request target. `path` is read as a URL, of which only the path and the query count.
+pub(crate) fn target(path: &str) -> String {
+    let url = path.split('#').next().unwrap_or_default();
+    let (location, query) = url.split_at(url.find('?').unwrap_or(url.len()));
+    let is_escape = |rest: &str| {
+        rest.get(..2)
+            .is_some_and(|hex| hex.bytes().all(|byte| byte.is_ascii_hexdigit()))
+    };
+    let target = if location.split('%').skip(1).all(is_escape) {
+        escape(without_authority(location), b"\"<>\\^`{|}") + &escape(query, b"\"<>")
+    } else {
+        // Not a URL: all of it is the path.
+        escape(path, b"\"<>\\^`{|}%?#")
+    };
+    format!("/{}", target.strip_prefix('/').unwrap_or(&target))
+}
+
+fn without_authority(location: &str) -> &str {
+    let is_scheme = |text: &str| {
+        text.starts_with(|first: char| first.is_ascii_alphabetic())
+            && text
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte))
+    };
+    let authority = match location.split_once("://") {
+        Some((scheme, rest)) if is_scheme(scheme) => Some(rest),
+        _ => location.strip_prefix("//").filter(|rest| !rest.starts_with('/')),
+    };
+    authority.map_or(location, |rest| &rest[rest.find('/').unwrap_or(rest.len())..])
+}
+
+/// Percent-encodes `reserved` and everything but visible ASCII.
+fn escape(text: &str, reserved: &[u8]) -> String {
+    let one = |byte: u8| match byte.is_ascii_graphic() && !reserved.contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    text.bytes().map(one).collect()
+}
+
+/// The user's headers and the defaults. An empty `Accept` or `User-Agent` removes that header.
+pub(crate) fn headers<'a>(
+    get: &'a HTTPGetAction,
+    address: &'a str,
+    agent: &'a str,
+) -> Vec<(&'a str, &'a str)> {
+    let own = get
+        .http_headers
+        .iter()
+        .flatten()
+        .map(|header| (header.name.as_str(), header.value.as_str()));
+    let first = |name: &str| {
+        own.clone()
+            .find(|(key, _)| key.eq_ignore_ascii_case(name))
+            .map(|(_, value)| value)
+    };
+    let mut headers = vec![(
+        "Host",
+        first("Host").filter(|host| !host.is_empty()).unwrap_or(address),
+    )];
+    headers.extend(
+        Some(("User-Agent", first("User-Agent").unwrap_or(agent))).filter(|(_, agent)| !agent.is_empty()),
+    );
+    headers.extend(
+        own.clone()
+            .filter(|(name, _)| match name.to_ascii_lowercase().as_str() {
+                "host" | "user-agent" => false,
+                "accept" => first("Accept") != Some(""),
+                _ => true,
+            }),
+    );
+    headers.extend(
+        [("Accept", "*/*"), ("Connection", "close")]
+            .into_iter()
+            .filter(|(name, _)| first(name).is_none()),
+    );
+    headers
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_the_path_as_a_url() {
+        for (path, expected) in [
+            ("", "/"),
+            ("healthz?a=1#b", "/healthz?a=1"),
+            ("http://localhost:9/index.html?a", "/index.html?a"),
+            ("https://localhost", "/"),
+            ("//host/a", "/a"),
+            ("/a/../b//c", "/a/../b//c"),
+            ("/to/http://b", "/to/http://b"),
+            ("/a b/%2F/é", "/a%20b/%2F/%C3%A9"),
+            ("/100%?a", "/100%25%3Fa"),
+        ] {
+            assert_eq!(target(path), expected, "{path}");
+        }
+    }
+
+    #[test]
+    fn empty_values_remove_default_headers() {
+        let sent = |names: &[&str]| {
+            let own: Vec<_> = names
+                .iter()
+                .map(|name| serde_json::json!({"name": name, "value": ""}))
+                .collect();
+            let get = serde_json::from_value(serde_json::json!({"port": 1, "httpHeaders": own})).unwrap();
+            Vec::from_iter(
+                headers(&get, "h:1", "probe")
+                    .iter()
+                    .map(|(name, value)| format!("{name}={value}")),
+            )
+            .join(" ")
+        };
+        assert_eq!(sent(&[]), "Host=h:1 User-Agent=probe Accept=*/* Connection=close");
+        assert_eq!(
+            sent(&["accept", "User-Agent", "Host", "X"]),
+            "Host=h:1 X= Connection=close"
+        );
+    }
+}
