@@ -35,8 +35,7 @@ pub fn write(dir: &Path, payload: &Payload, owner: Owner, now: Timestamp) -> io:
         now.subsec_nanosecond()
     );
     let fresh = dir.join(&name);
-    fs::create_dir(&fresh)?;
-    fs::set_permissions(&fresh, fs::Permissions::from_mode(0o755))?;
+    create_dir(&fresh, owner)?;
     for (path, file) in payload {
         write_file(&fresh, path, file, owner)?;
     }
@@ -51,10 +50,22 @@ pub fn write(dir: &Path, payload: &Payload, owner: Owner, now: Timestamp) -> io:
     Ok(true)
 }
 
+fn create_dir(path: &Path, owner: Owner) -> io::Result<()> {
+    fs::create_dir(path)?;
+    chown(path, None, owner.gid)?;
+    let setgid = if owner.gid.is_some() { libc::S_ISGID } else { 0 };
+    fs::set_permissions(path, fs::Permissions::from_mode(0o755 | setgid))
+}
+
 fn write_file(dir: &Path, path: &str, file: &File, owner: Owner) -> io::Result<()> {
     let target = dir.join(path);
-    if let Some(parent) = target.parent() {
-        fs::create_dir_all(parent)?;
+    let missing: Vec<&Path> = target
+        .ancestors()
+        .skip(1)
+        .take_while(|parent| !parent.exists())
+        .collect();
+    for parent in missing.into_iter().rev() {
+        create_dir(parent, owner)?;
     }
     fs::write(&target, &file.data)?;
     fs::set_permissions(
@@ -64,13 +75,9 @@ fn write_file(dir: &Path, path: &str, file: &File, owner: Owner) -> io::Result<(
     chown(&target, file.uid.or(owner.uid), owner.gid)
 }
 
-/// With an fsGroup the group may read what the owner may read.
+/// With an fsGroup, the owner and the group may read every file.
 fn effective_mode(mode: u32, owner: Owner) -> u32 {
-    if owner.gid.is_some() {
-        mode | (mode >> 3 & 0o050) | 0o040
-    } else {
-        mode
-    }
+    if owner.gid.is_some() { mode | 0o440 } else { mode }
 }
 
 /// One link per first path element, and none for elements that are gone.
@@ -186,5 +193,24 @@ mod tests {
             .filter(|e| e.file_type().unwrap().is_dir())
             .count();
         assert_eq!(hidden, 1);
+    }
+
+    #[test]
+    fn fs_group_adds_read_permission_and_setgid() {
+        let dir = tempfile::tempdir().unwrap();
+        let owner = Owner {
+            uid: None,
+            gid: Some(nix::unistd::getgid().as_raw()),
+        };
+        let mut files = payload(&[("d/run", ""), ("none", "")]);
+        for (file, mode) in files.values_mut().zip([0o700, 0]) {
+            file.mode = mode;
+        }
+        write(dir.path(), &files, owner, Timestamp::UNIX_EPOCH).unwrap();
+        let mode = |path| fs::metadata(dir.path().join(path)).unwrap().mode() & 0o7777;
+        assert_eq!(
+            ["d/run", "none", "d", DATA].map(mode),
+            [0o740, 0o440, 0o2755, 0o2755]
+        );
     }
 }

@@ -13,15 +13,36 @@ const TRIES_MAX: usize = 32;
 
 /// Opens `relative` below `base`, as a place to mount from. Directories that are missing are made, with `mode`.
 pub fn open_or_make(base: &Path, relative: &Path, mode: u32) -> io::Result<OwnedFd> {
-    let base = open(base, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())?;
-    let found = match resolve(&base, relative, OFlag::O_PATH) {
-        Err(Errno::ENOENT) => make(&base, relative, Mode::from_bits_truncate(mode)),
+    let root = open(base, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())?;
+    let find = |path: &Path| match resolve(&root, path, OFlag::O_PATH) {
+        Err(Errno::ENOENT) => make(&root, path, Mode::from_bits_truncate(mode)),
+        found => found,
+    };
+    let found = match find(relative) {
+        // The kernel refuses every absolute link. The second lookup is confined too, so a swapped link gains nothing.
+        Err(Errno::EXDEV) => without_links(base, relative).map_or(Err(Errno::EXDEV), |path| find(&path)),
         found => found,
     };
     found.map_err(|errno| match errno {
         Errno::EXDEV => io::Error::other("the path resolves outside the volume"),
         other => other.into(),
     })
+}
+
+/// `relative` with the links in its existing part resolved; `None` if they lead outside `base`.
+fn without_links(base: &Path, relative: &Path) -> Option<PathBuf> {
+    let base = base.canonicalize().ok()?;
+    let resolved = |part| Some((part, base.join(part).canonicalize().ok()?));
+    let (existing, real) = relative.ancestors().find_map(resolved)?;
+    let inside = real.strip_prefix(&base).ok()?.components();
+    let missing = relative.strip_prefix(existing).ok()?.components();
+    Some(
+        [std::path::Component::CurDir]
+            .into_iter()
+            .chain(inside)
+            .chain(missing)
+            .collect(),
+    )
 }
 
 /// An `O_PATH` handle of `relative` below `base`. Really opening a FIFO or a device could block or have side effects.
@@ -114,5 +135,27 @@ mod tests {
         fs::write(base.join("real/file"), "").unwrap();
         assert_eq!(opened(&base, "real/file").unwrap(), base.join("real/file"));
         assert!(opened(&base, "real/file/below").is_err());
+    }
+
+    #[test]
+    fn follows_links_that_end_inside_the_volume() {
+        let volume = tempfile::tempdir().unwrap();
+        let base = volume.path().canonicalize().unwrap();
+        fs::create_dir(base.join("real")).unwrap();
+        fs::write(base.join("real/file"), "").unwrap();
+        symlink(base.join("real"), base.join("absolute")).unwrap();
+        symlink(
+            Path::new("..").join(base.file_name().unwrap()).join("real"),
+            base.join("around"),
+        )
+        .unwrap();
+        for (path, real) in [
+            ("absolute", "real"),
+            ("absolute/file", "real/file"),
+            ("absolute/new/dir", "real/new/dir"),
+            ("around/file", "real/file"),
+        ] {
+            assert_eq!(opened(&base, path).unwrap(), base.join(real), "{path}");
+        }
     }
 }

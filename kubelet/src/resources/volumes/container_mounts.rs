@@ -1,5 +1,6 @@
 //! The mounts of one container: its volume mounts, `/etc/hosts`, the termination log.
 
+use super::mount_points;
 use super::{beneath, host_path, mount, pod_dir};
 use crate::rules::pod;
 use crate::rules::runtime::expansion::expand;
@@ -68,6 +69,12 @@ pub fn prepare(pod: &Pod, container: &Container, inputs: &MountInputs<'_>) -> Re
         let path = termination_log(inputs.root, pod, container, inputs.restart_count)
             .map_err(|e| Error::File("the termination log".into(), e))?;
         mounts.push(plain(target, &path, false));
+    }
+    for (wanted, outer) in list.iter().zip(&mounts) {
+        if pod::volume(pod, &wanted.name).is_some_and(is_projection) {
+            mount_points::create(outer, &mounts)
+                .map_err(|e| Error::File(format!("the mount points in volume {:?}", wanted.name), e))?;
+        }
     }
     Ok(mounts)
 }

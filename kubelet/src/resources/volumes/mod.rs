@@ -12,6 +12,7 @@ mod error;
 pub mod filesystem;
 pub mod iscsi;
 pub mod mount;
+mod mount_points;
 pub mod nfs;
 pub mod ownership;
 pub mod payload;
@@ -25,6 +26,9 @@ use crate::rules::pod;
 use csi::names;
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use std::path::{Path, PathBuf};
+
+/// The directory of a pod's links to the volumes of its claims.
+const CLAIMS_DIRECTORY: &str = "kubernetes.io~local-volume";
 
 /// Directory of a pod's own files: `<root>/pods/<uid>`.
 pub fn pod_dir(root: &Path, pod_uid: &str) -> PathBuf {
@@ -41,7 +45,7 @@ pub fn plugin(volume: &Volume) -> Option<&'static str> {
         v if v.projected.is_some() => "kubernetes.io~projected",
         v if v.host_path.is_some() => "kubernetes.io~host-path",
         v if v.csi.is_some() => names::DIRECTORY,
-        v if v.persistent_volume_claim.is_some() || v.ephemeral.is_some() => "kubernetes.io~local-volume",
+        v if v.persistent_volume_claim.is_some() || v.ephemeral.is_some() => CLAIMS_DIRECTORY,
         v if v.nfs.is_some() => nfs::DIRECTORY,
         v if v.iscsi.is_some() => iscsi::DIRECTORY,
         v if v.image.is_some() => "kubernetes.io~image",

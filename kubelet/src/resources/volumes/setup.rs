@@ -290,13 +290,33 @@ impl Volumes {
             let is_local = found.spec.as_ref().is_some_and(|spec| spec.local.is_some());
             if is_local
                 && !claims::is_block(&found)
+                && !read_only
                 && let Some(group) = group(pod)
+                && !self.is_linked(pod, volume, Path::new(&source.path))
             {
                 let applied = ownership::apply_for_pod(pod, PathBuf::from(&source.path), group).await;
                 applied.map_err(|error| Error::FsGroup(bound.into(), error))?;
             }
         }
         Ok(backend)
+    }
+
+    /// Whether this or another pod already uses the directory. As upstream, only the first mount applies `fsGroup`.
+    fn is_linked(&self, pod: &Pod, volume: &Volume, directory: &Path) -> bool {
+        let is_link = |link: PathBuf| fs::read_link(link).is_ok_and(|target| target == directory);
+        let has_link = |uid: &String| {
+            let links = fs::read_dir(
+                pod_dir(&self.root, uid)
+                    .join("volumes")
+                    .join(super::CLAIMS_DIRECTORY),
+            );
+            links
+                .into_iter()
+                .flatten()
+                .flatten()
+                .any(|entry| is_link(entry.path()))
+        };
+        host_path(&self.root, pod, volume).is_some_and(is_link) || self.pods().iter().any(has_link)
     }
 
     /// The files of a volume made of API objects; none for an emptyDir.
