@@ -1,10 +1,9 @@
 //! Executes the planner's actions against the runtime.
 
 use super::{Next, Worker};
-use crate::resources::volumes::Volumes;
 use crate::resources::volumes::setup::Context;
 use crate::resources::{cri, user_namespaces};
-use crate::rules::plan::actions::{KillReason, PodAction, Superseded};
+use crate::rules::plan::actions::{KillReason, PodAction};
 use crate::rules::pod;
 use crate::rules::runtime::{dns, sandbox_config};
 use jiff::{SignedDuration, Timestamp};
@@ -59,10 +58,13 @@ impl Worker {
         match action {
             PodAction::KillPod { changed } => return self.kill_sandbox(changed).await,
             PodAction::CreateSandbox { attempt } => {
-                // External volumes can take minutes, so they must not occupy a start slot.
-                if Volumes::wait_for_others(&self.pod) && !self.volumes.ready && !self.ensure_volumes().await
-                {
-                    return false;
+                // Volumes can take minutes, so they must not occupy a start slot.
+                if !self.volumes.ready {
+                    let started = Instant::now();
+                    if !self.ensure_volumes().await {
+                        return false;
+                    }
+                    self.host.metrics.step("volumes", started.elapsed());
                 }
                 if let Err(error) = self.host.claims.prepare(&self.pod).await {
                     return self.hold_back(
@@ -72,7 +74,7 @@ impl Worker {
                 }
                 let host = self.host.clone();
                 let _permit = host.turns.start().await;
-                return self.create_sandbox_and_volumes(attempt).await;
+                return self.create_sandbox(attempt).await;
             }
             PodAction::KillContainer {
                 id,
@@ -129,8 +131,7 @@ impl Worker {
         killed
     }
 
-    /// Sandbox and volumes do not need each other: they are made at the same time.
-    async fn create_sandbox_and_volumes(&mut self, attempt: u32) -> bool {
+    async fn create_sandbox(&mut self, attempt: u32) -> bool {
         let started = Instant::now();
 
         if let Err(error) = self.update_cgroup().await {
@@ -150,29 +151,19 @@ impl Worker {
                 config.log_directory
             ));
         }
-        let (cri, volumes) = (self.host.cri.clone(), self.host.clone());
-        let (pod, context) = (self.pod.clone(), self.volume_context());
-        let ready = self.volumes.ready.then_some(self.volumes.refresh_at);
-        let make_volumes = async {
-            if let Some(refresh_at) = ready {
-                return Ok(refresh_at);
-            }
-            let result = volumes.volumes.ensure(&pod, &context).await;
-            volumes.metrics.step("volumes", started.elapsed());
-            result
-        };
-        let request = config.clone();
-        let run = self.uninterrupted(async move { cri.run_pod_sandbox(request, &handler).await });
-        let (sandbox, made) = tokio::join!(run, make_volumes);
+        let (cri, request) = (self.host.cri.clone(), config.clone());
+        let sandbox = self
+            .uninterrupted(async move { cri.run_pod_sandbox(request, &handler).await })
+            .await;
         self.host.metrics.step("sandbox", started.elapsed());
         self.sandbox_config = Some(config);
-        let volumes_ready = self.note_volumes(made);
+
         match sandbox {
             Ok(id) => {
                 self.sandbox_failures = 0;
                 self.seen.sandbox_retry_at = None;
                 self.observe_sandbox(&id).await;
-                volumes_ready
+                true
             }
             Err(status) => self.sandbox_failed(&cri::describe(&status)),
         }
@@ -368,11 +359,8 @@ impl Worker {
         if !self.stopper(grace).stop(id, name, message).await {
             return false;
         }
-        if reason == KillReason::Changed {
-            self.seen.superseded.insert(id.to_owned(), Superseded::Changed);
-        }
-        self.seen.probes.remove(id);
         self.observe_container(id).await;
+        self.seen.note_kill(&self.pod, id, reason);
         true
     }
 }

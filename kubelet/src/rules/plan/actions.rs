@@ -59,6 +59,36 @@ impl Seen {
         self.superseded = stopped.map(|c| (c.id.clone(), Superseded::RestartAll)).collect();
     }
 
+    /// Records that `PodAction::KillContainer` has stopped an instance.
+    ///
+    /// A container that failed a probe has not done its work, so `OnFailure` restarts it even after a clean exit.
+    pub(crate) fn note_kill(&mut self, pod: &Pod, id: &str, reason: KillReason) {
+        let would_finish = |stopped: &ContainerSeen| {
+            pod::find(pod, &stopped.name).is_some_and(|member| {
+                restart::policy(pod, &member.container) == "OnFailure"
+                    && !restart::should_restart(pod, &member.container, member.kind, Some(stopped))
+            })
+        };
+        let is_unfinished = matches!(reason, KillReason::Liveness | KillReason::Startup)
+            && self
+                .runtime
+                .containers
+                .iter()
+                .any(|c| c.id == id && would_finish(c));
+        if is_unfinished || reason == KillReason::Changed {
+            self.superseded.insert(id.to_owned(), Superseded::Changed);
+        }
+        if !is_unfinished {
+            self.probes.remove(id);
+        }
+    }
+
+    /// Whether an instance was replaced for a failed probe, whose verdict `note_kill` has kept.
+    fn was_unhealthy(&self, id: &str) -> bool {
+        let failed = |verdicts: &Verdicts| verdicts.started == Some(false) || verdicts.live == Some(false);
+        self.superseded.get(id) == Some(&Superseded::Changed) && self.probes.get(id).is_some_and(failed)
+    }
+
     /// Drops the back-offs of containers whose image was changed, so that a corrected image starts at once.
     pub fn note_update(&mut self, old: &Pod, new: &Pod) {
         let pairs = pod::workload_containers(old).zip(pod::workload_containers(new));
@@ -72,7 +102,7 @@ impl Seen {
 /// Why a container instance is being replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Superseded {
-    /// Its image changed, or a resize requires a restart.
+    /// Its image changed, a resize requires a restart, or it failed a probe.
     Changed,
     RestartAll,
 }
@@ -325,12 +355,12 @@ impl Builder<'_> {
         if self.waits_until(self.seen.retry_at.get(&container.name).copied()) {
             return;
         }
-        // The container that keeps restarting the whole pod backs off like any other that crashes.
+        // A container that keeps failing a probe, or restarting the whole pod, backs off like any other that crashes.
         let trigger = self
             .seen
             .runtime
             .latest(&container.name)
-            .filter(|s| restart::restarts_all(container, s));
+            .filter(|s| restart::restarts_all(container, s) || self.seen.was_unhealthy(&s.id));
         let last = last.or(trigger);
         let bounds = self.seen.restart_bounds.unwrap_or(DEFAULT_BACKOFF);
         let entry = self.seen.restarts.get(&container.name);

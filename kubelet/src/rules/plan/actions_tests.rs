@@ -386,3 +386,33 @@ fn retries_a_sandbox_that_could_not_be_stopped() {
         "kill-pod sandbox:1 start:c:0"
     );
 }
+
+#[test]
+fn restarts_a_container_that_exits_cleanly_when_a_probe_kills_it() {
+    let stopped = |policy, reason| {
+        let mut seen = seen(
+            vec![sandbox(0, true)],
+            vec![container("c", 0, ContainerState::Exited, 0)],
+        );
+        seen.probes.entry("c-0".into()).or_default().live = Some(false);
+        if let Some(reason) = reason {
+            seen.note_kill(&one(policy), "c-0", reason);
+        }
+        seen
+    };
+    for reason in [KillReason::Liveness, KillReason::Startup].map(Some) {
+        check(&one("Never"), stopped("Never", reason), "finished");
+        let mut seen = stopped("OnFailure", reason);
+        check(&one("OnFailure"), seen.clone(), "start:c:1");
+        seen.restarts.insert(
+            "c".into(),
+            Backoff {
+                delay_s: 10,
+                updated: at(90),
+            },
+        );
+        check(&one("OnFailure"), seen, "wait:c:CrashLoopBackOff");
+    }
+    // The probe failed only because the container had finished.
+    check(&one("OnFailure"), stopped("OnFailure", None), "finished");
+}

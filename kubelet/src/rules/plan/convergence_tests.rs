@@ -3,7 +3,6 @@
 //! `KEELSON_SEEDS` sets the number of seeds.
 
 use super::actions::tests::{container, sandbox};
-use super::actions::{KillReason, Superseded};
 use super::{PodAction, Seen, Start, is_resizing, pod_actions, restart};
 use crate::rules::pod;
 use crate::rules::runtime::container_hash;
@@ -144,9 +143,7 @@ impl Model {
             PodAction::CreateSandbox { attempt } => self.seen.runtime.put_sandbox(sandbox(*attempt, true)),
             PodAction::KillContainer { id, reason, .. } => {
                 self.exit(137, |c| c.id == *id);
-                if *reason == KillReason::Changed {
-                    self.seen.superseded.insert(id.clone(), Superseded::Changed);
-                }
+                self.seen.note_kill(&self.pod, id, *reason);
             }
             PodAction::StartContainer(start) => self.create(start, Running),
             PodAction::RestartAll => {

@@ -4,6 +4,7 @@
 //! (KEP-4781), because the node lifecycle controller clears that condition without touching container statuses.
 
 use crate::rules::plan::actions::{Superseded, Verdicts};
+use crate::rules::plan::restart;
 use crate::rules::pod::{self, Kind};
 use crate::rules::runtime::state::{ContainerState, PodSeen};
 use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
@@ -44,13 +45,21 @@ pub fn resources(pod: &Pod, runtime: &PodSeen) -> Vec<(String, ResourceRequireme
     pod::members(pod).filter_map(one).collect()
 }
 
-/// The instances that a restart of all containers had stopped and not yet replaced.
+/// The instances that a probe or a restart of all containers had stopped and not yet replaced.
 pub fn superseded(pod: &Pod) -> impl Iterator<Item = (String, Superseded)> {
     pod::members(pod).filter_map(|member| {
         let status = pod::api_container_status(pod, member.kind, &member.container.name)?;
         let reason = status.state.as_ref()?.waiting.as_ref()?.reason.as_deref()?;
         let (_, id) = status.container_id.as_deref()?.split_once("://")?;
-        (reason == Superseded::RestartAll.reason()).then(|| (id.to_owned(), Superseded::RestartAll))
+        if reason == Superseded::RestartAll.reason() {
+            return Some((id.to_owned(), Superseded::RestartAll));
+        }
+        let last = status.last_state.as_ref()?.terminated.as_ref()?;
+        let is_replaced = last.container_id == status.container_id
+            && last.exit_code == 0
+            && member.kind == Kind::Regular
+            && restart::policy(pod, &member.container) == "OnFailure";
+        is_replaced.then(|| (id.to_owned(), Superseded::Changed))
     })
 }
 
@@ -151,5 +160,24 @@ mod tests {
         let conditions = status.conditions.unwrap_or_default();
         let ready = conditions.iter().find(|c| c.type_ == "Ready").unwrap();
         assert_eq!(ready.status, "True");
+    }
+
+    #[test]
+    fn remembers_a_pending_restart_after_a_clean_exit() {
+        for (last, expected) in [
+            ("r://a", vec![("a".to_owned(), Superseded::Changed)]),
+            ("r://older", vec![]),
+        ] {
+            let status = serde_json::json!({
+                "name": "c", "containerID": "r://a", "state": {"waiting": {"reason": "CrashLoopBackOff"}},
+                "lastState": {"terminated": {"containerID": last, "exitCode": 0}},
+            });
+            let spec = serde_json::json!({"restartPolicy": "OnFailure", "containers": [{"name": "c"}]});
+            let pod = serde_json::json!({"spec": spec, "status": {"containerStatuses": [status]}});
+            assert_eq!(
+                Vec::from_iter(superseded(&serde_json::from_value(pod).unwrap())),
+                expected
+            );
+        }
     }
 }
