@@ -12,6 +12,7 @@ use http::{Response, StatusCode};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::PodStatus;
 use keelson_proto::cri::v1::ContainerState;
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use std::fs::File;
@@ -93,6 +94,7 @@ pub(super) async fn serve(server: Arc<Server>, of: (&str, &str, &str), query: Op
             file,
             options,
             rest: Vec::new(),
+            is_mid_line: false,
             sent: 0,
             sender,
         };
@@ -163,7 +165,20 @@ async fn locate(
     let mut found = server.inputs.cri.list_containers(filter).await?;
     found.sort_by_key(|c| std::cmp::Reverse(c.created_at));
     let subject = format!("container \"{container}\" in pod \"{}\"", pod::name(pod));
-    let Some(one) = found.into_iter().nth(usize::from(previous)) else {
+    let chosen = if previous {
+        let status = server
+            .inputs
+            .sender
+            .latest(pod::uid(pod))
+            .or_else(|| pod.status.clone())
+            .unwrap_or_default();
+        found
+            .into_iter()
+            .find(|one| last_terminated(&status, container) == Some(&one.id))
+    } else {
+        found.into_iter().next()
+    };
+    let Some(one) = chosen else {
         return Err(if previous {
             Error::NoPrevious(subject)
         } else {
@@ -193,6 +208,28 @@ async fn locate(
     Ok((one.id, path, ended))
 }
 
+/// The id of the instance in a container's `lastState`. During a back-off it is the newest one.
+fn last_terminated<'a>(status: &'a PodStatus, container: &str) -> Option<&'a str> {
+    let lists = [
+        &status.container_statuses,
+        &status.init_container_statuses,
+        &status.ephemeral_container_statuses,
+    ];
+    let found = lists
+        .into_iter()
+        .flatten()
+        .flatten()
+        .find(|one| one.name == container)?;
+    let id = found
+        .last_state
+        .as_ref()?
+        .terminated
+        .as_ref()?
+        .container_id
+        .as_deref()?;
+    Some(id.split_once("://")?.1)
+}
+
 /// Reads one log file to a client.
 struct Reader {
     path: PathBuf,
@@ -200,6 +237,8 @@ struct Reader {
     options: Options,
     /// Bytes of a line that has not ended yet.
     rest: Vec<u8>,
+    /// The last record sent was part of a longer line.
+    is_mid_line: bool,
     sent: usize,
     sender: mpsc::Sender<Result<Frame<Bytes>, std::io::Error>>,
 }
@@ -256,7 +295,7 @@ impl Reader {
             let whole: Vec<u8> = self.rest.drain(..=end).collect();
             let mut out = Vec::with_capacity(whole.len());
             for line in whole.split_inclusive(|b| *b == b'\n') {
-                render(line, &self.options, &mut out);
+                render(line, &self.options, &mut self.is_mid_line, &mut out);
             }
             let left = self.options.limit.map(|limit| limit - self.sent.min(limit));
             out.truncate(left.unwrap_or(out.len()).min(out.len()));
@@ -279,7 +318,7 @@ impl Reader {
 }
 
 /// Appends what a client sees of one line.
-fn render(line: &[u8], options: &Options, out: &mut Vec<u8>) {
+fn render(line: &[u8], options: &Options, is_mid_line: &mut bool, out: &mut Vec<u8>) {
     let Some(log_line::Record {
         time,
         stream,
@@ -299,11 +338,25 @@ fn render(line: &[u8], options: &Options, out: &mut Vec<u8>) {
             return;
         }
     }
-    if options.timestamps {
-        out.extend_from_slice(time);
+    if options.timestamps && !*is_mid_line {
+        push_time(time, out);
         out.push(b' ');
     }
     out.extend_from_slice(message);
+    *is_mid_line = message.last().is_some_and(|last| *last != b'\n');
+}
+
+/// Appends an RFC 3339 time with nine fractional digits. Runtimes omit trailing zeros.
+fn push_time(time: &[u8], out: &mut Vec<u8>) {
+    let Some((seconds, rest)) = time.split_at_checked("2006-01-02T15:04:05".len()) else {
+        return out.extend_from_slice(time);
+    };
+    let rest = rest.strip_prefix(b".").unwrap_or(rest);
+    let (fraction, zone) = rest.split_at(rest.iter().take_while(|byte| byte.is_ascii_digit()).count());
+    out.extend_from_slice(seconds);
+    out.push(b'.');
+    out.extend(fraction.iter().chain(b"000000000").take(9));
+    out.extend_from_slice(zone);
 }
 
 /// Where the last `lines` lines begin.
@@ -371,9 +424,9 @@ mod tests {
         ];
         let text = lines.concat();
         let check = |options: Options, want: &str| {
-            let mut out = Vec::new();
+            let (mut out, mut is_mid_line) = (Vec::new(), false);
             for line in text.as_bytes().split_inclusive(|b| *b == b'\n') {
-                render(line, &options, &mut out);
+                render(line, &options, &mut is_mid_line, &mut out);
             }
             assert_eq!(String::from_utf8(out).unwrap(), want);
         };
@@ -398,7 +451,7 @@ mod tests {
                 stream: Some("stdout"),
                 ..Options::default()
             },
-            "2026-01-01T00:00:01Z one\n",
+            "2026-01-01T00:00:01.000000000Z one\n",
         );
     }
 
@@ -422,5 +475,25 @@ mod tests {
         assert!(options.follow && options.tail == Some(5));
         assert_eq!(options.since, Some("2026-01-01T00:00:00Z".parse().unwrap()));
         assert!(parse(&Query::parse(Some("tailLines=x")), now).is_err());
+    }
+
+    #[test]
+    fn writes_one_timestamp_of_fixed_width_per_line() {
+        let options = Options {
+            timestamps: true,
+            ..Options::default()
+        };
+        let (mut out, mut is_mid_line) = (Vec::new(), false);
+        for line in [
+            "2026-01-01T00:00:01.25Z stdout P a\n",
+            "2026-01-01T00:00:02Z stdout F b\n",
+            "2026-01-01T00:00:03.1+02:00 stdout F c\n",
+        ] {
+            render(line.as_bytes(), &options, &mut is_mid_line, &mut out);
+        }
+        assert_eq!(
+            String::from_utf8(out).unwrap(),
+            "2026-01-01T00:00:01.250000000Z ab\n2026-01-01T00:00:03.100000000+02:00 c\n"
+        );
     }
 }
