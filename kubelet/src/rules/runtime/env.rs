@@ -245,7 +245,7 @@ fn subscript(path: &str) -> Option<(&str, &str)> {
 fn format_map(map: &Option<BTreeMap<String, String>>) -> String {
     map.iter()
         .flatten()
-        .map(|(k, v)| format!("{k}={}", serde_json::Value::from(v.as_str())))
+        .map(|(k, v)| format!("{k}={}", keelson_machinery::go::quote(v)))
         .collect::<Vec<_>>()
         .join("\n")
 }
@@ -323,5 +323,11 @@ mod tests {
             of_container(&pod, c, &from).unwrap_err().to_string(),
             "configmap \"cm\" not found"
         );
+    }
+
+    #[test]
+    fn quotes_annotations_as_go_does() {
+        let map = BTreeMap::from([("k".to_owned(), "\x1b[1m\u{a0}é\"\n".to_owned())]);
+        assert_eq!(format_map(&Some(map)), r#"k="\x1b[1m\u00a0é\"\n""#);
     }
 }
