@@ -163,19 +163,40 @@ impl Worker {
         })
     }
 
-    /// Secrets that exist; a missing one is left out, as upstream does.
+    /// The pull secrets that exist. Missing and unreadable ones are reported, and the pull goes on without them.
     async fn pull_secrets(&self) -> Vec<Secret> {
-        let mut found = Vec::new();
-        for reference in pod::spec(&self.pod).image_pull_secrets.iter().flatten() {
-            let got = self
-                .host
-                .objects
-                .secrets
-                .get(pod::uid(&self.pod), pod::namespace(&self.pod), &reference.name)
-                .await;
-            if let Ok(secret) = got {
-                found.push(Secret::clone(&secret));
+        let (mut found, mut missing) = (Vec::new(), Vec::new());
+        let warn = |message| {
+            self.host.pod_event(
+                &self.pod,
+                EventType::Warning,
+                "FailedToRetrieveImagePullSecret",
+                message,
+            )
+        };
+        let references = pod::spec(&self.pod).image_pull_secrets.iter().flatten();
+        for name in references.map(|reference| reference.name.as_str()) {
+            if name.is_empty() {
+                continue;
             }
+            let secrets = &self.host.objects.secrets;
+            let Ok(secret) = secrets
+                .get(pod::uid(&self.pod), pod::namespace(&self.pod), name)
+                .await
+            else {
+                missing.push(name);
+                continue;
+            };
+            if let Err(error) = images::credentials::check(&secret) {
+                warn(format!("Cannot read image pull secret {name}: {error}"));
+            }
+            found.push(Secret::clone(&secret));
+        }
+        if !missing.is_empty() {
+            warn(format!(
+                "Unable to retrieve some image pull secrets ({}); attempting to pull the image may not succeed.",
+                missing.join(", ")
+            ));
         }
         found
     }
