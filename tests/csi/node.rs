@@ -117,6 +117,9 @@ impl csi::node_server::Node for Driver {
     ) -> Answer<csi::NodeExpandVolumeResponse> {
         let asked = request.into_inner();
         let capacity_bytes = asked.capacity_range.unwrap_or_default().required_bytes;
+        if self.data.join("refuse-expansion").exists() {
+            return Err(Status::failed_precondition("the volume is in use"));
+        }
         self.note(&format!("expand {} to {capacity_bytes}", asked.volume_id))?;
         Ok(Response::new(csi::NodeExpandVolumeResponse { capacity_bytes }))
     }

@@ -5,14 +5,18 @@ use super::driver::Driver;
 use super::mounter::{Csi, text};
 use super::source::Source;
 use crate::quantity;
+use crate::resources::cri::describe;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use keelson_base::error::chain;
 use keelson_client::EventType;
 use keelson_proto::csi::v1::{CapacityRange, NodeExpandVolumeRequest};
 use kube::Resource;
 use kube::api::{Api, Patch, PatchParams};
 use serde_json::{Value, json};
 use std::path::Path;
+use tonic::{Code, Status};
 
 /// A pending expansion of a claim.
 #[derive(Clone, Debug, PartialEq)]
@@ -37,13 +41,47 @@ impl Growth {
 
 /// The status patch for a completed expansion.
 fn status(growth: &Growth) -> Value {
-    let over =
-        ["Resizing", "FileSystemResizePending"].map(|type_| json!({"type": type_, "$patch": "delete"}));
+    let over = ["Resizing", "FileSystemResizePending", "NodeResizeError"]
+        .map(|type_| json!({"type": type_, "$patch": "delete"}));
     json!({"status": {
         "capacity": {"storage": growth.capacity},
         "conditions": over,
         "allocatedResourceStatuses": {"storage": null},
     }})
+}
+
+/// The resizer resets this state when the user asks for another size.
+const INFEASIBLE: &str = "NodeResizeInfeasible";
+
+fn is_infeasible(claim: &PersistentVolumeClaim) -> bool {
+    let states = claim
+        .status
+        .as_ref()
+        .and_then(|status| status.allocated_resource_statuses.as_ref());
+    states
+        .and_then(|states| states.get("storage"))
+        .is_some_and(|state| state == INFEASIBLE)
+}
+
+/// The status patch for a failed expansion; `None` if the driver may still be working on it.
+fn failure_status(failure: &Status, now: Timestamp) -> Option<Value> {
+    let condition = json!({
+        "type": "NodeResizeError", "status": "True", "lastTransitionTime": now.strftime("%FT%TZ").to_string(),
+        "message": format!("failed to expand pvc with {}", describe(failure)),
+    });
+    let mut patch = json!({"status": {"conditions": [condition]}});
+    match failure.code() {
+        Code::Cancelled
+        | Code::DeadlineExceeded
+        | Code::Unavailable
+        | Code::ResourceExhausted
+        | Code::Aborted => return None,
+        Code::InvalidArgument | Code::OutOfRange | Code::NotFound => {
+            patch["status"]["allocatedResourceStatuses"] = json!({"storage": INFEASIBLE})
+        }
+        _ => {}
+    }
+    Some(patch)
 }
 
 impl Csi {
@@ -59,6 +97,9 @@ impl Csi {
         let Some(growth) = source.growth.as_ref().filter(|_| driver.capabilities.expands) else {
             return Ok(());
         };
+        if self.refused_expansions.lock().get(target) == Some(&growth.capacity) {
+            return Ok(());
+        }
         let claims: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), &growth.namespace);
         let claim = claims.get(&growth.claim).await?;
         let reported = claim
@@ -67,6 +108,9 @@ impl Csi {
             .and_then(|status| quantity::get(&status.capacity, "storage"));
         if reported.map(quantity::value) >= Some(quantity::value(&growth.capacity)) {
             // Another pod's worker has expanded it meanwhile.
+            return Ok(());
+        }
+        if is_infeasible(&claim) {
             return Ok(());
         }
         let range = CapacityRange {
@@ -83,7 +127,10 @@ impl Csi {
                 .secrets("NodeExpandSecretRef", source.expand_secret.as_ref())
                 .await?,
         };
-        driver.node_expand(request).await?;
+        match driver.node_expand(request).await {
+            Err(Error::Rpc(failure)) => return self.expansion_failed(growth, target, failure).await,
+            other => other?,
+        }
         let patch = Patch::Strategic(status(growth));
         claims
             .patch_status(&growth.claim, &PatchParams::default(), &patch)
@@ -98,6 +145,27 @@ impl Csi {
             "FileSystemResizeSuccessful",
             message,
         );
+        Ok(())
+    }
+
+    /// Records a final error on the claim. A driver that cannot expand a volume in use does not fail the mount.
+    async fn expansion_failed(&self, growth: &Growth, target: &Path, failure: Status) -> Result<(), Error> {
+        if let Some(patch) = failure_status(&failure, Timestamp::now()) {
+            let claims: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), &growth.namespace);
+            if let Err(error) = claims
+                .patch_status(&growth.claim, &PatchParams::default(), &Patch::Strategic(patch))
+                .await
+            {
+                tracing::warn!(claim = growth.claim, error = %chain(&error), "cannot record a failed expansion");
+            }
+        }
+        if failure.code() != Code::FailedPrecondition {
+            return Err(failure.into());
+        }
+        tracing::warn!(claim = growth.claim, error = %describe(&failure), "the volume keeps its size while it is in use");
+        self.refused_expansions
+            .lock()
+            .insert(target.into(), growth.capacity.clone());
         Ok(())
     }
 }
@@ -123,5 +191,15 @@ mod tests {
             Growth::new(&read(json!({"metadata": {}})), &read(json!({"metadata": {}}))),
             None
         );
+    }
+
+    #[test]
+    fn records_only_final_errors_on_the_claim() {
+        let claim = |code| {
+            failure_status(&Status::new(code, "no"), Timestamp::UNIX_EPOCH).map(read::<PersistentVolumeClaim>)
+        };
+        assert_eq!(claim(Code::Unavailable), None);
+        assert!(is_infeasible(&claim(Code::OutOfRange).unwrap()));
+        assert!(!is_infeasible(&claim(Code::FailedPrecondition).unwrap()));
     }
 }

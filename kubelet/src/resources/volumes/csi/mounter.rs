@@ -14,6 +14,7 @@ use crate::rules::pod;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, Pod, Secret, SecretReference};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSIDriverSpec, VolumeAttachment};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use keelson_client::{Informer, Recorder};
 use keelson_proto::csi::v1::{
     NodePublishVolumeRequest, NodeStageVolumeRequest, NodeUnpublishVolumeRequest, NodeUnstageVolumeRequest,
@@ -66,6 +67,8 @@ pub struct Csi {
     attached: watch::Receiver<BTreeSet<String>>,
     /// Guards the places that this process has had set up.
     done: Mutex<HashSet<PathBuf>>,
+    /// The sizes that drivers cannot reach while a volume is in use, by published path.
+    pub(super) refused_expansions: Mutex<HashMap<PathBuf, Quantity>>,
 }
 
 impl Csi {
@@ -95,6 +98,7 @@ impl Csi {
             tokens,
             attached,
             done: Mutex::default(),
+            refused_expansions: Mutex::default(),
         }
     }
 
@@ -275,6 +279,7 @@ impl Csi {
         };
         driver.node_unpublish(request).await?;
         self.done.lock().remove(&target);
+        self.refused_expansions.lock().remove(&target);
         remove(directory, PUBLISHED)
     }
 

@@ -159,7 +159,7 @@ impl Source {
             _ if self.read_only || self.is_block || can.mount_group => false,
             Some("None") => false,
             Some("File") => true,
-            _ => !self.fs_type.is_empty() && is_exclusive,
+            _ => !self.fs_type.is_empty() && (is_exclusive || self.is_inline),
         }
     }
 
@@ -324,5 +324,20 @@ mod tests {
         assert_eq!(attributes["csi.storage.k8s.io/ephemeral"], "true");
         assert_eq!(attributes["csi.storage.k8s.io/serviceAccount.name"], "sa");
         assert_eq!(persistent(json!([]), "").attributes_for(&pod, &asks).len(), 6);
+    }
+
+    #[test]
+    fn inline_volumes_with_a_file_system_type_take_the_group() {
+        for (fs_type, expected) in [("ext4", true), ("", false)] {
+            let source = Source::inline(
+                &Pod::default(),
+                "v",
+                &read(json!({"driver": "d", "fsType": fs_type})),
+            );
+            assert_eq!(
+                source.takes_group(&CSIDriverSpec::default(), Capabilities::default()),
+                expected
+            );
+        }
     }
 }
