@@ -24,13 +24,13 @@ use crate::settings::RuntimeConfig;
 use crate::settings::values::Driver;
 
 /// The response message, if any, and the status of a method.
-fn answer(method: &str) -> (Option<Vec<u8>>, Code) {
+fn answer(method: &str, (name, version): (&str, &str)) -> (Option<Vec<u8>>, Code) {
     let message = match method {
         "GetContainerEvents" => return (None, Code::Ok),
         "ListPodSandbox" | "ListContainers" => Vec::new(),
         "Version" => pb::VersionResponse {
-            runtime_name: "cri-o".into(),
-            runtime_version: "1.32.4".into(),
+            runtime_name: name.into(),
+            runtime_version: version.into(),
             ..Default::default()
         }
         .encode_to_vec(),
@@ -68,6 +68,10 @@ fn answer(method: &str) -> (Option<Vec<u8>>, Code) {
 
 /// Starts the mock. Returns a client and the names of the methods that are called.
 fn start() -> (Cri, mpsc::UnboundedReceiver<String>) {
+    start_as(("cri-o", "1.32.4"))
+}
+
+fn start_as(runtime: (&'static str, &'static str)) -> (Cri, mpsc::UnboundedReceiver<String>) {
     let dir = tempfile::tempdir().unwrap();
     let config = RuntimeConfig {
         socket: dir.path().join("crio.sock"),
@@ -79,7 +83,7 @@ fn start() -> (Cri, mpsc::UnboundedReceiver<String>) {
     let (called, calls) = mpsc::unbounded_channel();
     let service = service_fn(move |request: http::Request<hyper::body::Incoming>| {
         let method = request.uri().path().rsplit('/').next().unwrap().to_owned();
-        let (message, code) = answer(&method);
+        let (message, code) = answer(&method, runtime);
         let _ = called.send(method);
         let frame = message.map(|bytes| [&[0], &(bytes.len() as u32).to_be_bytes()[..], &bytes].concat());
         let status = (
@@ -156,4 +160,19 @@ async fn keeps_requesting_the_status_until_an_announced_exit_shows() {
     tokio::time::timeout(Duration::from_secs(3), waiting)
         .await
         .unwrap_err();
+}
+
+#[tokio::test]
+async fn uses_cri_events_only_from_containerd_2() {
+    for (version, expected) in [("v1.7.24", "Subscribe"), ("v2.0.0", "GetContainerEvents")] {
+        let (cri, mut calls) = start_as(("containerd", version));
+        tokio::spawn(runtime_events::follow(cri, Arc::new(Ignoring)));
+        let first = loop {
+            let method = calls.recv().await.unwrap();
+            if ["Subscribe", "GetContainerEvents"].contains(&method.as_str()) {
+                break method;
+            }
+        };
+        assert_eq!(first, expected, "{version}");
+    }
 }

@@ -1,8 +1,9 @@
-//! Detects container exits: through CRI events, else containerd's event service, else periodic listing.
+//! Detects container exits: through CRI events, containerd's own event service before containerd 2, or periodic listing.
 //!
 //! Starts need no events, because the kubelet causes them.
 
 use crate::resources::cri::Cri;
+use crate::rules::runtime::features;
 use crate::rules::runtime::labels;
 use crate::settings::limits;
 use keelson_proto::cri::v1::{ContainerEventType, ContainerFilter, PodSandboxFilter, PodSandboxState};
@@ -52,7 +53,10 @@ enum Source {
 
 /// Follows the runtime's events, reconnecting as needed.
 pub async fn follow(cri: Cri, listener: SharedListener) {
-    let mut source = Source::Cri;
+    let mut source = match cri.version().await {
+        Ok(version) if !features::has_reliable_cri_events(&version) => Source::Containerd,
+        _ => Source::Cri,
+    };
     let relist = tokio::sync::watch::Sender::new(limits::RELIST_WITHOUT_EVENTS);
     tokio::spawn(relist_on_time(cri.clone(), listener.clone(), relist.subscribe()));
     loop {

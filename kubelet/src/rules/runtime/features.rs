@@ -36,6 +36,11 @@ pub fn has_image_volume_sub_paths(runtime: &VersionResponse) -> bool {
     !is_before(runtime, "containerd", (2, 2)) && !is_before(runtime, "cri-o", (1, 33))
 }
 
+/// containerd 1.7 gives each CRI event to only one subscriber, which may be crictl or a kubelet that has exited.
+pub(crate) fn has_reliable_cri_events(runtime: &VersionResponse) -> bool {
+    !is_before(runtime, "containerd", (2, 0))
+}
+
 fn is_before(runtime: &VersionResponse, name: &str, release: (u32, u32)) -> bool {
     let parts = runtime.runtime_version.trim_start_matches('v').split('.');
     let mut numbers = parts.map_while(|part| part.parse::<u32>().ok());
