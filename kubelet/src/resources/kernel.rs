@@ -33,9 +33,7 @@ pub fn prepare(config: &KernelConfig) -> Result<(), Error> {
         tracing::warn!(%error, "cannot apply oomScoreAdj; no container gets a lower OOM score than the kubelet");
     }
     // A local test cluster must not make a workstation reboot on a kernel oops.
-    let is_service =
-        std::os::unix::process::parent_id() == 1 && crate::resources::cgroups::systemd::is_running();
-    if is_service || config.protect_defaults {
+    if crate::resources::cgroups::systemd::is_service() || config.protect_defaults {
         tune(Path::new("/proc/sys"), config.protect_defaults)?;
     }
     Ok(())

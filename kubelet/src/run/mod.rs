@@ -6,10 +6,12 @@ use crate::loops::eviction::{self, usage};
 use crate::loops::{garbage, image_gc, lease, log_rotation, node_status, plugins, volume_expansion};
 use crate::pods::{Pods, static_pods};
 use crate::resources::cgroups::Cgroups;
+use crate::resources::cgroups::systemd;
 use crate::resources::cpus::Cpus;
 use crate::resources::cri::Cri;
 use crate::resources::devices::claims::Claims;
 use crate::resources::devices::plugins::DevicePlugins;
+use crate::resources::devices::plugins::STANDARD_DIRECTORY;
 use crate::resources::images::Images;
 use crate::resources::images::providers::Providers;
 use crate::resources::metrics::Metrics;
@@ -172,9 +174,7 @@ fn start_loops(config: &Config, host: &Arc<Host>, pods: &Arc<Pods>) {
     tokio::spawn(image_gc::run(host.as_ref().into(), pods.clone()));
     let registry = config.root_dir.join(PLUGINS_REGISTRY);
     tokio::spawn(plugins::follow(registry, host.as_ref().into()));
-    if let Err(error) = host
-        .devices
-        .serve()
+    if let Err(error) = serve_device_plugins(&host.devices)
         .and_then(|()| pod_resources::serve(&config.root_dir, host.as_ref().into(), pods.clone()))
     {
         tracing::error!(%error, "cannot serve the device plugin and pod resources sockets");
@@ -183,6 +183,17 @@ fn start_loops(config: &Config, host: &Arc<Host>, pods: &Arc<Pods>) {
         let (dir, node) = (config.cert_dir.clone(), config.node_name.clone());
         tokio::spawn(certificates::client::renew(host.client.clone(), dir, node));
     }
+}
+
+/// A local cluster leaves the standard directory to the workstation's own kubelet.
+fn serve_device_plugins(devices: &Arc<DevicePlugins>) -> std::io::Result<()> {
+    devices.serve()?;
+    if systemd::is_service()
+        && let Err(error) = devices.serve_also_in(STANDARD_DIRECTORY.as_ref())
+    {
+        tracing::warn!(%error, "device plugins cannot register in {STANDARD_DIRECTORY}");
+    }
+    Ok(())
 }
 
 /// Waits for the runtime, which may be starting beside us; none when the shutdown came first.

@@ -15,6 +15,11 @@ pub fn is_running() -> bool {
     Path::new("/run/systemd/system").is_dir()
 }
 
+/// Whether the kubelet is a service of the host, and not part of a local cluster.
+pub(crate) fn is_service() -> bool {
+    std::os::unix::process::parent_id() == 1 && is_running()
+}
+
 /// Starts a slice and sets its limits.
 pub(super) fn apply(slice: &str, limits: PodLimits, pids_max: Option<i64>, v2: bool) -> io::Result<()> {
     systemctl(&["start"], slice, &[])?;

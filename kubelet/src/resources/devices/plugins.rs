@@ -15,6 +15,8 @@ use keelson_proto::deviceplugin::{self as pb, Empty};
 use prost::Message;
 use std::collections::BTreeMap;
 use std::os::unix::fs::FileTypeExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,6 +27,8 @@ use tonic::{Request, Response, Status};
 
 const VERSION: &str = "v1beta1";
 const DIRECTORY: &str = "device-plugins";
+/// Where the API fixes the registration socket, whatever `--root-dir` is.
+pub(crate) const STANDARD_DIRECTORY: &str = "/var/lib/kubelet/device-plugins";
 /// The resources that ever registered. A container that asks for one of them never starts without its devices.
 const RESOURCES_FILE: &str = "device_resources.json";
 const ASSIGNMENTS_FILE: &str = "devices.json";
@@ -79,15 +83,28 @@ impl DevicePlugins {
 
     /// Starts the registration server. Plugins notice that their sockets were removed and register again.
     pub fn serve(self: &Arc<Self>) -> io::Result<()> {
-        let directory = self.root.join(DIRECTORY);
-        for entry in fs::read_dir(&directory).into_iter().flatten().flatten() {
+        self.serve_in(&self.root.join(DIRECTORY))
+    }
+
+    /// Also serves in `directory`, unless that is the one below the root directory.
+    pub(crate) fn serve_also_in(self: &Arc<Self>, directory: &Path) -> io::Result<()> {
+        // Either path may lead to the other through a link or a bind mount.
+        let identity = |path: &Path| fs::metadata(path).map(|meta| (meta.dev(), meta.ino())).ok();
+        if identity(directory) == identity(&self.root.join(DIRECTORY)) {
+            return Ok(());
+        }
+        self.serve_in(directory)
+    }
+
+    fn serve_in(self: &Arc<Self>, directory: &Path) -> io::Result<()> {
+        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
             if entry.file_type()?.is_socket() {
                 fs::remove_file(entry.path())?;
             }
         }
         socket::serve(
-            &directory,
-            Server::builder().add_service(RegistrationServer::new(Registrar(self.clone()))),
+            directory,
+            Server::builder().add_service(RegistrationServer::new(Registrar(self.clone(), directory.into()))),
         )
     }
 
@@ -310,17 +327,14 @@ impl DevicePlugins {
     }
 }
 
-struct Registrar(Arc<DevicePlugins>);
+/// Accepts the plugins whose sockets are in a directory.
+struct Registrar(Arc<DevicePlugins>, PathBuf);
 
 #[tonic::async_trait]
 impl Registration for Registrar {
     async fn register(&self, request: Request<pb::RegisterRequest>) -> Result<Response<Empty>, Status> {
         let request = request.into_inner();
-        let endpoint = self
-            .0
-            .root
-            .join(DIRECTORY)
-            .join(request.endpoint.trim_start_matches('/'));
+        let endpoint = self.1.join(request.endpoint.trim_start_matches('/'));
         let connected = self
             .0
             .connect(&request.resource_name, endpoint, &[request.version])
@@ -351,5 +365,26 @@ mod tests {
                 Err(Error::ResourceName(_))
             ));
         }
+    }
+
+    #[tokio::test]
+    async fn serves_in_a_second_directory_once() {
+        let (root, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let plugins = DevicePlugins::load(root.path().into());
+        plugins.serve().unwrap();
+        let (own, alias, standard) = (
+            root.path().join(DIRECTORY),
+            other.path().join("alias"),
+            other.path().join("standard"),
+        );
+        std::os::unix::fs::symlink(&own, &alias).unwrap();
+        let _plugin = std::os::unix::net::UnixListener::bind(own.join("plugin.sock")).unwrap();
+        for directory in [alias, standard] {
+            plugins.serve_also_in(&directory).unwrap();
+            tokio::net::UnixStream::connect(directory.join("kubelet.sock"))
+                .await
+                .unwrap();
+        }
+        assert!(own.join("plugin.sock").exists());
     }
 }
