@@ -27,6 +27,34 @@ metadata: {name: "keelson:local-storage-controller"}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: "keelson:local-storage-controller"}
 subjects: [{kind: User, name: "keelson:local-storage"}]
 ---
+# The controller acts on an Event that names the volume's node as its source. Only that node's agent may write one,
+# and those who may change PersistentVolumes anyway, such as the agents of control nodes.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata: {name: keelson-local-storage}
+spec:
+  matchConstraints:
+    matchPolicy: Exact
+    namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: default}}
+    resourceRules:
+      - {apiGroups: ["", events.k8s.io], apiVersions: [v1], resources: [events], operations: [CREATE, UPDATE]}
+  matchConditions:
+    - name: confirmation
+      expression: >-
+        has(object.reason) && object.reason in ['DirectoryCreated', 'DirectoryDeleted'] &&
+        'PersistentVolume' in [dyn(object).?involvedObject.?kind.orValue(''), dyn(object).?regarding.?kind.orValue('')]
+  validations:
+    - message: only the local storage agent of a node may confirm that node's volume directories
+      reason: Forbidden
+      expression: >-
+        request.userInfo.username == 'keelson:local-storage:' + dyn(object).?source.?host.orValue('') ||
+        authorizer.group('').resource('persistentvolumes').check('patch').allowed()
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata: {name: keelson-local-storage}
+spec: {policyName: keelson-local-storage, validationActions: [Deny]}
+---
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata:

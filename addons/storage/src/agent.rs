@@ -29,6 +29,7 @@ impl Agent {
     pub async fn run(
         self: Arc<Self>,
         volumes: Informer<PersistentVolume>,
+        workers: usize,
         metrics: Metrics,
         shutdown: Shutdown,
     ) {
@@ -40,7 +41,7 @@ impl Agent {
             }
         });
         let sync = |name| self.clone().sync(name);
-        keelson_controller::drive("local-path-agent", queue, crate::WORKERS, metrics, shutdown, sync).await;
+        keelson_controller::drive("local-path-agent", queue, workers, metrics, shutdown, sync).await;
     }
 
     fn task(&self, volume: &PersistentVolume) -> Option<Task> {
@@ -54,8 +55,9 @@ impl Agent {
             return Ok(None);
         };
         let (data_dir, directory) = (self.data_dir.clone(), PathBuf::from(path));
-        let outcome =
-            tokio::task::spawn_blocking(move || directory::execute(task, &data_dir, &name, &directory)).await;
+        let capacity = volume::capacity_bytes(&volume);
+        let execute = move || directory::execute(task, &data_dir, &name, &directory, capacity);
+        let outcome = tokio::task::spawn_blocking(execute).await;
         let place = format!("{path} on node {}", self.node);
         match outcome.unwrap_or_else(|panic| Err(std::io::Error::from(panic).into())) {
             Ok(()) => self

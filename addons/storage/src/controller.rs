@@ -98,13 +98,11 @@ impl Provisioner {
 
     fn plan_volume(&self, key: &Key) -> Option<Plan> {
         let volume = self.volumes.get_key(key)?;
-        let node_exists = self.nodes.get("", volume::node(&volume)?).is_some();
+        let node = volume::node(&volume)?;
+        let node_exists = self.nodes.get("", node).is_some();
         let events = self.events.by_index(BY_VOLUME, &volume.uid()?);
-        let confirmed = Task::of(&volume).is_some_and(|task| {
-            events
-                .iter()
-                .any(|event| event.reason.as_deref() == Some(task.confirmation()))
-        });
+        let confirmed = Task::of(&volume)
+            .is_some_and(|task| events.iter().any(|event| task.is_confirmed_by(event, node)));
         Some(Plan::of(vec![reclaim::next_write(
             &volume,
             confirmed,

@@ -5,9 +5,11 @@ use std::path::PathBuf;
 
 use clap::Parser;
 
+pub(crate) const PROGRAM: &str = "keelson-local-storage";
+
 /// Provisions PersistentVolumes as directories on nodes.
 #[derive(Parser, Clone, Debug)]
-#[command(name = crate::PROGRAM, version = keelson_base::version::FULL)]
+#[command(name = PROGRAM, version = keelson_base::version::FULL)]
 pub struct Flags {
     /// Path to a kubeconfig file. Defaults to the in-cluster configuration.
     #[arg(long)]

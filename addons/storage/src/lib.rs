@@ -3,17 +3,20 @@
 //! The `controller` on control nodes creates and deletes the PersistentVolumes, as `provision` and `reclaim` plan it. The
 //! `agent` on each node creates and deletes the directories, and confirms that with an Event until the controller reacts.
 //!
-//! Invariant: workers need no write access to PersistentVolumes, so one node cannot expose or delete another's data.
+//! Invariants: workers need no write access to PersistentVolumes, so one node cannot expose or delete another's data.
+//! A confirmation counts only if its source is the volume's node, and an admission policy ties that source to the writer.
+//! Modules are listed from the highest layer to the lowest.
+
+pub mod run;
 
 mod agent;
 mod controller;
+mod usage;
+
 mod directory;
-pub mod flags;
 mod provision;
 mod reclaim;
-pub mod run;
-mod volume;
 
-const PROGRAM: &str = "keelson-local-storage";
-/// Claims, volumes or directories that are processed at once.
-const WORKERS: usize = 4;
+pub mod flags;
+mod quota;
+mod volume;

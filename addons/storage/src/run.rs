@@ -14,8 +14,11 @@ use tokio::net::TcpListener;
 
 use crate::agent::Agent;
 use crate::controller::Provisioner;
-use crate::flags::Flags;
-use crate::{PROGRAM, WORKERS};
+use crate::flags::{Flags, PROGRAM};
+use crate::usage::Meter;
+
+/// Claims, volumes or directories that are processed at once.
+const WORKERS: usize = 4;
 
 /// Runs until shutdown.
 pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
@@ -31,6 +34,13 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
     keelson_client::metrics::register(&registry);
     let metrics = Metrics::new(&registry);
     let volumes = informers.get();
+    let meter = Meter::new(
+        recorder.clone(),
+        flags.node_name.clone(),
+        flags.data_dir.clone(),
+        &registry,
+    );
+    tokio::spawn(meter.run(informers.get()));
 
     if flags.controller {
         let queue = Queue::default();
@@ -68,6 +78,6 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
         node: flags.node_name,
         data_dir: flags.data_dir,
     };
-    Arc::new(agent).run(volumes, metrics, shutdown).await;
+    Arc::new(agent).run(volumes, WORKERS, metrics, shutdown).await;
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! The state of a volume, as both the controller and the agents read it from its PersistentVolume.
 
-use k8s_openapi::api::core::v1::PersistentVolume;
+use k8s_openapi::api::core::v1::{Event, PersistentVolume};
+use keelson_machinery::quantity::Quantity;
 use kube::ResourceExt;
 
 pub const PROVISIONER: &str = "keelson.io/local-path";
@@ -36,6 +37,12 @@ impl Task {
             Self::Delete => "DirectoryDeleted",
         }
     }
+
+    /// Whether `event` confirms this task for a volume on `node`. Admission lets only a node's agent name that node.
+    pub fn is_confirmed_by(self, event: &Event, node: &str) -> bool {
+        let host = event.source.as_ref().and_then(|source| source.host.as_deref());
+        event.reason.as_deref() == Some(self.confirmation()) && host == Some(node)
+    }
 }
 
 /// The volume's node; `None` for the volumes of other provisioners.
@@ -46,6 +53,11 @@ pub fn node(volume: &PersistentVolume) -> Option<&str> {
 
 pub fn path(volume: &PersistentVolume) -> Option<&str> {
     Some(&volume.spec.as_ref()?.local.as_ref()?.path)
+}
+
+pub fn capacity_bytes(volume: &PersistentVolume) -> Option<u64> {
+    let text = &volume.spec.as_ref()?.capacity.as_ref()?.get("storage")?.0;
+    Quantity::parse(text).ok()?.value().try_into().ok()
 }
 
 pub fn phase(volume: &PersistentVolume) -> &str {

@@ -1,0 +1,129 @@
+//! Measures this node's volumes and reports those that have outgrown their claims.
+//!
+//! This also covers volumes with a quota, because a pod can move its own files to another project.
+
+use std::collections::HashMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+use k8s_openapi::api::core::v1::PersistentVolume;
+use keelson_base::metrics::Registry;
+use keelson_client::{EventType, Informer, Recorder};
+use keelson_machinery::quantity::Quantity;
+use kube::ResourceExt;
+use prometheus_client::metrics::gauge::Gauge;
+
+use crate::{directory, volume};
+
+/// The pause between rounds is at least this long, and `IDLE_FACTOR` times as long as the last round.
+const PAUSE_MIN: Duration = Duration::from_secs(30);
+const IDLE_FACTOR: u32 = 50;
+/// A volume with very many files must not keep the others from being measured.
+const MEASUREMENT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Events expire after an hour, so a lasting excess is reported again.
+const EVENT_REPEAT_INTERVAL: Duration = Duration::from_secs(1800);
+
+pub struct Meter {
+    recorder: Recorder,
+    node: String,
+    data_dir: PathBuf,
+    oversized: Gauge,
+    /// When each volume that is too large or cannot be measured was last reported.
+    reported: HashMap<String, Instant>,
+}
+
+impl Meter {
+    pub fn new(recorder: Recorder, node: String, data_dir: PathBuf, registry: &Registry) -> Self {
+        let oversized = Gauge::default();
+        let help = "Volumes on this node that use more than their capacity";
+        registry.register("keelson_local_storage_oversized_volumes", help, oversized.clone());
+        Self {
+            recorder,
+            node,
+            data_dir,
+            oversized,
+            reported: HashMap::new(),
+        }
+    }
+
+    pub async fn run(mut self, volumes: Informer<PersistentVolume>) {
+        volumes.synced().await;
+        loop {
+            let (began, mut oversized) = (Instant::now(), 0);
+            self.reported.retain(|_, at| at.elapsed() < EVENT_REPEAT_INTERVAL);
+            for volume in volumes.list() {
+                oversized += i64::from(self.check(&volume).await);
+            }
+            self.oversized.set(oversized);
+            tokio::time::sleep(PAUSE_MIN.max(began.elapsed() * IDLE_FACTOR)).await;
+        }
+    }
+
+    /// Returns whether the volume is known to be too large.
+    async fn check(&mut self, volume: &PersistentVolume) -> bool {
+        let is_own = volume::node(volume) == Some(&self.node) && volume::phase(volume) == "Bound";
+        let path = volume::path(volume).map(Path::new);
+        let path = path.filter(|path| is_own && directory::is_of(&self.data_dir, &volume.name_any(), path));
+        let Some((path, capacity)) = path
+            .filter(|path| path.exists())
+            .zip(volume::capacity_bytes(volume))
+        else {
+            return false;
+        };
+        match measure(path).await {
+            Ok(used) if used <= capacity => false,
+            Ok(used) => {
+                let [used, capacity] = [used, capacity].map(|bytes| Quantity::from_bytes(bytes as i64));
+                self.report(
+                    volume,
+                    "VolumeOverCapacity",
+                    &format!("uses {used}, more than its capacity of {capacity}"),
+                );
+                true
+            }
+            Err(error) => {
+                self.report(
+                    volume,
+                    "VolumeNotMeasured",
+                    &format!("cannot be measured: {error}"),
+                );
+                false
+            }
+        }
+    }
+
+    fn report(&mut self, volume: &PersistentVolume, reason: &str, detail: &str) {
+        let name = volume.name_any();
+        if self.reported.contains_key(&name) {
+            return;
+        }
+        let message = format!("Volume {name} on node {} {detail}", self.node);
+        tracing::warn!("{message}");
+        let claim = volume.spec.as_ref().and_then(|spec| spec.claim_ref.clone());
+        let object = claim.unwrap_or_else(|| keelson_client::events::reference(volume));
+        self.recorder
+            .event_on(object, EventType::Warning, reason, message);
+        self.reported.insert(name, Instant::now());
+    }
+}
+
+/// The bytes on disk. `du` handles any depth, counts hard links once and follows no symbolic link.
+async fn measure(path: &Path) -> io::Result<u64> {
+    let mut command = tokio::process::Command::new("du");
+    command
+        .args(["-s", "-x", "-k", "--"])
+        .arg(path)
+        .kill_on_drop(true);
+    let child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
+    // Its status is ignored: files that vanish meanwhile make it fail, but the total is still printed.
+    let output = tokio::time::timeout(MEASUREMENT_TIMEOUT, child.wait_with_output()).await??;
+    let text = String::from_utf8_lossy(&output.stdout);
+    let kibibytes = text
+        .split('\t')
+        .next()
+        .and_then(|total| total.parse::<u64>().ok());
+    let kibibytes = kibibytes.ok_or_else(|| io::Error::other("du printed no total"))?;
+    Ok(kibibytes.saturating_mul(1024))
+}
