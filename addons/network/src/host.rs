@@ -44,11 +44,12 @@ impl Host {
         Ok(warning)
     }
 
-    /// Whether `address` is this host's own, or the first or last address of one of its networks.
+    /// Whether `address` is this host's own, or the network or broadcast address of one of its networks.
     pub fn is_reserved(&self, address: IpAddr) -> bool {
         self.addresses.iter().any(|net| {
-            let has_broadcast = net.addr().is_ipv4() && net.prefix_len() < 31;
-            net.addr() == address || (has_broadcast && [net.network(), net.broadcast()].contains(&address))
+            let is_subnet = net.prefix_len() < net.max_prefix_len() - 1;
+            let is_broadcast = address.is_ipv4() && address == net.broadcast();
+            address == net.addr() || (is_subnet && (address == net.network() || is_broadcast))
         })
     }
 

@@ -115,12 +115,13 @@ impl<'a> Router<'a> {
         }
         self.renumber_bridge(&own, &host).await?;
         let links = self.netlink.links_of(&own.addresses).await?;
-        let mut desired = plan::plan(&own, &self.members.all, &links, self.flags.backend).with_context(|| {
-            format!(
-                "no interface has the node's address {:?}; restore the address or change the kubelet's --node-ip",
-                own.addresses
-            )
-        })?;
+        let mut desired =
+            plan::plan(&own, &self.members.all, &links, self.flags.backend).with_context(|| {
+                format!(
+                    "no interface has the node's address {:?}; restore it, or run `kubeadm repair address`",
+                    own.addresses
+                )
+            })?;
         self.yield_to_foreign_routes(&mut desired, &host);
         for cidr in &desired.pod_cidrs {
             let table = &mut self.masquerade[usize::from(cidr.addr().is_ipv6())];
