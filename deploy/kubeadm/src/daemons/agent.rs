@@ -287,6 +287,8 @@ async fn report(
             current
                 .publish(&nodes, &settings.node.name, now + REPORT_LIFETIME)
                 .await?;
+            // The write wakes this loop, and a cause with a changing number in it would keep it spinning.
+            tokio::time::sleep(REPORT_INTERVAL_DOWN).await;
         }
     }
 }
