@@ -121,8 +121,8 @@ machine_off() {
 set_freezer() {
     local dir
     for dir in $(machine_cgroups "$1"); do
-        if [ -e "$dir/freezer.state" ]; then echo "$2" > "$dir/freezer.state"; return; fi
-        if [ -e "$dir/cgroup.freeze" ]; then echo "$3" > "$dir/cgroup.freeze"; return; fi
+        if [ -e "$dir/freezer.state" ]; then echo "$2" > "$dir/freezer.state"; return 0; fi
+        if [ -e "$dir/cgroup.freeze" ]; then echo "$3" > "$dir/cgroup.freeze"; return 0; fi
     done
 }
 
