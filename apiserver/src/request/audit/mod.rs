@@ -240,16 +240,17 @@ impl Record {
         self.about.annotations.insert(REASON.into(), reason.to_owned());
     }
 
-    /// The body, as it was sent.
+    /// The body, as it was sent. At level Metadata it only completes the object reference.
     pub fn sent(&mut self, body: &[u8]) {
-        if self.decision.level < Level::Request || body.is_empty() {
+        let is_logged = self.decision.level >= Level::Request;
+        if body.is_empty() || !(is_logged || matches!(&*self.about.verb, "create" | "update")) {
             return;
         }
         let Some(object) = self.object(body) else { return };
         if let Some(reference) = &mut self.about.object {
             reference.complete(&object);
         }
-        self.about.request = Some(object);
+        self.about.request = is_logged.then_some(object);
     }
 
     /// An object in any encoding.

@@ -8,7 +8,7 @@ use super::backend::Backend;
 use super::server::{CONFIG_MAPS, Files, OURS, Secured, eventually};
 use crate::cluster::Store;
 
-const POLICY: &str = "{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: Metadata, users: [ann]}]}";
+const POLICY: &str = "apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: [{level: Metadata, users: [ann]}]";
 
 async fn start(store: &Store, files: &Files, flags: &str) -> Secured {
     files.write("policy.yaml", POLICY);
@@ -46,6 +46,26 @@ pub async fn hang_labelled_creates(server: &Secured, files: &Files) -> (std::syn
         backend,
         json!({"metadata": {"name": "slow", "labels": {"hang": ""}}}),
     )
+}
+
+#[tokio::test]
+async fn metadata_level_identifies_the_object_without_its_content() {
+    let (store, files) = (Store::start().await, Files::new());
+    files.write("policy.yaml", POLICY);
+    let flags = "--audit-policy-file=policy.yaml --audit-log-path=audit.log";
+    let server = Secured::start(&store, &files, flags).await;
+    let map = json!({"metadata": {"name": "named"}, "data": {"key": "confidential"}});
+    let created = server.post("ann", CONFIG_MAPS, map).await.json;
+    assert_eq!(first_completed(&files).await["objectRef"]["name"], "named");
+    server
+        .send("ann", Method::PUT, &format!("{CONFIG_MAPS}/named"), &[], &created)
+        .await;
+    let uid = created["metadata"]["uid"].as_str().unwrap();
+    eventually("the update names the UID", async || {
+        files.read("audit.log").contains(uid)
+    })
+    .await;
+    assert!(!files.read("audit.log").contains("confidential"));
 }
 
 #[tokio::test]
