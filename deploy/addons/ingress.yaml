@@ -47,7 +47,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: {name: "keelson:ingress-controller"}
 rules:
-  - {apiGroups: [""], resources: [secrets], verbs: [list, watch]}
+  - {apiGroups: [""], resources: [secrets, nodes, namespaces], verbs: [list, watch]}
   - {apiGroups: [networking.k8s.io], resources: [ingresses/status], verbs: [patch]}
   - {apiGroups: [""], resources: [events], verbs: [create, patch]}
 ---
@@ -102,9 +102,36 @@ spec:
       expression: >-
         (request.operation == 'DELETE' ? oldObject : object).metadata.name in [variables.node + '-ipv4', variables.node + '-ipv6'] &&
         (request.operation == 'DELETE' ||
+        object.metadata.labels['kubernetes.io/service-name'] == 'keelson-ingress' &&
+        object.addressType != 'FQDN' && object.endpoints.map(e, size(e.addresses)) == [1] &&
         object.endpoints.all(e, e.nodeName == variables.node && e.hints.forNodes.map(n, n.name) == [variables.node]))
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata: {name: keelson-ingress}
 spec: {policyName: keelson-ingress, validationActions: [Deny]}
+---
+# Compares the address in a worker's slice with its Node's. The policy runs once for each Node.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata: {name: keelson-ingress-address}
+spec:
+  paramKind: {apiVersion: v1, kind: Node}
+  matchConstraints:
+    resourceRules:
+      - {apiGroups: [discovery.k8s.io], apiVersions: [v1], resources: [endpointslices], operations: [CREATE, UPDATE]}
+    namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: keelson-ingress}}
+  matchConditions: [{name: own-node, expression: "request.userInfo.username == 'keelson:ingress:' + params.metadata.name"}]
+  validations:
+    - message: keelson-ingress may only publish an address that its Node reports
+      expression: >-
+        has(params.status.addresses) &&
+        object.endpoints.all(e, e.addresses.all(address, params.status.addresses.exists(own, own.address == address)))
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata: {name: keelson-ingress-address}
+spec:
+  policyName: keelson-ingress-address
+  paramRef: {selector: {}, parameterNotFoundAction: Deny}
+  validationActions: [Deny]

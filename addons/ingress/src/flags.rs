@@ -10,7 +10,7 @@ use keelson_machinery::time::parse_std_duration;
 
 /// Routes HTTP and HTTPS requests to Services, as described by Ingresses.
 #[derive(Parser, Clone, Debug)]
-#[command(name = crate::COMPONENT, version = keelson_base::version::FULL)]
+#[command(name = crate::program::COMPONENT, version = keelson_base::version::FULL)]
 pub struct Flags {
     /// Path to a kubeconfig file. Defaults to the in-cluster configuration.
     #[arg(long)]
@@ -39,10 +39,10 @@ pub struct Flags {
     /// Proxy threads. Defaults to the number of CPUs, up to 4.
     #[arg(long)]
     pub workers: Option<NonZeroUsize>,
-    /// Open client connections per port. Further clients wait in the listen queue.
+    /// Open client connections per port. At the limit, the source that holds the most loses one.
     #[arg(long, default_value = "16384")]
     pub max_connections: NonZeroU32,
-    /// Requests in progress, including WebSockets. Further requests get 503.
+    /// Requests in progress, including WebSockets. Beyond that, each client and namespace gets only a few more, then 503.
     #[arg(long, default_value = "32768")]
     pub max_requests: NonZeroU32,
     /// Time after which a client connection without a request in progress is closed.

@@ -4,18 +4,25 @@
 //! One elected instance runs `controller`, which writes status and events and copies the certificates in use into the
 //! add-on's namespace. The other instances can read no Secret outside that namespace.
 
-mod certificate;
-mod controller;
-mod flags;
-mod limits;
-mod proxy;
-mod publish;
-mod routing;
 mod run;
+
+mod controller;
+
+mod publish;
+
 mod watches;
 
-pub use flags::Flags;
-pub use run::run;
+mod proxy;
 
-/// The name of the program, and of its namespace, Service, Lease and ConfigMap.
-pub const COMPONENT: &str = "keelson-ingress";
+mod certificate;
+
+mod routing;
+
+mod flags;
+
+mod limits;
+mod program;
+
+pub use flags::Flags;
+pub use program::COMPONENT;
+pub use run::run;

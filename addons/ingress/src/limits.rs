@@ -8,7 +8,10 @@ pub const LISTEN_BACKLOG: i32 = 4096;
 /// The request or response head, and with it the HTTP/1 buffers of a connection.
 pub const HEAD_BYTES_MAX: usize = 64 * 1024;
 pub const STREAMS_PER_CONNECTION_MAX: u32 = 128;
-pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The reserve of requests, and the shares of it that one client and one namespace get, as fractions of `--max-requests`.
+pub const RESERVE_DIVISOR: usize = 8;
+pub const RESERVE_CLIENT_DIVISOR: usize = 256;
+pub const RESERVE_NAMESPACE_DIVISOR: usize = 32;
 /// How long requests may continue on a connection that is being closed.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a stopping proxy still accepts connections, so that the load balancer address can move.

@@ -12,9 +12,10 @@ use kube::{Api, Resource};
 use serde_json::json;
 use tokio::sync::Notify;
 
+use crate::flags::Flags;
 use crate::limits::RETRY_INTERVAL;
+use crate::program::COMPONENT;
 use crate::watches::{SERVICE_LABEL, Watches};
-use crate::{COMPONENT, Flags};
 
 /// This node's EndpointSlices, one per address family.
 pub struct Publication<'a> {
@@ -27,13 +28,17 @@ fn family(address: &IpAddr) -> &'static str {
     if address.is_ipv4() { "IPv4" } else { "IPv6" }
 }
 
+pub fn slice_name(node: &str, address: &IpAddr) -> String {
+    format!("{node}-{}", family(address).to_lowercase())
+}
+
 impl Publication<'_> {
     fn api(&self) -> Api<EndpointSlice> {
         Api::namespaced(self.watches.informers.client().clone(), COMPONENT)
     }
 
     fn name(&self, address: &IpAddr) -> String {
-        format!("{}-{}", self.node, family(address).to_lowercase())
+        slice_name(self.node, address)
     }
 
     /// Writes the slices now and whenever one is deleted. Never returns.

@@ -2,20 +2,20 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Context;
 use keelson_base::Shutdown;
-use keelson_base::health::{self, Checks};
+use keelson_base::health::{self, Checks, Condition};
 use keelson_base::metrics::Registry;
 use socket2::{Domain, Socket, Type};
 use tokio::net::TcpListener;
 
+use crate::controller;
+use crate::flags::Flags;
 use crate::limits::{LISTEN_BACKLOG, RETRY_INTERVAL, WITHDRAWAL_DELAY};
 use crate::proxy::{Server, Shared};
 use crate::publish::Publication;
 use crate::watches::Watches;
-use crate::{Flags, controller};
 
 /// Runs until shutdown, then lets open requests finish.
 pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
@@ -24,7 +24,12 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
     let registry = Registry::default();
     let shared = Arc::new(Shared::new(&flags, &registry)?);
     let server = Server::start(&shared, flags.workers)?;
-    let serving = serve_health(&flags, &registry, &shutdown).await?;
+    let (serving, listening) = (Condition::default(), Condition::default());
+    serving.fail("waiting for the API server or for a port that is in use");
+    let checks = Checks::default()
+        .started("listening", listening.check())
+        .ready("serving", serving.check());
+    serve_health(&flags, checks, &registry, &shutdown).await?;
     keelson_base::notify::ready();
 
     let watches = Arc::new(Watches::start(&client));
@@ -43,9 +48,9 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
         watches: &watches,
     });
     let serve = async {
-        server.listen(bind(flags.bind_address, flags.http_port).await, false);
-        server.listen(bind(flags.bind_address, flags.https_port).await, true);
-        serving.store(true, Ordering::Relaxed);
+        server.listen(bind(flags.bind_address, flags.http_port, &listening).await, false);
+        server.listen(bind(flags.bind_address, flags.https_port, &listening).await, true);
+        serving.pass();
         match &publication {
             Some(publication) => publication.maintain().await,
             None => std::future::pending().await,
@@ -66,13 +71,12 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the flag that makes `/readyz` succeed.
 async fn serve_health(
     flags: &Flags,
+    checks: Checks,
     registry: &Registry,
     shutdown: &Shutdown,
-) -> anyhow::Result<Arc<AtomicBool>> {
-    let serving = Arc::new(AtomicBool::new(false));
+) -> anyhow::Result<()> {
     if flags.metrics_port != 0 {
         let ip = flags
             .node_ip
@@ -82,13 +86,6 @@ async fn serve_health(
         let listener = TcpListener::bind((ip, flags.metrics_port))
             .await
             .context("cannot listen on --metrics-port")?;
-        let serving = serving.clone();
-        let checks = Checks::default()
-            .live("ping", || Ok(()))
-            .ready("serving", move || match serving.load(Ordering::Relaxed) {
-                true => Ok(()),
-                false => Err("waiting for the API server or for a port that is in use".to_owned()),
-            });
         tokio::spawn(health::serve(
             listener,
             checks,
@@ -96,11 +93,11 @@ async fn serve_health(
             shutdown.clone(),
         ));
     }
-    Ok(serving)
+    Ok(())
 }
 
 /// Waits until the port is free: a web server on one node must not keep that node from joining.
-async fn bind(ip: Option<IpAddr>, port: u16) -> TcpListener {
+async fn bind(ip: Option<IpAddr>, port: u16, listening: &Condition) -> TcpListener {
     let ip = ip.unwrap_or_else(|| match Socket::new(Domain::IPV6, Type::STREAM, None) {
         Ok(_) => Ipv6Addr::UNSPECIFIED.into(),
         Err(_) => Ipv4Addr::UNSPECIFIED.into(),
@@ -111,12 +108,20 @@ async fn bind(ip: Option<IpAddr>, port: u16) -> TcpListener {
         match listener(address) {
             Ok(listener) => {
                 tracing::info!(%address, "listening");
+                listening.pass();
                 return listener;
             }
-            Err(error) if !reported => tracing::error!(%address, %error, "cannot listen; retrying"),
-            Err(_) => {}
+            Err(error) => {
+                let advice = match error.kind() {
+                    std::io::ErrorKind::AddrInUse => "; stop the program that has the port",
+                    _ => "",
+                };
+                listening.fail(format!("cannot listen on port {port}: {error}{advice}"));
+                if !std::mem::replace(&mut reported, true) {
+                    tracing::error!(%address, %error, "cannot listen; retrying");
+                }
+            }
         }
-        reported = true;
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
@@ -130,4 +135,25 @@ fn listener(address: SocketAddr) -> std::io::Result<TcpListener> {
     socket.bind(&address.into())?;
     socket.listen(LISTEN_BACKLOG)?;
     TcpListener::from_std(socket.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn health_names_a_taken_port_until_it_is_free() {
+        let other = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (address, listening) = (other.local_addr().unwrap(), Condition::default());
+        let mut binding = std::pin::pin!(bind(Some(address.ip()), address.port(), &listening));
+        assert!(futures::poll!(&mut binding).is_pending());
+        let reason = listening.check()().unwrap_err();
+        assert!(
+            reason.starts_with(&format!("cannot listen on port {}: Address", address.port())),
+            "{reason}"
+        );
+        drop(other);
+        binding.await;
+        assert_eq!(listening.check()(), Ok(()));
+    }
 }

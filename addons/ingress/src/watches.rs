@@ -10,12 +10,13 @@ use kube::runtime::watcher;
 use kube::{Api, Client, ResourceExt};
 use tokio::sync::{Notify, watch};
 
+use crate::certificate;
 use crate::limits::UPDATE_INTERVAL_MIN;
+use crate::program::COMPONENT;
 use crate::proxy::Shared;
 use crate::routing::Table;
 use crate::routing::compile::{Compiler, Objects};
 use crate::routing::protection::is_controller_annotation;
-use crate::{COMPONENT, certificate};
 
 pub const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 

@@ -1,5 +1,6 @@
 //! The elected instance's work: recording host owners, copying certificates, and writing status and events.
 
+mod addresses;
 mod owners;
 mod pacing;
 mod plans;
@@ -9,21 +10,23 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::api::core::v1::{Namespace, Node, Secret};
 use keelson_base::Shutdown;
 use keelson_base::metrics::Registry;
 use keelson_client::informer::informer_trimmed;
-use keelson_client::{Informer, Key, Recorder, election};
+use keelson_client::{Event, Informer, Key, Recorder, election};
 use keelson_controller::runtime::WorkError;
 use keelson_controller::{Executor, Metrics, Plan, Queue, drive};
 use kube::Api;
 use kube::runtime::watcher;
 use parking_lot::Mutex;
 
+use crate::certificate;
 use crate::limits::{EVENT_REPEAT_INTERVAL, EVENT_ROUND};
+use crate::program::COMPONENT;
 use crate::proxy::Shared;
 use crate::watches::Watches;
-use crate::{COMPONENT, certificate};
+use owners::NamespaceState;
 use pacing::Reports;
 use plans::LoadedSecrets;
 
@@ -41,6 +44,8 @@ struct Controller {
     watches: Arc<Watches>,
     shared: Arc<Shared>,
     secrets: Informer<Secret>,
+    nodes: Informer<Node>,
+    namespaces: Informer<Namespace>,
     executor: Executor,
     recorder: Recorder,
     reports: Mutex<HashMap<Task, Reports>>,
@@ -55,6 +60,18 @@ pub async fn run(watches: Arc<Watches>, shared: Arc<Shared>, registry: &Registry
     let selection = watcher::Config::default().fields("type!=helm.sh/release.v1");
     let controller = Arc::new(Controller {
         secrets: informer_trimmed(Api::all(client.clone()), selection, certificate::trim),
+        nodes: informer_trimmed(
+            Api::all(client.clone()),
+            watcher::Config::default(),
+            addresses::trim_node,
+        ),
+        namespaces: informer_trimmed(
+            Api::all(client.clone()),
+            watcher::Config::default(),
+            |namespace| {
+                (namespace.metadata.annotations, namespace.metadata.labels) = (None, None);
+            },
+        ),
         executor: Executor::new(client.clone(), watches.informers.clone(), recorder.clone()),
         recorder,
         watches,
@@ -86,12 +103,18 @@ impl Controller {
         let mut routes = self.watches.routes_updated.subscribe();
         let mut endpoints = self.watches.endpoints_updated.subscribe();
         let (mut secrets, mut copies) = (self.secrets.subscribe(), self.watches.copies.subscribe());
+        let (mut nodes, mut namespaces) = (self.nodes.subscribe(), self.namespaces.subscribe());
         routes.mark_changed();
         loop {
             let tasks: &[Task] = tokio::select! {
                 _ = routes.changed() => &TASKS,
                 _ = endpoints.changed() => &[Task::Backends, Task::Status],
                 _ = copies.recv() => &[Task::Certificates],
+                _ = namespaces.recv() => &[Task::Hosts],
+                event = nodes.recv() => match event {
+                    Event::Modified { old, new } if old.status == new.status => &[],
+                    _ => &[Task::Status],
+                },
                 event = secrets.recv() => {
                     let changed = Key::of(event.object().as_ref());
                     let used = plans::secrets_in_use(&self.shared.table()).any(|key| *key == changed);
@@ -105,7 +128,7 @@ impl Controller {
     fn plan(&self, task: Task) -> Plan {
         let (table, watches) = (self.shared.table(), &self.watches);
         match task {
-            Task::Hosts => owners::plan(&table, Timestamp::now()),
+            Task::Hosts => owners::plan(&table, |name| self.namespace_state(name), Timestamp::now()),
             Task::Backends => plans::plan_backends(&table),
             Task::Certificates => {
                 let secret = |key: &Key| self.secrets.get_key(key);
@@ -120,12 +143,26 @@ impl Controller {
             }
             Task::Status => {
                 let own = Key::new(COMPONENT, COMPONENT);
-                let addresses = plans::addresses(
+                let addresses = addresses::addresses(
                     watches.services.get_key(&own).as_deref(),
                     &watches.slices_of(&own),
+                    |name| self.nodes.get("", name),
                 );
                 plans::plan_status(&table, &watches.ingresses.list(), &addresses)
             }
+        }
+    }
+
+    fn namespace_state(&self, name: &str) -> NamespaceState {
+        let is_complete = self.namespaces.has_synced();
+        match self
+            .namespaces
+            .get("", name)
+            .map(|namespace| namespace.metadata.deletion_timestamp.clone())
+        {
+            Some(Some(since)) => NamespaceState::Terminating { since: since.0 },
+            None if is_complete => NamespaceState::Gone,
+            _ => NamespaceState::Active,
         }
     }
 

@@ -16,10 +16,17 @@ use crate::routing::{Owner, Table};
 
 type Data = BTreeMap<String, String>;
 
+#[derive(Clone, Copy)]
+pub enum NamespaceState {
+    Active,
+    Terminating { since: Timestamp },
+    Gone,
+}
+
 /// Records the owner of each host and reports the table's warnings.
 ///
 /// Every write is based on the record that the table was compiled from, so one from an outdated table fails.
-pub fn plan(table: &Table, now: Timestamp) -> Plan {
+pub fn plan(table: &Table, state_of: impl Fn(&str) -> NamespaceState, now: Timestamp) -> Plan {
     let mut plan = Plan::nothing();
     plan.report.notes.clone_from(&table.warnings.notes);
     let recorded = table.record.by_namespace.keys();
@@ -34,7 +41,14 @@ pub fn plan(table: &Table, now: Timestamp) -> Plan {
     }
     for (namespace, hosts) in &hosts {
         let current = table.record.by_namespace.get(*namespace).map(AsRef::as_ref);
-        let data = entries(hosts, current, table.settings.host_hold, now, &mut plan);
+        let data = entries(
+            hosts,
+            current,
+            table.settings.host_hold,
+            state_of(namespace),
+            now,
+            &mut plan,
+        );
         plan.actions.extend(match current {
             Some(current) if data.is_empty() => Some(Action::delete(current)),
             None if data.is_empty() => None,
@@ -56,21 +70,29 @@ pub fn plan(table: &Table, now: Timestamp) -> Plan {
     plan
 }
 
-/// One namespace's entries. Hosts that it no longer names stay for the time of `hold`, if there is room.
+/// One namespace's entries. Hosts that it no longer names stay for the time of `hold`, if there is room. A deleted
+/// namespace holds only those that another was already waiting for, so that a site can move to a new namespace at once.
 fn entries(
     hosts: &[(String, &Owner)],
     current: Option<&ConfigMap>,
     hold: Duration,
+    state: NamespaceState,
     now: Timestamp,
     plan: &mut Plan,
 ) -> Data {
     let named = hosts.iter().filter(|(_, owner)| owner.is_named);
     let mut entries: Vec<_> = named.map(|(key, _)| (key.clone(), String::new())).collect();
-    for (key, _) in hosts.iter().filter(|(_, owner)| !owner.is_named) {
+    for (key, owner) in hosts.iter().filter(|(_, owner)| !owner.is_named) {
         let recorded = current.and_then(|map| map.data.as_ref()?.get(key)?.parse().ok());
         let released: Timestamp = recorded.unwrap_or(now);
         let left = hold.saturating_sub(now.duration_since(released).try_into().unwrap_or_default());
-        if !left.is_zero() {
+        let was_awaited = |deleted| owner.awaited_since.is_some_and(|since| since < deleted);
+        let is_held = match state {
+            NamespaceState::Active => true,
+            NamespaceState::Terminating { since } => was_awaited(since),
+            NamespaceState::Gone => was_awaited(released),
+        };
+        if is_held && !left.is_zero() {
             plan.again_after(left);
             entries.push((key.clone(), format_rfc3339(released)));
         }
@@ -131,12 +153,16 @@ mod tests {
 
     impl Cluster {
         fn settle(&mut self, ingresses: &[Value], second: i64) -> Table {
+            self.settle_with(ingresses, NamespaceState::Active, second)
+        }
+
+        fn settle_with(&mut self, ingresses: &[Value], state: NamespaceState, second: i64) -> Table {
             for _ in 0..5 {
                 let table = compile(Objects {
                     record: self.0.values().cloned().collect(),
                     ..objects(ingresses)
                 });
-                let actions = plan(&table, Timestamp::from_second(second).unwrap()).actions;
+                let actions = plan(&table, |_| state, Timestamp::from_second(second).unwrap()).actions;
                 if actions.is_empty() {
                     return table;
                 }
@@ -195,6 +221,30 @@ mod tests {
             assert_eq!(lookup(&table, "a.test", "/"), expected, "{second}");
         }
         assert_eq!(Vec::from_iter(cluster.0.keys()), [SUMMARY, "hosts.b"]);
+    }
+
+    #[test]
+    fn deleted_namespace_holds_a_host_only_against_earlier_claims() {
+        let [owner, next] = ["a/web", "b/web"].map(|key| ingress(key, "a.test", &["/"]));
+        // The other Ingress was created in the year 2000.
+        let [before, after] = [0, 1_000_000_000];
+        let terminating = |second| NamespaceState::Terminating {
+            since: Timestamp::from_second(second).unwrap(),
+        };
+        for (claim, state, second, expected) in [
+            (next.clone(), terminating(before), after, "b /"),
+            (next.clone(), terminating(after), after, "404"),
+            (edited(next.clone()), terminating(before), after, "404"),
+            (next.clone(), NamespaceState::Gone, before, "b /"),
+            (next, NamespaceState::Gone, after, "404"),
+        ] {
+            let mut cluster = Cluster::default();
+            cluster.settle(std::slice::from_ref(&owner), 0);
+            assert_eq!(
+                lookup(&cluster.settle_with(&[claim], state, second), "a.test", "/"),
+                expected
+            );
+        }
     }
 
     #[test]

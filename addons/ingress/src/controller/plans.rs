@@ -6,8 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service};
-use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use k8s_openapi::api::networking::v1::{Ingress, IngressLoadBalancerIngress as Address};
 use keelson_client::Key;
 use keelson_controller::{Action, Note, Plan, Verb};
@@ -18,9 +17,9 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use super::pacing::Round;
-use crate::COMPONENT;
 use crate::certificate::{self, CertificateError, SOURCE_ANNOTATION};
 use crate::limits::namespace::CERTIFICATE_BYTES;
+use crate::program::COMPONENT;
 use crate::routing::hosts::namespace;
 use crate::routing::warnings::Warnings;
 use crate::routing::{Table, quota};
@@ -138,29 +137,6 @@ fn write_copy(source: &Secret, copy: Option<&Secret>) -> Option<Action> {
     };
     copy.annotations_mut().insert(SOURCE_ANNOTATION.to_owned(), key);
     Some(Action::create(&copy))
-}
-
-/// Where clients reach the proxy: the load balancer addresses of its Service, or else the nodes.
-pub fn addresses(service: Option<&Service>, slices: &[Arc<EndpointSlice>]) -> Vec<Address> {
-    let balancer =
-        service.and_then(|service| service.status.as_ref()?.load_balancer.as_ref()?.ingress.clone());
-    let mut found: BTreeSet<_> = balancer
-        .into_iter()
-        .flatten()
-        .map(|one| (one.ip, one.hostname))
-        .collect();
-    if found.is_empty() {
-        let nodes = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
-        found.extend(nodes.map(|node| (node.addresses.first().cloned(), None)));
-    }
-    found
-        .into_iter()
-        .map(|(ip, hostname)| Address {
-            ip,
-            hostname,
-            ports: None,
-        })
-        .collect()
 }
 
 /// Sets the addresses of our Ingresses. The status of any other is left to its controller.

@@ -1,32 +1,41 @@
 //! Inactivity timeouts. Progress only moves a deadline; timers read it again when they fire.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use keelson_base::listener::{self, OpenRequest};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
 use super::rate::Permit;
+use super::reserve::Slot;
 use super::{Error, Shared};
 
 /// The activity of one client connection.
 pub struct Activity {
     shared: Arc<Shared>,
+    /// The connection's place at its port.
+    pub admitted: listener::Connection,
     state: Mutex<State>,
 }
 
 struct State {
+    has_requests: bool,
     exchanges: usize,
     /// The latest deadline of the open exchanges, or the time of the last progress if there are none.
     busy_until: Instant,
 }
 
 impl Activity {
-    pub fn new(shared: Arc<Shared>) -> Arc<Self> {
+    pub fn new(shared: Arc<Shared>, admitted: listener::Connection) -> Arc<Self> {
+        shared.metrics.connections.inc();
         Arc::new(Self {
             shared,
+            admitted,
             state: Mutex::new(State {
+                has_requests: false,
                 exchanges: 0,
                 busy_until: Instant::now(),
             }),
@@ -36,12 +45,17 @@ impl Activity {
     /// Keeps the connection from counting as idle before `deadline`.
     pub fn extend(&self, deadline: Instant) {
         let mut state = self.state.lock();
+        state.has_requests = true;
         state.busy_until = state.busy_until.max(deadline);
     }
 
     /// Returns when the client has stopped sending requests or reading responses.
     pub async fn idle(&self) {
-        let timeout = self.shared.idle_timeout;
+        let timeout = self.shared.policy.idle_timeout;
+        tokio::time::sleep(self.shared.policy.header_timeout.min(timeout)).await;
+        if !self.state.lock().has_requests {
+            return;
+        }
         loop {
             let (since, now) = (self.state.lock().busy_until, Instant::now());
             if since + timeout <= now {
@@ -51,27 +65,40 @@ impl Activity {
         }
     }
 
-    pub fn begin(
-        self: &Arc<Self>,
-        timeout: Duration,
-        permit: Option<Permit>,
-    ) -> Result<Arc<Exchange>, Error> {
+    pub fn begin(self: &Arc<Self>, timeout: Duration, requester: Requester) -> Result<Arc<Exchange>, Error> {
         let now = Instant::now();
         self.state.lock().exchanges += 1;
         self.extend(now + timeout);
         let others = self.shared.metrics.in_flight.inc();
-        let exchange = Exchange {
+        let mut exchange = Exchange {
             activity: self.clone(),
             timeout,
             progressed: Mutex::new(now),
             too_large: AtomicBool::new(false),
-            _permit: permit,
+            _permit: requester.permit,
+            _open: self.admitted.request(),
+            slot: None,
         };
         if others >= self.shared.requests_max {
-            return Err(Error::Overloaded);
+            let slot = self.shared.reserve.take(requester.client, requester.namespace);
+            exchange.slot = Some(slot.ok_or(Error::Overloaded)?);
         }
         Ok(Arc::new(exchange))
     }
+}
+
+impl Drop for Activity {
+    fn drop(&mut self) {
+        self.shared.metrics.connections.dec();
+    }
+}
+
+/// Whose limits a request counts against.
+#[derive(Clone)]
+pub struct Requester<'a> {
+    pub client: IpAddr,
+    pub namespace: &'a str,
+    pub permit: Option<Permit>,
 }
 
 /// A request and its response. It times out when neither direction makes progress.
@@ -82,6 +109,8 @@ pub struct Exchange {
     /// Set when the request body exceeds its limit, which HTTP/2 reports only as a reset stream.
     pub too_large: AtomicBool,
     _permit: Option<Permit>,
+    _open: OpenRequest,
+    slot: Option<Slot>,
 }
 
 impl Exchange {

@@ -14,10 +14,11 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::io::InspectReader;
 
 use super::activity::{Activity, Exchange};
+use super::escape::Escaping;
 use super::headers::Origin;
 use super::pool::Pool;
 use super::{Shared, request};
-use crate::limits::{HANDSHAKE_TIMEOUT, HEAD_BYTES_MAX, STREAMS_PER_CONNECTION_MAX};
+use crate::limits::{HEAD_BYTES_MAX, STREAMS_PER_CONNECTION_MAX};
 
 /// hyper-util's error type. These errors are only logged.
 type Failure = Box<dyn std::error::Error + Send + Sync>;
@@ -40,11 +41,12 @@ impl Connection {
         close: oneshot::Receiver<()>,
     ) -> Result<(), Failure> {
         let stream = TcpStream::from_std(stream)?;
-        keelson_base::socket::long_lived(&stream);
         let connection = Arc::new(self);
         match tls {
             Some(tls) => {
-                let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await??;
+                let Some(stream) = connection.activity.admitted.handshake(tls.accept(stream)).await else {
+                    return Ok(());
+                };
                 connection.clone().serve_http(stream, close).await?;
             }
             None => connection.clone().serve_http(stream, close).await?,
@@ -72,7 +74,8 @@ impl Connection {
             .max_header_list_size(HEAD_BYTES_MAX as u32)
             .max_send_buf_size(HEAD_BYTES_MAX);
         let service = service_fn(move |request| request::handle(self.clone(), request));
-        let mut http = std::pin::pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
+        let stream = TokioIo::new(Escaping::new(stream));
+        let mut http = std::pin::pin!(builder.serve_connection_with_upgrades(stream, service));
         tokio::select! {
             biased;
             outcome = http.as_mut() => return outcome,

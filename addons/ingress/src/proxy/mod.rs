@@ -7,18 +7,20 @@
 mod activity;
 mod body;
 mod connection;
+mod escape;
 mod headers;
 mod metrics;
 mod pool;
 mod rate;
 mod request;
+mod reserve;
 mod server;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use http::StatusCode;
+use keelson_base::listener::Policy;
 use keelson_base::metrics::Registry;
 use keelson_base::self_signed::{self, SelfSignedError};
 use keelson_client::Key;
@@ -26,7 +28,7 @@ use parking_lot::RwLock;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
-use crate::Flags;
+use crate::flags::Flags;
 use crate::routing::Table;
 use metrics::Metrics;
 pub use server::Server;
@@ -39,22 +41,26 @@ pub struct Shared {
     self_signed: Arc<dyn ResolvesServerCert>,
     metrics: Metrics,
     rate_limiter: rate::RateLimiter,
-    connections_max: usize,
+    policy: Policy,
     requests_max: i64,
-    idle_timeout: Duration,
+    reserve: Arc<reserve::Reserve>,
 }
 
 impl Shared {
     pub fn new(flags: &Flags, registry: &Registry) -> Result<Self, SelfSignedError> {
+        let mut policy = Policy::new(flags.max_connections.get() as usize);
+        // All clients may come from one load balancer, and a 401 is part of many sites' login.
+        (policy.per_source_max, policy.close_after_401) = (policy.connections_max, false);
+        policy.idle_timeout = flags.idle_timeout;
         Ok(Self {
             table: RwLock::default(),
             certificates: RwLock::default(),
             self_signed: self_signed::certificate(vec!["ingress.local".to_owned()])?,
             metrics: Metrics::new(registry),
             rate_limiter: rate::RateLimiter::default(),
-            connections_max: flags.max_connections.get() as usize,
+            policy,
             requests_max: flags.max_requests.get().into(),
-            idle_timeout: flags.idle_timeout,
+            reserve: reserve::Reserve::new(flags.max_requests.get() as usize),
         })
     }
 

@@ -1,6 +1,7 @@
 //! Handles one request: routing, access checks, redirects and forwarding.
 
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -14,12 +15,14 @@ use keelson_base::error::chain;
 use tokio::time::Instant;
 
 use super::Error;
+use super::activity::Requester;
 use super::body::Body;
 use super::connection::{Connection, Tunnel};
 use super::headers::{self, Origin};
 use super::rate::Permit;
 use crate::limits::TUNNEL_IDLE_TIMEOUT;
 use crate::routing::backend::{Endpoints, Protocol};
+use crate::routing::hosts::namespace;
 use crate::routing::{ACME_CHALLENGES, Miss, Route, Table, path};
 
 enum Decision {
@@ -33,6 +36,7 @@ struct Destination {
     turn: usize,
     protocol: Protocol,
     upgrade: Option<OnUpgrade>,
+    client: IpAddr,
     permit: Option<Permit>,
 }
 
@@ -174,6 +178,7 @@ fn decide(
         turn: backend.next_turn(),
         protocol,
         upgrade,
+        client: origin.ip,
         permit,
     }))
 }
@@ -208,9 +213,14 @@ async fn forward(
     body: Incoming,
 ) -> Result<Response<Body>, Error> {
     let options = &to.route.options;
+    let requester = Requester {
+        client: to.client,
+        namespace: namespace(&to.route.ingress),
+        permit: to.permit,
+    };
     let exchange = connection
         .activity
-        .begin(options.read_timeout, to.permit.clone())?;
+        .begin(options.read_timeout, requester.clone())?;
     let request = Request::from_parts(head, Body::relay(body, &exchange, options.body_bytes_max, None));
     let sent = tokio::select! {
         biased;
@@ -230,7 +240,7 @@ async fn forward(
             backend: hyper::upgrade::on(&mut response),
             exchange: connection
                 .activity
-                .begin(options.read_timeout.max(TUNNEL_IDLE_TIMEOUT), to.permit)?,
+                .begin(options.read_timeout.max(TUNNEL_IDLE_TIMEOUT), requester)?,
         });
         return Ok(response.map(|_| Body::Empty));
     }

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use keelson_base::Shutdown;
+use keelson_base::listener;
 use keelson_base::tls::{self, Offer};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 use tokio_rustls::TlsAcceptor;
-use tokio_util::task::TaskTracker;
+use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use super::Shared;
 use super::activity::Activity;
@@ -75,14 +76,14 @@ impl Server {
     /// Accepts connections in the background until `drain` is called.
     pub fn listen(self: &Arc<Self>, listener: TcpListener, https: bool) {
         let server = self.clone();
-        let serve = move |stream| {
+        let serve = move |stream, admitted| {
             server
                 .connections
-                .track_future(server.clone().supervise(stream, https))
+                .track_future(server.clone().supervise(stream, admitted, https))
         };
-        self.connections.spawn(keelson_base::accept(
+        self.connections.spawn(listener::accept(
             listener,
-            self.shared.connections_max,
+            self.shared.policy,
             self.draining.clone(),
             serve,
         ));
@@ -95,12 +96,13 @@ impl Server {
         self.connections.wait().await;
     }
 
-    async fn supervise(self: Arc<Self>, stream: TcpStream, https: bool) {
-        let (Ok(peer), Ok(stream)) = (stream.peer_addr(), stream.into_std()) else {
+    /// Cancelled when the connection is evicted.
+    async fn supervise(self: Arc<Self>, stream: TcpStream, admitted: listener::Connection, https: bool) {
+        let (peer, Ok(stream)) = (admitted.peer(), stream.into_std()) else {
             return;
         };
         let worker = &self.workers[self.turn.fetch_add(1, Ordering::Relaxed) % self.workers.len()];
-        let activity = Activity::new(self.shared.clone());
+        let activity = Activity::new(self.shared.clone(), admitted);
         let connection = Connection {
             shared: self.shared.clone(),
             pool: worker.pool.clone(),
@@ -109,27 +111,23 @@ impl Server {
             tunnel: None.into(),
         };
         let (close, closing) = oneshot::channel();
-        let mut task =
-            worker
-                .runtime
-                .spawn(connection.serve(stream, https.then(|| self.tls.clone()), closing));
+        let serve = connection.serve(stream, https.then(|| self.tls.clone()), closing);
+        let task = AbortOnDropHandle::new(worker.runtime.spawn(serve));
         let expired = async {
             let grace = tokio::select! {
-                () = activity.idle() => DRAIN_TIMEOUT.min(self.shared.idle_timeout),
+                () = activity.idle() => DRAIN_TIMEOUT.min(self.shared.policy.idle_timeout),
                 () = self.draining.wait() => DRAIN_TIMEOUT,
             };
             drop(close);
             tokio::time::sleep(grace).await;
         };
-        self.shared.metrics.connections.inc();
         tokio::select! {
-            outcome = &mut task => {
+            outcome = task => {
                 if let Ok(Err(error)) = outcome {
                     tracing::debug!(%peer, %error, "client connection failed");
                 }
             }
-            () = expired => task.abort(),
+            () = expired => {}
         }
-        self.shared.metrics.connections.dec();
     }
 }

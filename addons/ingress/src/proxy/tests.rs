@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Parser;
@@ -460,6 +461,42 @@ async fn silent_backends_and_clients_time_out() {
     for stream in [proxy.open("").await, proxy.open("GET / HTTP/1.1\nHost:").await] {
         assert_eq!(read_all(stream).await, "");
     }
+}
+
+#[tokio::test]
+async fn answers_another_source_while_one_holds_every_connection() {
+    let (backend, address) = listener().await;
+    let proxy = Proxy::start("--max-connections=4 --idle-timeout=1h", web(), &[address]).await;
+    let mut held = Vec::new();
+    for _ in 0..4 {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.2:0".parse().unwrap()).unwrap();
+        let mut stream = socket.connect(proxy.http).await.unwrap();
+        stream
+            .write_all(b"GET / HTTP/1.1\r\nHost: a.test\r\n\r\n")
+            .await
+            .unwrap();
+        held.push((stream, next_request(&backend).await));
+    }
+    assert_has(&proxy.ask("GET /..", "\n").await, &["400 Bad"]);
+    let closed = held.iter_mut().map(|(stream, _)| Box::pin(stream.read_u8()));
+    assert!(futures::future::select_all(closed).await.0.is_err());
+}
+
+#[tokio::test]
+async fn forwards_queries_with_quotes_on_a_reused_connection() {
+    let proxy = Proxy::start("", web(), &[echo().await]).await;
+    let first = "PUT /?a=\"1\" HTTP/1.1\nHost: a.test\nContent-Length: 8\n\nGET /?\"x";
+    let second = "GET /?b={\"c\":<2>} HTTP/1.1\nHost: a.test\nConnection: close\n\n";
+    let responses = read_all(proxy.open(&format!("{first}{second}")).await).await;
+    assert_has(
+        &responses,
+        &[
+            "seen-uri: /?a=%221%22",
+            "GET /?\"x",
+            "seen-uri: /?b={%22c%22:%3C2%3E}",
+        ],
+    );
 }
 
 #[tokio::test]

@@ -22,6 +22,7 @@ pub mod warnings;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use jiff::Timestamp;
 use k8s_openapi::api::networking::v1::Ingress;
 use keelson_client::Key;
 
@@ -74,6 +75,8 @@ pub struct Owner {
     pub namespace: String,
     /// Whether one of its Ingresses still names the host.
     pub is_named: bool,
+    /// The earliest time since which another namespace may have been waiting for the host.
+    pub awaited_since: Option<Timestamp>,
 }
 
 pub struct Route {

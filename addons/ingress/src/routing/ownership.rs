@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use jiff::Timestamp;
 use k8s_openapi::api::networking::v1::Ingress;
 use kube::ResourceExt;
 
@@ -88,6 +89,19 @@ impl<'a> Ownership<'a> {
     /// The oldest Ingress of `namespace` that names `host`.
     pub fn named_by(&self, host: &'a str, namespace: &'a str) -> Option<&'a Ingress> {
         self.claims.get(&(host, namespace)).copied()
+    }
+
+    /// For each pattern that other namespaces wait for, the earliest time at which they can have claimed it.
+    pub fn awaited(&self) -> HashMap<&'a str, Timestamp> {
+        let mut awaited = HashMap::new();
+        for (claim, conflict) in &self.conflicts {
+            if let Conflict::Owned { pattern, .. } | Conflict::Covers { host: pattern, .. } = *conflict {
+                let since = claim_time(self.claims[claim]).unwrap_or(Timestamp::MIN);
+                let earliest = awaited.entry(pattern).or_insert(since);
+                *earliest = since.min(*earliest);
+            }
+        }
+        awaited
     }
 
     /// Whether `namespace` owns `pattern` or is its owner's guest.
@@ -172,7 +186,7 @@ impl<'a> Ownership<'a> {
                     undecided.insert(pattern);
                 }
                 self.conflicts.insert(claim, conflict);
-            } else if self.grant(claim) && is_new && self.claims[&claim].metadata.generation > Some(1) {
+            } else if self.grant(claim) && is_new && claim_time(self.claims[&claim]).is_none() {
                 unproven.insert(claim.0);
             }
         }
@@ -225,4 +239,10 @@ impl<'a> Ownership<'a> {
             .find(|(host, owner)| !self.admits(host, claimant) && self.reservations.permits(wildcard, owner))
             .map(|(host, owner)| Conflict::Covers { host, owner })
     }
+}
+
+/// When the Ingress named its hosts. Unknown if it was edited since.
+fn claim_time(ingress: &Ingress) -> Option<Timestamp> {
+    let created = ingress.creation_timestamp().map(|time| time.0);
+    created.filter(|_| ingress.metadata.generation <= Some(1))
 }

@@ -96,6 +96,10 @@ const HARMLESS: &[&str] = &[
     "allow-snippet",
     "healthcheck",
     "proxy-protocol",
+    "redirect-port",
+    "no-tls-redirect",
+    "zone-variable",
+    "priority",
 ];
 
 /// What a protection that cannot be enforced closes.
@@ -122,7 +126,9 @@ pub fn restricts_access(ingress: &Ingress) -> bool {
 pub fn block_for(key: &str, value: &str) -> Option<Block> {
     let (name, value) = (name(key), value.to_ascii_lowercase());
     // What the proxy does anyway: plain HTTP, a public address, and TLS 1.2 or later.
-    let is_met = matches!(value.as_str(), "http" | "internet-facing") || value.contains("1.2");
+    let is_met = value
+        .split([',', ' '])
+        .any(|word| matches!(word, "http" | "internet-facing") || word.ends_with("1.2"));
     let is_met = is_met && contains(&name, &["protocol", "scheme", "tls-minimum"]);
     let is_safeguard =
         contains(&name, SAFEGUARDS) && !contains(&name, HARMLESS) && !is_off(&value) && !is_met;
@@ -131,7 +137,7 @@ pub fn block_for(key: &str, value: &str) -> Option<Block> {
 
 fn restriction(name: &str, value: &str) -> Option<Block> {
     // Allowing nothing is a restriction.
-    let is_off = is_off(value) && !contains(name, &["allow", "whitelist"]);
+    let is_off = is_off(value) && !contains(name, &["allowlist", "allow-list", "whitelist"]);
     if is_off || contains(name, HARMLESS) {
         return None;
     }

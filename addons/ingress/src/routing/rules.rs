@@ -366,6 +366,7 @@ impl<'a> Builder<'a> {
 
     /// Lets a host fall back to its own namespace's rules without a host, and to no other namespace's.
     pub fn finish(mut self) -> Table {
+        let awaited = self.ownership.awaited();
         for (&host, &owner) in &self.ownership.owners {
             // A host that appears only in `spec.tls` is protected too.
             let is_blocked = self.blocked_hosts.contains(&(host, owner));
@@ -380,6 +381,7 @@ impl<'a> Builder<'a> {
                 let owner = Owner {
                     namespace: owner.to_owned(),
                     is_named: self.ownership.named_by(host, owner).is_some(),
+                    awaited_since: awaited.get(host).copied(),
                 };
                 self.table.owners.insert(host.to_owned(), owner);
             }

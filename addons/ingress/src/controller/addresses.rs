@@ -1,0 +1,107 @@
+//! Finds the addresses at which clients reach the proxy. Workers write the slices, so those are checked first.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Node, NodeStatus, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::IngressLoadBalancerIngress as Address;
+use kube::ResourceExt;
+
+use crate::publish::slice_name;
+
+/// Keeps of a cached Node only its name and addresses.
+pub fn trim_node(node: &mut Node) {
+    let addresses = node.status.take().and_then(|status| status.addresses);
+    (node.spec, node.metadata.annotations, node.metadata.labels) = (None, None, None);
+    node.status = Some(NodeStatus {
+        addresses,
+        ..NodeStatus::default()
+    });
+}
+
+/// The load balancer addresses of the proxy's Service, or else those of the nodes.
+pub fn addresses(
+    service: Option<&Service>,
+    slices: &[Arc<EndpointSlice>],
+    node: impl Fn(&str) -> Option<Arc<Node>>,
+) -> Vec<Address> {
+    let balancer =
+        service.and_then(|service| service.status.as_ref()?.load_balancer.as_ref()?.ingress.clone());
+    let mut found: BTreeSet<_> = balancer
+        .into_iter()
+        .flatten()
+        .map(|one| (one.ip, one.hostname))
+        .collect();
+    if found.is_empty() {
+        let nodes = slices.iter().filter_map(|slice| node_address(slice, &node));
+        found.extend(nodes.map(|address| (Some(address.to_string()), None)));
+    }
+    found
+        .into_iter()
+        .map(|(ip, hostname)| Address {
+            ip,
+            hostname,
+            ports: None,
+        })
+        .collect()
+}
+
+/// The only address in a node's slice, if that Node reports it too.
+fn node_address(slice: &EndpointSlice, node: impl Fn(&str) -> Option<Arc<Node>>) -> Option<IpAddr> {
+    let [endpoint] = slice.endpoints.as_deref()? else {
+        return None;
+    };
+    let [address] = &endpoint.addresses[..] else {
+        return None;
+    };
+    let (address, name): (IpAddr, _) = (address.parse().ok()?, endpoint.node_name.as_ref()?);
+    let node = node(name).filter(|_| slice.name_any() == slice_name(name, &address))?;
+    let mut reported = node.status.as_ref()?.addresses.iter().flatten();
+    reported
+        .any(|own| own.type_.ends_with("IP") && own.address.parse() == Ok(address))
+        .then_some(address)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn only_a_single_address_of_the_slices_own_node_is_published() {
+        let own = json!([{"type": "InternalIP", "address": "192.0.2.1"}, {"type": "Hostname", "address": "192.0.2.2"}]);
+        let node: Arc<Node> = Arc::new(from_value(json!({"status": {"addresses": own}})).unwrap());
+        let endpoint = |node: &str, addresses: &[&str]| json!({"nodeName": node, "addresses": addresses});
+        let good = endpoint("one", &["192.0.2.1"]);
+        for (name, endpoints, expected) in [
+            ("one-ipv4", json!([good]), vec!["192.0.2.1"]),
+            ("two-ipv4", json!([good]), vec![]),
+            (
+                "one-ipv4",
+                json!([good, endpoint("one", &["203.0.113.9"])]),
+                vec![],
+            ),
+            (
+                "one-ipv4",
+                json!([endpoint("one", &["192.0.2.1", "203.0.113.9"])]),
+                vec![],
+            ),
+            ("one-ipv4", json!([endpoint("one", &["203.0.113.9"])]), vec![]),
+            ("one-ipv4", json!([endpoint("one", &["192.0.2.2"])]), vec![]),
+            ("gone-ipv4", json!([endpoint("gone", &["192.0.2.1"])]), vec![]),
+        ] {
+            let slice = json!({"metadata": {"name": name}, "addressType": "IPv4", "endpoints": endpoints});
+            let found = addresses(None, &[Arc::new(from_value(slice).unwrap())], |name| {
+                (name == "one").then(|| node.clone())
+            });
+            assert_eq!(
+                Vec::from_iter(found.into_iter().filter_map(|one| one.ip)),
+                expected,
+                "{endpoints}"
+            );
+        }
+    }
+}
