@@ -1,4 +1,4 @@
-//! Opens files written by the 0.1.0 binary. `released/record.sh` shows their content.
+//! Opens files written by the released binaries. `released/record.sh` shows their content.
 
 use std::path::Path;
 use std::process::Command;
@@ -9,11 +9,13 @@ use keelson_store_tests::programs::{etcdctl, kube_store, run};
 
 const ALL_KEYS: &str = "in-log\nfour\nin-snapshot\none\nleased\nthree\n";
 
-fn unpack() -> Result<tempfile::TempDir> {
+const RELEASES: [&str; 2] = ["0.1.0", "0.2.0"];
+
+fn unpack(release: &str) -> Result<tempfile::TempDir> {
     let dir = tempfile::tempdir()?;
-    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/released/0.1.0.tar.gz");
+    let archive = format!("{}/released/{release}.tar.gz", env!("CARGO_MANIFEST_DIR"));
     run(Command::new("tar")
-        .args(["--no-same-owner", "-xf", archive])
+        .args(["--no-same-owner", "-xf", &archive])
         .current_dir(&dir))?;
     Ok(dir)
 }
@@ -43,25 +45,32 @@ fn check(dir: &Path, data: &str, keys: &str) -> Result<String> {
 
 #[test]
 fn opens_a_released_data_directory_in_place() -> Result<()> {
-    let log = check(unpack()?.path(), "data", ALL_KEYS)?;
-    assert!(!log.contains("rebuilt"), "{log}");
+    for release in RELEASES {
+        let log = check(unpack(release)?.path(), "data", ALL_KEYS).context(release)?;
+        assert!(!log.contains("rebuilt"), "{release}: {log}");
+    }
     Ok(())
 }
 
 #[test]
 fn rebuilds_state_from_a_released_log_and_snapshot() -> Result<()> {
-    let dir = unpack()?;
-    std::fs::remove_dir_all(dir.path().join("data/member/state"))?;
-    let log = check(dir.path(), "data", ALL_KEYS)?;
-    assert!(log.contains("rebuilt"), "{log}");
+    for release in RELEASES {
+        let dir = unpack(release)?;
+        std::fs::remove_dir_all(dir.path().join("data/member/state"))?;
+        let log = check(dir.path(), "data", ALL_KEYS).context(release)?;
+        assert!(log.contains("rebuilt"), "{release}: {log}");
+    }
     Ok(())
 }
 
 #[test]
 fn restores_a_released_snapshot() -> Result<()> {
-    let dir = unpack()?;
-    run(Command::new(kube_store()?)
-        .args(["restore", "saved.db", "--data-dir=restored"])
-        .current_dir(&dir))?;
-    check(dir.path(), "restored", "in-snapshot\none\nleased\nthree\n").map(drop)
+    for release in RELEASES {
+        let dir = unpack(release)?;
+        run(Command::new(kube_store()?)
+            .args(["restore", "saved.db", "--data-dir=restored"])
+            .current_dir(&dir))?;
+        check(dir.path(), "restored", "in-snapshot\none\nleased\nthree\n").context(release)?;
+    }
+    Ok(())
 }
