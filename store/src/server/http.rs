@@ -101,11 +101,12 @@ async fn unhealthy(services: &Services, serializable: bool, excluded: &[&str]) -
         }
     }
     // A liveness probe that tolerates the quota alarm must tolerate this too: a restart frees nothing.
-    if let Some(problem) = shared.disk_problem().filter(|_| !excluded.contains(&"NOSPACE")) {
-        return Some(format!("DISK FULL: {problem}"));
-    }
-    if !serializable && *shared.leader.borrow() == 0 {
-        return Some("RAFT NO LEADER".to_owned());
+    let disk = shared.disk_problem().filter(|_| !excluded.contains(&"NOSPACE"));
+    let disk = disk.map(|problem| format!("DISK FULL: {problem}"));
+    let leader = (!serializable && *shared.leader.borrow() == 0).then(|| "RAFT NO LEADER".to_owned());
+    let reasons = Vec::from_iter(leader.into_iter().chain(disk));
+    if !reasons.is_empty() {
+        return Some(reasons.join("; "));
     }
     if !serializable && let Err(error) = services.api.linearize().await {
         return Some(format!("RANGE ERROR:{}", error.text()));
