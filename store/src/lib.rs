@@ -35,7 +35,7 @@ pub mod server;
 pub mod peer;
 pub mod service;
 
-mod connection_limit;
+mod listener;
 pub mod tls;
 mod wait;
 

@@ -66,7 +66,7 @@ pub const PEER_QUEUE_MESSAGES_MAX: usize = 4_096;
 pub const PEER_ASKS_MAX: usize = 4_096;
 /// Messages with commands that a leader which hands over keeps for the next one; more are dropped.
 pub const FORWARDED_MESSAGES_MAX: usize = 256;
-/// Streams of other members, and of whoever else connects to the peer port; more wait to be accepted.
+/// Streams of other members, and of whoever else connects to the peer port.
 pub const PEER_STREAMS_MAX: usize = 128;
 /// Bytes of one peer frame.
 pub const PEER_FRAME_BYTES_MAX: usize = 64 << 20;

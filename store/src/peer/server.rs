@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use keelson_base::Shutdown;
+use keelson_base::listener::Connection;
 use keelson_store_mvcc::ApiError;
 use keelson_store_raft::Message;
 use prometheus_client::metrics::counter::Counter;
@@ -15,8 +16,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::client::{MESSAGES_PER_FRAME, Stream, prepare};
 use super::frame::{self, Ask, AskKind, Frame, Hello, MAGIC, Progress, Purpose, Told, Welcome};
 use super::{Peers, arrival, hash};
-use crate::connection_limit::ConnectionLimit;
 use crate::limits::{HELLO_BYTES_MAX, PEER_ASKS_MAX, PEER_FRAME_BYTES_MAX, PEER_STREAMS_MAX};
+use crate::listener::Port;
 use crate::member::Input;
 use crate::tls::Acceptor;
 
@@ -28,41 +29,32 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Serves a listener until shutdown.
 pub async fn serve(listener: TcpListener, acceptor: Option<Acceptor>, peers: Peers, shutdown: Shutdown) {
     let metrics = peers.inner.shared.metrics.clone();
-    let limit = ConnectionLimit::new(PEER_STREAMS_MAX, metrics.held_at("peer_streams"));
-    loop {
-        let Some(place) = limit.acquire().await else {
-            return;
-        };
-        let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
-            () = shutdown.wait() => return,
-        };
-        let (tcp, address) = match accepted {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                tracing::warn!(%error, "cannot accept a peer");
-                tokio::time::sleep(Duration::from_millis(100)).await;
-                continue;
-            }
-        };
-        let _ = prepare(&tcp);
+    let port = Port {
+        connections_max: PEER_STREAMS_MAX,
+        open: metrics.peer_streams.clone(),
+        limited: metrics.held_at("peer_streams"),
+    };
+    let serve = |tcp, slot: Connection| {
         let (acceptor, peers, shutdown) = (acceptor.clone(), peers.clone(), shutdown.clone());
-        tokio::spawn(async move {
-            let _place = place;
-            let open = peers.inner.shared.metrics.peer_streams.clone();
-            open.inc();
+        async move {
             tokio::select! {
-                served = serve_one(tcp, acceptor, &peers) => if let Err(error) = served {
-                    tracing::debug!(%address, %error, "a peer's stream ended");
+                served = serve_one(tcp, &slot, acceptor, &peers) => if let Err(error) = served {
+                    tracing::debug!(address = %slot.peer(), %error, "a peer's stream ended");
                 },
                 () = shutdown.wait() => {}
             }
-            open.dec();
-        });
-    }
+        }
+    };
+    port.accept(listener, &shutdown, serve).await;
 }
 
-async fn serve_one(tcp: TcpStream, acceptor: Option<Acceptor>, peers: &Peers) -> std::io::Result<()> {
+async fn serve_one(
+    tcp: TcpStream,
+    slot: &Connection,
+    acceptor: Option<Acceptor>,
+    peers: &Peers,
+) -> std::io::Result<()> {
+    let _ = prepare(&tcp);
     let stream: Box<dyn Stream> = match acceptor {
         None => Box::new(tcp),
         Some(acceptor) => match tokio::time::timeout(HELLO_TIMEOUT, acceptor.accept(tcp)).await? {
@@ -73,10 +65,10 @@ async fn serve_one(tcp: TcpStream, acceptor: Option<Acceptor>, peers: &Peers) ->
             }
         },
     };
-    stream_of(stream, peers).await
+    stream_of(stream, slot, peers).await
 }
 
-async fn stream_of(mut stream: Box<dyn Stream>, peers: &Peers) -> std::io::Result<()> {
+async fn stream_of(mut stream: Box<dyn Stream>, slot: &Connection, peers: &Peers) -> std::io::Result<()> {
     let mut magic = [0; MAGIC.len()];
     tokio::time::timeout(HELLO_TIMEOUT, stream.read_exact(&mut magic)).await??;
     if magic != *MAGIC {
@@ -104,6 +96,8 @@ async fn stream_of(mut stream: Box<dyn Stream>, peers: &Peers) -> std::io::Resul
         );
         return frame::write(&mut stream, &welcome).await;
     }
+    slot.set_authenticated();
+    let _busy = slot.request();
     match hello.purpose() {
         Purpose::Introduce => {
             welcome.members = peers.inner.shared.members.borrow().clone();

@@ -13,21 +13,21 @@ use std::time::Duration;
 
 use ::http::{Request, Response};
 use bytes::Bytes;
-use keelson_base::Shutdown;
 use keelson_base::metrics::Registry;
+use keelson_base::{Shutdown, listener};
 use keelson_proto::etcd::etcdserverpb as pb;
 use keelson_proto::etcd::v3electionpb::election_server::ElectionServer;
 use keelson_proto::etcd::v3lockpb::lock_server::LockServer;
 use keelson_store_mvcc::ApiError;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tonic::body::Body;
 use tonic::server::Grpc;
 use tower::Service;
 
 use crate::api::Api;
-use crate::connection_limit::ConnectionLimit;
 use crate::limits::{CONNECTIONS_MAX, FILES_RESERVED, REQUEST_OVERHEAD_BYTES_MAX, SNAPSHOT_STREAMS_MAX};
+use crate::listener::Port;
 use crate::service::watch_codec::WatchCodec;
 use crate::service::{
     Asker, Connection, auth, check_learner, cluster, election, kv, lease, lock, maintenance, status, unary,
@@ -247,47 +247,39 @@ pub async fn serve(
     let metrics = services.api.shared.metrics.clone();
     let shown = i64::try_from(most).unwrap_or(i64::MAX);
     metrics.connections_max.set(shown);
-    let limit = ConnectionLimit::new(most, metrics.held_at("connections"));
-    loop {
-        let Some(place) = limit.acquire().await else {
-            return;
-        };
-        let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
-            () = shutdown.wait() => return,
-        };
-        let (stream, peer) = match accepted {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                tracing::warn!(%error, "cannot accept a client");
-                tokio::time::sleep(Duration::from_millis(100)).await;
-                continue;
-            }
-        };
-        // Small answers must not wait for more.
-        let _ = stream.set_nodelay(true);
-        let (acceptor, services, shutdown) = (acceptor.clone(), services.clone(), shutdown.clone());
-        tokio::spawn(async move {
-            let _place = place;
-            let connections = services.api.shared.metrics.connections.clone();
-            connections.inc();
-            let mut client = Connection {
-                common_name: None,
-                peer: Some(peer),
-            };
-            match acceptor {
-                None => connection::serve(stream, services, client, shutdown).await,
-                Some(acceptor) => match tokio::time::timeout(TLS_TIMEOUT, acceptor.accept(stream)).await {
-                    Ok(Ok(stream)) => {
-                        client.common_name = common_name(stream.get_ref().1.peer_certificates());
-                        connection::serve(stream, services, client, shutdown).await;
-                    }
-                    Ok(Err(error)) => tracing::warn!(%peer, %error, "refused a client's TLS connection"),
-                    Err(_) => tracing::debug!(%peer, "a client did not finish its TLS handshake"),
-                },
-            }
-            connections.dec();
-        });
+    let port = Port {
+        connections_max: most,
+        open: metrics.connections.clone(),
+        limited: metrics.held_at("connections"),
+    };
+    let serve = |stream, slot| serve_one(stream, slot, acceptor.clone(), services.clone(), shutdown.clone());
+    port.accept(listener, &shutdown, serve).await;
+}
+
+async fn serve_one(
+    stream: TcpStream,
+    slot: listener::Connection,
+    acceptor: Option<Acceptor>,
+    services: Arc<Services>,
+    shutdown: Shutdown,
+) {
+    // Small answers must not wait for more.
+    let _ = stream.set_nodelay(true);
+    let peer = slot.peer();
+    let mut client = Connection {
+        common_name: None,
+        peer: Some(peer),
+    };
+    let Some(acceptor) = acceptor else {
+        return connection::serve(stream, slot, services, client, shutdown).await;
+    };
+    match tokio::time::timeout(TLS_TIMEOUT, acceptor.accept(stream)).await {
+        Ok(Ok(stream)) => {
+            client.common_name = common_name(stream.get_ref().1.peer_certificates());
+            connection::serve(stream, slot, services, client, shutdown).await;
+        }
+        Ok(Err(error)) => tracing::warn!(%peer, %error, "refused a client's TLS connection"),
+        Err(_) => tracing::debug!(%peer, "a client did not finish its TLS handshake"),
     }
 }
 

@@ -345,26 +345,29 @@ fn limits_client_connections() -> anyhow::Result<()> {
         ensure!(open == 1.0, "{open}");
         Ok(())
     })?;
-    let mut idle = Vec::new();
-    for _ in 1..most {
-        idle.push(TcpStream::connect(world.address())?);
-    }
+    // Silent connections displace only each other.
+    let connect = || TcpStream::connect(world.address());
+    let silent: Vec<TcpStream> = (0..most).map(|_| connect()).collect::<Result<_, _>>()?;
+    get(&mut connect()?, "/livez")?;
+    drop(silent);
     eventually(ANSWER, || {
         let open = metric(&mut first, "etcd_network_client_connections ")?;
-        ensure!(open == most as f64, "{open}");
+        ensure!(open == 1.0, "{open}");
         Ok(())
     })?;
-    // One more is not served until another ends; those that are in go on.
-    let mut late = TcpStream::connect(world.address())?;
+    let mut clients = Vec::new();
+    for _ in 1..most {
+        let mut client = connect()?;
+        get(&mut client, "/livez")?;
+        clients.push(client);
+    }
+    // One more is refused until another ends; those that are in go on.
+    let mut late = connect()?;
     late.set_read_timeout(Some(HELD))?;
     ensure!(get(&mut late, "/livez").is_err(), "served beyond the limit");
-    get(&mut first, "/livez")?;
-    drop(idle);
-    late.set_read_timeout(Some(ANSWER))?;
-    // The request it has sent is answered now.
-    let mut answer = [0; 12];
-    late.read_exact(&mut answer)?;
-    ensure!(answer == *b"HTTP/1.1 200", "{answer:?}");
+    ensure!(metric(&mut first, "etcd_network_client_connections ")? == most as f64);
+    drop(clients);
+    eventually(ANSWER, || get(&mut connect()?, "/livez"))?;
     ensure!(world.held("connections")? >= 1.0);
     Ok(())
 }

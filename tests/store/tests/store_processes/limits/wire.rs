@@ -241,11 +241,16 @@ fn limits_peer_streams() -> anyhow::Result<()> {
     late.set_read_timeout(Some(HELD))?;
     ensure!(get(&mut late, "/").is_err(), "served beyond the limit");
     drop(streams);
-    late.set_read_timeout(Some(ANSWER))?;
-    // What it has asked is answered now: this is no port for clients.
-    let mut answer = [0; 12];
-    late.read_exact(&mut answer)?;
-    ensure!(answer == *b"HTTP/1.1 400", "{answer:?}");
+    eventually(ANSWER, || {
+        let mut late = TcpStream::connect(peer_address(&world))?;
+        late.set_read_timeout(Some(ANSWER))?;
+        // It is answered now: this is no port for clients.
+        late.write_all(b"GET / HTTP/1.1\r\n\r\n")?;
+        let mut answer = [0; 12];
+        late.read_exact(&mut answer)?;
+        ensure!(answer == *b"HTTP/1.1 400", "{answer:?}");
+        Ok(())
+    })?;
     ensure!(world.held("peer_streams")? >= 1.0);
     Ok(())
 }
