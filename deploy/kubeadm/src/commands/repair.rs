@@ -11,6 +11,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::api::{Api, Patch, PatchParams};
 
 use crate::certificates::kubeconfig;
 use crate::host::{copies, services};
@@ -45,6 +47,16 @@ fn require_store(settings: &Settings) -> anyhow::Result<()> {
     ensure!(
         settings.has_store(),
         "this cluster uses an external etcd: repair it with etcd's tools"
+    );
+    Ok(())
+}
+
+/// A member cannot start at an address that the machine has lost.
+fn require_address(settings: &Settings) -> anyhow::Result<()> {
+    let address = settings.node.address;
+    ensure!(
+        address::is_assigned(address),
+        "{address} is no longer an address of this machine: run 'kubeadm repair address' first"
     );
     Ok(())
 }
@@ -153,6 +165,23 @@ fn retarget_kubeconfigs(settings: &Settings) -> anyhow::Result<()> {
         .try_for_each(|identity| kubeconfig::retarget(settings, identity.file))
 }
 
+/// Removes the tokens' signatures from `cluster-info` after its content has changed. Until the controller manager signs
+/// it again, `join` waits for a missing signature, but refuses a wrong one.
+pub(super) async fn drop_signatures(client: &kube::Client) -> anyhow::Result<()> {
+    let config_maps = Api::<ConfigMap>::namespaced(client.clone(), "kube-public");
+    let found = config_maps.get_opt("cluster-info").await?;
+    let Some(data) = found.and_then(|found| found.data) else {
+        return Ok(());
+    };
+    let signatures = data.into_keys().filter(|key| key.starts_with("jws-kubeconfig-"));
+    let removed: serde_json::Map<_, _> = signatures.map(|key| (key, serde_json::Value::Null)).collect();
+    let patch = Patch::Merge(serde_json::json!({"data": removed}));
+    config_maps
+        .patch("cluster-info", &PatchParams::default(), &patch)
+        .await?;
+    Ok(())
+}
+
 /// Waits for the API server, and lists this node at its address. With `alone`, it takes all others off the list.
 async fn publish(settings: &Settings, alone: bool) -> anyhow::Result<()> {
     say(PHASE, "Waiting for the API server");
@@ -168,6 +197,7 @@ async fn publish(settings: &Settings, alone: bool) -> anyhow::Result<()> {
         if is_among(stored.config.control_plane_endpoint.as_deref(), &addresses) {
             let ca = files::read(&settings.layout.pki_file("ca.crt"))?;
             api::ensure(&client, &objects::cluster_info(settings, &ca)).await?;
+            drop_signatures(&client).await?;
             api::ensure(&client, &stored.config_map(&settings.endpoint())).await?;
             say(
                 PHASE,

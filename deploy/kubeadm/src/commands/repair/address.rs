@@ -82,7 +82,7 @@ pub(crate) async fn run(
     Ok(())
 }
 
-fn is_assigned(address: IpAddr) -> bool {
+pub(super) fn is_assigned(address: IpAddr) -> bool {
     !address.is_unspecified() && !address.is_multicast() && UdpSocket::bind((address, 0)).is_ok()
 }
 

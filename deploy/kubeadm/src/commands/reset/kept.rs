@@ -5,13 +5,14 @@ use std::path::PathBuf;
 use anyhow::{Context, ensure};
 
 use crate::commands::init;
-use crate::commands::repair::address;
+use crate::commands::repair::{self, address};
 use crate::host::release;
 use crate::io::files;
 use crate::io::output::say;
 use crate::model::layout::Layout;
 use crate::model::servers::Servers;
 use crate::model::settings::Settings;
+use crate::operations::api;
 use crate::phases::{Phase, Run};
 
 pub(super) fn path(layout: &Layout) -> PathBuf {
@@ -84,6 +85,14 @@ pub(crate) async fn resume(
     init::run(run, selected, true).await?;
     if moves {
         address::update_member(&run.settings, &others).await?;
+        repair::drop_signatures(&api::admin(&run.settings).await?).await?;
+    }
+    let endpoint = run.settings.endpoint();
+    if endpoint != kept.endpoint() {
+        say(
+            "init",
+            format!("The endpoint has changed. On each worker, run 'kubeadm reconnect {endpoint}'"),
+        );
     }
     if run.options.dry_run {
         return Ok(());
