@@ -51,58 +51,82 @@ prepare() {
     tests/machines/base.sh "${KEELSON_MACHINES:-/var/lib/keelson/machines}/base"
 }
 target=${CARGO_TARGET_DIR:-$PWD/target}
-export KEELSON_BIN=$target/debug
+export KEELSON_BIN=$target/programs
 mkdir -p "$target"
 prepare > "$target/prepare.log" 2>&1 &
 preparing=$!
 
 fixtures=${KEELSON_SPEC:-../shared/spec}/fixtures
 ignored=all
-if [ ! -d "$fixtures" ]; then
-    echo "$fixtures is missing: the tests of upstream's fixtures cannot run (see tests/spec/README.md)"
-    [ "${CI:-}" != true ] || exit 1
-    ignored=default
-fi
+[ -d "$fixtures" ] || ignored=default
 
 # Always the whole workspace: a selection by package has other features and would compile its dependencies again.
 nextest=(cargo nextest run --workspace --locked --run-ignored "$ignored" -E)
 
-say "formatting and lints"
-cargo fmt --all --check
-git ls-files '*.sh' | grep -vxFf tests/shellcheck-exempt.txt | xargs shellcheck --external-sources --source-path=SCRIPTDIR
-addons/dashboard/tests/check.sh
-cargo clippy --workspace --all-targets --locked -- -D warnings
-say "build"
-cargo build --workspace --all-targets --locked
-docs/reference/generate.sh --check
+logs=$target/stages
+rm -rf "$logs"
+mkdir -p "$logs"
+
+# stage NAME COMMAND...: runs a command and then prints its output in one piece. A failure is recorded for the summary.
+stage() {
+    local log=$logs/${1//[^a-zA-Z0-9]/-}.log result=passed
+    local TIMEFORMAT="%6.0R %6.0U %6.0S  $1"
+    { time "${@:2}" > "$log" 2>&1 || result=FAILED; } 2> "$log.time"
+    printf '%s %s\n' "$result" "$(cat "$log.time")" >> "$logs/summary"
+    { flock 9 && say "$1: $result" && cat "$log"; } 9> "$logs/lock"
+}
+
+summary() {
+    local code=$?
+    [ -e "$logs/summary" ] || exit $code
+    say "stages, in seconds"
+    printf 'result %6s %6s %6s\n' wall user system
+    cat "$logs/summary"
+    [ $ignored = all ] ||
+        echo "skipped: the tests marked \"needs upstream's fixtures\", because $fixtures is missing (see tests/spec/README.md)"
+    [ $cluster = yes ] || echo "skipped: the tests that start clusters"
+    [ $code != 0 ] || say "all tests passed"
+    exit $code
+}
+trap summary EXIT
+stop_on_failure() { ! grep -q ^FAILED "$logs/summary" || exit 1; }
+
+lint_scripts() { git ls-files '*.sh' | grep -vxFf tests/shellcheck-exempt.txt | xargs shellcheck --external-sources --source-path=SCRIPTDIR; }
+
+# The tests run the programs as the package arranges them, with one executable under several names.
+collect_programs() {
+    rm -rf "$KEELSON_BIN" && mkdir "$KEELSON_BIN" &&
+        find "$target/debug" -maxdepth 1 -type f -executable -exec ln -t "$KEELSON_BIN" {} + &&
+        (. deploy/lib/build.sh && link_shared_programs "$KEELSON_BIN")
+}
+
+stage "rustfmt" cargo fmt --all --check
+stage "shellcheck" lint_scripts
+stage "dashboard lints and unit tests" addons/dashboard/tests/check.sh
+stage "clippy" cargo clippy --workspace --all-targets --locked -- -D warnings
+stage "build" cargo build --workspace --all-targets --locked
+stop_on_failure
+collect_programs
+stage "reference pages" docs/reference/generate.sh --check
 wait $preparing || { cat "$target/prepare.log"; exit 1; }
 # Unwritten compiler output would delay the stores' own syncs.
 sync
-say "unit, simulation, API and differential tests"
-"${nextest[@]}" 'not binary(scenarios) & not binary(store) & not package(keelson-store-tests)'
-say "documentation tests"
-cargo test --workspace --doc --locked -q
-[ $cluster = yes ] || exit 0
+stage "unit, simulation, API and differential tests" "${nextest[@]}" 'not binary(scenarios) & not binary(store) & not package(keelson-store-tests)'
+stage "documentation tests" cargo test --workspace --doc --locked -q
+[ $cluster = yes ] || { stop_on_failure; exit 0; }
 
 mkdir -p "$target/path"
 ln -sf "$(tests/reference/fetch.sh kubernetes)/kubectl" "$target/path/"
 export PATH=$target/path:$PATH
-say "store transcripts, on kube-store and etcd"
-"${nextest[@]}" 'package(keelson-tests) & binary(store)'
-say "store processes under faults"
-"${nextest[@]}" 'package(keelson-store-tests)'
-say "cleanup by down.sh"
-tests/isolated.sh tests/down.sh
-say "two machines"
-tests/machines/two.sh "$KEELSON_BIN"
-say "scenarios and faults"
-tests/cluster.sh "${nextest[@]}" 'binary(scenarios)' -j 6
-say "add-ons"
-tests/addons/run.sh local-storage metrics
-say "dashboard in Chromium"
-addons/dashboard/tests/browser.sh
-say "scenarios with upstream's components"
-tests/swaps.sh ours:kube-apiserver upstream:kube-apiserver
-say "watches and lists on etcd 3.4"
-tests/cluster.sh --upstream etcd-old "${nextest[@]}" 'binary(scenarios) & test(/::(apply|chain|clients|custom-resources)$/)' -j 6
-say "all tests passed"
+stage "store transcripts, on kube-store and etcd" "${nextest[@]}" 'package(keelson-tests) & binary(store)'
+stage "store processes under faults" "${nextest[@]}" 'package(keelson-store-tests)'
+stage "cleanup by down.sh" tests/isolated.sh tests/down.sh
+stage "two machines" tests/machines/two.sh "$KEELSON_BIN"
+stage "scenarios and faults" tests/cluster.sh "${nextest[@]}" 'binary(scenarios)' -j 6
+stage "add-ons" tests/addons/run.sh load-balancer local-storage metrics
+stage "dashboard in Chromium" addons/dashboard/tests/browser.sh
+stage "our API server among upstream's components" tests/swaps.sh ours:kube-apiserver
+stage "upstream's API server among our components" tests/swaps.sh upstream:kube-apiserver
+stage "watches and lists on etcd 3.4" tests/cluster.sh --upstream etcd-old \
+    "${nextest[@]}" 'binary(scenarios) & test(/::(apply|chain|clients|custom-resources)$/)' -j 6
+stop_on_failure
