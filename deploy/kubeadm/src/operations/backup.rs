@@ -1,5 +1,8 @@
 //! Backups: a tar file with a store snapshot, the shared keys and settings, and checksums. Also their schedule.
 
+#[cfg(test)]
+mod released;
+
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -109,7 +109,7 @@ fn require_unedited(text: &str) -> anyhow::Result<()> {
 }
 
 /// The providers of a file that [`render`] wrote.
-fn providers(text: &str) -> anyhow::Result<Vec<Value>> {
+pub(super) fn providers(text: &str) -> anyhow::Result<Vec<Value>> {
     require_unedited(text)?;
     let file: Value = yaml::parse(text)?;
     Ok(file["resources"][0]["providers"]
@@ -133,7 +133,7 @@ fn sealing_key(settings: &Settings) -> anyhow::Result<Key> {
     Ok(Key::derive(CONFIG_MAP, key.contents()))
 }
 
-fn unseal(settings: &Settings, published: &ConfigMap) -> anyhow::Result<String> {
+pub(super) fn unseal(settings: &Settings, published: &ConfigMap) -> anyhow::Result<String> {
     let sealed = published.binary_data.as_ref().and_then(|data| data.get(FILE));
     sealing_key(settings)?
         .open(sealed.map_or(&[], |bytes| &bytes.0))
