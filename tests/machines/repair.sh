@@ -76,6 +76,7 @@ former_member_returns() {
     equals 2 voters c2
     has_write c1 alone
     quietly machine c1 kubeadm reset --force
+    quietly k delete node c1
     machine_off c1
 }
 
