@@ -54,9 +54,14 @@ pub fn published(files: &[File]) -> BTreeSet<(&'static str, String)> {
 
 /// Every name that the files still know, wherever it has moved.
 pub fn known(files: &[File]) -> BTreeSet<String> {
-    let names = files
-        .iter()
-        .flat_map(|file| [strings(file), fields(file), matched_paths(file)]);
+    let names = files.iter().flat_map(|file| {
+        [
+            strings(file),
+            fields(file),
+            matched_paths(file),
+            listed_paths(file),
+        ]
+    });
     names.flatten().collect()
 }
 
@@ -143,6 +148,17 @@ fn matched_paths(file: &File) -> Vec<String> {
                 });
         paths.into_iter().filter(|path| !path.is_empty())
     })
+}
+
+/// Constant tables of path segments: `const STREAMS: [&str; 1] = ["exec"];` gives `/exec`.
+fn listed_paths(file: &File) -> Vec<String> {
+    let tables = file.tokens.windows(2).filter(|pair| is(&pair[0], "="));
+    let entries = tables
+        .filter_map(|pair| group_in(&pair[1], Delimiter::Bracket))
+        .flatten();
+    entries
+        .filter_map(|entry| Some(format!("/{}", string(&entry)?)))
+        .collect()
 }
 
 /// The serialized names of the fields of structs that serde reads.
@@ -242,6 +258,12 @@ mod tests {
             published_in("routes.rs", text),
             ["route /a/b", "route /c", "route /d", "route /e"]
         );
+    }
+
+    #[test]
+    fn knows_a_route_that_moved_into_a_table() {
+        let files = [File::parse("routes.rs", r#"const STREAMS: [&str; 1] = ["exec"];"#).unwrap()];
+        assert!(known(&files).contains("/exec"));
     }
 
     #[test]
