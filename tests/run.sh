@@ -70,10 +70,12 @@ mkdir -p "$logs"
 # stage NAME COMMAND...: runs a command and then prints its output in one piece. A failure is recorded for the summary.
 stage() {
     local log=$logs/${1//[^a-zA-Z0-9]/-}.log result=passed
-    local TIMEFORMAT="%6.0R %6.0U %6.0S  $1"
+    local TIMEFORMAT='%0R %0U %0S' wall user system
     { time "${@:2}" > "$log" 2>&1 || result=FAILED; } 2> "$log.time"
-    printf '%s %s\n' "$result" "$(cat "$log.time")" >> "$logs/summary"
-    { flock 9 && say "$1: $result" && cat "$log"; } 9> "$logs/lock"
+    read -r wall user system < "$log.time"
+    printf '%s %6s %6s %6s  %s\n' "$result" "$wall" "$user" "$system" "$1" >> "$logs/summary"
+    say "$1: $result"
+    cat "$log"
 }
 
 summary() {
