@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# A cluster made by the previous release: a failed upgrade rolls back; a good one, and growing to three control nodes,
+# A cluster made by 0.1.0 or 0.2.0: a failed upgrade rolls back; a good one, and growing to three control nodes,
 # restart no container. Then certificates that last minutes are renewed under load, and backups are pruned.
 #   upgrade.sh OLD_BIN_DIR [BIN_DIR]      new programs from BIN_DIR (default target/release)
 # shellcheck disable=SC2317
@@ -10,11 +10,19 @@ suite=upgrade bin=${2:-${CARGO_TARGET_DIR:-$here/../../target}/release}
 # shellcheck source=tests/machines/cluster.sh
 . "$here/cluster.sh"
 first=10.98.7.1 kubelet_certificate=/var/lib/kubelet/pki/kubelet-client-current.pem
+kubelet_client=$work/u1/etc/kubernetes/pki/apiserver-kubelet-client.crt
+
+# 0.1.0 had no agents and no optional add-ons.
+is_from_first_release() { ! "$old/kubeadm" addon --help > /dev/null 2>&1; }
 
 make_old_cluster() {
+    local name
     prepare all
     mkdir "$programs/old"
     cp "$old"/{kubeadm,kubelet,keelson-network,cluster-dns,kube-{proxy,store,apiserver,scheduler,controller-manager}} "$programs/old/"
+    for name in keelson-{metrics,local-storage,ingress} cloud-controller-manager; do
+        is_from_first_release || cp "$old/$name" "$programs/old/"
+    done
     new_machine u1 1
     new_machine worker 4
     import_image u1 pause
@@ -28,6 +36,8 @@ make_old_cluster() {
     quietly k create secret generic early --from-literal value=abc
     deploy_application
     all_containers > "$work/containers"
+    openssl x509 -in "$kubelet_client" -noout -pubkey > "$work/old-kubelet-client.pub"
+    is_from_first_release || until_true 180 "the old cluster is healthy" machine u1 /usr/local/bin/old/kubeadm status
 }
 
 all_containers() { containers u1 && containers worker; }
@@ -46,22 +56,48 @@ failed_upgrade_rolls_back() {
     new_pod_works
 }
 
+running_addons() {
+    machine u1 kubeadm addon list -o json | jq '[.[] | select(.enabled and all(.nodes[]; . == "Running"))] | length'
+}
+
+old_weaknesses_are_repaired() {
+    local id name names=(kube-proxy cluster-dns network)
+    id=$(machine u1 kubeadm status -o json | jq -er .u1.store.clusterId)
+    equals "$id" cat "$work/u1/etc/kubernetes/pki/store/cluster-id"
+    equals subject=CN=kube-apiserver-kubelet-client openssl x509 -in "$kubelet_client" -noout -subject -nameopt RFC2253
+    fails_with differ cmp "$work/old-kubelet-client.pub" <(openssl x509 -in "$kubelet_client" -noout -pubkey)
+    is_from_first_release || names+=(keelson-ingress keelson-local-storage cloud-controller-manager)
+    for name in "${names[@]}"; do
+        sed -n 's/.*client-certificate-data: //p' "$work/worker/etc/kubernetes/$name.conf" | base64 -d > "$work/addon.crt"
+        quietly openssl x509 -in "$work/addon.crt" -checkend 0
+        fails_with 'will expire' openssl x509 -in "$work/addon.crt" -checkend $((25 * 3600))
+    done
+    say "the cluster ID is recorded, the kubelet client has a new key and no group, and add-on certificates are short"
+}
+
 nodes_are_upgraded() {
     install_deb u1
     quietly machine worker sh -c 'cd /root && tar -xf /usr/local/bin/packages/*.tar && keelson-*/install.sh && rm -r keelson-*'
-    fails_with 'on the control node first' machine worker kubeadm upgrade node
+    ! is_from_first_release || fails_with 'on the control node first' machine worker kubeadm upgrade node
     shows 'Units to restart on u1: kube-store' machine u1 kubeadm upgrade plan
     timed "upgrade apply" machine u1 kubeadm upgrade apply v1.36.0 --yes
-    quietly k --as system:node:worker --as-group system:nodes get endpointslices
+    ! is_from_first_release || quietly k --as system:node:worker --as-group system:nodes get endpointslices
     timed "upgrade node" machine worker kubeadm upgrade node
     healthy u1
     until_true 60 "kubelets have lost the add-ons' rights" \
         fails_with Forbidden k --as system:node:worker --as-group system:nodes get endpointslices
-    equals "" k get storageclasses,ingressclasses -o name
+    if is_from_first_release; then
+        equals "" k get storageclasses,ingressclasses -o name
+    else
+        equals 4 running_addons
+    fi
+    old_weaknesses_are_repaired
     quietly machine u1 kubeadm addon enable metrics local-storage
     shows node-monitor-grace-period=20s units
     equals "7 7" k get nodes -o jsonpath='{.items[*].status.capacity.pods}'
     no_container_restarted
+    # exec goes through the new kubelet client certificate.
+    new_pod_works
 }
 
 cluster_grows() {
