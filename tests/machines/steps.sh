@@ -176,7 +176,8 @@ quick_moves_to_two() {
     k rollout restart deployment/quick > /dev/null
     k rollout status deployment/quick --timeout=60s > /dev/null
     k uncordon one > /dev/null
-    equals 2 running_on two quick
+    # A rollout is complete while the old pods still terminate.
+    until_true 30 "only the new pods run on the second machine" equals 2 running_on two quick
 }
 
 ready_addresses() { k get endpoints web -o jsonpath='{.subsets[*].addresses[*].ip}' | wc -w; }
@@ -219,14 +220,15 @@ certificates_are_renewed() {
     until_true 120 "all pods of the removed node are replaced" equals 4 running_on one web
 }
 
+reaches_second_machine() { equals "Hello from ${on_two#pod/}" fetch_from "$(pods_on one web | sed -n 1p)" "$(ip_of "$on_two")"; }
+
 machine_comes_back() {
     machine_boot two
     say "the second machine is switched on"
     until_true 60 "it is Ready by itself" equals 2 ready_nodes
     quick_moves_to_two
     on_two=$(pods_on two quick | sed -n 1p)
-    equals "Hello from ${on_two#pod/}" fetch_from "$(pods_on one web | sed -n 1p)" "$(ip_of "$on_two")"
-    say "it runs pods again"
+    until_true 30 "its pods answer again" reaches_second_machine
 }
 
 control_plane_reboots() {
@@ -241,7 +243,7 @@ control_plane_reboots() {
     k rollout status deployment/web --timeout=60s > /dev/null
     say "its pods are available"
     until_true 60 "they answer on the other machine" shows "Hello from web" fetch_on two "$(k get service web -o jsonpath='{.spec.clusterIP}')" 80
-    equals "Hello from ${on_two#pod/}" fetch_from "$(pods_on one web | sed -n 1p)" "$(ip_of "$on_two")"
+    until_true 60 "they reach the other machine's pods" reaches_second_machine
 }
 
 # Machines that were reset make a cluster again, this time from files.
