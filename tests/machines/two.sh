@@ -16,7 +16,8 @@ base=$state/base work=$state/two programs=$state/programs
 
 finish() {
     code=$?
-    [ $code = 0 ] || show_machines
+    local failed="${FUNCNAME[*]:1}: $BASH_COMMAND"
+    [ $code = 0 ] || { show_machines; echo "failed after $SECONDS s in $failed"; }
     machines_down
     rm -rf "$programs"
     exit $code
