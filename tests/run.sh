@@ -74,8 +74,8 @@ stage() {
     { time "${@:2}" > "$log" 2>&1 || result=FAILED; } 2> "$log.time"
     read -r wall user system < "$log.time"
     printf '%s %6s %6s %6s  %s\n' "$result" "$wall" "$user" "$system" "$1" >> "$logs/summary"
-    say "$1: $result"
-    cat "$log"
+    [ $result = passed ] || { printf '\n--- %s\n' "$1" && tail -n 12 "$log" | cut -c 1-300; } >> "$logs/failures"
+    { flock 9 && say "$1: $result" && cat "$log"; } 9> "$logs/lock"
 }
 
 summary() {
@@ -87,6 +87,7 @@ summary() {
     [ $ignored = all ] ||
         echo "skipped: the tests marked \"needs upstream's fixtures\", because $fixtures is missing (see tests/spec/README.md)"
     [ $cluster = yes ] || echo "skipped: the tests that start clusters"
+    [ ! -e "$logs/failures" ] || { say "last lines of the failed stages" && cat "$logs/failures"; }
     [ $code != 0 ] || say "all tests passed"
     exit $code
 }
@@ -102,10 +103,12 @@ collect_programs() {
         (. deploy/lib/build.sh && link_shared_programs "$KEELSON_BIN")
 }
 
+# Clippy gets the processor time that the tests leave unused. Its own directory keeps it from locking theirs.
+lint_rust() { nice -n 19 cargo clippy --workspace --all-targets --locked --target-dir "$target/lint" -- -D warnings; }
+
 stage "rustfmt" cargo fmt --all --check
 stage "shellcheck" lint_scripts
 stage "dashboard lints and unit tests" addons/dashboard/tests/check.sh
-stage "clippy" cargo clippy --workspace --all-targets --locked -- -D warnings
 stage "build" cargo build --workspace --all-targets --locked
 stop_on_failure
 collect_programs
@@ -113,22 +116,33 @@ stage "reference pages" docs/reference/generate.sh --check
 wait $preparing || { cat "$target/prepare.log"; exit 1; }
 # Unwritten compiler output would delay the stores' own syncs.
 sync
+stage "clippy" lint_rust &
 stage "unit, simulation, API and differential tests" "${nextest[@]}" 'not binary(scenarios) & not binary(store) & not package(keelson-store-tests)'
 stage "documentation tests" cargo test --workspace --doc --locked -q
-[ $cluster = yes ] || { stop_on_failure; exit 0; }
 
-mkdir -p "$target/path"
-ln -sf "$(tests/reference/fetch.sh kubernetes)/kubectl" "$target/path/"
-export PATH=$target/path:$PATH
-stage "store transcripts, on kube-store and etcd" "${nextest[@]}" 'package(keelson-tests) & binary(store)'
-stage "store processes under faults" "${nextest[@]}" 'package(keelson-store-tests)'
-stage "cleanup by down.sh" tests/isolated.sh tests/down.sh
-stage "two machines" tests/machines/two.sh "$KEELSON_BIN"
-stage "scenarios and faults" tests/cluster.sh "${nextest[@]}" 'binary(scenarios)' -j 6
-stage "add-ons" tests/addons/run.sh load-balancer local-storage metrics
-stage "dashboard in Chromium" addons/dashboard/tests/browser.sh
-stage "our API server among upstream's components" tests/swaps.sh ours:kube-apiserver
-stage "upstream's API server among our components" tests/swaps.sh upstream:kube-apiserver
-stage "watches and lists on etcd 3.4" tests/cluster.sh --upstream etcd-old \
-    "${nextest[@]}" 'binary(scenarios) & test(/::(apply|chain|clients|custom-resources)$/)' -j 6
+# These stages mostly wait, and each has its own namespaces or ports, so the two groups run side by side.
+test_stores_and_machines() {
+    stage "store transcripts, on kube-store and etcd" "${nextest[@]}" 'package(keelson-tests) & binary(store)'
+    # A copy of their mounts in another test's namespace would keep the loop devices busy.
+    stage "store processes under faults" unshare --mount "${nextest[@]}" 'package(keelson-store-tests)'
+    stage "two machines" tests/machines/two.sh "$KEELSON_BIN"
+    stage "cleanup by down.sh" tests/isolated.sh tests/down.sh
+    stage "add-ons" tests/addons/run.sh load-balancer local-storage metrics
+    stage "dashboard in Chromium" addons/dashboard/tests/browser.sh
+}
+test_scenarios() {
+    stage "scenarios and faults" tests/cluster.sh "${nextest[@]}" 'binary(scenarios)' -j 6
+    stage "our API server among upstream's components" tests/swaps.sh ours:kube-apiserver
+    stage "upstream's API server among our components" tests/swaps.sh upstream:kube-apiserver
+    stage "watches and lists on etcd 3.4" tests/cluster.sh --upstream etcd-old \
+        "${nextest[@]}" 'binary(scenarios) & test(/::(apply|chain|clients|custom-resources)$/)' -j 6
+}
+if [ $cluster = yes ]; then
+    mkdir -p "$target/path"
+    ln -sf "$(tests/reference/fetch.sh kubernetes)/kubectl" "$target/path/"
+    export PATH=$target/path:$PATH
+    test_stores_and_machines &
+    test_scenarios
+fi
+wait
 stop_on_failure
