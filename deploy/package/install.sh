@@ -28,15 +28,19 @@ for program in usr/bin/*; do
     [ -e $list ] || [ ! -e "/$program" ] || fail "/$program belongs to another installation: remove that first"
 done
 mkdir -p /usr/lib/keelson
-find usr ! -type d >> $list
-sort -u -o $list $list
+{ [ ! -e $list ] || cat $list; find usr ! -type d; } | sort -u > $list.new
+sync $list.new
+mv -f $list.new $list
+sync /usr/lib/keelson
 # Each file is replaced by a rename: the running release holds hard links to the old ones.
 find usr ! -type d | while read -r file; do
     mkdir -p "/${file%/*}"
     cp -P --remove-destination "$file" "/$file.new"
     [ -L "$file" ] || chmod a+rX "/$file.new"
-    mv -f "/$file.new" "/$file"
 done
-sync -f /usr/lib/keelson
+# Without this, a power cut could leave empty programs in place of the old ones.
+sync -f /usr/bin /usr/lib/keelson /usr/share
+find usr ! -type d | while read -r file; do mv -f "/$file.new" "/$file"; done
+sync -f /usr/bin /usr/lib/keelson /usr/share
 ./postinst configure
 echo "Installed $version. Continue with 'kubeadm init', 'kubeadm join' or 'kubeadm upgrade'."
