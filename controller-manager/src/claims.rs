@@ -11,18 +11,18 @@ pub fn index(pod: &Pod) -> Vec<String> {
     of_pod(pod).iter().map(ToString::to_string).collect()
 }
 
-/// Calls `tell` with each pod that used a claim, when the claim is gone: it may have to be made anew.
+/// Calls `notify` with each pod that used a deleted claim, which may have to be recreated.
 pub fn on_deleted(
     claims: &Informer<PersistentVolumeClaim>,
     pods: &Informer<Pod>,
-    tell: impl Fn(&Pod) + Send + Sync + 'static,
+    notify: impl Fn(&Pod) + Send + Sync + 'static,
 ) {
     pods.add_index(INDEX, index);
     let pods = pods.clone();
     claims.on(move |event| {
         if let Event::Deleted(claim) = event {
             let users = pods.by_index(INDEX, &Key::of(claim.as_ref()).to_string());
-            users.iter().for_each(|pod| tell(pod));
+            users.iter().for_each(|pod| notify(pod));
         }
     });
 }
@@ -37,7 +37,7 @@ pub fn of_pod(pod: &Pod) -> Vec<Key> {
         .collect()
 }
 
-/// The claim a volume names, or has of its own.
+/// The claim that a volume refers to, or its ephemeral claim.
 pub fn name(pod: &Pod, volume: &Volume) -> Option<String> {
     match &volume.persistent_volume_claim {
         Some(claim) => Some(claim.claim_name.clone()),
@@ -45,7 +45,7 @@ pub fn name(pod: &Pod, volume: &Volume) -> Option<String> {
     }
 }
 
-/// What the claim of an ephemeral volume is called.
+/// The name of an ephemeral volume's claim.
 pub fn own_name(pod: &Pod, volume: &Volume) -> String {
     format!(
         "{}-{}",

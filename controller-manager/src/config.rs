@@ -14,7 +14,7 @@ use crate::duration;
 /// Name of the component, of its lease, and of its user agent.
 pub const COMPONENT: &str = "kube-controller-manager";
 
-/// Keys each controller works on at once.
+/// The number of workers of each controller.
 #[derive(Clone, Debug, Args)]
 #[command(rename_all = "kebab-case")]
 pub struct Concurrent {
@@ -129,28 +129,28 @@ pub struct Signing {
     pub duration: Duration,
 }
 
-/// Checked configuration.
+/// The validated configuration.
 #[derive(Debug)]
 pub struct Config {
-    /// `None`: in a pod.
+    /// `None` means the in-cluster service account.
     pub kubeconfig: Option<PathBuf>,
-    /// The API server's address, where it is not the kubeconfig's.
+    /// Overrides the kubeconfig's server address.
     pub master: Option<String>,
     /// Names from --controllers.
     pub controllers: Vec<String>,
-    /// `None`: act at once.
+    /// `None` disables leader election.
     pub leader_election: Option<election::Config>,
     /// A service account per controller.
     pub use_service_account_credentials: bool,
     /// Content of --root-ca-file.
     pub root_ca: Option<String>,
-    /// 0 is off.
+    /// 0 disables the port.
     pub secure_port: u16,
     /// TLS, authentication and authorization of that port.
     pub serving: keelson_serving::Flags,
-    /// Node ranges are cut from these, with these mask sizes; empty: not allocated.
+    /// Cluster CIDRs with their node mask sizes. Empty if node CIDRs are not allocated.
     pub node_ranges: Vec<(ipnet::IpNet, u8)>,
-    /// Never given to nodes.
+    /// Never allocated to nodes.
     pub service_ranges: Vec<ipnet::IpNet>,
     /// Certificate signers.
     pub signing: Signing,

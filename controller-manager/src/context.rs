@@ -19,27 +19,27 @@ use crate::config::Config;
 use crate::limits;
 use crate::pod_cache::{self, CachedPod};
 
-/// One controller's surroundings. Informers and metrics are shared by all; the client is its own when controllers
-/// have service accounts.
+/// What a controller needs to run. Informers and metrics are shared. With service account credentials, each controller
+/// has its own client.
 pub struct Context {
     /// The process's configuration.
     pub config: Arc<Config>,
     /// For the controller's own requests.
     pub client: Client,
-    /// Writes Events; take `for_source`.
+    /// Records events. Call `for_source` first.
     pub recorder: Recorder,
     /// Set when the process ends.
     pub shutdown: Shutdown,
     informers: Informers,
     metrics: Metrics,
-    /// Caches this controller asked for; it starts when they are filled.
+    /// The caches that must sync before this controller starts.
     needs: Mutex<Vec<watch::Receiver<Progress>>>,
     /// All controllers' tasks, awaited at the end.
     tasks: Arc<Mutex<JoinSet<()>>>,
 }
 
 impl Context {
-    /// The context of no controller in particular.
+    /// The shared context, from which `of_controller` derives the others.
     pub fn new(
         config: Arc<Config>,
         client: Client,
@@ -88,7 +88,7 @@ impl Context {
         informer
     }
 
-    /// A cache of part of a kind, for this controller alone.
+    /// A filtered cache for this controller alone.
     pub fn filtered<K: Object>(
         &self,
         api: kube::Api<K>,
@@ -110,7 +110,7 @@ impl Context {
         Executor::new(self.client.clone(), self.informers.clone(), recorder)
     }
 
-    /// Runs a controller in the background once its caches are filled.
+    /// Runs a controller in the background once its caches have synced.
     pub fn run(&self, controller: Arc<dyn Controller>, queue: Queue<Key>, source: &str, workers: usize) {
         let (executor, metrics) = (self.executor(source), self.metrics.clone());
         let shutdown = self.shutdown.clone();
@@ -130,7 +130,7 @@ impl Context {
         self.run(Arc::new(PerObject { name, objects, plan }), queue, name, workers);
     }
 
-    /// Runs work that is no plan (it asks the server as it goes) in the background.
+    /// Runs a worker that makes its own API requests instead of returning a plan.
     pub fn drive<K, F, Fut>(&self, name: &'static str, queue: Queue<K>, workers: usize, work: F)
     where
         K: Clone + Eq + std::hash::Hash + Send + Sync + std::fmt::Debug + 'static,
@@ -141,14 +141,14 @@ impl Context {
         self.spawn_synced(drive(name, queue, workers, metrics, shutdown, work));
     }
 
-    /// Runs a task in the background once the controller's caches are filled.
+    /// Runs a task in the background once the controller's caches have synced.
     pub fn spawn_synced(&self, task: impl Future<Output = ()> + Send + 'static) {
         let needs = self.needs.lock().clone();
         let shutdown = self.shutdown.clone();
         self.tasks.lock().spawn(async move {
             let filled = async {
                 for mut progress in needs {
-                    // An error means the informer is gone, and with it the process.
+                    // An error means that the process is shutting down.
                     let _ = progress.wait_for(|p| p.synced).await;
                 }
             };

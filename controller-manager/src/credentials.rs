@@ -17,7 +17,7 @@ use kube::{Api, Client};
 use crate::config::Config;
 use crate::limits::TOKEN_LIFETIME_S;
 
-/// In place of a service account: the controller uses the credentials of the process.
+/// An account name that selects the credentials of the process.
 pub const OWN_IDENTITY: &str = "";
 const NAMESPACE: &str = "kube-system";
 
@@ -29,7 +29,7 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// Asks nothing yet.
+    /// Makes no requests.
     pub fn new(
         config: &Config,
         own: Client,
@@ -110,7 +110,7 @@ async fn ensure(own: &Client, accounts: &Api<ServiceAccount>, account: &str) -> 
     };
     match accounts.create(&PostParams::default(), &object).await {
         Err(kube::Error::Api(status)) if status.code == 404 => {
-            // No kube-system yet: a cluster on its very first start.
+            // In a new cluster, kube-system may not exist yet.
             let namespace = k8s_openapi::api::core::v1::Namespace {
                 metadata: ObjectMeta {
                     name: Some(NAMESPACE.to_owned()),

@@ -45,7 +45,7 @@ impl Projection for Identity {
 }
 
 impl Resource {
-    /// Whether it can be asked to.
+    /// Whether it supports all these verbs.
     pub fn can(&self, verbs: &[&str]) -> bool {
         verbs.iter().all(|verb| self.verbs.iter().any(|v| v == verb))
     }
@@ -59,7 +59,7 @@ impl Resource {
         }
     }
 
-    /// What answers for the metadata of such objects, in all namespaces.
+    /// A client for the metadata of these objects in all namespaces.
     pub fn metadata(&self, client: Client) -> Api<Projected<Identity>> {
         let dynamic = ApiResource {
             group: self.group.clone(),
@@ -87,7 +87,7 @@ impl Resource {
     }
 }
 
-/// What was found.
+/// The result of discovery.
 #[derive(Clone, Debug, Default)]
 pub struct Found {
     /// Each resource once, in the preferred version.
@@ -172,7 +172,7 @@ impl Cached {
     }
 }
 
-/// Asks the server.
+/// Reads discovery.
 pub async fn fetch(client: &Client) -> Result<Found, kube::Error> {
     let mut found = Found::default();
     for root in ["/api", "/apis"] {

@@ -27,22 +27,22 @@ const STATEFULSET_HASH_LABEL: &str = "controller.kubernetes.io/hash";
 /// Annotation of a revision: the digest of a template that differs from it only by API defaults.
 const EQUIVALENT_TO: &str = "keelson/equivalent-template";
 
-/// The present revision, or what to write so that there is one.
+/// The revision of the current template, or how to get one.
 #[derive(Debug)]
 pub enum Current {
-    /// This one.
+    /// It exists and has the highest number.
     Is(Arc<ControllerRevision>),
-    /// Not there yet, or not numbered highest: after this write it is.
+    /// This write creates or renumbers it.
     Write(Box<Action>),
     /// Another object has its name: count a collision.
     Collision,
 }
 
-/// Whose history.
+/// The DaemonSet or StatefulSet that owns the revisions.
 pub struct Owner<'a> {
     /// Its metadata.
     pub meta: &'a ObjectMeta,
-    /// How revisions refer to it.
+    /// The owner reference for its revisions.
     pub reference: OwnerReference,
     /// Collisions so far.
     pub collisions: Option<i32>,
@@ -149,7 +149,7 @@ pub fn hash(revision: &ControllerRevision) -> &str {
         .map_or("", String::as_str)
 }
 
-/// Deletes the oldest revisions beyond the limit that no pod is of.
+/// Deletes the oldest revisions beyond the limit that no pod uses.
 pub fn cleanup(
     revisions: &[Arc<ControllerRevision>],
     live_hashes: &HashSet<String>,

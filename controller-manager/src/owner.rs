@@ -60,7 +60,7 @@ pub fn reference_as(owner: &ObjectMeta, api_version: &str, kind: &str) -> OwnerR
     }
 }
 
-/// What of the candidates belongs to the owner, and the patches that make it so.
+/// The candidates that the owner controls, and the patches that adopt and release others.
 #[derive(Debug)]
 pub struct Claimed<K> {
     /// Owned now.
@@ -112,7 +112,7 @@ fn release<K: Kind>(owner: &ObjectMeta, object: &K) -> Action {
     let patch = json!({
         "metadata": { "ownerReferences": [{ "$patch": "delete", "uid": owner.uid }] },
     });
-    // Gone, or replaced by another of its name: nothing to release.
+    // A deleted or replaced object needs no release.
     Action::patch(Verb::StrategicPatch, object, patch).tolerating(&[404, 409, 422])
 }
 

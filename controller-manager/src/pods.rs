@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{ContainerState, ContainerStatus, Pod, PodCondit
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use keelson_controller::{Action, Verb};
 
-/// Annotation by which a pod asks to be kept (high) or given up (low).
+/// The annotation that ranks pods for scale-down: a lower cost is deleted first.
 pub const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 
 /// The phase, empty when none is set.
@@ -46,7 +46,7 @@ pub fn container_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
     })
 }
 
-/// Whether nothing of it runs, or will: its volumes are free.
+/// Whether none of its containers runs or ever will, so that its volumes can be released.
 pub fn is_over(pod: &Pod) -> bool {
     let status = pod.status.as_ref();
     let containers = status.and_then(|status| status.container_statuses.as_ref());
@@ -78,7 +78,7 @@ pub fn is_available(pod: &Pod, min_ready_s: i32, now: Timestamp) -> bool {
     is_ready(pod) && available_in_s(pod, min_ready_s, now) == Some(0)
 }
 
-/// Seconds until a ready pod is available; `None` while it is not ready or does not say since when.
+/// Seconds until a ready pod is available; `None` if it is not ready or has no transition time.
 pub fn available_in_s(pod: &Pod, min_ready_s: i32, now: Timestamp) -> Option<i64> {
     if min_ready_s <= 0 {
         return is_ready(pod).then_some(0);
@@ -96,7 +96,7 @@ pub fn node_name(pod: &Pod) -> &str {
         .unwrap_or_default()
 }
 
-/// Sum of its containers' restarts, the largest first.
+/// The highest restart count of its containers.
 fn restarts(pod: &Pod) -> i32 {
     let status = pod.status.as_ref();
     let statuses = status.and_then(|s| s.container_statuses.as_ref());
@@ -116,9 +116,8 @@ fn deletion_cost(pod: &Pod) -> i32 {
 
 /// Orders pods so that those to be deleted first come first.
 ///
-/// `on_same_node` tells how many related pods share the pod's node (the more, the earlier it goes). Ages are
-/// compared by their logarithm, so that pods of about one age go in no particular order (uid). Each pod is reduced
-/// to one key: comparing pairs by rules of their own, as upstream does, is no order (a sort may refuse it).
+/// `on_same_node` counts related pods by node: pods on crowded nodes go first. Ages are compared by their logarithm,
+/// and ties are broken by UID. Each pod has one sort key, because upstream's pairwise rules are not a total order.
 pub fn sort_for_deletion(pods: &mut [Arc<Pod>], on_same_node: &HashMap<String, usize>, now: Timestamp) {
     let rank = |pod: &Pod| on_same_node.get(node_name(pod)).copied().unwrap_or(0);
     pods.sort_by_cached_key(|pod| {
@@ -148,7 +147,7 @@ fn phase_order(pod: &Pod) -> u8 {
     }
 }
 
-/// The age in steps of a factor of two: the younger, the smaller.
+/// The binary logarithm of the age.
 fn age_magnitude(since: Option<Timestamp>, now: Timestamp) -> i64 {
     let age = since.map_or(0, |since| now.as_nanosecond() - since.as_nanosecond());
     if age > 0 { i64::from(age.ilog2()) } else { -1 }

@@ -3,7 +3,7 @@
 use keelson_controller::action::Kind;
 use keelson_controller::{Action, Plan};
 
-/// The next step for an object, given whether somebody uses it.
+/// The next step for an object, given whether it is in use.
 pub fn reconcile<K: Kind + Clone>(object: &K, finalizer: &str, is_used: bool) -> Plan {
     let meta = object.metadata();
     let is_set = meta.finalizers.iter().flatten().any(|own| own == finalizer);

@@ -1,9 +1,9 @@
-//! Names made from hashes, and ControllerRevisions (`history`). Pure.
+//! Names derived from hashes.
 
 /// Letters upstream uses for generated names: no vowels, nothing that looks like another.
 const SAFE: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 
-/// A short name for `data`; `collisions` changes it when two values met in one name.
+/// A short name for `data`. The collision count changes it.
 ///
 /// The number is FNV-1a (32 bits), written in decimal with each digit replaced, as upstream's SafeEncodeString does.
 pub fn hash_name(data: &[u8], collisions: Option<i32>) -> String {

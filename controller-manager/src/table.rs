@@ -1,4 +1,4 @@
-//! The one table of controllers.
+//! The table of controllers.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::credentials::{Credentials, OWN_IDENTITY};
 pub struct Entry {
     /// Its name for --controllers.
     pub name: &'static str,
-    /// Names of earlier releases, taken too.
+    /// Accepted names from earlier upstream releases.
     pub aliases: &'static [&'static str],
     /// Its service account, which upstream's roles `system:controller:*` are bound to.
     pub account: &'static str,
@@ -37,15 +37,15 @@ const fn entry(
     }
 }
 
-/// One that '*' leaves out.
-const fn when_asked(entry: Entry) -> Entry {
+/// A controller that '*' does not enable.
+const fn disabled_by_default(entry: Entry) -> Entry {
     Entry {
         by_default: false,
         ..entry
     }
 }
 
-/// All of them.
+/// All controllers.
 pub static CONTROLLERS: &[Entry] = &[
     entry(
         "deployment-controller",
@@ -180,13 +180,13 @@ pub static CONTROLLERS: &[Entry] = &[
         "certificate-controller",
         c::certificates::cleaner::start,
     ),
-    when_asked(entry(
+    disabled_by_default(entry(
         "bootstrap-signer-controller",
         &["bootstrapsigner"],
         "bootstrap-signer",
         c::bootstrap::start_signer,
     )),
-    when_asked(entry(
+    disabled_by_default(entry(
         "token-cleaner-controller",
         &["tokencleaner"],
         "token-cleaner",
@@ -292,17 +292,17 @@ pub static CONTROLLERS: &[Entry] = &[
 ];
 
 impl Entry {
-    fn is_called(&self, name: &str) -> bool {
+    fn has_name(&self, name: &str) -> bool {
         self.name == name || self.aliases.contains(&name)
     }
 
     /// Whether --controllers asks for it; the first explicit mention decides.
     fn is_enabled(&self, asked: &[String]) -> bool {
         for word in asked {
-            if self.is_called(word) {
+            if self.has_name(word) {
                 return true;
             }
-            if word.strip_prefix('-').is_some_and(|name| self.is_called(name)) {
+            if word.strip_prefix('-').is_some_and(|name| self.has_name(name)) {
                 return false;
             }
         }
@@ -310,7 +310,7 @@ impl Entry {
     }
 }
 
-/// Names upstream knows and this release does not have; asking for them is no mistake, but does nothing.
+/// Upstream's controllers that are not implemented. Their names are accepted.
 const ABSENT: &[&str] = &[
     "cloud-node-lifecycle",
     "cloud-node-lifecycle-controller",
@@ -328,11 +328,11 @@ const ABSENT: &[&str] = &[
     "storage-version-gc",
 ];
 
-/// Refuses names that are no controller's.
+/// Refuses unknown controller names.
 pub fn check_names(asked: &[String]) -> anyhow::Result<()> {
     for word in asked {
         let name = word.strip_prefix('-').unwrap_or(word);
-        let known = name == "*" || ABSENT.contains(&name) || CONTROLLERS.iter().any(|e| e.is_called(name));
+        let known = name == "*" || ABSENT.contains(&name) || CONTROLLERS.iter().any(|e| e.has_name(name));
         if !known {
             let all: Vec<_> = CONTROLLERS.iter().map(|e| e.name).collect();
             bail!(
@@ -344,7 +344,7 @@ pub fn check_names(asked: &[String]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The names asked for that are upstream's and not built here.
+/// The requested controllers that are not implemented.
 fn absent(asked: &[String]) -> Vec<&str> {
     let asked = asked.iter().map(String::as_str);
     asked.filter(|name| ABSENT.contains(name)).collect()
@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn upstreams_names_are_taken_and_others_are_not() {
+    fn accepts_only_upstreams_controller_names() {
         let words = |words: &[&str]| -> Vec<String> { words.iter().map(|s| (*s).to_owned()).collect() };
         let asked = words(&["*", "service", "-ttl", "deployment", "service-lb-controller"]);
         check_names(&asked).unwrap();

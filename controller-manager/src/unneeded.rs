@@ -124,7 +124,7 @@ mod tests {
         --use-service-account-credentials -v=2 --vmodule=a=1";
 
     #[test]
-    fn upstreams_flags_are_taken_and_others_refused() {
+    fn accepts_only_upstreams_flags() {
         let parse = |line: &str| {
             let line = line.split_whitespace();
             Flags::try_parse_from(std::iter::once("kube-controller-manager").chain(line))

@@ -2,7 +2,7 @@
 //!
 //! cluster-info (kube-public) holds the kubeconfig a joining machine starts from. For each token that may sign there
 //! is a key `jws-kubeconfig-ID` with a detached JWS (HS256) over it, so that whoever knows a token can check that the
-//! content comes from the cluster. Secrets are watched only where and as tokens live; their values are never logged.
+//! content comes from the cluster. Only bootstrap token Secrets are watched, and their values are never logged.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -105,7 +105,7 @@ fn expires_s(secret: &Secret) -> Option<i64> {
     Some(text.parse::<Timestamp>().map_or(i64::MIN, |t| t.as_second()))
 }
 
-/// Token id and secret, of a token that is whole, not expired, and meant for signing.
+/// The ID and secret of a token that is well-formed, not expired, and enabled for signing.
 fn signing_token(secret: &Secret, now: Timestamp) -> Option<(String, String)> {
     let id = value(secret, "token-id")?;
     let key = value(secret, "token-secret").filter(|key| !key.is_empty())?;

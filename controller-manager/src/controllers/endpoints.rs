@@ -32,20 +32,20 @@ pub fn start(context: &Context) {
     let endpoints = context.informer::<Endpoints>();
     let queue = Queue::default();
     let gone = Arc::new(Mutex::new(HashSet::new()));
-    let seen_going = gone.clone();
-    // Before the queue hears of it.
+    let deletion_observed = gone.clone();
+    // This handler must run before the one that queues the key.
     services.on(move |event| {
         let key = Key::of(event.object().as_ref());
         match event {
-            Event::Deleted(_) => seen_going.lock().insert(key),
-            Event::Added(_) | Event::Modified { .. } => seen_going.lock().remove(&key),
+            Event::Deleted(_) => deletion_observed.lock().insert(key),
+            Event::Added(_) | Event::Modified { .. } => deletion_observed.lock().remove(&key),
         };
     });
     triggers::on_self(&services, &queue);
     endpointslice::on_pods(&services, &pods, &queue);
     triggers::on_self(&endpoints, &queue);
     let workers = context.config.concurrent.endpoint_syncs;
-    let controller = Controlled {
+    let controller = EndpointsController {
         services,
         pods,
         endpoints,
@@ -54,15 +54,15 @@ pub fn start(context: &Context) {
     context.run(Arc::new(controller), queue, SOURCE, workers);
 }
 
-struct Controlled {
+struct EndpointsController {
     services: Informer<Service>,
     pods: Informer<Pod>,
     endpoints: Informer<Endpoints>,
-    /// Services seen going whose Endpoints are still there. Guards the set; held for one look or change.
+    /// Deleted Services whose Endpoints still exist.
     gone: Arc<Mutex<HashSet<Key>>>,
 }
 
-impl Controller for Controlled {
+impl Controller for EndpointsController {
     fn name(&self) -> &'static str {
         NAME
     }
@@ -71,11 +71,11 @@ impl Controller for Controlled {
         let current = self.endpoints.get_key(key);
         let Some(service) = self.services.get_key(key) else {
             let mut gone = self.gone.lock();
-            let seen_going = match current {
+            let deletion_observed = match current {
                 Some(_) => gone.contains(key),
                 None => gone.remove(key),
             };
-            return left_over(current.as_deref(), seen_going);
+            return plan_without_service(current.as_deref(), deletion_observed);
         };
         let mut pods = self.pods.list_namespace(&key.namespace);
         pods.retain(|pod| endpointslice::selects(&service, pod));
@@ -83,11 +83,11 @@ impl Controller for Controlled {
     }
 }
 
-/// What becomes of Endpoints without a Service. Those of a Service that was seen going go with it, whoever made them;
-/// of others only ours: they may be somebody's own (leader election of old).
-fn left_over(current: Option<&Endpoints>, seen_going: bool) -> Plan {
-    let goes = current.filter(|endpoints| seen_going || is_ours(endpoints));
-    Plan::of(goes.into_iter().map(Action::delete).collect())
+/// Deletes Endpoints without a Service if the Service's deletion was observed or this controller created them. Others
+/// may be leader election locks.
+fn plan_without_service(current: Option<&Endpoints>, deletion_observed: bool) -> Plan {
+    let stale = current.filter(|endpoints| deletion_observed || is_ours(endpoints));
+    Plan::of(stale.into_iter().map(Action::delete).collect())
 }
 
 fn is_ours(endpoints: &Endpoints) -> bool {
@@ -160,8 +160,8 @@ fn subsets(service: &Service, selected: &[Arc<Pod>]) -> Vec<EndpointSubset> {
         .unwrap_or_default();
     let mut by_ports: BTreeMap<String, EndpointSubset> = BTreeMap::new();
     for pod in selected {
-        let leaving = pod.metadata.deletion_timestamp.is_some() && !publish_unready;
-        if pods::is_finished(pod) || leaving {
+        let terminating = pod.metadata.deletion_timestamp.is_some() && !publish_unready;
+        if pods::is_finished(pod) || terminating {
             continue;
         }
         let Some(ip) = endpointslice::address(pod, &family) else {
@@ -231,7 +231,7 @@ fn address(service: &Service, pod: &Pod, ip: String) -> EndpointAddress {
     }
 }
 
-/// Cuts to the most an object may hold, ready addresses kept first; whether anything was cut.
+/// Drops the addresses beyond the limit, unready ones first. Returns whether any were dropped.
 fn truncate(subsets: &mut Vec<EndpointSubset>) -> bool {
     let mut left = ENDPOINTS_ADDRESSES_MAX;
     let mut cut = false;
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn ready_and_unready_are_told_apart() {
+    fn separates_ready_and_unready_addresses() {
         let endpoints = result(&[pod(2, true), pod(1, true), pod(3, false)]);
         let subset = &endpoints.subsets.as_ref().unwrap()[0];
         let ips: Vec<_> = subset.addresses.iter().flatten().map(|a| a.ip.as_str()).collect();
@@ -329,20 +329,20 @@ mod tests {
         };
         let mut ours = by_hand.clone();
         ours.metadata.labels = Some([(MANAGED_BY.to_owned(), SOURCE.to_owned())].into());
-        for (current, seen_going, deleted) in [
+        for (current, deletion_observed, deleted) in [
             (Some(&by_hand), true, 1),
             (Some(&by_hand), false, 0),
             (Some(&ours), true, 1),
             (Some(&ours), false, 1),
             (None, true, 0),
         ] {
-            let plan = left_over(current, seen_going);
-            assert_eq!(plan.actions.len(), deleted, "{current:?} {seen_going}");
+            let plan = plan_without_service(current, deletion_observed);
+            assert_eq!(plan.actions.len(), deleted, "{current:?} {deletion_observed}");
         }
     }
 
     #[test]
-    fn too_many_addresses_are_cut_unready_first() {
+    fn truncation_drops_unready_addresses_first() {
         let mut pods: Vec<_> = (0..999).map(|n| pod(n, true)).collect();
         pods.extend((1000..1010).map(|n| pod(n, false)));
         let endpoints = result(&pods);

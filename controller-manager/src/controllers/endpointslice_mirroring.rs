@@ -21,11 +21,11 @@ use crate::{owner, triggers};
 
 const NAME: &str = "endpointslice-mirroring-controller";
 const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
-/// Label by which Endpoints ask not to be mirrored.
+/// The label that disables mirroring.
 const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
 /// Annotation of Endpoints that are a lock.
 const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
-/// Annotations that say something of the Endpoints object alone.
+/// Annotations that are not copied to slices.
 const NOT_COPIED: [&str; 2] = [
     "kubectl.kubernetes.io/last-applied-configuration",
     "endpoints.kubernetes.io/last-change-trigger-time",
@@ -95,7 +95,7 @@ fn is_mirrored(endpoints: &Endpoints, service: Option<&Service>) -> bool {
     unselected && !lock && skipped.is_none_or(|value| value != "true")
 }
 
-/// What leads from the slices there are to those of `endpoints`.
+/// The writes that turn the existing slices into those of `endpoints`.
 fn actions(endpoints: Option<&Endpoints>, mut existing: Vec<Arc<EndpointSlice>>) -> Vec<Action> {
     let mut actions = Vec::new();
     for wanted in endpoints.map(slices_of).unwrap_or_default() {

@@ -28,15 +28,15 @@ pub fn start(context: &Context) {
     let own = queue.clone();
     claims::on_deleted(&claims, &pods, move |pod| own.add(Key::of(pod)));
     let workers = context.config.concurrent.ephemeralvolume_syncs;
-    context.run(Arc::new(Maker { pods, claims }), queue, NAME, workers);
+    context.run(Arc::new(EphemeralVolumes { pods, claims }), queue, NAME, workers);
 }
 
-struct Maker {
+struct EphemeralVolumes {
     pods: Informer<Pod>,
     claims: Informer<PersistentVolumeClaim>,
 }
 
-impl Controller for Maker {
+impl Controller for EphemeralVolumes {
     fn name(&self) -> &'static str {
         NAME
     }
@@ -110,7 +110,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_claim_is_made_for_its_pod_alone() {
+    fn creates_a_claim_owned_by_the_pod() {
         let template =
             json!({"metadata": {"labels": {"a": "b"}}, "spec": {"accessModes": ["ReadWriteOnce"]}});
         let volumes = json!([{"name": "v", "ephemeral": {"volumeClaimTemplate": template}}, {"name": "w", "emptyDir": {}}]);

@@ -73,7 +73,7 @@ struct Worker {
     discovered: Mutex<Option<(Instant, Arc<Found>)>>,
 }
 
-/// What is left of one resource.
+/// The content that remains in a namespace.
 #[derive(Debug, Default, PartialEq)]
 struct Remains {
     /// Objects by "plural.group".
@@ -112,7 +112,7 @@ impl Worker {
             return Ok(None);
         };
         let api: Api<Namespace> = Api::all(self.client.clone());
-        // The cache may be behind: nobody's content is deleted on an old view.
+        // The cache may be stale, so the namespace is read live before anything is deleted.
         let Some(live) = api.get_opt(&key.name).await? else {
             return Ok(None);
         };
@@ -127,7 +127,7 @@ impl Worker {
         let remains = self.delete_content(&key.name).await;
         let live = self.record(&api, live, &remains).await?;
         if remains.failures.is_empty() && remains.undiscovered.is_empty() && remains.objects.is_empty() {
-            // What was defined since discovery was read may have objects here too: nobody would find them later.
+            // A resource that was added since the last discovery may also have objects here.
             return match self.rediscovered().await? {
                 true => Ok(Some(Duration::ZERO)),
                 false => self.finalize(live).await.map(|()| None),
@@ -161,7 +161,7 @@ impl Worker {
         Ok(found.map(|(_, found)| found).unwrap_or_default())
     }
 
-    /// Reads discovery anew; whether it tells something else.
+    /// Reads discovery again, and returns whether it changed.
     async fn rediscovered(&self) -> Result<bool, kube::Error> {
         let asked = Instant::now();
         let found = discovery::fetch(&self.client).await?;
@@ -173,7 +173,7 @@ impl Worker {
         Ok(changed)
     }
 
-    /// Deletes all there is, and counts what remains.
+    /// Deletes all content, and counts what remains.
     async fn delete_content(&self, namespace: &str) -> Remains {
         let mut remains = Remains::default();
         let found = match self.discovered().await {
@@ -194,7 +194,7 @@ impl Worker {
                 && r.can(&["delete", "list"])
                 && !(r.group == "events.k8s.io" && r.plural == "events")
         };
-        // Pods first, as upstream since 1.33: what they use is still there while they end.
+        // Pods go first, as upstream since 1.33, so that their Secrets and policies exist while they terminate.
         let (pods, others): (Vec<_>, Vec<_>) = found
             .resources
             .iter()
@@ -234,7 +234,7 @@ impl Worker {
             group => format!("{}.{group}", resource.plural),
         };
         let outcome = async {
-            // Asking first spares most of the deletions: almost all of the kinds have no object here.
+            // Most resources have no objects in a namespace, so listing first saves most deletions.
             let left = self.list(resource, namespace).await?;
             let undeleted: Vec<_> = left
                 .iter()
@@ -342,7 +342,7 @@ fn recheck_after(since: Timestamp, now: Timestamp) -> Duration {
     (age / 4).clamp(RECHECK_MIN, RECHECK_MAX)
 }
 
-/// A resource that is no longer served, or cannot be deleted, holds nothing up.
+/// A resource that is no longer served, or cannot be deleted, does not block the namespace.
 fn missing_is_empty(outcome: Result<Vec<Partial>, kube::Error>) -> Result<Vec<Partial>, kube::Error> {
     match outcome {
         Err(kube::Error::Api(status)) if matches!(status.code, 404 | 405) => Ok(Vec::new()),
@@ -395,7 +395,7 @@ fn conditions(before: &[NamespaceCondition], remains: &Remains, now: Timestamp) 
     after
 }
 
-/// Counts as a list of `what` it says of each.
+/// Formats each count with `what`, as a list.
 fn listed(counts: &BTreeMap<String, usize>, what: &str) -> String {
     let parts = counts
         .iter()
@@ -474,7 +474,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn conditions_tell_what_remains() {
+    fn conditions_report_remaining_content() {
         let mut remains = Remains::default();
         remains.add(
             "pods.".into(),

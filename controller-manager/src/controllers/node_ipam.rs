@@ -30,7 +30,7 @@ pub fn start(context: &Context) {
     triggers::on_self(&nodes, &queue);
     let (freed, all) = (queue.clone(), nodes.clone());
     nodes.on(move |event| {
-        // A part became free: nodes that got none may have it.
+        // A CIDR was released, so nodes without one are retried.
         if let Event::Deleted(_) = event {
             let waiting = all.list().into_iter().filter(|node| ranges_of(node).is_empty());
             waiting.for_each(|node| freed.add(Key::of(node.as_ref())));

@@ -75,7 +75,7 @@ struct Collector {
     nodes: Informer<Node>,
     pods: Informer<Pod>,
     client: Client,
-    /// Since when each named node is missed; forgotten when its last pod is looked at.
+    /// Since when each node has been missing. An entry is removed with the node's last pod.
     missing: Mutex<HashMap<String, Timestamp>>,
 }
 
@@ -171,7 +171,7 @@ fn removed(pod: &Pod) -> Action {
     Action::delete(pod).option("gracePeriodSeconds", json!(0))
 }
 
-/// Marks a pod as failed, with the reason where it was disrupted, and removes it at once.
+/// Marks a pod as failed, with the reason of any disruption, and force-deletes it.
 fn ended(pod: &Pod, disruption: &str) -> Vec<Action> {
     let mut actions = Vec::new();
     if !pods::is_finished(pod) {

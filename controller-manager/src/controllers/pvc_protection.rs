@@ -106,8 +106,8 @@ impl Protection {
     }
 }
 
-/// Whether a pod keeps a claim. One without a node does not: kubelets start nothing on a claim that is being deleted. One
-/// that ended does until it is gone, unless the claim is its own and shall go with it.
+/// Whether a pod blocks a claim's deletion. An unscheduled pod does not, because kubelets start no pod on a deleted
+/// claim. A finished pod does, unless it owns the claim.
 fn uses(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
     let has_node = !crate::pods::node_name(pod).is_empty();
     let owner = owner::controller_of(&claim.metadata).filter(|owner| owner.kind == "Pod");

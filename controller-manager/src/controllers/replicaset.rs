@@ -18,7 +18,7 @@ use keelson_rules::selector;
 use crate::context::Context;
 use crate::{owner, pods, triggers};
 
-/// Pods created or deleted per plan, at most.
+/// The most pods created or deleted per plan.
 pub const BURST: usize = 500;
 
 const NAME: &str = "replicaset-controller";
@@ -104,19 +104,19 @@ fn selects(set: &ReplicaSet, pod: &Pod) -> bool {
     selector.is_some_and(|s| !selector::is_empty(s) && selector::matches(s, pod.metadata.labels.as_ref()))
 }
 
-/// What a reconcile looks at.
+/// The input of a reconcile.
 pub struct Observed<'a> {
     /// The set, or a ReplicationController read as one.
     pub set: &'a ReplicaSet,
-    /// How its pods refer to it.
+    /// The owner reference for its pods.
     pub owner: OwnerReference,
-    /// What its events are about.
+    /// The subject of its events.
     pub about: k8s_openapi::api::core::v1::ObjectReference,
     /// The pods it owns, in any state.
     pub pods: &'a [Arc<Pod>],
     /// Pods of all sets with the same parent, itself included.
     pub related: &'a [Arc<Pod>],
-    /// What went wrong the last time.
+    /// The failure of the previous plan.
     pub last_failure: Option<&'a Failure>,
 }
 
@@ -234,20 +234,20 @@ fn next_status(
         .unwrap_or_default();
     let count = |test: &dyn Fn(&Pod) -> bool| active.iter().filter(|pod| test(pod)).count() as i32;
     let labeled = count(&|pod| selector::matches_map(&template_labels, pod.metadata.labels.as_ref()));
-    let leaving = |pod: &&Arc<Pod>| pod.metadata.deletion_timestamp.is_some() && !pods::is_finished(pod);
+    let terminating = |pod: &&Arc<Pod>| pod.metadata.deletion_timestamp.is_some() && !pods::is_finished(pod);
     let before = seen.set.status.clone().unwrap_or_default();
     ReplicaSetStatus {
         replicas: active.len() as i32,
         fully_labeled_replicas: positive(labeled),
         ready_replicas: positive(count(&pods::is_ready)),
         available_replicas: positive(count(&|pod| pods::is_available(pod, min_ready_s, now))),
-        terminating_replicas: Some(seen.pods.iter().filter(leaving).count() as i32),
+        terminating_replicas: Some(seen.pods.iter().filter(terminating).count() as i32),
         observed_generation: seen.set.metadata.generation,
         conditions: failure_condition(before.conditions, seen.last_failure, now),
     }
 }
 
-/// Zero is left out, as the API server leaves it out.
+/// The API server omits zero.
 fn positive(count: i32) -> Option<i32> {
     (count != 0).then_some(count)
 }
@@ -263,8 +263,8 @@ fn failure_condition(
         Some(Verb::Delete) => Some("FailedDelete"),
         _ => None,
     };
-    let standing = conditions.iter().position(|c| c.type_ == "ReplicaFailure");
-    match (reason, standing) {
+    let existing = conditions.iter().position(|c| c.type_ == "ReplicaFailure");
+    match (reason, existing) {
         (Some(reason), None) => conditions.push(ReplicaSetCondition {
             type_: "ReplicaFailure".to_owned(),
             status: "True".to_owned(),

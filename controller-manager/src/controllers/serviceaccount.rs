@@ -63,7 +63,7 @@ fn reconcile(namespace: Option<&Namespace>, exists: bool) -> Plan {
         },
         ..ServiceAccount::default()
     };
-    // 404: the namespace went away meanwhile; 409: somebody else was faster.
+    // 404: the namespace was deleted. 409: the account exists already.
     Plan::of(vec![Action::create(&account).tolerating(&[404, 409])])
 }
 

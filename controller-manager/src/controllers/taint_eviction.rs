@@ -1,7 +1,7 @@
 //! Taint eviction controller: deletes pods from nodes with NoExecute taints they do not, or no longer, tolerate.
 //!
-//! A toleration with seconds counts from when the taint was added (or first seen, where nobody wrote that down) or
-//! the pod came, whichever is later.
+//! `tolerationSeconds` counts from the later of the pod's start and the taint's `timeAdded`. A taint without that field
+//! counts from when it was first seen.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ pub fn start(context: &Context) {
     let first_seen: Arc<Mutex<HashMap<(String, String), Timestamp>>> = Arc::default();
     let changed = queue.clone();
     pods.on(move |event| {
-        let news = match event {
+        let is_relevant = match event {
             Event::Added(_) => true,
             Event::Modified { old, new } => {
                 let tolerations = |pod: &Pod| pod.spec.as_ref().and_then(|s| s.tolerations.clone());
@@ -38,7 +38,7 @@ pub fn start(context: &Context) {
             }
             Event::Deleted(_) => false,
         };
-        if news && !pods::node_name(event.object()).is_empty() {
+        if is_relevant && !pods::node_name(event.object()).is_empty() {
             changed.add(Key::of(event.object().as_ref()));
         }
     });
@@ -137,7 +137,7 @@ fn reconcile(pod: &Pod, taints: &[(Taint, Timestamp)], now: Timestamp) -> Plan {
         .as_ref()
         .and_then(|spec| spec.tolerations.as_deref())
         .unwrap_or_default();
-    let came = pod
+    let started = pod
         .status
         .as_ref()
         .and_then(|s| s.start_time.as_ref())
@@ -145,7 +145,9 @@ fn reconcile(pod: &Pod, taints: &[(Taint, Timestamp)], now: Timestamp) -> Plan {
     let due = taints
         .iter()
         .filter_map(|(taint, since)| {
-            let from = came.map_or(*since, |came| came.0.max(*since)).as_second();
+            let from = started
+                .map_or(*since, |started| started.0.max(*since))
+                .as_second();
             allowed_s(tolerations, taint).map(|seconds| from.saturating_add(seconds))
         })
         .min();
@@ -160,7 +162,7 @@ fn reconcile(pod: &Pod, taints: &[(Taint, Timestamp)], now: Timestamp) -> Plan {
     }
 }
 
-/// Seconds a taint is borne; `None` is for ever.
+/// The seconds for which a taint is tolerated; `None` means no limit.
 fn allowed_s(tolerations: &[Toleration], taint: &Taint) -> Option<i64> {
     let mut covering = tolerations
         .iter()
@@ -214,7 +216,7 @@ mod tests {
     use keelson_controller::Verb;
 
     #[test]
-    fn tolerations_buy_time() {
+    fn toleration_seconds_delay_eviction() {
         let at = |s| Timestamp::from_second(s).unwrap();
         let toleration = |key: &str, seconds: Option<i64>| Toleration {
             key: Some(key.into()),

@@ -10,7 +10,7 @@ fn parse(args: &[&str]) -> anyhow::Result<Config> {
 }
 
 #[test]
-fn kubeadms_flags_are_taken() {
+fn accepts_kubeadms_flags() {
     let config = parse(&[
         "--allocate-node-cidrs=true",
         "--authentication-kubeconfig=/c",

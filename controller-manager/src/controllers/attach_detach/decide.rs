@@ -16,7 +16,7 @@ use serde_json::json;
 use super::names;
 use crate::controllers::node_lifecycle::ready;
 
-/// How long a node that is not ready may go on using a volume nobody wants there.
+/// How long to wait for an unready node to unmount a volume before it is force-detached.
 const UNMOUNT_WAIT: Duration = Duration::from_secs(6 * 60);
 
 /// A node with pods that want the volume.
@@ -30,17 +30,17 @@ pub struct Attachment {
     pub object: Arc<VolumeAttachment>,
     /// Its node, if there is one.
     pub node: Option<Arc<Node>>,
-    /// Since when no pod wants it.
+    /// Since when no pod needs it.
     pub idle_since: Timestamp,
 }
 
-/// What is known of one volume.
+/// The observed state of one volume.
 pub struct Observed {
-    /// None once it is gone.
+    /// `None` if it was deleted.
     pub volume: Option<Arc<PersistentVolume>>,
     pub wanted: Vec<Wanted>,
     pub attachments: Vec<Attachment>,
-    /// Detach from nodes that are not ready, whatever they say they use.
+    /// Whether to force-detach from unready nodes that still report the volume in use.
     pub forces: bool,
 }
 
@@ -50,8 +50,8 @@ impl Observed {
     }
 }
 
-/// Attaches where pods want the volume; detaches where none does and the node has let go of it. What a node's status says
-/// is attached is attached: it is told after the one and before the other.
+/// Attaches the volume where pods need it, and detaches it where none does and the node has unmounted it. A node's
+/// status lists the volume only while it is attached: it is updated after an attach and before a detach.
 pub fn reconcile(seen: &Observed, now: Timestamp) -> Plan {
     let mut plan = Plan::nothing();
     if let Some(source) = seen.source() {
@@ -63,7 +63,7 @@ pub fn reconcile(seen: &Observed, now: Timestamp) -> Plan {
             &attachment.node,
             attachment.object.metadata.deletion_timestamp.is_some(),
         ) {
-            (Some(node), false) if is_wanted => plan.actions.extend(tell(seen, attachment, node)),
+            (Some(node), false) if is_wanted => plan.actions.extend(report_attached(seen, attachment, node)),
             (_, true) => {}
             _ => detach(seen, attachment, now, &mut plan),
         }
@@ -92,7 +92,7 @@ fn attach(seen: &Observed, source: &CSIPersistentVolumeSource, plan: &mut Plan) 
     }
 }
 
-/// Tells pods that another node has their volume.
+/// Records a Multi-Attach event on each pod.
 pub fn refuse(volume: Option<&PersistentVolume>, wanted: &Wanted, plan: &mut Plan) {
     let text = format!(
         "Multi-Attach error for volume \"{}\" Volume is already exclusively attached to one node and can't be \
@@ -103,7 +103,7 @@ pub fn refuse(volume: Option<&PersistentVolume>, wanted: &Wanted, plan: &mut Pla
     plan.report.notes.extend(wanted.pods.iter().map(note));
 }
 
-/// Whether the volume is for one node at a time.
+/// Whether the volume can be attached to only one node at a time.
 pub fn is_exclusive(volume: &PersistentVolume) -> bool {
     let modes = volume.spec.as_ref().and_then(|spec| spec.access_modes.as_deref());
     let modes = modes.unwrap_or_default();
@@ -136,8 +136,8 @@ fn create(seen: &Observed, source: &CSIPersistentVolumeSource, node: &str) -> Ac
     Action::create(&attachment)
 }
 
-/// Tells the node that the volume is attached, once it is.
-fn tell(seen: &Observed, attachment: &Attachment, node: &Node) -> Option<Action> {
+/// Adds the volume to the node's status once it is attached.
+fn report_attached(seen: &Observed, attachment: &Attachment, node: &Node) -> Option<Action> {
     let is_attached = attachment
         .object
         .status
@@ -156,13 +156,13 @@ fn detach(seen: &Observed, attachment: &Attachment, now: Timestamp, plan: &mut P
     let delete = Action::delete(attachment.object.as_ref());
     let left = unmount_wait_left(attachment.idle_since, now);
     let Some(node) = &attachment.node else {
-        // Nobody says any more whether it is used there, and containers may run on.
+        // No kubelet reports the volume's use any more, but containers may still be running.
         return match left {
             Some(left) => plan.again_after(left),
             None => plan.actions.push(delete),
         };
     };
-    // Of a volume that is gone only the driver is known.
+    // For a deleted volume, only the driver is known.
     let volumes = names::volumes_of(&attachment.object.spec.attacher);
     let volume = seen.source().map(names::volume);
     let is_it = |name: &String| match &volume {
@@ -181,13 +181,13 @@ fn detach(seen: &Observed, attachment: &Attachment, now: Timestamp, plan: &mut P
     plan.actions.push(delete);
 }
 
-/// The time until an unready node loses a volume; `None` once it is over.
+/// The time until a force-detach from an unready node; `None` once it has passed.
 pub fn unmount_wait_left(idle_since: Timestamp, now: Timestamp) -> Option<Duration> {
     let idle_for = Duration::try_from(now.duration_since(idle_since)).unwrap_or_default();
     UNMOUNT_WAIT.checked_sub(idle_for).filter(|left| !left.is_zero())
 }
 
-/// Whether a node may lose an unwanted volume now. If not, the plan waits.
+/// Whether an unneeded volume can be detached from the node now. If not, the plan waits.
 pub fn may_detach(
     node: &Node,
     is_it: impl Fn(&String) -> bool,
@@ -227,7 +227,7 @@ pub fn attached(node: &Node) -> Vec<String> {
     attached.map(|volume| volume.name.clone()).collect()
 }
 
-/// Refused if the node has changed since: it may have begun to use the volume.
+/// Fails if the node has changed, because it may have started to use the volume.
 pub fn write(node: &Node, attached: Vec<String>) -> Action {
     let attached: Vec<_> = attached
         .iter()
@@ -246,8 +246,8 @@ fn node_of(attachment: &Attachment) -> &str {
     &attachment.object.spec.node_name
 }
 
-/// What pods are told when an attachment is made, or cannot be.
-pub fn news(attachment: &VolumeAttachment, pods: &[Arc<Pod>]) -> Vec<Note> {
+/// The events that pods get when an attachment succeeds or fails.
+pub fn attachment_events(attachment: &VolumeAttachment, pods: &[Arc<Pod>]) -> Vec<Note> {
     let volume = attachment
         .spec
         .source
@@ -320,8 +320,8 @@ pub(super) mod tests {
         reconcile(&seen, Timestamp::from_second(seconds).unwrap())
     }
 
-    /// Verbs and what they are done to; for nodes, how many volumes they are told of.
-    pub fn told(plan: &Plan) -> Vec<String> {
+    /// The verb and target of each action; for nodes, also the number of attached volumes.
+    pub fn events(plan: &Plan) -> Vec<String> {
         let action = |action: &Action| match action.target.kind.as_str() {
             "Node" => {
                 assert_eq!(action.body["metadata"]["resourceVersion"], "7");
@@ -344,7 +344,7 @@ pub(super) mod tests {
     fn attaches_then_updates_node_status() {
         let bare = node("a", "True", &[], &[]);
         let created = plan("ReadWriteOnce", vec![wanted(&bare)], vec![], 0);
-        assert_eq!(told(&created), ["Create a"]);
+        assert_eq!(events(&created), ["Create a"]);
         assert!(created.actions[0].target.name.starts_with("csi-"));
         let waits = plan(
             "ReadWriteOnce",
@@ -352,7 +352,7 @@ pub(super) mod tests {
             vec![attachment(&bare, false)],
             0,
         );
-        assert!(told(&waits).is_empty());
+        assert!(events(&waits).is_empty());
         let other = node("a", "True", &[], &["x"]);
         let done = plan(
             "ReadWriteOnce",
@@ -360,7 +360,7 @@ pub(super) mod tests {
             vec![attachment(&other, true)],
             0,
         );
-        assert_eq!(told(&done), ["tell a 2"]);
+        assert_eq!(events(&done), ["tell a 2"]);
         let knows = node("a", "True", &[], &[VOLUME]);
         let settled = plan(
             "ReadWriteOnce",
@@ -368,7 +368,7 @@ pub(super) mod tests {
             vec![attachment(&knows, true)],
             0,
         );
-        assert!(told(&settled).is_empty());
+        assert!(events(&settled).is_empty());
     }
 
     #[test]
@@ -378,38 +378,38 @@ pub(super) mod tests {
             node("b", "True", &[], &[]),
         );
         let both = |mode| plan(mode, vec![wanted(&a), wanted(&b)], vec![attachment(&a, true)], 0);
-        assert_eq!(told(&both("ReadWriteOnce")), ["FailedAttachVolume"]);
-        assert_eq!(told(&both("ReadWriteMany")), ["Create b"]);
+        assert_eq!(events(&both("ReadWriteOnce")), ["FailedAttachVolume"]);
+        assert_eq!(events(&both("ReadWriteMany")), ["Create b"]);
         let fresh = plan("ReadWriteOnce", vec![wanted(&a), wanted(&b)], vec![], 0);
-        assert_eq!(told(&fresh), ["Create a", "FailedAttachVolume"]);
+        assert_eq!(events(&fresh), ["Create a", "FailedAttachVolume"]);
     }
 
     #[test]
     fn detaches_after_unmount() {
         let gone =
             |node: &Arc<Node>, seconds| plan("ReadWriteOnce", vec![], vec![attachment(node, true)], seconds);
-        assert!(told(&gone(&node("a", "True", &[VOLUME], &[VOLUME]), 9999)).is_empty());
+        assert!(events(&gone(&node("a", "True", &[VOLUME], &[VOLUME]), 9999)).is_empty());
         let free = node("a", "True", &["x"], &["x", VOLUME]);
-        assert_eq!(told(&gone(&free, 0)), ["tell a 1", "Delete on-a"]);
+        assert_eq!(events(&gone(&free, 0)), ["tell a 1", "Delete on-a"]);
 
         let silent = node("a", "Unknown", &[VOLUME], &[VOLUME]);
         let early = gone(&silent, 60);
         assert_eq!(
-            (told(&early).len(), early.retry_after),
+            (events(&early).len(), early.retry_after),
             (0, Some(Duration::from_secs(300)))
         );
-        assert_eq!(told(&gone(&silent, 360)), ["tell a 0", "Delete on-a"]);
+        assert_eq!(events(&gone(&silent, 360)), ["tell a 0", "Delete on-a"]);
 
         let lost = |seconds| {
             let mut lost = attachment(&silent, true);
             lost.node = None;
-            told(&plan("ReadWriteOnce", vec![], vec![lost], seconds))
+            events(&plan("ReadWriteOnce", vec![], vec![lost], seconds))
         };
         assert_eq!((lost(0).len(), lost(360)), (0, vec!["Delete on-a".to_owned()]));
         let mut dead = silent.as_ref().clone();
         dead.spec.get_or_insert_default().taints =
             Some(vec![taints::taint(OUT_OF_SERVICE, "NoExecute", None)]);
-        assert_eq!(told(&gone(&Arc::new(dead), 0)), ["tell a 0", "Delete on-a"]);
+        assert_eq!(events(&gone(&Arc::new(dead), 0)), ["tell a 0", "Delete on-a"]);
     }
 
     #[test]
@@ -422,20 +422,22 @@ pub(super) mod tests {
                 attachments: vec![attachment(&node, true)],
                 forces: true,
             };
-            told(&reconcile(&seen, Timestamp::UNIX_EPOCH))
+            events(&reconcile(&seen, Timestamp::UNIX_EPOCH))
         };
         assert!(after(&["kubernetes.io/csi/d^other"]).is_empty());
         assert_eq!(after(&["kubernetes.io/csi/e^other"]), ["Delete on-a"]);
     }
 
     #[test]
-    fn pods_hear_of_success_and_failure() {
+    fn pods_get_events_for_success_and_failure() {
         let pods = [read(json!({"metadata": {"name": "p"}}))];
         let about = |status: Value| {
             let spec = json!({"attacher": "d", "nodeName": "a", "source": {"persistentVolumeName": "pv"}});
             let attachment: Arc<VolumeAttachment> =
                 read(json!({"metadata": {}, "spec": spec, "status": status}));
-            news(&attachment, &pods).pop().map(|note| note.message)
+            attachment_events(&attachment, &pods)
+                .pop()
+                .map(|note| note.message)
         };
         let failed = about(json!({"attached": false, "attachError": {"message": "no"}}));
         assert_eq!(

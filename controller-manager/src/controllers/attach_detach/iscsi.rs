@@ -127,7 +127,7 @@ pub fn reconcile(seen: &Observed, holders: &[Holder], now: Timestamp) -> Plan {
 
 #[cfg(test)]
 mod tests {
-    use super::decide::tests::{node, read, told, wanted};
+    use super::decide::tests::{events, node, read, wanted};
     use super::*;
 
     const DISK: &str = "kubernetes.io/iscsi/p:iqn.x:1";
@@ -150,7 +150,7 @@ mod tests {
             next_holders(seen, before, Timestamp::UNIX_EPOCH),
             Timestamp::from_second(seconds).unwrap(),
         );
-        told(&reconcile(seen, &next_holders(seen, &first, now), now))
+        events(&reconcile(seen, &next_holders(seen, &first, now), now))
     }
 
     #[test]

@@ -23,16 +23,16 @@ use super::persistentvolume_binder as binder;
 use crate::context::Context;
 use crate::{claims, pods, triggers};
 
-/// Events come from here.
+/// The source of events.
 const SOURCE: &str = "attachdetach-controller";
-/// Volumes worked on at once.
+/// The number of workers.
 const WORKERS: usize = 8;
 
-/// Attachments by their volume, and by their node.
+/// Indexes of attachments by volume and by node.
 const BY_VOLUME: &str = "volume";
 const BY_NODE: &str = "node";
-/// In place of a namespace: the key is an attachment with news, not a volume.
-const NEWS: &str = "volumeattachments";
+/// A pseudo-namespace for queue keys that name a changed attachment instead of a volume.
+const ATTACHMENT_CHANGED: &str = "volumeattachments";
 
 /// Starts the controller. Its keys are persistent volumes, and attachments with news.
 pub fn start(context: &Context) {
@@ -78,7 +78,7 @@ struct Attacher {
     attachments: Informer<VolumeAttachment>,
     drivers: Informer<CSIDriver>,
     forces: bool,
-    /// Guards since when attachments are wanted by no pod, by name.
+    /// Since when no pod has needed each attachment, by name.
     idle: Mutex<HashMap<String, Timestamp>>,
     /// The nodes that had each iSCSI volume when it was last planned.
     holders: Mutex<HashMap<String, Vec<iscsi::Holder>>>,
@@ -103,16 +103,16 @@ impl Attacher {
             if let Some(volume) = volume_of(attachment) {
                 own.add(Key::new("", volume));
             }
-            if matches!(event, Event::Modified { old, new } if has_news(old, new)) {
+            if matches!(event, Event::Modified { old, new } if attachment_result_changed(old, new)) {
                 own.add(Key::new(
-                    NEWS,
+                    ATTACHMENT_CHANGED,
                     attachment.metadata.name.as_deref().unwrap_or_default(),
                 ));
             }
         });
         let (own, attachments) = (queue.clone(), self.attachments.clone());
         self.nodes.on(move |event| {
-            if matches!(event, Event::Modified { old, new } if concerns(old) == concerns(new)) {
+            if matches!(event, Event::Modified { old, new } if relevant_fields(old) == relevant_fields(new)) {
                 return;
             }
             let node = event.object().metadata.name.as_deref().unwrap_or_default();
@@ -142,7 +142,7 @@ impl Attacher {
         let own = queue.clone();
         self.nodes.on(move |event| {
             match event {
-                Event::Modified { old, new } if concerns(old) == concerns(new) => return,
+                Event::Modified { old, new } if relevant_fields(old) == relevant_fields(new) => return,
                 Event::Modified { old, .. } => queue_iscsi(&own, iscsi::of_node(old)),
                 _ => {}
             }
@@ -219,7 +219,7 @@ impl Attacher {
             }
         });
         let attachments = attachments.collect();
-        // Of attachments that are gone nothing is kept.
+        // Forgets deleted attachments.
         idle.retain(|name, _| self.attachments.get("", name).is_some());
         Observed {
             volume,
@@ -229,7 +229,7 @@ impl Attacher {
         }
     }
 
-    /// Whether a volume's driver attaches; one that says nothing does.
+    /// Whether the volume's driver requires attachment, which is the default.
     fn attaches(&self, volume: &PersistentVolume) -> bool {
         let driver = driver_of(volume).map(|driver| self.drivers.get("", driver));
         driver.is_some_and(|driver| driver.is_none_or(|driver| driver.spec.attach_required != Some(false)))
@@ -262,7 +262,7 @@ impl Attacher {
         wanted.collect()
     }
 
-    fn tell_pods(&self, name: &str) -> Plan {
+    fn record_on_pods(&self, name: &str) -> Plan {
         let mut plan = Plan::nothing();
         if let Some(attachment) = self.attachments.get("", name) {
             let volume = volume_of(&attachment).and_then(|volume| self.volumes.get("", volume));
@@ -270,7 +270,7 @@ impl Attacher {
             let here =
                 |wanted: &&Wanted| wanted.node.metadata.name.as_ref() == Some(&attachment.spec.node_name);
             if let Some(wanted) = wanted.iter().find(here) {
-                plan.report.notes = decide::news(&attachment, &wanted.pods);
+                plan.report.notes = decide::attachment_events(&attachment, &wanted.pods);
             }
         }
         plan
@@ -285,7 +285,7 @@ impl Controller for Attacher {
     fn plan(&self, key: &Key, now: Timestamp, _: Option<&Failure>) -> Plan {
         match key.namespace.as_str() {
             iscsi::INDEX => self.plan_iscsi(&key.name, now),
-            NEWS => self.tell_pods(&key.name),
+            ATTACHMENT_CHANGED => self.record_on_pods(&key.name),
             _ => decide::reconcile(&self.observe(&key.name, now), now),
         }
     }
@@ -297,7 +297,7 @@ fn driver_of(volume: &PersistentVolume) -> Option<&str> {
 }
 
 /// Whether an attachment succeeded or failed just now.
-fn has_news(old: &VolumeAttachment, new: &VolumeAttachment) -> bool {
+fn attachment_result_changed(old: &VolumeAttachment, new: &VolumeAttachment) -> bool {
     let (old, new) = (
         old.status.clone().unwrap_or_default(),
         new.status.clone().unwrap_or_default(),
@@ -305,8 +305,8 @@ fn has_news(old: &VolumeAttachment, new: &VolumeAttachment) -> bool {
     new.attached != old.attached || new.attach_error != old.attach_error
 }
 
-/// What of a node can change a decision.
-fn concerns(node: &Node) -> impl PartialEq + '_ {
+/// The fields of a node that affect decisions.
+fn relevant_fields(node: &Node) -> impl PartialEq + '_ {
     let status = node.status.as_ref();
     (
         status.and_then(|status| status.volumes_in_use.as_ref()),

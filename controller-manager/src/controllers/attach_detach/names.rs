@@ -8,7 +8,7 @@ pub fn volume(source: &CSIPersistentVolumeSource) -> String {
     format!("{}{}", volumes_of(&source.driver), source.volume_handle)
 }
 
-/// What the names of a driver's volumes begin with.
+/// The prefix of a driver's volume names.
 pub fn volumes_of(driver: &str) -> String {
     format!("kubernetes.io/csi/{driver}^")
 }
@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_those_that_kubelets_look_for() {
+    fn names_match_those_of_kubelets() {
         let source = CSIPersistentVolumeSource {
             driver: "hostpath.csi.k8s.io".into(),
             volume_handle: "vol-1".into(),

@@ -1,5 +1,5 @@
 //! CSR approving controller: approves kubelets' client certificates, the first one (from a bootstrap token) and
-//! renewals, when the requester may create them (SubjectAccessReview). Serving certificates are left to people.
+//! renewals, when the requester may create them (SubjectAccessReview). Serving certificates are not approved.
 
 use std::sync::Arc;
 
@@ -35,13 +35,13 @@ pub fn start(context: &Context) {
     });
 }
 
-/// One kind of request that may be approved, and the right its requester must have.
+/// A kind of request that can be approved, and the permission that its requester needs.
 struct Recognized {
     subresource: &'static str,
     message: &'static str,
 }
 
-/// Which rights would let a request be approved, most special first. Pure.
+/// The permissions that would allow approval, the most specific first.
 fn recognized(csr: &CertificateSigningRequest) -> Vec<Recognized> {
     let spec = &csr.spec;
     let decided = condition(csr, "Approved").is_some() || condition(csr, "Denied").is_some();

@@ -54,7 +54,7 @@ fn reconcile(csr: &CertificateSigningRequest, now: Timestamp) -> Plan {
     plan
 }
 
-/// When it may go; `None` while it is approved but not issued.
+/// When the request can be deleted; `None` while it is approved but not issued.
 fn due_s(csr: &CertificateSigningRequest) -> Option<i64> {
     let decided = |type_| {
         let condition = condition(csr, type_)?;

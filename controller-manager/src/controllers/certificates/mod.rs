@@ -17,10 +17,10 @@ pub const KUBELET_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
 pub const KUBELET_SERVING: &str = "kubernetes.io/kubelet-serving";
 /// Signer of any client certificate.
 pub const APISERVER_CLIENT: &str = "kubernetes.io/kube-apiserver-client";
-/// Signer of what the beta API allowed.
+/// The signer of requests made through the beta API.
 pub const LEGACY_UNKNOWN: &str = "kubernetes.io/legacy-unknown";
 
-/// What a request asks to be certified.
+/// A parsed certificate request.
 #[derive(Debug, Default, PartialEq)]
 pub struct Request {
     /// DER of the request.
@@ -71,7 +71,7 @@ impl Request {
         Ok(request)
     }
 
-    /// Why this is no request for a kubelet's client certificate; `None` when it is one.
+    /// Why this is not a valid request for a kubelet's client certificate, if it is not.
     pub fn not_kubelet_client(&self, usages: &[String]) -> Option<&'static str> {
         let allowed: [&[&str]; 2] = [
             &["client auth", "digital signature", "key encipherment"],
@@ -92,7 +92,7 @@ impl Request {
         }
     }
 
-    /// Why this is no request for a kubelet's serving certificate; `None` when it is one.
+    /// Why this is not a valid request for a kubelet's serving certificate, if it is not.
     pub fn not_kubelet_serving(&self, usages: &[String]) -> Option<&'static str> {
         let allowed: [&[&str]; 2] = [
             &["digital signature", "key encipherment", "server auth"],

@@ -1,7 +1,7 @@
 //! CSR signing controller: issues certificates for approved requests of the four built-in signers.
 //!
-//! The CA's files are read for each certificate: renewed files count at once, and the key is in memory no longer
-//! than needed.
+//! The CA's files are read for each certificate, so that renewed files apply at once and the key does not stay in
+//! memory.
 
 use std::time::Duration;
 
@@ -22,11 +22,11 @@ use crate::context::Context;
 use crate::triggers;
 
 const NAME: &str = "certificatesigningrequest-signing-controller";
-/// Certificates are valid from this much before now, for clocks that go slow.
+/// Certificates are backdated by this much, to allow for clock skew.
 const BACKDATE: Duration = Duration::from_secs(300);
 /// Backdating is not deducted from lifetimes below this.
 const SHORT_LIVED: Duration = Duration::from_secs(8 * 60 * 60);
-/// No certificate is shorter.
+/// The minimum lifetime.
 const SHORTEST: Duration = Duration::from_secs(600);
 
 /// Starts the controller; without any CA there is nothing to do.
@@ -91,7 +91,7 @@ fn is_due(csr: &CertificateSigningRequest) -> bool {
     is("Approved") && !is("Denied") && !is("Failed") && !is_issued(csr)
 }
 
-/// A CA as text.
+/// A CA's certificate and key in PEM.
 struct Authority {
     cert: String,
     key: String,

@@ -5,7 +5,7 @@ use k8s_openapi::api::batch::v1::{CronJob, CronJobSpec, CronJobStatus};
 
 use super::schedule::Schedule;
 
-/// More missed starts than this are told of.
+/// More missed starts than this cause a warning.
 const MISSED_MAX: i64 = 100;
 /// Steps that the search of an irregular schedule takes at most.
 const STEPS_MAX: usize = 1000;
@@ -13,7 +13,7 @@ const STEPS_MAX: usize = 1000;
 /// Whether a job is to be started.
 #[derive(Debug, PartialEq)]
 pub(super) enum Due {
-    /// The next time is yet to come, or its job was made.
+    /// No scheduled time has passed since the last Job.
     Nothing,
     /// For this time.
     At(Timestamp),
@@ -21,15 +21,15 @@ pub(super) enum Due {
     TooLate(Timestamp),
 }
 
-/// What was found.
+/// The result of the search.
 #[derive(Debug, PartialEq)]
 pub(super) struct Found {
     pub due: Due,
-    /// How many starts were missed, where that is worth a warning.
+    /// The number of missed starts, if it exceeds `MISSED_MAX`.
     pub too_many: Option<i64>,
 }
 
-/// The latest scheduled time that is not over, and what became of it.
+/// The most recent scheduled time, and whether its Job can still start.
 pub(super) fn find(
     cron: &CronJob,
     spec: &CronJobSpec,
@@ -94,7 +94,7 @@ mod tests {
     use crate::controllers::cronjob::schedule::parse;
 
     #[test]
-    fn the_latest_time_counts() {
+    fn finds_the_most_recent_scheduled_time() {
         let at = |text: &str| text.parse::<Timestamp>().unwrap();
         let table = [
             (

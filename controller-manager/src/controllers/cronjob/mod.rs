@@ -80,7 +80,7 @@ fn name(job: &Job) -> &str {
     job.metadata.name.as_deref().unwrap_or_default()
 }
 
-/// The status the jobs there are lead to, with events for what is new.
+/// Derives the status from the existing Jobs, and records events for changes.
 fn observed(cron: &CronJob, jobs: &[Arc<Job>], plan: &mut Plan) -> CronJobStatus {
     let mut status = cron.status.clone().unwrap_or_default();
     let mut active = status.active.take().unwrap_or_default();
@@ -148,7 +148,7 @@ fn job_name(cron: &CronJob, due: Timestamp) -> String {
     format!("{name}-{}", due.as_second() / 60)
 }
 
-/// Starts what is due, as the concurrency policy allows, and says when to look again.
+/// Starts the Job that is due, as the concurrency policy allows, and requeues for the next.
 fn run_when_due(
     cron: &CronJob,
     spec: &CronJobSpec,
@@ -209,7 +209,7 @@ fn run_when_due(
     }
     plan.actions.push(
         Action::create(&job(cron, spec, at))
-            // Made before: the status that will say so is on its way.
+            // The Job exists already, and the cache will show it soon.
             .tolerating(&[409])
             .on_success(Note::normal(cron, "SuccessfulCreate", "Created job {name}"))
             .on_failure(Note::warning(cron, "FailedCreate", "Error creating job: {error}")),

@@ -52,7 +52,7 @@ fn reasons(plan: &Plan) -> Vec<&str> {
 }
 
 #[test]
-fn a_job_is_made_when_it_is_due_and_named_by_its_minute() {
+fn creates_a_job_named_after_its_scheduled_minute() {
     let cron = cron("Allow");
     let early = reconcile(&cron, &[], at("2026-01-01T00:00:50Z"));
     assert!(early.actions.is_empty());
@@ -96,18 +96,18 @@ fn the_status_follows_the_jobs() {
 }
 
 #[test]
-fn the_policy_decides_about_a_second_job() {
+fn applies_the_concurrency_policy() {
     let now = at("2026-01-01T00:02:00.2Z");
     let table = [
         ("Allow", vec![Verb::Create], vec![]),
         ("Forbid", vec![], vec!["JobAlreadyActive"]),
         ("Replace", vec![Verb::Delete, Verb::Create], vec![]),
     ];
-    for (policy, verbs, told) in table {
+    for (policy, verbs, events) in table {
         let cron = cron(policy);
         let plan = reconcile(&cron, &[job_at(&cron, "2026-01-01T00:01:00Z", None)], now);
         let found: Vec<Verb> = plan.actions.iter().map(|action| action.verb).collect();
-        assert_eq!((found, reasons(&plan)), (verbs, told), "{policy}");
+        assert_eq!((found, reasons(&plan)), (verbs, events), "{policy}");
     }
 }
 

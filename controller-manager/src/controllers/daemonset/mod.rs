@@ -116,7 +116,7 @@ impl Controller for Sets {
     }
 }
 
-/// What a reconcile looks at.
+/// The input of a reconcile.
 struct Observed<'a> {
     set: &'a DaemonSet,
     pods: &'a [Arc<Pod>],
@@ -125,8 +125,8 @@ struct Observed<'a> {
     name_taken: &'a dyn Fn(&str) -> bool,
 }
 
-/// A node, whether it fits, and the set's pods there.
-struct Place {
+/// A node, whether the DaemonSet should run there, and its pods there.
+struct NodeState {
     node: String,
     should_run: bool,
     should_continue: bool,
@@ -165,11 +165,11 @@ fn reconcile(seen: &Observed, now: Timestamp) -> Plan {
         }
     };
     let hash = history::hash(&current);
-    let places = places(seen, spec);
+    let node_states = node_states(seen, spec);
     let mut plan = Plan::nothing();
-    let (mut create, mut delete) = manage(seen, &places, hash, &mut plan, now);
+    let (mut create, mut delete) = manage(seen, &node_states, hash, &mut plan, now);
     if create.is_empty() && delete.is_empty() {
-        (create, delete) = rollout::step(spec, &places, hash, now);
+        (create, delete) = rollout::step(spec, &node_states, hash, now);
     }
     let failed = |verb: &str| format!("Error {verb}: {{error}}");
     plan.actions.extend(delete.iter().take(BURST).map(|pod| {
@@ -195,16 +195,16 @@ fn reconcile(seen: &Observed, now: Timestamp) -> Plan {
         &[name],
         spec.revision_history_limit,
     ));
-    status(seen, spec, &places, hash, &mut plan, now);
+    status(seen, spec, &node_states, hash, &mut plan, now);
     plan
 }
 
-/// The revision hash a pod is of.
+/// A pod's revision hash.
 fn hash_of(pod: &Pod) -> Option<&str> {
     pod.metadata.labels.as_ref()?.get(HASH_LABEL).map(String::as_str)
 }
 
-fn places(seen: &Observed, spec: &DaemonSetSpec) -> Vec<Place> {
+fn node_states(seen: &Observed, spec: &DaemonSetSpec) -> Vec<NodeState> {
     let mut by_node: BTreeMap<String, Vec<Arc<Pod>>> = BTreeMap::new();
     for pod in seen.pods {
         by_node
@@ -228,7 +228,7 @@ fn places(seen: &Observed, spec: &DaemonSetSpec) -> Vec<Place> {
             let (should_run, should_continue) = placement::fits(&pod_spec, node);
             let mut pods = by_node.remove(&name).unwrap_or_default();
             pods.sort_by_key(order);
-            Place {
+            NodeState {
                 node: name,
                 should_run,
                 should_continue,
@@ -238,10 +238,10 @@ fn places(seen: &Observed, spec: &DaemonSetSpec) -> Vec<Place> {
         .collect()
 }
 
-/// Nodes that miss their pod, and pods that are too many or at the wrong place.
+/// The nodes that lack a pod, and the pods that are duplicate or misscheduled.
 fn manage(
     seen: &Observed,
-    places: &[Place],
+    node_states: &[NodeState],
     hash: &str,
     plan: &mut Plan,
     now: Timestamp,
@@ -251,29 +251,29 @@ fn manage(
         .set
         .spec
         .as_ref()
-        .is_some_and(|spec| rollout::max_surge(spec, places) > 0);
-    for place in places {
-        if place.should_run && place.pods.is_empty() {
-            create.push(place.node.clone());
-        } else if !place.should_continue {
+        .is_some_and(|spec| rollout::max_surge(spec, node_states) > 0);
+    for state in node_states {
+        if state.should_run && state.pods.is_empty() {
+            create.push(state.node.clone());
+        } else if !state.should_continue {
             delete.extend(
-                place
+                state
                     .pods
                     .iter()
                     .filter(|p| p.metadata.deletion_timestamp.is_none())
                     .cloned(),
             );
         } else {
-            let (finished, running): (Vec<_>, Vec<_>) = place
+            let (finished, running): (Vec<_>, Vec<_>) = state
                 .pods
                 .iter()
                 .filter(|pod| pod.metadata.deletion_timestamp.is_none())
                 .cloned()
                 .partition(|pod| pods::is_finished(pod));
             for pod in finished {
-                replace_finished(seen.set, &pod, &place.node, plan, &mut delete, now);
+                replace_finished(seen.set, &pod, &state.node, plan, &mut delete, now);
             }
-            // While surging, the oldest of each revision stays: `rollout` ends the old one.
+            // During a surge, the oldest pod of each revision stays. `rollout` deletes the old one.
             let is_new = |pod: &Arc<Pod>| hash_of(pod) == Some(hash);
             let (new, old): (Vec<_>, Vec<_>) = running.into_iter().partition(|pod| surges && is_new(pod));
             delete.extend(old.into_iter().skip(1));
@@ -315,7 +315,7 @@ fn replace_finished(
 fn status(
     seen: &Observed,
     spec: &DaemonSetSpec,
-    places: &[Place],
+    node_states: &[NodeState],
     hash: &str,
     plan: &mut Plan,
     now: Timestamp,
@@ -326,11 +326,11 @@ fn status(
         ..seen.set.status.clone().unwrap_or_default()
     };
     let (mut desired, mut current, mut misplaced, mut ready, mut available, mut updated) = (0, 0, 0, 0, 0, 0);
-    for place in places {
-        let first = place.pods.first();
-        desired += i32::from(place.should_run);
-        misplaced += i32::from(!place.should_run && first.is_some());
-        let Some(first) = first.filter(|_| place.should_run) else {
+    for state in node_states {
+        let first = state.pods.first();
+        desired += i32::from(state.should_run);
+        misplaced += i32::from(!state.should_run && first.is_some());
+        let Some(first) = first.filter(|_| state.should_run) else {
             continue;
         };
         current += 1;

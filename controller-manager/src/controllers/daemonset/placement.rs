@@ -81,12 +81,12 @@ pub(super) fn pod_for(set: &DaemonSet, spec: &DaemonSetSpec, node: &str, hash: &
         labels.insert("pod-template-generation".to_owned(), generation.clone());
     }
     let mut pod_spec = spec_with_tolerations(spec);
-    tie_to(&mut pod_spec, node);
+    pin_to_node(&mut pod_spec, node);
     pod.spec = Some(pod_spec);
     pod
 }
 
-fn tie_to(spec: &mut PodSpec, node: &str) {
+fn pin_to_node(spec: &mut PodSpec, node: &str) {
     let only = NodeSelectorRequirement {
         key: "metadata.name".to_owned(),
         operator: "In".to_owned(),
@@ -113,7 +113,7 @@ pub(super) fn target(pod: &Pod) -> String {
     if !bound.is_empty() {
         return bound.to_owned();
     }
-    let tied = || {
+    let pinned = || {
         let affinity = pod.spec.as_ref()?.affinity.as_ref()?.node_affinity.as_ref()?;
         let required = affinity
             .required_during_scheduling_ignored_during_execution
@@ -127,5 +127,5 @@ pub(super) fn target(pod: &Pod) -> String {
             .first()
             .cloned()
     };
-    tied().unwrap_or_default()
+    pinned().unwrap_or_default()
 }

@@ -102,7 +102,7 @@ fn decide(
     reconcile(&seen, Timestamp::from_second(1000).unwrap())
 }
 
-fn told(plan: &Plan) -> Vec<String> {
+fn writes(plan: &Plan) -> Vec<String> {
     plan.actions
         .iter()
         .map(|action| match action.verb {
@@ -116,7 +116,7 @@ fn told(plan: &Plan) -> Vec<String> {
 }
 
 #[test]
-fn each_fitting_node_gets_one() {
+fn each_eligible_node_gets_one_pod() {
     let set = set(0);
     let revisions = [revision(&set)];
     let nodes = [
@@ -126,7 +126,7 @@ fn each_fitting_node_gets_one() {
         node("lost", &[("node.kubernetes.io/unreachable", NO_EXECUTE)]),
     ];
     let plan = decide(&set, &nodes, &[], &revisions);
-    assert_eq!(told(&plan), ["+n1", "+cordoned", "+lost"]);
+    assert_eq!(writes(&plan), ["+n1", "+cordoned", "+lost"]);
     assert_eq!(plan.status.unwrap().body["status"]["desiredNumberScheduled"], 3);
 }
 
@@ -147,12 +147,12 @@ fn deletes_misplaced_surplus_and_failed_pods() {
         pod("d", "n3", &hash, "Failed", false),
     ];
     let plan = decide(&set, &nodes, &pods, &[revision]);
-    assert_eq!(told(&plan), ["-b", "-c", "-d"]);
+    assert_eq!(writes(&plan), ["-b", "-c", "-d"]);
     assert_eq!(plan.report.notes[0].reason, "FailedDaemonPod");
 }
 
 #[test]
-fn a_rolling_update_takes_one_at_a_time() {
+fn rolling_update_replaces_one_pod_at_a_time() {
     let set = set(0);
     let revision = revision(&set);
     let hash = history::hash(&revision).to_owned();
@@ -163,13 +163,13 @@ fn a_rolling_update_takes_one_at_a_time() {
         pod("c", "n3", "old", "Running", true),
     ];
     assert_eq!(
-        told(&decide(&set, &nodes, &all_old, std::slice::from_ref(&revision))),
+        writes(&decide(&set, &nodes, &all_old, std::slice::from_ref(&revision))),
         ["-a"]
     );
     let mut one_starting = all_old.to_vec();
     one_starting[0] = pod("a2", "n1", &hash, "Running", false);
     assert!(
-        told(&decide(
+        writes(&decide(
             &set,
             &nodes,
             &one_starting,
@@ -179,14 +179,14 @@ fn a_rolling_update_takes_one_at_a_time() {
     );
     one_starting[1] = pod("b", "n2", "old", "Running", false);
     assert_eq!(
-        told(&decide(&set, &nodes, &one_starting, &[revision])),
+        writes(&decide(&set, &nodes, &one_starting, &[revision])),
         ["-b"],
         "a broken old one costs nothing"
     );
 }
 
 #[test]
-fn a_surge_starts_the_new_before_the_old_ends() {
+fn surge_creates_the_new_pod_before_deleting_the_old() {
     let set = set(1);
     let revision = revision(&set);
     let hash = history::hash(&revision).to_owned();
@@ -196,11 +196,11 @@ fn a_surge_starts_the_new_before_the_old_ends() {
         pod("b", "n2", "old", "Running", true),
     ];
     assert_eq!(
-        told(&decide(&set, &nodes, &pods, std::slice::from_ref(&revision))),
+        writes(&decide(&set, &nodes, &pods, std::slice::from_ref(&revision))),
         ["+n1"]
     );
     pods.push(pod("a2", "n1", &hash, "Running", false));
-    assert!(told(&decide(&set, &nodes, &pods, std::slice::from_ref(&revision))).is_empty());
+    assert!(writes(&decide(&set, &nodes, &pods, std::slice::from_ref(&revision))).is_empty());
     pods[2] = pod("a2", "n1", &hash, "Running", true);
-    assert_eq!(told(&decide(&set, &nodes, &pods, &[revision])), ["-a"]);
+    assert_eq!(writes(&decide(&set, &nodes, &pods, &[revision])), ["-a"]);
 }

@@ -10,8 +10,8 @@ use super::status::{self, condition};
 use super::{Observed, Sets, size, spec_of, strategy};
 use crate::owner;
 
-/// Brings revision, annotations and condition of an existing new ReplicaSet in order; `None` when they are.
-pub(super) fn revised(deployment: &Deployment, sets: &Sets, now: Timestamp) -> Option<Plan> {
+/// Updates the revision, annotations and condition for an existing new ReplicaSet; `None` if they are current.
+pub(super) fn plan_revision_update(deployment: &Deployment, sets: &Sets, now: Timestamp) -> Option<Plan> {
     let new = sets.new.as_ref()?;
     let annotations = find::new_annotations(deployment, Some(new), next_revision(sets));
     let min_ready = spec_of(deployment).min_ready_seconds;
@@ -25,8 +25,8 @@ pub(super) fn revised(deployment: &Deployment, sets: &Sets, now: Timestamp) -> O
     }
     let mut updated = deployment.clone();
     let mut changed = set_revision(&mut updated, annotations.get(REVISION));
-    let standing = status::find(deployment, status::PROGRESSING);
-    if standing.is_none() && status::deadline_s(deployment).is_some() {
+    let existing = status::find(deployment, status::PROGRESSING);
+    if existing.is_none() && status::deadline_s(deployment).is_some() {
         let message = format!("Found new replica set \"{}\"", super::name_of(new));
         let found = condition(status::PROGRESSING, "True", "FoundNewReplicaSet", message, now);
         status::set(updated.status.get_or_insert_default(), found);
@@ -67,12 +67,12 @@ pub(super) fn created(seen: &Observed, sets: &Sets, now: Timestamp) -> Plan {
         status::set(updated.status.get_or_insert_default(), fresh);
     }
     let mut plan = Plan::of(vec![create, Action::update_status(&updated)]);
-    plan.status = failed_before(seen, &name, now);
+    plan.status = creation_failure_status(seen, &name, now);
     plan
 }
 
-/// When creating failed the last time, the condition that says so.
-fn failed_before(seen: &Observed, name: &str, now: Timestamp) -> Option<Action> {
+/// The condition that reports a failure of the previous attempt.
+fn creation_failure_status(seen: &Observed, name: &str, now: Timestamp) -> Option<Action> {
     let failure = seen
         .last_failure
         .filter(|f| f.kind == "ReplicaSet" && f.code != 409)?;
@@ -131,7 +131,7 @@ fn new_set(deployment: &Deployment, hash: &str, revision: i64) -> ReplicaSet {
     }
 }
 
-/// Whether a set holds any pod or is told to.
+/// Whether a ReplicaSet has pods or a non-zero `spec.replicas`.
 pub(super) fn is_used(set: &ReplicaSet) -> bool {
     size(set) != 0 || set.status.as_ref().is_some_and(|status| status.replicas != 0)
 }

@@ -14,7 +14,7 @@ const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-history";
 pub(super) const DESIRED: &str = "deployment.kubernetes.io/desired-replicas";
 pub(super) const MAX: &str = "deployment.kubernetes.io/max-replicas";
 pub(super) const HASH_LABEL: &str = "pod-template-hash";
-/// Length of the revision history annotation, at most.
+/// The maximum length of the revision history annotation.
 const HISTORY_CHARS_MAX: usize = 2000;
 /// Annotations of a Deployment that its ReplicaSets do not get.
 const NOT_COPIED: [&str; 6] = [
@@ -29,7 +29,7 @@ const NOT_COPIED: [&str; 6] = [
 type Annotations = BTreeMap<String, String>;
 
 /// The oldest ReplicaSet with the deployment's template is the new one; all others are old.
-pub(super) fn told_apart(deployment: &Deployment, sets: &[Arc<ReplicaSet>]) -> Sets {
+pub(super) fn split_new_and_old(deployment: &Deployment, sets: &[Arc<ReplicaSet>]) -> Sets {
     let mut sorted = sets.to_vec();
     sorted.sort_by(|a, b| age_order(a).cmp(&age_order(b)));
     let template = &spec_of(deployment).template;
@@ -48,7 +48,7 @@ fn age_order(set: &ReplicaSet) -> (Option<jiff::Timestamp>, Option<&str>) {
     )
 }
 
-/// Equal but for the label that tells ReplicaSets apart.
+/// Compares templates, ignoring the `pod-template-hash` label.
 fn same_template(theirs: Option<&PodTemplateSpec>, ours: &PodTemplateSpec) -> bool {
     theirs.is_some_and(|theirs| {
         crate::template::same_spec(theirs.spec.as_ref(), ours.spec.as_ref())
@@ -138,7 +138,7 @@ fn push_history(history: &mut String, revision: &str) {
     }
 }
 
-/// What tells scaling of the Deployment from the steps of a rollout.
+/// The annotations that distinguish a scaling event from a rollout step.
 pub(super) fn size_annotations(deployment: &Deployment) -> [(String, String); 2] {
     let wanted = wanted(deployment);
     [

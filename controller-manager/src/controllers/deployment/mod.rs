@@ -55,7 +55,7 @@ pub fn start(context: &Context) {
     context.run(Arc::new(controller), queue, NAME, workers);
 }
 
-/// A Recreate rollout goes on when its last old pod is gone.
+/// Resumes a Recreate rollout when an old pod has finished or is deleted.
 fn on_last_pod_gone(
     deployments: &Informer<Deployment>,
     sets: &Informer<ReplicaSet>,
@@ -131,21 +131,21 @@ fn selects(deployment: &Deployment, set: &ReplicaSet) -> bool {
     selector.is_some_and(|s| !selector::is_empty(s) && selector::matches(s, set.metadata.labels.as_ref()))
 }
 
-/// What a reconcile looks at.
+/// The input of a reconcile.
 struct Observed<'a> {
     deployment: &'a Deployment,
     /// The ReplicaSets it owns.
     sets: &'a [Arc<ReplicaSet>],
     /// pod-template-hash of the current template and collision count.
     hash: String,
-    /// A ReplicaSet of the name the new one would get exists, whoever owns it.
+    /// Whether the new ReplicaSet's name is already in use.
     name_taken: bool,
     /// Whether a ReplicaSet still has pods that run or may run.
     old_pods: &'a dyn Fn(&ReplicaSet) -> bool,
     last_failure: Option<&'a Failure>,
 }
 
-/// The sets of a deployment, told apart.
+/// A Deployment's new and old ReplicaSets.
 struct Sets {
     new: Option<Arc<ReplicaSet>>,
     /// All others, oldest first.
@@ -166,9 +166,9 @@ fn reconcile(seen: &Observed, now: Timestamp) -> Plan {
     if selector::is_empty(&spec.selector) {
         return selects_all(deployment);
     }
-    let sets = find::told_apart(deployment, seen.sets);
+    let sets = find::split_new_and_old(deployment, seen.sets);
     if deployment.metadata.deletion_timestamp.is_some() {
-        return status::synced(deployment, &sets, now);
+        return status::plan_status(deployment, &sets, now);
     }
     if let Some(update) = status::paused_condition(deployment, now) {
         return Plan::of(vec![Action::update_status(&update)]);
@@ -184,16 +184,16 @@ fn reconcile(seen: &Observed, now: Timestamp) -> Plan {
     }
 }
 
-/// Scaling and pausing: no new ReplicaSet is made, all existing ones keep their proportion.
+/// Handles a scaled or paused Deployment: existing ReplicaSets are scaled proportionally, and none is created.
 fn sync(deployment: &Deployment, sets: &Sets, paused: bool, now: Timestamp) -> Plan {
-    if let Some(plan) = create::revised(deployment, sets, now) {
+    if let Some(plan) = create::plan_revision_update(deployment, sets, now) {
         return plan;
     }
     let actions = scale::proportionally(deployment, sets);
     if !actions.is_empty() {
         return Plan::of(actions);
     }
-    let mut plan = status::synced(deployment, sets, now);
+    let mut plan = status::plan_status(deployment, sets, now);
     if paused {
         plan.actions = strategy::cleanup(deployment, &sets.old);
     }

@@ -43,7 +43,7 @@ pub(super) fn scaled(deployment: &Deployment, set: &ReplicaSet, to: i32) -> Opti
     Some(action.on_success(Note::normal(deployment, "ScalingReplicaSet", message)))
 }
 
-/// Follows a change of the Deployment's own size (or its pause): upstream's `scale`.
+/// Scales the ReplicaSets of a scaled or paused Deployment.
 pub(super) fn proportionally(deployment: &Deployment, sets: &Sets) -> Vec<Action> {
     let wanted = wanted(deployment);
     if let Some(only) = active_or_latest(sets) {
@@ -68,7 +68,7 @@ pub(super) fn proportionally(deployment: &Deployment, sets: &Sets) -> Vec<Action
         .collect()
 }
 
-/// The one set to scale, when there is no choice to make.
+/// The only active ReplicaSet, or the latest if none is active. `None` if several are active.
 fn active_or_latest(sets: &Sets) -> Option<Arc<ReplicaSet>> {
     let all = sets.all();
     let mut active = all.iter().filter(|set| size(set) > 0);
@@ -84,7 +84,7 @@ fn is_saturated(deployment: &Deployment, new: &ReplicaSet) -> bool {
     find::replicas_annotation(new, DESIRED) == Some(wanted) && size(new) == wanted && available(new) == wanted
 }
 
-/// Shares what is to be added or removed among active sets by their size; what rounding leaves goes to the first.
+/// Distributes the change over the active ReplicaSets by size. The rounding remainder goes to the first.
 ///
 /// Example: 10 -> 15 with sets of 8 and 2 (no surge): +4 and +1.
 fn proportions(deployment: &Deployment, active: &mut [Arc<ReplicaSet>]) -> Vec<i32> {

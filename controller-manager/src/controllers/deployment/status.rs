@@ -52,13 +52,13 @@ pub(super) fn condition(
 
 /// Replaces a condition unless status and reason stay; a status that stays keeps its transition time.
 pub(super) fn set(status: &mut DeploymentStatus, mut new: DeploymentCondition) {
-    if let Some(standing) = find_in(Some(status), &new.type_) {
-        if standing.status == new.status && standing.reason == new.reason {
+    if let Some(existing) = find_in(Some(status), &new.type_) {
+        if existing.status == new.status && existing.reason == new.reason {
             return;
         }
-        if standing.status == new.status {
+        if existing.status == new.status {
             new.last_transition_time
-                .clone_from(&standing.last_transition_time);
+                .clone_from(&existing.last_transition_time);
         }
     }
     remove(status, &new.type_);
@@ -74,7 +74,7 @@ fn remove(status: &mut DeploymentStatus, type_: &str) {
     }
 }
 
-/// The deployment with the condition that says it was paused or resumed, when that is news.
+/// The Deployment with a new Paused or Resumed condition, if it needs one.
 pub(super) fn paused_condition(deployment: &Deployment, now: Timestamp) -> Option<Deployment> {
     deadline_s(deployment)?;
     let reason = find(deployment, PROGRESSING).and_then(|c| c.reason.as_deref());
@@ -93,10 +93,10 @@ pub(super) fn paused_condition(deployment: &Deployment, now: Timestamp) -> Optio
     Some(updated)
 }
 
-/// The figures and the Available condition.
-fn calculated(deployment: &Deployment, sets: &Sets, now: Timestamp) -> DeploymentStatus {
+/// The replica counts and the Available condition.
+fn calculate_status(deployment: &Deployment, sets: &Sets, now: Timestamp) -> DeploymentStatus {
     let all = sets.all();
-    let sum = |figure: &dyn Fn(&ReplicaSet) -> i32| all.iter().map(|set| figure(set)).sum::<i32>();
+    let sum = |count: &dyn Fn(&ReplicaSet) -> i32| all.iter().map(|set| count(set)).sum::<i32>();
     let some = |number: i32| (number != 0).then_some(number);
     let total_available = sum(&available);
     let replicas = sum(&replicas);
@@ -140,25 +140,25 @@ fn replicas(set: &ReplicaSet) -> i32 {
     set.status.as_ref().map_or(0, |status| status.replicas)
 }
 
-/// Figures only: while paused, scaled or being deleted.
-pub(super) fn synced(deployment: &Deployment, sets: &Sets, now: Timestamp) -> Plan {
-    let status = calculated(deployment, sets, now);
+/// Updates the status without tracking progress, for a Deployment that is paused, scaled or being deleted.
+pub(super) fn plan_status(deployment: &Deployment, sets: &Sets, now: Timestamp) -> Plan {
+    let status = calculate_status(deployment, sets, now);
     Plan {
-        status: written(deployment, status),
+        status: status_update(deployment, status),
         ..Plan::default()
     }
 }
 
-/// Figures and the rollout's progress; looks again when the deadline may have passed.
-pub(super) fn rolled(deployment: &Deployment, sets: &Sets, now: Timestamp) -> Plan {
-    let mut status = calculated(deployment, sets, now);
-    let standing = find(deployment, PROGRESSING).cloned();
-    let reason = standing.as_ref().and_then(|c| c.reason.as_deref());
+/// Updates the status and the rollout's progress, and requeues for the deadline.
+pub(super) fn plan_rollout_status(deployment: &Deployment, sets: &Sets, now: Timestamp) -> Plan {
+    let mut status = calculate_status(deployment, sets, now);
+    let existing = find(deployment, PROGRESSING).cloned();
+    let reason = existing.as_ref().and_then(|c| c.reason.as_deref());
     let settled = status.replicas == status.updated_replicas && reason == Some(NEW_SET_AVAILABLE);
     match deadline_s(deployment) {
         None => remove(&mut status, PROGRESSING),
         Some(deadline_s) if !settled => {
-            progress(deployment, sets, &mut status, standing.as_ref(), deadline_s, now);
+            progress(deployment, sets, &mut status, existing.as_ref(), deadline_s, now);
         }
         Some(_) => {}
     }
@@ -168,13 +168,13 @@ pub(super) fn rolled(deployment: &Deployment, sets: &Sets, now: Timestamp) -> Pl
     }
     let retry_after = overdue_in(deployment, &status, now);
     Plan {
-        status: written(deployment, status),
+        status: status_update(deployment, status),
         retry_after,
         ..Plan::default()
     }
 }
 
-fn written(deployment: &Deployment, status: DeploymentStatus) -> Option<Action> {
+fn status_update(deployment: &Deployment, status: DeploymentStatus) -> Option<Action> {
     if deployment.status.as_ref() == Some(&status) {
         return None;
     }
@@ -187,7 +187,7 @@ fn progress(
     deployment: &Deployment,
     sets: &Sets,
     status: &mut DeploymentStatus,
-    standing: Option<&DeploymentCondition>,
+    existing: Option<&DeploymentCondition>,
     deadline_s: i32,
     now: Timestamp,
 ) {
@@ -207,9 +207,9 @@ fn progress(
     } else if is_progressing(deployment, status) {
         let message = format!("{subject} is progressing.");
         let mut new = condition(PROGRESSING, "True", "ReplicaSetUpdated", message, now);
-        if let Some(standing) = standing.filter(|c| c.status == "True") {
+        if let Some(existing) = existing.filter(|c| c.status == "True") {
             new.last_transition_time
-                .clone_from(&standing.last_transition_time);
+                .clone_from(&existing.last_transition_time);
         }
         // Progress restarts the deadline: the update time must move even when nothing else does.
         remove(status, PROGRESSING);
@@ -220,7 +220,7 @@ fn progress(
     }
 }
 
-/// Whether everything wanted is updated and available, and nothing else is left.
+/// Whether all replicas are updated and available, and no old ones remain.
 pub(super) fn is_complete(deployment: &Deployment, status: Option<&DeploymentStatus>) -> bool {
     let wanted = wanted(deployment);
     status.is_some_and(|status| {
@@ -241,13 +241,13 @@ fn is_progressing(deployment: &Deployment, new: &DeploymentStatus) -> bool {
 }
 
 fn is_timed_out(status: &DeploymentStatus, deadline_s: i32, now: Timestamp) -> bool {
-    let Some(standing) = find_in(Some(status), PROGRESSING) else {
+    let Some(existing) = find_in(Some(status), PROGRESSING) else {
         return false;
     };
-    match standing.reason.as_deref() {
+    match existing.reason.as_deref() {
         Some(NEW_SET_AVAILABLE) => false,
         Some(TIMED_OUT) => true,
-        _ => standing
+        _ => existing
             .last_update_time
             .as_ref()
             .is_some_and(|t| t.0.as_second() + i64::from(deadline_s) < now.as_second()),
@@ -257,12 +257,12 @@ fn is_timed_out(status: &DeploymentStatus, deadline_s: i32, now: Timestamp) -> b
 /// When an unfinished rollout will have missed its deadline.
 fn overdue_in(deployment: &Deployment, status: &DeploymentStatus, now: Timestamp) -> Option<Duration> {
     let deadline_s = i64::from(deadline_s(deployment)?);
-    let standing = find_in(Some(status), PROGRESSING)?;
-    let over = is_complete(deployment, Some(status)) || standing.reason.as_deref() == Some(TIMED_OUT);
-    if over || standing.reason.as_deref() == Some(NEW_SET_AVAILABLE) {
+    let existing = find_in(Some(status), PROGRESSING)?;
+    let over = is_complete(deployment, Some(status)) || existing.reason.as_deref() == Some(TIMED_OUT);
+    if over || existing.reason.as_deref() == Some(NEW_SET_AVAILABLE) {
         return None;
     }
-    let since = standing.last_update_time.as_ref()?.0.as_second();
+    let since = existing.last_update_time.as_ref()?.0.as_second();
     let left = since + deadline_s - now.as_second() + 1;
     Some(Duration::from_secs(left.max(1).unsigned_abs()))
 }

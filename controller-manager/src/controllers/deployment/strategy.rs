@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use keelson_controller::{Action, Plan};
 
-use super::create::{created, is_used, revised};
+use super::create::{created, is_used, plan_revision_update};
 use super::scale::scaled;
 use super::{Observed, Sets, available, find, name_of, size, spec_of, status, total_size, wanted};
 use crate::scaled::absolute;
@@ -18,7 +18,7 @@ pub(super) fn is_recreate(deployment: &Deployment) -> bool {
 }
 
 /// maxSurge and maxUnavailable as numbers; never both zero, or nothing could move.
-fn fenceposts(deployment: &Deployment) -> (i32, i32) {
+fn surge_and_unavailable(deployment: &Deployment) -> (i32, i32) {
     let strategy = spec_of(deployment).strategy.as_ref();
     let rolling = strategy.and_then(|strategy| strategy.rolling_update.as_ref());
     let total = wanted(deployment);
@@ -30,22 +30,22 @@ fn fenceposts(deployment: &Deployment) -> (i32, i32) {
     }
 }
 
-/// Pods above the wanted number, at most.
+/// `maxSurge` as a number.
 pub(super) fn max_surge(deployment: &Deployment) -> i32 {
     if is_recreate(deployment) {
         0
     } else {
-        fenceposts(deployment).0
+        surge_and_unavailable(deployment).0
     }
 }
 
-/// Pods that may be missing, at most.
+/// `maxUnavailable` as a number.
 pub(super) fn max_unavailable(deployment: &Deployment) -> i32 {
     let wanted = wanted(deployment);
     if is_recreate(deployment) || wanted == 0 {
         return 0;
     }
-    fenceposts(deployment).1.min(wanted)
+    surge_and_unavailable(deployment).1.min(wanted)
 }
 
 /// The size the new set, now at `new`, may have beside `others`.
@@ -68,10 +68,10 @@ pub(super) fn rolling_update(seen: &Observed, sets: &Sets, now: Timestamp) -> Pl
     let Some(new) = &sets.new else {
         return created(seen, sets, now);
     };
-    if let Some(plan) = revised(deployment, sets, now) {
+    if let Some(plan) = plan_revision_update(deployment, sets, now) {
         return plan;
     }
-    let mut plan = status::rolled(deployment, sets, now);
+    let mut plan = status::plan_rollout_status(deployment, sets, now);
     let target = match size(new) {
         current if current > wanted(deployment) => wanted(deployment),
         current => new_size(deployment, &sets.old, current),
@@ -89,7 +89,7 @@ pub(super) fn rolling_update(seen: &Observed, sets: &Sets, now: Timestamp) -> Pl
     plan
 }
 
-/// Takes from old sets first what is unhealthy, then what availability allows, oldest first.
+/// Scales down old ReplicaSets, oldest first: unhealthy replicas, then as many as availability allows.
 fn shrink_old(deployment: &Deployment, new: &ReplicaSet, old: &[Arc<ReplicaSet>]) -> Vec<Action> {
     let old_total = total_size(old);
     if old_total == 0 {
@@ -126,13 +126,13 @@ fn shrink_old(deployment: &Deployment, new: &ReplicaSet, old: &[Arc<ReplicaSet>]
         .collect()
 }
 
-/// One step of a recreate: end all old pods, wait for them, then make the new set.
+/// One step of a Recreate rollout: delete all old pods, wait for them, then create the new ReplicaSet.
 pub(super) fn recreate(seen: &Observed, sets: &Sets, now: Timestamp) -> Plan {
     let deployment = seen.deployment;
-    if let Some(plan) = revised(deployment, sets, now) {
+    if let Some(plan) = plan_revision_update(deployment, sets, now) {
         return plan;
     }
-    let mut plan = status::rolled(deployment, sets, now);
+    let mut plan = status::plan_rollout_status(deployment, sets, now);
     let ended: Vec<Action> = sets
         .old
         .iter()
@@ -169,17 +169,17 @@ pub(super) fn cleanup(deployment: &Deployment, old: &[Arc<ReplicaSet>]) -> Vec<A
         return Vec::new();
     };
     let limit = usize::try_from(limit).unwrap_or(0);
-    let mut standing: Vec<_> = old
+    let mut existing: Vec<_> = old
         .iter()
         .filter(|set| set.metadata.deletion_timestamp.is_none())
         .collect();
-    let surplus = standing.len().saturating_sub(limit);
-    standing.sort_by_key(|set| find::revision(set));
+    let surplus = existing.len().saturating_sub(limit);
+    existing.sort_by_key(|set| find::revision(set));
     let settled = |set: &&&Arc<ReplicaSet>| {
         let observed = set.status.as_ref().and_then(|s| s.observed_generation);
         !is_used(set) && set.metadata.generation <= observed
     };
-    standing
+    existing
         .iter()
         .take(surplus)
         .filter(settled)

@@ -110,7 +110,7 @@ fn decide(deployment: &Deployment, sets: &[Arc<ReplicaSet>], old_pods: bool) -> 
 }
 
 /// "verb name size" of each action on a ReplicaSet.
-fn told(plan: &Plan) -> Vec<String> {
+fn writes(plan: &Plan) -> Vec<String> {
     let on_sets = plan.actions.iter().filter(|a| a.target.kind == "ReplicaSet");
     on_sets
         .map(|a| format!("{:?} {} {}", a.verb, a.target.name, a.body["spec"]["replicas"]))
@@ -133,7 +133,7 @@ fn recorded(mut deployment: Deployment) -> Deployment {
 #[test]
 fn first_replica_set_starts_at_full_size() {
     let plan = decide(&deployment(3, "new", "RollingUpdate"), &[], false);
-    assert_eq!(told(&plan), ["Create web-hash 3"]);
+    assert_eq!(writes(&plan), ["Create web-hash 3"]);
     let create = &plan.actions[0];
     assert_eq!(create.body["metadata"]["annotations"][find::REVISION], "1");
     assert_eq!(
@@ -173,7 +173,7 @@ fn rolling_update_respects_surge_and_unavailability() {
             set("new", "new", new, new_available, 10, 13),
         ];
         assert_eq!(
-            told(&decide(&wanted, &sets, false)),
+            writes(&decide(&wanted, &sets, false)),
             expected,
             "old {old} new {new}/{new_available}"
         );
@@ -184,17 +184,17 @@ fn rolling_update_respects_surge_and_unavailability() {
 fn unhealthy_old_pods_go_first() {
     let wanted = recorded(deployment(10, "new", "RollingUpdate"));
     let sets = [set("old", "old", 8, 3, 10, 13), set("new", "new", 5, 5, 10, 13)];
-    assert_eq!(told(&decide(&wanted, &sets, false)), ["Update old 3"]);
+    assert_eq!(writes(&decide(&wanted, &sets, false)), ["Update old 3"]);
 }
 
 #[test]
-fn a_recreate_waits_for_the_last_pod() {
+fn recreate_waits_for_the_last_old_pod() {
     let wanted = recorded(deployment(2, "new", "Recreate"));
     let running = [set("old", "old", 2, 2, 2, 2)];
-    assert_eq!(told(&decide(&wanted, &running, true)), ["Update old 0"]);
+    assert_eq!(writes(&decide(&wanted, &running, true)), ["Update old 0"]);
     let ended = [set("old", "old", 0, 0, 2, 2)];
-    assert!(told(&decide(&wanted, &ended, true)).is_empty());
-    assert_eq!(told(&decide(&wanted, &ended, false)), ["Create web-hash 2"]);
+    assert!(writes(&decide(&wanted, &ended, true)).is_empty());
+    assert_eq!(writes(&decide(&wanted, &ended, false)), ["Create web-hash 2"]);
 }
 
 #[test]
@@ -203,13 +203,13 @@ fn scaling_keeps_proportions() {
     // 10 -> 20 in the middle of a rollout, surge 25 % of 20 = 5: 25 allowed, 13 there.
     let sets = [set("old", "old", 8, 8, 10, 13), set("new", "new", 5, 5, 10, 13)];
     assert_eq!(
-        told(&decide(&wanted, &sets, false)),
+        writes(&decide(&wanted, &sets, false)),
         ["Update old 15", "Update new 10"]
     );
 }
 
 #[test]
-fn a_paused_deployment_makes_no_set() {
+fn paused_deployment_creates_no_replica_set() {
     let mut wanted = recorded(deployment(3, "new", "RollingUpdate"));
     wanted.spec.as_mut().unwrap().paused = Some(true);
     let plan = decide(&wanted, &[set("old", "old", 3, 3, 3, 4)], false);
@@ -218,11 +218,11 @@ fn a_paused_deployment_makes_no_set() {
         "DeploymentPaused"
     );
     let wanted = status::paused_condition(&wanted, Timestamp::UNIX_EPOCH).unwrap();
-    assert!(told(&decide(&wanted, &[set("old", "old", 3, 3, 3, 4)], false)).is_empty());
+    assert!(writes(&decide(&wanted, &[set("old", "old", 3, 3, 3, 4)], false)).is_empty());
 }
 
 #[test]
-fn a_name_that_is_taken_counts_as_a_collision() {
+fn name_in_use_counts_as_a_collision() {
     let plan = decide(
         &deployment(1, "new", "RollingUpdate"),
         &[set("web-hash", "other", 1, 1, 1, 2)],
@@ -232,7 +232,7 @@ fn a_name_that_is_taken_counts_as_a_collision() {
 }
 
 #[test]
-fn history_is_cut() {
+fn history_is_truncated() {
     let mut wanted = recorded(deployment(1, "new", "RollingUpdate"));
     wanted.spec.as_mut().unwrap().revision_history_limit = Some(1);
     let sets = [
@@ -240,7 +240,7 @@ fn history_is_cut() {
         set("b", "b", 0, 0, 1, 2),
         set("new", "new", 1, 1, 1, 2),
     ];
-    let sets_told = find::told_apart(&wanted, &sets);
+    let sets_told = find::split_new_and_old(&wanted, &sets);
     wanted.status = Some(serde_json::from_value(status_of(&wanted, &sets_told)).unwrap());
     let plan = decide(&wanted, &sets, false);
     let deleted: Vec<_> = plan
@@ -252,14 +252,14 @@ fn history_is_cut() {
 }
 
 fn status_of(deployment: &Deployment, sets: &Sets) -> Value {
-    let plan = status::rolled(deployment, sets, Timestamp::from_second(1000).unwrap());
+    let plan = status::plan_rollout_status(deployment, sets, Timestamp::from_second(1000).unwrap());
     plan.status.unwrap().body["status"].clone()
 }
 
 #[test]
 fn progress_ends_in_available_or_a_missed_deadline() {
     let wanted = recorded(deployment(1, "new", "RollingUpdate"));
-    let done = find::told_apart(&wanted, &[set("new", "new", 1, 1, 1, 2)]);
+    let done = find::split_new_and_old(&wanted, &[set("new", "new", 1, 1, 1, 2)]);
     let status = status_of(&wanted, &done);
     let reason = |status: &Value, type_: &str| {
         let conditions = status["conditions"].as_array().unwrap().clone();
@@ -267,13 +267,13 @@ fn progress_ends_in_available_or_a_missed_deadline() {
     };
     assert_eq!(reason(&status, "Progressing"), "NewReplicaSetAvailable");
     assert_eq!(reason(&status, "Available"), "MinimumReplicasAvailable");
-    let stuck = find::told_apart(&wanted, &[set("new", "new", 1, 0, 1, 2)]);
-    let waiting = status::rolled(&wanted, &stuck, Timestamp::from_second(1000).unwrap());
+    let stuck = find::split_new_and_old(&wanted, &[set("new", "new", 1, 0, 1, 2)]);
+    let waiting = status::plan_rollout_status(&wanted, &stuck, Timestamp::from_second(1000).unwrap());
     let mut later = wanted.clone();
     later.status = Some(serde_json::from_value(waiting.status.unwrap().body["status"].clone()).unwrap());
-    let waiting = status::rolled(&later, &stuck, Timestamp::from_second(1100).unwrap());
+    let waiting = status::plan_rollout_status(&later, &stuck, Timestamp::from_second(1100).unwrap());
     assert!(waiting.status.is_none() && waiting.retry_after.is_some());
-    let late = status::rolled(&later, &stuck, Timestamp::from_second(1700).unwrap());
+    let late = status::plan_rollout_status(&later, &stuck, Timestamp::from_second(1700).unwrap());
     let status = late.status.unwrap().body["status"].clone();
     assert_eq!(reason(&status, "Progressing"), "ProgressDeadlineExceeded");
 }

@@ -30,7 +30,7 @@ const NAME: &str = "disruption-controller";
 const SOURCE: &str = "controllermanager";
 /// Scale subresources cannot be watched, so they are read again at this interval.
 const SCALE_RESYNC: Duration = Duration::from_secs(30);
-/// How long an allowed eviction is waited for.
+/// How long an admitted eviction counts before its pod must be terminating.
 const EVICTION_WAIT_S: i64 = 120;
 
 /// Starts the controller.
@@ -61,7 +61,7 @@ pub fn start(context: &Context) {
         stateful: context.informer::<StatefulSet>(),
         replication: context.informer::<ReplicationController>(),
     };
-    follow_sizes(&controller, &queue);
+    on_workload_scaled(&controller, &queue);
     stale_condition::start(context);
     let (controller, executor) = (Arc::new(controller), context.executor(SOURCE));
     context.drive(
@@ -80,8 +80,8 @@ pub fn start(context: &Context) {
     );
 }
 
-/// A controller that was scaled changes what its pods' budgets expect.
-fn follow_sizes(controller: &Budgets, queue: &Queue<Key>) {
+/// Queues a namespace's budgets when one of its workloads is scaled.
+fn on_workload_scaled(controller: &Budgets, queue: &Queue<Key>) {
     let all = controller.budgets.clone();
     let queue = queue.clone();
     let in_namespace = move |namespace: Option<&String>| {
@@ -122,7 +122,7 @@ struct Budgets {
 }
 
 impl Budgets {
-    /// uid and size of the controller that decides on a pod's number.
+    /// The UID and replica count of the workload that controls a pod.
     fn size_of(&self, meta: &ObjectMeta) -> Option<(String, i32)> {
         let owner = owner::controller_of(meta)
             .filter(|owner| matches!(owner.api_version.as_str(), "v1" | "apps/v1"))?;
@@ -243,7 +243,7 @@ fn reconcile(budget: &PodDisruptionBudget, selected: &[Arc<Pod>], size_of: SizeO
     plan
 }
 
-/// How many pods there should be, and how many must stay healthy.
+/// The expected number of pods, and how many must stay healthy.
 fn expected(
     spec: &PodDisruptionBudgetSpec,
     selected: &[Arc<Pod>],
@@ -271,7 +271,7 @@ fn expected(
     Ok((total, absolute(spec.min_available.as_ref(), total, true)))
 }
 
-/// Evictions that were allowed and whose pods have not been seen leaving; seconds until the next is given up.
+/// Admitted evictions whose pods are not terminating yet, and the seconds until the next one expires.
 fn still_disrupted(
     budget: &PodDisruptionBudget,
     selected: &[Arc<Pod>],
@@ -283,7 +283,7 @@ fn still_disrupted(
         .and_then(|s| s.disrupted_pods.clone())
         .unwrap_or_default();
     let mut due: Option<i64> = None;
-    let standing = before
+    let existing = before
         .into_iter()
         .filter(|(name, since)| {
             let here = selected.iter().any(|pod| {
@@ -296,7 +296,7 @@ fn still_disrupted(
             here && left > 0
         })
         .collect();
-    (standing, due)
+    (existing, due)
 }
 
 fn counted(
@@ -333,7 +333,7 @@ fn counted(
     }
 }
 
-/// When nothing is known, nothing is allowed.
+/// After a failed sync, no disruption is allowed.
 fn failed(budget: &PodDisruptionBudget, message: String, now: Timestamp) -> PodDisruptionBudgetStatus {
     PodDisruptionBudgetStatus {
         disruptions_allowed: Some(0),
@@ -351,7 +351,7 @@ fn condition(
     now: Timestamp,
 ) -> Condition {
     let conditions = budget.status.iter().flat_map(|s| s.conditions.iter().flatten());
-    let standing = conditions
+    let existing = conditions
         .into_iter()
         .find(|c| c.type_ == "DisruptionAllowed" && c.status == status);
     Condition {
@@ -360,7 +360,7 @@ fn condition(
         reason: reason.to_owned(),
         message,
         observed_generation: budget.metadata.generation,
-        last_transition_time: standing.map_or(Time(now), |c| c.last_transition_time.clone()),
+        last_transition_time: existing.map_or(Time(now), |c| c.last_transition_time.clone()),
     }
 }
 
@@ -442,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn an_allowed_eviction_counts_until_seen_or_given_up() {
+    fn admitted_eviction_counts_until_deletion_or_timeout() {
         let mut budget = budget(Some(IntOrString::Int(1)), None);
         let since = |s| Time(Timestamp::from_second(s).unwrap());
         budget.status = Some(PodDisruptionBudgetStatus {

@@ -25,7 +25,7 @@ use crate::limits::ENDPOINTS_PER_SLICE_MAX;
 use crate::{owner, pods, triggers};
 
 const NAME: &str = "endpointslice-controller";
-/// Label that names the controller that keeps a slice.
+/// The label that names the controller that manages a slice.
 pub const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 const MANAGER: &str = "endpointslice-controller.k8s.io";
 /// Label that names a slice's service.
@@ -81,12 +81,12 @@ pub fn start(context: &Context) {
     context.run(Arc::new(controller), queue, NAME, workers);
 }
 
-/// Pods that come, go, or change in what an endpoint shows queue the services that select them, before or after.
+/// Queues the Services that select a pod before or after a change that affects its endpoint.
 pub fn on_pods(services: &Informer<Service>, pods: &Informer<Pod>, queue: &Queue<Key>) {
     let (services, queue) = (services.clone(), queue.clone());
     pods.on(move |event| {
         let (before, after) = match event {
-            Event::Modified { old, new } if shows_same(old, new) => return,
+            Event::Modified { old, new } if has_same_endpoint(old, new) => return,
             Event::Modified { old, new } => (Some(old), new),
             Event::Added(new) | Event::Deleted(new) => (None, new),
         };
@@ -100,7 +100,7 @@ pub fn on_pods(services: &Informer<Service>, pods: &Informer<Pod>, queue: &Queue
     });
 }
 
-fn shows_same(old: &Pod, new: &Pod) -> bool {
+fn has_same_endpoint(old: &Pod, new: &Pod) -> bool {
     let addresses = |pod: &Pod| pod.status.as_ref().and_then(|s| s.pod_ips.clone());
     old.metadata.labels == new.metadata.labels
         && old.metadata.deletion_timestamp.is_some() == new.metadata.deletion_timestamp.is_some()
@@ -149,7 +149,7 @@ impl Controller for Slices {
 
     fn plan(&self, key: &Key, _: Timestamp, _: Option<&Failure>) -> Plan {
         let Some(service) = self.services.get_key(key) else {
-            // The slices are the service's dependents: the garbage collector's work.
+            // The garbage collector deletes the slices.
             return Plan::nothing();
         };
         let pods = self.pods.list_namespace(&key.namespace);
@@ -168,12 +168,12 @@ impl Controller for Slices {
     }
 }
 
-/// What a reconcile looks at.
+/// The input of a reconcile.
 struct Observed<'a> {
     service: &'a Service,
     /// The pods it selects.
     pods: Vec<Arc<Pod>>,
-    /// The slices this controller made for it.
+    /// The slices that this controller manages for it.
     slices: Vec<Arc<EndpointSlice>>,
     /// Set if the Service uses topology-aware routing.
     capacity: Option<topology::Capacity>,
@@ -378,7 +378,7 @@ fn ports_key(ports: &[EndpointPort]) -> String {
     parts.join(",")
 }
 
-/// What makes an endpoint the same one: its pod and address.
+/// An endpoint is identified by its pod and address.
 fn identity(endpoint: &Endpoint) -> String {
     let uid = endpoint.target_ref.as_ref().and_then(|r| r.uid.as_deref());
     format!("{}/{}", uid.unwrap_or_default(), endpoint.addresses.join(","))
@@ -425,7 +425,7 @@ fn ports_of(service: &Service, pod: &Pod) -> Vec<EndpointPort> {
         .collect()
 }
 
-/// The number a service port's target means in a pod; `None` when the pod has no port of that name.
+/// Resolves a Service port's target in a pod; `None` if the pod has no port of that name.
 pub fn target_port(port: &ServicePort, pod: &Pod) -> Option<i32> {
     let name = match &port.target_port {
         None => return Some(port.port),
@@ -508,7 +508,7 @@ fn hints(
     })
 }
 
-/// The host name a pod has in a service that is its subdomain.
+/// The pod's hostname, if its subdomain is the Service.
 pub fn hostname(service: &Service, pod: &Pod) -> Option<String> {
     let spec = pod.spec.as_ref()?;
     let same =

@@ -84,7 +84,7 @@ fn slices_hold_a_hundred() {
 }
 
 #[test]
-fn settled_slices_are_left_alone_and_changes_stay_local() {
+fn updates_only_the_slices_that_change() {
     let pods: Vec<_> = (0..150).map(|n| pod(n, true)).collect();
     let slices = made(&decide(&service(), pods.clone(), vec![]));
     assert!(
@@ -104,7 +104,7 @@ fn settled_slices_are_left_alone_and_changes_stay_local() {
 }
 
 #[test]
-fn readiness_shows() {
+fn endpoint_conditions_follow_the_pod() {
     let mut leaving = pod(1, true).as_ref().clone();
     leaving.metadata.deletion_timestamp = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(
         Timestamp::UNIX_EPOCH,

@@ -1,7 +1,7 @@
 //! The ownership graph of all objects.
 //!
 //! A node exists for every object seen, and, marked virtual, for every owner named by an object but not seen yet.
-//! Changes return what has to be looked at: objects to try to delete, objects whose dependents to orphan.
+//! A change returns the resulting work: objects to try to delete, and objects whose dependents to orphan.
 //!
 //! Example: a ReplicaSet r owns pods p and q. `remove(r)` returns p and q to be tried.
 
@@ -29,7 +29,7 @@ pub struct Owner {
     pub blocks: bool,
 }
 
-/// Where an object is.
+/// An object's kind, namespace and name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
     pub api_version: Arc<str>,
@@ -44,7 +44,7 @@ impl Place {
         self.api_version.split_once('/').map_or("", |(group, _)| group)
     }
 
-    /// Whether `reference`, which has the namespace of its dependent, points to this place.
+    /// Whether `reference`, which has the namespace of its dependent, points to this location.
     pub fn is_named_by(&self, reference: &Place) -> bool {
         (self.group(), &self.kind, &self.name) == (reference.group(), &reference.kind, &reference.name)
             && (self.namespace.is_empty() || self.namespace == reference.namespace)
@@ -63,7 +63,7 @@ impl Owner {
     }
 }
 
-/// What the collector needs of an object's metadata.
+/// The metadata that the collector needs.
 #[derive(Clone, Debug)]
 pub struct Seen {
     pub uid: Uid,
@@ -88,7 +88,7 @@ pub struct Node {
     orphaning: bool,
 }
 
-/// Work found by a change.
+/// The work that a change causes.
 #[derive(Debug, Default, PartialEq)]
 pub struct Work {
     pub delete: Vec<Uid>,
@@ -99,7 +99,7 @@ pub struct Work {
 #[derive(Default)]
 pub struct Graph {
     nodes: HashMap<Uid, Node>,
-    /// Where each deleted or missing owner is known not to be.
+    /// For each deleted or missing owner, the location at which it is known to be absent.
     absent: HashMap<Uid, Place>,
     absent_order: VecDeque<Uid>,
 }
@@ -109,7 +109,7 @@ impl Graph {
         self.nodes.get(uid)
     }
 
-    /// Objects known, virtual ones included.
+    /// The number of nodes, including virtual ones.
     pub fn size(&self) -> usize {
         self.nodes.len()
     }
@@ -126,14 +126,15 @@ impl Graph {
             .collect()
     }
 
-    /// Whether this reference is known to dangle. The uid alone does not tell: another reference may have misplaced it.
+    /// Whether this reference is known to dangle. The UID is not enough, because another reference may have a wrong
+    /// name.
     pub fn is_absent(&self, uid: &str, reference: &Place) -> bool {
         self.absent
             .get(uid)
             .is_some_and(|place| place.is_named_by(reference))
     }
 
-    /// Records that no object with this uid is at `place`, evicting the oldest record if necessary.
+    /// Records that no object with this UID is at `place`, evicting the oldest record if necessary.
     pub fn note_absent(&mut self, uid: &Uid, place: Place) {
         if self.absent.insert(uid.clone(), place).is_none() {
             self.absent_order.push_back(uid.clone());
@@ -145,7 +146,7 @@ impl Graph {
         }
     }
 
-    /// Takes in an object as it is now.
+    /// Adds or updates an object.
     pub fn apply(&mut self, seen: Seen) -> Work {
         let mut work = Work::default();
         work.delete.extend(self.misdirected_dependents(&seen));
@@ -194,7 +195,7 @@ impl Graph {
         work
     }
 
-    /// Takes out an object that is gone.
+    /// Removes a deleted object.
     pub fn remove(&mut self, uid: &str) -> Work {
         let mut work = Work::default();
         let Some((uid, node)) = self.nodes.remove_entry(uid) else {
@@ -222,7 +223,7 @@ impl Graph {
         node.dependents.iter().filter(blocks).cloned().collect()
     }
 
-    /// Whether one of its dependents itself waits for dependents: a circle must not wait for itself.
+    /// Whether one of its dependents is waiting for its own dependents, which may be a cycle.
     pub fn has_waiting_dependent(&self, uid: &str) -> bool {
         self.nodes.get(uid).is_some_and(|node| {
             let waits = |d: &Uid| self.nodes.get(d).is_some_and(|n| n.foreground);
@@ -333,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn unseen_owners_are_asked_for_until_seen() {
+    fn unseen_owners_are_looked_up_until_observed() {
         let mut graph = Graph::default();
         assert_eq!(names(&graph.apply(seen("p", &["r"])).delete), ["r"]);
         assert!(graph.get("r").unwrap().virtual_);
@@ -345,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn a_virtual_owner_leaves_with_its_last_dependent() {
+    fn virtual_owner_is_removed_with_its_last_dependent() {
         let mut graph = Graph::default();
         graph.apply(seen("p", &["r"]));
         graph.remove("p");
@@ -385,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_of_the_absent_is_bounded() {
+    fn absent_owner_cache_is_bounded() {
         let mut graph = Graph::default();
         let place = seen("r", &[]).place;
         for n in 0..GC_ABSENT_OWNERS_MAX + 5 {

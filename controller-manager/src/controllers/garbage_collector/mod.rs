@@ -20,7 +20,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use self::graph::{FOREGROUND, Graph, ORPHAN, Place, Uid, Work};
-use self::verdict::{Fate, Standing};
+use self::verdict::{Fate, OwnerState};
 use crate::context::Context;
 use crate::discovery::Resource;
 
@@ -49,7 +49,7 @@ pub fn start(context: &Context) {
     context.drive(NAME, collector.deletions.clone(), workers, move |uid: Uid| {
         let (worker, mut filled) = (worker.clone(), filled.clone());
         async move {
-            // Before the first lists, every owner would look absent and be asked for.
+            // Before the initial lists, every owner would seem absent and be looked up.
             let _ = filled.wait_for(|filled| *filled).await;
             worker.try_delete(&uid).await
         }
@@ -62,7 +62,7 @@ pub fn start(context: &Context) {
         move |uid: Uid| {
             let (worker, mut filled) = (worker.clone(), synced.clone());
             async move {
-                // Dependents that are not known yet would not be let go, and be deleted with their owner.
+                // A dependent that is not listed yet would not be orphaned, and would be deleted with its owner.
                 let _ = filled.wait_for(|filled| *filled).await;
                 worker.orphan(&uid).await
             }
@@ -73,15 +73,15 @@ pub fn start(context: &Context) {
 struct Collector {
     client: Client,
     recorder: Recorder,
-    /// Guards the graph; held for one change or question, never across an await.
+    /// Never locked across an await.
     graph: Mutex<Graph>,
-    /// What discovery knows, to find the path of a kind.
+    /// The served resources, to find the path of a kind.
     resources: RwLock<Vec<Arc<Resource>>>,
     deletions: Queue<Uid>,
     orphans: Queue<Uid>,
 }
 
-/// An object's metadata, fresh from the server.
+/// An object's metadata from a live read.
 #[derive(Debug, Default, Deserialize)]
 struct Live {
     #[serde(default)]
@@ -126,7 +126,7 @@ impl Collector {
         path(&self.resources.read(), place)
     }
 
-    /// The object as the server has it; `None` when it is gone.
+    /// Reads the object live; `None` if it does not exist.
     async fn fetch(&self, path: &str) -> Result<Option<Live>, kube::Error> {
         let request = http::Request::get(path)
             .header(
@@ -170,10 +170,10 @@ impl Collector {
         }
         let mut standings = Vec::with_capacity(live.metadata.owner_references.len());
         for owner in &live.metadata.owner_references {
-            let Some(standing) = self.standing(uid, &node.place, owner).await? else {
+            let Some(owner_state) = self.owner_state(uid, &node.place, owner).await? else {
                 return Ok(None);
             };
-            standings.push((owner.uid.clone(), standing));
+            standings.push((owner.uid.clone(), owner_state));
         }
         let (dependents, circular) = (
             !node.dependents.is_empty(),
@@ -182,7 +182,7 @@ impl Collector {
         let held = &live.metadata.finalizers;
         match verdict::fate(&standings, dependents, held) {
             Fate::Keep => {}
-            Fate::Unown(uids) => self.unown(&path, &live.metadata, &uids).await?,
+            Fate::Unown(uids) => self.remove_owner_references(&path, &live.metadata, &uids).await?,
             Fate::Delete(policy) => {
                 if policy == "Foreground" && dependents && circular {
                     self.unblock(&path, &live.metadata).await?;
@@ -211,12 +211,12 @@ impl Collector {
     }
 
     /// The state of an owner. `None` if a cluster-scoped dependent names a namespaced owner: it is never collected.
-    async fn standing(
+    async fn owner_state(
         &self,
         uid: &Uid,
         dependent: &Place,
         owner: &LiveOwner,
-    ) -> Result<Option<Standing>, WorkError> {
+    ) -> Result<Option<OwnerState>, WorkError> {
         let place = Place {
             api_version: owner.api_version.as_str().into(),
             kind: owner.kind.as_str().into(),
@@ -229,7 +229,13 @@ impl Collector {
             self.report_invalid_namespace(uid, dependent, owner);
             return Ok(None);
         }
-        let present = |waits| Some(if waits { Standing::Waiting } else { Standing::Solid });
+        let present = |waits| {
+            Some(if waits {
+                OwnerState::Waiting
+            } else {
+                OwnerState::Solid
+            })
+        };
         {
             let graph = self.graph.lock();
             if let Some(node) = graph.get(&owner.uid).filter(|node| !node.virtual_) {
@@ -241,14 +247,14 @@ impl Collector {
                 }
             }
             if graph.is_absent(&owner.uid, &place) {
-                return Ok(Some(Standing::Gone));
+                return Ok(Some(OwnerState::Gone));
             }
         }
         let path = self.path(&place).ok_or_else(|| unmapped(&place))?;
         let live = self.fetch(&path).await?.map(|live| live.metadata);
         let Some(live) = live.filter(|live| live.uid == owner.uid) else {
             self.graph.lock().note_absent(&owner.uid.as_str().into(), place);
-            return Ok(Some(Standing::Gone));
+            return Ok(Some(OwnerState::Gone));
         };
         Ok(present(
             live.deletion_timestamp.is_some() && live.finalizers.iter().any(|f| f == FOREGROUND),
@@ -273,7 +279,7 @@ impl Collector {
             .event_on(object, EventType::Warning, "OwnerRefInvalidNamespace", message);
     }
 
-    /// Lets an owner go when nothing blocks it, else has the blockers tried.
+    /// Removes an owner's foreground finalizer if no dependent blocks it, and otherwise queues those that do.
     async fn foreground_step(&self, uid: &Uid, path: &str, live: &LiveMeta) -> Result<(), WorkError> {
         let blocking = self.graph.lock().blocking(uid);
         if blocking.is_empty() {
@@ -302,7 +308,8 @@ impl Collector {
                 .await?
                 .filter(|live| *live.metadata.uid == **dependent);
             if let Some(live) = live {
-                self.unown(&path, &live.metadata, &[uid.to_string()]).await?;
+                self.remove_owner_references(&path, &live.metadata, &[uid.to_string()])
+                    .await?;
             }
         }
         let Some(path) = self.path(&node.place) else {
@@ -318,7 +325,12 @@ impl Collector {
         Ok(None)
     }
 
-    async fn unown(&self, path: &str, live: &LiveMeta, uids: &[String]) -> Result<(), WorkError> {
+    async fn remove_owner_references(
+        &self,
+        path: &str,
+        live: &LiveMeta,
+        uids: &[String],
+    ) -> Result<(), WorkError> {
         let kept: Vec<&LiveOwner> = live
             .owner_references
             .iter()

@@ -2,12 +2,12 @@
 
 use super::graph::{FOREGROUND, ORPHAN};
 
-/// How an owner stands.
+/// The state of an owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Standing {
-    /// There, and not waiting for this object.
+pub(super) enum OwnerState {
+    /// Exists, and is not waiting for this object.
     Solid,
-    /// Gone, or out of reach.
+    /// Does not exist, or cannot be referred to.
     Gone,
     /// Being deleted in the foreground: waits for its dependents.
     Waiting,
@@ -17,22 +17,24 @@ pub(super) enum Standing {
 #[derive(Debug, PartialEq)]
 pub(super) enum Fate {
     Keep,
-    /// Take off references to these owners.
+    /// Remove the references to these owners.
     Unown(Vec<String>),
     /// Delete with this propagation policy.
     Delete(&'static str),
 }
 
-/// An object with a solid owner stays, without its lost ones; one without is garbage.
-pub(super) fn fate(owners: &[(String, Standing)], has_dependents: bool, finalizers: &[String]) -> Fate {
+/// An object with a live owner loses its dangling references. An object without one is deleted.
+pub(super) fn fate(owners: &[(String, OwnerState)], has_dependents: bool, finalizers: &[String]) -> Fate {
     if owners.is_empty() {
         return Fate::Keep;
     }
-    let solid = owners.iter().any(|(_, standing)| *standing == Standing::Solid);
+    let solid = owners
+        .iter()
+        .any(|(_, owner_state)| *owner_state == OwnerState::Solid);
     if solid {
         let lost: Vec<String> = owners
             .iter()
-            .filter(|(_, s)| *s != Standing::Solid)
+            .filter(|(_, s)| *s != OwnerState::Solid)
             .map(|(uid, _)| uid.clone())
             .collect();
         return if lost.is_empty() {
@@ -41,7 +43,9 @@ pub(super) fn fate(owners: &[(String, Standing)], has_dependents: bool, finalize
             Fate::Unown(lost)
         };
     }
-    let waiting = owners.iter().any(|(_, standing)| *standing == Standing::Waiting);
+    let waiting = owners
+        .iter()
+        .any(|(_, owner_state)| *owner_state == OwnerState::Waiting);
     if waiting && has_dependents {
         return Fate::Delete("Foreground");
     }
@@ -57,12 +61,12 @@ pub(super) fn fate(owners: &[(String, Standing)], has_dependents: bool, finalize
 
 #[cfg(test)]
 mod tests {
-    use super::Standing::{Gone, Solid, Waiting};
+    use super::OwnerState::{Gone, Solid, Waiting};
     use super::*;
 
     #[test]
     fn fates() {
-        let table: [(&[Standing], bool, &str, Fate); 8] = [
+        let table: [(&[OwnerState], bool, &str, Fate); 8] = [
             (&[], false, "", Fate::Keep),
             (&[Solid], false, "", Fate::Keep),
             (&[Solid, Gone], false, "", Fate::Unown(vec!["1".into()])),

@@ -1,7 +1,6 @@
 //! Feeds the graph: a metadata-only watch for every resource that can be listed, watched and deleted.
 //!
-//! Discovery is read at the start and again when a CustomResourceDefinition or APIService changes (their own watches
-//! tell), so nothing is polled while nothing changes.
+//! Discovery is read at startup, and again when a watch reports a change of a CustomResourceDefinition or APIService.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -25,12 +24,12 @@ use crate::discovery::{self, Resource};
 
 /// How long the first lists may take before work starts without the missing ones.
 const FIRST_LISTS_WAIT: Duration = Duration::from_secs(30);
-/// Pause between a change of what is served and reading discovery again; the server needs a moment too.
-const SETTLE: Duration = Duration::from_secs(1);
+/// The delay between a change of the served resources and the next discovery, which the server updates asynchronously.
+const DISCOVERY_DELAY: Duration = Duration::from_secs(1);
 
 type Running = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// The task that watches; it sets `ready` when the first lists are in the graph.
+/// The watch task. It sets `ready` when the initial lists are in the graph.
 pub(super) fn run(
     collector: Arc<Collector>,
     client: Client,
@@ -47,7 +46,7 @@ pub(super) fn run(
 }
 
 async fn watch_all(collector: Arc<Collector>, client: Client, ready: watch::Sender<bool>) {
-    // One place: a burst of changes leads to one look.
+    // With a capacity of one, a burst of changes causes one discovery.
     let (changed, mut changes) = mpsc::channel::<()>(1);
     let mut watches: HashMap<Arc<Resource>, tokio::task::AbortHandle> = HashMap::new();
     let mut tasks = JoinSet::new();
@@ -104,7 +103,7 @@ async fn watch_all(collector: Arc<Collector>, client: Client, ready: watch::Send
         if changes.recv().await.is_none() {
             return;
         }
-        tokio::time::sleep(SETTLE).await;
+        tokio::time::sleep(DISCOVERY_DELAY).await;
     }
 }
 
@@ -140,7 +139,7 @@ async fn feed(
         let object = match event {
             Ok(watcher::Event::Init) => {
                 fresh.clear();
-                // What the graph has of this kind, to find what is gone after the list.
+                // The graph's objects of this kind, to detect deletions after the list.
                 known = collector.graph.lock().of_kind(&api_version, &kind);
                 continue;
             }

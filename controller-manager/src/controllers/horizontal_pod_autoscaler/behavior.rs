@@ -1,18 +1,18 @@
-//! How fast a number of pods may change: stabilization windows, policies, bounds. Pure over a history it keeps.
+//! Limits the rate of scaling by stabilization windows, policies and replica bounds.
 
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{
     HPAScalingPolicy, HPAScalingRules, HorizontalPodAutoscalerBehavior, HorizontalPodAutoscalerSpec,
 };
 
-/// Longest window and period the API takes.
-const REMEMBERED_S: i64 = 3600;
+/// The longest window and period that the API accepts.
+const HISTORY_S: i64 = 3600;
 /// Entries kept of each kind; at one every 15 s an hour has 240.
 const HISTORY_MAX: usize = 512;
 /// Without a window of its own a decrease waits this long (`--horizontal-pod-autoscaler-downscale-stabilization`).
 const DOWNSCALE_STABILIZATION_S: i32 = 300;
 
-/// What was recommended, and what was changed, when.
+/// Past recommendations and scaling events, with their times.
 #[derive(Default)]
 pub struct History {
     recommendations: Vec<(i64, i32)>,
@@ -21,16 +21,16 @@ pub struct History {
 }
 
 /// A condition's reason and message.
-pub type Why = (&'static str, &'static str);
+pub type Explanation = (&'static str, &'static str);
 
-/// The number that may be set now.
+/// The replica count after stabilization and limits.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Allowed {
     pub replicas: i32,
     /// Condition AbleToScale.
-    pub able: Why,
+    pub able: Explanation,
     /// Condition ScalingLimited: whether, and why.
-    pub limited: (bool, Why),
+    pub limited: (bool, Explanation),
 }
 
 fn policy(type_: &str, value: i32) -> HPAScalingPolicy {
@@ -76,12 +76,12 @@ fn down(behavior: Option<&HorizontalPodAutoscalerBehavior>) -> HPAScalingRules {
 }
 
 impl History {
-    /// Remembers a change that was made.
+    /// Records a scaling event.
     pub fn changed(&mut self, by: i32, now: Timestamp) {
         remember(&mut self.changes, by, now.as_second());
     }
 
-    /// How far `desired` may be followed.
+    /// Applies stabilization and limits to `desired`.
     pub fn allow(
         &mut self,
         spec: &HorizontalPodAutoscalerSpec,
@@ -124,7 +124,7 @@ impl History {
         }
     }
 
-    /// The least of what was recommended within the window upwards, the most of it downwards.
+    /// Scales up to the lowest recommendation of the window, and down to the highest.
     fn stabilized(
         &self,
         up: &HPAScalingRules,
@@ -144,7 +144,7 @@ impl History {
         current.max(least).min(most)
     }
 
-    /// Pods at the beginning of a policy's period.
+    /// The replica count at the start of a policy's period.
     fn before(&self, policy: &HPAScalingPolicy, current: i32, now_s: i64) -> i32 {
         let since = now_s - i64::from(policy.period_seconds);
         let recent = self.changes.iter().filter(|(at, _)| *at > since);
@@ -158,7 +158,7 @@ impl History {
         current: i32,
         desired: i32,
         now_s: i64,
-    ) -> (i32, Option<Why>) {
+    ) -> (i32, Option<Explanation>) {
         let limit = |policy: &HPAScalingPolicy| {
             let before = self.before(policy, current, now_s);
             match policy.type_.as_str() {
@@ -199,7 +199,7 @@ impl History {
         current: i32,
         desired: i32,
         now_s: i64,
-    ) -> (i32, Option<Why>) {
+    ) -> (i32, Option<Explanation>) {
         let limit = |policy: &HPAScalingPolicy| {
             let before = self.before(policy, current, now_s);
             match policy.type_.as_str() {
@@ -236,7 +236,7 @@ impl History {
 }
 
 fn remember(list: &mut Vec<(i64, i32)>, value: i32, now_s: i64) {
-    list.retain(|(at, _)| *at > now_s - REMEMBERED_S);
+    list.retain(|(at, _)| *at > now_s - HISTORY_S);
     if list.len() >= HISTORY_MAX {
         list.remove(0);
     }

@@ -4,7 +4,7 @@
 //! `behavior` limits the rate of change. Without metrics the scale stays, and conditions and events give the reason.
 
 mod behavior;
-mod figures;
+mod metrics_api;
 mod read;
 mod reading;
 mod status;
@@ -29,14 +29,14 @@ use kube::Client;
 use parking_lot::Mutex;
 
 use self::behavior::History;
-use self::read::Look;
+use self::read::ScaleTarget;
 use self::reading::Reading;
 use self::status::Outcome;
 use crate::context::Context;
 use crate::discovery;
 
 const NAME: &str = "horizontal-pod-autoscaler-controller";
-/// Events come from here.
+/// The source of events.
 const SOURCE: &str = "horizontal-pod-autoscaler";
 
 /// Built-in kinds with a scale: group, kind, resource.
@@ -54,7 +54,7 @@ pub fn start(context: &Context) {
     let queue = Queue::default();
     let own = queue.clone();
     scalers.on(move |event| match event {
-        // Its own status is no news.
+        // Status updates need no sync.
         Event::Modified { old, new } if old.metadata.generation == new.metadata.generation => {}
         event => own.add(Key::of(event.object().as_ref())),
     });
@@ -83,7 +83,7 @@ struct Autoscaler {
     pods: Informer<Pod>,
     client: Client,
     executor: Executor,
-    /// By autoscaler; an entry goes with its autoscaler.
+    /// An entry is removed with its autoscaler.
     histories: Mutex<HashMap<Key, History>>,
 }
 
@@ -94,7 +94,7 @@ impl Autoscaler {
             return Ok(None);
         };
         let (outcome, notes) = match self.scale(&scaler.spec.scale_target_ref, &key.namespace).await {
-            Ok((scale, path)) => self.follow(&scaler, key, scale, path).await,
+            Ok((scale, path)) => self.evaluate(&scaler, key, scale, path).await,
             Err(error) => {
                 let note = Note::warning(scaler.as_ref(), "FailedGetScale", &error);
                 (Outcome::no_scale(error), vec![note])
@@ -125,7 +125,7 @@ impl Autoscaler {
         Ok((scale.map_err(|error| api_message(&error))?, path))
     }
 
-    /// Where objects of the target's kind are; the server is asked only for kinds of custom resources.
+    /// The path of the target's collection. Only custom resources need discovery.
     async fn collection(
         &self,
         target: &CrossVersionObjectReference,
@@ -151,7 +151,7 @@ impl Autoscaler {
     }
 
     /// Reads, decides, and sets the scale.
-    async fn follow(
+    async fn evaluate(
         &self,
         scaler: &HorizontalPodAutoscaler,
         key: &Key,
@@ -162,19 +162,19 @@ impl Autoscaler {
         let current = scale.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(0);
         let counted = scale.status.as_ref().map_or(0, |status| status.replicas);
         let mut outcome = Outcome::new(counted, current);
-        let (wanted, why) = match status::outside(spec, current) {
-            Some(status::Outside::Off) => {
+        let (wanted, why) = match status::check_bounds(spec, current) {
+            Some(status::WithoutMetrics::Off) => {
                 outcome.is_off = true;
                 return (outcome, Vec::new());
             }
-            Some(status::Outside::Bound(bound, why)) => (bound, why.to_owned()),
+            Some(status::WithoutMetrics::Bound(bound, why)) => (bound, why.to_owned()),
             None => {
                 let selector = scale
                     .status
                     .as_ref()
                     .and_then(|status| status.selector.as_deref());
                 let selector = selector.unwrap_or_default();
-                let look = Look {
+                let scale_target = ScaleTarget {
                     namespace: &key.namespace,
                     selector,
                     pods: self.selected(&key.namespace, selector),
@@ -182,7 +182,7 @@ impl Autoscaler {
                     tolerances: status::tolerances(spec.behavior.as_ref(), self.settings.tolerance),
                     now,
                 };
-                outcome.readings = read::all(&self.client, spec, &look).await;
+                outcome.readings = read::all(&self.client, spec, &scale_target).await;
                 let desired = match status::highest(&outcome.readings, current) {
                     Ok((desired, why)) => (desired, why),
                     Err(error) => {
@@ -259,7 +259,7 @@ fn failures(scaler: &HorizontalPodAutoscaler, readings: &[Reading], error: Strin
     notes.chain([whole]).collect()
 }
 
-/// What the server said; everything else with its causes.
+/// The server's message, or any other error with its causes.
 fn api_message(error: &kube::Error) -> String {
     match error {
         // An unknown API group gives plain text, which client-go words this way.

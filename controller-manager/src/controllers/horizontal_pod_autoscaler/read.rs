@@ -9,50 +9,54 @@ use k8s_openapi::api::autoscaling::v2::{
 use k8s_openapi::api::core::v1::Pod;
 use kube::Client;
 
-use super::figures::{self, PodMetrics};
+use super::metrics_api::{self, PodMetrics};
 use super::reading::{self, Reading, selector_text};
 use super::totals;
 use super::usage::{Proposal, Subject, Tolerances, propose};
 use crate::pods;
 
-/// What one look at a target knows before its metrics are read.
-pub struct Look<'a> {
+/// The state of the scale target.
+pub struct ScaleTarget<'a> {
     pub namespace: &'a str,
     pub selector: &'a str,
     pub pods: Vec<Arc<Pod>>,
-    /// Pods asked for, and pods there are.
+    /// `spec.replicas` and `status.replicas`.
     pub replicas: (i32, i32),
     pub tolerances: Tolerances,
     pub now: Timestamp,
 }
 
-impl Look<'_> {
+impl ScaleTarget<'_> {
     fn shared(&self) -> totals::Pods {
         let is_ready = |pod: &&Arc<Pod>| {
             let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
             phase == Some("Running") && pods::is_ready(pod)
         };
         totals::Pods {
-            asked: self.replicas.0,
+            desired_by_spec: self.replicas.0,
             counted: self.replicas.1,
             ready: (!self.pods.is_empty()).then(|| self.pods.iter().filter(is_ready).count()),
         }
     }
 }
 
-/// What each metric asks for.
-pub async fn all(client: &Client, spec: &HorizontalPodAutoscalerSpec, look: &Look<'_>) -> Vec<Reading> {
+/// The proposal of each metric.
+pub async fn all(
+    client: &Client,
+    spec: &HorizontalPodAutoscalerSpec,
+    scale_target: &ScaleTarget<'_>,
+) -> Vec<Reading> {
     let metrics = spec.metrics.as_deref().unwrap_or_default();
-    // One answer holds all resources.
+    // One response holds all resources.
     let resources = match metrics.iter().any(|metric| reading::subject(metric).is_some()) {
-        true => figures::resources(client, look.namespace, look.selector).await,
+        true => metrics_api::resources(client, scale_target.namespace, scale_target.selector).await,
         false => Ok(Vec::new()),
     };
     let mut readings = Vec::new();
     for metric in metrics {
         readings.push(Reading::of(
             metric,
-            proposal(client, metric, &resources, look).await,
+            proposal(client, metric, &resources, scale_target).await,
         ));
     }
     readings
@@ -62,21 +66,21 @@ async fn proposal(
     client: &Client,
     metric: &MetricSpec,
     resources: &Result<Vec<PodMetrics>, String>,
-    look: &Look<'_>,
+    scale_target: &ScaleTarget<'_>,
 ) -> Result<Proposal, String> {
     // It would select all pods of the namespace.
-    if look.selector.is_empty() {
+    if scale_target.selector.is_empty() {
         return Err("selector is required: the target's scale has none".to_owned());
     }
     let use_of = |subject, target, samples| {
         propose(
-            look.replicas.0,
+            scale_target.replicas.0,
             subject,
             target,
-            &look.pods,
+            &scale_target.pods,
             &samples,
-            look.tolerances,
-            look.now,
+            scale_target.tolerances,
+            scale_target.now,
         )
     };
     if let Some((subject, target)) = reading::subject(metric) {
@@ -92,7 +96,13 @@ async fn proposal(
         let found = found.and_then(|all| use_of(subject, target, samples(all)));
         found.map_err(|error| format!("failed to get {} {what}: {error}", subject.resource))
     } else if let Some(source) = &metric.pods {
-        let samples = figures::pods(client, look.namespace, look.selector, &source.metric).await;
+        let samples = metrics_api::pods(
+            client,
+            scale_target.namespace,
+            scale_target.selector,
+            &source.metric,
+        )
+        .await;
         let samples =
             samples.map_err(|error| format!("unable to get metric {}: {error}", source.metric.name))?;
         let subject = Subject {
@@ -101,9 +111,9 @@ async fn proposal(
         };
         use_of(subject, &source.target, samples)
     } else if let Some(source) = &metric.object {
-        of_object(client, source, look).await
+        of_object(client, source, scale_target).await
     } else if let Some(source) = &metric.external {
-        of_outside(client, source, look).await
+        of_external(client, source, scale_target).await
     } else {
         Err(format!("unknown metric source type {:?}", metric.type_))
     }
@@ -112,25 +122,31 @@ async fn proposal(
 async fn of_object(
     client: &Client,
     source: &ObjectMetricSource,
-    look: &Look<'_>,
+    scale_target: &ScaleTarget<'_>,
 ) -> Result<Proposal, String> {
-    let (object, metric, namespace) = (&source.described_object, &source.metric, look.namespace);
-    let value = figures::object(client, namespace, object, metric).await;
-    // In upstream's order of words, which is what people look for.
+    let (object, metric, namespace) = (&source.described_object, &source.metric, scale_target.namespace);
+    let value = metrics_api::object(client, namespace, object, metric).await;
+    // Upstream's order of words, which users search for.
     let value = value.map_err(|error| {
         let (metric, kind, name) = (&metric.name, &object.kind, &object.name);
         format!("unable to get metric {metric}: {kind} on {namespace} {name}/{error}")
     })?;
-    totals::propose("object", value, &source.target, look.shared(), look.tolerances)
+    totals::propose(
+        "object",
+        value,
+        &source.target,
+        scale_target.shared(),
+        scale_target.tolerances,
+    )
 }
 
-async fn of_outside(
+async fn of_external(
     client: &Client,
     source: &ExternalMetricSource,
-    look: &Look<'_>,
+    scale_target: &ScaleTarget<'_>,
 ) -> Result<Proposal, String> {
-    let (metric, namespace) = (&source.metric, look.namespace);
-    let value = figures::external(client, namespace, metric).await;
+    let (metric, namespace) = (&source.metric, scale_target.namespace);
+    let value = metrics_api::external(client, namespace, metric).await;
     let value = value.map_err(|error| {
         let selector = selector_text(metric.selector.as_ref());
         format!(
@@ -138,7 +154,13 @@ async fn of_outside(
             metric.name
         )
     })?;
-    totals::propose("external", value, &source.target, look.shared(), look.tolerances)
+    totals::propose(
+        "external",
+        value,
+        &source.target,
+        scale_target.shared(),
+        scale_target.tolerances,
+    )
 }
 
 #[cfg(test)]
@@ -151,13 +173,13 @@ mod tests {
 
     use super::*;
 
-    /// What adapters of the three APIs answer, by path and query.
-    fn answer(asked: &str) -> Option<Value> {
+    /// The responses of the three metrics APIs, by path and query.
+    fn answer(desired_by_spec: &str) -> Option<Value> {
         let metric = |name: &str, value: &str| {
             let at = "2030-01-01T00:00:00Z";
             json!({"describedObject": {"name": name}, "metric": {"name": "m"}, "timestamp": at, "value": value})
         };
-        Some(match asked {
+        Some(match desired_by_spec {
             "/apis/custom.metrics.k8s.io?" => {
                 let version = |version: &str| json!({"groupVersion": format!("custom.metrics.k8s.io/{version}"), "version": version});
                 let versions = [version("v1beta2"), version("v1beta1")];
@@ -208,7 +230,7 @@ mod tests {
             let status = json!({"phase": "Running", "conditions": [ready]});
             Arc::new(serde_json::from_value(json!({"metadata": {"name": name}, "status": status})).unwrap())
         };
-        let look = Look {
+        let scale_target = ScaleTarget {
             namespace: "ns",
             selector: "app=web",
             pods: vec![pod("a"), pod("b")],
@@ -218,7 +240,7 @@ mod tests {
         };
         let target = json!({"kind": "Deployment", "name": "web"});
         let spec = json!({"maxReplicas": 9, "scaleTargetRef": target, "metrics": metrics});
-        all(&client(), &serde_json::from_value(spec).unwrap(), &look).await
+        all(&client(), &serde_json::from_value(spec).unwrap(), &scale_target).await
     }
 
     #[tokio::test]
@@ -232,8 +254,8 @@ mod tests {
                 "target": {"type": "AverageValue", "averageValue": "10"}}},
         ]))
         .await;
-        let told = |reading: &Reading| (reading.name.clone(), reading.result.as_ref().ok().copied());
-        let told: Vec<_> = found.iter().map(told).collect();
+        let conditions = |reading: &Reading| (reading.name.clone(), reading.result.as_ref().ok().copied());
+        let conditions: Vec<_> = found.iter().map(conditions).collect();
         let queue = "external metric queue(&LabelSelector{MatchLabels:map[string]string{topic: in,},\
                      MatchExpressions:[]LabelSelectorRequirement{},})";
         let expected = [
@@ -242,12 +264,15 @@ mod tests {
             (queue, 5),
         ];
         assert_eq!(
-            told,
+            conditions,
             expected.map(|(name, replicas)| (name.to_owned(), Some(replicas)))
         );
-        let shown = serde_json::to_value(found[2].status.as_ref().unwrap()).unwrap();
-        assert_eq!(shown["external"]["current"], json!({"averageValue": "20500m"}));
-        assert_eq!(shown["external"]["metric"]["name"], "queue");
+        let to_status = serde_json::to_value(found[2].status.as_ref().unwrap()).unwrap();
+        assert_eq!(
+            to_status["external"]["current"],
+            json!({"averageValue": "20500m"})
+        );
+        assert_eq!(to_status["external"]["metric"]["name"], "queue");
     }
 
     #[tokio::test]
@@ -273,7 +298,7 @@ mod tests {
                 "unable to get external metric ns/none/nil: unable to fetch metrics from external metrics API: {missing}"
             )
         );
-        assert!(failures[0].of_all.starts_with(
+        assert!(failures[0].prefixed_message.starts_with(
             "failed to get none external metric value: failed to get external metric none: unable"
         ));
         assert_eq!(failures[1].reason, "FailedGetObjectMetric");

@@ -8,19 +8,19 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelecto
 
 use super::usage::{Proposal, Subject};
 
-/// Why a metric gave no number.
+/// Why a metric yields no replica count.
 #[derive(Debug)]
 pub struct Failure {
-    /// Of the condition and of the event.
+    /// The reason of the condition and of the event.
     pub reason: &'static str,
     pub message: String,
-    /// The message among those of other metrics.
-    pub of_all: String,
+    /// The message with the prefix that identifies the metric.
+    pub prefixed_message: String,
 }
 
-/// What one metric says: a number of pods, or what failed.
+/// One metric's replica proposal or failure.
 pub struct Reading {
-    /// Of what, for messages.
+    /// The metric's description in messages.
     pub name: String,
     pub result: Result<i32, Failure>,
     pub status: Option<MetricStatus>,
@@ -32,12 +32,12 @@ impl Reading {
         let (reason, what) = failing(metric);
         let failed = |message: String| Failure {
             reason,
-            of_all: format!("{what}{message}"),
+            prefixed_message: format!("{what}{message}"),
             message,
         };
         Self {
             name: name(metric),
-            status: status.map(|proposal| shown(metric, proposal.current.clone())),
+            status: status.map(|proposal| to_status(metric, proposal.current.clone())),
             result: result.map(|proposal| proposal.replicas).map_err(failed),
         }
     }
@@ -85,7 +85,7 @@ fn name(metric: &MetricSpec) -> String {
     }
 }
 
-/// The reason of a failure, and what precedes its message among others.
+/// The reason of a failure, and the prefix of its message.
 fn failing(metric: &MetricSpec) -> (&'static str, String) {
     let average = |target: &MetricTarget| target.average_value.is_some();
     if let Some(source) = &metric.resource {
@@ -118,7 +118,7 @@ fn failing(metric: &MetricSpec) -> (&'static str, String) {
     }
 }
 
-fn shown(spec: &MetricSpec, current: MetricValueStatus) -> MetricStatus {
+fn to_status(spec: &MetricSpec, current: MetricValueStatus) -> MetricStatus {
     let mut status = MetricStatus {
         type_: spec.type_.clone(),
         ..MetricStatus::default()
@@ -150,7 +150,7 @@ fn shown(spec: &MetricSpec, current: MetricValueStatus) -> MetricStatus {
     status
 }
 
-/// A selector as Go prints it, which is what people find upstream's messages by.
+/// A selector in Go's format, as upstream's messages have it.
 pub fn selector_text(selector: Option<&LabelSelector>) -> String {
     let Some(selector) = selector else {
         return "nil".to_owned();

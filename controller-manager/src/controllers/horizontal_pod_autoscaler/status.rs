@@ -12,7 +12,7 @@ use super::behavior::Allowed;
 use super::reading::Reading;
 use super::usage::Tolerances;
 
-/// How far from its target a metric may be in each direction.
+/// The tolerances for scaling down and up.
 pub fn tolerances(behavior: Option<&HorizontalPodAutoscalerBehavior>, default: f64) -> Tolerances {
     let of = |rules: Option<&k8s_openapi::api::autoscaling::v2::HPAScalingRules>| {
         let given = rules.and_then(|rules| rules.tolerance.as_ref());
@@ -23,27 +23,27 @@ pub fn tolerances(behavior: Option<&HorizontalPodAutoscalerBehavior>, default: f
     (of(down), of(up))
 }
 
-/// A number of replicas that needs no metric.
+/// A replica count that is decided without metrics.
 #[derive(Debug, PartialEq)]
-pub enum Outside {
-    /// Somebody set the target to zero.
+pub enum WithoutMetrics {
+    /// The target was scaled to zero, which disables autoscaling.
     Off,
-    /// The nearest bound, and why.
+    /// The nearest bound, and the reason for the event.
     Bound(i32, &'static str),
 }
 
-/// Whether the target's number is outside of the bounds.
-pub fn outside(spec: &HorizontalPodAutoscalerSpec, current: i32) -> Option<Outside> {
+/// Checks the target's replicas against the bounds.
+pub fn check_bounds(spec: &HorizontalPodAutoscalerSpec, current: i32) -> Option<WithoutMetrics> {
     let least = spec.min_replicas.unwrap_or(1);
     if current == 0 && least != 0 {
-        Some(Outside::Off)
+        Some(WithoutMetrics::Off)
     } else if current > spec.max_replicas {
-        Some(Outside::Bound(
+        Some(WithoutMetrics::Bound(
             spec.max_replicas,
             "Current number of replicas above Spec.MaxReplicas",
         ))
     } else if current < least {
-        Some(Outside::Bound(
+        Some(WithoutMetrics::Bound(
             least,
             "Current number of replicas below Spec.MinReplicas",
         ))
@@ -52,7 +52,7 @@ pub fn outside(spec: &HorizontalPodAutoscalerSpec, current: i32) -> Option<Outsi
     }
 }
 
-/// The most pods a metric asks for, and its name; the first of several.
+/// The highest proposal and its metric's name. The first wins a tie.
 fn best(readings: &[Reading]) -> Option<(i32, &str)> {
     let good = readings
         .iter()
@@ -61,7 +61,7 @@ fn best(readings: &[Reading]) -> Option<(i32, &str)> {
     good.max_by_key(|(replicas, _)| *replicas)
 }
 
-/// The most pods a metric asks for, and why. A metric that failed may hide a need: then there is no decrease.
+/// The highest proposal and its reason. While a metric fails, the target is not scaled down.
 pub fn highest(readings: &[Reading], current: i32) -> Result<(i32, String), String> {
     let mut failed = readings
         .iter()
@@ -76,7 +76,7 @@ pub fn highest(readings: &[Reading], current: i32) -> Result<(i32, String), Stri
             "invalid metrics ({} invalid out of {}), first error is: {}",
             1 + failed.count(),
             readings.len(),
-            failure.of_all
+            failure.prefixed_message
         )),
         (None, None) => Err("no metrics are specified".to_owned()),
     }
@@ -89,10 +89,10 @@ fn reason(replicas: i32, name: &str, current: i32) -> String {
     }
 }
 
-/// What came of one look.
+/// The result of one sync.
 pub struct Outcome {
     no_scale: Option<String>,
-    /// Pods there are, and pods asked for so far.
+    /// `status.replicas` and `spec.replicas` of the target.
     replicas: (i32, i32),
     pub is_off: bool,
     pub readings: Vec<Reading>,
@@ -102,11 +102,11 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    /// The target's scale is known.
-    pub fn new(replicas: i32, asked: i32) -> Self {
+    /// For a target whose scale was read.
+    pub fn new(replicas: i32, desired_by_spec: i32) -> Self {
         Self {
             no_scale: None,
-            replicas: (replicas, asked),
+            replicas: (replicas, desired_by_spec),
             is_off: false,
             readings: Vec::new(),
             allowed: None,
@@ -114,7 +114,7 @@ impl Outcome {
         }
     }
 
-    /// It is not.
+    /// For a target whose scale could not be read.
     pub fn no_scale(error: String) -> Self {
         Self {
             no_scale: Some(error),
@@ -122,7 +122,7 @@ impl Outcome {
         }
     }
 
-    /// Type, status, reason and message of the conditions this look says something of.
+    /// The type, status, reason and message of each condition that this sync sets.
     fn conditions(&self) -> Vec<(&'static str, bool, &'static str, String)> {
         if let Some(error) = &self.no_scale {
             let text = format!("the HPA controller was unable to get the target's current scale: {error}");
@@ -195,7 +195,7 @@ pub fn next(
             ..before
         };
     }
-    let (replicas, asked) = outcome.replicas;
+    let (replicas, desired_by_spec) = outcome.replicas;
     let set = outcome.set.as_ref().and_then(|set| set.as_ref().ok()).copied();
     let readings: Vec<MetricStatus> = outcome
         .readings
@@ -206,7 +206,7 @@ pub fn next(
         conditions: Some(conditions),
         current_metrics: (!readings.is_empty()).then_some(readings),
         current_replicas: (replicas != 0).then_some(replicas),
-        desired_replicas: set.unwrap_or(asked),
+        desired_replicas: set.unwrap_or(desired_by_spec),
         last_scale_time: set.map(|_| Time(now)).or(before.last_scale_time),
         observed_generation: scaler.metadata.generation,
     }

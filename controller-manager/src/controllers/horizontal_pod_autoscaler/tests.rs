@@ -51,7 +51,7 @@ fn proposed(uses: &[Option<i64>], target: Value) -> Result<i32, String> {
 }
 
 #[test]
-fn pods_follow_their_use() {
+fn replicas_follow_usage() {
     let half = || json!({"type": "Utilization", "averageUtilization": 50});
     let table: [(&[Option<i64>], i32); 7] = [
         (&[Some(100), Some(100)], 2),
@@ -97,7 +97,7 @@ fn missing_metrics_are_reported_without_scaling() {
         "{why}"
     );
     let next = status::next(&scaler, outcome, Timestamp::UNIX_EPOCH);
-    let told: Vec<String> = next
+    let conditions: Vec<String> = next
         .conditions
         .unwrap()
         .into_iter()
@@ -111,7 +111,7 @@ fn missing_metrics_are_reported_without_scaling() {
         })
         .collect();
     assert_eq!(
-        told,
+        conditions,
         [
             "AbleToScale=True SucceededGetScale",
             "ScalingActive=False FailedGetResourceMetric"
@@ -121,13 +121,13 @@ fn missing_metrics_are_reported_without_scaling() {
 }
 
 #[test]
-fn bounds_hold_without_figures() {
+fn bounds_apply_without_metrics() {
     let spec = scaler().spec;
-    assert_eq!(status::outside(&spec, 3), None);
-    assert_eq!(status::outside(&spec, 0), Some(status::Outside::Off));
+    assert_eq!(status::check_bounds(&spec, 3), None);
+    assert_eq!(status::check_bounds(&spec, 0), Some(status::WithoutMetrics::Off));
     assert!(matches!(
-        status::outside(&spec, 9),
-        Some(status::Outside::Bound(5, _))
+        status::check_bounds(&spec, 9),
+        Some(status::WithoutMetrics::Bound(5, _))
     ));
 }
 
@@ -150,7 +150,7 @@ fn rescale_is_reported() {
 fn metrics_without_the_container_are_missing_not_zero() {
     let containers = json!([{"name": "c", "usage": {"cpu": "5m"}}]);
     let metrics = json!({"metadata": {"name": "a"}, "timestamp": "2030-01-01T00:00:00Z", "window": "15s", "containers": containers});
-    let metrics: figures::PodMetrics = serde_json::from_value(metrics).unwrap();
+    let metrics: metrics_api::PodMetrics = serde_json::from_value(metrics).unwrap();
     let milli = |container| {
         metrics
             .sample(Subject {
@@ -167,7 +167,7 @@ async fn target_without_a_selector_is_not_scaled() {
     let client = crate::testing::client(|_| async { json!({"items": []}) });
     let spec =
         crate::testing::object(json!({"metrics": [{"type": "Resource", "resource": {"name": "cpu"}}]}));
-    let look = Look {
+    let scale_target = ScaleTarget {
         namespace: "ns",
         selector: "",
         pods: vec![pod("a", "Running", true)],
@@ -175,7 +175,7 @@ async fn target_without_a_selector_is_not_scaled() {
         tolerances: (0.1, 0.1),
         now: Timestamp::UNIX_EPOCH,
     };
-    let failure = read::all(&client, &spec, &look)
+    let failure = read::all(&client, &spec, &scale_target)
         .await
         .remove(0)
         .result

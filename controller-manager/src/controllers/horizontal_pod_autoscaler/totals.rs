@@ -6,18 +6,18 @@ use keelson_machinery::quantity::Quantity;
 
 use super::usage::{Proposal, Tolerances, is_within};
 
-/// The pods as they are.
+/// The target's replica counts.
 #[derive(Clone, Copy, Debug)]
 pub struct Pods {
-    /// Asked for by the target.
-    pub asked: i32,
-    /// There, by the target's status.
+    /// `spec.replicas`.
+    pub desired_by_spec: i32,
+    /// `status.replicas`.
     pub counted: i32,
-    /// Running and ready; none where nothing is selected.
+    /// Running and ready pods; `None` if the selector matches no pod.
     pub ready: Option<usize>,
 }
 
-/// The number of pods at which the value, or each one's part of it, is what `target` says.
+/// The replica count at which the value, or its average per pod, meets `target`.
 ///
 /// `kind` is that of the metric, for messages.
 pub fn propose(
@@ -31,7 +31,7 @@ pub fn propose(
         let quantity = Quantity::parse(&quantity.as_ref()?.0).ok()?;
         (quantity.sign() > 0).then(|| quantity.milli_value() as f64)
     };
-    let shown = |milli| Some(ApiQuantity(Quantity::from_milli(milli).to_string()));
+    let to_status = |milli| Some(ApiQuantity(Quantity::from_milli(milli).to_string()));
     if let Some(goal) = goal(&target.average_value) {
         let (each, counted) = (value as f64 / goal, f64::from(pods.counted));
         let replicas = match is_within(each / counted, tolerances) {
@@ -40,7 +40,7 @@ pub fn propose(
         };
         let part = (value as f64 / counted.max(1.0)).ceil() as i64;
         let current = MetricValueStatus {
-            average_value: shown(part),
+            average_value: to_status(part),
             ..MetricValueStatus::default()
         };
         return Ok(Proposal { replicas, current });
@@ -49,10 +49,10 @@ pub fn propose(
         format!("invalid {kind} metric source: neither a value target nor an average value target was set")
     })?;
     let ratio = value as f64 / goal;
-    let replicas = if pods.asked == 0 {
+    let replicas = if pods.desired_by_spec == 0 {
         ratio.ceil() as i32
     } else if is_within(ratio, tolerances) {
-        pods.asked
+        pods.desired_by_spec
     } else {
         let ready = pods.ready.ok_or(
             "unable to calculate ready pods: no pods returned by selector while calculating replica count",
@@ -60,7 +60,7 @@ pub fn propose(
         (ratio * ready as f64).ceil() as i32
     };
     let current = MetricValueStatus {
-        value: shown(value),
+        value: to_status(value),
         ..MetricValueStatus::default()
     };
     Ok(Proposal { replicas, current })
@@ -71,11 +71,11 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    fn proposed(value: i64, target: Value, asked: i32, ready: usize) -> (i32, Value) {
+    fn proposed(value: i64, target: Value, desired_by_spec: i32, ready: usize) -> (i32, Value) {
         let pods = Pods {
-            asked,
-            counted: asked,
-            ready: (asked > 0).then_some(ready),
+            desired_by_spec,
+            counted: desired_by_spec,
+            ready: (desired_by_spec > 0).then_some(ready),
         };
         let target = serde_json::from_value(target).unwrap();
         let proposal = propose("object", value, &target, pods, (0.1, 0.1)).unwrap();
@@ -83,10 +83,10 @@ mod tests {
     }
 
     #[test]
-    fn pods_follow_what_they_share() {
+    fn replicas_follow_object_and_external_metrics() {
         let value = || json!({"type": "Value", "value": "10"});
         let average = || json!({"type": "AverageValue", "averageValue": "10"});
-        for (milli, target, asked, ready, expected) in [
+        for (milli, target, desired_by_spec, ready, expected) in [
             (10_500, value(), 3, 3, 3),
             (20_000, value(), 3, 3, 6),
             (20_000, value(), 3, 2, 4),
@@ -97,8 +97,8 @@ mod tests {
             (0, average(), 3, 3, 0),
             (25_000, average(), 0, 0, 3),
         ] {
-            let found = proposed(milli, target.clone(), asked, ready).0;
-            assert_eq!(found, expected, "{milli} {target} {asked}");
+            let found = proposed(milli, target.clone(), desired_by_spec, ready).0;
+            assert_eq!(found, expected, "{milli} {target} {desired_by_spec}");
         }
         assert_eq!(proposed(20_500, value(), 3, 3).1, json!({"value": "20500m"}));
         assert_eq!(
@@ -106,7 +106,7 @@ mod tests {
             json!({"averageValue": "10334m"})
         );
         let none = Pods {
-            asked: 1,
+            desired_by_spec: 1,
             counted: 1,
             ready: None,
         };

@@ -13,57 +13,56 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use keelson_machinery::quantity::Quantity;
 use keelson_rules::resources::{PodResources, is_pod_level};
 
-/// A pod's figures count from this long after its start on, or once it was ready (`--horizontal-pod-autoscaler-cpu-
-/// initialization-period`).
+/// For this long after a pod's start, its CPU samples count only if they were taken while it was ready.
 const CPU_INITIALIZATION_S: i64 = 300;
-/// Within this long after its start a pod that is not ready was never ready.
+/// A pod whose Ready condition last changed within this time of its start has never been ready.
 const INITIAL_READINESS_S: i64 = 30;
 
-/// What a pod used.
+/// One pod's usage.
 #[derive(Clone, Copy, Debug)]
 pub struct Sample {
     /// Thousandths of the resource's unit.
     pub milli: i64,
     /// When it was taken.
     pub at: Timestamp,
-    /// Over how long.
+    /// The sampling window.
     pub window_s: i64,
 }
 
 /// The resource a metric is about.
 #[derive(Clone, Copy, Debug)]
 pub struct Subject<'a> {
-    /// "cpu", "memory"; empty for what is no resource.
+    /// "cpu" or "memory"; empty for a custom metric.
     pub resource: &'a str,
-    /// One container of each pod; all where absent.
+    /// One container of each pod, or all for `None`.
     pub container: Option<&'a str>,
 }
 
-/// What use each pod shall have.
+/// The target usage per pod.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Goal {
+enum UsageTarget {
     /// Percent of what it requests.
     Utilization(i64),
     /// Thousandths of the unit.
     Average(i64),
 }
 
-/// The number of pods, and what was found.
+/// The proposed replica count and the current value.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Proposal {
     pub replicas: i32,
     pub current: MetricValueStatus,
 }
 
-type Figures<'a> = BTreeMap<&'a str, i64>;
+type ValuesByPod<'a> = BTreeMap<&'a str, i64>;
 
-/// Pods by what their figures are worth.
+/// Pods grouped by whether their samples count.
 #[derive(Default)]
 struct Groups<'a> {
     ready: usize,
     unready: Vec<&'a str>,
     missing: Vec<&'a str>,
-    figures: Figures<'a>,
+    values: ValuesByPod<'a>,
 }
 
 fn name_of(pod: &Pod) -> &str {
@@ -89,14 +88,14 @@ fn group<'a>(
             Some(sample) if resource == "cpu" && is_starting(pod, sample, now) => groups.unready.push(name),
             Some(sample) => {
                 groups.ready += 1;
-                groups.figures.insert(name, sample.milli);
+                groups.values.insert(name, sample.milli);
             }
         }
     }
     groups
 }
 
-/// Whether a pod's use of CPU says how it starts, not how it works.
+/// Whether a pod's CPU sample reflects its startup and must be ignored.
 fn is_starting(pod: &Pod, sample: &Sample, now: Timestamp) -> bool {
     let status = pod.status.as_ref();
     let started = status.and_then(|status| status.start_time.as_ref());
@@ -178,7 +177,7 @@ fn container_requests(pod: &Pod, subject: Subject<'_>) -> Result<i64, String> {
     }
 }
 
-impl Goal {
+impl UsageTarget {
     fn of(target: &MetricTarget) -> Result<Self, String> {
         let average = target.average_value.as_ref();
         let average = average.and_then(|value| Quantity::parse(&value.0).ok());
@@ -189,44 +188,48 @@ impl Goal {
         }
     }
 
-    /// How far the use is from the goal, and the use in percent; 1 is on it.
-    fn ratio(self, figures: &Figures<'_>, requests: &Figures<'_>) -> Result<(f64, Option<i32>), String> {
-        let total: i64 = figures.values().sum();
+    /// The ratio of usage to target, and the utilization in percent.
+    fn ratio(
+        self,
+        values: &ValuesByPod<'_>,
+        requests: &ValuesByPod<'_>,
+    ) -> Result<(f64, Option<i32>), String> {
+        let total: i64 = values.values().sum();
         match self {
-            Self::Average(goal) => {
-                let average = total / i64::try_from(figures.len()).unwrap_or(i64::MAX).max(1);
-                Ok((average as f64 / goal as f64, None))
+            Self::Average(target_value) => {
+                let average = total / i64::try_from(values.len()).unwrap_or(i64::MAX).max(1);
+                Ok((average as f64 / target_value as f64, None))
             }
-            Self::Utilization(goal) => {
-                let requested: i64 = figures.keys().filter_map(|name| requests.get(name)).sum();
+            Self::Utilization(target_value) => {
+                let requested: i64 = values.keys().filter_map(|name| requests.get(name)).sum();
                 if requested == 0 {
                     return Err("no metrics returned matched known pods".to_owned());
                 }
                 let percent = total.saturating_mul(100) / requested;
-                let shown = i32::try_from(percent).unwrap_or(i32::MAX);
-                Ok((percent as f64 / goal as f64, Some(shown)))
+                let to_status = i32::try_from(percent).unwrap_or(i32::MAX);
+                Ok((percent as f64 / target_value as f64, Some(to_status)))
             }
         }
     }
 
-    /// The use assumed of a pod that is not measured, when there would be fewer pods.
+    /// The usage assumed on scale-down for a pod without a sample.
     fn fallback(self, request: i64) -> i64 {
         match self {
-            Self::Average(goal) => goal,
-            Self::Utilization(goal) => request.saturating_mul(goal.max(100)) / 100,
+            Self::Average(target_value) => target_value,
+            Self::Utilization(target_value) => request.saturating_mul(target_value.max(100)) / 100,
         }
     }
 }
 
-/// How far from 1 a ratio may be without a change: below, above.
+/// How far a ratio may be below and above 1 without scaling.
 pub type Tolerances = (f64, f64);
 
-/// Whether a ratio asks for no change.
+/// Whether a ratio is within the tolerances.
 pub fn is_within(ratio: f64, (below, above): Tolerances) -> bool {
     (1.0 - below..=1.0 + above).contains(&ratio)
 }
 
-/// The number of pods at which each has the use that `target` says.
+/// The replica count at which the usage per pod meets `target`.
 pub fn propose(
     current: i32,
     subject: Subject<'_>,
@@ -239,21 +242,21 @@ pub fn propose(
     if pods.is_empty() {
         return Err("no pods returned by selector while calculating replica count".to_owned());
     }
-    let goal = Goal::of(target)?;
+    let target_value = UsageTarget::of(target)?;
     let groups = group(pods, samples, subject.resource, now);
-    if groups.figures.is_empty() {
+    if groups.values.is_empty() {
         return Err("did not receive metrics for targeted pods (pods might be unready)".to_owned());
     }
-    let mut requests = Figures::new();
-    if let Goal::Utilization(_) = goal {
+    let mut requests = ValuesByPod::new();
+    if let UsageTarget::Utilization(_) = target_value {
         for pod in pods {
             requests.insert(name_of(pod), request(pod, subject)?);
         }
     }
-    let (ratio, percent) = goal.ratio(&groups.figures, &requests)?;
-    let count = i64::try_from(groups.figures.len()).unwrap_or(i64::MAX);
-    let average = groups.figures.values().sum::<i64>() / count;
-    let replicas = replicas(current, goal, ratio, groups, &requests, tolerances)?;
+    let (ratio, percent) = target_value.ratio(&groups.values, &requests)?;
+    let count = i64::try_from(groups.values.len()).unwrap_or(i64::MAX);
+    let average = groups.values.values().sum::<i64>() / count;
+    let replicas = replicas(current, target_value, ratio, groups, &requests, tolerances)?;
     Ok(Proposal {
         replicas,
         current: MetricValueStatus {
@@ -266,10 +269,10 @@ pub fn propose(
 
 fn replicas(
     current: i32,
-    goal: Goal,
+    target_value: UsageTarget,
     ratio: f64,
     groups: Groups<'_>,
-    requests: &Figures<'_>,
+    requests: &ValuesByPod<'_>,
     tolerances: Tolerances,
 ) -> Result<i32, String> {
     let within = |ratio: f64| is_within(ratio, tolerances);
@@ -282,20 +285,20 @@ fn replicas(
             needed(ratio, groups.ready)
         });
     }
-    let mut figures = groups.figures;
+    let mut values = groups.values;
     for name in groups.missing {
         let assumed = match grows {
             true => 0,
-            false => goal.fallback(requests.get(name).copied().unwrap_or(0)),
+            false => target_value.fallback(requests.get(name).copied().unwrap_or(0)),
         };
-        figures.insert(name, assumed);
+        values.insert(name, assumed);
     }
     if grows {
-        figures.extend(groups.unready.into_iter().map(|name| (name, 0)));
+        values.extend(groups.unready.into_iter().map(|name| (name, 0)));
     }
-    let (dampened, _) = goal.ratio(&figures, requests)?;
+    let (dampened, _) = target_value.ratio(&values, requests)?;
     let turned = (dampened > 1.0) != grows;
-    let replicas = needed(dampened, figures.len());
+    let replicas = needed(dampened, values.len());
     let contrary = (dampened < 1.0 && replicas > current) || (dampened > 1.0 && replicas < current);
     Ok(if within(dampened) || turned || contrary {
         current

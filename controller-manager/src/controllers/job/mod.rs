@@ -32,7 +32,7 @@ use crate::{owner, triggers};
 const NAME: &str = "job-controller";
 /// Finalizer of pods not yet counted.
 pub const TRACKING: &str = "batch.kubernetes.io/job-tracking";
-/// Pods created or deleted per plan, at most.
+/// The most pods created or deleted per plan.
 const BURST: usize = 500;
 
 /// Starts the controller.

@@ -25,7 +25,7 @@ pub(super) struct Outcome {
     message: String,
 }
 
-/// The condition of a job that is over.
+/// The terminal condition of a finished Job.
 pub fn finished(job: &Job) -> Option<&JobCondition> {
     find(job, "Complete").or_else(|| find(job, "Failed"))
 }

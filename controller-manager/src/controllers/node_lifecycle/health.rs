@@ -5,21 +5,21 @@ use k8s_openapi::api::core::v1::{Node, NodeCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use keelson_rules::taints;
 
-/// How long a node may say nothing.
+/// The heartbeat timeouts.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Silence {
+pub(super) struct Timeouts {
     pub grace_s: i64,
     pub startup_grace_s: i64,
 }
 
-impl Silence {
-    /// Seconds until the node is silent for too long; zero or less when it is.
-    pub(super) fn left_s(&self, node: &Node, since: Timestamp, heard: Timestamp, now: Timestamp) -> i64 {
+impl Timeouts {
+    /// Seconds until the node's heartbeat times out; zero or less once it has.
+    pub(super) fn left_s(&self, node: &Node, since: Timestamp, heartbeat: Timestamp, now: Timestamp) -> i64 {
         // A node that never posted its status is starting.
         if condition(node, "Ready").is_none() {
             return self.startup_grace_s - (now.as_second() - since.as_second());
         }
-        self.grace_s - (now.as_second() - heard.as_second())
+        self.grace_s - (now.as_second() - heartbeat.as_second())
     }
 }
 
@@ -41,7 +41,7 @@ pub(super) fn posted(old: &Node, new: &Node) -> bool {
 }
 
 /// The node with all conditions Unknown; `None` when they are already.
-pub(super) fn silenced(node: &Node, now: Timestamp) -> Option<Node> {
+pub(super) fn with_unknown_conditions(node: &Node, now: Timestamp) -> Option<Node> {
     let mut updated = node.clone();
     let conditions = updated
         .status
@@ -72,7 +72,7 @@ pub(super) fn silenced(node: &Node, now: Timestamp) -> Option<Node> {
     changed.then_some(updated)
 }
 
-/// Keys of the NoSchedule taints the node's conditions ask for.
+/// The keys of the NoSchedule taints that the node's conditions require.
 pub(super) fn no_schedule(node: &Node) -> Vec<&'static str> {
     let mut keys = Vec::new();
     if node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true) {
@@ -95,7 +95,7 @@ pub(super) fn no_schedule(node: &Node) -> Vec<&'static str> {
     keys
 }
 
-/// Key of the NoExecute taint the Ready condition asks for.
+/// The key of the NoExecute taint that the Ready condition requires.
 pub(super) fn no_execute(node: &Node) -> Option<&'static str> {
     match condition(node, "Ready")?.status.as_str() {
         "False" => Some(taints::NOT_READY),
@@ -104,7 +104,7 @@ pub(super) fn no_execute(node: &Node) -> Option<&'static str> {
     }
 }
 
-/// Whether NoSchedule taints of this key are this controller's to add and take away.
+/// Whether this controller manages the NoSchedule taints with this key.
 pub(super) fn is_managed(key: &str) -> bool {
     matches!(
         key,
@@ -118,7 +118,7 @@ pub(super) fn is_managed(key: &str) -> bool {
     )
 }
 
-/// The node with its beta labels of operating system and architecture like the stable ones; `None` when they are.
+/// The node with its beta OS and architecture labels set from the stable ones; `None` if they match.
 pub(super) fn labelled(node: &Node) -> Option<Node> {
     let mut labels = node.metadata.labels.clone()?;
     let pairs = [

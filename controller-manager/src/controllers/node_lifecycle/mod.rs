@@ -21,7 +21,7 @@ use kube::Api;
 use kube::runtime::watcher;
 use parking_lot::Mutex;
 
-use self::health::Silence;
+use self::health::Timeouts;
 pub(in crate::controllers) use self::health::ready;
 use self::zones::{Rates, Zones};
 use crate::context::Context;
@@ -50,7 +50,7 @@ pub fn start(context: &Context) {
     pods.add_index(BY_NODE, by_node);
     let leases: Api<Lease> = Api::namespaced(context.watch_client(), "kube-node-lease");
     let leases = context.filtered(leases, watcher::Config::default());
-    let heard: Arc<Mutex<HashMap<String, Heard>>> = Arc::default();
+    let heartbeats: Arc<Mutex<HashMap<String, Heartbeat>>> = Arc::default();
     let queue = Queue::default();
     let zones: Arc<Mutex<Zones>> = Arc::default();
     let counted = zones.clone();
@@ -60,23 +60,23 @@ pub fn start(context: &Context) {
         before.into_iter().for_each(|node| zones.count(node, -1));
         after.into_iter().for_each(|node| zones.count(node, 1));
     });
-    follow_nodes(&nodes, &heard, context.recorder.for_source(SOURCE));
+    follow_nodes(&nodes, &heartbeats, context.recorder.for_source(SOURCE));
     triggers::on_self(&nodes, &queue);
-    let on_lease = heard.clone();
+    let on_lease = heartbeats.clone();
     leases.on(move |event| {
         let name = event.object().metadata.name.clone().unwrap_or_default();
         if let Event::Added(_) | Event::Modified { .. } = event
-            && let Some(heard) = on_lease.lock().get_mut(&name)
+            && let Some(heartbeat) = on_lease.lock().get_mut(&name)
         {
-            heard.at = Timestamp::now();
+            heartbeat.at = Timestamp::now();
         }
     });
     let config = &context.config;
     let controller = Nodes {
         nodes,
         pods,
-        heard,
-        silence: Silence {
+        heartbeats,
+        timeouts: Timeouts {
             grace_s: config.node_monitor_grace_period.as_secs() as i64,
             startup_grace_s: config.node_startup_grace_period.as_secs() as i64,
         },
@@ -92,34 +92,40 @@ pub fn start(context: &Context) {
     context.run(Arc::new(controller), queue, SOURCE, 1);
 }
 
-/// What was heard of a node, by our clock.
+/// A node's last heartbeat, by this process's clock.
 #[derive(Clone, Copy, Debug)]
-struct Heard {
+struct Heartbeat {
     since: Timestamp,
     at: Timestamp,
 }
 
-/// Keeps `heard` current, and tells of nodes that come and go.
-fn follow_nodes(nodes: &Informer<Node>, heard: &Arc<Mutex<HashMap<String, Heard>>>, recorder: Recorder) {
-    let heard = heard.clone();
+/// Records heartbeats, and events for added and removed nodes.
+fn follow_nodes(
+    nodes: &Informer<Node>,
+    heartbeats: &Arc<Mutex<HashMap<String, Heartbeat>>>,
+    recorder: Recorder,
+) {
+    let heartbeats = heartbeats.clone();
     nodes.on(move |event| {
         let node = event.object();
         let name = node.metadata.name.clone().unwrap_or_default();
         let now = Timestamp::now();
         match event {
             Event::Added(_) => {
-                heard.lock().insert(name.clone(), Heard { since: now, at: now });
+                heartbeats
+                    .lock()
+                    .insert(name.clone(), Heartbeat { since: now, at: now });
                 let message = format!("Node {name} event: Registered Node {name} in Controller");
                 recorder.event_on(reference(node), EventType::Normal, "RegisteredNode", message);
             }
             Event::Modified { old, new } if health::posted(old, new) => {
-                if let Some(heard) = heard.lock().get_mut(&name) {
-                    heard.at = now;
+                if let Some(heartbeat) = heartbeats.lock().get_mut(&name) {
+                    heartbeat.at = now;
                 }
             }
             Event::Modified { .. } => {}
             Event::Deleted(_) => {
-                heard.lock().remove(&name);
+                heartbeats.lock().remove(&name);
                 let message = format!("Node {name} event: Removing Node {name} from Controller");
                 recorder.event_on(reference(node), EventType::Normal, "RemovingNode", message);
             }
@@ -137,10 +143,10 @@ fn reference(node: &Node) -> ObjectReference {
 struct Nodes {
     nodes: Informer<Node>,
     pods: Informer<Pod>,
-    /// Guards what was heard of each node.
-    heard: Arc<Mutex<HashMap<String, Heard>>>,
-    silence: Silence,
-    /// Guards the eviction rate's memory.
+    /// The last heartbeat of each node.
+    heartbeats: Arc<Mutex<HashMap<String, Heartbeat>>>,
+    timeouts: Timeouts,
+    /// The state of the eviction rate limits.
     zones: Arc<Mutex<Zones>>,
     /// Nodes that reported Ready=False when they were last planned.
     not_ready: Mutex<HashSet<String>>,
@@ -157,7 +163,7 @@ impl Controller for Nodes {
         let Some(node) = self.nodes.get_key(key) else {
             return Plan::nothing();
         };
-        let Some(heard) = self.heard.lock().get(&key.name).copied() else {
+        let Some(heartbeat) = self.heartbeats.lock().get(&key.name).copied() else {
             return Plan::nothing();
         };
         let is_not_ready = health::ready(&node) == "False";
@@ -168,11 +174,11 @@ impl Controller for Nodes {
         let seen = Observed {
             node: &node,
             pods: &self.pods.by_index(BY_NODE, &key.name),
-            heard,
+            heartbeat,
             turned_not_ready: is_not_ready && (!was_not_ready || failure.is_some()),
             pause_s: zones::pause_s(&node, &self.rates, &zones, now),
         };
-        let plan = reconcile(&seen, &self.silence, now);
+        let plan = reconcile(&seen, &self.timeouts, now);
         if plan.taints_no_execute {
             zones.tainted(&node, now);
         }
@@ -180,12 +186,12 @@ impl Controller for Nodes {
     }
 }
 
-/// What a reconcile looks at.
+/// The input of a reconcile.
 struct Observed<'a> {
     node: &'a Node,
     /// Pods bound to it.
     pods: &'a [Arc<Pod>],
-    heard: Heard,
+    heartbeat: Heartbeat,
     /// The node reports Ready=False and its pods have not been marked yet.
     turned_not_ready: bool,
     /// Seconds until a NoExecute taint may be added; `None` while no node may be tainted.
@@ -197,12 +203,12 @@ struct Decided {
     taints_no_execute: bool,
 }
 
-fn reconcile(seen: &Observed, silence: &Silence, now: Timestamp) -> Decided {
+fn reconcile(seen: &Observed, timeouts: &Timeouts, now: Timestamp) -> Decided {
     let node = seen.node;
     let mut plan = Plan::nothing();
-    let silent_in_s = silence.left_s(node, seen.heard.since, seen.heard.at, now);
+    let silent_in_s = timeouts.left_s(node, seen.heartbeat.since, seen.heartbeat.at, now);
     if silent_in_s <= 0 {
-        if let Some(updated) = health::silenced(node, now) {
+        if let Some(updated) = health::with_unknown_conditions(node, now) {
             if health::ready(node) == "True" {
                 plan.note(not_ready(node));
             }
@@ -248,10 +254,10 @@ fn not_ready(node: &Node) -> Note {
     note
 }
 
-/// How soon a silent node is looked at again while too many are.
-const PAUSED_LOOK_S: i64 = 5;
+/// The interval at which an unreachable node is rechecked while evictions are paused.
+const PAUSED_RECHECK_S: i64 = 5;
 
-/// The node's taints as its conditions ask; whether a NoExecute one is new; how long until one may be.
+/// The taints that the node's conditions require, whether a NoExecute taint is new, and the time until one is allowed.
 fn wanted_taints(
     seen: &Observed,
     now: Timestamp,
@@ -283,19 +289,19 @@ fn wanted_taints(
         return (after, false, None);
     };
     match seen.pause_s {
-        // Swapping one for the other is no new eviction.
+        // Replacing one NoExecute taint with the other is not rate-limited.
         Some(_) if had_other => after.push(taints::taint(key, NO_EXECUTE, Some(now))),
         Some(wait_s) if wait_s <= 0 => {
             after.push(taints::taint(key, NO_EXECUTE, Some(now)));
             return (after, true, None);
         }
-        // While nothing is tainted at all, look again: a dead node has no event of its own.
-        wait_s => return (after, false, Some(wait_s.unwrap_or(PAUSED_LOOK_S))),
+        // Requeue while evictions are paused, because a dead node causes no further watch events.
+        wait_s => return (after, false, Some(wait_s.unwrap_or(PAUSED_RECHECK_S))),
     }
     (after, false, None)
 }
 
-/// Pods of a silent node count as not ready, so that services drop them; `None`: it is not ready already.
+/// Marks a pod of an unreachable node as not ready, so that Services drop it; `None` if it is not ready already.
 fn pod_not_ready(pod: &Pod, now: Timestamp) -> Option<Action> {
     if !pods::is_ready(pod) {
         return None;
@@ -319,7 +325,7 @@ mod tests {
     use k8s_openapi::api::core::v1::{NodeCondition, NodeSpec, NodeStatus, PodCondition, PodStatus};
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-    const SILENCE: Silence = Silence {
+    const TIMEOUTS: Timeouts = Timeouts {
         grace_s: 50,
         startup_grace_s: 60,
     };
@@ -359,13 +365,13 @@ mod tests {
             node,
             pods: &[],
             turned_not_ready: false,
-            heard: Heard {
+            heartbeat: Heartbeat {
                 since: at(0),
                 at: at(heard_s),
             },
             pause_s,
         };
-        reconcile(&seen, &SILENCE, at(now_s)).plan
+        reconcile(&seen, &TIMEOUTS, at(now_s)).plan
     }
 
     fn taints_after(plan: &Plan) -> Vec<String> {
@@ -468,14 +474,14 @@ mod tests {
             let seen = Observed {
                 node: &node(ready, &[(taint, NO_SCHEDULE), (taint, NO_EXECUTE)]),
                 pods: &[pod("True"), pod("False")],
-                heard: Heard {
+                heartbeat: Heartbeat {
                     since: at(0),
                     at: at(100),
                 },
                 turned_not_ready,
                 pause_s: Some(0),
             };
-            let actions = reconcile(&seen, &SILENCE, at(101)).plan.actions;
+            let actions = reconcile(&seen, &TIMEOUTS, at(101)).plan.actions;
             assert_eq!(actions.len(), writes, "{ready}");
             for action in actions {
                 assert_eq!(action.body["status"]["conditions"][0]["status"], "False");

@@ -62,7 +62,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn hands_out_the_smallest_sufficient_volume_first() {
+    fn prefers_the_smallest_sufficient_volume() {
         let mut available = Available::default();
         for size in ["10Gi", "1Gi", "2Gi"] {
             let spec = json!({"capacity": {"storage": size}, "accessModes": ["ReadWriteOnce"]});

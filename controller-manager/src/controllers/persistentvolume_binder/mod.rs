@@ -24,9 +24,9 @@ use self::available::Available;
 use crate::context::Context;
 use crate::triggers;
 
-/// Events come from here.
+/// The source of events.
 const SOURCE: &str = "persistentvolume-controller";
-/// Claims worked on at once.
+/// The number of workers.
 const WORKERS: usize = 4;
 
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
@@ -35,7 +35,7 @@ const PROVISIONERS: [&str; 2] = [
     "volume.kubernetes.io/storage-provisioner",
 ];
 
-/// In place of a namespace: the key is a storage class whose unbound claims are to be retried.
+/// A pseudo-namespace for queue keys that name a storage class whose unbound claims are to be retried.
 const CLASS: &str = "/class";
 /// Volumes that become available within this time cause one retry.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -92,7 +92,7 @@ pub fn start(context: &Context) {
     let available: Arc<Mutex<Available>> = Arc::default();
     let index = available.clone();
     volumes.on(move |event| index.lock().apply(event));
-    wake(&queue, &volumes, &claims, &classes);
+    add_triggers(&queue, &volumes, &claims, &classes);
     let binder = Binder {
         available,
         queue: queue.clone(),
@@ -103,7 +103,7 @@ pub fn start(context: &Context) {
     context.run(Arc::new(binder), queue, SOURCE, WORKERS);
 }
 
-fn wake(
+fn add_triggers(
     queue: &Queue<Key>,
     volumes: &Informer<PersistentVolume>,
     claims: &Informer<PersistentVolumeClaim>,
@@ -207,7 +207,7 @@ fn reconcile_claim(
             ),
         },
         (false, _) if claim.metadata.deletion_timestamp.is_some() => Plan::nothing(),
-        (false, Some(name)) => take_requested(claim, name, volumes.first()),
+        (false, Some(name)) => bind_requested(claim, name, volumes.first()),
         (false, None) => {
             let waits = class.is_some_and(waits_for_consumer);
             match matching::best(claim, volumes, waits) {
@@ -222,8 +222,8 @@ fn waits_for_consumer(class: &StorageClass) -> bool {
     class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer")
 }
 
-/// The user asked for this volume.
-fn take_requested(claim: &PersistentVolumeClaim, name: &str, volume: Option<&Arc<PersistentVolume>>) -> Plan {
+/// Binds a claim to the volume in its `volumeName`.
+fn bind_requested(claim: &PersistentVolumeClaim, name: &str, volume: Option<&Arc<PersistentVolume>>) -> Plan {
     let Some(volume) = volume else {
         return pending(claim, None);
     };
@@ -246,7 +246,7 @@ fn take_requested(claim: &PersistentVolumeClaim, name: &str, volume: Option<&Arc
     pending(claim, Some(why))
 }
 
-/// No volume there is will do: who could make one?
+/// Handles a claim that no volume matches.
 fn unmatched(claim: &PersistentVolumeClaim, class: Option<&StorageClass>) -> Plan {
     let name = matching::claim_class(claim);
     let why = match class {
@@ -260,7 +260,7 @@ fn unmatched(claim: &PersistentVolumeClaim, class: Option<&StorageClass>) -> Pla
         Some(class) if class.provisioner.starts_with("kubernetes.io/") => {
             Note::warning(claim, "ProvisioningFailed", "no volume plugin matched")
         }
-        Some(class) => return provisioned_by_others(claim, &class.provisioner),
+        Some(class) => return request_external_provisioning(claim, &class.provisioner),
         None if name.is_empty() => Note::normal(
             claim,
             "FailedBinding",
@@ -275,8 +275,8 @@ fn unmatched(claim: &PersistentVolumeClaim, class: Option<&StorageClass>) -> Pla
     pending(claim, Some(why))
 }
 
-/// Has an external provisioner make a volume: it follows claims that name it.
-fn provisioned_by_others(claim: &PersistentVolumeClaim, provisioner: &str) -> Plan {
+/// Annotates a claim for its external provisioner.
+fn request_external_provisioning(claim: &PersistentVolumeClaim, provisioner: &str) -> Plan {
     let mut updated = claim.clone();
     let annotations = &mut updated.metadata.annotations;
     let changed = PROVISIONERS.map(|name| annotate(annotations, name, provisioner));
@@ -290,7 +290,7 @@ fn provisioned_by_others(claim: &PersistentVolumeClaim, provisioner: &str) -> Pl
     pending(claim, Some(Note::normal(claim, "ExternalProvisioning", text)))
 }
 
-/// Whether the volume names this very claim, not one of its name.
+/// Whether the volume's `claimRef` has this claim's name and UID.
 fn is_held_by(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
     matching::names(volume, claim) && reference.is_some_and(|reference| reference.uid == claim.metadata.uid)
@@ -302,7 +302,7 @@ pub fn are_bound(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bo
     phase == Some("Bound") && is_held_by(volume, claim) && volume_of(claim) == volume.metadata.name.as_deref()
 }
 
-/// The next step that binds the two, if one is left.
+/// The next write of a binding, if it is not complete.
 fn bind(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Plan {
     if !is_held_by(volume, claim) {
         let mut updated = volume.clone();
@@ -325,7 +325,7 @@ fn bind(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Plan {
     let before = claim.status.as_ref().and_then(|status| status.phase.as_deref());
     status(claim, "Bound", |status| {
         status.access_modes = spec.and_then(|spec| spec.access_modes.clone());
-        // Of a volume that grows later its file system comes last: who makes it larger says so.
+        // A later expansion is reported by the resizer, once the file system has grown.
         if before != Some("Bound") {
             status.capacity = spec.and_then(|spec| spec.capacity.clone());
             status.current_volume_attributes_class_name =
@@ -334,7 +334,7 @@ fn bind(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Plan {
     })
 }
 
-/// The claim with another status, where that is one.
+/// Updates the claim's status if it differs.
 fn status(
     claim: &PersistentVolumeClaim,
     phase: &str,
@@ -366,7 +366,7 @@ fn pending(claim: &PersistentVolumeClaim, why: Option<Note>) -> Plan {
     plan
 }
 
-/// Told once: with the change of status.
+/// The event is recorded once, with the change of phase.
 fn lost(claim: &PersistentVolumeClaim, reason: &'static str, message: &str) -> Plan {
     let mut plan = unbound_status(claim, "Lost");
     let note = Note::warning(claim, reason, message);
@@ -374,24 +374,24 @@ fn lost(claim: &PersistentVolumeClaim, reason: &'static str, message: &str) -> P
     plan
 }
 
-/// Decides on a volume, given the claim of the name it has.
+/// Decides on a volume, given the claim that has the name in its `claimRef`.
 fn reconcile_volume(volume: &PersistentVolume, claim: Option<&PersistentVolumeClaim>) -> Plan {
     let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
     let uid = reference
         .and_then(|reference| reference.uid.as_deref())
         .unwrap_or_default();
     if uid.is_empty() {
-        // Free, or kept by its user for a claim that is still to come.
+        // Unbound, or pre-bound to a claim that does not exist yet.
         return phase(volume, "Available", None);
     }
-    // A claim of the same name that came later is another one.
+    // A recreated claim has the same name but another UID.
     let claim = claim.filter(|claim| claim.metadata.uid.as_deref() == Some(uid));
     match claim.map(volume_of) {
         None => release_unless_claimed(volume, uid),
-        // The claim's own plan goes on from here.
+        // The claim's plan completes the binding.
         Some(None) => Plan::nothing(),
         Some(name) if name == volume.metadata.name.as_deref() => phase(volume, "Bound", None),
-        // It was bound elsewhere. What was made for it alone is for its maker to delete.
+        // The claim is bound to another volume. The provisioner deletes the one that it created for it.
         Some(_) if has(&volume.metadata.annotations, PROVISIONED_BY) && policy(volume) == "Delete" => {
             release(volume)
         }
@@ -422,8 +422,8 @@ fn phase(volume: &PersistentVolume, phase: &str, note: Option<Note>) -> Plan {
     }
 }
 
-/// The claim is gone. The volume keeps its name, so that nobody else gets what is in it.
-/// What is released may be deleted with its data: the server itself must say that the claim is gone.
+/// Releases the volume of a deleted claim. The `claimRef` stays, so that no other claim gets the data. A released
+/// volume may be deleted, so the claim's absence is confirmed by a live read.
 fn release_unless_claimed(volume: &PersistentVolume, uid: &str) -> Plan {
     let mut plan = release(volume);
     if let Some(key) = claim_of(volume) {
@@ -459,7 +459,7 @@ fn release(volume: &PersistentVolume) -> Plan {
     phase(volume, "Failed", Some(failed))
 }
 
-/// Takes a binding back that lost to another one.
+/// Reverts a binding whose claim is bound to another volume.
 fn unbind(volume: &PersistentVolume) -> Plan {
     let mut updated = volume.clone();
     let spec = updated.spec.get_or_insert_default();
@@ -469,7 +469,7 @@ fn unbind(volume: &PersistentVolume) -> Plan {
             annotations.remove(BOUND_BY_CONTROLLER);
         }
     } else if let Some(reference) = &mut spec.claim_ref {
-        // Its user keeps it for the claim of this name.
+        // The user pre-bound it, so it stays reserved for this name.
         reference.uid = None;
     }
     Plan::of(vec![Action::update(&updated)])

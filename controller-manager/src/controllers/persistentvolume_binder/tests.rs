@@ -49,7 +49,7 @@ fn class(provisioner: &str, mode: &str) -> StorageClass {
 }
 
 /// What a plan writes, and the reasons of its events.
-fn told(plan: &Plan) -> String {
+fn writes(plan: &Plan) -> String {
     let write = |action: &Action| {
         let phase = action.body["status"]["phase"].as_str().unwrap_or_default();
         match action.target.subresource {
@@ -95,12 +95,12 @@ fn binds_the_smallest_matching_volume() {
 }
 
 #[test]
-fn a_binding_goes_step_by_step() {
+fn binding_takes_one_write_per_plan() {
     let (mut one, mut other) = (claim(json!({})), volume("v", "5Gi", json!({})));
     let mut steps = Vec::new();
     for _ in 0..5 {
         let plan = reconcile_claim(&one, std::slice::from_ref(&other), None);
-        steps.push(told(&plan));
+        steps.push(writes(&plan));
         for action in plan.actions.iter().chain(&plan.status) {
             match action.target.kind.as_str() {
                 "PersistentVolume" => other = Arc::new(serde_json::from_value(action.body.clone()).unwrap()),
@@ -109,7 +109,7 @@ fn a_binding_goes_step_by_step() {
         }
     }
     assert_eq!(steps, ["Update v", "Update data", "data is Bound", "", ""]);
-    assert_eq!(told(&reconcile_volume(&other, Some(&one))), "v is Bound");
+    assert_eq!(writes(&reconcile_volume(&other, Some(&one))), "v is Bound");
     assert_eq!(
         one.status.as_ref().unwrap().capacity.as_ref().unwrap()["storage"].0,
         "5Gi"
@@ -119,11 +119,11 @@ fn a_binding_goes_step_by_step() {
     let mut grown = other.as_ref().clone();
     let capacity = [("storage".to_owned(), Quantity("9Gi".to_owned()))].into();
     grown.spec.as_mut().unwrap().capacity = Some(capacity);
-    assert_eq!(told(&reconcile_claim(&one, &[Arc::new(grown)], None)), "");
+    assert_eq!(writes(&reconcile_claim(&one, &[Arc::new(grown)], None)), "");
 }
 
 #[test]
-fn a_claim_without_a_volume_says_why() {
+fn unbound_claim_gets_an_event() {
     let external = class("example.com/disks", "Immediate");
     let table = [
         (json!({}), None, "FailedBinding"),
@@ -146,7 +146,7 @@ fn a_claim_without_a_volume_says_why() {
     ];
     for (rest, class, expected) in table {
         assert_eq!(
-            told(&reconcile_claim(&claim(rest.clone()), &[], class.as_ref())),
+            writes(&reconcile_claim(&claim(rest.clone()), &[], class.as_ref())),
             expected,
             "{rest}"
         );
@@ -154,16 +154,16 @@ fn a_claim_without_a_volume_says_why() {
     let waits = class("example.com/disks", "WaitForFirstConsumer");
     let mut asked = claim(json!({"spec": {"storageClassName": "c"}}));
     assert_eq!(
-        told(&reconcile_claim(&asked, &[], Some(&waits))),
+        writes(&reconcile_claim(&asked, &[], Some(&waits))),
         "WaitForFirstConsumer"
     );
     annotate(&mut asked.metadata.annotations, SELECTED_NODE, "n");
-    assert_eq!(told(&reconcile_claim(&asked, &[], Some(&waits))), "Update data");
+    assert_eq!(writes(&reconcile_claim(&asked, &[], Some(&waits))), "Update data");
     for name in PROVISIONERS {
         annotate(&mut asked.metadata.annotations, name, "example.com/disks");
     }
     assert_eq!(
-        told(&reconcile_claim(&asked, &[], Some(&external))),
+        writes(&reconcile_claim(&asked, &[], Some(&external))),
         "ExternalProvisioning"
     );
 }
@@ -178,7 +178,7 @@ fn requested_volume_must_match_and_be_available() {
         (volume("v", "5Gi", reference("other", "u")), "FailedBinding"),
     ];
     for (volume, expected) in table {
-        assert_eq!(told(&reconcile_claim(&asked, &[volume], None)), expected);
+        assert_eq!(writes(&reconcile_claim(&asked, &[volume], None)), expected);
     }
 }
 
@@ -186,14 +186,17 @@ fn requested_volume_must_match_and_be_available() {
 fn lost_claim_gets_one_event() {
     let bound = json!({"metadata": {"annotations": {BIND_COMPLETED: "yes"}}, "spec": {"volumeName": "v"}});
     let mut one = claim(bound);
-    assert_eq!(told(&reconcile_claim(&one, &[], None)), "data is Lost, ClaimLost");
+    assert_eq!(
+        writes(&reconcile_claim(&one, &[], None)),
+        "data is Lost, ClaimLost"
+    );
     let stolen = volume("v", "5Gi", reference("data", "another"));
     assert_eq!(
-        told(&reconcile_claim(&one, &[stolen], None)),
+        writes(&reconcile_claim(&one, &[stolen], None)),
         "data is Lost, ClaimMisbound"
     );
     one.status.as_mut().unwrap().phase = Some("Lost".to_owned());
-    assert_eq!(told(&reconcile_claim(&one, &[], None)), "");
+    assert_eq!(writes(&reconcile_claim(&one, &[], None)), "");
 }
 
 #[test]
@@ -222,7 +225,7 @@ fn volumes_follow_their_claims() {
         (held(json!({})), Some(&elsewhere), "Update v"),
     ];
     for (volume, claim, expected) in table {
-        assert_eq!(told(&reconcile_volume(&volume, claim)), expected);
+        assert_eq!(writes(&reconcile_volume(&volume, claim)), expected);
     }
     let mut made = held(policy("Delete")).as_ref().clone();
     annotate(
@@ -230,7 +233,7 @@ fn volumes_follow_their_claims() {
         PROVISIONED_BY,
         "example.com/disks",
     );
-    assert_eq!(told(&reconcile_volume(&made, None)), "", "its maker deletes it");
+    assert_eq!(writes(&reconcile_volume(&made, None)), "", "its maker deletes it");
     let freed = reconcile_volume(&held(json!({})), Some(&elsewhere));
     assert_eq!(freed.actions[0].verb, Verb::Update);
     assert!(freed.actions[0].body["spec"]["claimRef"]["uid"].is_null());

@@ -44,7 +44,7 @@ pub fn start(context: &Context) {
     let (changed, specs) = (queue.clone(), Arc::new(Notify::new()));
     let told = specs.clone();
     quotas.on(move |event| {
-        // Charges change the status alone, and are right.
+        // Admission changes only the status, and its charges need no recount.
         let news = match event {
             Event::Added(quota) => Some(quota),
             Event::Modified { old, new } if old.spec != new.spec => Some(new),
@@ -55,7 +55,7 @@ pub fn start(context: &Context) {
             .for_each(|quota| changed.add(Key::of(quota.as_ref())));
         told.notify_one();
     });
-    on_less(context, &quotas, &queue, specs);
+    on_usage_decrease(context, &quotas, &queue, specs);
     let counter = Arc::new(Counter {
         quotas,
         pods: context.informer(),
@@ -88,8 +88,13 @@ pub fn start(context: &Context) {
     });
 }
 
-/// Has the quotas of a namespace counted when something in it went, ended, or came to use less.
-fn on_less(context: &Context, quotas: &Informer<ResourceQuota>, queue: &Queue<Key>, specs: Arc<Notify>) {
+/// Queues a namespace's quotas when an object is deleted, finishes or uses less.
+fn on_usage_decrease(
+    context: &Context,
+    quotas: &Informer<ResourceQuota>,
+    queue: &Queue<Key>,
+    specs: Arc<Notify>,
+) {
     let (counted, queue) = (quotas.clone(), queue.clone());
     let all_pods = context.pods();
     let recount: Recount = Arc::new(move |namespace: Option<&str>| {
@@ -160,7 +165,7 @@ struct Counter {
 type Objects = Vec<(GroupResource, Value)>;
 
 impl Counter {
-    /// Everything in the quota's namespace that may use what it names.
+    /// The objects in the quota's namespace that may count against it.
     async fn objects(&self, quota: &ResourceQuota) -> Result<Objects, kube::Error> {
         let namespace = quota.metadata.namespace.as_deref().unwrap_or_default();
         let mut objects = Vec::new();
@@ -229,7 +234,7 @@ fn hard(quota: &ResourceQuota) -> BTreeMap<String, ApiQuantity> {
     spec.and_then(|spec| spec.hard.clone()).unwrap_or_default()
 }
 
-/// The resources whose objects may use what the quota names.
+/// The resources whose objects may count against the quota.
 fn counted(quota: &ResourceQuota) -> Vec<GroupResource> {
     let hard = hard(quota);
     let named = hard.keys().filter_map(|name| name.strip_prefix("count/"));

@@ -1,7 +1,7 @@
-//! Sees what quotas count go: a metadata-only watch for every resource that some quota counts, and for no other.
+//! Detects deletions of counted objects, with a metadata-only watch for each resource that some quota counts.
 //!
-//! Pods, Services and claims are left to the caches the process has anyway. Nothing is kept of the objects: where deletions may
-//! have gone unseen, because a watch was down and lists again, all quotas are counted again.
+//! Pods, Services and claims use the shared caches. No objects are kept: when a watch lists again, deletions may have
+//! been missed, so all quotas are recounted.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -21,15 +21,15 @@ use super::counted;
 use crate::discovery::{self, Resource};
 use crate::limits::DISCOVERY_PERIOD;
 
-/// Caches tell of these.
+/// These resources have shared caches.
 const CACHED: [&str; 3] = ["pods", "services", "persistentvolumeclaims"];
 /// Pause after discovery failed.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// Has quotas counted: those of a namespace, or with `None` all.
+/// Queues the quotas of a namespace, or all quotas for `None`.
 pub(super) type Recount = Arc<dyn Fn(Option<&str>) + Send + Sync>;
 
-/// Follows what quotas count, as often as `changed` tells, for ever.
+/// Updates the set of watches whenever `changed` is notified. Never returns.
 pub(super) async fn follow(
     quotas: Informer<ResourceQuota>,
     client: Client,
@@ -79,7 +79,7 @@ pub(super) async fn follow(
     }
 }
 
-/// What must be watched for these quotas.
+/// The resources to watch for these quotas.
 fn wanted<'a>(quotas: impl Iterator<Item = &'a ResourceQuota>) -> BTreeSet<GroupResource> {
     let cached = |one: &GroupResource| one.group.is_empty() && CACHED.contains(&one.resource.as_ref());
     quotas.flat_map(counted).filter(|one| !cached(one)).collect()

@@ -44,7 +44,7 @@ pub fn start(context: &Context) {
             .map(|set| Key::of(set.as_ref()))
             .collect()
     });
-    // A claim that goes is made anew for the pod that waits for it.
+    // A deleted claim is recreated for its pending pod.
     let waiting = queue.clone();
     crate::claims::on_deleted(&claims, &pods, move |pod| {
         if let Some(set) = triggers::owner_key(pod, "StatefulSet") {
@@ -115,7 +115,7 @@ impl Controller for Sets {
     }
 }
 
-/// What a reconcile looks at.
+/// The input of a reconcile.
 struct Observed<'a> {
     set: &'a StatefulSet,
     pods: &'a [Arc<Pod>],
@@ -124,11 +124,11 @@ struct Observed<'a> {
     claim: &'a dyn Fn(&str) -> Option<Arc<PersistentVolumeClaim>>,
 }
 
-/// The two revisions between which a set may be.
+/// The current and update revisions.
 struct Revisions {
     current: String,
     update: String,
-    /// Template of the current revision, where it is not the set's own.
+    /// The template of the current revision.
     current_template: PodTemplateSpec,
 }
 
@@ -201,7 +201,7 @@ fn revisions(seen: &Observed, spec: &StatefulSetSpec, update: &ControllerRevisio
     }
 }
 
-/// Name of the revision a pod is of.
+/// The name of a pod's revision.
 fn revision_of(pod: &Pod) -> Option<&str> {
     pod.metadata.labels.as_ref()?.get(HASH_LABEL).map(String::as_str)
 }
@@ -284,8 +284,8 @@ fn some(number: i32) -> Option<i32> {
     (number != 0).then_some(number)
 }
 
-/// The events of a write on a pod of the set.
-fn told(set: &StatefulSet, action: Action, verb: &'static str, what: &str) -> Action {
+/// Adds the events for a write to a pod or claim.
+fn with_events(set: &StatefulSet, action: Action, verb: &'static str, what: &str) -> Action {
     let (success, failure) = match verb {
         "create" => ("SuccessfulCreate", "FailedCreate"),
         "delete" => ("SuccessfulDelete", "FailedDelete"),

@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use keelson_controller::Action;
 
-use super::{Observed, identity, ordinals, told};
+use super::{Observed, identity, ordinals, with_events};
 use crate::owner;
 
 /// Updates the claims whose owners do not match the policy. This must precede the deletion of their pods.
@@ -21,7 +21,7 @@ pub(super) fn updates(seen: &Observed, spec: &StatefulSetSpec) -> Vec<Action> {
             if let Some(updated) =
                 (seen.claim)(&name).and_then(|claim| with_owner(&claim, wanted, seen.set, pod))
             {
-                actions.push(told(
+                actions.push(with_events(
                     seen.set,
                     Action::update(&updated),
                     "update",

@@ -81,7 +81,7 @@ fn revision(set: &StatefulSet) -> Arc<ControllerRevision> {
     Arc::new(serde_json::from_value(decide(set, &[], &[]).actions[0].body.clone()).unwrap())
 }
 
-fn told(plan: &Plan) -> Vec<String> {
+fn writes(plan: &Plan) -> Vec<String> {
     let sign = |verb| if verb == Verb::Create { '+' } else { '-' };
     plan.actions
         .iter()
@@ -90,7 +90,7 @@ fn told(plan: &Plan) -> Vec<String> {
 }
 
 #[test]
-fn ordinals_come_and_go_in_order() {
+fn creates_and_deletes_pods_in_order() {
     let two = set(2, "OrderedReady");
     let revision = revision(&two);
     let name = revision.metadata.name.clone().unwrap();
@@ -118,22 +118,22 @@ fn ordinals_come_and_go_in_order() {
     ];
     for (replicas, policy, pods, expected) in table {
         let plan = decide(&set(replicas, policy), &pods, std::slice::from_ref(&revision));
-        assert_eq!(told(&plan), expected, "{replicas} {policy} {}", pods.len());
+        assert_eq!(writes(&plan), expected, "{replicas} {policy} {}", pods.len());
     }
 }
 
 #[test]
-fn an_update_goes_from_the_top_one_by_one() {
+fn updates_one_pod_at_a_time_from_the_highest_ordinal() {
     let set = set(3, "OrderedReady");
     let revision = revision(&set);
     let name = revision.metadata.name.clone().unwrap();
     let old = |n| pod(n, "old", "Running", true);
     let all = std::slice::from_ref(&revision);
-    assert_eq!(told(&decide(&set, &[old(0), old(1), old(2)], all)), ["-db-2"]);
+    assert_eq!(writes(&decide(&set, &[old(0), old(1), old(2)], all)), ["-db-2"]);
     let top = pod(2, &name, "Running", false);
-    assert!(told(&decide(&set, &[old(0), old(1), top], all)).is_empty());
+    assert!(writes(&decide(&set, &[old(0), old(1), top], all)).is_empty());
     let top = pod(2, &name, "Running", true);
-    assert_eq!(told(&decide(&set, &[old(0), old(1), top], all)), ["-db-1"]);
+    assert_eq!(writes(&decide(&set, &[old(0), old(1), top], all)), ["-db-1"]);
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn a_pod_has_its_identity() {
 fn deleted_claim_of_a_pending_pod_is_recreated() {
     let set = set(1, "OrderedReady");
     assert_eq!(
-        told(&decide(
+        writes(&decide(
             &set,
             &[pod(0, "old", "Pending", false)],
             &[revision(&set)]
@@ -173,7 +173,7 @@ fn max_unavailable_updates_several_pods_at_once() {
     set.spec.as_mut().unwrap().update_strategy = object(json!({"rollingUpdate": {"maxUnavailable": 2}}));
     for (first_is_ready, expected) in [(true, &["-db-2", "-db-1"][..]), (false, &["-db-2"])] {
         let pods = [0, 1, 2].map(|n| pod(n, "old", "Running", n > 0 || first_is_ready));
-        assert_eq!(told(&decide(&set, &pods, &[revision(&set)])), expected);
+        assert_eq!(writes(&decide(&set, &pods, &[revision(&set)])), expected);
     }
 }
 

@@ -10,7 +10,7 @@ use keelson_controller::{Action, Note, Plan};
 
 use super::{
     Observed, Revisions, identity, is_on_delete, is_running_and_ready, is_terminating, ordinals, partition,
-    retention, revision_of, told, wanted,
+    retention, revision_of, wanted, with_events,
 };
 use crate::pods;
 
@@ -115,7 +115,7 @@ impl Walk<'_> {
             return true;
         }
         if pods::phase(pod) == "Pending" {
-            // One of them may have been deleted while its last pod still used it.
+            // A claim may have been deleted while the previous pod still used it.
             self.claims(ordinal);
         }
         if !is_running_and_ready(pod) {
@@ -128,7 +128,7 @@ impl Walk<'_> {
         false
     }
 
-    /// Makes the claims that an ordinal lacks.
+    /// Creates the missing claims of an ordinal.
     fn claims(&mut self, ordinal: i32) {
         let (set, spec) = (self.seen.set, self.spec);
         for claim in identity::claims(set, spec, ordinal) {
@@ -136,7 +136,7 @@ impl Walk<'_> {
             if (self.seen.claim)(&name).is_none() {
                 let what = format!("Claim {name} Pod {}", identity::pod_name(set, ordinal));
                 let create = Action::create(&claim).tolerating(&[409]);
-                self.plan.actions.push(told(set, create, "create", &what));
+                self.plan.actions.push(with_events(set, create, "create", &what));
             }
         }
     }
@@ -153,7 +153,7 @@ impl Walk<'_> {
         let what = format!("Pod {}", identity::pod_name(set, ordinal));
         self.plan
             .actions
-            .push(told(set, Action::create(&pod), "create", &what));
+            .push(with_events(set, Action::create(&pod), "create", &what));
     }
 
     /// Whether a new pod of this ordinal is still made from the current revision.
@@ -175,7 +175,7 @@ impl Walk<'_> {
         }
     }
 
-    /// Ends a superfluous pod; whether lower ones have to wait for it.
+    /// Deletes a surplus pod. Returns whether lower ordinals must wait for it.
     fn condemned(&mut self, pod: &Arc<Pod>, first_unhealthy: Option<&Arc<Pod>>) -> bool {
         let name = pod.metadata.name.clone().unwrap_or_default();
         if is_terminating(pod) {
@@ -191,9 +191,12 @@ impl Walk<'_> {
 
     fn delete(&mut self, pod: &Arc<Pod>) {
         let what = format!("Pod {}", pod.metadata.name.as_deref().unwrap_or_default());
-        self.plan
-            .actions
-            .push(told(self.seen.set, Action::delete(pod.as_ref()), "delete", &what));
+        self.plan.actions.push(with_events(
+            self.seen.set,
+            Action::delete(pod.as_ref()),
+            "delete",
+            &what,
+        ));
     }
 
     fn is_available(&self, pod: &Pod) -> bool {
@@ -209,7 +212,7 @@ impl Walk<'_> {
             .for_each(|pod| self.delete(pod));
     }
 
-    /// Moves the highest pod that is not of the update revision, once those above are healthy.
+    /// Deletes the highest outdated pod, once those above it are available.
     fn update<'p>(&mut self, from_top: impl Iterator<Item = &'p Arc<Pod>>) {
         for pod in from_top {
             if revision_of(pod) != Some(&self.revisions.update) && !is_terminating(pod) {

@@ -18,9 +18,9 @@ use crate::discovery;
 
 const CUSTOM: &str = "custom.metrics.k8s.io";
 const EXTERNAL: &str = "/apis/external.metrics.k8s.io/v1beta1";
-/// Versions of the custom metrics API that are understood.
+/// The supported versions of the custom metrics API.
 const CUSTOM_VERSIONS: [&str; 2] = ["v1beta2", "v1beta1"];
-/// What a figure is taken over if it does not say.
+/// The window of a sample that states none.
 const WINDOW_S: i64 = 60;
 
 #[derive(Deserialize)]
@@ -29,7 +29,7 @@ struct List<T> {
     items: Vec<T>,
 }
 
-/// The use of resources by one pod.
+/// The resource usage of one pod.
 #[derive(Deserialize)]
 pub struct PodMetrics {
     metadata: ObjectMeta,
@@ -66,7 +66,7 @@ struct ExternalValue {
 }
 
 impl PodMetrics {
-    /// The use of the subject by pod; `None` where a part of it, or all of it, is not measured.
+    /// The pod's name and its usage of the subject; `None` if any part is missing.
     pub fn sample(&self, subject: Subject<'_>) -> Option<(String, Sample)> {
         let (mut milli, mut is_measured) = (0, false);
         let counted =
@@ -90,7 +90,7 @@ impl PodMetrics {
     }
 }
 
-/// The use of resources by all pods that are selected.
+/// The resource usage of the selected pods.
 pub async fn resources(client: &Client, namespace: &str, selector: &str) -> Result<Vec<PodMetrics>, String> {
     let path = format!("/apis/metrics.k8s.io/v1beta1/namespaces/{namespace}/pods");
     let items = list(client, &path, &[("labelSelector", selector)]).await;
@@ -100,7 +100,7 @@ pub async fn resources(client: &Client, namespace: &str, selector: &str) -> Resu
     some(items, "resource")
 }
 
-/// A metric of all pods that are selected, by pod.
+/// A metric of the selected pods, by pod name.
 pub async fn pods(
     client: &Client,
     namespace: &str,
@@ -136,7 +136,7 @@ pub async fn object(
     let version = object.api_version.as_deref().unwrap_or_default();
     let group = version.split_once('/').map_or("", |(group, _)| group);
     let place = if (group, object.kind.as_str()) == ("", "Namespace") {
-        // Its own: no reference leads out of the namespace.
+        // Only the autoscaler's own namespace can be described.
         format!("namespaces/{namespace}/metrics")
     } else {
         let resource = resource(client, group, &object.kind).await?;
@@ -153,7 +153,7 @@ pub async fn object(
     }
 }
 
-/// All values of a metric from outside, in thousandths, added up.
+/// The sum of an external metric's values, in thousandths.
 pub async fn external(client: &Client, namespace: &str, metric: &MetricIdentifier) -> Result<i64, String> {
     let path = format!("{EXTERNAL}/namespaces/{namespace}/{}", segment(&metric.name));
     let selector = selector_text(metric.selector.as_ref())?;
@@ -176,17 +176,17 @@ async fn custom(
     let metrics = selector_text(metric.selector.as_ref())?;
     let mut query = vec![("metricLabelSelector", metrics.as_str())];
     query.extend(selector.map(|selector| ("labelSelector", selector)));
-    let asked = async {
+    let request = async {
         let version = custom_version(client).await?;
         let path = format!("/apis/{CUSTOM}/{version}/{place}/{}", segment(&metric.name));
         list(client, &path, &query).await
     };
-    asked
+    request
         .await
         .map_err(|error| format!("unable to fetch metrics from custom metrics API: {error}"))
 }
 
-/// The version to speak: the one the server prefers, if it is understood.
+/// The server's preferred version if it is supported, or else another supported one.
 async fn custom_version(client: &Client) -> Result<String, String> {
     let request = http::Request::get(format!("/apis/{CUSTOM}")).body(Vec::new());
     let group: APIGroup = match client.request(request.map_err(|e| e.to_string())?).await {
@@ -202,8 +202,7 @@ async fn custom_version(client: &Client) -> Result<String, String> {
     version.ok_or_else(|| format!("no known available metric versions found for {CUSTOM}"))
 }
 
-/// What `resource` has found, by group and kind: discovery is long, and each autoscaler asks every 15 s. There are no more
-/// than kinds in the cluster.
+/// Caches the results of `resource` by group and kind. It is bounded by the number of kinds in the cluster.
 static RESOURCES: Mutex<BTreeMap<(String, String), String>> = Mutex::new(BTreeMap::new());
 
 /// "ingresses.networking.k8s.io" for its kind.
@@ -268,7 +267,7 @@ fn selector_text(selector: Option<&LabelSelector>) -> Result<String, String> {
     Selector::from_label_selector(&selector).map(|selector| selector.to_string())
 }
 
-/// A name as part of a path.
+/// Escapes a path segment.
 fn segment(name: &str) -> String {
     let escaped: String = form_urlencoded::byte_serialize(name.as_bytes()).collect();
     escaped.replace('+', "%20")
