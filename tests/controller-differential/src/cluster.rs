@@ -1,0 +1,223 @@
+//! One side of the comparison: performs the cases' steps and tells when the controllers have settled.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use futures::{StreamExt, TryStreamExt};
+use jiff::Timestamp;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+
+use crate::api::Response;
+use crate::case::{Case, KINDS, Kind, Operation, PodAction, text};
+use crate::compare::Observation;
+use crate::control_plane::{ControlPlane, Programs};
+use crate::kubelet::{self, Clock};
+use crate::mirror::{self, Mirror};
+
+const CONCURRENT_CASES: usize = 8;
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(600);
+
+pub struct Cluster {
+    watches: JoinSet<Result<()>>,
+    pub control_plane: ControlPlane,
+    mirror: Arc<Mutex<Mirror>>,
+    run_start: Timestamp,
+    /// By case and object name.
+    uids: Mutex<HashMap<(String, String), Value>>,
+    /// Those of the latest step, by case.
+    refusals: HashMap<String, Vec<String>>,
+}
+
+impl Cluster {
+    pub async fn start(programs: &Programs, cases: &[Case]) -> Result<Self> {
+        let control_plane = ControlPlane::start(programs).await?;
+        let mirror = Arc::new(Mutex::new(Mirror::new(cases)));
+        let mut watches = JoinSet::new();
+        for kind in KINDS {
+            watches.spawn(mirror::watch(control_plane.api.clone(), kind, mirror.clone()));
+        }
+        Ok(Self {
+            watches,
+            control_plane,
+            mirror,
+            run_start: Timestamp::now(),
+            uids: Mutex::default(),
+            refusals: HashMap::new(),
+        })
+    }
+
+    pub async fn perform_step(&mut self, cases: &[Case], step: usize) -> Result<()> {
+        let steps = futures::stream::iter(cases).map(|case| self.perform_case_step(case, step));
+        self.refusals = steps.buffer_unordered(CONCURRENT_CASES).try_collect().await?;
+        Ok(())
+    }
+
+    /// Returns once nothing has changed while the programs were idle for `quiet` in total. Time in which a program
+    /// waits for a CPU does not count, so the result does not depend on the load of the machine.
+    pub async fn settle(&mut self, quiet: Duration) -> Result<()> {
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
+        let (mut changes, mut idle) = (0, Duration::ZERO);
+        while idle < quiet {
+            ensure!(Instant::now() < deadline, "the cluster does not settle");
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
+            if let Some(ended) = self.watches.try_join_next() {
+                ended??;
+            }
+            let latest = self.mirror.lock().changes;
+            if latest != changes {
+                (changes, idle) = (latest, Duration::ZERO);
+            } else if !self.control_plane.is_busy()? {
+                idle += SAMPLE_INTERVAL;
+            }
+        }
+        Ok(())
+    }
+
+    pub fn observe(&self, cases: &[Case]) -> Vec<Observation> {
+        let mirror = self.mirror.lock();
+        let observe = |case: &Case| Observation {
+            refusals: self.refusals[&case.name]
+                .iter()
+                .map(|line| mirror.rewrite(&case.name, line))
+                .collect(),
+            ..mirror.observe(&case.name)
+        };
+        cases.iter().map(observe).collect()
+    }
+
+    /// Returns the case's name and the refused requests.
+    async fn perform_case_step(&self, case: &Case, step: usize) -> Result<(String, Vec<String>)> {
+        let pods = self.mirror.lock().pods(&case.name);
+        let clock = Clock {
+            run_start: self.run_start,
+            step,
+        };
+        let mut responses = Vec::new();
+        for operation in case.steps.get(step).into_iter().flatten() {
+            if let Operation::Pods(selection, action) = operation {
+                for pod in kubelet::select(&pods, selection) {
+                    responses.extend(self.act_on_pod(pod, action, clock).await?);
+                }
+            } else {
+                responses.extend(self.request(&case.name, operation).await?);
+            }
+        }
+        let mut refusals = Vec::new();
+        for Response { code, body } in responses.into_iter().filter(|response| response.code >= 300) {
+            ensure!(
+                code != 400 && code != 422,
+                "{} is invalid in step {step}: {}",
+                case.name,
+                body["message"]
+            );
+            refusals.push(format!("{code} {}", text(&body["message"])));
+        }
+        Ok((case.name.clone(), refusals))
+    }
+
+    async fn request(&self, case: &str, operation: &Operation) -> Result<Option<Response>> {
+        let api = &self.control_plane.api;
+        let path = |kind: &str, name: &str| format!("{}/{name}", Kind::named(kind).path(Some(case)));
+        Ok(Some(match operation {
+            Operation::Create { kind, object } => {
+                let kind = Kind::named(kind);
+                let mut object = self.with_uids(case, object);
+                object["apiVersion"] = kind.api_version.into();
+                object["kind"] = kind.name.into();
+                let response = api.send("POST", &kind.path(Some(case)), &object).await?;
+                if let Some(uid) = response.body["metadata"].get("uid") {
+                    let name = text(&object["metadata"]["name"]).to_owned();
+                    self.uids.lock().insert((case.to_owned(), name), uid.clone());
+                }
+                response
+            }
+            Operation::Patch { kind, name, patch } => {
+                api.send("PATCH", &path(kind, name), &self.with_uids(case, patch))
+                    .await?
+            }
+            Operation::Delete {
+                kind,
+                name,
+                propagation,
+            } => {
+                api.send(
+                    "DELETE",
+                    &path(kind, name),
+                    &json!({"propagationPolicy": propagation}),
+                )
+                .await?
+            }
+            Operation::Metrics { path, response } => {
+                self.control_plane.metrics.set(path, response);
+                return Ok(None);
+            }
+            Operation::Pods(..) => return Ok(None),
+        }))
+    }
+
+    /// Returns the response to an eviction. Other requests may find that a controller has just removed the pod.
+    async fn act_on_pod(&self, pod: &Value, action: &PodAction, clock: Clock) -> Result<Option<Response>> {
+        let api = &self.control_plane.api;
+        let metadata = &pod["metadata"];
+        let pods = Kind::named("Pod").path(metadata["namespace"].as_str());
+        let path = format!("{pods}/{}", text(&metadata["name"]));
+        let send = async |method: &str, path: &str, body: &Value| {
+            let Response { code, body } = api.send(method, path, body).await?;
+            let replaced = text(&body["message"]).contains("metadata.uid");
+            ensure!(
+                code < 300 || code == 404 || code == 409 || replaced,
+                "{method} {path}: {body}"
+            );
+            Ok(())
+        };
+        if let Some(status) =
+            kubelet::render_status(pod, action, clock).filter(|_| !kubelet::is_finished(pod))
+        {
+            let patch = json!({"metadata": {"uid": metadata["uid"]}, "status": status});
+            send("PATCH", &format!("{path}/status"), &patch).await?;
+        }
+        let same_pod = json!({"uid": metadata["uid"]});
+        match action {
+            PodAction::Evict => {
+                let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": metadata["name"]}});
+                return Ok(Some(
+                    api.send("POST", &format!("{path}/eviction"), &eviction).await?,
+                ));
+            }
+            PodAction::Delete => send("DELETE", &path, &json!({"preconditions": same_pod})).await?,
+            PodAction::FinishDeletion => {
+                send(
+                    "DELETE",
+                    &path,
+                    &json!({"preconditions": same_pod, "gracePeriodSeconds": 0}),
+                )
+                .await?;
+            }
+            PodAction::Patch(patch) => send("PATCH", &path, patch).await?,
+            _ => {}
+        }
+        Ok(None)
+    }
+
+    fn with_uids(&self, case: &str, value: &Value) -> Value {
+        match value {
+            Value::Array(list) => list.iter().map(|item| self.with_uids(case, item)).collect(),
+            Value::Object(fields) => fields
+                .iter()
+                .map(|(key, field)| (key, self.with_uids(case, field)))
+                .collect(),
+            other => {
+                let key = text(other)
+                    .strip_prefix("$uid:")
+                    .map(|name| (case.to_owned(), name.to_owned()));
+                key.and_then(|key| self.uids.lock().get(&key).cloned())
+                    .unwrap_or_else(|| other.clone())
+            }
+        }
+    }
+}

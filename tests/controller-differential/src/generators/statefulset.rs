@@ -1,0 +1,58 @@
+//! StatefulSets with their claims and revisions.
+
+use serde_json::{Value, json};
+
+use super::Script;
+use super::objects::{
+    advance, all_ready, change_image, finish_deletions, patch_spec, pod_incident, workload,
+};
+use super::random::Random;
+use super::replicas::finish;
+use crate::case::Operation;
+
+const KIND: &str = "StatefulSet";
+
+pub fn generate(script: &mut Script) {
+    let random = &mut script.random;
+    let mut object = workload(random);
+    let spec = &mut object["spec"];
+    spec["replicas"] = random.between(1, 3).into();
+    spec["serviceName"] = random.maybe(80, json!("headless"));
+    spec["podManagementPolicy"] = random.pick(&["OrderedReady", "Parallel"]).into();
+    spec["ordinals"] = random.maybe(20, json!({"start": 2}));
+    spec["revisionHistoryLimit"] = random.one_of(json!([null, null, 0, 1]));
+    spec["updateStrategy"] =
+        random.one_of(json!([null, null, {"type": "OnDelete"}, {"rollingUpdate": {"partition": 1}}]));
+    spec["persistentVolumeClaimRetentionPolicy"] = retention(random);
+    let claim = json!({
+        "metadata": {"name": "data", "labels": {"role": "data"}},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}},
+    });
+    spec["volumeClaimTemplates"] = random.maybe(60, json!([claim]));
+    let recreate = random.chance(25).then(|| Operation::create(KIND, object.clone()));
+    script.step(vec![Operation::create(KIND, object)]);
+    script.step(all_ready());
+    script.fill(2, |random| match random.below(16) {
+        0..=3 => all_ready(),
+        4..=5 => finish_deletions(),
+        6 => advance(),
+        7..=9 => change_image(KIND, random),
+        10..=11 => patch_spec(KIND, json!({"replicas": random.between(0, 4)})),
+        12 => {
+            let strategy =
+                json!({"type": "RollingUpdate", "rollingUpdate": {"partition": random.between(0, 3)}});
+            let changes = json!([
+                {"updateStrategy": strategy},
+                {"ordinals": {"start": random.between(0, 2)}},
+                {"persistentVolumeClaimRetentionPolicy": retention(random)},
+            ]);
+            patch_spec(KIND, random.one_of(changes))
+        }
+        _ => pod_incident(random),
+    });
+    finish(script, KIND, recreate);
+}
+
+fn retention(random: &mut Random) -> Value {
+    json!({"whenDeleted": random.pick(&["Retain", "Delete"]), "whenScaled": random.pick(&["Retain", "Delete"])})
+}

@@ -1,0 +1,149 @@
+//! Claims, volumes and classes, bound by the controller or by the scheduler. No driver or provisioner runs.
+
+use serde_json::{Value, json};
+
+use super::Script;
+use super::objects::{finish_deletions, named_pod, pod, prepare_zoned_nodes, unscheduled_pod};
+use super::random::Random;
+use crate::case::{Operation, PodAction};
+
+const CLAIM: &str = "PersistentVolumeClaim";
+const VOLUME: &str = "PersistentVolume";
+
+fn class(case: &str, mode: &str, random: &mut Random) -> Value {
+    json!({
+        "metadata": {"name": format!("{case}-class")},
+        "provisioner": random.pick(&["kubernetes.io/no-provisioner", "csi.example.com"]),
+        "volumeBindingMode": mode,
+    })
+}
+
+/// No two volumes of a case have the same size, so there is one best match.
+fn volume(case: &str, index: usize, random: &mut Random) -> Value {
+    let name = format!("{case}-volume{index}");
+    json!({
+        "metadata": {"name": name},
+        "spec": {
+            "storageClassName": format!("{case}-class"),
+            "capacity": {"storage": format!("{}Mi", random.pick(&[1024, 2048, 4096]) + index)},
+            "accessModes": ["ReadWriteOnce"],
+            "csi": {"driver": "csi.example.com", "volumeHandle": name},
+        },
+    })
+}
+
+fn claim_spec(case: &str, random: &mut Random) -> Value {
+    json!({
+        "storageClassName": format!("{case}-class"),
+        "accessModes": ["ReadWriteOnce"],
+        "resources": {"requests": {"storage": random.pick(&["1Gi", "1Gi", "2Gi", "3Gi"])}},
+    })
+}
+
+fn mount(claim: &str) -> Value {
+    json!([{"name": "data", "persistentVolumeClaim": {"claimName": claim}}])
+}
+
+/// Volumes exist before the claims: upstream gives a new volume to a random one of the waiting claims.
+pub fn binding(script: &mut Script) {
+    const VOLUMES: usize = 4;
+    let case = script.case.name.clone();
+    if script.random.chance(80) {
+        let class = class(&case, "Immediate", &mut script.random);
+        script.prepare(Operation::create("StorageClass", class));
+    }
+    for index in 0..VOLUMES {
+        let volume = varied_volume(&case, index, &mut script.random);
+        script.prepare(Operation::create(VOLUME, volume));
+    }
+    let mut claims = 0;
+    script.fill(0, |random| {
+        let claim = format!("claim-{}", random.below(claims.max(1)));
+        let volume = format!("{case}-volume{}", random.below(VOLUMES));
+        match random.below(12) {
+            _ if claims == 0 => {}
+            0..=1 => return vec![Operation::delete(CLAIM, &claim, "Background")],
+            2 => return vec![Operation::delete(VOLUME, &volume, "Background")],
+            3 => {
+                return vec![Operation::patch(
+                    VOLUME,
+                    &volume,
+                    json!({"metadata": {"finalizers": null}}),
+                )];
+            }
+            4..=5 => {
+                let mut pod = pod("user");
+                pod["spec"]["volumes"] = mount(&claim);
+                return vec![Operation::create("Pod", pod)];
+            }
+            6 => return named_pod("user", PodAction::FinishDeletion),
+            _ => {}
+        }
+        let mut spec = claim_spec(&case, random);
+        spec["accessModes"] = json!([random.pick(&["ReadWriteOnce", "ReadWriteOnce", "ReadOnlyMany"])]);
+        spec["volumeMode"] = random.maybe(10, json!("Block"));
+        spec["selector"] = random.maybe(15, json!({"matchLabels": {"speed": "fast"}}));
+        spec["volumeName"] = random.maybe(25, json!(volume));
+        claims += 1;
+        vec![Operation::create(
+            CLAIM,
+            json!({"metadata": {"name": format!("claim-{}", claims - 1)}, "spec": spec}),
+        )]
+    });
+}
+
+fn varied_volume(case: &str, index: usize, random: &mut Random) -> Value {
+    let mut volume = volume(case, index, random);
+    volume["metadata"]["labels"] = random.maybe(40, json!({"speed": "fast"}));
+    volume["metadata"]["annotations"] =
+        random.maybe(30, json!({"pv.kubernetes.io/provisioned-by": "csi.example.com"}));
+    let spec = &mut volume["spec"];
+    if random.chance(40) {
+        spec["accessModes"] = json!(["ReadWriteOnce", "ReadOnlyMany"]);
+    }
+    spec["volumeMode"] = random.maybe(10, json!("Block"));
+    spec["persistentVolumeReclaimPolicy"] = random.pick(&["Retain", "Delete"]).into();
+    spec["claimRef"] = random.maybe(20, json!({"namespace": case, "name": format!("claim-{index}")}));
+    volume
+}
+
+/// Claims that wait for their first consumer, and volumes that only some nodes reach.
+pub fn topology(script: &mut Script) {
+    const ZONE: &str = "topology.kubernetes.io/zone";
+    prepare_zoned_nodes(script, |_, _| {});
+    let case = script.case.name.clone();
+    let mut class = class(&case, "WaitForFirstConsumer", &mut script.random);
+    let allowed = json!([{"matchLabelExpressions": [{"key": ZONE, "values": ["a", "b"]}]}]);
+    class["allowedTopologies"] = script.random.maybe(50, allowed);
+    script.prepare(Operation::create("StorageClass", class));
+    for index in 0..3 {
+        let mut volume = volume(&case, index, &mut script.random);
+        let term = json!({"matchExpressions": [{"key": ZONE, "operator": "In", "values": [script.random.pick(&["a", "b", "c"])]}]});
+        volume["spec"]["nodeAffinity"] = json!({"required": {"nodeSelectorTerms": [term]}});
+        script.prepare(Operation::create(VOLUME, volume));
+    }
+    for index in 0..3 {
+        let spec = claim_spec(&case, &mut script.random);
+        script.prepare(Operation::create(
+            CLAIM,
+            json!({"metadata": {"name": format!("claim-{index}")}, "spec": spec}),
+        ));
+    }
+    let mut pods = 0;
+    script.fill(1, |random| {
+        pods += 1;
+        let mut pod = unscheduled_pod(&case, &format!("pod-{pods}"));
+        // A claim has one consumer, or none of them can bind it: waiting pods are retried in no fixed order.
+        pod["spec"]["volumes"] = match pods {
+            1..=3 => mount(&format!("claim-{}", pods - 1)),
+            4 => mount("absent"),
+            5 => json!([{"name": "data", "ephemeral": {"volumeClaimTemplate": {"spec": claim_spec(&case, random)}}}]),
+            _ => return named_pod(&format!("pod-{}", random.between(1, 5)), PodAction::Delete),
+        };
+        if random.chance(40) {
+            pod["spec"]["nodeSelector"][ZONE] = random.pick(&["a", "b", "c"]).into();
+        }
+        vec![Operation::create("Pod", pod)]
+    });
+    script.step(finish_deletions());
+}

@@ -1,0 +1,188 @@
+//! Runs the same generated workloads under Keelson's controller manager and scheduler and under upstream's, and
+//! compares the objects and events that result.
+
+mod api;
+mod case;
+mod cluster;
+mod compare;
+mod control_plane;
+mod deviations;
+mod generators;
+mod kubelet;
+mod metrics;
+mod mirror;
+mod normalize;
+mod process;
+mod run;
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use clap::{Parser, ValueEnum};
+
+use crate::case::Case;
+use crate::control_plane::Programs;
+use crate::deviations::Deviation;
+use crate::run::{Outcome, Recording};
+
+/// Compare Keelson's controller manager and scheduler with upstream's on generated workloads.
+#[derive(Parser)]
+struct Options {
+    /// Seeds for the generators. Each gets new control planes.
+    #[arg(long, value_delimiter = ',', default_value = "1")]
+    seed: Vec<u64>,
+    /// Number of cases per seed. They run at the same time.
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=400))]
+    cases: u16,
+    /// Run only the cases whose name matches this regular expression.
+    #[arg(long, default_value = "")]
+    only: regex::Regex,
+    /// Print the steps of the cases and exit.
+    #[arg(long)]
+    print: bool,
+    /// Directory of recordings. A side that has a recording of the seed there is not run again.
+    #[arg(long)]
+    recordings: Option<PathBuf>,
+    /// Run one side and save its recording and logs, instead of comparing.
+    #[arg(long, requires = "recordings")]
+    record: Option<Implementation>,
+    /// What upstream is compared with. Against itself, every difference is a race in a case.
+    #[arg(long, default_value = "keelson")]
+    against: Implementation,
+    /// Directory with Keelson's kube-controller-manager and kube-scheduler [default: the build directory].
+    #[arg(long, env = "KEELSON_BIN")]
+    bin: Option<PathBuf>,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Implementation {
+    Upstream,
+    Keelson,
+}
+
+impl Options {
+    fn programs(&self, implementation: Implementation) -> Result<Programs> {
+        if let Implementation::Upstream = implementation {
+            return Ok(Programs::Upstream);
+        }
+        let this_program = std::env::current_exe()?;
+        let built = this_program
+            .ancestors()
+            .find(|directory| directory.join("kube-scheduler").is_file());
+        let directory = self.bin.as_deref().or(built);
+        let directory =
+            directory.context("run cargo build -p kube-controller-manager -p kube-scheduler first")?;
+        Ok(Programs::Keelson(directory.canonicalize()?))
+    }
+
+    fn recording_path(&self, seed: u64, implementation: Implementation) -> Option<PathBuf> {
+        let name = implementation.to_possible_value()?;
+        Some(
+            self.recordings
+                .as_ref()?
+                .join(format!("{}-{seed}.json", name.get_name())),
+        )
+    }
+
+    fn recording(
+        &self,
+        seed: u64,
+        implementation: Implementation,
+        cases: &[Case],
+    ) -> Result<Option<Recording>> {
+        self.recording_path(seed, implementation)
+            .map_or(Ok(None), |path| Recording::load(&path, cases))
+    }
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<()> {
+    run_seeds(&Options::parse()).await
+}
+
+async fn run_seeds(options: &Options) -> Result<()> {
+    let deviations = deviations::load(&Path::new(env!("CARGO_MANIFEST_DIR")).join("deviations.yaml"))?;
+    let mut failed = 0;
+    for &seed in &options.seed {
+        let mut cases = generators::cases(seed, options.cases.into());
+        cases.retain(|case| options.only.is_match(&case.name));
+        ensure!(!cases.is_empty(), "no case matches --only");
+        if options.print {
+            cases.iter().try_for_each(print_case)?;
+        } else if let Some(side) = options.record {
+            let path = options
+                .recording_path(seed, side)
+                .context("--record needs --recordings")?;
+            run::record(&options.programs(side)?, &cases, &path.with_extension("logs"))
+                .await?
+                .save(&path)?;
+        } else {
+            let upstream = options.recording(seed, Implementation::Upstream, &cases)?;
+            let other = match options.against {
+                Implementation::Keelson => options.recording(seed, Implementation::Keelson, &cases)?,
+                Implementation::Upstream => None,
+            };
+            let outcomes = run::compare(
+                &options.programs(options.against)?,
+                [upstream, other],
+                &cases,
+                &deviations,
+            )
+            .await?;
+            failed += report(seed, &cases, &outcomes, &deviations);
+        }
+    }
+    ensure!(failed == 0, "{failed} cases differ");
+    Ok(())
+}
+
+fn print_case(case: &Case) -> Result<()> {
+    for (step, operations) in case.steps.iter().enumerate() {
+        for operation in operations {
+            println!("{} step {step}: {}", case.name, serde_json::to_string(operation)?);
+        }
+    }
+    Ok(())
+}
+
+/// Prints the results and returns the number of cases with unexplained differences.
+fn report(seed: u64, cases: &[Case], outcomes: &[Outcome], deviations: &[Deviation]) -> usize {
+    for (case, outcome) in cases.iter().zip(outcomes) {
+        for (step, difference) in &outcome.unexplained {
+            println!(
+                "{} step {step}: {} {}",
+                case.name, difference.object, difference.at
+            );
+            println!(
+                "    upstream: {}\n    keelson:  {}",
+                difference.upstream, difference.keelson
+            );
+        }
+    }
+    for (index, deviation) in deviations.iter().enumerate() {
+        let count = outcomes
+            .iter()
+            .filter(|outcome| outcome.deviations.contains(&index))
+            .count();
+        if count > 0 {
+            println!(
+                "deviation in {count} cases ({:?}): {}",
+                deviation.cause,
+                deviation.why.trim()
+            );
+        }
+    }
+    let failed = outcomes
+        .iter()
+        .filter(|outcome| !outcome.unexplained.is_empty())
+        .count();
+    let deviating = outcomes
+        .iter()
+        .filter(|outcome| !outcome.deviations.is_empty())
+        .count();
+    println!(
+        "seed {seed}: {} cases, {deviating} with deviations, {failed} with unexplained differences",
+        cases.len()
+    );
+    failed
+}

@@ -1,0 +1,163 @@
+//! A copy of every case's objects, kept up to date by watches.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use anyhow::{Result, bail, ensure};
+use http_body_util::BodyExt;
+use parking_lot::Mutex;
+use serde_json::Value;
+
+use crate::api::Api;
+use crate::case::{Case, Kind, text};
+use crate::compare::Observation;
+use crate::normalize::{self, Aliases};
+
+/// Upstream's event recorder drops an object's events beyond this number, and which ones depends on timing.
+const EVENT_BURST: i64 = 25;
+
+#[derive(Default)]
+pub struct Mirror {
+    /// Counts changes other than the repetition of an event.
+    pub changes: u64,
+    cases: HashMap<String, CaseObjects>,
+}
+
+#[derive(Default)]
+struct CaseObjects {
+    aliases: Aliases,
+    /// By kind and name.
+    objects: BTreeMap<(&'static str, String), Value>,
+    /// By name. They stay when the API server deletes them.
+    events: BTreeMap<String, Value>,
+}
+
+impl Mirror {
+    pub fn new(cases: &[Case]) -> Self {
+        let entry = |case: &Case| {
+            let objects = CaseObjects {
+                aliases: Aliases::new(case),
+                ..CaseObjects::default()
+            };
+            (case.name.clone(), objects)
+        };
+        Self {
+            changes: 0,
+            cases: cases.iter().map(entry).collect(),
+        }
+    }
+
+    fn apply(&mut self, kind: &'static str, deleted: bool, mut object: Value) {
+        let subject = &object[if kind == "Event" {
+            "involvedObject"
+        } else {
+            "metadata"
+        }];
+        let Some(case) = self.cases.get_mut(case_name(subject)) else {
+            return;
+        };
+        let name = text(&object["metadata"]["name"]).to_owned();
+        object["metadata"]["managedFields"] = Value::Null;
+        if kind == "Event" {
+            self.changes += u64::from(case.events.insert(name, object).is_none());
+            return;
+        }
+        self.changes += 1;
+        case.aliases.learn(kind, &object);
+        if deleted {
+            case.objects.remove(&(kind, name));
+        } else {
+            case.objects.insert((kind, name), object);
+        }
+    }
+
+    /// The case's pods, in an order that does not depend on generated names.
+    pub fn pods(&self, case: &str) -> Vec<Value> {
+        let case = &self.cases[case];
+        let pods = case.objects.iter().filter(|((kind, _), _)| *kind == "Pod");
+        let mut pods: Vec<Value> = pods.map(|(_, pod)| pod.clone()).collect();
+        pods.sort_by_cached_key(|pod| normalize::pod_order(pod, &case.aliases));
+        pods
+    }
+
+    pub fn observe(&self, case: &str) -> Observation {
+        let case = &self.cases[case];
+        let mut observation = Observation::default();
+        for ((kind, name), object) in &case.objects {
+            let key = format!("{kind}/{}", case.aliases.rewrite(name));
+            observation
+                .objects
+                .entry(key)
+                .or_default()
+                .push(normalize::object(kind, object, &case.aliases));
+        }
+        let mut counts = HashMap::<&str, (String, i64)>::new();
+        for event in case.events.values() {
+            let involved = &event["involvedObject"];
+            let subject = format!(
+                "{}/{}",
+                text(&involved["kind"]),
+                case.aliases.rewrite(text(&involved["name"]))
+            );
+            let count = counts
+                .entry(text(&involved["uid"]))
+                .or_insert((subject.clone(), 0));
+            count.1 += event["count"].as_i64().unwrap_or(1);
+            if let Some(line) = normalize::event(event, &case.aliases) {
+                observation.events.entry(subject).or_default().insert(line);
+            }
+        }
+        let throttled = counts.into_values().filter(|(_, count)| *count >= EVENT_BURST);
+        observation.throttled = throttled.map(|(subject, _)| subject).collect();
+        observation
+    }
+
+    pub fn rewrite(&self, case: &str, text: &str) -> String {
+        self.cases[case].aliases.rewrite(text)
+    }
+}
+
+/// The namespace, or the first two words of a cluster-scoped object's name.
+fn case_name(metadata: &Value) -> &str {
+    let name = text(&metadata["name"]);
+    match text(&metadata["namespace"]) {
+        "" => name
+            .match_indices('-')
+            .nth(1)
+            .map_or(name, |(end, _)| &name[..end]),
+        namespace => namespace,
+    }
+}
+
+/// Applies all changes of a kind to the mirror. Returns only with an error.
+pub async fn watch(api: Api, kind: &'static Kind, mirror: Arc<Mutex<Mirror>>) -> Result<()> {
+    let mut version = "0".to_owned();
+    // The server ends a watch whose reader falls behind.
+    loop {
+        let path = format!("{}?watch=true&resourceVersion={version}", kind.path(None));
+        let response = api.open("GET", &path, &Value::Null).await?;
+        ensure!(
+            response.status().is_success(),
+            "GET {path}: {}",
+            response.status()
+        );
+        let mut body = response.into_body();
+        let mut buffer = Vec::new();
+        while let Some(Ok(frame)) = body.frame().await {
+            buffer.extend_from_slice(&frame.into_data().unwrap_or_default());
+            let mut lines = serde_json::Deserializer::from_slice(&buffer).into_iter::<Value>();
+            while let Some(Ok(mut change)) = lines.next() {
+                let object = change["object"].take();
+                if change["type"] == "ERROR" {
+                    bail!("GET {path}: {object}");
+                }
+                text(&object["metadata"]["resourceVersion"]).clone_into(&mut version);
+                mirror
+                    .lock()
+                    .apply(kind.name, change["type"] == "DELETED", object);
+            }
+            let complete = lines.byte_offset();
+            buffer.drain(..complete);
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! A child process, and whether it has work to do.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+
+use anyhow::{Context, Result, bail};
+
+/// Killed on drop.
+pub struct Process {
+    child: Child,
+    log: PathBuf,
+}
+
+impl Process {
+    pub fn start(program: &Path, directory: &Path, arguments: &[String]) -> Result<Self> {
+        let name = program.file_name().context("a program has a file name")?;
+        let log = directory.join(name).with_extension("log");
+        let output = File::create(&log)?;
+        let child = Command::new(program)
+            .args(arguments)
+            .current_dir(directory)
+            .env("GOGC", "400")
+            .stderr(output.try_clone()?)
+            .stdout(output)
+            .spawn()
+            .with_context(|| format!("start {}", program.display()))?;
+        Ok(Self { child, log })
+    }
+
+    /// Whether any thread runs, or waits for a CPU or a disk. Fails if the process has ended.
+    pub fn is_busy(&mut self) -> Result<bool> {
+        if let Some(status) = self.child.try_wait()? {
+            let log = fs::read_to_string(&self.log)?;
+            let lines: Vec<&str> = log.lines().collect();
+            let tail = lines[lines.len().saturating_sub(15)..].join("\n");
+            bail!(
+                "a program ended with {status}; end of {}:\n{tail}",
+                self.log.display()
+            );
+        }
+        let threads = fs::read_dir(format!("/proc/{}/task", self.child.id()))?;
+        // A thread may end while the directory is read.
+        let mut states = threads
+            .flatten()
+            .filter_map(|thread| fs::read_to_string(thread.path().join("stat")).ok());
+        Ok(states.any(|stat| {
+            stat.rsplit_once(") ")
+                .is_some_and(|(_, rest)| rest.starts_with(['R', 'D']))
+        }))
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        // Both fail only if the process has already ended.
+        let _ = self.child.kill().and_then(|()| self.child.wait());
+    }
+}

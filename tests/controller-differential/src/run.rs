@@ -1,0 +1,169 @@
+//! Runs the cases of one seed in lockstep, and compares the two sides after every step.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use serde::{Deserialize, Serialize};
+
+use crate::case::Case;
+use crate::cluster::Cluster;
+use crate::compare::{Difference, Observation, differences};
+use crate::control_plane::Programs;
+use crate::deviations::Deviation;
+
+/// Longer than the one second for which upstream batches pod updates, backs off, and waits between resyncs.
+const QUIET: Duration = Duration::from_millis(1500);
+/// Before a difference is believed or an observation is recorded. It covers two retries of a Job.
+const QUIET_TO_CONFIRM: Duration = Duration::from_millis(3500);
+
+/// What one side did.
+#[derive(Deserialize, Serialize)]
+pub struct Recording {
+    cases: Vec<Case>,
+    /// By step, then by case.
+    observations: Vec<Vec<Observation>>,
+}
+
+/// The differences of one case.
+#[derive(Default)]
+pub struct Outcome {
+    /// Each with the step after which it first appeared.
+    pub unexplained: Vec<(usize, Difference)>,
+    /// Positions in the list of deviations.
+    pub deviations: BTreeSet<usize>,
+}
+
+enum Side {
+    Live(Box<Cluster>),
+    Recorded(Recording),
+}
+
+impl Recording {
+    /// Returns `None` if there is no such file.
+    pub fn load(path: &Path, cases: &[Case]) -> Result<Option<Self>> {
+        if !path.exists() {
+            return Ok(None);
+        }
+        let this: Self =
+            serde_json::from_slice(&fs::read(path)?).with_context(|| format!("read {}", path.display()))?;
+        ensure!(
+            this.cases == cases,
+            "{} was recorded for other cases: delete it",
+            path.display()
+        );
+        Ok(Some(this))
+    }
+
+    pub fn save(&self, path: &Path) -> Result<()> {
+        let partial = path.with_extension("partial");
+        fs::write(&partial, serde_json::to_vec(self)?)
+            .with_context(|| format!("write {}", partial.display()))?;
+        Ok(fs::rename(partial, path)?)
+    }
+}
+
+impl Side {
+    async fn start(programs: &Programs, recording: Option<Recording>, cases: &[Case]) -> Result<Self> {
+        Ok(match recording {
+            Some(recording) => Self::Recorded(recording),
+            None => Self::Live(Box::new(Cluster::start(programs, cases).await?)),
+        })
+    }
+
+    async fn perform_step(&mut self, cases: &[Case], step: usize) -> Result<()> {
+        match self {
+            Self::Live(cluster) => cluster.perform_step(cases, step).await,
+            Self::Recorded(_) => Ok(()),
+        }
+    }
+
+    async fn observe(&mut self, cases: &[Case], step: usize, quiet: Duration) -> Result<Vec<Observation>> {
+        match self {
+            Self::Live(cluster) => cluster.settle(quiet).await.map(|()| cluster.observe(cases)),
+            Self::Recorded(recording) => recording
+                .observations
+                .get(step)
+                .cloned()
+                .context("the recording is incomplete"),
+        }
+    }
+}
+
+fn step_count(cases: &[Case]) -> usize {
+    cases
+        .iter()
+        .map(|case| case.steps.len())
+        .max()
+        .unwrap_or_default()
+}
+
+pub async fn record(programs: &Programs, cases: &[Case], logs: &Path) -> Result<Recording> {
+    let mut cluster = Cluster::start(programs, cases).await?;
+    let mut observations = Vec::new();
+    for step in 0..step_count(cases) {
+        cluster.perform_step(cases, step).await?;
+        cluster.settle(QUIET_TO_CONFIRM).await?;
+        observations.push(cluster.observe(cases));
+    }
+    cluster.control_plane.save_logs(logs)?;
+    Ok(Recording {
+        cases: cases.to_vec(),
+        observations,
+    })
+}
+
+/// Compares upstream with `programs`. A side that has a recording is not run.
+pub async fn compare(
+    programs: &Programs,
+    [upstream, keelson]: [Option<Recording>; 2],
+    cases: &[Case],
+    deviations: &[Deviation],
+) -> Result<Vec<Outcome>> {
+    let (mut upstream, mut keelson) = tokio::try_join!(
+        Side::start(&Programs::Upstream, upstream, cases),
+        Side::start(programs, keelson, cases)
+    )?;
+    let mut outcomes: Vec<Outcome> = cases.iter().map(|_| Outcome::default()).collect();
+    let explanation = |difference: &Difference| deviations.iter().position(|one| one.explains(difference));
+    for step in 0..step_count(cases) {
+        tokio::try_join!(
+            upstream.perform_step(cases, step),
+            keelson.perform_step(cases, step)
+        )?;
+        let mut found: Vec<Vec<Difference>> = Vec::new();
+        for quiet in [QUIET, QUIET_TO_CONFIRM] {
+            let (left, right) = tokio::try_join!(
+                upstream.observe(cases, step, quiet),
+                keelson.observe(cases, step, quiet)
+            )?;
+            found = left
+                .iter()
+                .zip(&right)
+                .map(|(left, right)| differences(left, right))
+                .collect();
+            if found
+                .iter()
+                .flatten()
+                .all(|difference| explanation(difference).is_some())
+            {
+                break;
+            }
+        }
+        for (outcome, found) in outcomes.iter_mut().zip(found) {
+            for difference in found {
+                let is_same = |(_, known): &(usize, Difference)| {
+                    (&known.object, &known.at) == (&difference.object, &difference.at)
+                };
+                match explanation(&difference) {
+                    Some(index) => drop(outcome.deviations.insert(index)),
+                    None if outcome.unexplained.iter().any(is_same) => {}
+                    None => outcome.unexplained.push((step, difference)),
+                }
+            }
+        }
+    }
+    Ok(outcomes)
+}
