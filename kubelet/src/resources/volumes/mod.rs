@@ -4,6 +4,7 @@
 
 pub mod atomic_writer;
 pub mod beneath;
+mod claim_paths;
 pub mod claims;
 pub mod container_mounts;
 pub(crate) mod csi;
@@ -11,11 +12,13 @@ mod empty_dir;
 mod error;
 pub mod filesystem;
 pub mod iscsi;
+mod metrics;
 pub mod mount;
 mod mount_points;
 pub mod nfs;
 pub mod ownership;
 pub mod payload;
+mod persistent;
 pub mod setup;
 pub mod tokens;
 
@@ -26,9 +29,6 @@ use crate::rules::pod;
 use csi::names;
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use std::path::{Path, PathBuf};
-
-/// The directory of a pod's links to the volumes of its claims.
-const CLAIMS_DIRECTORY: &str = "kubernetes.io~local-volume";
 
 /// Directory of a pod's own files: `<root>/pods/<uid>`.
 pub fn pod_dir(root: &Path, pod_uid: &str) -> PathBuf {
@@ -45,7 +45,7 @@ pub fn plugin(volume: &Volume) -> Option<&'static str> {
         v if v.projected.is_some() => "kubernetes.io~projected",
         v if v.host_path.is_some() => "kubernetes.io~host-path",
         v if v.csi.is_some() => names::DIRECTORY,
-        v if v.persistent_volume_claim.is_some() || v.ephemeral.is_some() => CLAIMS_DIRECTORY,
+        v if v.persistent_volume_claim.is_some() || v.ephemeral.is_some() => claim_paths::LOCAL,
         v if v.nfs.is_some() => nfs::DIRECTORY,
         v if v.iscsi.is_some() => iscsi::DIRECTORY,
         v if v.image.is_some() => "kubernetes.io~image",
@@ -55,13 +55,18 @@ pub fn plugin(volume: &Volume) -> Option<&'static str> {
     })
 }
 
-/// Where a volume's files are on the host.
+/// Where a volume's files are on the host. For a claim, this is known once it is mounted.
 pub fn host_path(root: &Path, pod: &Pod, volume: &Volume) -> Option<PathBuf> {
     if let Some(source) = &volume.host_path {
         return Some(PathBuf::from(&source.path));
     }
     if volume.csi.is_some() {
         return Some(names::target(root, pod::uid(pod), &volume.name));
+    }
+    if claims::name(pod, volume).is_some()
+        && let Ok(path) = std::fs::read_link(claim_paths::link(root, pod, &volume.name))
+    {
+        return Some(path);
     }
     Some(
         pod_dir(root, pod::uid(pod))

@@ -58,12 +58,33 @@ pub fn ensure_bound(source: &Path, target: &Path, read_only: bool) -> io::Result
     Ok(())
 }
 
-/// Removes the former mount points in `dir` without recursion: a mount that completes late makes this fail and loses no data.
+/// Creates `target` and bind-mounts `source` on it, unless that is done. Unmounting below `target` leaves `source` as it is.
+pub(super) fn ensure_bound_as_slave(source: &Path, target: &Path) -> io::Result<()> {
+    if mounts_below(target)?.is_empty() {
+        fs::create_dir_all(target)?;
+        bind(source, target)?;
+        for propagation in [MsFlags::MS_SLAVE, MsFlags::MS_SHARED] {
+            mount(
+                None::<&str>,
+                target,
+                None::<&str>,
+                propagation | MsFlags::MS_REC,
+                None::<&str>,
+            )?;
+        }
+    }
+    Ok(())
+}
+
+/// Removes the links and former mount points in `dir` without recursion: a mount that completes late makes this fail and loses no data.
 pub(super) fn remove_mount_points(dir: &Path) -> io::Result<()> {
     fs::read_dir(dir)
         .into_iter()
         .flatten()
-        .try_for_each(|entry| fs::remove_dir(entry?.path()))
+        .try_for_each(|entry| match entry?.path() {
+            link if link.is_symlink() => fs::remove_file(link),
+            mount_point => fs::remove_dir(mount_point),
+        })
 }
 
 /// The mount points at or below `dir`, deepest first.

@@ -2,12 +2,13 @@
 
 use super::Error;
 use super::atomic_writer::{self, Owner};
-use super::claims::{self, Backend};
 use super::empty_dir::Medium;
 use super::iscsi::{self, Iscsi};
+use super::metrics::Metrics;
 use super::nfs::{self, Export};
 use super::payload::{self, Payload, Select};
 use super::tokens::Tokens;
+use super::{claim_paths, claims};
 use super::{host_path, mount, ownership, pod_dir};
 use crate::resources::objects::{Missing, Objects};
 use crate::resources::volumes::csi::Csi;
@@ -15,17 +16,17 @@ use crate::resources::volumes::csi::source::Source;
 use crate::rules::pod;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
-    ConfigMap, HostPathVolumeSource, Node, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Volume,
-    VolumeProjection,
+    ConfigMap, HostPathVolumeSource, Node, Pod, Secret, Volume, VolumeProjection,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use keelson_base::metrics::Registry;
 use keelson_client::Informer;
-use kube::Api;
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Instant;
 
 /// Why a volume is not there: the text of the FailedMount event.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -35,6 +36,16 @@ pub struct MountError {
     pub step: &'static str,
     pub volume: String,
     pub why: String,
+}
+
+impl MountError {
+    pub(super) fn set_up(volume: &Volume, error: &Error) -> Self {
+        MountError {
+            step: "SetUp",
+            volume: volume.name.clone(),
+            why: error.to_string(),
+        }
+    }
 }
 
 /// Node and sandbox data for the downward API.
@@ -48,8 +59,9 @@ pub struct Context {
 /// The volumes of all pods on the node; clones share them.
 #[derive(Clone)]
 pub struct Volumes {
-    root: PathBuf,
-    client: kube::Client,
+    pub(super) root: PathBuf,
+    pub(super) client: kube::Client,
+    pub(super) metrics: Arc<Metrics>,
     objects: Arc<Objects>,
     tokens: Arc<Tokens>,
     pub csi: Arc<Csi>,
@@ -71,12 +83,17 @@ impl Volumes {
         Volumes {
             iscsi: Iscsi::new(root.clone()),
             iscsi_paths: Default::default(),
+            metrics: Arc::default(),
             root,
             client,
             objects,
             tokens,
             csi: Arc::new(csi),
         }
+    }
+
+    pub(crate) fn register_metrics(&self, registry: &Registry) {
+        self.metrics.register(registry);
     }
 
     /// Whether others have a part in a pod's volumes: they may take minutes.
@@ -93,8 +110,14 @@ impl Volumes {
     /// Makes or refreshes every volume; answers when contents must be refreshed at the latest.
     pub async fn ensure(&self, pod: &Pod, context: &Context) -> Result<Option<Timestamp>, Vec<MountError>> {
         let volumes = pod::spec(pod).volumes.as_deref().unwrap_or_default();
-        let results =
-            futures::future::join_all(volumes.iter().map(|v| self.ensure_one(pod, v, context))).await;
+        let results = futures::future::join_all(volumes.iter().map(async |volume| {
+            let started = Instant::now();
+            let result = self.ensure_one(pod, volume, context).await;
+            self.metrics
+                .mounted(pod::uid(pod), &volume.name, started.elapsed(), result.is_ok());
+            result
+        }))
+        .await;
         let mut refresh: Option<Timestamp> = None;
         let mut errors = Vec::new();
         for result in results {
@@ -113,6 +136,13 @@ impl Volumes {
 
     /// Unmounts and removes everything of a pod.
     pub(crate) async fn tear_down(&self, pod_uid: &str) -> Result<(), Error> {
+        let started = Instant::now();
+        let result = self.remove_all(pod_uid).await;
+        self.metrics.unmounted(pod_uid, started.elapsed(), result.is_ok());
+        result
+    }
+
+    async fn remove_all(&self, pod_uid: &str) -> Result<(), Error> {
         self.csi.unpublish_all(pod_uid).await?;
         self.objects.release(pod_uid);
         self.tokens.forget(pod_uid);
@@ -141,47 +171,31 @@ impl Volumes {
         volume: &Volume,
         context: &Context,
     ) -> Result<Option<Timestamp>, MountError> {
-        let failed = |error: Error| MountError {
-            step: "SetUp",
-            volume: volume.name.clone(),
-            why: error.to_string(),
-        };
+        if let Some(claim) = claims::name(pod, volume) {
+            return self.mount_claim(pod, volume, &claim).await;
+        }
+        if let Some(plugin) = super::plugin(volume) {
+            self.metrics.set_plugin(pod::uid(pod), &volume.name, plugin);
+        }
         if let Some(source) = &volume.csi {
             let source = Source::inline(pod, &volume.name, source);
             return (self.csi.mount(pod, &source, group(pod)).await).map(|(_, again)| again);
         }
         if let Some(source) = volume.iscsi.clone().map(iscsi::Source::inline) {
-            return self.mount_iscsi(pod, volume, source).await.map(|_| None);
+            let target = claim_paths::in_plugin(&self.root, pod::uid(pod), iscsi::DIRECTORY, &volume.name);
+            return self.mount_iscsi(pod, volume, source, target).await.map(|_| None);
         }
-        let Some(claim) = claims::name(pod, volume) else {
-            return self.own(pod, volume, context).await.map_err(failed);
-        };
-        let (path, again) = match self.claimed(pod, volume, &claim).await.map_err(failed)? {
-            Backend::Directory(source) => (PathBuf::from(source.path), None),
-            Backend::Nfs(export) => {
-                let dir = pod_dir(&self.root, pod::uid(pod))
-                    .join("volumes")
-                    .join(nfs::DIRECTORY)
-                    .join(&volume.name);
-                export.mount(&dir).await.map_err(|error| failed(error.into()))?;
-                (dir, None)
-            }
-            Backend::Iscsi(source) => (self.mount_iscsi(pod, volume, *source).await?, None),
-            Backend::Driver(source) => self.csi.mount(pod, &source, group(pod)).await?,
-        };
-        // Removing the pod's directory does not follow this link.
-        let link = host_path(&self.root, pod, volume).ok_or_else(|| failed(unsupported(volume)))?;
-        let placed = ensure_link(&link, &path);
-        placed.map_err(|error| failed(Error::Path(link, error)))?;
-        Ok(again)
+        let made = self.own(pod, volume, context).await;
+        made.map_err(|error| MountError::set_up(volume, &error))
     }
 
-    /// Returns the pod's mount point, or the device of a raw block volume.
-    async fn mount_iscsi(
+    /// Mounts a file system on `target` and returns that, or returns the device of a raw block volume.
+    pub(super) async fn mount_iscsi(
         &self,
         pod: &Pod,
         volume: &Volume,
         source: iscsi::Source,
+        target: PathBuf,
     ) -> Result<PathBuf, MountError> {
         let failed = |step, why: &dyn std::fmt::Display| MountError {
             step,
@@ -211,13 +225,9 @@ impl Volumes {
                 let applied = ownership::apply_for_pod(pod, path.clone(), group).await;
                 applied.map_err(|error| failed("SetUp", &error))?;
             }
-            let own = pod_dir(&self.root, uid)
-                .join("volumes")
-                .join(iscsi::DIRECTORY)
-                .join(&volume.name);
-            mount::ensure_bound(&path, &own, filesystem.read_only)
+            mount::ensure_bound(&path, &target, filesystem.read_only)
                 .map_err(|error| failed("SetUp", &error))?;
-            path = own;
+            path = target;
         }
         self.iscsi_paths.lock().insert(key, path.clone());
         Ok(path)
@@ -268,55 +278,6 @@ impl Volumes {
         };
         write().map_err(|e| Error::Path(dir.clone(), e))?;
         Ok(refresh)
-    }
-
-    /// Finds what a claim stands for. Directories are ready then.
-    async fn claimed(&self, pod: &Pod, volume: &Volume, claim: &str) -> Result<Backend, Error> {
-        let namespace = pod::namespace(pod);
-        let api: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), namespace);
-        let claim = (api.get(claim).await)
-            .map_err(|error| Error::ClaimUnreadable(format!("{namespace}/{claim}"), error))?;
-        let bound = claims::bound_to(pod, volume, &claim)?;
-        let volumes: Api<PersistentVolume> = Api::all(self.client.clone());
-        let found = volumes.get(bound).await?;
-        let source = volume.persistent_volume_claim.as_ref();
-        let read_only = source.is_some_and(|source| source.read_only == Some(true));
-        if let Some(mismatch) = claims::mode_mismatch(pod, &volume.name, claims::is_block(&found)) {
-            return Err(Error::VolumeMode(mismatch));
-        }
-        let backend = claims::backend(&claim, &found, read_only)?;
-        if let Backend::Directory(source) = &backend {
-            check_host_path_off_thread(source).await?;
-            let is_local = found.spec.as_ref().is_some_and(|spec| spec.local.is_some());
-            if is_local
-                && !claims::is_block(&found)
-                && !read_only
-                && let Some(group) = group(pod)
-                && !self.is_linked(pod, volume, Path::new(&source.path))
-            {
-                let applied = ownership::apply_for_pod(pod, PathBuf::from(&source.path), group).await;
-                applied.map_err(|error| Error::FsGroup(bound.into(), error))?;
-            }
-        }
-        Ok(backend)
-    }
-
-    /// Whether this or another pod already uses the directory. As upstream, only the first mount applies `fsGroup`.
-    fn is_linked(&self, pod: &Pod, volume: &Volume, directory: &Path) -> bool {
-        let is_link = |link: PathBuf| fs::read_link(link).is_ok_and(|target| target == directory);
-        let has_link = |uid: &String| {
-            let links = fs::read_dir(
-                pod_dir(&self.root, uid)
-                    .join("volumes")
-                    .join(super::CLAIMS_DIRECTORY),
-            );
-            links
-                .into_iter()
-                .flatten()
-                .flatten()
-                .any(|entry| is_link(entry.path()))
-        };
-        host_path(&self.root, pod, volume).is_some_and(is_link) || self.pods().iter().any(has_link)
     }
 
     /// The files of a volume made of API objects; none for an emptyDir.
@@ -449,7 +410,7 @@ fn mode(mode: Option<i32>) -> u32 {
     mode.unwrap_or(0o644).cast_unsigned()
 }
 
-fn group(pod: &Pod) -> Option<u32> {
+pub(super) fn group(pod: &Pod) -> Option<u32> {
     let group = pod::spec(pod).security_context.as_ref()?.fs_group?;
     u32::try_from(group).ok()
 }
@@ -457,13 +418,18 @@ fn group(pod: &Pod) -> Option<u32> {
 /// Removes a pod's mounts and mount points, which also drops their copies in other mount namespaces.
 fn unmount_pod(dir: &Path) -> std::io::Result<()> {
     mount::unmount_below(dir)?;
-    for plugin in [nfs::DIRECTORY, iscsi::DIRECTORY] {
+    for plugin in [
+        nfs::DIRECTORY,
+        iscsi::DIRECTORY,
+        claim_paths::LOCAL,
+        claim_paths::DISPLACED,
+    ] {
         mount::remove_mount_points(&dir.join("volumes").join(plugin))?;
     }
     remove_tree(&dir.join("volume-subpaths"))
 }
 
-/// Follows no links, so the data of hostPath and local volumes stays.
+/// Follows no links, so the data of hostPath volumes stays.
 fn remove_tree(dir: &Path) -> std::io::Result<()> {
     if dir.exists() {
         fs::remove_dir_all(dir)
@@ -472,25 +438,12 @@ fn remove_tree(dir: &Path) -> std::io::Result<()> {
     }
 }
 
-fn ensure_link(link: &Path, target: &Path) -> std::io::Result<()> {
-    match fs::read_link(link) {
-        Ok(old) if old == target => return Ok(()),
-        // A disk can have another name after a reboot.
-        Ok(_) => fs::remove_file(link)?,
-        Err(_) => {}
-    }
-    if let Some(parent) = link.parent() {
-        fs::create_dir_all(parent)?;
-    }
-    std::os::unix::fs::symlink(target, link)
-}
-
 fn unsupported(volume: &Volume) -> Error {
     Error::Unsupported(super::source_name(volume).unwrap_or_default())
 }
 
 /// The path may be on a hung network mount.
-async fn check_host_path_off_thread(source: &HostPathVolumeSource) -> Result<(), Error> {
+pub(super) async fn check_host_path_off_thread(source: &HostPathVolumeSource) -> Result<(), Error> {
     let source = source.clone();
     tokio::task::spawn_blocking(move || check_host_path(&source)).await?
 }

@@ -1,0 +1,217 @@
+//! Mounts the PersistentVolume of a claim for a pod.
+
+use super::claim_paths::{self, DISPLACED, LOCAL};
+use super::claims::{self, Backend};
+use super::csi::names;
+use super::setup::{check_host_path_off_thread, group};
+use super::{Error, MountError, Volumes, iscsi, mount, nfs, ownership};
+use crate::rules::pod;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Volume, VolumeMount};
+use kube::{Api, ResourceExt};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+/// The annotation that the volumes of the default StorageClass have.
+const DEFAULT_CLASS: (&str, &str) = ("pv.kubernetes.io/provisioned-by", "keelson.io/local-path");
+
+/// A claim as one pod uses it.
+struct Claim<'a> {
+    /// The pod's volumes that name the claim. They share one mount.
+    users: Vec<&'a Volume>,
+    volume: PersistentVolume,
+    backend: Backend,
+    read_only: bool,
+}
+
+impl Volumes {
+    /// Mounts the claim `name` if `volume` is the first to use it. Returns when to repeat the call.
+    pub(super) async fn mount_claim(
+        &self,
+        pod: &Pod,
+        volume: &Volume,
+        name: &str,
+    ) -> Result<Option<Timestamp>, MountError> {
+        let failed = |error: Error| MountError::set_up(volume, &error);
+        let all = pod::spec(pod).volumes.iter().flatten();
+        let users = Vec::from_iter(all.filter(|other| claims::name(pod, other).as_deref() == Some(name)));
+        if users.first().is_some_and(|first| first.name != volume.name) {
+            return Ok(None);
+        }
+        let claim = self.resolve(pod, users, name).await.map_err(failed)?;
+        let plugin = plugin(&claim);
+        self.metrics.set_plugin(pod::uid(pod), &volume.name, plugin);
+        let name = claim.volume.name_any();
+        let target = claim_paths::mount_point(&self.root, pod, plugin, &volume.name, &name);
+        let (path, again) = match &claim.backend {
+            Backend::Directory(source) => {
+                check_host_path_off_thread(source).await.map_err(failed)?;
+                let mut path = PathBuf::from(&source.path);
+                if plugin == LOCAL && !claims::is_block(&claim.volume) {
+                    path = self
+                        .mount_local(pod, &claim, path, target)
+                        .await
+                        .map_err(failed)?;
+                }
+                (path, None)
+            }
+            Backend::Nfs(export) => {
+                export
+                    .mount(&target)
+                    .await
+                    .map_err(|error| failed(error.into()))?;
+                (target, None)
+            }
+            Backend::Iscsi(source) => (
+                self.mount_iscsi(pod, volume, *source.clone(), target).await?,
+                None,
+            ),
+            Backend::Driver(source) => self.csi.mount(pod, source, group(pod)).await?,
+        };
+        if claims::is_block(&claim.volume) {
+            let [link, content] = claim_paths::device_link(&self.root, pod, plugin, &name, &path);
+            ensure_link(&link, &content).map_err(|error| failed(Error::Path(link, error)))?;
+        }
+        for user in &claim.users {
+            let link = claim_paths::link(&self.root, pod, &user.name);
+            let old_link = claim_paths::in_plugin(&self.root, pod::uid(pod), LOCAL, &user.name);
+            let linked = ensure_link(&link, &path).and_then(|()| remove_link(&old_link));
+            linked.map_err(|error| failed(Error::Path(link, error)))?;
+        }
+        Ok(again)
+    }
+
+    /// Reads a claim and its volume, and checks that the pod may use them.
+    async fn resolve<'a>(&self, pod: &Pod, users: Vec<&'a Volume>, name: &str) -> Result<Claim<'a>, Error> {
+        let namespace = pod::namespace(pod);
+        let api: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), namespace);
+        let claim = (api.get(name).await)
+            .map_err(|error| Error::ClaimUnreadable(format!("{namespace}/{name}"), error))?;
+        let mut bound = "";
+        for user in &users {
+            bound = claims::bound_to(pod, user, &claim)?;
+        }
+        let volume = Api::<PersistentVolume>::all(self.client.clone())
+            .get(bound)
+            .await?;
+        let mismatch = |user: &&Volume| claims::mode_mismatch(pod, &user.name, claims::is_block(&volume));
+        if let Some(mismatch) = users.iter().find_map(mismatch) {
+            return Err(Error::VolumeMode(mismatch));
+        }
+        let read_only = users.iter().all(|user| {
+            let source = user.persistent_volume_claim.as_ref();
+            source.is_some_and(|source| source.read_only == Some(true))
+        });
+        Ok(Claim {
+            backend: claims::backend(&claim, &volume, read_only)?,
+            users,
+            volume,
+            read_only,
+        })
+    }
+
+    /// Applies `fsGroup` to a `local` directory and binds it to `target`. Returns the path that containers mount.
+    async fn mount_local(
+        &self,
+        pod: &Pod,
+        claim: &Claim<'_>,
+        source: PathBuf,
+        target: PathBuf,
+    ) -> Result<PathBuf, Error> {
+        if let Some(group) = group(pod).filter(|_| !claim.read_only) {
+            let (volumes, directory) = (self.clone(), source.clone());
+            let inspect = move || {
+                let meta = fs::metadata(&directory)?;
+                io::Result::Ok((meta.gid(), volumes.is_in_use(&directory, &meta)))
+            };
+            let (root_group, is_in_use) = tokio::task::spawn_blocking(inspect).await??;
+            let is_done = root_group == group && applies_group_once(pod, &claim.volume);
+            // As upstream, only the first mount applies `fsGroup`.
+            if !is_in_use && !is_done {
+                let applied = ownership::apply_for_pod(pod, source.clone(), group).await;
+                applied.map_err(|error| Error::FsGroup(claim.volume.name_any(), error))?;
+            }
+        }
+        let (from, to) = (source.clone(), target.clone());
+        let bound = tokio::task::spawn_blocking(move || mount::ensure_bound_as_slave(&from, &to)).await?;
+        bound.map_err(|error| Error::Path(target.clone(), error))?;
+        // A slave does not pass a container's mounts back to the directory.
+        let is_bidirectional = |mount: &VolumeMount| {
+            mount.mount_propagation.as_deref() == Some("Bidirectional")
+                && claim.users.iter().any(|user| user.name == mount.name)
+        };
+        let propagates = pod::members(pod).any(|member| {
+            member
+                .container
+                .volume_mounts
+                .iter()
+                .flatten()
+                .any(is_bidirectional)
+        });
+        Ok(if propagates { source } else { target })
+    }
+
+    /// Whether any pod has mounted `directory`, or linked it under a release before 0.3.
+    fn is_in_use(&self, directory: &Path, meta: &fs::Metadata) -> bool {
+        let is_same = |path: PathBuf| match fs::read_link(&path) {
+            Ok(target) => target == directory,
+            Err(_) => fs::metadata(path).is_ok_and(|own| (own.dev(), own.ino()) == (meta.dev(), meta.ino())),
+        };
+        let directories = |uid: &String| {
+            [LOCAL, DISPLACED].map(|plugin| claim_paths::in_plugin(&self.root, uid, plugin, ""))
+        };
+        let pods = self.pods();
+        let entries = pods.iter().flat_map(directories).flat_map(fs::read_dir);
+        entries.flatten().flatten().any(|entry| is_same(entry.path()))
+    }
+}
+
+/// Whether a volume that already has the pod's `fsGroup` is left as it is.
+///
+/// Databases refuse group-writable data, so this is the default on the default StorageClass.
+fn applies_group_once(pod: &Pod, volume: &PersistentVolume) -> bool {
+    let context = pod::spec(pod).security_context.as_ref();
+    let (key, provisioner) = DEFAULT_CLASS;
+    context.is_none_or(|context| context.fs_group_change_policy.is_none())
+        && volume
+            .annotations()
+            .get(key)
+            .is_some_and(|name| name == provisioner)
+}
+
+/// The directory name of the volume's plugin.
+fn plugin(claim: &Claim<'_>) -> &'static str {
+    let is_local = claim
+        .volume
+        .spec
+        .as_ref()
+        .is_some_and(|spec| spec.local.is_some());
+    match claim.backend {
+        Backend::Directory(_) if is_local => LOCAL,
+        Backend::Directory(_) => "kubernetes.io~host-path",
+        Backend::Nfs(_) => nfs::DIRECTORY,
+        Backend::Iscsi(_) => iscsi::DIRECTORY,
+        Backend::Driver(_) => names::DIRECTORY,
+    }
+}
+
+fn ensure_link(link: &Path, target: &Path) -> io::Result<()> {
+    if fs::read_link(link).is_ok_and(|old| old == target) {
+        return Ok(());
+    }
+    // A disk can have another name after a reboot.
+    remove_link(link)?;
+    if let Some(parent) = link.parent() {
+        fs::create_dir_all(parent)?;
+    }
+    std::os::unix::fs::symlink(target, link)
+}
+
+fn remove_link(link: &Path) -> io::Result<()> {
+    if link.is_symlink() {
+        fs::remove_file(link)
+    } else {
+        Ok(())
+    }
+}
