@@ -86,9 +86,10 @@ impl registration::registration_server::Registration for Driver {
 impl csi::node_server::Node for Driver {
     async fn node_get_info(&self, _: Request<csi::NodeGetInfoRequest>) -> Answer<csi::NodeGetInfoResponse> {
         let segments = [(format!("{}/zone", self.name), "here".to_owned())].into();
+        let limit = std::fs::read_to_string(self.data.join("volume-limit")).unwrap_or_default();
         Ok(Response::new(csi::NodeGetInfoResponse {
             node_id: "this-one".into(),
-            max_volumes_per_node: 2,
+            max_volumes_per_node: limit.trim().parse().unwrap_or(2),
             accessible_topology: Some(csi::Topology { segments }),
         }))
     }

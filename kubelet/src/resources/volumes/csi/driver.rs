@@ -61,10 +61,19 @@ impl Driver {
             capabilities: Capabilities::default(),
         };
         let mut node = driver.node.clone();
-        let info = unwrap_response(node.node_get_info(limited(NodeGetInfoRequest {})).await)?;
+        let info = driver.node_get_info().await?;
         let can = node.node_get_capabilities(limited(NodeGetCapabilitiesRequest {}));
         driver.capabilities = Capabilities::new(&unwrap_response(can.await)?);
         Ok((driver, info))
+    }
+
+    pub(crate) async fn node_get_info(&self) -> Result<NodeGetInfoResponse, Error> {
+        unwrap_response(
+            self.node
+                .clone()
+                .node_get_info(limited(NodeGetInfoRequest {}))
+                .await,
+        )
     }
 
     pub(crate) async fn node_stage(&self, request: NodeStageVolumeRequest) -> Result<(), Error> {

@@ -2,11 +2,14 @@
 
 use super::Error;
 use super::driver::{self, Driver};
+use super::limit_updates;
 use super::node_info::{NodeInfo, Record};
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, watch};
+use tokio_util::task::AbortOnDropHandle;
 
 /// How long a driver is waited for: after a start of the kubelet, or of the driver, it registers soon.
 const REGISTRATION_WAIT: Duration = Duration::from_secs(10);
@@ -14,24 +17,26 @@ const REGISTRATION_WAIT: Duration = Duration::from_secs(10);
 /// Names a registration among others of the same driver.
 pub type Registration = u64;
 
-#[derive(Clone)]
 struct Entry {
     registration: Registration,
     driver: Driver,
+    _limit_updates: AbortOnDropHandle<()>,
 }
 
 /// By name.
 pub struct Drivers {
     known: watch::Sender<BTreeMap<String, Entry>>,
     /// Serializes updates of the CSINode.
-    record: Mutex<Record>,
+    record: Arc<Mutex<Record>>,
+    client: kube::Client,
 }
 
 impl Drivers {
     pub fn new(client: kube::Client, node_name: String) -> Self {
         Drivers {
             known: watch::Sender::default(),
-            record: Mutex::new(Record::new(client, node_name)),
+            record: Arc::new(Mutex::new(Record::new(client.clone(), node_name))),
+            client,
         }
     }
 
@@ -61,11 +66,28 @@ impl Drivers {
             return Ok(());
         }
         record.publish(&info).await?;
-        let entry = Entry { registration, driver };
+        let entry = Entry {
+            registration,
+            _limit_updates: self.start_limit_updates(name, &driver),
+            driver,
+        };
         self.known
             .send_modify(|known| drop(known.insert(name.to_owned(), entry)));
         tracing::info!(driver = name, "CSI driver registered");
         Ok(())
+    }
+
+    fn start_limit_updates(&self, name: &str, driver: &Driver) -> AbortOnDropHandle<()> {
+        let (name, driver) = (name.to_owned(), driver.clone());
+        let (client, record) = (self.client.clone(), self.record.clone());
+        AbortOnDropHandle::new(tokio::spawn(async move {
+            let update = || async {
+                if let Err(error) = update_limit(&name, &driver, &record).await {
+                    tracing::warn!(driver = name, %error, "failed to update the volume limit of a CSI driver");
+                }
+            };
+            limit_updates::follow(client, &name, update).await;
+        }))
     }
 
     /// Unregisters a driver unless a newer registration has replaced it.
@@ -87,9 +109,14 @@ impl Drivers {
         let mut known = self.known.subscribe();
         let registered = known.wait_for(|known| known.contains_key(name));
         let found = tokio::time::timeout(REGISTRATION_WAIT, registered).await;
-        let entry = found.ok().and_then(|known| known.ok()?.get(name).cloned());
-        entry
-            .map(|entry| entry.driver)
-            .ok_or_else(|| Error::NotRegistered(name.into()))
+        let driver = found
+            .ok()
+            .and_then(|known| Some(known.ok()?.get(name)?.driver.clone()));
+        driver.ok_or_else(|| Error::NotRegistered(name.into()))
     }
+}
+
+async fn update_limit(name: &str, driver: &Driver, record: &Mutex<Record>) -> Result<(), Error> {
+    let info = NodeInfo::from_response(name, driver.node_get_info().await?)?;
+    record.lock().await.update_limit(&info).await
 }

@@ -5,6 +5,7 @@ pub mod drivers;
 mod error;
 pub mod growth;
 pub mod held;
+mod limit_updates;
 pub mod mounter;
 pub mod names;
 pub mod node_info;

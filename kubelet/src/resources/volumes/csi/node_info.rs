@@ -155,6 +155,20 @@ impl Record {
         self.change(|drivers| with_driver(drivers, info)).await
     }
 
+    /// Updates the volume limit of a published driver. Its other fields are immutable.
+    pub(crate) async fn update_limit(&self, info: &NodeInfo) -> Result<(), Error> {
+        let limit = info.entry().allocatable;
+        self.change(|drivers| {
+            let mut drivers = drivers.to_vec();
+            let own = drivers
+                .iter_mut()
+                .find(|one| one.name == info.driver && one.allocatable != limit)?;
+            own.allocatable.clone_from(&limit);
+            Some(drivers)
+        })
+        .await
+    }
+
     /// Unpublishes a driver. Its topology labels stay.
     pub(crate) async fn unpublish(&self, driver: &str) -> Result<(), Error> {
         self.change(|drivers| without_driver(drivers, driver)).await?;
