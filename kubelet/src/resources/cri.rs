@@ -25,7 +25,7 @@ pub struct Cri {
     /// `runtimeRequestTimeout`.
     timeout: Duration,
     features: Arc<Mutex<Features>>,
-    metrics: Metrics,
+    pub(super) metrics: Metrics,
 }
 
 /// One timed call: `call!(self, runtime.version, "version", request)`.

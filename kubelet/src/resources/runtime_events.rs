@@ -9,7 +9,7 @@ use crate::settings::limits;
 use keelson_proto::cri::v1::{ContainerEventType, ContainerFilter, PodSandboxFilter, PodSandboxState};
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tonic::{Code, Status};
 
 /// The namespace containerd keeps Kubernetes' containers in.
@@ -196,7 +196,7 @@ async fn relist_on_time(
     listener: SharedListener,
     mut period: tokio::sync::watch::Receiver<Duration>,
 ) {
-    let mut failed = false;
+    let (mut failed, mut previous) = (false, Instant::now());
     loop {
         // A restarted containerd accepts subscriptions before it can list.
         let wait = if failed {
@@ -208,7 +208,10 @@ async fn relist_on_time(
             () = tokio::time::sleep(wait) => {}
             changed = period.changed() => if changed.is_err() { return },
         }
+        let started = Instant::now();
         let listed = list(&cri).await;
+        cri.metrics.relist(started.elapsed(), started - previous);
+        previous = started;
         failed = listed.is_err();
         match listed {
             Ok(all) => listener.hear(RuntimeEvent::Listed(all)),

@@ -181,7 +181,10 @@ fn start_loops(config: &Config, host: &Arc<Host>, pods: &Arc<Pods>) {
     }
     if config.rotate_certificates {
         let (dir, node) = (config.cert_dir.clone(), config.node_name.clone());
-        tokio::spawn(certificates::client::renew(host.client.clone(), dir, node));
+        let (client, registry) = (host.client.clone(), host.metrics.registry());
+        tokio::spawn(certificates::client::renew_with_metrics(
+            client, dir, node, registry,
+        ));
     }
 }
 
@@ -336,6 +339,7 @@ fn assemble(
         cgroups,
         metrics,
     };
+    host.volumes.register_metrics(&host.metrics.registry());
     host.volumes
         .iscsi
         .restore()

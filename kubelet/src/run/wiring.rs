@@ -30,6 +30,7 @@ impl From<&Host> for eviction::Inputs {
             pressure: host.pressure.clone(),
             images: host.into(),
             isolates_storage: host.config.isolates_storage,
+            metrics: host.metrics.clone(),
         }
     }
 }

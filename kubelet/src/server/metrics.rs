@@ -1,11 +1,12 @@
 //! The handlers of `/metrics`, `/metrics/resource`, `/metrics/cadvisor` and `/stats/summary`.
 
 use super::{Answer, Server, json, text, with_type};
+use crate::resources::cgroups::Cgroups;
 use crate::resources::cgroups::usage::Usage;
 use crate::resources::cri;
 use crate::rules::pod;
-use crate::server::stats::exposition::{CONTENT_TYPE, Exposition};
-use crate::server::stats::{self, PodStats, procfs};
+use crate::server::stats::exposition::{self, CONTENT_TYPE, Exposition};
+use crate::server::stats::{self, PodStats, contention, procfs};
 use http::StatusCode;
 use std::sync::Arc;
 
@@ -45,15 +46,32 @@ pub(super) async fn own(server: &Server) -> Answer {
     )
 }
 
-pub(super) async fn usage(server: &Server, format: fn(Usage, &[PodStats]) -> Exposition) -> Answer {
-    match stats::collect(&server.inputs.cri, &server.inputs.cgroups, &*server.pods).await {
-        Ok(pods) => with_type(
-            StatusCode::OK,
-            CONTENT_TYPE,
-            format(procfs::node(), &pods).render(),
-        ),
-        Err(status) => text(StatusCode::INTERNAL_SERVER_ERROR, cri::describe(&status)),
-    }
+pub(super) async fn resource(server: &Server) -> Answer {
+    usage(server, exposition::resource, contention::add_to_resource).await
+}
+
+pub(super) async fn cadvisor(server: &Server) -> Answer {
+    usage(server, exposition::cadvisor, contention::add_to_cadvisor).await
+}
+
+async fn usage(
+    server: &Server,
+    format: fn(Usage, &[PodStats]) -> Exposition,
+    extend: fn(&mut Exposition, &Cgroups, &[PodStats]),
+) -> Answer {
+    let cgroups = server.inputs.cgroups.clone();
+    let pods = match stats::collect(&server.inputs.cri, &cgroups, &*server.pods).await {
+        Ok(pods) => pods,
+        Err(status) => return text(StatusCode::INTERNAL_SERVER_ERROR, cri::describe(&status)),
+    };
+    let render = move || {
+        let mut out = format(procfs::node(), &pods);
+        extend(&mut out, &cgroups, &pods);
+        with_type(StatusCode::OK, CONTENT_TYPE, out.render())
+    };
+    tokio::task::spawn_blocking(render)
+        .await
+        .unwrap_or_else(|error| text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
 }
 
 pub(super) async fn summary(server: Arc<Server>) -> Answer {

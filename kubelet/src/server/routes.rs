@@ -3,7 +3,6 @@
 use super::access::STREAMS;
 use super::{Answer, Server, json, logs, metrics, streams, system_logs, text, with_type};
 use crate::rules::pod;
-use crate::server::stats::exposition;
 use http::{Method, Request, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -46,8 +45,8 @@ pub(super) async fn route(server: Arc<Server>, request: Request<Incoming>) -> An
         ["runningpods"] if reads => pods(&server),
         ["configz"] if reads => configz(&server),
         ["metrics"] if reads => metrics::own(&server).await,
-        ["metrics", "resource"] if reads => metrics::usage(&server, exposition::resource).await,
-        ["metrics", "cadvisor"] if reads => metrics::usage(&server, exposition::cadvisor).await,
+        ["metrics", "resource"] if reads => metrics::resource(&server).await,
+        ["metrics", "cadvisor"] if reads => metrics::cadvisor(&server).await,
         ["metrics", "probes"] if reads => with_type(
             StatusCode::OK,
             keelson_base::metrics::CONTENT_TYPE,

@@ -48,6 +48,11 @@ impl Signal {
         })
     }
 
+    /// The names of all signals, in the order of the variants.
+    pub(crate) fn names() -> [&'static str; 6] {
+        SIGNALS.map(|(name, _)| name)
+    }
+
     /// The name upstream gives to what is short.
     pub fn resource(self) -> &'static str {
         match self {

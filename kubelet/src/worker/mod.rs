@@ -146,7 +146,8 @@ impl Worker {
                 // Acting on an unknown state could duplicate containers, or remove volumes under running ones.
                 Phase::Syncing | Phase::Terminating if !self.adopted => Next::Wait(None),
                 Phase::Syncing => {
-                    let mailbox = self.mailbox.clone();
+                    let (mailbox, started) = (self.mailbox.clone(), Instant::now());
+                    let operation = if self.running_noted { "sync" } else { "create" };
                     tokio::select! {
                         biased;
                         () = mailbox.termination() => {
@@ -157,7 +158,10 @@ impl Worker {
                             self.adopted &= !self.executing;
                             Next::Again
                         }
-                        next = Box::pin(self.sync()) => next,
+                        next = Box::pin(self.sync()) => {
+                            self.host.metrics.pod_worker(operation, started.elapsed());
+                            next
+                        }
                     }
                 }
                 Phase::Terminating => Box::pin(self.terminate()).await,

@@ -95,8 +95,13 @@ impl Worker {
     /// Creates the pod's cgroup or updates its limits.
     pub(super) async fn update_cgroup(&self) -> std::io::Result<()> {
         let (host, pod) = (self.host.clone(), self.pod.clone());
+        let operation = if self.sandbox_config.is_some() || self.running_noted {
+            "update"
+        } else {
+            "create"
+        };
         self.in_flight
-            .spawn_blocking(move || host.cgroups.create_pod(&pod))
+            .spawn_blocking(move || host.metrics.cgroup(operation, || host.cgroups.create_pod(&pod)))
             .await?
     }
 

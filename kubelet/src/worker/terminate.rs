@@ -50,7 +50,8 @@ impl Worker {
         let parent = host.cgroups.pod_parent(&self.pod);
         let removed = tokio::task::spawn_blocking(move || {
             host.cgroups.kill_leftovers(&parent);
-            host.cgroups.remove_pod(&parent)
+            host.metrics
+                .cgroup("destroy", || host.cgroups.remove_pod(&parent))
         })
         .await;
         if !removed.unwrap_or(false) && self.cgroup_removal_attempts < CGROUP_REMOVAL_ATTEMPTS {

@@ -9,12 +9,14 @@ use crate::loops::image_gc;
 use crate::pods::EvictPods;
 use crate::resources::cgroups::Cgroups;
 use crate::resources::cri::{self, Cri};
+use crate::resources::metrics::Metrics;
 use crate::resources::node_settings::Settings;
 use crate::rules::eviction::pressure::{Conditions, Pressure, Shortage};
 use crate::rules::eviction::rank;
 use crate::rules::node::object;
 use crate::rules::pod;
 use crate::settings::limits;
+use crate::settings::thresholds::Signal;
 use crate::worker::Eviction;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
@@ -37,10 +39,14 @@ pub(crate) struct Inputs {
     pub pressure: watch::Sender<Conditions>,
     pub images: image_gc::Inputs,
     pub isolates_storage: bool,
+    pub metrics: Metrics,
 }
 
 /// Runs the eviction loop.
 pub(crate) async fn run(inputs: Inputs, pods: Arc<dyn EvictPods>) {
+    for signal in Signal::names().into_iter().chain(rank::LIMIT_SIGNALS) {
+        inputs.metrics.evictions(signal, 0);
+    }
     let mut evictor = Evictor {
         own_image_fs: usage::has_own_image_fs(&inputs.settings),
         inputs,
@@ -113,6 +119,9 @@ impl Evictor {
             return Ok(false);
         };
         let message = rank::message(&victim, &shortage);
+        self.inputs
+            .metrics
+            .evictions(Signal::names()[shortage.signal as usize], 1);
         self.evict(&victim.pod, message, self.grace_s(&victim.pod, &shortage), true)
             .await;
         Ok(true)
@@ -158,7 +167,8 @@ impl Evictor {
         }
         let mut any = false;
         for candidate in self.measure(limited, true).await? {
-            if let Some(message) = rank::beyond_limit(&candidate, self.own_image_fs) {
+            if let Some((signal, message)) = rank::exceeded_limit(&candidate, self.own_image_fs) {
+                self.inputs.metrics.evictions(signal, 1);
                 self.evict(&candidate.pod, message, limits::EVICTION_GRACE_S, false)
                     .await;
                 any = true;

@@ -2,13 +2,15 @@
 //!
 //! The kubeconfig names a link to the newest certificate, so every client picks up a renewal.
 
-use super::{Life, Purpose, wait_until};
+use super::{Life, Purpose, Remaining, wait_until};
 use crate::resources::certificates::self_signed::write_private;
+use crate::resources::metrics::BareCounter;
 use crate::settings::Config;
 use anyhow::{Context, bail};
 use jiff::Timestamp;
 use keelson_base::error::chain;
 use keelson_base::kubeconfig::Kubeconfig;
+use keelson_base::metrics::Registry;
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -64,7 +66,28 @@ pub async fn ensure(config: &Config) -> anyhow::Result<()> {
 
 /// Renews the certificate before each expiry.
 pub async fn renew(client: kube::Client, cert_dir: PathBuf, node: String) {
+    renew_with_metrics(client, cert_dir, node, Registry::default()).await;
+}
+
+/// As [`renew`], and exports the time left and the failures.
+pub(crate) async fn renew_with_metrics(
+    client: kube::Client,
+    cert_dir: PathBuf,
+    node: String,
+    registry: Registry,
+) {
     let current = CLIENT.current(&cert_dir);
+    let (file, failures) = (current.clone(), BareCounter::default());
+    registry.register(
+        "kubelet_certificate_manager_client_ttl_seconds",
+        "Seconds until the client certificate expires, negative if expired, +Inf without one",
+        Remaining(Box::new(move || Life::read(&file).map(|life| life.until))),
+    );
+    registry.register(
+        "kubelet_certificate_manager_client_expiration_renew_errors",
+        "Failed renewals of the client certificate",
+        failures.clone(),
+    );
     loop {
         let Some(life) = Life::read(&current) else {
             return;
@@ -81,6 +104,7 @@ pub async fn renew(client: kube::Client, cert_dir: PathBuf, node: String) {
                 tokio::time::sleep(RETRY).await;
             }
             Err(error) => {
+                failures.0.inc();
                 tracing::warn!(error = %chain(error.as_ref()), "failed to renew the client certificate; retrying");
                 if life.until <= Timestamp::now() {
                     tracing::error!("{}", Unusable::Expired(current.clone(), life.until));

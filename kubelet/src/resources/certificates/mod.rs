@@ -18,6 +18,8 @@ use keelson_base::error::chain;
 use keelson_identity::user::{NODE_USER_PREFIX, NODES};
 use kube::api::{Api, PostParams};
 use kube::runtime::watcher;
+use prometheus_client::encoding::{EncodeMetric, MetricEncoder};
+use prometheus_client::metrics::MetricType;
 use rustls_pki_types::CertificateDer;
 use self_signed::write_private;
 use std::path::{Path, PathBuf};
@@ -52,6 +54,7 @@ impl Purpose {
         let _ = std::fs::remove_file(&staged);
         let linked =
             std::os::unix::fs::symlink(&name, &staged).and_then(|()| std::fs::rename(&staged, &current));
+        let linked = linked.and_then(|()| std::fs::File::open(dir)?.sync_all());
         linked.with_context(|| format!("cannot link {}", current.display()))?;
         Ok(current)
     }
@@ -93,6 +96,26 @@ impl Purpose {
             .await
             .with_context(|| format!("certificate signing request {name} was not signed in time"))??;
         Ok(format!("{cert}{}", key.serialize_pem()))
+    }
+}
+
+/// A gauge of the seconds until the expiry that the function returns; infinite without a certificate.
+struct Remaining(Box<dyn Fn() -> Option<Timestamp> + Send + Sync>);
+
+impl std::fmt::Debug for Remaining {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Remaining")
+    }
+}
+
+impl EncodeMetric for Remaining {
+    fn encode(&self, mut encoder: MetricEncoder<'_>) -> std::fmt::Result {
+        let left = self.0().map(|until| until.duration_since(Timestamp::now()).as_secs_f64());
+        encoder.encode_gauge(&left.unwrap_or(f64::INFINITY))
+    }
+
+    fn metric_type(&self) -> MetricType {
+        MetricType::Gauge
     }
 }
 

@@ -2,7 +2,8 @@
 //!
 //! The control plane does not approve these requests by itself. Until one is approved, TLS handshakes fail.
 
-use super::{Life, Purpose, common_name, wait_until};
+use super::{Life, Purpose, Remaining, common_name, wait_until};
+use crate::resources::metrics::BareCounter;
 use anyhow::{Context, ensure};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeAddress};
@@ -11,8 +12,6 @@ use keelson_base::metrics::Registry;
 use keelson_base::tls;
 use keelson_client::Informer;
 use parking_lot::RwLock;
-use prometheus_client::encoding::{EncodeMetric, MetricEncoder};
-use prometheus_client::metrics::{MetricType, gauge::Gauge};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use std::collections::BTreeSet;
@@ -129,8 +128,7 @@ pub struct Serving {
     dir: PathBuf,
     node: String,
     held: Arc<RwLock<Option<Held>>>,
-    /// A gauge, because the name upstream gives it is none for a counter here.
-    failures: Gauge,
+    failures: BareCounter,
 }
 
 impl std::fmt::Debug for Serving {
@@ -155,12 +153,13 @@ impl Serving {
             dir: dir.to_owned(),
             node: node.to_owned(),
             held: Arc::new(RwLock::new(held.ok())),
-            failures: Gauge::default(),
+            failures: BareCounter::default(),
         };
+        let held = serving.held.clone();
         registry.register(
             "kubelet_certificate_manager_server_ttl_seconds",
             "Seconds until the serving certificate expires, negative if expired, +Inf without one",
-            Remaining(serving.held.clone()),
+            Remaining(Box::new(move || held.read().as_ref().map(|held| held.life.until))),
         );
         registry.register(
             "kubelet_server_expiration_renew_errors",
@@ -206,7 +205,7 @@ impl Serving {
                             pause = RETRY_MIN;
                         }
                         Err(error) => {
-                            self.failures.inc();
+                            self.failures.0.inc();
                             tracing::warn!(error = %chain(error.as_ref()), "failed to obtain a serving certificate; retrying");
                             tokio::time::sleep(pause).await;
                             pause = (pause * 2).min(RETRY_MAX);
@@ -248,30 +247,6 @@ impl Serving {
 impl ResolvesServerCert for Serving {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         self.current()
-    }
-}
-
-/// Seconds until the certificate expires, computed at each scrape.
-struct Remaining(Arc<RwLock<Option<Held>>>);
-
-impl std::fmt::Debug for Remaining {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Remaining")
-    }
-}
-
-impl EncodeMetric for Remaining {
-    fn encode(&self, mut encoder: MetricEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let now = Timestamp::now();
-        let held = self.0.read();
-        let left = held
-            .as_ref()
-            .map(|held| held.life.until.duration_since(now).as_secs_f64());
-        encoder.encode_gauge(&left.unwrap_or(f64::INFINITY))
-    }
-
-    fn metric_type(&self) -> MetricType {
-        MetricType::Gauge
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! The runtime creates the containers' cgroups below the pod's. Functions that change cgroups block.
 
+pub(crate) mod contention;
 mod driver;
 pub mod systemd;
 pub mod usage;

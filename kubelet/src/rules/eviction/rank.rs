@@ -145,6 +145,19 @@ fn asked(
 
 /// The limit of its own that a pod passed, in words: of an emptyDir, of the whole pod, of a container.
 pub fn beyond_limit(candidate: &Candidate, own_image_fs: bool) -> Option<String> {
+    exceeded_limit(candidate, own_image_fs).map(|(_, message)| message)
+}
+
+/// The eviction signals for the limits of an emptyDir, a pod and a container.
+pub(crate) const LIMIT_SIGNALS: [&str; 3] = [
+    "emptydirfs.limit",
+    "ephemeralpodfs.limit",
+    "ephemeralcontainerfs.limit",
+];
+
+/// The signal and the message of the first storage limit that a pod exceeds.
+pub(crate) fn exceeded_limit(candidate: &Candidate, own_image_fs: bool) -> Option<(&'static str, String)> {
+    let [of_volume, of_pod, of_container] = LIMIT_SIGNALS;
     let pod = &candidate.pod;
     for volume in pod::spec(pod).volumes.iter().flatten() {
         let Some(limit) = volume
@@ -156,10 +169,11 @@ pub fn beyond_limit(candidate: &Candidate, own_image_fs: bool) -> Option<String>
         };
         let used = candidate.volumes.iter().find(|(name, _)| *name == volume.name);
         if used.is_some_and(|(_, disk)| is_beyond(disk.bytes, quantity::value(limit))) {
-            return Some(format!(
+            let message = format!(
                 "Usage of EmptyDir volume {:?} exceeds the limit {:?}. ",
                 volume.name, limit.0
-            ));
+            );
+            return Some((of_volume, message));
         }
     }
     let limits = || {
@@ -171,18 +185,19 @@ pub fn beyond_limit(candidate: &Candidate, own_image_fs: bool) -> Option<String>
     let bounded = limits().count() > 0;
     if bounded && is_beyond(candidate.used(Signal::NodeFs, false), whole) {
         let whole = Quantity::from_bytes(whole);
-        return Some(format!(
-            "Pod ephemeral local storage usage exceeds the total limit of containers {whole}. "
-        ));
+        let message =
+            format!("Pod ephemeral local storage usage exceeds the total limit of containers {whole}. ");
+        return Some((of_pod, message));
     }
     limits().find_map(|(name, limit)| {
         let container = candidate.containers.iter().find(|c| c.name == name)?;
         let layer = if own_image_fs { 0 } else { container.layer.bytes };
         is_beyond(container.logs.bytes + layer, quantity::value(limit)).then(|| {
-            format!(
+            let message = format!(
                 "Container {name} exceeded its local ephemeral storage limit {:?}. ",
                 limit.0
-            )
+            );
+            (of_container, message)
         })
     })
 }

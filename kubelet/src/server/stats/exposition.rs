@@ -73,7 +73,20 @@ impl Exposition {
     }
 
     fn cgroup(&mut self, labels: &[(&str, &str)], usage: Usage) {
-        self.cpu_and_memory("container", labels, usage);
+        let all_cpus = [labels, &[("cpu", "total")]].concat();
+        let time = Some(usage.time);
+        self.add(
+            "container_cpu_usage_seconds_total",
+            &all_cpus,
+            usage.cpu_ns as f64 / 1e9,
+            time,
+        );
+        self.add(
+            "container_memory_working_set_bytes",
+            labels,
+            usage.working_set as f64,
+            time,
+        );
         let mut series = vec![
             ("container_memory_usage_bytes", usage.memory),
             ("container_memory_rss", usage.rss),
@@ -150,16 +163,20 @@ pub fn resource(node: Usage, pods: &[PodStats]) -> Exposition {
     out
 }
 
+/// Pairs the labels that identify a cgroup in `/metrics/cadvisor` with their values.
+pub(crate) fn cadvisor_labels(values: [&str; 6]) -> Vec<(&str, &str)> {
+    let names = ["container", "id", "image", "name", "namespace", "pod"];
+    names.into_iter().zip(values).collect()
+}
+
 /// `/metrics/cadvisor`.
 pub fn cadvisor(node: Usage, pods: &[PodStats]) -> Exposition {
-    const NAMES: [&str; 6] = ["container", "id", "image", "name", "namespace", "pod"];
-    let labels = |values| Vec::from_iter(NAMES.into_iter().zip(values));
     let mut out = Exposition::default();
-    out.cgroup(&labels(["", "/", "", "", "", ""]), node);
+    out.cgroup(&cadvisor_labels(["", "/", "", "", "", ""]), node);
     for stats in pods {
         let (namespace, name) = (pod::namespace(&stats.pod), pod::name(&stats.pod));
         for c in &stats.containers {
-            let labels = labels([&c.name, &c.cgroup, &c.image, &c.id, namespace, name]);
+            let labels = cadvisor_labels([&c.name, &c.cgroup, &c.image, &c.id, namespace, name]);
             out.cgroup(&labels, c.usage);
             out.add("container_fs_usage_bytes", &labels, c.rootfs_bytes as f64, None);
             out.add(
@@ -170,7 +187,7 @@ pub fn cadvisor(node: Usage, pods: &[PodStats]) -> Exposition {
             );
         }
         for interface in &stats.interfaces {
-            let mut labels = labels(["", &stats.cgroup, "", "", namespace, name]);
+            let mut labels = cadvisor_labels(["", &stats.cgroup, "", "", namespace, name]);
             labels.push(("interface", &interface.name));
             for (direction, traffic) in [("receive", interface.received), ("transmit", interface.sent)] {
                 for (counter, value) in ["bytes", "packets", "errors", "packets_dropped"]

@@ -1,5 +1,6 @@
 //! Resource usage of the node, its pods and their volumes, collected when a client asks for it.
 
+pub(crate) mod contention;
 pub mod exposition;
 pub mod procfs;
 pub mod summary;

@@ -1,9 +1,10 @@
 //! `/stats/summary`. Upstream's clients expect every CPU and memory value of every entry.
 
+use super::contention::add_to_summary;
 use super::volumes::{DiskUsage, VolumeStats};
 use super::{PodStats, procfs};
-use crate::resources::cgroups::Cgroups;
 use crate::resources::cgroups::usage::Usage;
+use crate::resources::cgroups::{Cgroups, contention};
 use crate::resources::node_settings::Settings;
 use crate::rules::pod;
 use crate::rules::runtime::resources::Qos;
@@ -54,9 +55,14 @@ impl Summary {
             .filter_map(|(name, sample)| {
                 let mut entry = self.entry(name, sample?.0, sample?.1);
                 entry["name"] = name.into();
+                if name == "pods" {
+                    add_to_summary(&mut entry, &cgroups.contention(&cgroups.class(Qos::Guaranteed)));
+                }
                 Some(entry)
             })
             .collect();
+        add_to_summary(&mut node, &contention::node().0);
+        node["swap"]["swapAvailableBytes"] = machine::meminfo("SwapFree").into();
         node["nodeName"] = json!(settings.node_name);
         node["memory"]["availableBytes"] = machine::meminfo("MemAvailable").into();
         node["network"] = network(&procfs::interfaces(std::process::id()));
@@ -85,6 +91,7 @@ impl Summary {
         let log_directory = sandbox_config::log_directory(&settings.pod_logs_dir, pod);
         let mut local = Vec::new();
         let mut out = self.entry(pod::uid(pod), started, stats.usage.unwrap_or_default());
+        add_to_summary(&mut out, &cgroups.contention(&stats.cgroup));
         out["containers"] = stats
             .containers
             .iter()
@@ -97,6 +104,7 @@ impl Summary {
                 let logs = DiskUsage::of_directory(&Path::new(&log_directory).join(&container.name));
                 local.extend([rootfs, logs]);
                 let mut entry = self.entry(&container.id, container.started, container.usage);
+                add_to_summary(&mut entry, &cgroups.contention(&container.cgroup));
                 (entry["name"], entry["rootfs"], entry["logs"]) =
                     (json!(container.name), disk(rootfs), disk(logs));
                 entry
