@@ -125,7 +125,7 @@ impl Dispatcher {
             .cloned()
     }
 
-    /// Waits up to `patience` for the seats to read `objects` objects. Dropping the future leaves the queue.
+    /// Waits up to `timeout` for the seats to read `objects` objects. Dropping the future leaves the queue.
     ///
     /// # Errors
     /// The level does not queue, the flow's queues are full, or the wait timed out.
@@ -134,7 +134,7 @@ impl Dispatcher {
         class: &Class,
         request: &Request<'_>,
         objects: usize,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Seat, Rejection> {
         let level_name = &class.spec.priority_level_configuration.name;
         let metrics = class
@@ -147,7 +147,7 @@ impl Dispatcher {
             Ok((seat, Some(dispatched))) => {
                 self.contention.notify_one();
                 let queued = Instant::now();
-                match tokio::time::timeout(patience, dispatched).await {
+                match tokio::time::timeout(timeout, dispatched).await {
                     Ok(Ok(())) => return Ok(seat.start(queued.elapsed())),
                     _ => (Rejection::TimeOut, queued.elapsed()),
                 }

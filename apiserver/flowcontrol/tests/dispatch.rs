@@ -56,11 +56,11 @@ fn arrive<'a>(
     dispatcher: &'a Dispatcher,
     user: &'a UserInfo,
     objects: usize,
-    patience: Duration,
+    timeout: Duration,
 ) -> Arrival<'a> {
     let request = get(user, "leases");
     let class = dispatcher.classify(&request).unwrap();
-    tokio::task::unconstrained(async move { dispatcher.admit(&class, &request, objects, patience).await })
+    tokio::task::unconstrained(async move { dispatcher.admit(&class, &request, objects, timeout).await })
         .boxed()
 }
 

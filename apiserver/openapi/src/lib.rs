@@ -162,10 +162,10 @@ pub fn hash_with(path: &str, version: &str, customs: &[Custom<'_>], others: &[&O
     hasher.update(version);
     hasher.update([0]);
     hasher.update(path);
-    let told = customs
+    let published = customs
         .iter()
         .filter(|custom| path.starts_with("v2") || document_of(custom.info) == path);
-    for custom in told {
+    for custom in published {
         hasher.update([0]);
         hasher.update(&custom.stamp);
     }

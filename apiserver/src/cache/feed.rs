@@ -74,14 +74,14 @@ impl Feed {
         *self.ready.borrow()
     }
 
-    /// Returns once everything was read once, or after `patience`; whether it was.
-    pub async fn wait_ready(&self, patience: Duration) -> bool {
+    /// Returns once everything was read once, or after `timeout`; whether it was.
+    pub async fn wait_ready(&self, timeout: Duration) -> bool {
         if self.is_ready() {
             return true;
         }
         let mut ready = self.ready.subscribe();
         matches!(
-            tokio::time::timeout(patience, ready.wait_for(|ready| *ready)).await,
+            tokio::time::timeout(timeout, ready.wait_for(|ready| *ready)).await,
             Ok(Ok(_))
         )
     }

@@ -126,10 +126,10 @@ impl Progress {
         }
     }
 
-    async fn reach(&self, target: i64, patience: Duration) -> bool {
+    async fn reach(&self, target: i64, timeout: Duration) -> bool {
         let mut reached = self.reached.subscribe();
         matches!(
-            tokio::time::timeout(patience, reached.wait_for(|at| *at >= target)).await,
+            tokio::time::timeout(timeout, reached.wait_for(|at| *at >= target)).await,
             Ok(Ok(_))
         )
     }

@@ -19,12 +19,12 @@ const SHARED_BYTES_MIN: usize = 64;
 #[derive(Debug)]
 pub struct Text {
     own: Bytes,
-    shared: Box<[Stretch]>,
+    shared: Box<[SharedRange]>,
     length: usize,
 }
 
 #[derive(Debug)]
-struct Stretch {
+struct SharedRange {
     /// Where in `own` it belongs before.
     at: usize,
     bytes: Bytes,
@@ -56,7 +56,7 @@ impl Text {
         for place in places {
             own.extend_from_slice(&json[taken..place.start]);
             taken = place.end;
-            shared.push(Stretch {
+            shared.push(SharedRange {
                 at: own.len(),
                 bytes: stretches.of(&json[place]),
             });
@@ -162,7 +162,7 @@ pub struct Interner {
 struct Known {
     texts: HashSet<Bytes>,
     /// Times to be asked before forgotten ones are looked for again.
-    patience: usize,
+    inserts_until_sweep: usize,
 }
 
 /// Fewer stretches than this are not looked through for forgotten ones.
@@ -172,12 +172,12 @@ impl Interner {
     /// The one copy of this text.
     fn of(&self, text: &[u8]) -> Bytes {
         let mut known = self.known.lock();
-        match known.patience.checked_sub(1) {
-            Some(left) => known.patience = left,
+        match known.inserts_until_sweep.checked_sub(1) {
+            Some(left) => known.inserts_until_sweep = left,
             None => {
                 known.texts.retain(|text| !text.is_unique());
                 // As often as there are texts to look through: asking costs no more the more there are.
-                known.patience = known.texts.len().max(SWEEP_MIN);
+                known.inserts_until_sweep = known.texts.len().max(SWEEP_MIN);
             }
         }
         if let Some(found) = known.texts.get(text) {

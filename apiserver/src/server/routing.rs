@@ -40,8 +40,8 @@ pub async fn handle(
     let has_panicked = outcome.is_err();
     let outcome = outcome.unwrap_or_else(|_| {
         tracing::error!(path = context.info.path, "request handler panicked");
-        let told = "This request caused apiserver to panic. Look in the logs for details.";
-        Err(Status::internal(told))
+        let message = "This request caused apiserver to panic. Look in the logs for details.";
+        Err(Status::internal(message))
     });
     let (mut response, refusal) = match outcome {
         Ok(response) => (response, None),

@@ -29,11 +29,11 @@ pub struct Sending {
     abort: Option<Abort>,
     _asked: Asked,
     _running: Option<Arc<Running>>,
-    _place: Option<Place>,
+    _permit: Option<PermitGuard>,
 }
 
 /// A list's place among the requests in flight: given back when this is dropped, or at the deadline.
-type Place = oneshot::Sender<Infallible>;
+type PermitGuard = oneshot::Sender<Infallible>;
 
 /// The answer to a request.
 pub fn send(
@@ -74,12 +74,12 @@ impl Sending {
             abort: None,
             _asked: asked,
             _running: running,
-            _place: place,
+            _permit: place,
         }
     }
 }
 
-fn lend(permit: Option<OwnedSemaphorePermit>, mut seat: Option<Seat>, deadline: Instant) -> Place {
+fn lend(permit: Option<OwnedSemaphorePermit>, mut seat: Option<Seat>, deadline: Instant) -> PermitGuard {
     let (place, mut sent) = oneshot::channel::<Infallible>();
     let hold = async move {
         if tokio::time::timeout(LIST_SEATS_TIME, &mut sent).await.is_err() {
@@ -139,9 +139,9 @@ mod tests {
         })
     }
 
-    fn sending(body: Body, places: &Arc<Semaphore>, patience: Duration) -> Sending {
+    fn sending(body: Body, places: &Arc<Semaphore>, timeout: Duration) -> Sending {
         let permit = places.clone().try_acquire_owned().unwrap();
-        let deadline = Some(Instant::now() + patience);
+        let deadline = Some(Instant::now() + timeout);
         Sending::new(
             body,
             Activity::default().asked(),

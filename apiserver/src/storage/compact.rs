@@ -88,11 +88,11 @@ pub async fn last(store: &Etcd) -> Result<(i64, i64), StoreError> {
         ..Default::default()
     };
     let answer = store.range(request).await?;
-    let told = answer
+    let stored = answer
         .kvs
         .first()
         .and_then(|kv| std::str::from_utf8(&kv.value).ok());
-    let compacted = told.and_then(|text| text.parse().ok()).unwrap_or(0);
+    let compacted = stored.and_then(|text| text.parse().ok()).unwrap_or(0);
     Ok((compacted, answer.header.map_or(0, |header| header.revision)))
 }
 

@@ -240,7 +240,7 @@ async fn the_server_is_told_who_asks() {
         .await;
     let answer = answer.into_body().collect().await.unwrap().to_bytes();
     let answer: Value = serde_json::from_slice(&answer).unwrap();
-    let told = &answer["told"];
+    let received = &answer["told"];
     for (name, wanted) in [
         ("x-remote-user", json!(["ann"])),
         ("x-remote-uid", json!(["7"])),
@@ -251,7 +251,7 @@ async fn the_server_is_told_who_asks() {
         ("impersonate-user", Value::Null),
         ("sec-websocket-protocol", json!(["chat"])),
     ] {
-        assert_eq!(told[name], wanted, "{name} of {told}");
+        assert_eq!(received[name], wanted, "{name} of {received}");
     }
     assert_eq!(
         (&answer["hasCertificate"], &answer["http"]),

@@ -145,8 +145,8 @@ async fn shutdown_waits_for_a_slow_request() {
     stream.write_all(head.as_bytes()).await.unwrap();
     stream.read_u8().await.unwrap();
     let mut stop = Box::pin(server.stop());
-    let patience = kube_apiserver::limits::DRAIN_TIMEOUT + Duration::from_millis(500);
-    assert!(tokio::time::timeout(patience, &mut stop).await.is_err());
+    let timeout = kube_apiserver::limits::DRAIN_TIMEOUT + Duration::from_millis(500);
+    assert!(tokio::time::timeout(timeout, &mut stop).await.is_err());
     stream.write_all(body.as_bytes()).await.unwrap();
     let mut response = String::new();
     stream.read_to_string(&mut response).await.unwrap();

@@ -19,11 +19,11 @@ const ROUNDS: i64 = 5;
 /// The key's version, which counts the compactions, and the revision it tells.
 async fn clock(store: &Store) -> (i64, i64) {
     let answer = store.range_at(KEY, 0).await.unwrap();
-    let told = answer.kvs.first().map(|kv| {
+    let compacted = answer.kvs.first().map(|kv| {
         let text = String::from_utf8(kv.value.to_vec()).unwrap();
         (kv.version, text.parse().unwrap())
     });
-    told.unwrap_or_default()
+    compacted.unwrap_or_default()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -53,21 +53,21 @@ async fn one_of_two_servers_compacts_each_interval() {
         );
         tokio::time::sleep(POLL).await;
     }
-    let (first, told) = clock(&store).await;
+    let (first, compacted) = clock(&store).await;
     assert!(
-        told > revision,
-        "compacted to {told}, which is not past {revision}"
+        compacted > revision,
+        "compacted to {compacted}, which is not past {revision}"
     );
 
     // Whatever the number of servers, the clock moves once an interval: twice as fast would be half of the history.
     let begin = Instant::now();
-    let (mut last, mut last_told) = (first, told);
+    let (mut last, mut last_compacted) = (first, compacted);
     while last < first + ROUNDS {
         assert!(begin.elapsed() < GONE, "nobody compacts any more");
         tokio::time::sleep(POLL).await;
-        let (now, told) = clock(&store).await;
-        assert!(now >= last && told >= last_told, "the clock went back");
-        (last, last_told) = (now, told);
+        let (now, compacted) = clock(&store).await;
+        assert!(now >= last && compacted >= last_compacted, "the clock went back");
+        (last, last_compacted) = (now, compacted);
     }
     let took = begin.elapsed();
     let least = INTERVAL * u32::try_from(last - first - 1).unwrap();

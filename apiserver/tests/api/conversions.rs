@@ -351,9 +351,9 @@ async fn what_is_not_converted_fails_in_upstreams_words() {
         format!("{one}/scale"),
     ] {
         let (code, answer) = client.get(&path).await;
-        let told = (code, &answer["message"]);
+        let actual = (code, &answer["message"]);
         assert_eq!(
-            told,
+            actual,
             (StatusCode::INTERNAL_SERVER_ERROR, &json!(refused)),
             "{path}: {answer}"
         );
@@ -387,8 +387,8 @@ async fn what_is_not_converted_fails_in_upstreams_words() {
     ] {
         redefine(&client, &json!({"spec": {"conversion": conversion(&hook, path)}})).await;
         let (code, answer) = client.get(&one).await;
-        let told = (code, answer["message"].as_str().unwrap());
-        assert_eq!(told, (StatusCode::INTERNAL_SERVER_ERROR, &*wanted));
+        let actual = (code, answer["message"].as_str().unwrap());
+        assert_eq!(actual, (StatusCode::INTERNAL_SERVER_ERROR, &*wanted));
     }
     // Who asks for what is stored does not wait for a webhook.
     redefine(

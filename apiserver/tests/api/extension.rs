@@ -173,11 +173,11 @@ async fn answer(
             )
         }
         (&Method::GET, ["namespaces", _, "flunders", "who"]) => {
-            let mut told = flunder("who");
-            told["told"] = headers(request.headers());
-            told["hasCertificate"] = has_shown.into();
-            told["http"] = format!("{:?}", request.version()).into();
-            (200, told)
+            let mut echo = flunder("who");
+            echo["told"] = headers(request.headers());
+            echo["hasCertificate"] = has_shown.into();
+            echo["http"] = format!("{:?}", request.version()).into();
+            (200, echo)
         }
         (&Method::GET, ["namespaces", _, "flunders", _, "shell"]) => return Ok(shell(&mut request)),
         (&Method::POST, ["namespaces", _, "flunders"]) => {
@@ -195,15 +195,15 @@ async fn answer(
 
 /// What the request says, by name; of names said twice all values.
 fn headers(headers: &HeaderMap) -> Value {
-    let mut told = json!({});
+    let mut echo = json!({});
     for (name, value) in headers {
         let value = value.to_str().unwrap();
-        match &mut told[name.as_str()] {
+        match &mut echo[name.as_str()] {
             Value::Array(values) => values.push(value.into()),
             none => *none = json!([value]),
         }
     }
-    told
+    echo
 }
 
 /// One event now, and one each time the test says so.

@@ -291,14 +291,14 @@ async fn a_token_is_given_reviewed_and_its_keys_are_told() {
     );
 
     // OpenID discovery is JSON whatever the client prefers.
-    let (code, told) = client.0.get("/.well-known/openid-configuration").await;
+    let (code, document) = client.0.get("/.well-known/openid-configuration").await;
     assert_eq!(
-        (code, &told["issuer"]),
+        (code, &document["issuer"]),
         (StatusCode::OK, &json!(TOKEN_ISSUER)),
-        "{told}"
+        "{document}"
     );
-    let algorithms = &told["id_token_signing_alg_values_supported"];
-    assert_eq!(algorithms, &json!(["ES256"]), "{told}");
+    let algorithms = &document["id_token_signing_alg_values_supported"];
+    assert_eq!(algorithms, &json!(["ES256"]), "{document}");
     let (code, keys) = client.0.get("/openid/v1/jwks").await;
     assert_eq!(code, StatusCode::OK, "{keys}");
     let head = token.split('.').next().unwrap();

@@ -88,10 +88,10 @@ fn any_path() -> Value {
 }
 
 /// The place of a FlowSchema among the others.
-struct Place(&'static str, &'static str, u32, Option<&'static str>);
+struct SchemaHeader(&'static str, &'static str, u32, Option<&'static str>);
 
-fn schema(place: Place, subjects: Value, resources: Option<Value>, paths: Option<Value>) -> Value {
-    let Place(name, level, precedence, distinguisher) = place;
+fn schema(header: SchemaHeader, subjects: Value, resources: Option<Value>, paths: Option<Value>) -> Value {
+    let SchemaHeader(name, level, precedence, distinguisher) = header;
     let mut rule = json!({"subjects": subjects});
     if let Some(resources) = resources {
         rule["resourceRules"] = resources;
@@ -113,8 +113,8 @@ fn schema(place: Place, subjects: Value, resources: Option<Value>, paths: Option
 }
 
 /// A schema for everything its subjects do.
-fn all_of(place: Place, subjects: Value) -> Value {
-    schema(place, subjects, Some(any_resource()), Some(any_path()))
+fn all_of(header: SchemaHeader, subjects: Value) -> Value {
+    schema(header, subjects, Some(any_resource()), Some(any_path()))
 }
 
 pub fn flow_schemas() -> Vec<Value> {
@@ -129,29 +129,35 @@ fn broad_schemas() -> [Value; 8] {
     let by_namespace = Some("ByNamespace");
     let everyone = json!([group(ALL_UNAUTHENTICATED), group(ALL_AUTHENTICATED)]);
     [
-        all_of(Place("exempt", "exempt", 1, None), json!([group(MASTERS)])),
-        all_of(Place("catch-all", "catch-all", 10_000, by_user), everyone.clone()),
+        all_of(SchemaHeader("exempt", "exempt", 1, None), json!([group(MASTERS)])),
         all_of(
-            Place("system-nodes", "system", 500, by_user),
+            SchemaHeader("catch-all", "catch-all", 10_000, by_user),
+            everyone.clone(),
+        ),
+        all_of(
+            SchemaHeader("system-nodes", "system", 500, by_user),
             json!([group(NODES)]),
         ),
         all_of(
-            Place("kube-controller-manager", "workload-high", 800, by_namespace),
+            SchemaHeader("kube-controller-manager", "workload-high", 800, by_namespace),
             json!([user(KUBE_CONTROLLER_MANAGER)]),
         ),
         all_of(
-            Place("kube-scheduler", "workload-high", 800, by_namespace),
+            SchemaHeader("kube-scheduler", "workload-high", 800, by_namespace),
             json!([user(KUBE_SCHEDULER)]),
         ),
         all_of(
-            Place("kube-system-service-accounts", "workload-high", 900, by_namespace),
+            SchemaHeader("kube-system-service-accounts", "workload-high", 900, by_namespace),
             json!([system_account("*")]),
         ),
         all_of(
-            Place("service-accounts", "workload-low", 9000, by_user),
+            SchemaHeader("service-accounts", "workload-low", 9000, by_user),
             json!([group(ALL_SERVICE_ACCOUNTS)]),
         ),
-        all_of(Place("global-default", "global-default", 9900, by_user), everyone),
+        all_of(
+            SchemaHeader("global-default", "global-default", 9900, by_user),
+            everyone,
+        ),
     ]
 }
 
@@ -163,7 +169,7 @@ fn narrow_schemas() -> [Value; 3] {
     let leases = || resource_rule(&writes, "coordination.k8s.io", &["leases"], false);
     [
         schema(
-            Place("system-node-high", "node-high", 400, by_user),
+            SchemaHeader("system-node-high", "node-high", 400, by_user),
             json!([group(NODES)]),
             Some(json!([
                 resource_rule(&["*"], "", &["nodes", "nodes/status"], true),
@@ -172,13 +178,13 @@ fn narrow_schemas() -> [Value; 3] {
             None,
         ),
         schema(
-            Place("probes", "exempt", 2, None),
+            SchemaHeader("probes", "exempt", 2, None),
             everyone,
             None,
             Some(json!([{"verbs": ["get"], "nonResourceURLs": ["/healthz", "/readyz", "/livez"]}])),
         ),
         schema(
-            Place("system-leader-election", "leader-election", 100, by_user),
+            SchemaHeader("system-leader-election", "leader-election", 100, by_user),
             json!([
                 user(KUBE_CONTROLLER_MANAGER),
                 user(KUBE_SCHEDULER),

@@ -34,14 +34,14 @@ impl Done {
         self.all.load(Ordering::Relaxed)
     }
 
-    /// Returns once the policy is there, or after `patience`.
-    pub async fn wait_policy(&self, patience: Duration) {
+    /// Returns once the policy is there, or after `timeout`.
+    pub async fn wait_policy(&self, timeout: Duration) {
         if *self.policy.borrow() {
             return;
         }
         let mut policy = self.policy.subscribe();
         // A timeout is not an error: the policy already in the store applies.
-        let _ = tokio::time::timeout(patience, policy.wait_for(|there| *there)).await;
+        let _ = tokio::time::timeout(timeout, policy.wait_for(|there| *there)).await;
     }
 }
 

@@ -65,8 +65,10 @@ pub async fn ask_and_learn(api: &Api, remote: &Remote) -> Verdict {
 
 /// Asks a server what it says in OpenAPI v2, unless it is what we know. Nobody has to have it, and nobody waits for it.
 pub async fn learn_document(api: &Api, remote: &Remote) {
-    let told = api.aggregator.told();
-    let known = told.get(&remote.name).and_then(|told| told.document.as_ref());
+    let discovered = api.aggregator.told();
+    let known = discovered
+        .get(&remote.name)
+        .and_then(|discovered| discovered.document.as_ref());
     let etag = known.map_or("", |known| &known.etag);
     let answer = exchange(api, remote, "/openapi/v2", etag, AGGREGATED_DOCUMENT_BYTES_MAX).await;
     // What was known while it cannot be asked, or has not changed, is still told.

@@ -67,9 +67,9 @@ impl Verdict {
             Some(place) => conditions[place] = new,
             None => conditions.push(new),
         }
-        let mut told = api_service.clone();
-        told["status"]["conditions"] = conditions.into();
-        Some(told)
+        let mut updated = api_service.clone();
+        updated["status"]["conditions"] = conditions.into();
+        Some(updated)
     }
 }
 

@@ -79,13 +79,13 @@ fn resource(remote: &Remote, entry: &Value) -> ResourceInfo {
 }
 
 /// What others say in OpenAPI v2, those first whose groups come first.
-pub fn documents<'a>(remotes: &Remotes, told: &'a AllTold) -> Vec<&'a Other> {
+pub fn documents<'a>(remotes: &Remotes, discovered: &'a AllTold) -> Vec<&'a Other> {
     let mut remotes: Vec<&Arc<Remote>> = remotes.iter().collect();
     remotes.sort_by_key(|remote| Reverse((remote.group_priority, remote.version_priority)));
-    let told = remotes.iter().filter_map(|remote| told.get(&remote.name));
+    let discovered = remotes.iter().filter_map(|remote| discovered.get(&remote.name));
     let mut documents: Vec<&Other> = Vec::new();
     // A server of several versions has one document.
-    for document in told.filter_map(|told| told.document.as_ref()) {
+    for document in discovered.filter_map(|discovered| discovered.document.as_ref()) {
         if !documents.contains(&&*document.other) {
             documents.push(&document.other);
         }
@@ -94,9 +94,9 @@ pub fn documents<'a>(remotes: &Remotes, told: &'a AllTold) -> Vec<&'a Other> {
 }
 
 /// Adds the schemas of others to the index of OpenAPI v3.
-pub fn add_schemas(index: Vec<u8>, remotes: &Remotes, told: &AllTold) -> Vec<u8> {
+pub fn add_schemas(index: Vec<u8>, remotes: &Remotes, discovered: &AllTold) -> Vec<u8> {
     let schemas = remotes.iter().filter_map(|remote| {
-        let url = told.get(&remote.name)?.schemas.as_ref()?;
+        let url = discovered.get(&remote.name)?.schemas.as_ref()?;
         Some((remote.schemas(), url))
     });
     let mut schemas = schemas.peekable();
@@ -111,10 +111,12 @@ pub fn add_schemas(index: Vec<u8>, remotes: &Remotes, told: &AllTold) -> Vec<u8>
 }
 
 /// Adds what others serve, and orders all by the priorities of their APIServices.
-pub fn add(groups: &mut Vec<Group>, remotes: &Remotes, told: &AllTold) {
+pub fn add(groups: &mut Vec<Group>, remotes: &Remotes, discovered: &AllTold) {
     for remote in remotes.iter() {
-        let told = told.get(&remote.name).map(|told| Told::clone(told));
-        let told = told.unwrap_or_default();
+        let discovered = discovered
+            .get(&remote.name)
+            .map(|discovered| Told::clone(discovered));
+        let discovered = discovered.unwrap_or_default();
         let place = groups.iter().position(|group| group.name == remote.group);
         let place = place.unwrap_or_else(|| {
             groups.push(Group::new(&remote.group));
@@ -122,8 +124,10 @@ pub fn add(groups: &mut Vec<Group>, remotes: &Remotes, told: &AllTold) {
         });
         let group = &mut groups[place];
         group.versions.retain(|(version, _)| *version != remote.version);
-        group.versions.push((remote.version.clone(), told.resources));
-        if !told.is_current {
+        group
+            .versions
+            .push((remote.version.clone(), discovered.resources));
+        if !discovered.is_current {
             group.stale.push(remote.version.clone());
         }
         let priority = |version: &str| match remotes.find(&remote.group, version) {
@@ -206,12 +210,12 @@ mod tests {
                 group
             })
             .into();
-        let told = Told {
+        let discovered = Told {
             is_current: true,
             ..Told::default()
         };
-        let told = AllTold::from([("v2.mine.example".to_owned(), Arc::new(told))]);
-        add(&mut groups, &remotes, &told);
+        let discovered = AllTold::from([("v2.mine.example".to_owned(), Arc::new(discovered))]);
+        add(&mut groups, &remotes, &discovered);
         let shown = groups.iter().map(|group| {
             let versions: Vec<&str> = group.versions.iter().map(|(version, _)| &**version).collect();
             format!("{} {}; {}", group.name, versions.join(" "), group.stale.join(" "))

@@ -169,10 +169,10 @@ fn note(api: &Api, name: &str, verdict: &Verdict, was_available: bool) {
     if was_available {
         metrics.turned(name, verdict.reason);
     }
-    api.aggregator.learn(name, |told| {
-        let mut told = told.cloned().unwrap_or_default();
-        told.is_current = false;
-        Some(told)
+    api.aggregator.learn(name, |discovered| {
+        let mut discovered = discovered.cloned().unwrap_or_default();
+        discovered.is_current = false;
+        Some(discovered)
     });
 }
 

@@ -55,7 +55,7 @@ pub struct Aggregator {
     /// Those there are, and the generation of the APIServices they are of.
     remotes: RwLock<(u64, Arc<Remotes>)>,
     /// Swapped as a whole: discovery knows by it whether it has to tell something else.
-    told: RwLock<Arc<AllTold>>,
+    discovered: RwLock<Arc<AllTold>>,
 }
 
 impl Aggregator {
@@ -67,7 +67,7 @@ impl Aggregator {
             by_endpoint: options.enable_aggregator_routing,
             pseudonym: format!("kube-apiserver-{}", uuid::Uuid::new_v4()),
             remotes: RwLock::default(),
-            told: RwLock::default(),
+            discovered: RwLock::default(),
         })
     }
 
@@ -99,13 +99,13 @@ impl Aggregator {
 
     /// What they told of their resources.
     pub fn told(&self) -> Arc<AllTold> {
-        self.told.read().clone()
+        self.discovered.read().clone()
     }
 
     /// Changes what is known of one; `None` where it is none any more.
     fn learn(&self, name: &str, change: impl FnOnce(Option<&Told>) -> Option<Told>) {
-        let mut all = self.told.write();
-        let old = all.get(name).map(|told| &**told);
+        let mut all = self.discovered.write();
+        let old = all.get(name).map(|discovered| &**discovered);
         let new = change(old);
         if new.as_ref() == old {
             return;

@@ -108,8 +108,8 @@ fn api_service(group: &str, version: &str, managed: &str, priorities: (i64, i64)
         object["spec"]["group"] = group.into();
     }
     // What the server writes for itself keeps the status it comes with, also an empty one.
-    let told = Verdict::local().told(&object, Timestamp::now());
-    (name, told.unwrap_or(object))
+    let updated = Verdict::local().told(&object, Timestamp::now());
+    (name, updated.unwrap_or(object))
 }
 
 /// Those of our own groups.

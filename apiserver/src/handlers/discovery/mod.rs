@@ -92,7 +92,7 @@ pub struct Discovery {
 struct Made {
     custom_resources: Arc<CustomResources>,
     remotes: Arc<Remotes>,
-    told: Arc<AllTold>,
+    discovered: Arc<AllTold>,
     documents: Arc<Documents>,
 }
 
@@ -109,23 +109,23 @@ impl Discovery {
     fn documents(&self, api: &Api) -> Arc<Documents> {
         let custom_resources = api.registry.custom_resources();
         let remotes = api.aggregator.remotes(&*api.reader);
-        let told = api.aggregator.told();
+        let discovered = api.aggregator.told();
         let mut made = self.made.lock();
         if let Some(made) = &*made
             && Arc::ptr_eq(&made.custom_resources, &custom_resources)
             && Arc::ptr_eq(&made.remotes, &remotes)
-            && Arc::ptr_eq(&made.told, &told)
+            && Arc::ptr_eq(&made.discovered, &discovered)
         {
             return made.documents.clone();
         }
         let mut groups = groups(&api.registry);
         add_custom_resources(&mut groups, &custom_resources);
-        aggregator::discovery::add(&mut groups, &remotes, &told);
+        aggregator::discovery::add(&mut groups, &remotes, &discovered);
         let documents = Arc::new(Documents::new(groups, &self.address));
         *made = Some(Made {
             custom_resources,
             remotes,
-            told,
+            discovered,
             documents: documents.clone(),
         });
         documents

@@ -26,20 +26,23 @@ pub fn serve(api: &Api, context: &Context, path: &str) -> Option<Result<Response
     }
     let custom_resources = api.registry.custom_resources();
     let custom_resources = custom_resources.published();
-    let told = api.aggregator.told();
+    let discovered = api.aggregator.told();
     match path {
         "/openapi/v2" => {
             let remotes = api.aggregator.remotes(&*api.reader);
             Some(swagger(
                 context,
                 &custom_resources,
-                &discovery::documents(&remotes, &told),
+                &discovery::documents(&remotes, &discovered),
             ))
         }
         "/openapi/v3" => {
             let own = keelson_openapi::v3_index(FULL, &custom_resources);
             let remotes = api.aggregator.remotes(&*api.reader);
-            Some(Ok(answer(JSON, discovery::add_schemas(own, &remotes, &told))))
+            Some(Ok(answer(
+                JSON,
+                discovery::add_schemas(own, &remotes, &discovered),
+            )))
         }
         _ => {
             let name = path.strip_prefix("/openapi/v3/")?;

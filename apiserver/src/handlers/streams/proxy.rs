@@ -21,33 +21,33 @@ const SLICES: GroupResource = GroupResource::new("discovery.k8s.io", "endpointsl
 
 /// A proxy request's name: which scheme, object and port.
 #[derive(Debug, PartialEq)]
-struct Place<'a> {
+struct ProxyId<'a> {
     scheme: &'a str,
     name: &'a str,
     port: &'a str,
 }
 
 /// Splits `[scheme:]name[:port]`.
-fn split(id: &str) -> Option<Place<'_>> {
+fn split(id: &str) -> Option<ProxyId<'_>> {
     let parts: Vec<&str> = id.split(':').collect();
     match parts[..] {
-        [name] => Some(Place {
+        [name] => Some(ProxyId {
             scheme: "",
             name,
             port: "",
         }),
-        [name, port] => Some(Place {
+        [name, port] => Some(ProxyId {
             scheme: "",
             name,
             port,
         }),
-        [scheme @ ("http" | "https" | ""), name, port] => Some(Place { scheme, name, port }),
+        [scheme @ ("http" | "https" | ""), name, port] => Some(ProxyId { scheme, name, port }),
         _ => None,
     }
 }
 
 pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<Response, Status> {
-    let place = split(&target.name).ok_or_else(|| {
+    let proxy_id = split(&target.name).ok_or_else(|| {
         Status::bad_request(format!(
             "invalid {} request {:?}",
             target.served.info.singular, target.name
@@ -55,9 +55,9 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
     })?;
     api.progress.wait_current().await?;
     let backend = match target.served.info.resource.as_ref() {
-        "pods" => pod(api, target, &place)?,
-        "services" => service(api, target, &place)?,
-        "nodes" => node(api.kubelets.backend(&*api.reader, place.name)?, &place).await?,
+        "pods" => pod(api, target, &proxy_id)?,
+        "services" => service(api, target, &proxy_id)?,
+        "nodes" => node(api.kubelets.backend(&*api.reader, proxy_id.name)?, &proxy_id).await?,
         _ => return Err(method_not_allowed()),
     };
     let (mount, rest) = mount(context.parts.uri.path());
@@ -101,11 +101,11 @@ fn with_scheme(scheme: &str, host: String, port: u16) -> Result<Backend, Status>
 }
 
 /// The kubelet, or another port of its node, which is not shown the client certificate.
-async fn node(kubelet: Backend, place: &Place<'_>) -> Result<Backend, Status> {
-    let mut backend = match place.port.parse() {
-        Ok(port) if port != kubelet.port => with_scheme(place.scheme, kubelet.host, port)?,
-        Err(_) if !place.port.is_empty() => {
-            return Err(Status::bad_request(format!("invalid port {:?}", place.port)));
+async fn node(kubelet: Backend, proxy_id: &ProxyId<'_>) -> Result<Backend, Status> {
+    let mut backend = match proxy_id.port.parse() {
+        Ok(port) if port != kubelet.port => with_scheme(proxy_id.scheme, kubelet.host, port)?,
+        Err(_) if !proxy_id.port.is_empty() => {
+            return Err(Status::bad_request(format!("invalid port {:?}", proxy_id.port)));
         }
         _ => kubelet,
     };
@@ -138,26 +138,26 @@ async fn proxyable_address(host: &str, port: u16) -> Result<IpAddr, Status> {
     Ok(peer.ip())
 }
 
-fn pod(api: &Api, target: &Target, place: &Place<'_>) -> Result<Backend, Status> {
+fn pod(api: &Api, target: &Target, proxy_id: &ProxyId<'_>) -> Result<Backend, Status> {
     let pod = api
         .reader
-        .get(&PODS, Some(&target.namespace), place.name)
-        .ok_or_else(|| Status::not_found(&PODS, place.name))?;
+        .get(&PODS, Some(&target.namespace), proxy_id.name)
+        .ok_or_else(|| Status::not_found(&PODS, proxy_id.name))?;
     let ip = pod["status"]["podIP"].as_str().unwrap_or_default();
     if !is_proxyable(ip) {
         return Err(Status::bad_request("address not allowed"));
     }
-    let port = match place.port {
+    let port = match proxy_id.port {
         "" => first_port(&pod).unwrap_or(80),
         text => text
             .parse()
             .ok()
             .or_else(|| named_port(&pod, text))
             .ok_or_else(|| {
-                Status::service_unavailable(format!("no port {text:?} in pod {:?}", place.name))
+                Status::service_unavailable(format!("no port {text:?} in pod {:?}", proxy_id.name))
             })?,
     };
-    with_scheme(place.scheme, ip.to_owned(), port)
+    with_scheme(proxy_id.scheme, ip.to_owned(), port)
 }
 
 fn has_ip(pod: &Value, ip: &str) -> bool {
@@ -198,21 +198,21 @@ fn named_port(pod: &Value, name: &str) -> Option<u16> {
         .and_then(|port| number(&port["containerPort"]))
 }
 
-fn service(api: &Api, target: &Target, place: &Place<'_>) -> Result<Backend, Status> {
+fn service(api: &Api, target: &Target, proxy_id: &ProxyId<'_>) -> Result<Backend, Status> {
     let service = api
         .reader
-        .get(&SERVICES, Some(&target.namespace), place.name)
-        .ok_or_else(|| Status::not_found(&SERVICES, place.name))?;
+        .get(&SERVICES, Some(&target.namespace), proxy_id.name)
+        .ok_or_else(|| Status::not_found(&SERVICES, proxy_id.name))?;
     let slices = api.reader.list(&SLICES, Some(&target.namespace));
-    let mut ready = endpoints(&slices, place.name, port_name(&service, place.port));
+    let mut ready = endpoints(&slices, proxy_id.name, port_name(&service, proxy_id.port));
     // Write access to EndpointSlices must not let a user choose the proxy's destination.
     let pods = api.reader.list(&PODS, Some(&target.namespace));
     ready.retain(|(host, port)| *port != 0 && is_proxyable(host) && pods.iter().any(|pod| has_ip(pod, host)));
     match ready.choose(&mut rand::rng()) {
-        Some((host, port)) => with_scheme(place.scheme, host.clone(), *port),
+        Some((host, port)) => with_scheme(proxy_id.scheme, host.clone(), *port),
         None => Err(Status::service_unavailable(format!(
             "no endpoints available for service {:?}",
-            place.name
+            proxy_id.name
         ))),
     }
 }
@@ -293,7 +293,7 @@ mod tests {
             ("a:b:c:d", None),
         ] {
             assert_eq!(
-                split(id).map(|place| (place.scheme, place.name, place.port)),
+                split(id).map(|proxy_id| (proxy_id.scheme, proxy_id.name, proxy_id.port)),
                 want,
                 "{id}"
             );

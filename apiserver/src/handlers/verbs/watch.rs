@@ -138,9 +138,9 @@ impl Converting {
         let mut initial = hub.all_shown(&self.backend, &subscription.initial).await?;
         initial.retain(|entry| selection.matches(entry));
         subscription.initial = Arc::new(initial);
-        let told = subscription.backlog.iter();
-        let told = told.filter(|event| self.place.event(event).is_some() && event.check().is_ok());
-        let objects: Vec<Arc<Entry>> = told
+        let backlog = subscription.backlog.iter();
+        let backlog = backlog.filter(|event| self.place.event(event).is_some() && event.check().is_ok());
+        let objects: Vec<Arc<Entry>> = backlog
             .flat_map(|event| event.new.iter().chain(&event.old))
             .cloned()
             .collect();
@@ -169,7 +169,7 @@ struct Watch {
     /// Whether the end of the initial events is still to be said.
     initial_end: bool,
     /// The latest revision sent to the client.
-    told: i64,
+    sent_revision: i64,
     next_bookmark: std::pin::Pin<Box<Sleep>>,
     end: Instant,
     is_table: bool,
@@ -199,7 +199,7 @@ impl Watch {
         Self {
             served,
             selection: options.selection.clone(),
-            told: subscription.revision,
+            sent_revision: subscription.revision,
             subscription,
             shown: 0,
             is_table: framer.shape() == Shape::Table,
@@ -314,7 +314,7 @@ impl Watch {
                 }
             };
         }
-        self.told = self.told.max(event.revision);
+        self.sent_revision = self.sent_revision.max(event.revision);
         let kind = self.selection.event(&event)?;
         if self.summarizes {
             event = event.summary(pod_summary::of);
@@ -358,8 +358,8 @@ impl Watch {
             }
         };
         if end == TryRecvError::Empty {
-            self.told = self.told.max(revision);
-            if let Ok(frame) = self.framer.bookmark(&self.served, self.told, false) {
+            self.sent_revision = self.sent_revision.max(revision);
+            if let Ok(frame) = self.framer.bookmark(&self.served, self.sent_revision, false) {
                 self.events.sent(frame.len());
                 gathered.share(frame);
             }
@@ -435,12 +435,18 @@ mod tests {
         };
         let mut watch = watch(&served);
         served.hub.cache.apply(vec![change(1)]);
-        let told = text(watch.bookmark().await);
-        assert!(told.contains("ADDED") && told.contains("BOOKMARK"), "{told}");
+        let frames = text(watch.bookmark().await);
+        assert!(
+            frames.contains("ADDED") && frames.contains("BOOKMARK"),
+            "{frames}"
+        );
         let more = i64::try_from(WATCHER_EVENTS_MAX).unwrap() + 1;
         served.hub.cache.apply((2..2 + more).map(change).collect());
-        let told = text(watch.bookmark().await);
-        assert!(told.contains("MODIFIED") && !told.contains("BOOKMARK"), "{told}");
+        let frames = text(watch.bookmark().await);
+        assert!(
+            frames.contains("MODIFIED") && !frames.contains("BOOKMARK"),
+            "{frames}"
+        );
         assert!(
             watch.next().await.is_none(),
             "the client resumes from what it was told"

@@ -286,19 +286,19 @@ impl Followed {
     /// Returns once it is.
     ///
     /// # Errors
-    /// 503 after `patience`, because clients would take resources missing from a partial answer for deleted.
-    pub async fn wait_started(&self, patience: Duration) -> Result<(), Status> {
-        self.wait_reached(1, patience).await
+    /// 503 after `timeout`, because clients would take resources missing from a partial answer for deleted.
+    pub async fn wait_started(&self, timeout: Duration) -> Result<(), Status> {
+        self.wait_reached(1, timeout).await
     }
 
     /// A timeout is an error, because a 404 would tell the garbage collector that owners are gone.
-    async fn wait_reached(&self, generation: u64, patience: Duration) -> Result<(), Status> {
+    async fn wait_reached(&self, generation: u64, timeout: Duration) -> Result<(), Status> {
         if *self.0.borrow() >= generation {
             return Ok(());
         }
         let mut followed = self.0.subscribe();
         let reached = followed.wait_for(|reached| *reached >= generation);
-        match tokio::time::timeout(patience, reached).await {
+        match tokio::time::timeout(timeout, reached).await {
             Ok(_) => Ok(()),
             Err(_) => Err(too_early()),
         }

@@ -47,7 +47,7 @@ pub struct Converted {
 struct Forms {
     known: HashMap<usize, Arc<Form>>,
     /// Lookups left until the next sweep for conversions of dropped objects.
-    patience: usize,
+    inserts_until_sweep: usize,
 }
 
 /// Fewer forms than this are not looked through.
@@ -193,11 +193,11 @@ impl Converted {
 
     fn form(&self, entry: &Arc<Entry>) -> Arc<Form> {
         let mut forms = self.forms.lock();
-        match forms.patience.checked_sub(1) {
-            Some(left) => forms.patience = left,
+        match forms.inserts_until_sweep.checked_sub(1) {
+            Some(left) => forms.inserts_until_sweep = left,
             None => {
                 forms.known.retain(|_, form| form.of.strong_count() > 0);
-                forms.patience = forms.known.len().max(SWEEP_MIN);
+                forms.inserts_until_sweep = forms.known.len().max(SWEEP_MIN);
             }
         }
         let form = forms.known.entry(place(entry)).or_insert_with(|| {

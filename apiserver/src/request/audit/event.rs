@@ -77,14 +77,14 @@ impl ObjectRef {
 
     /// Fills in what the path leaves open and the object says.
     pub fn complete(&mut self, object: &Value) {
-        for (own, told) in [
+        for (own, given) in [
             (&mut self.name, meta::name(object)),
             (&mut self.namespace, meta::namespace(object)),
             (&mut self.uid, meta::uid(object)),
             (&mut self.resource_version, meta::resource_version(object)),
         ] {
             if own.is_empty() {
-                told.clone_into(own);
+                given.clone_into(own);
             }
         }
     }

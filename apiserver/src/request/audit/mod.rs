@@ -187,8 +187,8 @@ impl Drop for Record {
 fn source_ips(context: &Context) -> Vec<String> {
     let forwarded = context.header("x-forwarded-for").split(',');
     let real = [context.header("x-real-ip")];
-    let told = forwarded.chain(real).map(str::trim);
-    let mut ips: Vec<String> = told
+    let claimed = forwarded.chain(real).map(str::trim);
+    let mut ips: Vec<String> = claimed
         .filter(|ip| ip.parse::<std::net::IpAddr>().is_ok())
         .map(str::to_owned)
         .collect();
@@ -301,9 +301,9 @@ impl Record {
             }
         }
         let mut status = json!({"metadata": {}, "code": code});
-        if let Some(told) = shown.as_ref().filter(|shown| shown["kind"] == "Status") {
+        if let Some(sent) = shown.as_ref().filter(|shown| shown["kind"] == "Status") {
             for field in ["status", "message", "reason", "details"] {
-                if let Some(value) = told.get(field) {
+                if let Some(value) = sent.get(field) {
                     status[field] = value.clone();
                 }
             }
