@@ -15,9 +15,9 @@ use crate::member::{Fatal, Genesis};
 use crate::peer::{Dialer, Identity, Welcome, introduce, is_absent};
 
 /// Time a joining member looks for the cluster.
-const JOIN_PATIENCE: Duration = Duration::from_secs(60);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time a member that listens has to answer one that has nothing on its disk.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(30);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause before it is asked again.
 const ASK_AGAIN: Duration = Duration::from_millis(200);
 
@@ -87,7 +87,7 @@ async fn are_same_places(ours: &[String], theirs: &[String]) -> bool {
 /// What a member knows of the cluster; `None` when nobody is there, as while a cluster starts. One that is there and does
 /// not answer is asked again: it may know that this member has been in the cluster.
 async fn ask(dialer: &Dialer, other: &pb::Member) -> Option<Welcome> {
-    let deadline = tokio::time::Instant::now() + ANSWER_PATIENCE;
+    let deadline = tokio::time::Instant::now() + ANSWER_TIMEOUT;
     loop {
         match introduce(dialer, &other.peer_ur_ls, None).await {
             Ok(welcome) => return Some(welcome),
@@ -157,7 +157,7 @@ pub async fn genesis(config: &Config, dialer: &Dialer) -> anyhow::Result<Genesis
 /// Finds the cluster and this member in it.
 async fn join(config: &Config, dialer: &Dialer, initial: &Members) -> anyhow::Result<Genesis> {
     let my_urls = initial.own_urls();
-    let deadline = tokio::time::Instant::now() + JOIN_PATIENCE;
+    let deadline = tokio::time::Instant::now() + JOIN_TIMEOUT;
     loop {
         let mut last = "--initial-cluster names no other member".to_owned();
         for other in initial.others() {

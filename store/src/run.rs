@@ -31,7 +31,7 @@ use crate::tls::ListenerTls;
 use crate::{advice, bootstrap, corruption, driver, from_etcd, keeper, tasks};
 
 /// Time leadership may take to move at the end.
-const TRANSFER_PATIENCE: Duration = Duration::from_secs(2);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// sled's engines in directories.
 #[derive(Debug, Default, Clone, Copy)]
@@ -373,7 +373,7 @@ impl Running {
         self.serving.set();
         let (done, stopped) = oneshot::channel();
         if self.inputs.send(Input::Stop(done)).is_ok() {
-            let _ = tokio::time::timeout(TRANSFER_PATIENCE, stopped).await;
+            let _ = tokio::time::timeout(TRANSFER_TIMEOUT, stopped).await;
         }
         let lost = *self.shared.engine_lost.borrow();
         let is_damaged = lost == Some(Loss::Damaged) || outcome.as_ref().is_err_and(is_damage);
@@ -405,7 +405,7 @@ async fn hand_over(shared: &Shared, inputs: &mpsc::Sender<Input>) {
     }
     let (answer, answered) = oneshot::channel();
     if inputs.send(Input::Transfer(0, answer)).is_ok() {
-        match tokio::time::timeout(TRANSFER_PATIENCE, answered).await {
+        match tokio::time::timeout(TRANSFER_TIMEOUT, answered).await {
             Ok(Ok(Ok(()))) => tracing::info!("transferred leadership"),
             _ => tracing::warn!("leadership transfer failed"),
         }

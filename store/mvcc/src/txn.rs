@@ -551,15 +551,15 @@ mod tests {
     }
 
     /// Revision, value (none: deleted) and value before the transaction of each event.
-    fn told(batches: &[Arc<Events>]) -> Vec<(i64, Option<String>, Option<String>)> {
+    fn changes(batches: &[Arc<Events>]) -> Vec<(i64, Option<String>, Option<String>)> {
         let text = |kv: &KeyValue| String::from_utf8(kv.value.to_vec()).unwrap();
         let events = batches.iter().flat_map(|events| &events.list);
-        let told = events.map(|event| {
+        let changes = events.map(|event| {
             let kv = event.kv.as_ref().unwrap();
             let value = (event.r#type == 0).then(|| text(kv));
             (kv.mod_revision, value, event.prev_kv.as_ref().map(text))
         });
-        told.collect()
+        changes.collect()
     }
 
     /// A key is deleted and put, put and deleted, and both, in one revision each.
@@ -605,7 +605,7 @@ mod tests {
         let seen = Arc::new(Seen::default());
         state.hub.join(&interest, 1, seen.clone());
         change_twice(&mut state);
-        let live = told(&seen.0.lock().unwrap());
+        let live = changes(&seen.0.lock().unwrap());
         let expected = [
             (2, Some("2"), None),
             (3, None, Some("2")),
@@ -623,7 +623,7 @@ mod tests {
         let owned = |text: Option<&str>| text.map(str::to_owned);
         let expected = expected.map(|(revision, value, before)| (revision, owned(value), owned(before)));
         assert_eq!(live, expected);
-        assert_eq!(told(&state.missed(&interest, 2).unwrap().batches), expected);
+        assert_eq!(changes(&state.missed(&interest, 2).unwrap().batches), expected);
         let values: Vec<usize> = (1..=8).map(|at| read(&state, at).len()).collect();
         assert_eq!(values, [0, 1, 1, 0, 0, 1, 0, 1]);
 
@@ -657,7 +657,7 @@ mod tests {
                         "{at}, compacted at {compacted}"
                     );
                 }
-                let missed = told(&member.missed(&interest, compacted + 1).unwrap().batches);
+                let missed = changes(&member.missed(&interest, compacted + 1).unwrap().batches);
                 let later = expected.iter().filter(|(revision, _, _)| *revision > compacted);
                 assert_eq!(missed, later.cloned().collect::<Vec<_>>());
             }

@@ -33,7 +33,7 @@ const BOUNDS: Bounds = Bounds {
 /// Times something may happen in a run.
 const STEPS: usize = 1_200;
 /// Times a client may ask in the end until it has everything.
-const PATIENCE: usize = 2_000;
+const POLLS_MAX: usize = 2_000;
 
 /// A promise that a stream breaks on purpose, to see the judgement notice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -332,7 +332,7 @@ impl Client {
 
     /// Asks until it has everything.
     fn settle(&mut self, world: &mut World) -> Result<(), String> {
-        for _ in 0..PATIENCE {
+        for _ in 0..POLLS_MAX {
             let last = world.truth.revision;
             if self.watched.iter().all(|watch| watch.next > last) {
                 return Ok(());

@@ -169,10 +169,10 @@ mod tests {
             id: LEASE,
             ..Default::default()
         };
-        let told = api
+        let lease = api
             .lease_time_to_live(&Caller::default(), &request)
             .await
             .unwrap();
-        assert_eq!((told.ttl, told.granted_ttl), (59, 60));
+        assert_eq!((lease.ttl, lease.granted_ttl), (59, 60));
     }
 }

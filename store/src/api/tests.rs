@@ -18,7 +18,7 @@ use crate::run::SledEngines;
 use crate::watched_engine::WatchedEngine;
 
 /// Longer than anything takes here.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Holds up whoever comes by while it is closed, though not for ever.
 #[derive(Default)]
@@ -33,7 +33,7 @@ impl Gate {
         let mut state = self.state.lock();
         state.1 += 1;
         self.changed
-            .wait_while_for(&mut state, |(closed, _)| *closed, PATIENCE);
+            .wait_while_for(&mut state, |(closed, _)| *closed, TIMEOUT);
         state.1 -= 1;
     }
 

@@ -178,15 +178,15 @@ fn options(flags: &Flags) -> Result<Options, ConfigError> {
         return refuse("max-request-bytes", &flags.max_request_bytes.to_string(), what);
     }
     let keepalive = duration("grpc-keepalive-interval", &flags.grpc_keepalive_interval)?;
-    let patience = duration("grpc-keepalive-timeout", &flags.grpc_keepalive_timeout)?;
+    let timeout = duration("grpc-keepalive-timeout", &flags.grpc_keepalive_timeout)?;
     Ok(Options {
         request_bytes_max: flags.max_request_bytes,
         txn_ops_max: flags.max_txn_ops,
         streams_max: flags.max_concurrent_streams.min(STREAMS_PER_CONNECTION_MAX),
         keepalive_interval: Some(keepalive).filter(|interval| !interval.is_zero()),
-        keepalive_timeout: match patience {
+        keepalive_timeout: match timeout {
             Duration::ZERO => KEEPALIVE_TIMEOUT,
-            patience => patience,
+            timeout => timeout,
         },
         quota_bytes: match flags.quota_backend_bytes {
             0 => QUOTA_BYTES,
@@ -352,14 +352,14 @@ mod tests {
     #[test]
     fn client_urls_are_advertised() {
         let urls = |line: &str| config(line).map(|config| (config.client_urls, config.advertise_client_urls));
-        let (served, told) = urls("").unwrap();
+        let (served, advertised) = urls("").unwrap();
         assert_eq!(
-            (served, told),
+            (served, advertised),
             (vec![CLIENT_URL.to_owned()], vec![CLIENT_URL.to_owned()])
         );
-        let (served, told) = urls("--advertise-client-urls=http://h:1").unwrap();
+        let (served, advertised) = urls("--advertise-client-urls=http://h:1").unwrap();
         assert_eq!(
-            (served, told),
+            (served, advertised),
             (vec![CLIENT_URL.to_owned()], vec!["http://h:1".to_owned()])
         );
         let refused = urls("--listen-client-urls=http://0.0.0.0:2379").unwrap_err();

@@ -131,10 +131,10 @@ pub fn switch(text: &str) -> Result<bool, &'static str> {
 }
 
 /// A path; an empty one is none.
-type Place = Option<PathBuf>;
+type OptionalPath = Option<PathBuf>;
 
 #[expect(clippy::unnecessary_wraps, reason = "clap's form of a parser")]
-fn place(text: &str) -> Result<Place, Infallible> {
+fn optional_path(text: &str) -> Result<OptionalPath, Infallible> {
     Ok(Some(text).filter(|text| !text.is_empty()).map(PathBuf::from))
 }
 
@@ -146,11 +146,11 @@ pub struct Flags {
     #[arg(long, default_value = "default", global = true)]
     pub name: String,
     /// Data directory. Defaults to NAME.etcd.
-    #[arg(long, value_parser = place, default_value = "", global = true)]
-    pub data_dir: Place,
+    #[arg(long, value_parser = optional_path, default_value = "", global = true)]
+    pub data_dir: OptionalPath,
     /// Directory for the write-ahead log, if not the data directory.
-    #[arg(long, value_parser = place, default_value = "", global = true)]
-    pub wal_dir: Place,
+    #[arg(long, value_parser = optional_path, default_value = "", global = true)]
+    pub wal_dir: OptionalPath,
     /// URLs to listen on for clients. Defaults to http://localhost:2379.
     #[arg(long)]
     pub listen_client_urls: Option<String>,
@@ -254,8 +254,8 @@ pub struct Flags {
     #[arg(long, default_value = "console", global = true)]
     pub log_format: String,
     /// A YAML file that replaces all flags.
-    #[arg(long, value_parser = place, default_value = "")]
-    pub config_file: Place,
+    #[arg(long, value_parser = optional_path, default_value = "")]
+    pub config_file: OptionalPath,
     /// Prints the version.
     #[arg(long)]
     pub version: bool,

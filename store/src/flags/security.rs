@@ -2,26 +2,26 @@
 
 use clap::Args;
 
-use super::{Place, Switch, place, switch};
+use super::{OptionalPath, Switch, optional_path, switch};
 
 /// The flags, as they were given; `config::security` says what they mean.
 #[derive(Debug, Clone, Args)]
 pub struct Security {
     /// Server certificate for client URLs. Reloaded when it changes.
-    #[arg(long, value_parser = place, default_value = "")]
-    pub cert_file: Place,
+    #[arg(long, value_parser = optional_path, default_value = "")]
+    pub cert_file: OptionalPath,
     /// Private key for --cert-file.
-    #[arg(long, value_parser = place, default_value = "")]
-    pub key_file: Place,
+    #[arg(long, value_parser = optional_path, default_value = "")]
+    pub key_file: OptionalPath,
     /// CA bundle that verifies client certificates.
-    #[arg(long, value_parser = place, default_value = "")]
-    pub trusted_ca_file: Place,
+    #[arg(long, value_parser = optional_path, default_value = "")]
+    pub trusted_ca_file: OptionalPath,
     /// Requires client certificates and uses their CN as the user name.
     #[arg(long, value_parser = switch, num_args = 0..=1, default_value = "false", default_missing_value = "true", require_equals = true)]
     pub client_cert_auth: Switch,
     /// Revoked client certificates, PEM or DER.
-    #[arg(long, value_parser = place, default_value = "")]
-    pub client_crl_file: Place,
+    #[arg(long, value_parser = optional_path, default_value = "")]
+    pub client_crl_file: OptionalPath,
     /// Accepts only client certificates that are valid for one of these hostnames.
     #[arg(long, default_value = "")]
     pub client_cert_allowed_hostname: String,
@@ -29,26 +29,26 @@ pub struct Security {
     #[arg(long, value_parser = switch, num_args = 0..=1, default_value = "false", default_missing_value = "true", require_equals = true)]
     pub auto_tls: Switch,
     /// Certificate for peer connections. Reloaded when it changes.
-    #[arg(long, value_parser = place, default_value = "")]
-    pub peer_cert_file: Place,
+    #[arg(long, value_parser = optional_path, default_value = "")]
+    pub peer_cert_file: OptionalPath,
     /// Private key for --peer-cert-file.
-    #[arg(long, value_parser = place, default_value = "")]
-    pub peer_key_file: Place,
+    #[arg(long, value_parser = optional_path, default_value = "")]
+    pub peer_key_file: OptionalPath,
     /// CA bundle that verifies peer certificates.
-    #[arg(long, value_parser = place, default_value = "")]
-    pub peer_trusted_ca_file: Place,
+    #[arg(long, value_parser = optional_path, default_value = "")]
+    pub peer_trusted_ca_file: OptionalPath,
     /// Requires a certificate from connecting peers.
     #[arg(long, value_parser = switch, num_args = 0..=1, default_value = "false", default_missing_value = "true", require_equals = true)]
     pub peer_client_cert_auth: Switch,
     /// Certificate for outgoing peer connections. Defaults to --peer-cert-file.
-    #[arg(long, value_parser = place, default_value = "")]
-    pub peer_client_cert_file: Place,
+    #[arg(long, value_parser = optional_path, default_value = "")]
+    pub peer_client_cert_file: OptionalPath,
     /// Private key for --peer-client-cert-file.
-    #[arg(long, value_parser = place, default_value = "")]
-    pub peer_client_key_file: Place,
+    #[arg(long, value_parser = optional_path, default_value = "")]
+    pub peer_client_key_file: OptionalPath,
     /// Revoked peer certificates, PEM or DER.
-    #[arg(long, value_parser = place, default_value = "")]
-    pub peer_crl_file: Place,
+    #[arg(long, value_parser = optional_path, default_value = "")]
+    pub peer_crl_file: OptionalPath,
     /// Accepts only peer certificates with one of these common names.
     #[arg(long, default_value = "")]
     pub peer_cert_allowed_cn: String,

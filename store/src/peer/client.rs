@@ -224,8 +224,8 @@ async fn exchange(
     let (answers, mut answered) = mpsc::channel::<Told>(64);
     let reading = tokio::spawn(async move {
         while let Ok(frame) = frame::read::<Frame>(&mut reader, PEER_FRAME_BYTES_MAX).await {
-            for told in frame.told {
-                if answers.send(told).await.is_err() {
+            for reply in frame.told {
+                if answers.send(reply).await.is_err() {
                     return;
                 }
             }
@@ -234,10 +234,10 @@ async fn exchange(
     let mut asked: BTreeMap<u64, oneshot::Sender<Told>> = BTreeMap::new();
     let ended = loop {
         tokio::select! {
-            told = answered.recv() => match told {
-                Some(told) => {
-                    if let Some(answer) = asked.remove(&told.id) {
-                        let _ = answer.send(told);
+            reply = answered.recv() => match reply {
+                Some(reply) => {
+                    if let Some(answer) = asked.remove(&reply.id) {
+                        let _ = answer.send(reply);
                     }
                 }
                 None => break false,

@@ -12,7 +12,7 @@ use super::{Dialer, Identity, Inner};
 use crate::limits::HELLO_BYTES_MAX;
 
 /// Time a member has to read all it holds.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Asks all other members at once. Those that do not answer, or cannot tell of that revision, are left out.
 pub async fn hashes(
@@ -49,7 +49,7 @@ async fn fetch(
     };
     let (mut stream, _) = dialer.dial(&member.peer_ur_ls, &hello).await?;
     let answer = frame::read(&mut stream, HELLO_BYTES_MAX);
-    let hashed: Hashed = tokio::time::timeout(PATIENCE, answer).await??;
+    let hashed: Hashed = tokio::time::timeout(TIMEOUT, answer).await??;
     if !hashed.refused.is_empty() {
         return Err(std::io::Error::other(hashed.refused));
     }

@@ -201,11 +201,11 @@ impl Inner {
         queue
             .try_send(Outgoing::Ask(ask, answer))
             .map_err(|_| ApiError::Unhealthy)?;
-        let patience = Duration::from_secs(2);
-        let told = tokio::time::timeout(patience, answered).await;
-        match told {
-            Ok(Ok(told)) if told.not_leader => Err(ApiError::NotLeader),
-            Ok(Ok(told)) => Ok(told),
+        let timeout = Duration::from_secs(2);
+        let reply = tokio::time::timeout(timeout, answered).await;
+        match reply {
+            Ok(Ok(reply)) if reply.not_leader => Err(ApiError::NotLeader),
+            Ok(Ok(reply)) => Ok(reply),
             _ => Err(ApiError::Unhealthy),
         }
     }
@@ -224,10 +224,10 @@ async fn probe(inner: Arc<Inner>, id: u64, queue: mpsc::WeakSender<Outgoing>) {
         tokio::time::sleep(PROBE_INTERVAL).await;
         let Some(queue) = queue.upgrade() else { return };
         let began = Instant::now();
-        let told = inner
+        let reply = inner
             .ask(&queue, frame::Ask::lease(frame::AskKind::Ping, 0))
             .await;
-        if told.is_ok() {
+        if reply.is_ok() {
             let times = round_trips.get_or_insert_with(|| inner.shared.metrics.round_trips_to(id));
             times.observe(began.elapsed().as_secs_f64());
         }
@@ -286,24 +286,24 @@ impl keelson_store_raft::Log for NoLog {
 #[tonic::async_trait]
 impl Leader for Peers {
     async fn lease_renew(&self, leader: u64, id: i64) -> ApiResult<Option<i64>> {
-        let told = self
+        let reply = self
             .ask(leader, frame::Ask::lease(frame::AskKind::LeaseRenew, id))
             .await?;
-        Ok(told.known.then_some(told.seconds))
+        Ok(reply.known.then_some(reply.seconds))
     }
 
     async fn lease_remaining(&self, leader: u64, id: i64) -> ApiResult<Option<i64>> {
-        let told = self
+        let reply = self
             .ask(leader, frame::Ask::lease(frame::AskKind::LeaseRemaining, id))
             .await?;
-        Ok(told.known.then_some(told.seconds))
+        Ok(reply.known.then_some(reply.seconds))
     }
 
     async fn progress(&self, leader: u64) -> ApiResult<Vec<(u64, u64, bool)>> {
-        let told = self
+        let reply = self
             .ask(leader, frame::Ask::lease(frame::AskKind::Progress, 0))
             .await?;
-        let progress = told.progress.iter();
+        let progress = reply.progress.iter();
         Ok(progress
             .map(|member| (member.id, member.index, member.active))
             .collect())

@@ -157,13 +157,13 @@ async fn messages(stream: Box<dyn Stream>, peers: &Peers, from: u64) -> std::io:
     let received_bytes = peers.inner.shared.metrics.received_bytes_from(from);
     let (reader, mut writer) = tokio::io::split(stream);
     let (asks, asked) = mpsc::channel(PEER_ASKS_MAX);
-    let answers = ReceiverStream::new(asked).map(|ask| tell(peers, ask));
+    let answers = ReceiverStream::new(asked).map(|ask| answer_request(peers, ask));
     let answers = answers.buffer_unordered(PEER_ASKS_MAX);
     let mut answers = answers.ready_chunks(MESSAGES_PER_FRAME);
     let answering = async {
-        while let Some(told) = answers.next().await {
+        while let Some(replies) = answers.next().await {
             let frame = Frame {
-                told,
+                told: replies,
                 ..Default::default()
             };
             frame::write(&mut writer, &frame).await?;
@@ -214,26 +214,26 @@ async fn removal(peers: &Peers, id: u64) {
     while !shared.state.read().members().is_removed(id) && members.changed().await.is_ok() {}
 }
 
-async fn tell(peers: &Peers, ask: Ask) -> Told {
-    let mut told = Told {
+async fn answer_request(peers: &Peers, ask: Ask) -> Told {
+    let mut reply = Told {
         id: ask.id,
         not_leader: true,
         ..Default::default()
     };
     if ask.kind() == AskKind::Ping {
-        told.not_leader = false;
-        return told;
+        reply.not_leader = false;
+        return reply;
     }
     if ask.kind() == AskKind::Progress {
         let (answer, answered) = oneshot::channel();
         let _ = peers.inner.inputs.send(Input::Progress(answer));
         let progress = answered.await.unwrap_or_default();
-        told.not_leader = progress.is_empty();
-        told.progress = progress
+        reply.not_leader = progress.is_empty();
+        reply.progress = progress
             .into_iter()
             .map(|(id, index, active)| Progress { id, index, active })
             .collect();
-        return told;
+        return reply;
     }
     let (answer, answered) = oneshot::channel();
     let input = match ask.kind() {
@@ -243,11 +243,11 @@ async fn tell(peers: &Peers, ask: Ask) -> Told {
     let _ = peers.inner.inputs.send(input);
     match answered.await.unwrap_or(Err(ApiError::Stopped)) {
         Ok(seconds) => {
-            told.not_leader = false;
-            told.known = seconds.is_some();
-            told.seconds = seconds.unwrap_or(0);
+            reply.not_leader = false;
+            reply.known = seconds.is_some();
+            reply.seconds = seconds.unwrap_or(0);
         }
-        Err(_) => told.not_leader = true,
+        Err(_) => reply.not_leader = true,
     }
-    told
+    reply
 }

@@ -19,7 +19,7 @@ use crate::limits::{HELLO_BYTES_MAX, PEER_ASKS_MAX, PEER_FRAME_BYTES_MAX, SNAPSH
 
 const CLUSTER: u64 = 1;
 /// How long a test waits for what must come.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// One member's streams.
 struct End {
@@ -47,7 +47,7 @@ impl End {
             inputs,
             shared.clone(),
             dir.path().to_owned(),
-            PATIENCE,
+            TIMEOUT,
             known,
         );
         let (listener, address) = listen();
@@ -154,7 +154,7 @@ async fn until(mut condition: impl FnMut() -> bool) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, wait).await.unwrap();
+    tokio::time::timeout(TIMEOUT, wait).await.unwrap();
 }
 
 /// Nobody reads what is sent: the peer's task does not run before this test waits for something.
@@ -168,9 +168,13 @@ async fn bounds_the_peer_queue_and_reports_drops_to_raft() {
     };
     end.peers.send(vec![message; PEER_QUEUE_MESSAGES_MAX + BEYOND]);
     assert_eq!(end.shared.metrics.sent_failures_to(2).get(), BEYOND as u64);
-    let told: Vec<Input> = end.inputs.try_iter().collect();
-    assert_eq!(told.len(), BEYOND);
-    assert!(told.iter().all(|input| matches!(input, Input::Unreachable(2))));
+    let received: Vec<Input> = end.inputs.try_iter().collect();
+    assert_eq!(received.len(), BEYOND);
+    assert!(
+        received
+            .iter()
+            .all(|input| matches!(input, Input::Unreachable(2)))
+    );
     let asked = end.peers.ask(2, Ask::lease(AskKind::LeaseRenew, 1)).await;
     assert!(matches!(asked, Err(ApiError::Unhealthy)), "{asked:?}");
 }
@@ -208,12 +212,16 @@ async fn peer_requests_are_bounded_and_do_not_delay_messages() {
     for answer in waiting {
         answer.send(Ok(Some(5))).unwrap();
     }
-    let mut told = Vec::new();
-    while told.len() < PEER_ASKS_MAX {
+    let mut received = Vec::new();
+    while received.len() < PEER_ASKS_MAX {
         let frame: Frame = frame::read(&mut stream, PEER_FRAME_BYTES_MAX).await.unwrap();
-        told.extend(frame.told);
+        received.extend(frame.told);
     }
-    assert!(told.iter().all(|told| told.known && told.seconds == 5));
+    assert!(
+        received
+            .iter()
+            .all(|received| received.known && received.seconds == 5)
+    );
 }
 
 #[tokio::test]
@@ -231,7 +239,7 @@ async fn closes_a_removed_members_stream_with_the_reason() {
         state.apply_member_change(index, 1, Some(change(kind)), Default::default());
     }
     end.shared.members.send_replace(Vec::new());
-    let ended = tokio::time::timeout(PATIENCE, stream.read_u8()).await.unwrap();
+    let ended = tokio::time::timeout(TIMEOUT, stream.read_u8()).await.unwrap();
     assert!(ended.is_err());
     let (_, welcome) = end.welcome(Hello::default()).await;
     assert!(welcome.refused.contains(server::REMOVED), "{}", welcome.refused);
@@ -274,7 +282,7 @@ struct Way {
 impl Way {
     async fn carry(&self, mut from: TcpStream) -> std::io::Result<()> {
         let mut to = TcpStream::connect(&self.to).await?;
-        let ((mut reads, mut answers), (mut told, mut writes)) = (from.split(), to.split());
+        let ((mut reads, mut answers), (mut received, mut writes)) = (from.split(), to.split());
         let forth = async {
             let (mut buffer, mut total) = (vec![0; 10_000], 0);
             loop {
@@ -297,7 +305,7 @@ impl Way {
         };
         tokio::select! {
             ended = forth => ended,
-            ended = tokio::io::copy(&mut told, &mut answers) => ended.map(drop),
+            ended = tokio::io::copy(&mut received, &mut answers) => ended.map(drop),
         }
     }
 }
@@ -346,15 +354,16 @@ async fn a_snapshot_that_is_sent_again_ends_its_first_transfer() {
     // Raft asks twice: the first of these is given up by its sender.
     leader.peers.send(vec![offered(2, 6), offered(2, 6)]);
     assert!(matches!(follower.next().await, Input::Message(message) if message.term == 6));
-    let ended = tokio::time::timeout(PATIENCE, first.read_u8()).await.unwrap();
+    let ended = tokio::time::timeout(TIMEOUT, first.read_u8()).await.unwrap();
     assert!(ended.is_err());
     assert_eq!(std::fs::read(follower.path()).unwrap(), whole);
     let (_, welcome) = follower.offer(5, whole.len() as u64).await;
     assert!(welcome.refused.contains("newer leader"), "{}", welcome.refused);
     while !matches!(leader.next().await, Input::SnapshotSent(2, true)) {}
-    let told = leader.inputs.try_iter();
+    let received = leader.inputs.try_iter();
     assert_eq!(
-        told.filter(|input| matches!(input, Input::SnapshotSent(..)))
+        received
+            .filter(|input| matches!(input, Input::SnapshotSent(..)))
             .count(),
         0
     );

@@ -39,10 +39,10 @@ impl WatchService {
         if wants_leader {
             let ender = stream.ender();
             let leaders = self.0.shared.leader.subscribe();
-            let patience = self.0.options.election_timeout * LEADERLESS_ELECTIONS;
+            let timeout = self.0.options.election_timeout * LEADERLESS_ELECTIONS;
             tokio::spawn(async move {
                 tokio::select! {
-                    () = leaderless(leaders, patience) => ender.end(status(ApiError::NoLeader)),
+                    () = leaderless(leaders, timeout) => ender.end(status(ApiError::NoLeader)),
                     () = ender.ended() => {}
                 }
             });
@@ -52,7 +52,7 @@ impl WatchService {
 }
 
 /// Returns once there has been no leader for a while.
-async fn leaderless(mut leaders: tokio::sync::watch::Receiver<u64>, patience: std::time::Duration) {
+async fn leaderless(mut leaders: tokio::sync::watch::Receiver<u64>, timeout: std::time::Duration) {
     loop {
         if *leaders.borrow_and_update() != 0 {
             if leaders.changed().await.is_err() {
@@ -60,7 +60,7 @@ async fn leaderless(mut leaders: tokio::sync::watch::Receiver<u64>, patience: st
             }
             continue;
         }
-        match tokio::time::timeout(patience, leaders.changed()).await {
+        match tokio::time::timeout(timeout, leaders.changed()).await {
             Ok(Ok(())) => {}
             _ => return,
         }

@@ -693,11 +693,12 @@ mod tests {
     /// Watcher, revision and number of events of all answers there are.
     fn answers(watches: &mut Watches) -> Vec<(i64, i64, usize)> {
         let answers = std::iter::from_fn(|| watches.next_answer());
-        let told = answers.map(|answer| match answer.unwrap() {
+        let responses = answers.map(|answer| match answer.unwrap() {
             Outgoing::Response(head) => (head, 0),
             Outgoing::Events { head, events } => (head, events.list.len()),
         });
-        told.map(|(head, events)| (head.watch_id, head.header.unwrap().revision, events))
+        responses
+            .map(|(head, events)| (head.watch_id, head.header.unwrap().revision, events))
             .collect()
     }
 

@@ -276,7 +276,7 @@ impl Member {
     }
 
     /// How the member ended; `None` when it runs on after this time.
-    pub fn wait(&mut self, patience: Duration) -> anyhow::Result<Option<std::process::ExitStatus>> {
+    pub fn wait(&mut self, timeout: Duration) -> anyhow::Result<Option<std::process::ExitStatus>> {
         let began = Instant::now();
         loop {
             let process = self.process.as_mut().context("the member does not run")?;
@@ -284,7 +284,7 @@ impl Member {
                 self.process = None;
                 return Ok(Some(status));
             }
-            if began.elapsed() > patience {
+            if began.elapsed() > timeout {
                 return Ok(None);
             }
             std::thread::sleep(LOOK_AGAIN);
@@ -338,13 +338,13 @@ fn free_port() -> u16 {
 }
 
 /// Waits for a condition; what it last said is the error.
-pub fn eventually<T>(patience: Duration, mut look: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
+pub fn eventually<T>(timeout: Duration, mut look: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
     let began = Instant::now();
     loop {
         match look() {
             Ok(found) => return Ok(found),
-            Err(error) if began.elapsed() > patience => {
-                return Err(error.context(format!("waited {patience:?}")));
+            Err(error) if began.elapsed() > timeout => {
+                return Err(error.context(format!("waited {timeout:?}")));
             }
             Err(_) => std::thread::sleep(LOOK_AGAIN),
         }

@@ -11,7 +11,7 @@ use crate::host::{Host, Running};
 use crate::linear::{self, Call, Op, Outcome};
 
 /// After this a client no longer waits.
-const PATIENCE_MS: u64 = 9_000;
+const TIMEOUT_MS: u64 = 9_000;
 
 struct Busy {
     op: usize,
@@ -144,7 +144,7 @@ impl World {
             }
             // A fault's error or a crash: nobody knows.
             Ok(_) | Err(TryRecvError::Closed) => Ok(None),
-            Err(TryRecvError::Empty) if self.now > busy.since + PATIENCE_MS => Ok(None),
+            Err(TryRecvError::Empty) if self.now > busy.since + TIMEOUT_MS => Ok(None),
             Err(TryRecvError::Empty) => Ok(Some(busy)),
         }
     }

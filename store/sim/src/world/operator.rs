@@ -17,7 +17,7 @@ const HOSTS_MAX: u64 = 10;
 /// Entries a learner may be behind and still be promoted.
 const LAG_MAX: u64 = 50;
 /// After this the operator no longer waits for an answer.
-const PATIENCE_MS: u64 = 8_000;
+const TIMEOUT_MS: u64 = 8_000;
 
 #[derive(Default)]
 pub(super) struct Operator {
@@ -61,7 +61,7 @@ impl World {
         if let Some((since, mut wait)) = self.operator.waits.take() {
             match wait.try_recv() {
                 Ok(Ok(_)) => self.summary.changes += 1,
-                Err(TryRecvError::Empty) if self.now < since + PATIENCE_MS => {
+                Err(TryRecvError::Empty) if self.now < since + TIMEOUT_MS => {
                     self.operator.waits = Some((since, wait));
                 }
                 _ => {}
@@ -114,8 +114,8 @@ impl World {
         for host in &mut self.hosts {
             // A removed member's machine is kept until those left know of it: before, they may need its vote.
             let running = host.running.as_ref();
-            let told = running.is_some_and(|running| *running.shared.removed.borrow());
-            if (told || self.calm) && !known.contains(&host.id) {
+            let notified = running.is_some_and(|running| *running.shared.removed.borrow());
+            if (notified || self.calm) && !known.contains(&host.id) {
                 host.running = None;
                 host.start_at = None;
                 host.gone = true;

@@ -18,7 +18,7 @@ const TTL_S: i64 = 5;
 /// Longer than a lease lives without a word.
 const FULL_MS: u64 = 4 * 1_000 * TTL_S.unsigned_abs();
 
-type Told<T> = oneshot::Receiver<Result<T, ApiError>>;
+type Reply<T> = oneshot::Receiver<Result<T, ApiError>>;
 
 /// Members whose messages arrive at once. Only the first one's clock goes, so that it leads and nobody takes over.
 struct Members {
@@ -70,19 +70,19 @@ impl Members {
         Ok(())
     }
 
-    fn propose(&mut self, op: Op) -> Result<Told<Response>, String> {
+    fn propose(&mut self, op: Op) -> Result<Reply<Response>, String> {
         self.next_id += 1;
         let command = Command {
             id: self.next_id,
             op: Some(op),
             ..Default::default()
         };
-        let (answer, told) = oneshot::channel();
+        let (answer, reply) = oneshot::channel();
         self.first(Some(Input::Propose(command, answer)))?;
-        Ok(told)
+        Ok(reply)
     }
 
-    fn put(&mut self) -> Result<Told<Response>, String> {
+    fn put(&mut self) -> Result<Reply<Response>, String> {
         self.propose(Op::Put(pb::PutRequest {
             key: "a".into(),
             ..Default::default()
@@ -91,8 +91,8 @@ impl Members {
 
     fn grant(&mut self, id: i64) -> Result<(), String> {
         let request = pb::LeaseGrantRequest { ttl: TTL_S, id };
-        let mut told = self.propose(Op::LeaseGrant(request))?;
-        match told.try_recv() {
+        let mut reply = self.propose(Op::LeaseGrant(request))?;
+        match reply.try_recv() {
             Ok(Ok(_)) => Ok(()),
             other => Err(format!("no lease was granted: {other:?}")),
         }
@@ -100,9 +100,10 @@ impl Members {
 
     /// The answer to a keep-alive, which must be there at once.
     fn renew(&mut self, id: i64) -> Result<Result<Option<i64>, ApiError>, String> {
-        let (answer, mut told) = oneshot::channel();
+        let (answer, mut reply) = oneshot::channel();
         self.first(Some(Input::LeaseRenew(id, answer)))?;
-        told.try_recv()
+        reply
+            .try_recv()
             .map_err(|error| format!("a keep-alive hangs: {error}"))
     }
 

@@ -29,7 +29,7 @@ const JSON: &str = "application/json";
 /// Bytes before each message of a gRPC body: whether it is compressed, and its length.
 const FRAME_HEADER_BYTES: usize = 5;
 /// Time a stream's first message has to come before the answer begins without it. A refusal is there at once.
-const FIRST_PATIENCE: Duration = Duration::from_millis(100);
+const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_millis(100);
 /// Headers with this prefix become metadata without it.
 const METADATA_PREFIX: &str = "grpc-metadata-";
 
@@ -243,7 +243,7 @@ async fn stream(response: Response<Body>, output: &'static str) -> Response<Body
         body: response.into_body(),
         buffer: BytesMut::new(),
     };
-    let first = match tokio::time::timeout(FIRST_PATIENCE, messages.next()).await {
+    let first = match tokio::time::timeout(FIRST_MESSAGE_TIMEOUT, messages.next()).await {
         Ok(Some(Err(status))) => return stream_refused(&status),
         Ok(Some(Ok(message))) => Some(stream_result(output, message)),
         Ok(None) => return text(StatusCode::OK, JSON, String::new()),

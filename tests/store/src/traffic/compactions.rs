@@ -17,7 +17,7 @@ use keelson_store_mvcc::{ApiError, Mvcc, backend};
 use keelson_store_sim::chance::Chance;
 use tonic::transport::Channel;
 
-use super::{Link, PATIENCE, Shared, is_of_a_fault};
+use super::{Link, Shared, TIMEOUT, is_of_a_fault};
 
 /// Pause between compactions.
 const PACE: Duration = Duration::from_millis(700);
@@ -25,7 +25,7 @@ const PACE: Duration = Duration::from_millis(700);
 pub(super) async fn run(shared: Shared, chance: Chance) {
     let mut link = Link::new(shared.clone(), chance);
     while let Some(channel) = link.channel().await {
-        let compacted = tokio::time::timeout(2 * PATIENCE, compact(&shared, channel)).await;
+        let compacted = tokio::time::timeout(2 * TIMEOUT, compact(&shared, channel)).await;
         if let Ok(Err(wrong)) = compacted {
             shared.recorder.unexpected(format!("{wrong:#}"));
         }

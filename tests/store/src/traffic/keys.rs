@@ -12,7 +12,7 @@ use keelson_store_sim::linear::{Call, Op, Outcome};
 use tonic::Status;
 use tonic::transport::Channel;
 
-use super::{Link, PATIENCE, Shared, is_of_a_fault};
+use super::{Link, Shared, TIMEOUT, is_of_a_fault};
 
 /// Groups of keys in use at once.
 const GROUPS: u64 = 3;
@@ -29,7 +29,7 @@ pub(super) async fn run(shared: Shared, mut chance: Chance) {
         let group = epoch * GROUPS as usize + chance.place(GROUPS as usize);
         let call = client::choose(&mut chance, recorder.value());
         let called = recorder.step();
-        let answer = tokio::time::timeout(PATIENCE, perform(channel, group, &call)).await;
+        let answer = tokio::time::timeout(TIMEOUT, perform(channel, group, &call)).await;
         let mut op = Op {
             group,
             call,

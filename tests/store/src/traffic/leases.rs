@@ -10,7 +10,7 @@ use keelson_store_sim::chance::Chance;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use super::{Link, PATIENCE, Shared, is_of_a_fault};
+use super::{Link, Shared, TIMEOUT, is_of_a_fault};
 use crate::record::{LeaseRecord, Recorder};
 
 /// Time to live that is asked for, in seconds.
@@ -69,7 +69,7 @@ pub(super) async fn run(shared: Shared, mut chance: Chance) {
 /// An answer; none if there was a fault, no space, or no such lease any more.
 async fn within<T>(recorder: &Recorder, request: impl Future<Output = Result<T, Status>>) -> Option<T> {
     let explained = [ApiError::LeaseNotFound, ApiError::NoSpace].map(ApiError::text);
-    let answer = tokio::time::timeout(PATIENCE, request).await.ok()?;
+    let answer = tokio::time::timeout(TIMEOUT, request).await.ok()?;
     if let Err(status) = &answer
         && !is_of_a_fault(status)
         && !explained.contains(&status.message())

@@ -32,7 +32,7 @@ const KEY_CLIENTS: u64 = 5;
 /// Clients of leases.
 const LEASE_CLIENTS: u64 = 2;
 /// How long a client waits for an answer before nobody knows.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a client waits for a connection.
 const CONNECT: Duration = Duration::from_millis(500);
 /// How long watchers may take to see everything once all is well.

@@ -17,7 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-use super::{Link, PATIENCE, Shared, leases};
+use super::{Link, Shared, TIMEOUT, leases};
 
 /// How often progress is asked for.
 const PROGRESS: Duration = Duration::from_millis(200);
@@ -135,7 +135,7 @@ async fn follow(shared: &Shared, channel: Channel, kind: &Kind, record: &mut Rec
     request
         .metadata_mut()
         .insert("hasleader", tonic::metadata::MetadataValue::from_static("true"));
-    let opened = tokio::time::timeout(PATIENCE, WatchClient::new(channel).watch(request)).await;
+    let opened = tokio::time::timeout(TIMEOUT, WatchClient::new(channel).watch(request)).await;
     let mut responses = opened
         .map_err(|_| Status::deadline_exceeded("no stream"))??
         .into_inner();

@@ -435,10 +435,10 @@ fn progress_comes_at_the_interval_of_the_flag() -> anyhow::Result<()> {
         .stdout(Stdio::piped())
         .spawn()?;
     let lines = BufReader::new(watch.stdout.take().context("its output")?).lines();
-    let (told, heard) = std::sync::mpsc::channel();
+    let (sender, heard) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         for line in lines.map_while(Result::ok) {
-            let _ = told.send(line);
+            let _ = sender.send(line);
         }
     });
     let line = heard.recv_timeout(SERVE);
@@ -513,8 +513,8 @@ fn force_new_cluster_keeps_the_local_data() -> anyhow::Result<()> {
     eventually(SERVE, || {
         etcdctl(&third, &["get", "serves", "--consistency=s"]).map(drop)
     })?;
-    let patience = format!("--command-timeout={}s", NEVER.as_secs());
-    let put = etcdctl(&third, &[&patience, "put", "k", "v"]);
+    let timeout = format!("--command-timeout={}s", NEVER.as_secs());
+    let put = etcdctl(&third, &[&timeout, "put", "k", "v"]);
     ensure!(put.is_err(), "one of three takes writes");
     cluster.kill(2)?;
     cluster.start_with(2, &["--force-new-cluster"])?;

@@ -21,7 +21,7 @@ use keelson_store_tests::traffic::connect;
 use tokio::runtime::Runtime;
 
 /// How long a member may take to serve, and clients to get their answers.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const CUTS: usize = 5;
 const CLIENTS: usize = 8;
 /// Pairs read at once: with the longest values less than a client takes.
@@ -117,7 +117,7 @@ fn acknowledged_writes_survive_power_loss() -> anyhow::Result<()> {
     let mut acknowledged = Vec::new();
     for cut in 0..=CUTS {
         cluster.start(0)?;
-        let found = eventually(PATIENCE, || runtime.block_on(read(&url))).with_context(|| cluster.tails())?;
+        let found = eventually(TIMEOUT, || runtime.block_on(read(&url))).with_context(|| cluster.tails())?;
         check(&found, &acknowledged).with_context(|| cluster.tails())?;
         if cut == CUTS {
             break;
@@ -131,7 +131,7 @@ fn acknowledged_writes_survive_power_loss() -> anyhow::Result<()> {
             .collect();
         let enough = chance.between(150, 500);
         let counts = || clients.iter().map(|(_, count)| count.load(Ordering::Relaxed));
-        eventually(PATIENCE, || {
+        eventually(TIMEOUT, || {
             let answers: u64 = counts().sum();
             ensure!(answers >= enough, "only {answers} answers");
             Ok(())

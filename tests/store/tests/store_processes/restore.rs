@@ -90,10 +90,10 @@ async fn read(url: &str) -> anyhow::Result<Content> {
             id: lease.id,
             keys: true,
         };
-        let told = leases.lease_time_to_live(ask).await?.into_inner();
-        let mut keys = told.keys;
+        let reported = leases.lease_time_to_live(ask).await?.into_inner();
+        let mut keys = reported.keys;
         keys.sort();
-        found.push((told.id, told.granted_ttl, keys));
+        found.push((reported.id, reported.granted_ttl, keys));
     }
     found.sort();
     let mut auth = AuthClient::new(channel.clone());
@@ -371,7 +371,7 @@ fn a_revision_is_raised_as_etcdutl_does() -> anyhow::Result<()> {
     restore(&ours, &file, &RAISED)?;
     let mut etcd = cluster(&programs::reference()?.join("etcd"), 1, &dir.path().join("etcd"))?;
     restore_etcd(&etcd, &file, &RAISED)?;
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     for cluster in [&mut ours, &mut etcd] {
         cluster.start_all()?;
         let found = content(cluster, 0)?;
@@ -381,11 +381,11 @@ fn a_revision_is_raised_as_etcdutl_does() -> anyhow::Result<()> {
             found.summary()
         );
         let url = &cluster.members[0].client_url;
-        told.push(runtime().block_on(go_on(url, expected.revision))?);
+        reported.push(runtime().block_on(go_on(url, expected.revision))?);
     }
     ensure!(
-        told[0] == told[1] && told[0].1 == expected.revision + 1_000_000,
-        "{told:?}"
+        reported[0] == reported[1] && reported[0].1 == expected.revision + 1_000_000,
+        "{reported:?}"
     );
     // And from there into ours.
     let raised = content(&etcd, 0)?;

@@ -372,7 +372,7 @@ fn flags_and_config_files_are_read() {
 fn peers_frames_have_a_length() {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let most = kube_store::limits::HELLO_BYTES_MAX;
-    let told = |length: usize| {
+    let with_length = |length: usize| {
         let mut bytes = u32::try_from(length).unwrap().to_be_bytes().to_vec();
         // An unknown field that fills it.
         bytes.extend([0x7a, 0x80, 0x80, 0x40]);
@@ -381,9 +381,9 @@ fn peers_frames_have_a_length() {
         let read = frame::read::<frame::Hello>(&mut bytes, most);
         runtime.block_on(read).map_err(|error| error.to_string())
     };
-    let refused = told(most + 1).unwrap_err();
+    let refused = with_length(most + 1).unwrap_err();
     assert!(refused.contains("is too long: at most"), "{refused}");
     // The last length that is read; the field in it is a little longer than what is left.
-    let read = told(most);
+    let read = with_length(most);
     assert!(!read.is_err_and(|error| error.contains("too long")));
 }

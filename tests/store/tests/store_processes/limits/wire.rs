@@ -108,13 +108,13 @@ fn limits_header_size() -> anyhow::Result<()> {
         put(&mut out, CONTINUATION, 0, 1, b"x");
     }
     stream.write_all(&out)?;
-    let told = loop {
+    let goaway = loop {
         let (kind, _, payload) = take(&mut stream).context("it ended without a reason")?;
         if kind == GOAWAY {
             break payload;
         }
     };
-    ensure!(told[4..8] == [0, 0, 0, ENHANCE_YOUR_CALM], "{told:?}");
+    ensure!(goaway[4..8] == [0, 0, 0, ENHANCE_YOUR_CALM], "{goaway:?}");
     eventually(ANSWER, || {
         let refused = world.refused("header_bytes")?;
         ensure!(refused == 2.0, "{refused} are counted");
