@@ -1,6 +1,6 @@
 //! The ingress controller: an HTTP reverse proxy on every node.
 //!
-//! `routing` compiles Ingresses into a table (pure), `watches` keeps it current and `proxy` serves requests from it.
+//! `routing` compiles Ingresses into a table (pure), `watches` keeps it current from `cache`, and `proxy` serves requests from it.
 //! One elected instance runs `controller`, which writes status and events and copies the certificates in use into the
 //! add-on's namespace. The other instances can read no Secret outside that namespace.
 
@@ -13,6 +13,8 @@ mod publish;
 mod watches;
 
 mod proxy;
+
+mod cache;
 
 mod certificate;
 

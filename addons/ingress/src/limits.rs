@@ -62,11 +62,32 @@ pub mod namespace {
     pub const EXPRESSION_BYTES: usize = 16 << 20;
     pub const CERTIFICATES: usize = 1000;
     pub const CERTIFICATE_BYTES: usize = 8 << 20;
+    /// The memory for cached objects, whether they are used or not.
+    pub const INGRESS_BYTES: usize = 16 << 20;
+    pub const SERVICE_BYTES: usize = 8 << 20;
+    pub const SLICE_BYTES: usize = 16 << 20;
+    pub const SECRET_BYTES: usize = 16 << 20;
+    /// The ports and endpoints of a Service, counted once for each of its ports that Ingresses name.
+    pub const ENDPOINTS: usize = 200_000;
+    /// The hosts in use and those that are held.
+    pub const RECORDED_HOSTS: usize = 2 * HOSTS;
     pub const RATE_LIMITED_CLIENTS: usize = 16_384;
 }
 
 /// Changes that arrive within this time after an update share the next one.
 pub const UPDATE_INTERVAL_MIN: Duration = Duration::from_millis(20);
+/// Threads that compile namespaces. Those that took longer than `SLOW_COMPILE` the last time share one of them.
+pub const COMPILE_THREADS: usize = 4;
+pub const SLOW_COMPILE: Duration = Duration::from_millis(20);
+/// After work for one namespace, the same work rests this many times as long.
+pub const PAUSE_FACTOR: u32 = 4;
+pub const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// For listing again a namespace whose objects did not all fit. After that many changes during the list, it starts over.
+pub const REFILL_INTERVAL_MIN: Duration = Duration::from_secs(1);
+pub const REFILL_TIMEOUT: Duration = Duration::from_secs(300);
+pub const REFILL_CHANGES_MAX: usize = 10_000;
+/// Used only if the API server does not stream lists.
+pub const LIST_PAGE_OBJECTS: u32 = 16;
 pub const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// Events expire after an hour, so lasting problems are reported again.
 pub const EVENT_REPEAT_INTERVAL: Duration = Duration::from_secs(1800);

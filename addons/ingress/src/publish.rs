@@ -1,21 +1,20 @@
 //! Publishes this node as an endpoint of the `keelson-ingress` Service, which has no selector.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use keelson_base::error::chain;
-use keelson_client::{Event, Key};
+use keelson_client::Key;
 use kube::api::{DeleteParams, Patch, PatchParams};
 use kube::{Api, Resource};
 use serde_json::json;
-use tokio::sync::Notify;
 
 use crate::flags::Flags;
 use crate::limits::RETRY_INTERVAL;
 use crate::program::COMPONENT;
-use crate::watches::{SERVICE_LABEL, Watches};
+use crate::routing::backend::SERVICE_LABEL;
+use crate::watches::Watches;
 
 /// This node's EndpointSlices, one per address family.
 pub struct Publication<'a> {
@@ -49,13 +48,8 @@ impl Publication<'_> {
             .iter()
             .map(|address| Key::new(COMPONENT, &self.name(address)))
             .collect();
-        let deleted = Arc::new(Notify::new());
-        let notify = deleted.clone();
-        self.watches.slices.on(move |event| {
-            if matches!(event, Event::Deleted(slice) if own.contains(&Key::of(slice.as_ref()))) {
-                notify.notify_one();
-            }
-        });
+        let is_missing = |key| matches!(self.watches.slices.get(key), Ok(None));
+        let mut updates = self.watches.endpoints_updated.subscribe();
         loop {
             while let Err(error) = self.write().await {
                 tracing::warn!(
@@ -64,7 +58,7 @@ impl Publication<'_> {
                 );
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
-            deleted.notified().await;
+            while updates.changed().await.is_ok() && !own.iter().any(is_missing) {}
         }
     }
 

@@ -32,11 +32,15 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
     serve_health(&flags, checks, &registry, &shutdown).await?;
     keelson_base::notify::ready();
 
-    let watches = Arc::new(Watches::start(&client));
-    tokio::select! {
-        () = watches.clone().feed(shared.clone()) => {}
+    let started = async {
+        let watches = Arc::new(Watches::start(&client).await);
+        watches.clone().feed(shared.clone()).await;
+        watches
+    };
+    let watches = tokio::select! {
+        watches = started => watches,
         () = shutdown.wait() => return Ok(()),
-    }
+    };
     let control = async {
         if flags.controller {
             controller::run(watches.clone(), shared.clone(), &registry, &shutdown).await;

@@ -11,10 +11,18 @@ use kube::ResourceExt;
 
 use crate::publish::slice_name;
 
-/// Keeps of a cached Node only its name and addresses.
+const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+/// MetalLB marks the Services that it serves, under its present or its former domain.
+const METALLB_MARKS: [&str; 2] = [
+    "metallb.io/ip-allocated-from-pool",
+    "metallb.universe.tf/ip-allocated-from-pool",
+];
+
+/// Keeps of a cached Node only its name, its addresses and its exclusion from load balancers.
 pub fn trim_node(node: &mut Node) {
     let addresses = node.status.take().and_then(|status| status.addresses);
-    (node.spec, node.metadata.annotations, node.metadata.labels) = (None, None, None);
+    (node.spec, node.metadata.annotations) = (None, None);
+    node.labels_mut().retain(|key, _| key == EXCLUDE_LABEL);
     node.status = Some(NodeStatus {
         addresses,
         ..NodeStatus::default()
@@ -27,8 +35,9 @@ pub fn addresses(
     slices: &[Arc<EndpointSlice>],
     node: impl Fn(&str) -> Option<Arc<Node>>,
 ) -> Vec<Address> {
-    let balancer =
-        service.and_then(|service| service.status.as_ref()?.load_balancer.as_ref()?.ingress.clone());
+    let balancer = service
+        .filter(|service| is_announced(service, slices, &node))
+        .and_then(|service| service.status.as_ref()?.load_balancer.as_ref()?.ingress.clone());
     let mut found: BTreeSet<_> = balancer
         .into_iter()
         .flatten()
@@ -46,6 +55,20 @@ pub fn addresses(
             ports: None,
         })
         .collect()
+}
+
+/// MetalLB assigns an address even if it will announce it from no node, as in a cluster of only control nodes.
+fn is_announced(
+    service: &Service,
+    slices: &[Arc<EndpointSlice>],
+    node: impl Fn(&str) -> Option<Arc<Node>>,
+) -> bool {
+    let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
+    let mut nodes = endpoints.filter_map(|endpoint| node(endpoint.node_name.as_ref()?));
+    !METALLB_MARKS
+        .iter()
+        .any(|mark| service.annotations().contains_key(*mark))
+        || nodes.any(|node| !node.labels().contains_key(EXCLUDE_LABEL))
 }
 
 /// The only address in a node's slice, if that Node reports it too.
@@ -69,6 +92,32 @@ mod tests {
     use serde_json::{from_value, json};
 
     use super::*;
+
+    #[test]
+    fn shows_the_nodes_while_metallb_cannot_announce_its_address() {
+        let endpoints = json!([{"nodeName": "one", "addresses": ["192.0.2.1"]}]);
+        let slice = json!({"metadata": {"name": "one-ipv4"}, "addressType": "IPv4", "endpoints": endpoints});
+        let slices = [Arc::new(from_value(slice).unwrap())];
+        for (annotation, label, expected) in [
+            (METALLB_MARKS[0], EXCLUDE_LABEL, "192.0.2.1"),
+            (METALLB_MARKS[0], "other", "192.0.2.200"),
+            ("other", EXCLUDE_LABEL, "192.0.2.200"),
+        ] {
+            let status = json!({"addresses": [{"type": "InternalIP", "address": "192.0.2.1"}]});
+            let mut node =
+                from_value(json!({"metadata": {"labels": {label: ""}}, "status": status})).unwrap();
+            trim_node(&mut node);
+            let status = json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.200"}]}});
+            let service = json!({"metadata": {"annotations": {annotation: "pool"}}, "status": status});
+            let found = addresses(Some(&from_value(service).unwrap()), &slices, |_| {
+                Some(Arc::new(node.clone()))
+            });
+            assert_eq!(
+                Vec::from_iter(found.into_iter().filter_map(|one| one.ip)),
+                [expected]
+            );
+        }
+    }
 
     #[test]
     fn only_a_single_address_of_the_slices_own_node_is_published() {

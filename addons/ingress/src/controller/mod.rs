@@ -21,11 +21,11 @@ use kube::Api;
 use kube::runtime::watcher;
 use parking_lot::Mutex;
 
-use crate::certificate;
-use crate::limits::{EVENT_REPEAT_INTERVAL, EVENT_ROUND};
+use crate::cache::{Cache, Changes};
+use crate::limits::{EVENT_REPEAT_INTERVAL, EVENT_ROUND, PAUSE_FACTOR, PAUSE_MAX};
 use crate::program::COMPONENT;
 use crate::proxy::Shared;
-use crate::watches::Watches;
+use crate::watches::{Watches, blocking};
 use owners::NamespaceState;
 use pacing::Reports;
 use plans::LoadedSecrets;
@@ -43,7 +43,8 @@ const TASKS: [Task; 4] = [Task::Hosts, Task::Certificates, Task::Backends, Task:
 struct Controller {
     watches: Arc<Watches>,
     shared: Arc<Shared>,
-    secrets: Informer<Secret>,
+    secrets: Arc<Cache<Secret>>,
+    secret_changes: Arc<Changes>,
     nodes: Informer<Node>,
     namespaces: Informer<Namespace>,
     executor: Executor,
@@ -57,9 +58,11 @@ pub async fn run(watches: Arc<Watches>, shared: Arc<Shared>, registry: &Registry
     let client = watches.informers.client().clone();
     let recorder = Recorder::new(client.clone(), COMPONENT, None);
     // Some charts keep certificates in Opaque Secrets, so only Helm's large release records are left out.
-    let selection = watcher::Config::default().fields("type!=helm.sh/release.v1");
+    let selection = Some("type!=helm.sh/release.v1");
+    let (secret_changes, settings) = (Arc::default(), watches.configuration.borrow().settings.clone());
     let controller = Arc::new(Controller {
-        secrets: informer_trimmed(Api::all(client.clone()), selection, certificate::trim),
+        secrets: Cache::start(&client, selection, &settings, &secret_changes),
+        secret_changes,
         nodes: informer_trimmed(
             Api::all(client.clone()),
             watcher::Config::default(),
@@ -102,9 +105,13 @@ impl Controller {
     async fn enqueue(&self, queue: &Queue<Task>) {
         let mut routes = self.watches.routes_updated.subscribe();
         let mut endpoints = self.watches.endpoints_updated.subscribe();
-        let (mut secrets, mut copies) = (self.secrets.subscribe(), self.watches.copies.subscribe());
+        let (mut configuration, mut copies) = (
+            self.watches.configuration.subscribe(),
+            self.watches.copies.subscribe(),
+        );
         let (mut nodes, mut namespaces) = (self.nodes.subscribe(), self.namespaces.subscribe());
         routes.mark_changed();
+        configuration.mark_changed();
         loop {
             let tasks: &[Task] = tokio::select! {
                 _ = routes.changed() => &TASKS,
@@ -112,12 +119,15 @@ impl Controller {
                 _ = copies.recv() => &[Task::Certificates],
                 _ = namespaces.recv() => &[Task::Hosts],
                 event = nodes.recv() => match event {
-                    Event::Modified { old, new } if old.status == new.status => &[],
+                    Event::Modified { old, new } if old.status == new.status && old.metadata.labels == new.metadata.labels => &[],
                     _ => &[Task::Status],
                 },
-                event = secrets.recv() => {
-                    let changed = Key::of(event.object().as_ref());
-                    let used = plans::secrets_in_use(&self.shared.table()).any(|key| *key == changed);
+                _ = configuration.changed() => {
+                    self.secrets.configure(&configuration.borrow().settings);
+                    &[Task::Certificates]
+                }
+                changed = self.secret_changes.take() => {
+                    let used = plans::secrets_in_use(&self.shared.table()).any(|key| changed.contains(&key.namespace));
                     if used { &[Task::Certificates] } else { &[] }
                 }
             };
@@ -131,7 +141,7 @@ impl Controller {
             Task::Hosts => owners::plan(&table, |name| self.namespace_state(name), Timestamp::now()),
             Task::Backends => plans::plan_backends(&table),
             Task::Certificates => {
-                let secret = |key: &Key| self.secrets.get_key(key);
+                let secret = |key: &Key| self.secrets.get(key);
                 plans::plan_certificates(
                     &table,
                     &watches.settings(),
@@ -144,11 +154,15 @@ impl Controller {
             Task::Status => {
                 let own = Key::new(COMPONENT, COMPONENT);
                 let addresses = addresses::addresses(
-                    watches.services.get_key(&own).as_deref(),
+                    watches.services.get(&own).unwrap_or_default().as_deref(),
                     &watches.slices_of(&own),
                     |name| self.nodes.get("", name),
                 );
-                plans::plan_status(&table, &watches.ingresses.list(), &addresses)
+                let ingresses = table
+                    .tenants
+                    .keys()
+                    .flat_map(|name| watches.ingresses.namespace(name).objects);
+                plans::plan_status(&table, &Vec::from_iter(ingresses), &addresses)
             }
         }
     }
@@ -167,14 +181,22 @@ impl Controller {
     }
 
     async fn sync(self: Arc<Self>, task: Task) -> Result<Option<Duration>, WorkError> {
-        let mut plan = self.plan(task);
-        self.report(task, &mut plan);
+        let (began, controller) = (Instant::now(), self.clone());
+        let mut plan = blocking(move || {
+            let mut plan = controller.plan(task);
+            controller.report(task, &mut plan);
+            plan
+        })
+        .await;
+        // New certificates are waited for. Events, the status and the record can be a little late.
+        let pause = (task != Task::Certificates).then(|| PAUSE_MAX.min(began.elapsed() * PAUSE_FACTOR));
         plan.again_after(EVENT_REPEAT_INTERVAL / 2);
         let mut outcome = Ok(());
         // One plan per write, so that a rejected write does not hold back other objects.
         for action in plan.actions {
             outcome = outcome.and(self.executor.execute(Plan::of(vec![action])).await);
         }
+        tokio::time::sleep(pause.unwrap_or_default()).await;
         outcome?;
         Ok(plan.retry_after)
     }

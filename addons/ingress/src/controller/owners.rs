@@ -11,6 +11,7 @@ use kube::ResourceExt;
 
 use super::plans::own_metadata;
 use crate::limits::RECORD_BYTES_MAX;
+use crate::limits::namespace::RECORDED_HOSTS;
 use crate::routing::record::{self, HOSTLESS_ANNOTATION, NAME_PREFIX, SUMMARY};
 use crate::routing::{Owner, Table};
 
@@ -28,7 +29,7 @@ pub enum NamespaceState {
 /// Every write is based on the record that the table was compiled from, so one from an outdated table fails.
 pub fn plan(table: &Table, state_of: impl Fn(&str) -> NamespaceState, now: Timestamp) -> Plan {
     let mut plan = Plan::nothing();
-    plan.report.notes.clone_from(&table.warnings.notes);
+    plan.report.notes = table.warnings().cloned().collect();
     let recorded = table.record.by_namespace.keys();
     let mut hosts: BTreeMap<&str, Vec<_>> = recorded
         .map(|namespace| (namespace.as_str(), Vec::new()))
@@ -39,7 +40,10 @@ pub fn plan(table: &Table, state_of: impl Fn(&str) -> NamespaceState, now: Times
             .or_default()
             .push((record::key(host), owner));
     }
-    for (namespace, hosts) in &hosts {
+    for (namespace, hosts) in &mut hosts {
+        // Each entry costs every proxy time at every change, and a namespace can release hosts at any rate.
+        hosts.sort_by_key(|(_, owner)| (!owner.is_served, !owner.is_named));
+        hosts.truncate(RECORDED_HOSTS * table.settings.limit_factor(namespace));
         let current = table.record.by_namespace.get(*namespace).map(AsRef::as_ref);
         let data = entries(
             hosts,
@@ -144,8 +148,7 @@ mod tests {
     use serde_json::{Value, from_value, json};
 
     use super::*;
-    use crate::routing::compile::Objects;
-    use crate::routing::tests::{compile, edited, ingress, lookup, objects, with_hosts};
+    use crate::routing::tests::{Objects, compile, edited, ingress, lookup, objects, with_hosts};
 
     /// The add-on's ConfigMaps, under a controller that restarts before every table.
     #[derive(Default)]
@@ -202,6 +205,18 @@ mod tests {
         cluster.0.remove(SUMMARY);
         ingresses[0] = edited(ingress("b/old", "a.test", &["/"]));
         assert_eq!(lookup(&cluster.settle(&ingresses, 0), "a.test", "/"), "a /");
+    }
+
+    #[test]
+    fn released_hosts_do_not_accumulate() {
+        let mut cluster = Cluster::default();
+        for round in 0..3 {
+            let hosts = (0..2000).map(|number| format!("{round}-{number}.test"));
+            cluster.settle(&[with_hosts(ingress("b/many", "", &[]), hosts)], 0);
+        }
+        let entries = cluster.0["hosts.b"].data.as_ref().unwrap();
+        assert_eq!(entries.len(), RECORDED_HOSTS);
+        assert_eq!(entries["2-1999.test"], "");
     }
 
     #[test]

@@ -21,6 +21,7 @@ use crate::certificate::{self, CertificateError, SOURCE_ANNOTATION};
 use crate::limits::namespace::CERTIFICATE_BYTES;
 use crate::program::COMPONENT;
 use crate::routing::hosts::namespace;
+use crate::routing::quota::Exceeded;
 use crate::routing::warnings::Warnings;
 use crate::routing::{Table, quota};
 
@@ -63,7 +64,7 @@ pub struct LoadedSecrets(BTreeMap<Key, (Arc<Secret>, Loaded)>);
 pub fn plan_certificates(
     table: &Table,
     settings: &ConfigMap,
-    secret: impl Fn(&Key) -> Option<Arc<Secret>>,
+    secret: impl Fn(&Key) -> Result<Option<Arc<Secret>>, Exceeded>,
     copies: &[Arc<Secret>],
     cache: &mut LoadedSecrets,
     now: Timestamp,
@@ -78,7 +79,7 @@ pub fn plan_certificates(
     let mut loaded: BTreeMap<&Key, Loaded> = BTreeMap::new();
     for key in secrets_in_use(table) {
         loaded.entry(key).or_insert_with(|| {
-            let source = secret(key).ok_or(CertificateError::Missing)?;
+            let source = secret(key)?.ok_or(CertificateError::Missing)?;
             let bytes = bytes.entry(&key.namespace).or_default();
             *bytes +=
                 certificate::size(&source).max(unused.get(key).map_or(0, |copy| certificate::size(copy)));
@@ -145,11 +146,8 @@ pub fn plan_status(table: &Table, ingresses: &[Arc<Ingress>], addresses: &[Addre
         // The only proxy is restarting. Clearing the status would make tools delete DNS records.
         return Plan::nothing();
     }
-    let ours: BTreeSet<_> = table
-        .ingresses
-        .iter()
-        .map(|ingress| &ingress.metadata.uid)
-        .collect();
+    let admitted = table.tenants.values().flat_map(|tenant| &tenant.admitted);
+    let ours: BTreeSet<_> = admitted.map(|one| &one.ingress.metadata.uid).collect();
     let mut round = Round::default();
     let outdated = ingresses.iter().map(Arc::as_ref).filter(|ingress| {
         let current = ingress
@@ -176,7 +174,7 @@ mod tests {
     /// The verbs and event messages planned for one Ingress with host `a.test` and Secret `tls`.
     fn plan(source: Option<Secret>, copies: &[Arc<Secret>], now: &str) -> (Vec<Verb>, String) {
         let table = table(&[with_tls(ingress("one/web", "a.test", &["/"]), "a.test")]);
-        let secret = |_: &Key| source.clone().map(Arc::new);
+        let secret = |_: &Key| Ok(source.clone().map(Arc::new));
         let plan = plan_certificates(
             &table,
             &ConfigMap::default(),
@@ -263,7 +261,7 @@ mod tests {
         let plan = plan_certificates(
             &table,
             &settings,
-            |_| Some(secret.clone()),
+            |_| Ok(Some(secret.clone())),
             &[],
             &mut cache,
             NOW.parse().unwrap(),

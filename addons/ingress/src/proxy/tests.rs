@@ -52,10 +52,9 @@ impl Proxy {
                 json!({"addressType": "IPv4", "ports": [{"port": to.port()}], "endpoints": endpoints});
             Arc::new(from_value(slice).unwrap())
         }));
-        table
-            .backends
-            .values()
-            .for_each(|backend| backend.update(Some(&service), &slices));
+        for (_, backend) in &table.backend_uses {
+            backend.update(Some(&service), &slices);
+        }
         shared.set_table(table);
         Self {
             shared,

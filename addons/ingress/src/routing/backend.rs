@@ -1,6 +1,6 @@
 //! Resolves a Service port to the addresses of its pods.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -8,7 +8,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use keelson_client::Key;
+use kube::ResourceExt;
 use parking_lot::RwLock;
+
+use super::quota::{self, Exceeded, Held};
+use crate::limits::namespace::ENDPOINTS;
+
+pub const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Port {
@@ -47,6 +53,8 @@ pub enum BackendError {
     ExternalName,
     #[error("has no ready endpoints")]
     NoEndpoints,
+    #[error("is ignored: {0}")]
+    Quota(#[from] Exceeded),
 }
 
 pub struct Endpoints {
@@ -130,6 +138,54 @@ impl Backend {
                 .and_then(Protocol::named)
                 .unwrap_or_default(),
         })
+    }
+}
+
+pub fn service_of(slice: &EndpointSlice) -> Option<&String> {
+    slice.labels().get(SERVICE_LABEL)
+}
+
+/// Updates the backends of one namespace, as far as its limit on endpoints allows.
+pub fn update_all<'a>(
+    backends: impl Iterator<Item = &'a Arc<Backend>>,
+    services: &Held<Service>,
+    slices: &Held<EndpointSlice>,
+    limit_factor: usize,
+) {
+    let mut by_service: HashMap<_, (Vec<_>, usize)> = HashMap::new();
+    for slice in &slices.objects {
+        let (slices, size) = by_service.entry(service_of(slice)).or_default();
+        slices.push(slice.clone());
+        *size += 1 + slice.ports.as_ref().map_or(0, Vec::len) + slice.endpoints.as_ref().map_or(0, Vec::len);
+    }
+    let mut total = 0;
+    for backend in backends {
+        let name = Some(&backend.service.name);
+        let position = services
+            .objects
+            .binary_search_by_key(&name, |service| service.metadata.name.as_ref());
+        let service = position.ok().map(|position| services.objects[position].as_ref());
+        let (own, size) = by_service
+            .get(&name)
+            .map_or((&[][..], 0), |(own, size)| (own, *size));
+        let size = size
+            + service
+                .and_then(|service| service.spec.as_ref()?.ports.as_ref())
+                .map_or(0, Vec::len);
+        if let Err(exceeded) = quota::check(total + size, ENDPOINTS * limit_factor, "endpoints") {
+            *backend.endpoints.write() = Err(exceeded.into());
+            continue;
+        }
+        total += size;
+        backend.update(service, own);
+        let omitted = match backend.endpoints() {
+            Err(BackendError::NoService) => services.overflow.as_ref().map(|overflow| overflow.exceeded),
+            Err(BackendError::NoEndpoints) => slices.overflow.as_ref().map(|overflow| overflow.exceeded),
+            _ => None,
+        };
+        if let Some(exceeded) = omitted {
+            *backend.endpoints.write() = Err(exceeded.into());
+        }
     }
 }
 

@@ -160,14 +160,13 @@ fn required_prefix(tree: &Hir) -> Vec<u8> {
 
 type Compiled = Result<Arc<Expression>, ExpressionError>;
 
-/// Compiles the expressions of successive tables. An expression is compiled again only after a table did without it.
+/// Compiles the expressions of a namespace's successive versions. One is compiled again only after a version did without it.
 #[derive(Default)]
 pub struct Expressions {
-    current: HashMap<String, Share>,
-    previous: HashMap<String, Share>,
+    current: Share,
+    previous: Share,
 }
 
-/// One namespace's expressions.
 #[derive(Default)]
 struct Share {
     compiled: HashMap<String, Compiled>,
@@ -175,11 +174,11 @@ struct Share {
 }
 
 impl Expressions {
-    pub fn get(&mut self, namespace: &str, text: &str, limit_factor: usize) -> Compiled {
+    pub fn get(&mut self, text: &str, limit_factor: usize) -> Compiled {
         if literal_prefix(text) == text {
             return Ok(Expression::literal(text, text));
         }
-        let share = self.current.entry(namespace.to_owned()).or_default();
+        let share = &mut self.current;
         if let Some(compiled) = share.compiled.get(text) {
             return compiled.clone();
         }
@@ -194,10 +193,8 @@ impl Expressions {
             bytes_max,
             "bytes of compiled expressions",
         )?;
-        let kept = self.previous.get_mut(namespace);
-        let compiled = kept
-            .and_then(|share| share.compiled.remove(text))
-            .unwrap_or_else(|| Expression::compile(text).map(Arc::new));
+        let kept = self.previous.compiled.remove(text);
+        let compiled = kept.unwrap_or_else(|| Expression::compile(text).map(Arc::new));
         share.bytes += match compiled.as_ref().map(|expression| &expression.program) {
             Ok(Some(program)) => program.get_nfa().memory_usage(),
             // It took as long as the largest expression.
@@ -208,7 +205,7 @@ impl Expressions {
         compiled
     }
 
-    /// Called when a table is complete.
+    /// Called when a version is complete.
     pub fn forget_unused(&mut self) {
         self.previous = std::mem::take(&mut self.current);
     }
@@ -249,9 +246,9 @@ mod tests {
     #[test]
     fn keeps_an_expression_while_tables_use_it() {
         let mut expressions = Expressions::default();
-        let first = expressions.get("one", "/a.*", 1).unwrap();
+        let first = expressions.get("/a.*", 1).unwrap();
         expressions.forget_unused();
-        assert!(Arc::ptr_eq(&first, &expressions.get("one", "/a.*", 1).unwrap()));
+        assert!(Arc::ptr_eq(&first, &expressions.get("/a.*", 1).unwrap()));
         expressions.forget_unused();
         expressions.forget_unused();
         assert_eq!(Arc::strong_count(&first), 1);

@@ -1,12 +1,16 @@
 //! One namespace's Ingresses must not take another's hosts or exhaust the proxy.
 
-use serde_json::{Value, json};
+use serde_json::{Value, from_value, json};
 
-use super::compile::{Compiler, Objects};
+use super::backend::{BackendError, SERVICE_LABEL};
+use super::compile::Compiler;
+use super::configuration::Configuration;
 use super::ownership::SHARE_ANNOTATION;
+use super::quota::{Exceeded, Held, Overflow};
+use super::tenant::TenantCompiler;
 use super::tests::*;
 use super::*;
-use crate::limits::namespace::{CERTIFICATES, EXPRESSIONS, HOSTS, INGRESSES, PATHS};
+use crate::limits::namespace::{CERTIFICATES, ENDPOINTS, EXPRESSIONS, HOSTS, INGRESSES, PATHS};
 
 fn with_paths(key: &str, count: usize, path: impl Fn(usize) -> String) -> Value {
     let paths = Vec::from_iter((0..count).map(path));
@@ -14,7 +18,7 @@ fn with_paths(key: &str, count: usize, path: impl Fn(usize) -> String) -> Value 
 }
 
 fn messages(table: &Table, reason: &str) -> Vec<String> {
-    let notes = table.warnings.notes.iter().filter(|note| note.reason == reason);
+    let notes = table.warnings().filter(|note| note.reason == reason);
     notes.map(|note| note.message.clone()).collect()
 }
 
@@ -74,7 +78,8 @@ fn ingress_over_a_limit_is_refused_alone() {
             json!({"namespace-limit-factors": "c=3\nb = 2"}),
             json!({}),
         );
-        assert_eq!(raised.ingresses.len(), ingresses.len(), "{unit}");
+        let admitted = raised.tenants.values().flat_map(|tenant| &tenant.admitted);
+        assert_eq!(admitted.count(), ingresses.len(), "{unit}");
     }
 }
 
@@ -141,7 +146,7 @@ fn unusable_expression_of_a_restricted_ingress_outranks_open_rules() {
 fn warnings_are_bounded_per_ingress() {
     let twins = ["b/one", "b/two"].map(|key| with_paths(key, 100, |n| format!("/{n}")));
     assert_eq!(
-        table(&twins).warnings.notes.len(),
+        table(&twins).warnings().count(),
         crate::limits::WARNINGS_PER_REASON_MAX
     );
 }
@@ -158,9 +163,9 @@ fn edited_ingress_never_wins_an_unrecorded_host_by_age() {
         ingress("c/web", "", &["/"]),
     ];
     let mut compiler = Compiler::default();
-    compiler.compile(objects(&[old, owner]));
+    compile_with(&mut compiler, objects(&[old, owner]));
     assert_eq!(
-        lookup(&compiler.compile(objects(&contested)), "a.test", "/"),
+        lookup(&compile_with(&mut compiler, objects(&contested)), "a.test", "/"),
         "a /"
     );
     let after_restart = table(&contested);
@@ -315,4 +320,85 @@ fn chosen_namespaces_answer_challenges_for_any_host_and_nothing_else() {
         assert_eq!(lookup(&table, "x.a.test", path), "a /");
     }
     assert_eq!(Vec::from_iter(table.owners.keys()), ["*.a.test"]);
+}
+
+#[test]
+fn ingresses_that_are_not_in_memory_keep_their_hosts_and_their_restriction() {
+    let ingresses = [
+        ingress("b/web", "b.test", &["/"]),
+        ingress("a/web", "a.test", &["/"]),
+        ingress("a/waiting", "omitted.test", &["/"]),
+    ];
+    for (restricts_access, expected) in [(false, "b /"), (true, "403")] {
+        let table = compile(Objects {
+            overflow: Some(Overflow {
+                exceeded: Exceeded::new(1, "bytes"),
+                oldest: Arc::new(
+                    from_value(json!({"metadata": {"namespace": "b", "name": "late"}})).unwrap(),
+                ),
+                newest: Vec::new(),
+                restricts_access,
+            }),
+            record: vec![summary(json!({"omitted.test": "b"}))],
+            ..objects(&ingresses)
+        });
+        assert_eq!(
+            ["b.test", "a.test", "omitted.test"].map(|host| lookup(&table, host, "/")),
+            [expected, "a /", "404"]
+        );
+        assert!(table.owners["omitted.test"].is_named);
+        assert!(warnings(&table).contains(&"late LimitExceeded".to_owned()));
+    }
+}
+
+#[test]
+fn status_changes_do_not_compile_a_namespace_again() {
+    let configuration = Arc::new(Configuration::read(&Default::default(), &objects(&[]).classes));
+    let mut compiler = TenantCompiler::default();
+    let mut compile = |ingress: &Value| {
+        let objects = objects(std::slice::from_ref(ingress)).ingresses;
+        compiler.compile(
+            Held {
+                objects,
+                overflow: None,
+            },
+            &configuration,
+        )
+    };
+    let mut web = ingress("a/web", "a.test", &["/"]);
+    assert!(compile(&web));
+    web["status"] = json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}});
+    assert!(!compile(&web));
+    assert!(compile(&annotated(web, "auth-url", "https://login.test")));
+}
+
+#[test]
+fn endpoints_count_once_for_each_port_in_use() {
+    let mut many = ingress("b/many", "b.test", &[]);
+    let path = |port: usize| {
+        let backend = json!({"service": {"name": "web", "port": {"number": port}}});
+        json!({"path": format!("/{port}"), "pathType": "Exact", "backend": backend})
+    };
+    many["spec"]["rules"][0]["http"]["paths"] = (1..=300).map(path).collect();
+    let service = json!({"metadata": {"name": "web"}, "spec": {"ports": [{"port": 1}, {"port": 300}]}});
+    let slice = json!({
+        "metadata": {"labels": {SERVICE_LABEL: "web"}}, "addressType": "IPv4", "ports": [{"port": 80}],
+        "endpoints": vec![json!({"addresses": ["192.0.2.1"]}); ENDPOINTS / 200],
+    });
+    let services = Held {
+        objects: vec![Arc::new(from_value(service).unwrap())],
+        overflow: None,
+    };
+    let slices = Held {
+        objects: vec![Arc::new(from_value(slice).unwrap())],
+        overflow: None,
+    };
+    let table = table(&[many]);
+    let backends = || table.tenants["b"].backends.values();
+    backend::update_all(backends(), &services, &slices, 1);
+    assert!(backends().next().unwrap().endpoints().is_ok());
+    assert!(matches!(
+        backends().next_back().unwrap().endpoints(),
+        Err(BackendError::Quota(_))
+    ));
 }

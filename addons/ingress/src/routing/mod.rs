@@ -2,6 +2,7 @@
 
 pub mod backend;
 pub mod compile;
+pub mod configuration;
 mod expression;
 pub mod hosts;
 pub mod options;
@@ -15,6 +16,7 @@ mod rewrite;
 mod rules;
 pub mod settings;
 pub mod snippet;
+pub mod tenant;
 mod unlisted;
 mod values;
 pub mod warnings;
@@ -25,9 +27,11 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use k8s_openapi::api::networking::v1::Ingress;
 use keelson_client::Key;
+use keelson_controller::Note;
 
 use crate::limits::MATCH_STEPS_MAX;
-use backend::{Backend, Port};
+use backend::Backend;
+use compile::Tenants;
 use hosts::{namespace, wildcard_for};
 use options::Options;
 use path::Matcher;
@@ -42,7 +46,7 @@ pub const ACME_CHALLENGES: &str = "/.well-known/acme-challenge/";
 /// A snapshot of all routes. Only the endpoints of its backends change after it is built.
 #[derive(Default)]
 pub struct Table {
-    pub settings: Settings,
+    pub settings: Arc<Settings>,
     /// By host pattern.
     sites: HashMap<String, Site>,
     /// The rules without a host. Like every list of routes, it is in order of precedence.
@@ -52,16 +56,15 @@ pub struct Table {
     /// The TLS Secret of every owned host pattern. The empty pattern has that of unlisted hosts.
     certificates: HashMap<String, Option<Key>>,
     pub unlisted: Unlisted,
-    pub backends: BTreeMap<(Key, Port), Arc<Backend>>,
     pub backend_uses: Vec<(Arc<Ingress>, Arc<Backend>)>,
-    /// The Ingresses that are served, oldest first.
-    pub ingresses: Vec<Arc<Ingress>>,
+    pub tenants: Tenants,
     /// By host pattern.
     pub owners: BTreeMap<String, Owner>,
     /// The record that `owners` was derived from.
     pub record: Record,
     pub certificate_uses: Vec<CertificateUse>,
-    pub warnings: Warnings,
+    /// Those that the tenants do not have.
+    warnings: Warnings,
 }
 
 #[derive(Default)]
@@ -75,10 +78,13 @@ pub struct Owner {
     pub namespace: String,
     /// Whether one of its Ingresses still names the host.
     pub is_named: bool,
+    /// Whether that Ingress is within the namespace's limits.
+    pub is_served: bool,
     /// The earliest time since which another namespace may have been waiting for the host.
     pub awaited_since: Option<Timestamp>,
 }
 
+#[derive(Clone)]
 pub struct Route {
     pub ingress: Arc<Ingress>,
     pub matcher: Matcher,
@@ -106,6 +112,11 @@ pub enum Miss {
 }
 
 impl Table {
+    pub fn warnings(&self) -> impl Iterator<Item = &Note> {
+        let of_tenants = self.tenants.values().flat_map(|tenant| &tenant.warnings.notes);
+        self.warnings.notes.iter().chain(of_tenants)
+    }
+
     /// `host` is in lower case without a port, and `path` is normalized.
     pub fn route(&self, host: &str, path: &[u8]) -> Result<&Arc<Route>, Miss> {
         let mut search = Search {

@@ -5,16 +5,15 @@
 //! until the controller removes the entry, some time after the last Ingress stopped naming it.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::rc::Rc;
-use std::sync::Arc;
 
 use jiff::Timestamp;
 use k8s_openapi::api::networking::v1::Ingress;
 use kube::ResourceExt;
 
+use super::compile::Tenants;
 use super::hosts::{named_hosts, namespace, wildcard_for};
 use super::reservations::{ANY, Reservations};
-use crate::limits::GUESTS_MAX;
+use super::tenant::Admitted;
 
 /// Lists the namespaces, or `*`, that may also use the hosts of the annotated Ingress.
 pub const SHARE_ANNOTATION: &str = "ingress.keelson.io/share-hosts-with";
@@ -40,9 +39,9 @@ pub enum Conflict<'a> {
 
 pub struct Inputs<'a> {
     /// Oldest first.
-    pub served: &'a [&'a Arc<Ingress>],
-    /// These keep the hosts that their namespace owns, and get no others.
-    pub refused: &'a [&'a Arc<Ingress>],
+    pub served: &'a [&'a Admitted],
+    /// Their refused Ingresses keep the hosts that the namespace owns, and get no others.
+    pub tenants: &'a Tenants,
     pub recorded: &'a [(String, &'a str)],
     /// The owners in the previous table.
     pub granted: &'a BTreeMap<String, String>,
@@ -56,8 +55,10 @@ pub struct Ownership<'a> {
     by_domain: BTreeMap<Vec<u8>, &'a str>,
     /// The oldest Ingress that makes each claim.
     claims: HashMap<Claim<'a>, &'a Ingress>,
+    /// The claims that only refused Ingresses make.
+    pub unserved: HashSet<Claim<'a>>,
     /// The lists of namespaces that each claimant invites.
-    guests: HashMap<Claim<'a>, Vec<Rc<HashSet<&'a str>>>>,
+    guests: HashMap<Claim<'a>, Vec<&'a HashSet<String>>>,
     /// Wildcards with the namespaces that used their domain before them. Release 0.2 accepted such wildcards.
     predecessors: HashSet<(String, &'a str)>,
     conflicts: HashMap<Claim<'a>, Conflict<'a>>,
@@ -70,6 +71,7 @@ impl<'a> Ownership<'a> {
             owners: BTreeMap::new(),
             by_domain: BTreeMap::new(),
             claims: HashMap::new(),
+            unserved: HashSet::new(),
             guests: HashMap::new(),
             predecessors: HashSet::new(),
             conflicts: HashMap::new(),
@@ -115,14 +117,12 @@ impl<'a> Ownership<'a> {
     }
 
     /// Returns the distinct claims, oldest first.
-    fn collect_claims(&mut self, ingresses: &[&'a Arc<Ingress>]) -> Vec<Claim<'a>> {
+    fn collect_claims(&mut self, ingresses: &[&'a Admitted]) -> Vec<Claim<'a>> {
         let mut ordered = Vec::new();
-        for &ingress in ingresses {
-            let list = ingress.annotations().get(SHARE_ANNOTATION);
-            let guests = list.map(|list| Rc::new(list.split(',').take(GUESTS_MAX).map(str::trim).collect()));
+        for Admitted { ingress, guests, .. } in ingresses.iter().copied() {
             for claim in named_hosts(ingress).map(|host| (host, namespace(ingress))) {
-                if let Some(guests) = &guests {
-                    self.guests.entry(claim).or_default().push(Rc::clone(guests));
+                if let Some(guests) = guests {
+                    self.guests.entry(claim).or_default().push(guests);
                 }
                 self.claims.entry(claim).or_insert_with(|| {
                     ordered.push(claim);
@@ -140,13 +140,13 @@ impl<'a> Ownership<'a> {
             .map(|(host, owner)| (host.as_str(), *owner))
             .filter(|(host, owner)| self.reservations.permits(host, owner))
             .collect();
-        if !inputs.refused.is_empty() {
-            let recorded: HashSet<_> = recorded.iter().copied().collect();
-            for &ingress in inputs.refused {
-                let claims = named_hosts(ingress).map(|host| (host, namespace(ingress)));
-                for claim in claims.filter(|claim| recorded.contains(claim)) {
-                    self.claims.entry(claim).or_insert(ingress.as_ref());
-                }
+        for claim @ (host, owner) in recorded.iter().copied() {
+            if let Some(tenant) = inputs.tenants.get(owner).filter(|tenant| tenant.has_refusals())
+                && !self.claims.contains_key(&claim)
+                && let Some(ingress) = tenant.refused_with(host)
+            {
+                self.claims.insert(claim, ingress);
+                self.unserved.insert(claim);
             }
         }
         // Entries can disagree after a rollback. One that is in use wins.

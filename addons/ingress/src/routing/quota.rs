@@ -17,6 +17,28 @@ pub struct Exceeded {
     unit: &'static str,
 }
 
+impl Exceeded {
+    pub fn new(limit: usize, unit: &'static str) -> Self {
+        Self { limit, unit }
+    }
+}
+
+/// The objects of one kind that a namespace has in memory, ordered by name.
+#[derive(Default)]
+pub struct Held<K> {
+    pub objects: Vec<Arc<K>>,
+    pub overflow: Option<Overflow<K>>,
+}
+
+/// Stands for the objects that are not in memory. Its own objects have only an identity.
+#[derive(PartialEq)]
+pub struct Overflow<K> {
+    pub exceeded: Exceeded,
+    pub oldest: Arc<K>,
+    pub newest: Vec<Arc<K>>,
+    pub restricts_access: bool,
+}
+
 pub fn check(amount: usize, limit: usize, unit: &'static str) -> Result<(), Exceeded> {
     if amount <= limit {
         Ok(())

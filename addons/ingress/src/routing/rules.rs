@@ -4,23 +4,22 @@ use std::collections::{BTreeSet, HashMap};
 use std::fmt::Display;
 use std::sync::Arc;
 
-use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend};
+use k8s_openapi::api::networking::v1::Ingress;
 use keelson_client::Key;
 
-use super::backend::{Backend, Port};
-use super::expression::{Expression, ExpressionError, Expressions, literal_prefix};
+use super::backend::Backend;
+use super::compile::Tenants;
 use super::hosts::{namespace, rule_hosts, tls_hosts, wildcard_for};
 use super::options::Options;
 use super::ownership::{Conflict, NOBODY, Ownership};
 use super::path::Matcher;
-use super::protection::{Block, restricts_access};
-use super::quota::Exceeded;
-use super::{ACME_CHALLENGES, CertificateUse, Owner, Route, Table};
+use super::protection::Block;
+use super::tenant::{Admitted, Path};
+use super::{CertificateUse, Owner, Route, Table};
 
 pub struct Builder<'a> {
     table: Table,
     ownership: Ownership<'a>,
-    expressions: &'a mut Expressions,
     secure_hosts: BTreeSet<&'a str>,
     /// Hosts with their owners. The empty host stands for a namespace's rules without a host.
     blocked_hosts: BTreeSet<(&'a str, &'a str)>,
@@ -29,13 +28,16 @@ pub struct Builder<'a> {
 }
 
 impl<'a> Builder<'a> {
-    pub fn new(table: Table, ownership: Ownership<'a>, expressions: &'a mut Expressions) -> Self {
+    pub fn new(table: Table, ownership: Ownership<'a>, tenants: &'a Tenants) -> Self {
+        let hostless = tenants.keys().map(|namespace| ("", namespace.as_str()));
+        let hosts = ownership.owners.iter().map(|(&host, &owner)| (host, owner));
+        let is_closed =
+            |(host, owner): &(&str, &str)| tenants.get(*owner).is_some_and(|tenant| tenant.closes(host));
         Self {
+            blocked_hosts: hosts.chain(hostless).filter(is_closed).collect(),
             table,
             ownership,
-            expressions,
             secure_hosts: BTreeSet::new(),
-            blocked_hosts: BTreeSet::new(),
             private_wildcards: HashMap::new(),
         }
     }
@@ -75,29 +77,6 @@ impl<'a> Builder<'a> {
             format_args!("Host {host} is ignored: {conflict}{remark}"),
         );
         false
-    }
-
-    /// Requests meant for a restricted Ingress must not reach its namespace's other rules.
-    pub fn refuse(&mut self, ingress: &'a Ingress, exceeded: Exceeded) {
-        let mut effect = "";
-        if restricts_access(ingress) {
-            effect = ". Its hosts answer 403, because it restricts access";
-            for host in rule_hosts(ingress) {
-                if host.is_empty() || self.owns(ingress, host) {
-                    self.blocked_hosts.insert((host, namespace(ingress)));
-                }
-            }
-        }
-        self.warn(
-            ingress,
-            "LimitExceeded",
-            format_args!("The Ingress is ignored: {exceeded}{effect}"),
-        );
-    }
-
-    pub fn options(&mut self, ingress: &Ingress) -> Arc<Options> {
-        let defaults = self.table.settings.defaults.clone();
-        Arc::new(defaults.annotated(ingress, &mut self.table.warnings.notes))
     }
 
     /// Records what applies to whole hosts: certificates and restrictions.
@@ -188,7 +167,8 @@ impl<'a> Builder<'a> {
         }
     }
 
-    pub fn add_rules(&mut self, ingress: &'a Arc<Ingress>, options: &Arc<Options>) {
+    pub fn add_rules(&mut self, admitted: &'a Admitted) {
+        let ingress = &admitted.ingress;
         let Some(spec) = &ingress.spec else { return };
         let chosen = self.table.settings.hostless_namespaces.as_ref();
         if chosen.is_some_and(|chosen| !chosen.contains(namespace(ingress)))
@@ -199,7 +179,7 @@ impl<'a> Builder<'a> {
             self.warn(ingress, "HostConflict", message);
         }
         let mut hosts = BTreeSet::from([""]);
-        for rule in spec.rules.iter().flatten() {
+        for (rule, paths) in spec.rules.iter().flatten().zip(&admitted.rules) {
             let host = rule.host.as_deref().unwrap_or_default();
             if !self.may_use(ingress, host) {
                 continue;
@@ -207,27 +187,37 @@ impl<'a> Builder<'a> {
             if hosts.insert(host) {
                 self.table.sites.entry(host.to_owned()).or_default();
             }
-            for path in rule.http.iter().flat_map(|http| &http.paths) {
-                self.add_path(ingress, options, host, path);
+            let template = self.route(admitted, host);
+            let texts = rule.http.iter().flat_map(|http| &http.paths);
+            for (text, path) in texts.map(|rule| rule.path.as_deref().unwrap_or("/")).zip(paths) {
+                let mut route = self.with_path(&template, path);
+                // As in ingress-nginx, where many manifests have the target `/` on the path `/`.
+                route.rewrite = admitted
+                    .options
+                    .rewrite
+                    .clone()
+                    .filter(|rewrite| rewrite.text != text);
+                self.insert(host, format_args!("Path {text}"), route);
             }
         }
-        let Some(backend) = &spec.default_backend else {
-            return;
-        };
-        for host in hosts {
-            let route = self.route(ingress, options, host, Matcher::Any, Some(backend));
-            self.insert(host, "The default backend", route);
+        if spec.default_backend.is_some() {
+            self.use_backend(ingress, &admitted.default_backend);
+            for host in hosts {
+                let route = Route {
+                    backend: admitted.default_backend.clone(),
+                    ..self.route(admitted, host)
+                };
+                self.insert(host, "The default backend", route);
+            }
         }
     }
 
     /// Serves the paths of an ACME solver, whoever owns their hosts.
-    pub fn add_challenges(&mut self, ingress: &Arc<Ingress>) {
-        let options = self.options(ingress);
-        for rule in ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten()) {
-            let host = rule.host.as_deref().unwrap_or_default();
-            for path in rule.http.iter().flat_map(|http| &http.paths) {
-                let matcher = Matcher::exact(path.path.as_deref().unwrap_or(ACME_CHALLENGES));
-                let route = Arc::new(self.route(ingress, &options, host, matcher, Some(&path.backend)));
+    pub fn add_challenges(&mut self, solver: &Admitted) {
+        for (host, paths) in rule_hosts(&solver.ingress).zip(&solver.rules) {
+            let template = self.route(solver, host);
+            for path in paths {
+                let route = Arc::new(self.with_path(&template, path));
                 self.table
                     .challenges
                     .entry(host.to_owned())
@@ -237,111 +227,40 @@ impl<'a> Builder<'a> {
         }
     }
 
-    fn add_path(
-        &mut self,
-        ingress: &Arc<Ingress>,
-        options: &Arc<Options>,
-        host: &str,
-        rule: &HTTPIngressPath,
-    ) {
-        let path = rule.path.as_deref().unwrap_or("/");
-        let matcher = match rule.path_type.as_str() {
-            "Exact" => Ok(Matcher::exact(path)),
-            _ if options.use_regex || options.rewrite.is_some() => {
-                let factor = self.table.settings.limit_factor(namespace(ingress));
-                self.expressions
-                    .get(namespace(ingress), path, factor)
-                    .map(Matcher::Regex)
-            }
-            "Prefix" => Ok(Matcher::prefix(path)),
-            _ => Ok(Matcher::prefix(path.strip_suffix("/*").unwrap_or(path))),
-        };
-        let mut route = match matcher {
-            Ok(matcher) => self.route(ingress, options, host, matcher, Some(&rule.backend)),
-            Err(error) => {
-                let matcher = self.stand_in(ingress, path, &error);
-                self.route(ingress, options, host, matcher, None)
-            }
-        };
-        // As in ingress-nginx, where many manifests have the target `/` on the path `/`.
-        route.rewrite = options.rewrite.clone().filter(|rewrite| rewrite.text != path);
-        self.insert(host, format_args!("Path {path}"), route);
-    }
-
-    /// Keeps the requests meant for an unusable expression from reaching a less restricted rule.
-    fn stand_in(&mut self, ingress: &Ingress, path: &str, error: &ExpressionError) -> Matcher {
-        let mut literal = literal_prefix(path);
-        if path[literal.len()..].starts_with(['?', '*', '{']) {
-            // The last character is optional.
-            literal = &literal[..literal.floor_char_boundary(literal.len().saturating_sub(1))];
-        }
-        match error {
-            ExpressionError::Quota(_) => {
-                self.warn(
-                    ingress,
-                    "LimitExceeded",
-                    format_args!("Some paths get 503: {error}"),
-                );
-            }
-            _ => self.warn(
-                ingress,
-                "InvalidPath",
-                format_args!("Requests for {literal} get 503: {error}"),
-            ),
-        }
-        let rank = if restricts_access(ingress) { path } else { literal };
-        Matcher::Regex(Expression::literal(rank, literal))
-    }
-
-    fn route(
-        &mut self,
-        ingress: &Arc<Ingress>,
-        options: &Arc<Options>,
-        host: &str,
-        matcher: Matcher,
-        backend: Option<&IngressBackend>,
-    ) -> Route {
+    /// A route for every path of `host`, without a backend.
+    fn route(&self, admitted: &Admitted, host: &str) -> Route {
+        let Admitted { ingress, options, .. } = admitted;
         let owner = self
             .ownership
             .owners
             .get(host)
             .copied()
             .unwrap_or(namespace(ingress));
-        let blocked = options.block.is_some() || self.blocked_hosts.contains(&(host, owner));
         Route {
             ingress: ingress.clone(),
-            matcher,
+            matcher: Matcher::Any,
             options: options.clone(),
-            backend: backend.and_then(|backend| self.backend(ingress, backend)),
+            backend: None,
             rewrite: None,
             redirect_to_https: options.force_ssl_redirect
                 || options.ssl_redirect && self.secure_hosts.contains(host),
-            blocked,
+            blocked: options.block.is_some() || self.blocked_hosts.contains(&(host, owner)),
         }
     }
 
-    fn backend(&mut self, ingress: &Arc<Ingress>, backend: &IngressBackend) -> Option<Arc<Backend>> {
-        let Some(service) = &backend.service else {
-            self.warn(
-                ingress,
-                "BackendUnavailable",
-                "Resource backends are not supported",
-            );
-            return None;
-        };
-        let port = service.port.clone().unwrap_or_default();
-        let port = match port.name.filter(|name| !name.is_empty()) {
-            Some(name) => Port::Name(name),
-            None => Port::Number(port.number.unwrap_or_default()),
-        };
-        let entry = self
-            .table
-            .backends
-            .entry((Key::new(namespace(ingress), &service.name), port));
-        let backend =
-            entry.or_insert_with_key(|(service, port)| Arc::new(Backend::new(service.clone(), port.clone())));
-        self.table.backend_uses.push((ingress.clone(), backend.clone()));
-        Some(backend.clone())
+    fn with_path(&mut self, template: &Route, path: &Path) -> Route {
+        self.use_backend(&template.ingress, &path.backend);
+        Route {
+            matcher: path.matcher.clone(),
+            backend: path.backend.clone(),
+            ..template.clone()
+        }
+    }
+
+    fn use_backend(&mut self, ingress: &Arc<Ingress>, backend: &Option<Arc<Backend>>) {
+        self.table
+            .backend_uses
+            .extend(backend.clone().map(|backend| (ingress.clone(), backend)));
     }
 
     /// Of equal rules the first wins. One without a host is kept behind the winner, which may not apply to every host.
@@ -378,9 +297,11 @@ impl<'a> Builder<'a> {
                 site.fallback = (!is_blocked).then(|| owner.to_owned());
             }
             if owner != NOBODY {
+                let is_named = self.ownership.named_by(host, owner).is_some();
                 let owner = Owner {
                     namespace: owner.to_owned(),
-                    is_named: self.ownership.named_by(host, owner).is_some(),
+                    is_named,
+                    is_served: is_named && !self.ownership.unserved.contains(&(host, owner)),
                     awaited_since: awaited.get(host).copied(),
                 };
                 self.table.owners.insert(host.to_owned(), owner);

@@ -2,11 +2,14 @@
 
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
-use keelson_controller::Note;
+use k8s_openapi::api::networking::v1::IngressClass;
 use serde_json::{Value, from_value, json};
 
-use super::backend::BackendError;
-use super::compile::{CONTROLLER, Compiler, Objects};
+use super::backend::{BackendError, Port};
+use super::compile::Compiler;
+use super::configuration::{CONTROLLER, Configuration};
+use super::quota::{Held, Overflow};
+use super::tenant::TenantCompiler;
 use super::*;
 
 /// A path that starts with `=` is exact. Each backend is a Service named after its path.
@@ -68,6 +71,15 @@ pub fn tls_secret(host: &str) -> Secret {
     from_value(json!({"metadata": {"namespace": "one", "name": "tls"}, "data": data})).unwrap()
 }
 
+#[derive(Default)]
+pub struct Objects {
+    pub ingresses: Vec<Arc<Ingress>>,
+    pub overflow: Option<Overflow<Ingress>>,
+    pub classes: Vec<Arc<IngressClass>>,
+    pub settings: Arc<ConfigMap>,
+    pub record: Vec<Arc<ConfigMap>>,
+}
+
 /// `ingresses` are given oldest first.
 pub fn objects(ingresses: &[Value]) -> Objects {
     let class = json!({"metadata": {"name": "keelson"}, "spec": {"controller": CONTROLLER}});
@@ -84,7 +96,28 @@ pub fn objects(ingresses: &[Value]) -> Objects {
 }
 
 pub fn compile(objects: Objects) -> Table {
-    Compiler::default().compile(objects)
+    compile_with(&mut Compiler::default(), objects)
+}
+
+pub fn compile_with(compiler: &mut Compiler, objects: Objects) -> Table {
+    let configuration = Arc::new(Configuration::read(&objects.settings, &objects.classes));
+    let mut held: BTreeMap<String, Held<Ingress>> = BTreeMap::new();
+    for ingress in objects.ingresses {
+        held.entry(namespace(&ingress).into())
+            .or_default()
+            .objects
+            .push(ingress);
+    }
+    if let Some(overflow) = objects.overflow {
+        let own = held.entry(namespace(&overflow.oldest).into()).or_default();
+        own.overflow = Some(overflow);
+    }
+    let tenants = held.into_iter().map(|(namespace, held)| {
+        let mut compiler = TenantCompiler::default();
+        compiler.compile(held, &configuration);
+        (namespace, compiler.tenant)
+    });
+    compiler.compile(&configuration, tenants.collect(), objects.record)
 }
 
 pub fn table(ingresses: &[Value]) -> Table {
@@ -110,7 +143,7 @@ pub fn lookup(table: &Table, host: &str, path: &str) -> String {
 
 pub fn warnings(table: &Table) -> Vec<String> {
     let line = |note: &Note| format!("{} {}", note.object.name.as_ref().unwrap(), note.reason);
-    let mut lines: Vec<_> = table.warnings.notes.iter().map(line).collect();
+    let mut lines: Vec<_> = table.warnings().map(line).collect();
     lines.dedup();
     lines
 }

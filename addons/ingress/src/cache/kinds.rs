@@ -1,0 +1,217 @@
+//! What is kept of each cached kind, and the memory that it takes.
+
+use std::marker::PhantomData;
+
+use k8s_openapi::NamespaceResourceScope;
+use k8s_openapi::api::core::v1::{Secret, Service, ServiceSpec};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::{Ingress, IngressBackend};
+use keelson_client::Object;
+use keelson_client::projection::Projection;
+use kube::Resource;
+
+use crate::certificate;
+use crate::limits::namespace::{INGRESS_BYTES, SECRET_BYTES, SERVICE_BYTES, SLICE_BYTES};
+use crate::routing::backend::SERVICE_LABEL;
+use crate::routing::protection::{is_controller_annotation, restricts_access};
+
+/// What the allocator adds to a block.
+const BLOCK_OVERHEAD: usize = 16;
+/// A map has at least one node with room for eleven entries, and its nodes may be half empty.
+const MAP_BYTES: usize = 640;
+const MAP_ENTRY_BYTES: usize = 96;
+
+/// A namespaced kind that tenants write.
+pub trait Kind: Object + Default + Resource<Scope = NamespaceResourceScope> {
+    const NAMESPACE_BYTES_MAX: usize;
+    /// Completes "its limit of N".
+    const UNIT: &'static str;
+
+    /// Drops what the add-on does not read.
+    fn trim(&mut self);
+
+    /// The memory that a trimmed object points to, apart from its metadata.
+    fn content_bytes(&self) -> usize;
+
+    fn restricts_access(&self) -> bool {
+        false
+    }
+
+    /// The memory that a trimmed object takes in a cache, which has its name three times.
+    fn bytes(&self) -> usize {
+        let meta = self.meta();
+        let maps = [&meta.annotations, &meta.labels].into_iter().flatten();
+        let maps = maps.map(|map| map_bytes(map.iter().map(|(key, value)| key.len() + value.len())));
+        let identity =
+            3 * text(&meta.name) + text(&meta.namespace) + text(&meta.uid) + text(&meta.resource_version);
+        size_of::<Self>() + 2 * MAP_ENTRY_BYTES + identity + maps.sum::<usize>() + self.content_bytes()
+    }
+}
+
+/// Skips the fields that no cache keeps. The conditions of a Service may also be impossible to decode.
+#[derive(Clone, Debug)]
+pub struct Decoded<K>(PhantomData<K>);
+
+impl<K: Kind> Projection for Decoded<K> {
+    type Object = K;
+
+    fn skipped(type_name: &str) -> &'static [&'static str] {
+        match type_name {
+            "ObjectMeta" => &[
+                "managedFields",
+                "ownerReferences",
+                "finalizers",
+                "generateName",
+                "selfLink",
+            ],
+            "ServiceStatus" => &["conditions"],
+            "Endpoint" => &["targetRef", "hints", "deprecatedTopology", "hostname", "zone"],
+            _ => &[],
+        }
+    }
+}
+
+fn text(text: &Option<String>) -> usize {
+    text.as_ref().map_or(0, |text| text.len() + BLOCK_OVERHEAD)
+}
+
+fn map_bytes(entries: impl Iterator<Item = usize>) -> usize {
+    MAP_BYTES
+        + entries
+            .map(|bytes| bytes + MAP_ENTRY_BYTES + 2 * BLOCK_OVERHEAD)
+            .sum::<usize>()
+}
+
+fn list<T>(items: Option<&Vec<T>>, content: impl Fn(&T) -> usize) -> usize {
+    items.map_or(0, |items| {
+        items.capacity() * size_of::<T>() + BLOCK_OVERHEAD + items.iter().map(content).sum::<usize>()
+    })
+}
+
+fn texts(items: Option<&Vec<String>>) -> usize {
+    list(items, |item| item.len() + BLOCK_OVERHEAD)
+}
+
+/// Decoding leaves a list with room for at least four items.
+fn shrunk<T>(items: &mut Option<Vec<T>>) -> impl Iterator<Item = &mut T> {
+    items.iter_mut().for_each(Vec::shrink_to_fit);
+    items.iter_mut().flatten()
+}
+
+fn backend_bytes(backend: &IngressBackend) -> usize {
+    let service = backend.service.iter().map(|service| {
+        service.name.len() + BLOCK_OVERHEAD + service.port.as_ref().map_or(0, |port| text(&port.name))
+    });
+    let resource = backend.resource.iter();
+    let resource =
+        resource.map(|one| text(&one.api_group) + one.kind.len() + one.name.len() + 2 * BLOCK_OVERHEAD);
+    service.chain(resource).sum()
+}
+
+impl Kind for Ingress {
+    const NAMESPACE_BYTES_MAX: usize = INGRESS_BYTES;
+    const UNIT: &'static str = "bytes of memory for Ingresses";
+
+    fn trim(&mut self) {
+        self.metadata.labels = None;
+        let annotations = self.metadata.annotations.take().into_iter().flatten();
+        let annotations = annotations.filter(|(key, _)| is_controller_annotation(key));
+        self.metadata.annotations = Some(annotations.collect());
+        self.metadata.annotations.take_if(|map| map.is_empty());
+        let Some(spec) = &mut self.spec else { return };
+        shrunk(&mut spec.tls).for_each(|tls| _ = shrunk(&mut tls.hosts));
+        let rules = shrunk(&mut spec.rules).filter_map(|rule| rule.http.as_mut());
+        rules.for_each(|http| http.paths.shrink_to_fit());
+    }
+
+    /// The status does not count, so that writing it evicts nothing. Tenants cannot write it.
+    fn content_bytes(&self) -> usize {
+        let Some(spec) = &self.spec else { return 0 };
+        let rules = list(spec.rules.as_ref(), |rule| {
+            let paths = list(rule.http.as_ref().map(|http| &http.paths), |path| {
+                text(&path.path) + path.path_type.len() + BLOCK_OVERHEAD + backend_bytes(&path.backend)
+            });
+            text(&rule.host) + paths
+        });
+        let tls = list(spec.tls.as_ref(), |tls| {
+            texts(tls.hosts.as_ref()) + text(&tls.secret_name)
+        });
+        rules + tls + text(&spec.ingress_class_name) + spec.default_backend.as_ref().map_or(0, backend_bytes)
+    }
+
+    fn restricts_access(&self) -> bool {
+        restricts_access(self)
+    }
+}
+
+impl Kind for Service {
+    const NAMESPACE_BYTES_MAX: usize = SERVICE_BYTES;
+    const UNIT: &'static str = "bytes of memory for Services";
+
+    fn trim(&mut self) {
+        // MetalLB's mark, which matters only on the add-on's own Service.
+        let annotations = self.metadata.annotations.take().into_iter().flatten();
+        let marks = annotations.filter(|(key, _)| key.ends_with("/ip-allocated-from-pool"));
+        self.metadata.annotations = Some(marks.collect());
+        self.metadata.annotations.take_if(|map| map.is_empty());
+        self.metadata.labels = None;
+        self.spec = self.spec.take().map(|mut spec| {
+            _ = shrunk(&mut spec.ports);
+            ServiceSpec {
+                type_: spec.type_,
+                ports: spec.ports,
+                ip_families: spec.ip_families,
+                ..ServiceSpec::default()
+            }
+        });
+    }
+
+    fn content_bytes(&self) -> usize {
+        let Some(spec) = &self.spec else { return 0 };
+        let ports = list(spec.ports.as_ref(), |port| {
+            // A target port's name has at most 15 characters.
+            text(&port.name) + text(&port.protocol) + text(&port.app_protocol) + 2 * BLOCK_OVERHEAD
+        });
+        ports + text(&spec.type_) + texts(spec.ip_families.as_ref())
+    }
+}
+
+impl Kind for EndpointSlice {
+    const NAMESPACE_BYTES_MAX: usize = SLICE_BYTES;
+    const UNIT: &'static str = "bytes of memory for EndpointSlices";
+
+    fn trim(&mut self) {
+        self.metadata.annotations = None;
+        let labels = self.metadata.labels.iter_mut();
+        labels.for_each(|labels| labels.retain(|key, _| key == SERVICE_LABEL));
+        _ = shrunk(&mut self.ports);
+        shrunk(&mut self.endpoints).for_each(|endpoint| endpoint.addresses.shrink_to_fit());
+    }
+
+    fn content_bytes(&self) -> usize {
+        let ports = list(self.ports.as_ref(), |port| {
+            text(&port.name) + text(&port.protocol) + text(&port.app_protocol)
+        });
+        let endpoints = list(self.endpoints.as_ref(), |endpoint| {
+            texts(Some(&endpoint.addresses)) + text(&endpoint.node_name)
+        });
+        ports + endpoints
+    }
+}
+
+impl Kind for Secret {
+    const NAMESPACE_BYTES_MAX: usize = SECRET_BYTES;
+    const UNIT: &'static str = "bytes of memory for Secrets";
+
+    fn trim(&mut self) {
+        self.type_ = None;
+        certificate::trim(self);
+        self.data.take_if(|data| data.is_empty());
+    }
+
+    fn content_bytes(&self) -> usize {
+        let data = self.data.iter();
+        data.map(|data| map_bytes(data.values().map(|value| value.0.capacity())))
+            .sum()
+    }
+}

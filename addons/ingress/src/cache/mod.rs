@@ -1,0 +1,266 @@
+//! Caches of the objects that tenants write, with a memory limit for each namespace.
+//!
+//! An informer holds every object, and lists 500 at a time. These caches forget the objects that do not fit, and decode one
+//! at a time. When a namespace has made room, it is listed again beside the watch, which keeps running for the others.
+
+mod contents;
+mod kinds;
+mod share;
+
+use std::collections::BTreeSet;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use futures::{StreamExt, TryStreamExt};
+use keelson_client::projection::Projected;
+use keelson_client::{Key, WatchFailures};
+use kube::api::{WatchEvent, WatchParams};
+use kube::runtime::watcher::{self, Event};
+use kube::{Api, Client};
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+
+use crate::limits::{LIST_PAGE_OBJECTS, PAUSE_FACTOR, REFILL_INTERVAL_MIN, REFILL_TIMEOUT};
+use crate::routing::quota::{Exceeded, Held};
+use crate::routing::settings::Settings;
+use contents::Contents;
+use kinds::{Decoded, Kind};
+
+type Wire<K> = Projected<Decoded<K>>;
+
+/// The namespaces in which something has changed.
+#[derive(Default)]
+pub struct Changes {
+    namespaces: Mutex<BTreeSet<String>>,
+    added: Notify,
+}
+
+impl Changes {
+    pub fn add(&self, namespaces: impl IntoIterator<Item = String>) {
+        self.namespaces.lock().extend(namespaces);
+        self.added.notify_one();
+    }
+
+    pub async fn take(&self) -> BTreeSet<String> {
+        self.added.notified().await;
+        std::mem::take(&mut self.namespaces.lock())
+    }
+}
+
+pub struct Cache<K> {
+    contents: RwLock<Contents<K>>,
+    client: Client,
+    field_selector: Option<&'static str>,
+    changes: Arc<Changes>,
+    synced: watch::Sender<bool>,
+    outdated: Notify,
+    /// Cleared if the API server has the feature gate `WatchList` off.
+    streams_lists: AtomicBool,
+}
+
+impl<K: Kind> Cache<K> {
+    pub fn start(
+        client: &Client,
+        field_selector: Option<&'static str>,
+        settings: &Arc<Settings>,
+        changes: &Arc<Changes>,
+    ) -> Arc<Self> {
+        let cache = Arc::new(Self {
+            contents: RwLock::new(Contents::new(settings.clone())),
+            client: client.clone(),
+            field_selector,
+            changes: changes.clone(),
+            synced: watch::Sender::new(false),
+            outdated: Notify::new(),
+            streams_lists: AtomicBool::new(true),
+        });
+        tokio::spawn(cache.clone().follow());
+        tokio::spawn(cache.clone().keep_filled());
+        cache
+    }
+
+    pub async fn synced(&self) {
+        _ = self.synced.subscribe().wait_for(|synced| *synced).await;
+    }
+
+    pub fn configure(&self, settings: &Arc<Settings>) {
+        self.contents.write().configure(settings.clone());
+        self.outdated.notify_one();
+    }
+
+    /// Fails if the object may be one that does not fit.
+    pub fn get(&self, key: &Key) -> Result<Option<Arc<K>>, Exceeded> {
+        let contents = self.contents.read();
+        let Some(share) = contents.shares.get(&key.namespace) else {
+            return Ok(None);
+        };
+        match (share.get(&key.name), share.exceeded()) {
+            (None, Some(exceeded)) => Err(exceeded),
+            (object, _) => Ok(object.cloned()),
+        }
+    }
+
+    pub fn namespace(&self, namespace: &str) -> Held<K> {
+        let contents = self.contents.read();
+        let share = contents.shares.get(namespace);
+        Held {
+            objects: share
+                .into_iter()
+                .flat_map(|share| share.objects())
+                .cloned()
+                .collect(),
+            overflow: share.and_then(|share| share.overflow()),
+        }
+    }
+
+    pub fn namespaces(&self) -> Vec<String> {
+        self.contents.read().shares.keys().cloned().collect()
+    }
+
+    pub fn has_namespace(&self, namespace: &str) -> bool {
+        self.contents.read().shares.contains_key(namespace)
+    }
+
+    fn paged(&self) -> watcher::Config {
+        watcher::Config {
+            field_selector: self.field_selector.map(str::to_owned),
+            ..watcher::Config::default().page_size(LIST_PAGE_OBJECTS)
+        }
+    }
+
+    async fn follow(self: Arc<Self>) {
+        let mut failures = WatchFailures::new(K::kind(&()));
+        for config in [self.paged().streaming_lists(), self.paged()] {
+            let mut events = pin!(watcher::watcher(Api::<Wire<K>>::all(self.client.clone()), config));
+            while let Some(event) = events.next().await {
+                match event {
+                    Ok(Event::Init) => self.apply(Event::Init),
+                    Ok(event) => {
+                        failures.succeeded();
+                        self.apply(event);
+                    }
+                    Err(error) if is_invalid(&error) && self.streams_lists.swap(false, Ordering::Relaxed) => {
+                        break;
+                    }
+                    Err(error) => failures.failed(&error).await,
+                }
+                // Decoding takes long, and the other kinds share this thread.
+                tokio::task::yield_now().await;
+            }
+        }
+    }
+
+    fn apply(&self, event: Event<Wire<K>>) {
+        let event = match event {
+            Event::Init => Event::Init,
+            Event::InitApply(object) => Event::InitApply(object.0),
+            Event::InitDone => Event::InitDone,
+            Event::Apply(object) => Event::Apply(object.0),
+            Event::Delete(object) => Event::Delete(object.0),
+        };
+        let is_listed = matches!(event, Event::InitDone);
+        let changed = self.contents.write().apply(event);
+        if is_listed {
+            self.synced.send_replace(true);
+        }
+        let is_outdated = |name| {
+            self.contents
+                .read()
+                .shares
+                .get(name)
+                .is_some_and(|share| share.is_outdated)
+        };
+        if changed.iter().any(is_outdated) {
+            self.outdated.notify_one();
+        }
+        if !changed.is_empty() {
+            self.changes.add(changed);
+        }
+    }
+
+    /// Refills the outdated shares in turn, and rests several times as long as that takes.
+    async fn keep_filled(self: Arc<Self>) {
+        let mut namespace = String::new();
+        loop {
+            let next = self.contents.write().begin_refill(&namespace);
+            let Some(next) = next else {
+                self.outdated.notified().await;
+                continue;
+            };
+            namespace = next;
+            let began = Instant::now();
+            let outcome = tokio::time::timeout(REFILL_TIMEOUT, self.refill(&namespace)).await;
+            let is_complete = matches!(outcome, Ok(Ok(true)));
+            if !is_complete {
+                tracing::warn!(
+                    namespace,
+                    ?outcome,
+                    "cannot list the namespace's {}; retrying",
+                    K::plural(&())
+                );
+            }
+            self.contents.write().end_refill(is_complete);
+            self.changes.add([namespace.clone()]);
+            tokio::time::sleep(REFILL_INTERVAL_MIN.max(began.elapsed() * PAUSE_FACTOR)).await;
+        }
+    }
+
+    /// Returns whether the list is complete. It must be at least as new as the watch, which `watcher` does not ask for when
+    /// it streams.
+    async fn refill(&self, namespace: &str) -> Result<bool, watcher::Error> {
+        let api = Api::<Wire<K>>::namespaced(self.client.clone(), namespace);
+        let mut objects = if self.streams_lists.load(Ordering::Relaxed) {
+            let params = WatchParams {
+                field_selector: self.field_selector.map(str::to_owned),
+                ..WatchParams::streaming_lists()
+            };
+            let events = api
+                .watch(&params, "")
+                .await
+                .map_err(watcher::Error::WatchStartFailed)?;
+            events
+                .map(|event| listed(event.map_err(watcher::Error::WatchFailed)?))
+                .boxed()
+        } else {
+            watcher::watcher(api, self.paged()).boxed()
+        };
+        while let Some(event) = objects.try_next().await? {
+            match event {
+                Event::InitApply(object) => self.contents.write().refill(object.0),
+                Event::InitDone => return Ok(true),
+                _ => {}
+            }
+            tokio::task::yield_now().await;
+        }
+        Ok(false)
+    }
+}
+
+/// Translates an event of a streamed list.
+fn listed<K>(event: WatchEvent<K>) -> Result<Event<K>, watcher::Error> {
+    match event {
+        WatchEvent::Added(object) => Ok(Event::InitApply(object)),
+        WatchEvent::Bookmark(mark)
+            if mark
+                .metadata
+                .annotations
+                .contains_key("k8s.io/initial-events-end") =>
+        {
+            Ok(Event::InitDone)
+        }
+        WatchEvent::Error(status) => Err(watcher::Error::WatchError(status.boxed())),
+        _ => Ok(Event::Init),
+    }
+}
+
+/// Whether the server refuses the request's parameters.
+fn is_invalid(error: &watcher::Error) -> bool {
+    match error {
+        watcher::Error::WatchStartFailed(kube::Error::Api(status))
+        | watcher::Error::WatchFailed(kube::Error::Api(status))
+        | watcher::Error::WatchError(status) => matches!(status.code, 400 | 422),
+        _ => false,
+    }
+}

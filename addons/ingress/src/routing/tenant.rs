@@ -1,0 +1,298 @@
+//! Compiles one namespace's Ingresses as far as that is possible without the others.
+//!
+//! Everything costly happens here: limits, annotations, expressions and endpoints. A table only assigns hosts and sorts rules.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend, IngressRule};
+use kube::ResourceExt;
+
+use super::ACME_CHALLENGES;
+use super::backend::{self, Backend, Port};
+use super::configuration::{Configuration, is_true};
+use super::expression::{Expression, ExpressionError, Expressions, literal_prefix};
+use super::hosts::{has_hostless_part, named_hosts, namespace, rule_hosts};
+use super::options::Options;
+use super::ownership::SHARE_ANNOTATION;
+use super::path::Matcher;
+use super::protection::restricts_access;
+use super::quota::{self, Exceeded, Held, Overflow};
+use super::settings::Settings;
+use super::warnings::Warnings;
+use crate::limits::GUESTS_MAX;
+
+/// The compiled Ingresses of one namespace.
+#[derive(Default)]
+pub struct Tenant {
+    /// Oldest first.
+    pub admitted: Vec<Admitted>,
+    /// By Service name.
+    pub backends: BTreeMap<(String, Port), Arc<Backend>>,
+    pub warnings: Warnings,
+    /// The hosts that refused Ingresses name, each with the oldest of them.
+    refused_hosts: HashMap<String, Arc<Ingress>>,
+    /// The hosts of refused Ingresses that restrict access. The empty one stands for rules without a host.
+    restricted_hosts: HashSet<String>,
+    overflow: Option<Overflow<Ingress>>,
+}
+
+pub struct Admitted {
+    pub ingress: Arc<Ingress>,
+    pub options: Arc<Options>,
+    /// The paths of each rule, in the order of the spec.
+    pub rules: Vec<Vec<Path>>,
+    pub default_backend: Option<Arc<Backend>>,
+    /// The namespaces, or `*`, that may also use its hosts.
+    pub guests: Option<HashSet<String>>,
+    /// It only answers ACME challenges, in a namespace that may do so for any host.
+    pub is_solver: bool,
+    pub is_canary: bool,
+}
+
+pub struct Path {
+    pub matcher: Matcher,
+    /// `None` if the rule is unusable.
+    pub backend: Option<Arc<Backend>>,
+}
+
+impl Tenant {
+    /// An Ingress that is not served, and that may name `host`. Those that the cache does not hold may name any.
+    pub fn refused_with(&self, host: &str) -> Option<&Arc<Ingress>> {
+        let unknown = self.overflow.as_ref().map(|overflow| &overflow.oldest);
+        self.refused_hosts.get(host).or(unknown)
+    }
+
+    /// Requests meant for a restricted Ingress that is not served must not reach its namespace's other rules.
+    pub fn closes(&self, host: &str) -> bool {
+        self.restricted_hosts.contains(host) || self.overflow.as_ref().is_some_and(|all| all.restricts_access)
+    }
+
+    pub fn has_refusals(&self) -> bool {
+        self.overflow.is_some() || !self.refused_hosts.is_empty() || !self.restricted_hosts.is_empty()
+    }
+
+    fn refuse(&mut self, ingress: &Arc<Ingress>, exceeded: Exceeded) {
+        for host in named_hosts(ingress) {
+            self.refused_hosts
+                .entry(host.to_owned())
+                .or_insert_with(|| ingress.clone());
+        }
+        let mut effect = "";
+        if restricts_access(ingress) {
+            effect = ". Its hosts answer 403, because it restricts access";
+            self.restricted_hosts
+                .extend(rule_hosts(ingress).map(str::to_owned));
+            // Without rules, its default backend is for any host.
+            self.restricted_hosts
+                .extend(has_hostless_part(ingress).then(String::new));
+        }
+        let message = format_args!("The Ingress is ignored: {exceeded}{effect}");
+        self.warnings.add(ingress, "LimitExceeded", message);
+    }
+
+    fn report_overflow(&mut self) {
+        let Some(overflow) = &self.overflow else { return };
+        let effect = match overflow.restricts_access {
+            true => ". All hosts of the namespace answer 403, because an ignored Ingress restricts access",
+            false => "",
+        };
+        for ingress in [&overflow.oldest].into_iter().chain(&overflow.newest) {
+            let message = format_args!(
+                "This Ingress and all newer ones are ignored: {}{effect}",
+                overflow.exceeded
+            );
+            self.warnings.add(ingress, "LimitExceeded", message);
+        }
+    }
+}
+
+/// Compiles the successive versions of one namespace.
+#[derive(Default)]
+pub struct TenantCompiler {
+    pub tenant: Arc<Tenant>,
+    expressions: Expressions,
+    /// What `tenant` was compiled from.
+    source: Option<(Arc<Configuration>, Vec<Arc<Ingress>>)>,
+}
+
+impl TenantCompiler {
+    /// Returns false if nothing but the status of Ingresses has changed. New backends have no endpoints yet.
+    pub fn compile(&mut self, held: Held<Ingress>, configuration: &Arc<Configuration>) -> bool {
+        let is_same = self.source.as_ref().is_some_and(|(before, ingresses)| {
+            Arc::ptr_eq(before, configuration)
+                && self.tenant.overflow == held.overflow
+                && ingresses.len() == held.objects.len()
+                && ingresses
+                    .iter()
+                    .zip(&held.objects)
+                    .all(|(a, b)| has_same_rules(a, b))
+        });
+        if is_same {
+            return false;
+        }
+        self.source = Some((configuration.clone(), held.objects.clone()));
+        let mut builder = Builder {
+            tenant: Tenant {
+                overflow: held.overflow,
+                ..Tenant::default()
+            },
+            previous: &self.tenant,
+            expressions: &mut self.expressions,
+            settings: &configuration.settings,
+        };
+        let selected = configuration.select(held.objects, &mut builder.tenant.warnings.notes);
+        let admission = quota::admit(&selected, &configuration.settings);
+        builder.tenant.report_overflow();
+        for (ingress, exceeded) in &admission.refused {
+            builder.tenant.refuse(ingress, *exceeded);
+        }
+        admission
+            .admitted
+            .into_iter()
+            .for_each(|ingress| builder.add(ingress));
+        self.tenant = Arc::new(builder.tenant);
+        self.expressions.forget_unused();
+        true
+    }
+
+    pub fn resolve(&self, services: &Held<Service>, slices: &Held<EndpointSlice>, limit_factor: usize) {
+        backend::update_all(self.tenant.backends.values(), services, slices, limit_factor);
+    }
+}
+
+fn has_same_rules(a: &Arc<Ingress>, b: &Arc<Ingress>) -> bool {
+    Arc::ptr_eq(a, b)
+        || a.metadata.uid == b.metadata.uid && a.annotations() == b.annotations() && a.spec == b.spec
+}
+
+struct Builder<'a> {
+    tenant: Tenant,
+    previous: &'a Tenant,
+    expressions: &'a mut Expressions,
+    settings: &'a Settings,
+}
+
+impl Builder<'_> {
+    fn add(&mut self, ingress: Arc<Ingress>) {
+        let options = self.settings.defaults.clone();
+        let options = Arc::new(options.annotated(&ingress, &mut self.tenant.warnings.notes));
+        let (is_solver, spec) = (is_solver(&ingress, self.settings), ingress.spec.as_ref());
+        let mut rules = Vec::new();
+        for rule in spec.iter().flat_map(|spec| spec.rules.iter().flatten()) {
+            let paths = rule.http.iter().flat_map(|http| &http.paths);
+            rules.push(
+                paths
+                    .map(|path| self.path(&ingress, &options, path, is_solver))
+                    .collect(),
+            );
+        }
+        let default_backend = spec.and_then(|spec| self.backend(&ingress, spec.default_backend.as_ref()?));
+        let guests = ingress.annotations().get(SHARE_ANNOTATION);
+        self.tenant.admitted.push(Admitted {
+            guests: guests.map(|list| {
+                list.split(',')
+                    .take(GUESTS_MAX)
+                    .map(|name| name.trim().to_owned())
+                    .collect()
+            }),
+            is_canary: is_true(ingress.as_ref(), "nginx.ingress.kubernetes.io/canary"),
+            ingress,
+            options,
+            rules,
+            default_backend,
+            is_solver,
+        });
+    }
+
+    fn path(
+        &mut self,
+        ingress: &Ingress,
+        options: &Options,
+        rule: &HTTPIngressPath,
+        is_solver: bool,
+    ) -> Path {
+        let path = rule.path.as_deref().unwrap_or("/");
+        let matcher = match rule.path_type.as_str() {
+            kind if kind == "Exact" || is_solver => Ok(Matcher::exact(path)),
+            _ if options.use_regex || options.rewrite.is_some() => {
+                let factor = self.settings.limit_factor(namespace(ingress));
+                self.expressions.get(path, factor).map(Matcher::Regex)
+            }
+            "Prefix" => Ok(Matcher::prefix(path)),
+            _ => Ok(Matcher::prefix(path.strip_suffix("/*").unwrap_or(path))),
+        };
+        match matcher {
+            Ok(matcher) => Path {
+                matcher,
+                backend: self.backend(ingress, &rule.backend),
+            },
+            Err(error) => Path {
+                matcher: self.stand_in(ingress, path, &error),
+                backend: None,
+            },
+        }
+    }
+
+    /// Keeps the requests meant for an unusable expression from reaching a less restricted rule.
+    fn stand_in(&mut self, ingress: &Ingress, path: &str, error: &ExpressionError) -> Matcher {
+        let mut literal = literal_prefix(path);
+        if path[literal.len()..].starts_with(['?', '*', '{']) {
+            // The last character is optional.
+            literal = &literal[..literal.floor_char_boundary(literal.len().saturating_sub(1))];
+        }
+        let warnings = &mut self.tenant.warnings;
+        match error {
+            ExpressionError::Quota(_) => warnings.add(
+                ingress,
+                "LimitExceeded",
+                format_args!("Some paths get 503: {error}"),
+            ),
+            _ => warnings.add(
+                ingress,
+                "InvalidPath",
+                format_args!("Requests for {literal} get 503: {error}"),
+            ),
+        }
+        let rank = if restricts_access(ingress) { path } else { literal };
+        Matcher::Regex(Expression::literal(rank, literal))
+    }
+
+    /// A backend outlives a version, so that the table in use gets its new endpoints too.
+    fn backend(&mut self, ingress: &Ingress, backend: &IngressBackend) -> Option<Arc<Backend>> {
+        let Some(service) = &backend.service else {
+            let message = "Resource backends are not supported";
+            self.tenant.warnings.add(ingress, "BackendUnavailable", message);
+            return None;
+        };
+        let port = service.port.clone().unwrap_or_default();
+        let port = match port.name.filter(|name| !name.is_empty()) {
+            Some(name) => Port::Name(name),
+            None => Port::Number(port.number.unwrap_or_default()),
+        };
+        let entry = self.tenant.backends.entry((service.name.clone(), port));
+        let backend = entry.or_insert_with_key(|key| {
+            let service = keelson_client::Key::new(namespace(ingress), &key.0);
+            let kept = self.previous.backends.get(key).cloned();
+            kept.unwrap_or_else(|| Arc::new(Backend::new(service, key.1.clone())))
+        });
+        Some(backend.clone())
+    }
+}
+
+fn is_solver(ingress: &Ingress, settings: &Settings) -> bool {
+    let only_challenges = |rule: &IngressRule| {
+        let mut paths = rule.http.iter().flat_map(|http| &http.paths);
+        let token = |path: &String| {
+            path.strip_prefix(ACME_CHALLENGES)
+                .is_some_and(|token| !token.is_empty())
+        };
+        rule.http.is_some() && paths.all(|rule| rule.path.as_ref().is_some_and(token))
+    };
+    let spec = ingress.spec.as_ref();
+    settings.solver_namespaces.contains(namespace(ingress))
+        && !has_hostless_part(ingress)
+        && spec.is_some_and(|spec| spec.tls.is_none() && spec.rules.iter().flatten().all(only_challenges))
+}

@@ -1,0 +1,178 @@
+//! Keeps the proxy's routes, endpoints and certificates current. Without the API server, the last state stays in use.
+
+mod tenants;
+
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use keelson_client::{Event, Informer, Informers, Key, Object, informer};
+use kube::runtime::watcher;
+use kube::{Api, Client};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+
+use crate::cache::{Cache, Changes};
+use crate::certificate;
+use crate::limits::UPDATE_INTERVAL_MIN;
+use crate::program::COMPONENT;
+use crate::proxy::Shared;
+use crate::routing::backend::service_of;
+use crate::routing::compile::{Compiler, Tenants};
+use crate::routing::configuration::Configuration;
+use tenants::Lanes;
+
+pub struct Watches {
+    pub informers: Informers,
+    pub ingresses: Arc<Cache<Ingress>>,
+    pub services: Arc<Cache<Service>>,
+    pub slices: Arc<Cache<EndpointSlice>>,
+    /// Of those three.
+    changes: Arc<Changes>,
+    classes: Informer<IngressClass>,
+    settings: Informer<ConfigMap>,
+    /// Derived from those two.
+    pub configuration: watch::Sender<Arc<Configuration>>,
+    owners: Informer<ConfigMap>,
+    /// The controller's copies of the TLS Secrets in use.
+    pub copies: Informer<Secret>,
+    tenants: Mutex<Tenants>,
+    table_outdated: Arc<Notify>,
+    /// Signals that the proxy has a new table.
+    pub routes_updated: watch::Sender<()>,
+    /// Signals a change of endpoints, or of an Ingress's status.
+    pub endpoints_updated: watch::Sender<()>,
+}
+
+impl Watches {
+    /// Waits for the settings, which have the limits of the caches.
+    pub async fn start(client: &Client) -> Self {
+        let informers = Informers::new(client.clone());
+        let own_settings = watcher::Config::default().fields(&format!("metadata.name={COMPONENT}"));
+        let settings: Informer<ConfigMap> =
+            informer(Api::namespaced(client.clone(), "kube-system"), own_settings);
+        let classes = informers.get();
+        let owners = informer(
+            Api::namespaced(client.clone(), COMPONENT),
+            watcher::Config::default(),
+        );
+        let copies = informer(
+            Api::namespaced(client.clone(), COMPONENT),
+            watcher::Config::default(),
+        );
+        tokio::join!(informers.synced(), settings.synced());
+        let configuration = Configuration::read(&settings.list().pop().unwrap_or_default(), &classes.list());
+        let changes = Arc::default();
+        Self {
+            ingresses: Cache::start(client, None, &configuration.settings, &changes),
+            services: Cache::start(client, None, &configuration.settings, &changes),
+            slices: Cache::start(client, None, &configuration.settings, &changes),
+            changes,
+            classes,
+            settings,
+            configuration: watch::Sender::new(Arc::new(configuration)),
+            owners,
+            copies,
+            informers,
+            tenants: Mutex::default(),
+            table_outdated: Arc::default(),
+            routes_updated: watch::Sender::new(()),
+            endpoints_updated: watch::Sender::new(()),
+        }
+    }
+
+    pub fn slices_of(&self, service: &Key) -> Vec<Arc<EndpointSlice>> {
+        let mut slices = self.slices.namespace(&service.namespace).objects;
+        slices.retain(|slice| service_of(slice) == Some(&service.name));
+        slices
+    }
+
+    pub fn settings(&self) -> Arc<ConfigMap> {
+        self.settings.list().pop().unwrap_or_default()
+    }
+
+    /// Returns once `shared` has the current state, and keeps updating it in the background.
+    pub async fn feed(self: Arc<Self>, shared: Arc<Shared>) {
+        tokio::join!(
+            self.ingresses.synced(),
+            self.services.synced(),
+            self.slices.synced(),
+            self.owners.synced(),
+            self.copies.synced()
+        );
+        let reconfigured = Arc::new(Notify::new());
+        notify_on(&self.classes, &reconfigured);
+        notify_on(&self.settings, &reconfigured);
+        notify_on(&self.owners, &self.table_outdated);
+        let target = shared.clone();
+        self.copies.on(move |event| update_certificate(&target, event));
+        self.configure();
+        let watches = self.clone();
+        let lanes = blocking(move || Lanes::new(watches)).await;
+        let mut compiler = self.update_routes(Compiler::default(), &shared).await;
+        tokio::spawn(lanes.run());
+        tokio::spawn(async move {
+            loop {
+                tokio::select! {
+                    () = reconfigured.notified() => self.configure(),
+                    () = self.table_outdated.notified() => compiler = self.update_routes(compiler, &shared).await,
+                }
+                tokio::time::sleep(UPDATE_INTERVAL_MIN).await;
+            }
+        });
+    }
+
+    fn configure(&self) {
+        let configuration = Arc::new(Configuration::read(&self.settings(), &self.classes.list()));
+        self.ingresses.configure(&configuration.settings);
+        self.services.configure(&configuration.settings);
+        self.slices.configure(&configuration.settings);
+        self.configuration.send_replace(configuration);
+        self.changes.add(self.ingresses.namespaces());
+        self.table_outdated.notify_one();
+    }
+
+    async fn update_routes(&self, mut compiler: Compiler, shared: &Arc<Shared>) -> Compiler {
+        let (configuration, shared) = (self.configuration.borrow().clone(), shared.clone());
+        let (tenants, record) = (self.tenants.lock().clone(), self.owners.list());
+        let compiler = blocking(move || {
+            let began = std::time::Instant::now();
+            shared.set_table(compiler.compile(&configuration, tenants, record));
+            tracing::debug!(took = ?began.elapsed(), "updated the routing table");
+            compiler
+        })
+        .await;
+        self.routes_updated.send_replace(());
+        compiler
+    }
+}
+
+/// Runs `work` on another thread than the watches.
+pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(result) => result,
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        // The process is ending.
+        Err(_) => std::future::pending().await,
+    }
+}
+
+fn notify_on<K: Object>(informer: &Informer<K>, notify: &Arc<Notify>) {
+    let notify = notify.clone();
+    informer.on(move |_| notify.notify_one());
+}
+
+fn update_certificate(shared: &Shared, event: &Event<Secret>) {
+    let Some(source) = certificate::source_of(event.object()) else {
+        return;
+    };
+    if let Event::Deleted(_) = event {
+        shared.certificates.write().remove(&source);
+        return;
+    }
+    match certificate::load(event.object()) {
+        Ok(key) => _ = shared.certificates.write().insert(source, Arc::new(key)),
+        Err(error) => tracing::warn!("the copy of Secret {source} {error}"),
+    }
+}
