@@ -9,7 +9,10 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use url::Url;
 
-use crate::limits::{DATAGRAM_BYTES, DATAGRAM_BYTES_MAX, STREAM_MESSAGE_BYTES, SYSLOG_MESSAGE_BYTES_MIN};
+use crate::limits::{
+    DATAGRAM_BYTES, DATAGRAM_BYTES_MAX, NAMESPACE_STREAMS_DEFAULT, STREAM_MESSAGE_BYTES,
+    SYSLOG_MESSAGE_BYTES_MIN,
+};
 
 pub type Data = BTreeMap<String, String>;
 
@@ -35,6 +38,8 @@ pub enum ConfigError {
         "maxMessageBytes must be a number of at least {SYSLOG_MESSAGE_BYTES_MIN}, and at most {DATAGRAM_BYTES_MAX} for UDP"
     )]
     MessageSize,
+    #[error("maxStreamsPerNamespace must be a positive number")]
+    Streams,
     #[error("ca.crt must hold certificates in PEM format")]
     Authority,
     #[error("the Secret must have the keys username and password, or token, or apiKey; syslog takes none")]
@@ -47,7 +52,7 @@ pub enum ConfigError {
 
 pub enum Protocol {
     Elasticsearch { index: String },
-    Loki,
+    Loki { streams_max: usize },
     Syslog { message_bytes_max: usize },
 }
 
@@ -68,7 +73,9 @@ impl Config {
             "elasticsearch" => Protocol::Elasticsearch {
                 index: index(take("index"))?,
             },
-            "loki" => Protocol::Loki,
+            "loki" => Protocol::Loki {
+                streams_max: streams_max(take("maxStreamsPerNamespace"))?,
+            },
             "syslog" if secret.is_empty() => Protocol::Syslog {
                 message_bytes_max: message_bytes_max(take("maxMessageBytes"), &address)?,
             },
@@ -83,7 +90,7 @@ impl Config {
             protocol,
         };
         config.set_header("authorization", authorization(secret)?)?;
-        if matches!(config.protocol, Protocol::Loki) {
+        if matches!(config.protocol, Protocol::Loki { .. }) {
             config.set_header("x-scope-orgid", take("tenant"))?;
         }
         if config.uses_tls() {
@@ -126,7 +133,7 @@ fn trim(value: &str) -> &str {
 fn url(text: &str, protocol: &Protocol) -> Result<Url, ConfigError> {
     let (schemes, endpoint): (&[&str], _) = match protocol {
         Protocol::Elasticsearch { .. } => (&["http", "https"], "/_bulk"),
-        Protocol::Loki => (&["http", "https"], "/loki/api/v1/push"),
+        Protocol::Loki { .. } => (&["http", "https"], "/loki/api/v1/push"),
         Protocol::Syslog { .. } => (&["tcp", "tls", "udp"], ""),
     };
     let url = Url::parse(text)
@@ -163,6 +170,11 @@ fn message_bytes_max(given: Option<String>, address: &str) -> Result<usize, Conf
     bytes
         .filter(|bytes| (SYSLOG_MESSAGE_BYTES_MIN..=most).contains(bytes))
         .ok_or(ConfigError::MessageSize)
+}
+
+fn streams_max(given: Option<String>) -> Result<usize, ConfigError> {
+    let streams = given.map_or(Some(NAMESPACE_STREAMS_DEFAULT), |text| text.parse().ok());
+    streams.filter(|streams| *streams > 0).ok_or(ConfigError::Streams)
 }
 
 fn namespaces(list: &str) -> Result<Vec<String>, ConfigError> {
@@ -237,6 +249,7 @@ pub mod tests {
             ("sink=loki url=http://a index=b", "", "\"index\""),
             ("sink=syslog url=tcp://a maxMessageBytes=8k", "", "at least 2048"),
             ("sink=syslog url=udp://a maxMessageBytes=70000", "", "for UDP"),
+            ("sink=loki url=http://a maxStreamsPerNamespace=0", "", "positive"),
             ("sink=loki url=https://a ca.crt=b", "", "PEM"),
             ("sink=loki url=http://a excludeNamespaces=a;b", "", "\"a;b\""),
             ("sink=elasticsearch url=http://a index=logs-%Y", "", "index must"),

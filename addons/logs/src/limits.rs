@@ -9,8 +9,11 @@ pub const BATCH_RECORDS: usize = 1000;
 pub const BATCH_BYTES: usize = 512 << 10;
 /// Pod labels on a record.
 pub const LABELS_MAX: usize = 32;
-/// Open log files. Further ones wait until others are deleted.
+/// The image on a record.
+pub const IMAGE_BYTES_MAX: usize = 512;
+/// Open log files, in all and of one namespace. Further ones wait until others are deleted.
 pub const FILES_MAX: usize = 8192;
+pub const NAMESPACE_FILES_MAX: usize = FILES_MAX / 2;
 /// Deleted files that are kept open because they are not yet shipped, and the disk space that they hold.
 pub const DELETED_FILES_MAX: usize = 1024;
 pub const DELETED_BYTES_MAX: u64 = 256 << 20;
@@ -33,6 +36,9 @@ pub const LABEL_FIELDS_MAX: usize = 100;
 pub const LABEL_BUDGETS_MAX: usize = 1024;
 /// The limit on fields in the index template. A label takes two.
 pub const INDEX_FIELDS_MAX: usize = 5000;
+/// The Loki streams of one namespace on one node, and how long one counts after its last line. Loki closes it after half of that.
+pub const NAMESPACE_STREAMS_DEFAULT: usize = 256;
+pub const STREAM_LIFETIME: Duration = Duration::from_secs(3600);
 
 /// How long lines are collected before a batch that is not full is sent.
 pub const LINGER: Duration = Duration::from_millis(500);

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{self, Pod, PodSpec};
 use kube::ResourceExt;
 
-use crate::limits::LABELS_MAX;
+use crate::limits::{IMAGE_BYTES_MAX, LABELS_MAX};
 
 /// A mirror pod's annotation with the UID that its static pod has on the node.
 const MIRROR: &str = "kubernetes.io/config.mirror";
@@ -35,6 +35,14 @@ pub enum Origin {
 }
 
 impl Origin {
+    /// Empty for a component.
+    pub fn namespace(&self) -> &str {
+        match self {
+            Self::Container(container) => &container.namespace,
+            Self::Component(_) => "",
+        }
+    }
+
     /// Equal for the lines of one container or component, also if the pod's labels change.
     pub fn source(&self) -> (&str, &str) {
         match self {
@@ -68,7 +76,7 @@ impl Container {
         });
         self.image = all
             .find(|container| container.name == self.name)
-            .and_then(|container| container.image.clone());
+            .and_then(short_image);
         self.labels = pod
             .labels()
             .iter()
@@ -76,6 +84,34 @@ impl Container {
             .map(|(key, value)| (key.clone(), value.clone()))
             .collect();
     }
+}
+
+fn short_image(container: &v1::Container) -> Option<String> {
+    let image = container.image.as_deref()?;
+    Some(image[..image.floor_char_boundary(IMAGE_BYTES_MAX)].to_owned())
+}
+
+/// Keeps of a cached pod what [`Container::describe`] reads.
+pub fn trim_pod(pod: &mut Pod) {
+    let trim = |containers: Vec<v1::Container>| {
+        Vec::from_iter(containers.iter().map(|container| v1::Container {
+            name: container.name.clone(),
+            image: short_image(container),
+            ..v1::Container::default()
+        }))
+    };
+    pod.spec = pod.spec.take().map(|spec| PodSpec {
+        containers: trim(spec.containers),
+        init_containers: spec.init_containers.map(trim),
+        ..PodSpec::default()
+    });
+    pod.annotations_mut().retain(|key, _| key == MIRROR);
+    let metadata = &mut pod.metadata;
+    metadata.labels = metadata
+        .labels
+        .take()
+        .map(|all| all.into_iter().take(LABELS_MAX).collect());
+    (metadata.owner_references, metadata.finalizers, pod.status) = (None, None, None);
 }
 
 #[cfg(test)]
@@ -128,8 +164,19 @@ pub mod tests {
                 pod_uid: "u1".into(),
                 ..Container::default()
             };
-            container.describe(&serde_json::from_value(pod).unwrap());
+            let mut pod = serde_json::from_value(pod).unwrap();
+            trim_pod(&mut pod);
+            container.describe(&pod);
             assert_eq!(container.labels.len(), labels);
         }
+    }
+
+    #[test]
+    fn image_is_shortened_because_every_record_repeats_it() {
+        let spec = json!({"containers": [{"name": "", "image": "é".repeat(500_000)}]});
+        let pod = json!({"metadata": {"uid": ""}, "spec": spec});
+        let mut container = Container::default();
+        container.describe(&serde_json::from_value(pod).unwrap());
+        assert!(container.image.unwrap().len() <= 512);
     }
 }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::Context;
-use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
+use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use keelson_base::Shutdown;
 use keelson_base::health::{self, Checks};
 use keelson_base::metrics::Registry;
@@ -20,6 +20,7 @@ use crate::flags::Flags;
 use crate::limits::SHUTDOWN_GRACE;
 use crate::metrics::Metrics;
 use crate::program::PROGRAM;
+use crate::record::trim_pod;
 use crate::shipper::{Destination, Shipper};
 use crate::sink::Sink;
 
@@ -48,7 +49,7 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
     }
     let recorder = Recorder::new(client.clone(), PROGRAM, Some(&flags.node_name));
     let local = watcher::Config::default().fields(&format!("spec.nodeName={}", flags.node_name));
-    let pods = informer_trimmed(Api::all(client.clone()), local, |pod: &mut Pod| pod.status = None);
+    let pods = informer_trimmed(Api::all(client.clone()), local, trim_pod);
     let (configured, destination) = watch::channel(None);
     tokio::spawn(follow_config(
         client,

@@ -136,11 +136,7 @@ impl Shipper {
                 return Some(held);
             }
             let outcome = destination.sink.send(&batch).await;
-            destination
-                .sink
-                .take_label_offenders()
-                .into_iter()
-                .for_each(|offender| self.report_labels(offender));
+            self.report_offenders(&destination.sink);
             match outcome {
                 Ok(outcome) => {
                     let taken = batch
@@ -183,7 +179,20 @@ impl Shipper {
         }
     }
 
-    fn report_labels(&self, container: Container) {
+    fn report_offenders(&self, sink: &Sink) {
+        for container in sink.take_label_offenders() {
+            let message = format!(
+                "This namespace's pods have more than {LABEL_FIELDS_MAX} label keys. Log records carry the others in kubernetes.extra_labels"
+            );
+            self.warn_pod(container, "TooManyLogLabels", message);
+        }
+        for container in sink.take_stream_offenders() {
+            let message = "This namespace has used its share of Loki streams on this node. Further containers share the stream with the label overflow";
+            self.warn_pod(container, "TooManyLogStreams", message.to_owned());
+        }
+    }
+
+    fn warn_pod(&self, container: Container, reason: &'static str, message: String) {
         let pod = ObjectReference {
             api_version: Some("v1".to_owned()),
             kind: Some("Pod".to_owned()),
@@ -192,11 +201,7 @@ impl Shipper {
             uid: Some(container.pod_uid),
             ..ObjectReference::default()
         };
-        let message = format!(
-            "This namespace's pods have more than {LABEL_FIELDS_MAX} label keys. Log records carry the others in kubernetes.extra_labels"
-        );
-        self.recorder
-            .event_on(pod, EventType::Warning, "TooManyLogLabels", message);
+        self.recorder.event_on(pod, EventType::Warning, reason, message);
     }
 
     fn warn(&mut self, reason: &'static str, message: &str) {

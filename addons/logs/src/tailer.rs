@@ -1,6 +1,6 @@
-//! Reads all log files: the sources in turn, and the files of each source from oldest to newest.
+//! Reads all log files: the namespaces in turn, the sources of each in turn, and the files of each source from oldest to newest.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
@@ -8,7 +8,9 @@ use std::time::Instant;
 
 use crate::checkpoint::Positions;
 use crate::discovery::{Discovery, Found};
-use crate::limits::{BATCH_BYTES, BATCH_RECORDS, DELETED_BYTES_MAX, DELETED_FILES_MAX, FILES_MAX, SETTLE};
+use crate::limits::{
+    BATCH_BYTES, BATCH_RECORDS, DELETED_BYTES_MAX, DELETED_FILES_MAX, FILES_MAX, NAMESPACE_FILES_MAX, SETTLE,
+};
 use crate::log_file::LogFile;
 use crate::metrics::Metrics;
 use crate::record::{Container, Origin, Record};
@@ -80,9 +82,8 @@ impl Tailer {
                 (self.describe)(container);
             }
         }
-        while self.exceeds_deleted_limits() {
-            self.drop_deleted_file();
-        }
+        self.limit_deleted_files(Source::deleted_bytes, DELETED_BYTES_MAX);
+        self.limit_deleted_files(Source::deleted_files, DELETED_FILES_MAX as u64);
         self.sources.retain(|_, source| !source.files.is_empty());
         self.report_backlog();
     }
@@ -97,12 +98,22 @@ impl Tailer {
             source.held_until.take_if(|until| *until <= Instant::now());
         }
         self.refresh();
-        let mut sources: Vec<_> = self
-            .sources
-            .iter_mut()
-            .filter(|(_, source)| source.held_until.is_none())
-            .collect();
+        let mut last_turns: HashMap<String, u64> = HashMap::new();
+        for source in self.sources.values() {
+            let last = last_turns
+                .entry(source.origin.namespace().to_owned())
+                .or_default();
+            *last = source.turn.max(*last);
+        }
+        let mut sources = Vec::from_iter(self.sources.iter_mut().filter(|(_, source)| source.is_readable()));
         sources.sort_by_key(|(_, source)| source.turn);
+        // Each namespace's first source precedes any namespace's second.
+        let mut counts: HashMap<String, usize> = HashMap::new();
+        sources.sort_by_cached_key(|(_, source)| {
+            let count = counts.entry(source.origin.namespace().to_owned()).or_default();
+            *count += 1;
+            (*count, last_turns[source.origin.namespace()])
+        });
         let (mut bytes, before) = (0, batch.len());
         for (name, source) in sources {
             if batch.len() >= BATCH_RECORDS || bytes >= BATCH_BYTES {
@@ -115,11 +126,7 @@ impl Tailer {
             batch.extend(records);
         }
         self.report_backlog();
-        let free = self.sources.values().filter(|source| source.held_until.is_none());
-        batch.len() > before
-            && free
-                .flat_map(|source| &source.files)
-                .any(|file| file.unread_bytes() > 0)
+        batch.len() > before && self.sources.values().any(Source::is_readable)
     }
 
     /// Takes back what the last batch has of `origin`, to be read again after `until`.
@@ -171,8 +178,12 @@ impl Tailer {
                 path.clone(),
             )
         });
+        let mut open = HashMap::new();
+        for source in self.sources.values() {
+            *open.entry(source.origin.namespace().to_owned()).or_default() += source.files.len();
+        }
         for found in &found {
-            match self.open(found) {
+            match self.open(found, &mut open) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
                     problem = Some(format!("cannot open {}: {error}", found.path.display()));
                 }
@@ -187,7 +198,8 @@ impl Tailer {
         self.problem = problem;
     }
 
-    fn open(&mut self, found: &Found) -> io::Result<()> {
+    /// `open` counts the open files of each namespace.
+    fn open(&mut self, found: &Found, open: &mut HashMap<String, usize>) -> io::Result<()> {
         let mut file = LogFile::open(&found.path)?;
         let inode = file.metadata.ino();
         let mut known = self
@@ -198,9 +210,14 @@ impl Tailer {
         if known.any(|known| known.metadata.ino() == inode) {
             return Ok(());
         }
-        if self.files().count() >= FILES_MAX {
-            return Err(io::Error::other(format!("{FILES_MAX} log files are open")));
+        let total: usize = open.values().sum();
+        let own = open.entry(found.origin.namespace().to_owned()).or_default();
+        if total >= FILES_MAX || *own >= NAMESPACE_FILES_MAX {
+            return Err(io::Error::other(format!(
+                "{total} log files are open, {own} of its namespace"
+            )));
         }
+        *own += 1;
         file.position = self
             .stored
             .get_mut(&found.source)
@@ -221,19 +238,24 @@ impl Tailer {
         Ok(())
     }
 
-    fn exceeds_deleted_limits(&self) -> bool {
-        self.files().filter(|file| file.is_deleted()).count() > DELETED_FILES_MAX
-            || self.sources.values().map(Source::deleted_bytes).sum::<u64>() > DELETED_BYTES_MAX
-    }
-
-    /// Gives up the oldest deleted file of the source that holds the most space.
-    fn drop_deleted_file(&mut self) {
-        if let Some((name, source)) = self
-            .sources
-            .iter_mut()
-            .max_by_key(|(_, source)| source.deleted_bytes())
-            && let Some(oldest) = source.files.iter().position(LogFile::is_deleted)
-        {
+    /// Gives up deleted files until all sources hold no more than `limit`: each time the oldest one of the source that holds
+    /// the most, in the namespace that holds the most.
+    fn limit_deleted_files(&mut self, held: fn(&Source) -> u64, limit: u64) {
+        while self.sources.values().map(held).sum::<u64>() > limit {
+            let mut namespaces: HashMap<String, u64> = HashMap::new();
+            for source in self.sources.values() {
+                *namespaces
+                    .entry(source.origin.namespace().to_owned())
+                    .or_default() += held(source);
+            }
+            let largest = self
+                .sources
+                .iter_mut()
+                .max_by_key(|(_, source)| (namespaces[source.origin.namespace()], held(source)));
+            let Some((name, source)) = largest else { return };
+            let Some(oldest) = source.files.iter().position(LogFile::is_deleted) else {
+                return;
+            };
             let bytes = source.files.remove(oldest).unread_bytes();
             self.metrics.lost_bytes.inc_by(bytes);
             tracing::warn!(
@@ -260,6 +282,14 @@ impl Source {
             }
         }
         Vec::new()
+    }
+
+    fn is_readable(&self) -> bool {
+        self.held_until.is_none() && self.files.iter().any(|file| file.unread_bytes() > 0)
+    }
+
+    fn deleted_files(&self) -> u64 {
+        self.files.iter().filter(|file| file.is_deleted()).count() as u64
     }
 
     fn deleted_bytes(&self) -> u64 {
@@ -425,5 +455,44 @@ mod tests {
             lines.iter().map(String::len).collect::<Vec<_>>(),
             [CHUNK_BYTES, 5]
         );
+    }
+
+    /// The only log of a container in another namespace.
+    fn tenant_log(root: &Path, container: usize, text: &str) -> PathBuf {
+        append(root, &format!("../tenant_pod_uid2/{container}/0.log"), text)
+    }
+
+    #[tokio::test]
+    async fn namespaces_take_turns_whatever_their_number_of_containers() {
+        let dir = tempdir().unwrap();
+        append(dir.path(), "c/0.log", "");
+        for container in 0..20 {
+            tenant_log(dir.path(), container, &"noise\n".repeat(BATCH_RECORDS * 2));
+        }
+        let mut tailer = start(dir.path(), Positions::new());
+        next_batch(&mut tailer);
+        append(dir.path(), "c/0.log", "quiet\n");
+        assert!(next_batch(&mut tailer).contains(&"quiet".to_owned()));
+    }
+
+    #[tokio::test]
+    async fn many_deleted_files_of_one_namespace_do_not_displace_anothers() {
+        keelson_base::files::raise_limit();
+        for (files, bytes) in [(DELETED_FILES_MAX, 1), (300, DELETED_BYTES_MAX / 256)] {
+            let dir = tempdir().unwrap();
+            let largest = append(dir.path(), "c/0.log", "");
+            File::create(largest).unwrap().set_len(bytes + 1).unwrap();
+            for container in 0..files {
+                let log = File::create(tenant_log(dir.path(), container, ""));
+                log.unwrap().set_len(bytes).unwrap();
+            }
+            let mut tailer = start(dir.path(), Positions::new());
+            for pod in ["ns_pod_uid", "tenant_pod_uid2"] {
+                fs::remove_dir_all(dir.path().join(pod)).unwrap();
+            }
+            tailer.refresh();
+            assert!(tailer.metrics.lost_bytes.get() > 0);
+            assert!(tailer.positions().contains_key("ns_pod_uid/c"), "{files} files");
+        }
     }
 }

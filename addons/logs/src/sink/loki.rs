@@ -1,18 +1,46 @@
 //! Loki's JSON push API.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::time::Instant;
 
 use http::StatusCode;
 use serde_json::json;
 
+use super::stream_budget::StreamBudget;
 use super::{Rejection, SendError};
 use crate::record::{Origin, Record};
 
-pub fn encode(records: &[Record], node: &str) -> String {
+/// Beyond its `streams_max` streams, a namespace's lines share one more, and begin with what its labels lack.
+pub fn encode(
+    records: &[Record],
+    node: &str,
+    budget: &mut StreamBudget,
+    streams_max: usize,
+    now: Instant,
+) -> String {
+    budget.expire(now);
+    let mut admitted = BTreeMap::new();
     let mut streams: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for record in records {
-        let value = (record.time.as_nanosecond().to_string(), &record.message);
-        streams.entry(labels(record, node)).or_default().push(value);
+        let (mut labels, mut line) = (labels(record, node), Cow::from(&record.message));
+        if let Origin::Container(container) = &*record.origin
+            && !*admitted
+                .entry(labels.clone())
+                .or_insert_with(|| budget.admits(container, format!("{labels:?}"), streams_max, now))
+        {
+            labels = [
+                ("node", node),
+                ("namespace", &container.namespace),
+                ("overflow", "true"),
+            ]
+            .into();
+            line = format!("{}/{} {} {line}", container.pod, container.name, record.stream()).into();
+        }
+        streams
+            .entry(labels)
+            .or_default()
+            .push((record.time.as_nanosecond().to_string(), line));
     }
     let streams = streams
         .iter()
@@ -77,7 +105,8 @@ mod tests {
             },
             record("\"c"),
         ];
-        let push: serde_json::Value = encode(&records, "one").parse().unwrap();
+        let push = encode(&records, "one", &mut StreamBudget::default(), 2, Instant::now());
+        let push: serde_json::Value = push.parse().unwrap();
         let stdout = json!({
             "stream": {"node": "one", "namespace": "shop", "pod": "web-0", "container": "nginx", "stream": "stdout", "app": "web"},
             "values": [["86400123456789", "a"], ["86400123456789", "\"c"]],

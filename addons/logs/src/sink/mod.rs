@@ -4,18 +4,21 @@ mod address;
 mod elasticsearch;
 mod label_budget;
 mod loki;
+mod stream_budget;
 mod syslog;
 mod transport;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
 
 use http::{Method, StatusCode};
 use parking_lot::Mutex;
 
 use self::elasticsearch::Labels;
 use self::label_budget::LabelBudget;
+use self::stream_budget::StreamBudget;
 use self::transport::Transport;
 use crate::config::{Config, ConfigError, Protocol};
 use crate::limits::SEND_TIMEOUT;
@@ -65,6 +68,7 @@ pub struct Sink {
     transport: Transport,
     node: String,
     labels: Mutex<LabelBudget>,
+    streams: Mutex<StreamBudget>,
     /// The server has given a final answer to the index template.
     template_sent: AtomicBool,
 }
@@ -76,6 +80,7 @@ impl Sink {
             config,
             node,
             labels: Mutex::default(),
+            streams: Mutex::default(),
             template_sent: AtomicBool::new(false),
         })
     }
@@ -87,6 +92,11 @@ impl Sink {
     /// The containers whose labels newly exceeded their namespace's share of an index.
     pub fn take_label_offenders(&self) -> Vec<Container> {
         std::mem::take(&mut self.labels.lock().offenders)
+    }
+
+    /// The containers whose streams newly exceeded their namespace's share of Loki.
+    pub fn take_stream_offenders(&self) -> Vec<Container> {
+        std::mem::take(&mut self.streams.lock().offenders)
     }
 
     /// Sends as many of the first records as fit a request.
@@ -164,10 +174,15 @@ impl Sink {
         } = self;
         match &config.protocol {
             Protocol::Elasticsearch { index } => self.index(records, index).await,
-            Protocol::Loki => {
-                let (status, body) = transport
-                    .post(config, "application/json", loki::encode(records, node))
-                    .await?;
+            Protocol::Loki { streams_max } => {
+                let push = loki::encode(
+                    records,
+                    node,
+                    &mut self.streams.lock(),
+                    *streams_max,
+                    Instant::now(),
+                );
+                let (status, body) = transport.post(config, "application/json", push).await?;
                 loki::outcome(status, &body, records.len()).map(Outcome::from)
             }
             Protocol::Syslog { message_bytes_max } => {

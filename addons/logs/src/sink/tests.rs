@@ -266,3 +266,42 @@ async fn lokis_stream_limits_hold_back_only_the_refused_source() {
         );
     }
 }
+
+#[tokio::test]
+async fn one_namespaces_streams_leave_room_in_loki() {
+    let streams = Arc::new(Mutex::new(BTreeMap::new()));
+    let active = streams.clone();
+    let url = server(move |_, body| {
+        let (mut active, push) = (active.lock(), body.parse::<Value>().unwrap());
+        for stream in push["streams"].as_array().unwrap() {
+            active.insert(stream["stream"].to_string(), stream["values"][0][1].clone());
+        }
+        match active.len() {
+            ..=300 => (204, String::new()),
+            _ => (429, "maximum active stream limit exceeded".to_owned()),
+        }
+    });
+    let sink = sink(&format!("sink=loki url={}", url.await), "");
+    let line = |namespace: &str, pod: usize| {
+        let container = Container {
+            namespace: namespace.into(),
+            pod: format!("pod-{pod}"),
+            name: "main".into(),
+            ..Container::default()
+        };
+        Record {
+            origin: Arc::new(Origin::Container(container)),
+            ..record("text")
+        }
+    };
+    for batch in [
+        Vec::from_iter((0..400).map(|pod| line("b", pod))),
+        vec![line("a", 0), line("b", 0)],
+    ] {
+        assert_eq!(sink.send(&batch).await.unwrap().held, []);
+    }
+    let streams = streams.lock();
+    let shared = json!({"namespace": "b", "node": "one", "overflow": "true"});
+    assert_eq!(streams[&shared.to_string()], "pod-256/main stdout text");
+    assert_eq!(streams.len(), 256 + 2);
+}
