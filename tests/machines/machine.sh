@@ -1,6 +1,6 @@
 # shellcheck shell=bash disable=SC2154
 # Test machines in systemd-nspawn; sourced, not run. Expects: work (a directory), base (see base.sh), programs (a
-# directory, which every machine has as /usr/local/bin).
+# directory, which every machine has as /usr/local/bin). Optional: overlay_options.
 # Nothing of the host's is shared: the machines' bridge lies in a network namespace of its own, where the host's end is
 # 10.98.7.254 and machine N is 10.98.7.N; their files are memory over the base; each has its own cgroups.
 machines_netns=keelson-${work##*/} machines_bridge=machines0
@@ -34,7 +34,8 @@ machines_down() {
 machine_create() {
     local name=$1 number=$2 root=$work/$1
     mkdir -p "$root" "$work/$name.files"/{upper,work,containerd}
-    mount -t overlay -o "lowerdir=$base,upperdir=$work/$name.files/upper,workdir=$work/$name.files/work" overlay "$root"
+    mount -t overlay overlay "$root" \
+        -o "lowerdir=$base,upperdir=$work/$name.files/upper,workdir=$work/$name.files/work${overlay_options:+,$overlay_options}"
     echo "$name" > "$root/etc/hostname"
     printf '127.0.0.1 localhost\n10.98.7.%s %s\n' "$number" "$name" > "$root/etc/hosts"
     # Its kubelet sees this machine's disk, which others fill.
@@ -53,7 +54,7 @@ machine_cgroups() {
     while IFS=: read -r _ controllers path; do
         tree=/sys/fs/cgroup/${controllers#name=}
         if [ -z "$controllers" ] && [ -d /sys/fs/cgroup/unified ]; then tree=/sys/fs/cgroup/unified; fi
-        [ ! -d "$tree" ] || echo "${tree%/}${path%/}/keelson-$1"
+        [ ! -d "$tree" ] || echo "${tree%/}${path%/}/$machines_netns-$1"
     done < /proc/self/cgroup
 }
 
