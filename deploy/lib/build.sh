@@ -1,14 +1,19 @@
 # shellcheck shell=bash disable=SC2154
 # What the scripts that compile Keelson share; sourced, not run. Expects: repo.
 
+# The crates whose executables are installed.
+shipped_packages=(kube-store kube-apiserver kube-controller-manager kube-scheduler kubelet kube-proxy
+    keelson-ingress keelson-supervisor keelson-multicall)
+# The commit that compatibility is checked against.
+# shellcheck disable=SC2034
+last_release=08b4fc4
+
 # Prints the name of each program under addons/, which is also its crate's name.
 addon_programs() { grep -h -m 1 '^name = ' "$repo"/addons/*/Cargo.toml | cut -d'"' -f2; }
 
 # build_programs DIR [CARGO OPTION...]: compiles every program. DIR is where cargo puts them with these options.
 build_programs() {
-    local packages=(kube-store kube-apiserver kube-controller-manager kube-scheduler kubelet kube-proxy
-        keelson-ingress keelson-supervisor keelson-multicall)
-    (cd "$repo" && name_the_build && cargo build --locked --bins "${packages[@]/#/--package=}" "${@:2}") && link_shared_programs "$1"
+    (cd "$repo" && name_the_build && cargo build --locked --bins "${shipped_packages[@]/#/--package=}" "${@:2}") && link_shared_programs "$1"
 }
 
 # link_shared_programs DIR: gives keelson-multicall the names of the programs that it contains. The array `emulator`,
