@@ -3,7 +3,9 @@
 #   tests/semver.sh [COMMIT]      default: the last release
 set -euo pipefail
 cd "$(dirname "$0")/.."
-release=$(git rev-parse --short "${1:-08b4fc4}")
+# shellcheck source=deploy/lib/build.sh
+. deploy/lib/build.sh
+release=$(git rev-parse --short "${1:-$last_release}")
 work=$(realpath -m "${CARGO_TARGET_DIR:-target}/semver")
 PATH=$PATH:$work/bin
 command -v cargo-semver-checks > /dev/null || cargo install --locked --root "$work" cargo-semver-checks
@@ -37,7 +39,9 @@ broken=()
 for old in "$work/$release"/*.json; do
     name=$(basename "$old" .json)
     echo "--- $name"
-    cargo semver-checks --baseline-rustdoc "$old" --current-rustdoc "$work/current/$name.json" --release-type minor || broken+=("$name")
+    jq -c -n --slurpfile current "$work/current/$name.json" -f tests/semver-moved.jq "$old" > "$work/baseline.json" &&
+        cargo semver-checks --baseline-rustdoc "$work/baseline.json" --current-rustdoc "$work/current/$name.json" \
+            --release-type minor || broken+=("$name")
 done
 [ ${#broken[@]} = 0 ] || { echo "incompatible with $release: ${broken[*]}" >&2; exit 1; }
 echo "all libraries are compatible with $release"
