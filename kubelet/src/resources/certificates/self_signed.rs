@@ -9,7 +9,9 @@ use std::path::{Path, PathBuf};
 /// The certificate and key, made when missing.
 pub fn self_signed(dir: &Path, name: &str, ips: &[String]) -> anyhow::Result<(PathBuf, PathBuf)> {
     let (cert, key) = (dir.join("kubelet.crt"), dir.join("kubelet.key"));
-    if cert.exists() && key.exists() {
+    // Earlier releases did not sync these files, so a power cut may have emptied them.
+    let is_written = |path: &Path| path.metadata().is_ok_and(|file| file.len() > 0);
+    if is_written(&cert) && is_written(&key) {
         return Ok((cert, key));
     }
     fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
@@ -22,20 +24,61 @@ pub fn self_signed(dir: &Path, name: &str, ips: &[String]) -> anyhow::Result<(Pa
     params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth];
     let pair = rcgen::KeyPair::generate()?;
     let made = params.self_signed(&pair)?;
+    // The old certificate must not survive beside the new key.
+    if cert.exists() {
+        fs::remove_file(&cert).with_context(|| format!("cannot remove {}", cert.display()))?;
+    }
     write_private(&key, &pair.serialize_pem())?;
-    fs::write(&cert, made.pem()).with_context(|| format!("cannot write {}", cert.display()))?;
+    replace(&cert, &made.pem(), 0o644)?;
     Ok((cert, key))
 }
 
-/// Writes a file only root can read.
+/// Writes a file only root can read, atomically and durably.
 pub fn write_private(path: &Path, text: &str) -> anyhow::Result<()> {
-    let mut file = fs::OpenOptions::new()
-        .create(true)
-        .truncate(true)
-        .write(true)
-        .mode(0o600)
-        .open(path)
-        .with_context(|| format!("cannot write {}", path.display()))?;
-    file.write_all(text.as_bytes())
-        .with_context(|| format!("cannot write {}", path.display()))
+    replace(path, text, 0o600)
+}
+
+fn replace(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
+    let write = || {
+        let path = std::path::absolute(path)?;
+        let staged = path.with_file_name(format!(".{}.tmp", path.file_name().unwrap_or_default().display()));
+        let mut file = fs::OpenOptions::new()
+            .create(true)
+            .truncate(true)
+            .write(true)
+            .mode(mode)
+            .open(&staged)?;
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+        fs::rename(staged, &path)?;
+        // The directory may be new as well.
+        path.ancestors()
+            .skip(1)
+            .take(2)
+            .try_for_each(|dir| match fs::File::open(dir)?.sync_all() {
+                // A read-only parent, such as a root file system on squashfs.
+                Err(error) if error.kind() == std::io::ErrorKind::InvalidInput => Ok(()),
+                outcome => outcome,
+            })
+    };
+    write().with_context(|| format!("cannot write {}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replaces_an_emptied_pair_and_keeps_an_intact_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let generate = || {
+            let (cert, key) = self_signed(dir.path(), "node", &[]).unwrap();
+            [cert, key].map(|path| fs::read_to_string(path).unwrap())
+        };
+        assert_eq!(generate(), generate());
+        for name in ["kubelet.crt", "kubelet.key"] {
+            fs::write(dir.path().join(name), "").unwrap();
+            assert!(generate().iter().all(|text| text.contains("BEGIN")));
+        }
+    }
 }
