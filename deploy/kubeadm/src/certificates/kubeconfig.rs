@@ -91,9 +91,8 @@ fn store_kubelet_certificate(settings: &Settings, issued: &Issued) -> anyhow::Re
         dir.join("kubelet-client-current.pem"),
     );
     files::remove_file(&staged)?;
-    std::os::unix::fs::symlink(&name, &staged)
-        .and_then(|()| std::fs::rename(&staged, &current))
-        .with_context(|| format!("link {}", current.display()))?;
+    std::os::unix::fs::symlink(&name, &staged).with_context(|| format!("link {}", staged.display()))?;
+    files::rename(&staged, &current)?;
     Ok(current)
 }
 

@@ -300,7 +300,10 @@ pub fn ensure_leaf(dir: &Path, leaf: &Leaf, policy: Policy) -> anyhow::Result<Ma
     if dir.join(format!("{}.crt", leaf.file)).exists() {
         return Ok(Made::Existing);
     }
-    renew_leaf(dir, leaf, policy)?;
+    let issued = issue(dir, leaf, policy)?;
+    // The certificate comes last, because it marks the pair as complete.
+    write_secret(&dir.join(format!("{}.key", leaf.file)), &issued.key)?;
+    write_public(&dir.join(format!("{}.crt", leaf.file)), &issued.cert)?;
     Ok(Made::New)
 }
 

@@ -60,7 +60,7 @@ pub fn stage(settings: &Settings) -> anyhow::Result<()> {
     if *dir != directory(&settings.layout)? {
         return Ok(());
     }
-    std::fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
+    files::create_dirs(dir)?;
     link_programs(&source, dir, |from, to| std::fs::hard_link(from, to))
 }
 
@@ -76,12 +76,25 @@ fn link_programs(
             continue;
         };
         let identity = from.metadata().map(|file| (file.dev(), file.ino()))?;
-        if !to.exists() && link(staged.get(&identity).unwrap_or(&from), &to).is_err() {
-            copy_program(&from, &to)?;
+        if !to.exists() {
+            // Whoever installed the program may not have synced it.
+            files::sync(&from).or_else(ignore_read_only)?;
+            if link(staged.get(&identity).unwrap_or(&from), &to).is_err() {
+                copy_program(&from, &to)?;
+            }
         }
         staged.entry(identity).or_insert(to);
     }
-    Ok(())
+    files::sync(dir).or_else(ignore_read_only)
+}
+
+/// Read-only file systems such as squashfs cannot sync, and need not.
+fn ignore_read_only(error: anyhow::Error) -> anyhow::Result<()> {
+    use std::io::ErrorKind::{InvalidInput, ReadOnlyFilesystem};
+    match error.downcast_ref::<std::io::Error>().map(std::io::Error::kind) {
+        Some(InvalidInput | ReadOnlyFilesystem) => Ok(()),
+        _ => Err(error),
+    }
 }
 
 /// Copies an executable atomically.

@@ -44,10 +44,12 @@ pub fn prepare(manager: ServiceManager, units: &[Unit]) -> anyhow::Result<()> {
             .map(PathBuf::from)
             .filter(|dir| !dir.exists())
         {
-            dir.parent()
-                .map_or(Ok(()), std::fs::create_dir_all)
-                .and_then(|()| std::fs::DirBuilder::new().mode(0o700).create(&dir))
+            dir.parent().map_or(Ok(()), files::create_dirs)?;
+            std::fs::DirBuilder::new()
+                .mode(0o700)
+                .create(&dir)
                 .with_context(|| format!("create {}", dir.display()))?;
+            files::sync_entry(&dir)?;
         }
         for file in volumes("FileOrCreate")
             .map(PathBuf::from)
@@ -58,6 +60,7 @@ pub fn prepare(manager: ServiceManager, units: &[Unit]) -> anyhow::Result<()> {
     }
     if manager == ServiceManager::Systemd && !users.is_empty() {
         process::output(Command::new("systemd-sysusers").arg("--inline").args(users))?;
+        files::sync_entry("/etc/passwd".as_ref())?;
     }
     Ok(())
 }
@@ -68,12 +71,40 @@ pub fn start(manager: ServiceManager, layout: &Layout, names: &[&str]) -> anyhow
         _ if names.is_empty() => Ok(()),
         ServiceManager::None => Ok(()),
         ServiceManager::Systemd => {
-            // `enable` also reloads the unit files.
-            systemctl(&[&["enable"], names].concat())?;
+            enable(layout, names)?;
             systemctl(&[&["restart", "--no-block"], names].concat())
         }
         ServiceManager::Supervisor => supervise(layout),
     }
+}
+
+fn boot_links(layout: &Layout) -> PathBuf {
+    layout.units().join("multi-user.target.wants")
+}
+
+/// Whether systemd starts a unit at boot.
+pub(crate) fn is_enabled(layout: &Layout, name: &str) -> bool {
+    boot_links(layout).join(format!("{name}.service")).is_symlink()
+}
+
+/// Whether a unit's file is missing or damaged. A link to `/dev/null` is how an operator masks a unit.
+pub(crate) fn is_lost(layout: &Layout, name: &str) -> bool {
+    let file = unit_file(layout, name);
+    !file.is_symlink() && !files::read(&file).is_ok_and(|text| text.contains("WantedBy="))
+}
+
+/// Has systemd reload the unit files, and start these units at boot.
+pub(crate) fn enable(layout: &Layout, names: &[&str]) -> anyhow::Result<()> {
+    systemctl(&[&["enable"], names].concat())?;
+    sync_boot_links(layout)
+}
+
+/// systemd does not sync them.
+fn sync_boot_links(layout: &Layout) -> anyhow::Result<()> {
+    let dirs = [boot_links(layout), layout.units()];
+    dirs.iter()
+        .filter(|dir| dir.exists())
+        .try_for_each(|dir| files::sync(dir))
 }
 
 /// Like [`start`], but also replaces processes whose unit file is unchanged.
@@ -148,7 +179,8 @@ pub fn stop(manager: ServiceManager, layout: &Layout, names: &[&str]) -> anyhow:
         ServiceManager::Systemd => {
             let mut arguments = vec!["disable", "--now"];
             arguments.extend(&present);
-            systemctl(&arguments)
+            systemctl(&arguments)?;
+            sync_boot_links(layout)
         }
         ServiceManager::Supervisor => {
             if !supervisor_runs(layout) {
@@ -230,11 +262,9 @@ pub fn remove(manager: ServiceManager, layout: &Layout, names: &[&str]) -> anyho
 }
 
 fn remove_files(layout: &Layout, names: &[&str]) -> anyhow::Result<()> {
-    for name in names {
-        let file = unit_file(layout, name);
-        std::fs::remove_file(&file).with_context(|| format!("remove {}", file.display()))?;
-    }
-    Ok(())
+    names
+        .iter()
+        .try_for_each(|name| files::remove_file(&unit_file(layout, name)))
 }
 
 /// Waits until the supervisor has removed the units' PID files.

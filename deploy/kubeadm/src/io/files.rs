@@ -49,6 +49,7 @@ pub(crate) fn replace_private(
 }
 
 /// Replaces a key and its certificate. Both are on disk before either is renamed, so a full disk cannot split them.
+/// After a power cut between the renames, the agent completes the pair.
 pub(crate) fn write_pair(key: (&Path, &str), cert: (&Path, &str)) -> anyhow::Result<()> {
     let staged = |(path, text): (&Path, &str), mode| {
         stage(None, path, mode, service_owner(path), |file| {
@@ -71,7 +72,7 @@ fn stage(
     let write = || -> anyhow::Result<Staged> {
         let path = std::path::absolute(path)?;
         let parent = path.parent().context("not a file name")?;
-        fs::create_dir_all(parent)?;
+        create_dirs(parent)?;
         let mut staged = NamedTempFile::new_in(staging.unwrap_or(parent))?;
         fill(staged.as_file_mut())?;
         staged.as_file().set_permissions(Permissions::from_mode(mode))?;
@@ -91,12 +92,33 @@ fn commit<const N: usize>(staged: [Staged; N]) -> anyhow::Result<()> {
             .with_context(|| format!("write {}", path.display()))?;
         paths.push(path);
     }
-    for dir in paths.iter().filter_map(|path| path.parent()) {
-        File::open(dir)
-            .and_then(|dir| dir.sync_all())
-            .with_context(|| format!("sync {}", dir.display()))?;
-    }
-    Ok(())
+    paths.iter().try_for_each(|path| sync_entry(path))
+}
+
+/// Makes a file's content, or a directory's entries, survive a power cut.
+pub(crate) fn sync(path: &Path) -> anyhow::Result<()> {
+    File::open(path)
+        .and_then(|file| file.sync_all())
+        .with_context(|| format!("sync {}", path.display()))
+}
+
+/// Makes the creation, renaming or removal of a path survive a power cut.
+pub(crate) fn sync_entry(path: &Path) -> anyhow::Result<()> {
+    std::path::absolute(path)?.parent().map_or(Ok(()), sync)
+}
+
+/// Creates a directory and its missing parents durably.
+pub(crate) fn create_dirs(dir: &Path) -> anyhow::Result<()> {
+    let dir = std::path::absolute(dir)?;
+    let missing: Vec<&Path> = dir.ancestors().take_while(|dir| !dir.exists()).collect();
+    fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
+    missing.into_iter().try_for_each(sync_entry)
+}
+
+/// Renames a file or directory durably.
+pub(crate) fn rename(from: &Path, to: &Path) -> anyhow::Result<()> {
+    fs::rename(from, to).with_context(|| format!("move {} to {}", from.display(), to.display()))?;
+    sync_entry(to).and_then(|()| sync_entry(from))
 }
 
 /// The user and group of an existing file, if only root or the caller can have put it there.
@@ -155,11 +177,12 @@ impl Pinned {
     }
 }
 
-/// Removes a file if it exists.
+/// Removes a file durably, if it exists.
 pub fn remove_file(path: &Path) -> anyhow::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        outcome => outcome.with_context(|| format!("remove {}", path.display())),
+        Err(error) => Err(error).with_context(|| format!("remove {}", path.display())),
+        Ok(()) => sync_entry(path),
     }
 }
 

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
 use crate::certificates::kubeconfig;
-use crate::host::release;
 use crate::host::services::{self, unit_file};
+use crate::host::{hardening, release};
 use crate::io::files;
 use crate::io::output::say;
 use crate::model::layout::Layout;
@@ -35,7 +36,12 @@ impl Journal {
     pub fn load(layout: &Layout) -> anyhow::Result<Option<Self>> {
         let path = layout.rollback();
         Ok(if path.exists() {
-            serde_json::from_str(&files::read(&path)?)?
+            serde_json::from_str(&files::read(&path)?).with_context(|| {
+                format!(
+                    "{} is damaged: delete it and run the upgrade again",
+                    path.display()
+                )
+            })?
         } else {
             None
         })
@@ -106,7 +112,7 @@ impl Journal {
         for (path, text) in &self.files {
             match text {
                 Some(text) if *path == layout.record() => files::write_secret(path, text)?,
-                Some(text) => files::write_public(path, text)?,
+                Some(text) => hardening::write_config(&self.settings, path, text)?,
                 None => files::remove_file(path)?,
             }
         }
