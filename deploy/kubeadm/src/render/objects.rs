@@ -92,7 +92,7 @@ pub fn dns_service(settings: &Settings) -> anyhow::Result<Value> {
         "metadata": {
             "name": "kube-dns", "namespace": "kube-system",
             "annotations": {"prometheus.io/port": "9153", "prometheus.io/scrape": "true"},
-            "labels": {"k8s-app": "kube-dns", "kubernetes.io/cluster-service": "true", "kubernetes.io/name": "CoreDNS"},
+            "labels": {"k8s-app": "kube-dns", "kubernetes.io/cluster-service": "true", "kubernetes.io/name": "KubeDNS"},
         },
         "spec": {
             "clusterIP": settings.service_address(10)?,
