@@ -3,9 +3,11 @@
 pub mod certs;
 pub(crate) mod copies;
 pub mod cri;
+pub(crate) mod damage;
 pub(crate) mod hardening;
 pub(crate) mod health;
 pub(crate) mod kubelet_certificate;
+pub(crate) mod plugin_link;
 pub mod release;
 pub mod scratch;
 pub mod services;

@@ -15,9 +15,9 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, Patch, PatchParams};
 
 use crate::certificates::kubeconfig;
-use crate::host::{copies, services};
+use crate::host::{copies, hardening, services};
 use crate::io::files;
-use crate::io::output::{say, warn};
+use crate::io::output::say;
 use crate::model::cluster::Cluster;
 use crate::model::service_manager::ServiceManager;
 use crate::model::settings::{Settings, split_endpoint};
@@ -61,7 +61,7 @@ fn require_address(settings: &Settings) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Copies the configuration that a repair may replace. A full disk must not prevent the repair.
+/// Copies the configuration that a repair may replace.
 fn keep_configuration(settings: &Settings, repair: &str) {
     let layout = &settings.layout;
     let id_file = store::id_file(layout);
@@ -79,9 +79,7 @@ fn keep_configuration(settings: &Settings, repair: &str) {
             .map(|identity| layout.conf(identity.file)),
     );
     paths.extend(["apiserver.crt", "etcd/server.crt", "etcd/peer.crt"].map(|name| layout.pki_file(name)));
-    if let Err(error) = copies::keep(layout, repair, &paths) {
-        warn(format!("cannot copy the node's configuration: {error:#}"));
-    }
+    copies::keep_or_warn(layout, repair, &paths);
 }
 
 /// The directories that `--data-dir` and `--wal-dir` name.
@@ -109,20 +107,33 @@ fn write_units(settings: &Settings, names: &[&str]) -> anyhow::Result<Vec<&'stat
     services::prepare(settings.manager, &wanted)?;
     for unit in &wanted {
         for (path, text) in files_of(settings, unit)? {
-            files::write_public(&path, &text)?;
+            // An unchanged file needs no space on a full disk.
+            if !files::read(&path).is_ok_and(|old| old == text) {
+                hardening::write_config(settings, &path, &text)?;
+            }
         }
     }
     Ok(wanted.iter().map(|unit| unit.name).collect())
 }
 
-/// Writes and starts those of the named units that are not running.
+/// Writes and enables the named units, and starts those that are not running.
 fn start(settings: &Settings, names: &[&str]) -> anyhow::Result<()> {
     let running = services::running(settings.manager, &settings.layout)?;
-    let stopped: Vec<&str> = names
+    let (active, stopped): (Vec<_>, Vec<_>) = names
         .iter()
         .copied()
-        .filter(|name| !running.contains_key(*name))
+        .partition(|name| running.contains_key(*name));
+    // A running unit keeps its file, which may be an earlier release's, unless that is lost.
+    let lost: Vec<_> = active
+        .iter()
+        .copied()
+        .filter(|name| services::is_lost(&settings.layout, name))
         .collect();
+    write_units(settings, &lost)?;
+    // An interrupted run may have disabled a unit without stopping it.
+    if settings.manager == ServiceManager::Systemd && !active.is_empty() {
+        services::enable(&settings.layout, &active)?;
+    }
     let written = write_units(settings, &stopped)?;
     if !written.is_empty() {
         say(PHASE, format!("Starting {}", written.join(", ")));

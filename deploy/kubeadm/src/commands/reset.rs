@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use anyhow::bail;
 use mounts::unmount_below;
 
-use crate::host::{cri, scratch, services};
+use crate::host::{cri, plugin_link, scratch, services};
 use crate::io::files::remove_file;
 use crate::io::output::say;
 use crate::io::process;
@@ -103,6 +103,7 @@ pub async fn run(reset: &Reset<'_>) -> anyhow::Result<()> {
     for unit in UNITS {
         note(clean_up_after(unit, reset.bin_dir, layout));
     }
+    note(plugin_link::remove(layout).map_err(Into::into));
     if reset.manager == ServiceManager::Systemd && !layout.is_local() {
         // Fails if the kubelet did not use the systemd cgroup driver.
         _ = services::systemctl(&["stop", "kubepods.slice"]);
@@ -257,6 +258,7 @@ fn remove_container_logs(pod_logs: &Path) -> anyhow::Result<()> {
 /// Removes what a failed join has written, including the directories in `created`.
 pub fn remove_node(manager: ServiceManager, layout: &Layout, created: &[PathBuf]) -> anyhow::Result<()> {
     services::remove(manager, layout, UNITS)?;
+    plugin_link::remove(layout)?;
     unmount_below(&layout.kubelet())?;
     created
         .iter()

@@ -227,6 +227,7 @@ impl Plan {
     async fn finish(&self, limit: Duration) -> anyhow::Result<()> {
         let new = &self.new;
         phases::services::create_manifest_directory(new)?;
+        crate::host::plugin_link::create(&new.layout);
         for name in &self.remove {
             services::remove(new.manager, &new.layout, &[name])?;
             crate::commands::reset::clean_up_after(name, &new.bin_dir, &new.layout)?;

@@ -22,7 +22,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
 use crate::certificates::pki::Policy;
-use crate::host::{certs, kubelet_certificate};
+use crate::host::{certs, damage, kubelet_certificate};
 use crate::io::text::describe;
 use crate::model::addons::optional;
 use crate::model::servers::Servers;
@@ -68,6 +68,15 @@ impl Failures {
 pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
     let settings = &Arc::new(settings);
     let (control_plane, keelson) = (settings.node.control_plane, &settings.cluster.keelson);
+    if control_plane
+        && !settings.node.external_ca
+        && let Err(error) = damage::complete_renewals(settings)
+    {
+        tracing::warn!(
+            error = describe(&error),
+            "failed to complete an interrupted renewal"
+        );
+    }
     let client = &api::connect(
         &settings
             .layout

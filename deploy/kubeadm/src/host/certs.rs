@@ -19,6 +19,8 @@ use crate::model::addons::optional::{DASHBOARD, Optional};
 use crate::model::layout::Layout;
 use crate::model::settings::Settings;
 
+const REPAIR: &str = "run 'kubeadm repair certificates'";
+
 /// A renewable certificate.
 #[derive(Clone, Copy)]
 struct Entry {
@@ -173,23 +175,22 @@ pub fn render_expiration(layout: &Layout, now: Timestamp) -> anyhow::Result<Stri
             external(layout, entry.ca)
         };
         let is_kubelet = entry.name == KUBELET.name;
-        rows.push(
-            match present(layout, entry).or_else(|error| if is_kubelet { Ok(None) } else { Err(error) })? {
-                None if is_worker && !is_kubelet => continue,
-                Some(pem) => {
-                    let [ends, left] =
-                        end(&pem, now).with_context(|| format!("certificate {}", entry.name))?;
-                    [entry.name.to_owned(), ends, left, ca_name(entry.ca), external]
-                }
-                None => [
-                    format!("!MISSING! {}", entry.name),
-                    String::new(),
-                    String::new(),
-                    String::new(),
-                    String::new(),
-                ],
-            },
-        );
+        let damaged = || format!("certificate {} is damaged; {REPAIR}", entry.name);
+        let found = present(layout, entry).or_else(|error| if is_kubelet { Ok(None) } else { Err(error) });
+        rows.push(match found.with_context(damaged)? {
+            None if is_worker && !is_kubelet => continue,
+            Some(pem) => {
+                let [ends, left] = end(&pem, now).with_context(damaged)?;
+                [entry.name.to_owned(), ends, left, ca_name(entry.ca), external]
+            }
+            None => [
+                format!("!MISSING! {}", entry.name),
+                String::new(),
+                String::new(),
+                String::new(),
+                String::new(),
+            ],
+        });
     }
     let mut text = table(&rows);
     text.push('\n');
@@ -246,6 +247,12 @@ pub(crate) fn out_of_date(layout: &Layout, now: Timestamp) -> Vec<std::path::Pat
         (now < validity.start || validity.end < now).then(|| path_of(layout, entry))
     };
     entries(layout).iter().filter_map(is_invalid).collect()
+}
+
+/// The files of this node's certificates, whether or not they exist.
+pub(crate) fn paths(layout: &Layout) -> Vec<std::path::PathBuf> {
+    let all = entries(layout).into_iter().chain([KUBELET]);
+    all.map(|entry| path_of(layout, &entry)).collect()
 }
 
 fn path_of(layout: &Layout, entry: &Entry) -> std::path::PathBuf {

@@ -1,16 +1,16 @@
-//! `kubeadm repair certificates`: brings back a node whose certificates are no longer valid.
+//! `kubeadm repair certificates`: brings back a node whose certificates are damaged or no longer valid.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Node;
 use serde_json::json;
 
 use crate::certificates::kubeconfig::Target;
 use crate::certificates::pki::{CAS, Policy, Validity};
-use crate::host::{certs, copies, kubelet_certificate, services};
+use crate::host::{certs, copies, damage, kubelet_certificate, services};
 use crate::io::files;
 use crate::io::output::say;
 use crate::model::settings::Settings;
@@ -26,9 +26,18 @@ const FAR_FUTURE: SignedDuration = SignedDuration::from_hours(24 * 365 * 1000);
 /// Replaces this node's invalid certificates, and restarts its units. A worker needs a bootstrap token.
 pub(crate) async fn repair(settings: &Settings, token: Option<&Token>, dry_run: bool) -> anyhow::Result<()> {
     let (layout, now) = (&settings.layout, Timestamp::now());
-    let mut invalid = certs::out_of_date(layout, now);
-    let kubelet = !kubelet_certificate::is_valid(layout, now);
-    invalid.extend(kubelet.then(|| layout.conf("kubelet")));
+    if let Some(path) = damage::shared_keys(layout).first() {
+        bail!(
+            "{} is damaged and cannot be issued again: copy it from another control node, or restore a backup",
+            path.display()
+        );
+    }
+    let damaged = damage::credentials(settings);
+    let mut invalid = [certs::out_of_date(layout, now), damaged.clone()].concat();
+    invalid.extend((!kubelet_certificate::is_valid(layout, now)).then(|| layout.conf("kubelet")));
+    invalid.sort();
+    invalid.dedup();
+    let kubelet = invalid.contains(&layout.conf("kubelet"));
     // The mark of a repair that was interrupted after it had replaced the files.
     let pending = layout.kubelet().join("keelson-repair-certificates");
     if invalid.is_empty() && !pending.exists() {
@@ -52,14 +61,13 @@ pub(crate) async fn repair(settings: &Settings, token: Option<&Token>, dry_run: 
         None => None,
     };
     let current = layout.kubelet().join("pki/kubelet-client-current.pem");
-    copies::keep(
-        layout,
-        "certificates",
-        &[&invalid[..], &Vec::from_iter(kubelet.then_some(current))].concat(),
-    )?;
+    let mut replaced = invalid.clone();
+    replaced.extend(damaged.iter().map(|path| path.with_extension("key")));
+    replaced.extend(kubelet.then_some(current));
+    copies::keep_or_warn(layout, "certificates", &replaced);
     files::write_public(&pending, "")?;
     if settings.node.control_plane {
-        renew_control_node(settings, kubelet, now)?;
+        renew_control_node(settings, &damaged, kubelet, now)?;
     } else {
         renew_worker(settings, bootstrap, &invalid).await?;
     }
@@ -100,9 +108,17 @@ fn check(settings: &Settings, kubelet: bool, token: Option<&Token>, now: Timesta
     Ok(())
 }
 
-fn renew_control_node(settings: &Settings, kubelet: bool, now: Timestamp) -> anyhow::Result<()> {
+fn renew_control_node(
+    settings: &Settings,
+    damaged: &[PathBuf],
+    kubelet: bool,
+    now: Timestamp,
+) -> anyhow::Result<()> {
     let (layout, policy) = (&settings.layout, Policy::of(&settings.cluster));
     let _lock = certs::lock(layout)?;
+    damaged
+        .iter()
+        .try_for_each(|path| damage::replace(settings, path))?;
     certs::renew_due(layout, policy, now)?;
     if !certs::out_of_date(layout, Timestamp::now()).is_empty() {
         // These were issued while the clock was ahead.
@@ -230,5 +246,21 @@ mod tests {
         let error = repair(&settings, None, false).await.unwrap_err();
         assert!(error.to_string().contains("kubeadm token create"));
         assert!(settings.layout.conf("kubelet").exists());
+    }
+
+    #[tokio::test]
+    async fn replaces_a_damaged_kubeconfig_and_keeps_its_bytes() {
+        let dir = tempfile::tempdir().unwrap();
+        let settings = expired_node(dir.path());
+        let layout = &settings.layout;
+        std::fs::write(layout.conf("scheduler"), [0xff; 9]).unwrap();
+        repair(&settings, None, false).await.unwrap();
+        certs::embedded_certificate(&layout.conf("scheduler")).unwrap();
+        let copy = files::entries(&layout.backups())[0].join("scheduler.conf");
+        assert_eq!(std::fs::read(copy).unwrap(), [0xff; 9]);
+
+        std::fs::write(layout.pki_file("ca.key"), "").unwrap();
+        let error = repair(&settings, None, false).await.unwrap_err();
+        assert!(error.to_string().contains("ca.key is damaged"));
     }
 }

@@ -1,6 +1,7 @@
 //! `kubeadm status`, and the per-node report behind it, which agents keep in a Node annotation.
 
 mod advice;
+mod causes;
 pub(crate) mod local;
 pub(crate) mod observe;
 mod tables;
@@ -29,7 +30,7 @@ const ANNOTATION: &str = "keelson.io/status";
 const ENTRIES_MAX: usize = 32;
 const PROBLEM_BYTES_MAX: usize = 400;
 /// How long a published report is trusted. Agents renew it after half of this.
-pub const REPORT_LIFETIME: SignedDuration = SignedDuration::from_mins(10);
+pub const REPORT_LIFETIME: SignedDuration = SignedDuration::from_mins(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
 pub enum Health {
@@ -220,7 +221,10 @@ impl NodeStatus {
             .flat_map(|status| status.conditions.iter().flatten());
         let is_silent =
             conditions.any(|condition| condition.type_ == "Ready" && condition.status == "Unknown");
-        let is_expired = report.valid_until.take().is_some_and(|end| end.0 < now);
+        let is_expired = report
+            .valid_until
+            .take()
+            .is_some_and(|end| expiry(node, end.0) < now);
         for (component, health) in &mut report.components {
             // The kubelet has a heartbeat of its own.
             if is_silent || (is_expired && component != "kubelet") {
@@ -257,6 +261,21 @@ impl NodeStatus {
                 .values()
                 .all(|health| *health == Health::Healthy)
     }
+}
+
+/// When a report expires. The API server's time stamp of the write covers an agent whose clock is wrong.
+fn expiry(node: &Node, claimed: Timestamp) -> Timestamp {
+    let written = node.managed_fields().iter().find_map(|entry| {
+        let annotations = &entry.fields_v1.as_ref()?.0["f:metadata"]["f:annotations"];
+        annotations
+            .get(format!("f:{ANNOTATION}"))
+            .and(entry.time.as_ref())
+    });
+    let is_withdrawn = claimed == Timestamp::UNIX_EPOCH;
+    written
+        .filter(|_| !is_withdrawn)
+        .and_then(|time| time.0.checked_add(REPORT_LIFETIME).ok())
+        .unwrap_or(claimed)
 }
 
 /// Nodes by name.
@@ -340,9 +359,26 @@ mod tests {
             version: "new".into(),
             ..Report::default()
         };
-        let after = |minutes| start + SignedDuration::from_mins(minutes);
+        let after = |tenths: i32| start + REPORT_LIFETIME * tenths / 10;
         assert!(!Report::default().supersedes(published.clone(), after(4)));
         assert!(Report::default().supersedes(published.clone(), after(6)));
         assert!(changed.supersedes(published, start));
+    }
+
+    #[test]
+    fn report_expires_by_the_clock_of_the_api_server() {
+        let is_trusted = |claimed: &str, now: &str| {
+            let report = json!({"components": {"kube-proxy": "Healthy"}, "validUntil": claimed});
+            let fields = json!({"f:metadata": {"f:annotations": {format!("f:{ANNOTATION}"): {}}}});
+            let node = json!({"metadata": {
+                "annotations": {ANNOTATION: report.to_string()},
+                "managedFields": [{"time": "2031-01-01T00:00:00Z"}, {"time": "2030-01-01T00:00:00Z", "fieldsV1": fields}],
+            }});
+            let status = NodeStatus::of(&serde_json::from_value(node).unwrap(), now.parse().unwrap());
+            status.report.components["kube-proxy"] == Health::Healthy
+        };
+        assert!(is_trusted("2029-12-31T23:00:00Z", "2030-01-01T00:01:59Z"));
+        assert!(!is_trusted("2030-01-01T01:00:00Z", "2030-01-01T00:02:01Z"));
+        assert!(!is_trusted("1970-01-01T00:00:00Z", "2030-01-01T00:00:01Z"));
     }
 }

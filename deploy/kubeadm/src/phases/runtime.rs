@@ -6,7 +6,7 @@ use std::process::Command;
 use serde_json::Value;
 
 use super::preflight::Failure;
-use crate::host::cri;
+use crate::host::{cri, plugin_link};
 use crate::io::output::{say, warn};
 use crate::io::{files, process};
 use crate::model::layout::Layout;
@@ -91,7 +91,8 @@ fn plugin_dirs(cni: &Value) -> Vec<&str> {
 fn foreign_plugins_unreachable(cni: &Value) -> Option<String> {
     let dirs = plugin_dirs(cni);
     let first = dirs.first()?;
-    if dirs.iter().any(|dir| Path::new(dir) == Path::new("/opt/cni/bin")) {
+    let is_reached = |dir: &Path| dir == Path::new("/opt/cni/bin") || plugin_link::reaches(dir);
+    if dirs.iter().map(Path::new).any(is_reached) {
         return missing_plugins(cni);
     }
     Some(format!(
@@ -123,9 +124,8 @@ pub async fn import_pause_image(settings: &Settings) -> anyhow::Result<()> {
     if settings.layout.is_local() || !socket.contains("containerd") || !Path::new(PAUSE_ARCHIVE).exists() {
         return Ok(());
     }
-    let reported = cri::configuration(socket).await?["sandboxImage"]
-        .as_str()
-        .map(str::to_owned);
+    let config = cri::configuration(socket).await?;
+    let reported = config["sandboxImage"].as_str().map(str::to_owned);
     let dumped =
         || pinned_sandbox(&process::output(Command::new("containerd").args(["config", "dump"])).ok()?);
     let name = reported.or_else(dumped).unwrap_or_else(|| PAUSE_IMAGE.to_owned());
@@ -136,6 +136,11 @@ pub async fn import_pause_image(settings: &Settings) -> anyhow::Result<()> {
                 .args(arguments),
         )
     };
+    // containerd does not sync the files that it unpacks, so an import that a power cut followed is repeated.
+    let unsynced = settings.layout.kubelet().join("keelson-importing-pause");
+    if unsynced.exists() {
+        images(&["remove", "--sync", &name, PAUSE_IMAGE])?;
+    }
     if name.contains('@') || images(&["list", "-q"])?.lines().any(|image| image == name) {
         return Ok(());
     }
@@ -143,11 +148,16 @@ pub async fn import_pause_image(settings: &Settings) -> anyhow::Result<()> {
         "kubelet-start",
         format!("Importing Keelson's pause image as {name}"),
     );
+    files::write_public(&unsynced, "")?;
     images(&["import", PAUSE_ARCHIVE])?;
     if name != PAUSE_IMAGE {
         images(&["tag", PAUSE_IMAGE, &name])?;
     }
-    Ok(())
+    let root = config["containerdRootDir"]
+        .as_str()
+        .unwrap_or("/var/lib/containerd");
+    nix::unistd::syncfs(std::fs::File::open(root)?)?;
+    files::remove_file(&unsynced)
 }
 
 /// containerd 2 names the image only in its configuration.
@@ -164,8 +174,8 @@ mod tests {
 
     #[test]
     fn warns_if_another_networks_plugins_would_not_be_found() {
-        let problem = foreign_plugins_unreachable(&serde_json::json!({"binDir": "/usr/lib/cni"}));
-        assert!(problem.unwrap().contains("ln -s /usr/lib/cni/* /opt/cni/bin"));
+        let problem = foreign_plugins_unreachable(&serde_json::json!({"binDir": "/nowhere/cni"}));
+        assert!(problem.unwrap().contains("ln -s /nowhere/cni/* /opt/cni/bin"));
         assert_eq!(foreign_plugins_unreachable(&Value::Null), None);
     }
     use serde_json::json;

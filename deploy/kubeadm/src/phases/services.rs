@@ -2,8 +2,6 @@
 
 use std::path::PathBuf;
 
-use anyhow::Context;
-
 use super::Run;
 use crate::host::{release, services};
 use crate::io::output::say;
@@ -91,6 +89,7 @@ pub async fn kubelet(run: &mut Run, _: &str) -> anyhow::Result<()> {
     if run.found.is_none() {
         create_manifest_directory(settings)?;
     }
+    crate::host::plugin_link::create(&settings.layout);
     if let Err(error) = super::runtime::import_pause_image(settings).await {
         crate::io::output::warn(format!(
             "cannot import the pause image; the runtime will pull its own: {error:#}"
@@ -123,8 +122,7 @@ pub async fn wait(run: &mut Run, _: &str) -> anyhow::Result<()> {
 
 /// Creates the directory for static pods.
 pub(crate) fn create_manifest_directory(settings: &Settings) -> anyhow::Result<()> {
-    let dir = settings.layout.manifests();
-    std::fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))
+    crate::io::files::create_dirs(&settings.layout.manifests())
 }
 
 pub async fn agent(run: &mut Run, _: &str) -> anyhow::Result<()> {

@@ -48,10 +48,7 @@ pub(crate) async fn change(old: Settings, address: Option<IpAddr>, dry_run: bool
         );
     }
     // The agent moves the optional add-ons when it starts.
-    let moving: Vec<_> = all
-        .iter()
-        .filter(|unit| !["containerd", units::BALANCER].contains(&unit.name))
-        .collect();
+    let moving: Vec<_> = all.iter().filter(|unit| unit.name != "containerd").collect();
     let names: Vec<_> = moving.iter().map(|unit| unit.name).collect();
     say(
         "repair",
@@ -68,7 +65,7 @@ pub(crate) async fn change(old: Settings, address: Option<IpAddr>, dry_run: bool
     }
     let mut replaced = vec![layout.record(), layout.kubelet_config()];
     replaced.extend(names.iter().map(|name| services::unit_file(layout, name)));
-    copies::keep(layout, "address", &replaced)?;
+    copies::keep_or_warn(layout, "address", &replaced);
     new.save()?;
     moving.iter().try_for_each(|unit| install(&new, unit))?;
     services::restart(new.manager, layout, &names)?;

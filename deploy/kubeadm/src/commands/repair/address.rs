@@ -49,20 +49,24 @@ pub(crate) async fn run(
         return Ok(());
     }
     super::keep_configuration(&settings, "address");
-    let others = Servers::other_control_nodes(&settings);
+    let mut others = Servers::other_control_nodes(&settings);
+    // An interrupted run may have listed the new address already.
+    others.retain(|other| other.ip() != new);
     set_address(&mut settings, new);
     add_to_certificates(&settings)?;
     let mut names: Vec<&str> = units::of(&settings)?.iter().map(|unit| unit.name).collect();
     names.retain(|name| *name != "containerd");
+    // A unit whose file is lost would not be stopped.
+    let mut lost = names.clone();
+    lost.retain(|name| services::is_lost(&settings.layout, name));
+    super::write_units(&settings, &lost)?;
     say(PHASE, "Stopping the node's components");
     // The agent goes first, or it would write the old list of servers again.
     for group in [&[units::AGENT][..], &names] {
         services::stop(settings.manager, &settings.layout, group)?;
     }
     let mut servers = Servers::new(&settings, &Default::default());
-    servers
-        .control_nodes
-        .extend(others.iter().filter(|other| other.ip() != new));
+    servers.control_nodes.extend(&others);
     servers.write(&settings.layout)?;
     settings.save()?;
     super::retarget_kubeconfigs(&settings)?;

@@ -1,7 +1,6 @@
 //! `kubeadm repair member`: replaces this node's store member from the others, or recovers it if it is the only one.
 
 use std::net::{IpAddr, SocketAddr};
-use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
 
@@ -82,9 +81,9 @@ pub(crate) async fn run(
                 ..Store::of(&settings)
             };
             replace(&mut settings, &peers).await?;
-            fetch_encryption_keys(&settings, &others).await;
         }
     }
+    fetch_encryption_keys(&settings, &others).await;
     super::start(&settings, &[STORE, API_SERVER])?;
     super::publish(&settings, false).await?;
     say(PHASE, "This node's store member and API server are healthy");
@@ -130,7 +129,7 @@ fn recover(settings: &Settings) -> anyhow::Result<()> {
     super::stop_store(settings)?;
     let peer_url = store::peer_url(settings.node.address);
     let dir = settings.store_dir();
-    std::fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
+    files::create_dirs(&dir)?;
     let Err(error) = super::recover(settings, &["--peer-urls", &peer_url]) else {
         return Ok(());
     };
@@ -148,7 +147,13 @@ async fn replace(settings: &mut Settings, peers: &Store) -> anyhow::Result<()> {
     super::keep_configuration(settings, "member");
     super::stop_store(settings)?;
     say(PHASE, "Removing the old member and adding a learner");
-    api::retry(limit, async || peers.remove_node(&node.name, node.address)).await?;
+    if let Err(error) = api::retry(limit, async || peers.remove_node(&node.name, node.address)).await {
+        // The others may have had their quorum only together with this member.
+        super::start(settings, &[STORE, API_SERVER])?;
+        return Err(
+            error.context("cannot remove the old member, so it is kept; start the other control nodes")
+        );
+    }
     set_data_aside(settings)?;
     let added = api::retry(limit, async || peers.add_learner(&node.name, node.address)).await?;
     settings.node.initial_cluster = Some(added.initial_cluster);
@@ -167,17 +172,14 @@ async fn replace(settings: &mut Settings, peers: &Store) -> anyhow::Result<()> {
 fn set_data_aside(settings: &Settings) -> anyhow::Result<()> {
     let (data_dir, wal_dir) = super::store_dirs(settings);
     let stamp = jiff::Timestamp::now().as_millisecond();
-    let rename = |from: &Path, to: &Path| {
-        std::fs::rename(from, to).with_context(|| format!("move {} to {}", from.display(), to.display()))
-    };
     if let Some(dir) = wal_dir {
         let kept = dir.join(format!("member.replaced-{stamp}"));
         for segment in files::entries(&dir)
             .iter()
             .filter(|path| files::name(path).ends_with(".wal"))
         {
-            std::fs::create_dir_all(&kept).with_context(|| format!("create {}", kept.display()))?;
-            rename(segment, &kept.join(files::name(segment)))?;
+            files::create_dirs(&kept)?;
+            files::rename(segment, &kept.join(files::name(segment)))?;
         }
     }
     for name in ["member", "recovering"] {
@@ -186,7 +188,7 @@ fn set_data_aside(settings: &Settings) -> anyhow::Result<()> {
             data_dir.join(format!("{name}.replaced-{stamp}")),
         );
         if dir.exists() {
-            rename(&dir, &kept)?;
+            files::rename(&dir, &kept)?;
             say(PHASE, format!("The old files are in {}", kept.display()));
         }
     }

@@ -5,11 +5,13 @@ use std::net::{IpAddr, SocketAddr};
 use anyhow::bail;
 
 use super::{API_SERVER, PHASE, STORE};
+use crate::host::services;
 use crate::host::store_client::Probe;
 use crate::io::output::{say, warn};
 use crate::model::servers::Servers;
 use crate::model::settings::Settings;
 use crate::model::store::{self, Store};
+use crate::render::units;
 
 /// Makes this node the only control node. `force` accepts that another survivor has newer data.
 pub(crate) async fn run(mut settings: Settings, force: bool, dry_run: bool) -> anyhow::Result<()> {
@@ -25,7 +27,7 @@ pub(crate) async fn run(mut settings: Settings, force: bool, dry_run: bool) -> a
     }
     // An interrupted run has come this far.
     let is_alone = members.is_some();
-    check_survivors(&own, &Store::on(&settings, &others).probe()?, force)?;
+    check_survivors(&own, &Store::on(&settings, &others).probe()?, force || is_alone)?;
     let mut steps = Vec::from_iter((!is_alone).then(|| {
         format!(
             "make this node's data a single-member store with a new cluster ID, keeping the old files in {}; writes \
@@ -55,6 +57,9 @@ pub(crate) async fn run(mut settings: Settings, force: bool, dry_run: bool) -> a
     super::retarget_kubeconfigs(&settings)?;
     super::start(&settings, &[STORE, API_SERVER])?;
     super::publish(&settings, true).await?;
+    // The agent has the old endpoint in memory.
+    let agent = services::present(&settings.layout, &[units::AGENT]);
+    services::restart(settings.manager, &settings.layout, &agent)?;
     Servers::new(&settings, &Default::default()).write(&settings.layout)?;
     say(PHASE, "This node is now the only control node");
     if !lost.is_empty() {

@@ -3,7 +3,10 @@
 pub(super) const QUORUM: &str =
     "start the other control nodes, or if they are lost for good run 'kubeadm repair quorum'";
 pub(super) const MEMBER: &str = "run 'kubeadm repair member' on that node";
-pub(super) const QUOTA: &str = "delete objects and run 'kube-store compact', or raise quota-backend-bytes";
+pub(super) const QUOTA: &str = "delete objects and run 'kube-store compact', or raise \
+    quota-backend-bytes with 'kubeadm upgrade apply --config FILE --force'";
+const OUTLIER: &str = "find the outlier with 'kube-store hash', run 'kubeadm repair member --force' there, then \
+    'kube-store alarm disarm'";
 pub(super) const DISK: &str = "free disk space";
 pub(super) const ADDRESS: &str = "restore the address, or run 'kubeadm repair address' on that node";
 pub(super) const CERTIFICATES: &str = "run 'kubeadm repair certificates' on that node";
@@ -17,6 +20,9 @@ pub(super) fn log(unit: &str) -> String {
 pub(super) fn for_store(error: &str) -> Option<&'static str> {
     let error = error.to_lowercase();
     let known = [
+        ("alarm:corrupt", OUTLIER),
+        ("cannot assign requested address", ADDRESS),
+        ("kubeadm repair member", MEMBER),
         ("corrupt", MEMBER),
         ("disk full", DISK),
         ("disk is full", DISK),

@@ -6,9 +6,9 @@ use jiff::Timestamp;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
-use super::{Facts, Health, Published, Report, advice};
+use super::{Facts, Health, Published, Report, advice, causes};
 use crate::host::health::{self, Disk, Endpoint};
-use crate::host::services;
+use crate::host::{damage, services};
 use crate::io::text::describe;
 use crate::model::layout::Layout;
 use crate::model::settings::Settings;
@@ -23,7 +23,9 @@ pub(crate) async fn measure(settings: &Settings) -> anyhow::Result<Published> {
     let own = settings.clone();
     let (mut report, running) = tokio::task::spawn_blocking(move || {
         let running = services::running(own.manager, &own.layout)?;
-        anyhow::Ok((Report::of_units(&own, &running)?, running))
+        let mut report = Report::of_units(&own, &running)?;
+        inspect_files(&own, &mut report);
+        anyhow::Ok((report, running))
     })
     .await??;
     let mut facts = Facts {
@@ -35,14 +37,11 @@ pub(crate) async fn measure(settings: &Settings) -> anyhow::Result<Published> {
             .flatten(),
         ..Facts::default()
     };
-    let probes = report
-        .components
-        .keys()
-        .map(async |unit| match running.get(unit) {
-            Some(pid) => (unit.clone(), Health::Unhealthy, probe(unit, *pid).await.err()),
-            None => (unit.clone(), Health::Down, Some(anyhow::anyhow!("not running"))),
-        });
-    for (unit, health, error) in futures::future::join_all(probes).await {
+    let probes = running
+        .iter()
+        .filter(|(unit, _)| report.components.get(*unit) == Some(&Health::Healthy))
+        .map(async |(unit, pid)| (unit.clone(), probe(unit, *pid).await.err()));
+    for (unit, error) in futures::future::join_all(probes).await {
         let Some(cause) = error.as_ref().map(describe) else {
             continue;
         };
@@ -54,7 +53,7 @@ pub(crate) async fn measure(settings: &Settings) -> anyhow::Result<Published> {
             .then(|| advice::for_store(&cause))
             .flatten();
         let step = known.map_or_else(|| format!("see {}", settings.log_of(&unit)), str::to_owned);
-        report.fail(&unit, health, format!("{cause}; {step}"));
+        report.fail(&unit, Health::Unhealthy, format!("{cause}; {step}"));
     }
     let address = settings.node.address;
     if std::net::UdpSocket::bind((address, 0)).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
@@ -62,10 +61,44 @@ pub(crate) async fn measure(settings: &Settings) -> anyhow::Result<Published> {
         let problem = format!("no interface has {address}; {}", advice::ADDRESS);
         report.problems.insert("address".to_owned(), problem);
     }
+    if settings.layout.rollback().exists() {
+        let notice = "an upgrade has not finished; if it was interrupted, run it again on that node";
+        facts.notices.insert(units::AGENT.to_owned(), notice.to_owned());
+    }
     Ok(Published { report, facts })
 }
 
+/// Explains the units that are not running, and adds lost unit files and damaged credentials.
+fn inspect_files(settings: &Settings, report: &mut Report) {
+    for (unit, _) in report
+        .components
+        .iter()
+        .filter(|(_, health)| **health == Health::Down)
+    {
+        report
+            .problems
+            .insert(unit.clone(), causes::not_running(settings, unit));
+    }
+    for (unit, problem) in causes::lost_units(settings) {
+        report.fail(unit, Health::Unhealthy, problem);
+    }
+    let shared = damage::shared_keys(&settings.layout).into_iter();
+    let shared = shared.map(|path| (path, "copy it from another control node, or restore a backup"));
+    let own = damage::credentials(settings).into_iter();
+    if let Some((path, step)) = shared.chain(own.map(|path| (path, advice::CERTIFICATES))).next() {
+        let problem = format!(
+            "{} is missing, damaged or not part of a pair; {step}",
+            path.display()
+        );
+        report.problems.insert("certificates".to_owned(), problem);
+    }
+}
+
 async fn probe(unit: &str, pid: u32) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        !causes::is_frozen(pid),
+        "a signal has stopped its process: run 'kill -CONT {pid}'"
+    );
     let command = health::command_line(pid);
     let Some(endpoint) = Endpoint::of(unit, &command, &health::configuration(&command)) else {
         return Ok(());

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
-use super::{Facts, Health, NodeStatus, PROBLEM_BYTES_MAX, Published, Status, advice, local};
+use super::{Facts, Health, NodeStatus, PROBLEM_BYTES_MAX, Published, Status, advice, causes, local};
 use crate::host::health::Disk;
 use crate::io::output::short_duration;
 use crate::io::text::{printable, word};
@@ -201,7 +201,7 @@ impl Verdict {
                 .components
                 .get(&task)
                 .is_some_and(|health| *health != Health::Healthy);
-            if !was_probed && task != "address" {
+            if !was_probed && !["address", "certificates"].contains(&task.as_str()) {
                 report.problems.entry(task).or_insert(problem);
             }
         }
@@ -289,11 +289,13 @@ impl Verdict {
                 _ => advice::log(API_SERVER),
             };
             let problem = probe.api_error.as_ref().map(|error| format!("{error}; {step}"));
+            let problem = local_cause(node, API_SERVER, problem.is_some()).or(problem);
             node.probed(API_SERVER, problem.or_else(|| write_problem.clone()));
             if let (Some(member), Some(problem)) = (&probe.member, store) {
                 node.leads
                     .extend((member.is_leader && member.has_quorum != Some(false)).then_some(STORE));
-                node.probed(STORE, problem);
+                let is_silent = problem.is_some() && member.cluster_id.is_none();
+                node.probed(STORE, local_cause(node, STORE, is_silent).or(problem));
                 self.details.entry(name.clone()).or_default().store = Some(member.clone());
             }
         }
@@ -330,6 +332,14 @@ impl Verdict {
             }
         }
     }
+}
+
+/// What a node knows about its unit beyond a probe's result: a lost file, or why the unit does not start.
+fn local_cause(node: &NodeStatus, unit: &str, probe_failed: bool) -> Option<String> {
+    let problem = node.report.problems.get(unit)?;
+    let is_down = probe_failed && node.report.components.get(unit) == Some(&Health::Down);
+    let says_more = is_down && !problem.starts_with(causes::NOT_RUNNING);
+    (says_more || problem.starts_with(causes::LOST_UNIT)).then(|| problem.clone())
 }
 
 /// The status and message of a node's condition.
@@ -370,7 +380,7 @@ fn store_problem(member: &Member, all: &[&Member]) -> Option<String> {
         let step = if count(other) > count(id) {
             advice::MEMBER
         } else {
-            "run 'kubeadm repair member' on the node that lost its data"
+            "run 'kubeadm repair member --from ADDRESS_OF_A_GOOD_NODE' on the node that lost its data"
         };
         return Some(format!(
             "it belongs to cluster {id}, other members to {other}; {step}"
@@ -395,7 +405,7 @@ fn store_problem(member: &Member, all: &[&Member]) -> Option<String> {
     }
     member
         .is_learner
-        .then(|| "it is still a learner; run 'kubeadm join' on that node again".to_owned())
+        .then(|| "it is still a learner; run the interrupted 'kubeadm join' or 'kubeadm repair member' on that node again".to_owned())
 }
 
 /// Judges disks, quota, certificates and settings.
@@ -436,7 +446,9 @@ fn apply_details(node: &mut NodeStatus, details: &mut Details, seen: &Observatio
     details.settings_are_current = hashes.map(|(own, wanted)| own == wanted);
     if details.settings_are_current == Some(false) {
         let notice = "it runs with old settings; run 'kubeadm upgrade node' on that node";
-        notices.insert(units::AGENT.to_owned(), notice.to_owned());
+        notices
+            .entry(units::AGENT.to_owned())
+            .or_insert(notice.to_owned());
     }
 }
 

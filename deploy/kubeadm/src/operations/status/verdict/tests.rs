@@ -294,3 +294,28 @@ fn worker_text_cannot_forge_or_break_the_output() {
         assert!(json.is_ascii() && json.len() < 10_000);
     });
 }
+
+#[test]
+fn store_that_refuses_to_start_shows_its_own_reason() {
+    let mut seen = cluster();
+    let own = &mut seen.own.as_mut().unwrap().1.report;
+    own.fail(STORE, Health::Down, "does not start: the log is missing".into());
+    assert_bad(&seen, &[], &[]);
+    *member(&mut seen, "c1") = Member {
+        errors: vec!["connection refused".into()],
+        ..Member::default()
+    };
+    assert_bad(&seen, &["c1 kube-store"], &["the log is missing"]);
+}
+
+#[test]
+fn corruption_alarm_names_a_command_that_replaces_a_running_member() {
+    let mut seen = cluster();
+    let alarmed = member(&mut seen, "c2");
+    (alarmed.healthy, alarmed.errors) = (false, vec!["memberID:1 alarm:CORRUPT".into()]);
+    assert_bad(
+        &seen,
+        &["c2 kube-store"],
+        &["repair member --force", "alarm disarm"],
+    );
+}

@@ -1,0 +1,120 @@
+//! Why a unit of this machine does not work, as far as its files, its process and its log tell.
+
+use std::process::Command;
+
+use super::advice;
+use crate::host::services;
+use crate::io::process;
+use crate::model::service_manager::ServiceManager;
+use crate::model::settings::Settings;
+use crate::render::units;
+
+/// The beginnings of two causes, which the verdict tells apart.
+pub(super) const NOT_RUNNING: &str = "not running";
+pub(super) const LOST_UNIT: &str = "its unit file is missing or damaged";
+const STORE: &str = "kube-store";
+/// Leaves room in a report for the next step.
+const LOGGED_BYTES_MAX: usize = 240;
+
+/// The units that start at boot but whose file is missing or empty, with the next step.
+pub(super) fn lost_units(settings: &Settings) -> impl Iterator<Item = (&'static str, String)> {
+    let layout = &settings.layout;
+    let is_lost = |name: &&str| {
+        services::is_enabled(layout, name)
+            && services::is_lost(layout, name)
+            && !units::optional::is_unit(name)
+    };
+    units::ALL.iter().copied().filter(is_lost).map(|name| {
+        // An upgrade needs the API.
+        let step = match name {
+            STORE | "kube-apiserver" | units::BALANCER => {
+                format!(
+                    "run 'kubeadm repair address --address {}' on that node, which rewrites the units",
+                    settings.node.address
+                )
+            }
+            _ => "run 'kubeadm upgrade node' on that node".to_owned(),
+        };
+        (name, format!("{LOST_UNIT}; {step}"))
+    })
+}
+
+/// The cause and next step for a unit that is not running.
+pub(super) fn not_running(settings: &Settings, unit: &str) -> String {
+    let is_systemd = settings.manager == ServiceManager::Systemd;
+    if is_systemd && !services::is_enabled(&settings.layout, unit) {
+        return format!(
+            "stopped and disabled; if a kubeadm command was interrupted on that node, run it again, otherwise \
+             'systemctl enable --now {unit}'"
+        );
+    }
+    let log = format!("see {}", settings.log_of(unit));
+    match (is_systemd && unit == STORE).then(last_store_error).flatten() {
+        Some(error) => format!(
+            "does not start: {}; {}",
+            crate::io::text::printable(&error, LOGGED_BYTES_MAX),
+            advice::for_store(&error).unwrap_or(&log)
+        ),
+        None => format!("{NOT_RUNNING}; {log}"),
+    }
+}
+
+fn last_store_error() -> Option<String> {
+    let arguments = ["--unit", STORE, "--since=-30s", "--lines=40", "--output=cat"];
+    fatal_error(&process::output(Command::new("journalctl").args(arguments)).ok()?).map(str::to_owned)
+}
+
+/// The last error with which a program exited, without the time stamp and the fields.
+fn fatal_error(log: &str) -> Option<&str> {
+    let (_, rest) = log.rsplit_once("ERROR keelson_base::runtime: ")?;
+    rest.lines().next()?.split(" component=").next()
+}
+
+/// Whether a signal has stopped the process. Not every unit has a health endpoint that would show it.
+pub(super) fn is_frozen(pid: u32) -> bool {
+    std::fs::read_to_string(format!("/proc/{pid}/status")).is_ok_and(|text| text.contains("\nState:\tT"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::io::files;
+    use crate::model::layout::Layout;
+
+    #[test]
+    fn takes_the_last_fatal_error_from_a_log() {
+        let line =
+            |text| format!("2030-01-01T00:00:00Z ERROR keelson_base::runtime: {text} component=\"a\"\n");
+        let log = line("first") + &line("the log is missing") + "Failed to start.\n";
+        assert_eq!(fatal_error(&log), Some("the log is missing"));
+        assert_eq!(fatal_error("Stopped."), None);
+    }
+
+    #[test]
+    fn reports_lost_and_disabled_units() {
+        let dir = tempfile::tempdir().unwrap();
+        let settings = Settings {
+            layout: Layout::new(Some(dir.path().into()), None),
+            manager: ServiceManager::Systemd,
+            ..crate::model::settings::tests::sample()
+        };
+        let wants = settings.layout.units().join("multi-user.target.wants");
+        files::create_dirs(&wants).unwrap();
+        for (name, text) in [
+            ("kubelet", Some("WantedBy=x")),
+            ("kube-proxy", Some("")),
+            (STORE, None),
+        ] {
+            let file = services::unit_file(&settings.layout, name);
+            std::os::unix::fs::symlink(&file, wants.join(files::name(&file))).unwrap();
+            if let Some(text) = text {
+                files::write_public(&file, text).unwrap();
+            }
+        }
+        let lost = std::collections::BTreeMap::from_iter(lost_units(&settings));
+        assert_eq!(lost.len(), 2);
+        assert!(lost["kube-proxy"].contains("upgrade node") && lost[STORE].contains("repair address"));
+        assert!(not_running(&settings, "kube-scheduler").contains("interrupted"));
+        assert!(not_running(&settings, "kubelet").starts_with("not running"));
+    }
+}
