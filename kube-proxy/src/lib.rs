@@ -18,6 +18,7 @@ mod watches;
 
 pub mod conntrack;
 pub mod flags;
+mod metrics;
 mod precedence;
 pub mod render;
 pub mod server;

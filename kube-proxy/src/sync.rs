@@ -5,14 +5,13 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::Result;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ObjectReference;
 use keelson_base::Shutdown;
 use keelson_base::metrics::Registry;
 use keelson_client::{EventType, Recorder};
 use keelson_hostnet::monitor::Monitor;
 use keelson_hostnet::nft::{self, Sentinel};
-use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
@@ -21,6 +20,7 @@ use crate::flags::Flags;
 use crate::health::{Checked, Health, ServiceServers};
 use crate::kernel::{self, Sysctl};
 use crate::limits::RETRY;
+use crate::metrics::Metrics;
 use crate::model::{Entry, Family, NodeInfo, ServiceName};
 use crate::node_ports::NodePorts;
 use crate::precedence::Denied;
@@ -28,33 +28,6 @@ use crate::render::{Dialect, TABLE};
 use crate::service_rules::Context;
 use crate::table::Table;
 use crate::watches::{KINDS, Message};
-
-struct Metrics {
-    syncs: Histogram,
-    failures: Counter,
-}
-
-impl Metrics {
-    fn new(registry: &Registry) -> Self {
-        let metrics = Self {
-            syncs: Histogram::new(exponential_buckets(0.001, 2.0, 15)),
-            failures: Counter::default(),
-        };
-        let syncs = "SyncProxyRules latency in seconds";
-        registry.register(
-            "kubeproxy_sync_proxy_rules_duration_seconds",
-            syncs,
-            metrics.syncs.clone(),
-        );
-        let failures = "Cumulative proxy nftables sync failures";
-        registry.register(
-            "kubeproxy_sync_proxy_rules_nftables_sync_failures",
-            failures,
-            metrics.failures.clone(),
-        );
-        metrics
-    }
-}
 
 /// The state of the loop.
 pub struct Proxy {
@@ -123,7 +96,7 @@ impl Proxy {
             unsynced: KINDS,
             servers: ServiceServers::new(health.clone(), shutdown),
             health,
-            metrics: Metrics::new(registry),
+            metrics: Metrics::new(registry, Timestamp::now()),
         })
     }
 
@@ -201,12 +174,15 @@ impl Proxy {
                 };
                 self.change(name, |entry| entry.info = info);
             }
-            Message::Slice(name, slice_name, slice) => self.change(name, |entry| {
-                match slice {
-                    Some(slice) => entry.slices.insert(slice_name, slice),
-                    None => entry.slices.remove(&slice_name),
-                };
-            }),
+            Message::Slice(name, slice_name, slice, trigger) => {
+                self.metrics.slice_changed(&name, &slice_name, trigger);
+                self.change(name, |entry| {
+                    match slice {
+                        Some(slice) => entry.slices.insert(slice_name, slice),
+                        None => entry.slices.remove(&slice_name),
+                    };
+                });
+            }
         }
     }
 
@@ -255,7 +231,8 @@ impl Proxy {
         let checked = checked.collect();
         self.servers.update(checked).await;
         self.health.updated();
-        self.metrics.syncs.observe(began.elapsed().as_secs_f64());
+        let families = self.tables.iter().map(|(table, _)| table.family());
+        self.metrics.synced(families, began.elapsed(), Timestamp::now());
         Ok(())
     }
 

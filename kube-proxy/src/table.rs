@@ -42,6 +42,10 @@ impl Table {
         }
     }
 
+    pub(crate) fn family(&self) -> Family {
+        self.dialect.family
+    }
+
     /// Brings the table to the model. `changed` names the services that may differ from the last time. Returns nft's
     /// text; call `failed` if it was not applied.
     pub fn update(

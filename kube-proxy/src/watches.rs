@@ -7,19 +7,21 @@ use kube::runtime::watcher;
 use kube::{Api, Client};
 use tokio::sync::mpsc;
 
-use crate::model::{NodeInfo, ServiceInfo, ServiceName, Slice};
+use crate::metrics::Trigger;
+use crate::model::{Family, NodeInfo, ServiceInfo, ServiceName, Slice};
 
 /// An event for the sync loop.
 pub enum Message {
     /// With the Service's UID.
     Service(ServiceName, Option<String>, Option<ServiceInfo>),
-    Slice(ServiceName, String, Option<Slice>),
+    Slice(ServiceName, String, Option<Slice>, Option<Trigger>),
     Node(NodeInfo),
     Synced,
 }
 
 /// Kinds whose first list the loop waits for.
 pub const KINDS: usize = 3;
+const TRIGGER_TIME: &str = "endpoints.kubernetes.io/last-change-trigger-time";
 /// Excludes Services that another proxy handles.
 const OURS: &str = "!service.kubernetes.io/service-proxy-name";
 const OURS_WITH_ADDRESS: &str = "!service.kubernetes.io/service-proxy-name,!service.kubernetes.io/headless";
@@ -54,15 +56,23 @@ pub fn watch(client: &Client, node: &str, sender: &mpsc::Sender<Message>) {
     forward(slices, sender, move |change| match change {
         Change::Applied(slice) => {
             let name = slice.metadata.name.clone()?;
+            let annotations = slice.metadata.annotations.as_ref();
+            let family = if slice.address_type == "IPv6" {
+                Family::V6
+            } else {
+                Family::V4
+            };
+            let trigger = annotations.and_then(|all| Some((family, all.get(TRIGGER_TIME)?.parse().ok()?)));
             Some(Message::Slice(
                 Slice::owner(&slice)?,
                 name,
                 Some(Slice::new(&slice, &own)),
+                trigger,
             ))
         }
         Change::Gone(key) => {
             let (owner, name) = key.split_once('|')?;
-            Some(Message::Slice(parse(owner), name.to_owned(), None))
+            Some(Message::Slice(parse(owner), name.to_owned(), None, None))
         }
         Change::Synced => Some(Message::Synced),
     });
