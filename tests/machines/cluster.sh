@@ -48,11 +48,16 @@ timed() {
     say "$1 took $(milliseconds_since "$began") ms"
 }
 
-# prepare FORMAT: the network, images and packages. Machines see the packages in /usr/local/bin/packages.
-prepare() {
+# The base system, the network and the images.
+prepare_machines() {
     "$here/base.sh" "$base"
     machines_up
     "$repo/deploy/images/build.sh" "$work/images"
+}
+
+# prepare FORMAT: those and the packages, which machines see in /usr/local/bin/packages.
+prepare() {
+    prepare_machines
     quietly "$repo/deploy/package/build.sh" --bin-dir "$bin" --out "$programs/packages" --no-compress --format "$1"
 }
 

@@ -1,0 +1,16 @@
+# The campaign's cluster. Small ranges make clients compete for addresses and ports.
+apiVersion: kubeadm.k8s.io/v1beta4
+kind: ClusterConfiguration
+networking:
+  serviceSubnet: 10.96.0.0/26
+apiServer:
+  extraArgs:
+    - {name: service-node-port-range, value: 30000-30047}
+controllerManager:
+  extraArgs:
+    - {name: node-monitor-grace-period, value: 30s}
+---
+apiVersion: kubelet.config.k8s.io/v1beta1
+kind: KubeletConfiguration
+# There is no registry, so a full disk must not cost the images.
+imageGCHighThresholdPercent: 100
