@@ -17,6 +17,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use keelson_rules::selector;
 use kube::ResourceExt;
 
+use super::budget::Budget;
 use super::sandboxes::Sandbox;
 
 /// On a mirror pod, the UID that the runtime knows the static pod by.
@@ -65,6 +66,8 @@ pub struct Rules {
     pub local: Addresses,
     pub ingress: Vec<Allow>,
     pub egress: Vec<Allow>,
+    /// The namespaces of which some rules were left out.
+    pub over_limit: BTreeSet<String>,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -98,9 +101,11 @@ pub fn compile(cluster: &Cluster, sandboxes: &[Sandbox], node: &str) -> Rules {
         .map(|(ip, _)| *ip)
         .collect();
     let compiler = Compiler { cluster, endpoints };
+    let mut over_limit = BTreeSet::new();
     Rules {
-        ingress: compiler.direction(Direction::Ingress, &local),
-        egress: compiler.direction(Direction::Egress, &local),
+        ingress: compiler.direction(Direction::Ingress, &local, &mut over_limit),
+        egress: compiler.direction(Direction::Egress, &local, &mut over_limit),
+        over_limit,
         local,
     }
 }
@@ -175,7 +180,13 @@ fn status_ips(pod: &Pod, ranges: &[IpNet]) -> impl Iterator<Item = IpAddr> {
 }
 
 impl Compiler<'_> {
-    fn direction(&self, direction: Direction, local: &Addresses) -> Vec<Allow> {
+    fn direction(
+        &self,
+        direction: Direction,
+        local: &Addresses,
+        over_limit: &mut BTreeSet<String>,
+    ) -> Vec<Allow> {
+        let mut budgets: HashMap<&str, Budget> = HashMap::new();
         let (mut unrestricted, mut allows) = (local.clone(), Vec::new());
         for policy in &self.cluster.policies {
             let namespace = policy.metadata.namespace.as_deref().unwrap_or_default();
@@ -196,15 +207,13 @@ impl Compiler<'_> {
                 }
                 unrestricted.remove(ip);
             }
+            let budget = budgets.entry(namespace).or_default();
             for rule in rules.into_iter().filter(|_| !selected.is_empty()) {
-                for peer in self.peers(namespace, rule.0) {
-                    allows.extend(self.allow(direction, &selected, &peer, rule.1));
-                }
-                if direction == Direction::Egress {
-                    allows.extend(self.allow_dns(namespace, &selected, rule));
-                }
+                allows.extend(self.rule(direction, namespace, &selected, rule, budget));
             }
         }
+        let exceeded = budgets.into_iter().filter(|(_, budget)| budget.is_exceeded);
+        over_limit.extend(exceeded.map(|(namespace, _)| namespace.to_owned()));
         allows.insert(
             0,
             Allow {
@@ -214,6 +223,34 @@ impl Compiler<'_> {
             },
         );
         allows
+    }
+
+    fn rule(
+        &self,
+        direction: Direction,
+        namespace: &str,
+        local: &Addresses,
+        rule: Rule<'_>,
+        budget: &mut Budget,
+    ) -> Vec<Allow> {
+        let ports = rule.1.len().max(1);
+        if !budget.take_rules(rule.0.len().max(1) * ports) {
+            return Vec::new();
+        }
+        let peers = self.peers(namespace, rule.0);
+        let dns = match direction {
+            Direction::Ingress => Vec::new(),
+            Direction::Egress => self.allow_dns(namespace, local, rule),
+        };
+        let size = |peer: &Peer| local.len() + peer.size();
+        let of_dns: usize = dns.iter().map(|allow| size(&allow.peer)).sum();
+        if !budget.take_addresses(peers.iter().map(size).sum::<usize>() * ports + of_dns) {
+            return Vec::new();
+        }
+        let allows = peers
+            .iter()
+            .flat_map(|peer| self.allow(direction, local, peer, rule.1));
+        allows.chain(dns).collect()
     }
 
     fn peers(&self, namespace: &str, peers: &[NetworkPolicyPeer]) -> Vec<Peer> {
@@ -320,6 +357,14 @@ impl Compiler<'_> {
 }
 
 impl Peer {
+    fn size(&self) -> usize {
+        match self {
+            Self::Any => 0,
+            Self::Addresses(addresses) => addresses.len(),
+            Self::Block { except, .. } => 1 + except.len(),
+        }
+    }
+
     fn contains(&self, ip: &IpAddr) -> bool {
         match self {
             Self::Any => true,
@@ -413,4 +458,54 @@ fn range(port: &NetworkPolicyPort, first: i32, last: i32) -> Option<Ports> {
         last: last.try_into().ok()?,
     };
     (first <= last).then_some(ports)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn rule_over_its_namespaces_limit_allows_nothing_and_spares_the_others() {
+        let rule = |count: u16| {
+            let block = |number: u16| json!({"ipBlock": {"cidr": format!("2001:db8:{number:x}::/48")}});
+            let port = |number: u16| json!({"port": number});
+            json!({"from": Value::from_iter((1..=count).map(block)), "ports": Value::from_iter((1..=count).map(port))})
+        };
+        let policy = |namespace: &str, rules: Value| {
+            let spec = json!({"policyTypes": ["Ingress"], "ingress": rules});
+            Arc::new(from_value(json!({"metadata": {"namespace": namespace}, "spec": spec})).unwrap())
+        };
+        let pod = |namespace: &str, ip: &str| {
+            let (spec, status) = (
+                json!({"nodeName": "one", "containers": []}),
+                json!({"podIPs": [{"ip": ip}]}),
+            );
+            Arc::new(
+                from_value(json!({"metadata": {"namespace": namespace}, "spec": spec, "status": status}))
+                    .unwrap(),
+            )
+        };
+        let cluster = Cluster {
+            policies: vec![
+                policy("a", json!([rule(300), rule(1)])),
+                policy("b", json!([rule(60)])),
+            ],
+            pods: vec![pod("a", "10.0.0.1"), pod("b", "10.0.0.2")],
+            pod_ranges: [("one".to_owned(), vec!["10.0.0.0/24".parse().unwrap()])].into(),
+            ..Cluster::default()
+        };
+        let rules = compile(&cluster, &[], "one");
+        let blocks = |ip: &str| {
+            let own = rules
+                .ingress
+                .iter()
+                .filter(|allow| allow.local.contains(&ip.parse().unwrap()));
+            own.filter(|allow| !matches!(allow.peer, Peer::Addresses(_)))
+                .count()
+        };
+        assert_eq!([blocks("10.0.0.1"), blocks("10.0.0.2")], [1, 3600]);
+        assert_eq!(Vec::from_iter(&rules.over_limit), ["a"]);
+    }
 }

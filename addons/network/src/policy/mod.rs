@@ -4,18 +4,20 @@
 //! known. `sandboxes` learns the address from the runtime, `compile` evaluates the policies, and `render` writes the rules.
 //! The rules outlive this process; a marker file closes the network after a reboot until the policies are loaded.
 
+mod budget;
 mod compile;
 mod render;
 mod sandboxes;
 mod watches;
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, ObjectReference};
 use keelson_base::health::Condition;
-use keelson_client::Informer;
+use keelson_client::{EventType, Informer, Recorder};
 use keelson_hostnet::monitor::Monitor;
 use keelson_hostnet::nft::{self, Family};
 use kube::Client;
@@ -41,6 +43,8 @@ pub struct Enforcer<'a> {
     results: DirectoryWatch,
     /// Whether the table should exist.
     is_active: bool,
+    /// The namespaces whose policies exceed their limits.
+    over_limit: BTreeSet<String>,
 }
 
 impl<'a> Enforcer<'a> {
@@ -57,6 +61,7 @@ impl<'a> Enforcer<'a> {
             table,
             results: DirectoryWatch::new()?,
             is_active,
+            over_limit: BTreeSet::new(),
         };
         enforcer.reconcile(&State::Unknown).await?;
         Ok(enforcer)
@@ -74,6 +79,7 @@ impl<'a> Enforcer<'a> {
             safe.notify_one();
             return Ok(());
         }
+        let recorder = Recorder::new(client.clone(), "keelson-network", Some(self.node));
         let (rules, watches) = (Monitor::nftables()?, Watches::start(client, nodes));
         let checker = Checker {
             own: self.node,
@@ -84,7 +90,12 @@ impl<'a> Enforcer<'a> {
         loop {
             members = checker.check(&nodes.list(), &members);
             let state = watches.state(&members);
-            if let Err(error) = self.reconcile(&state).await {
+            let reported = self.over_limit.clone();
+            let outcome = self.reconcile(&state).await;
+            self.over_limit
+                .difference(&reported)
+                .for_each(|namespace| report_limit(&recorder, namespace));
+            if let Err(error) = outcome {
                 tracing::error!("cannot apply network policies; retrying: {error:#}");
                 ready.fail(format!("cannot apply network policies: {error:#}"));
                 tokio::time::sleep(RETRY).await;
@@ -134,7 +145,7 @@ impl<'a> Enforcer<'a> {
         let followed = self.results.follow(&state_dir.join("results"));
         let rules = compile(cluster, &sandboxes::read(state_dir), self.node);
         self.table.ensure(&render::table(&rules)).await?;
-        self.is_active = true;
+        (self.is_active, self.over_limit) = (true, rules.over_limit);
         if let Err(error) = followed {
             tracing::warn!("traffic of new pods is blocked until their status has an address: {error:#}");
         }
@@ -146,6 +157,23 @@ impl<'a> Enforcer<'a> {
         }
         Ok(())
     }
+}
+
+fn report_limit(recorder: &Recorder, namespace: &str) {
+    let message = format!(
+        "The NetworkPolicies of namespace {namespace} need more than {} rules or {} addresses on this node. The rules that \
+         do not fit allow nothing",
+        budget::RULES_MAX,
+        budget::ADDRESSES_MAX
+    );
+    tracing::warn!("{message}");
+    let object = ObjectReference {
+        api_version: Some("v1".to_owned()),
+        kind: Some("Namespace".to_owned()),
+        name: Some(namespace.to_owned()),
+        ..ObjectReference::default()
+    };
+    recorder.event_on(object, EventType::Warning, "NetworkPolicyLimitExceeded", message);
 }
 
 /// Stops enforcing policies.
