@@ -2,6 +2,10 @@
 //!
 //! Only the server in use is probed. When it fails and another is ready, the balancer switches and closes the old
 //! connections, because clients of a frozen server would otherwise wait for their own, much longer timeouts.
+//!
+//! All clients have the same address, and their requests are encrypted, so the listener policy can tell neither sources
+//! nor idle connections apart. Half of the port is for connections that the server has answered, which are never
+//! evicted. In the other half a new connection displaces the oldest.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -12,8 +16,10 @@ use anyhow::Context;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use keelson_base::Shutdown;
+use keelson_base::listener::{self, Connection, Policy};
+use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::model::servers::{ADDRESS, Servers};
@@ -69,7 +75,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> anyhow::Result<()> {
         .with_context(|| format!("listen on {ADDRESS}"))?;
     keelson_base::notify::ready();
     tokio::select! {
-        () = keelson_base::accept(listener, CONNECTIONS_MAX, shutdown, |client| route.clone().forward(client)) => Ok(()),
+        () = route.serve(listener, CONNECTIONS_MAX, shutdown) => Ok(()),
         failed = route.monitor(&options.servers_file, |server| probe_client(server, &options.ca_file)) => failed,
     }
 }
@@ -119,18 +125,49 @@ impl Route {
         }
     }
 
-    async fn forward(self: Arc<Self>, mut client: TcpStream) {
+    async fn serve(self: &Arc<Self>, listener: TcpListener, connections_max: usize, shutdown: Shutdown) {
+        let mut policy = Policy::new(connections_max);
+        policy.per_source_max = connections_max;
+        let protected = Arc::new(Semaphore::new(connections_max / 2));
+        let forward = |client, connection| self.clone().forward(client, connection, protected.clone());
+        listener::accept(listener, policy, shutdown, forward).await;
+    }
+
+    async fn forward(
+        self: Arc<Self>,
+        mut client: TcpStream,
+        connection: Connection,
+        protected: Arc<Semaphore>,
+    ) {
         let mut choice = self.server.subscribe();
         let Ok(mut server) = timeout(CONNECT_TIMEOUT, self.connect(&mut choice)).await else {
             return;
         };
-        _ = (client.set_nodelay(true), server.set_nodelay(true));
+        _ = server.set_nodelay(true);
+        let ((mut requests, mut to_client), (mut responses, mut to_server)) =
+            (client.split(), server.split());
+        let send = async {
+            tokio::io::copy(&mut requests, &mut to_server).await?;
+            to_server.shutdown().await?;
+            std::future::pending::<std::io::Result<()>>().await
+        };
+        // The server's timeouts end the connection, also if the client never closes its side.
+        let receive = async {
+            responses.peek(&mut [0]).await?;
+            let permit = protected.try_acquire().ok();
+            let _busy = permit.as_ref().map(|_| {
+                connection.set_authenticated();
+                connection.request()
+            });
+            tokio::io::copy(&mut responses, &mut to_client).await
+        };
         let switched = async {
             _ = choice.changed().await;
             sleep(DRAIN).await;
         };
         tokio::select! {
-            _ = tokio::io::copy_bidirectional(&mut client, &mut server) => {}
+            _ = send => {}
+            _ = receive => {}
             () = switched => {}
         }
     }
@@ -154,7 +191,7 @@ impl Route {
 mod tests {
     use super::*;
     use crate::model::layout::Layout;
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::io::AsyncReadExt;
 
     async fn listen() -> (TcpListener, SocketAddr) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -197,10 +234,38 @@ mod tests {
             response
         };
         let (first, second) = tokio::select! {
-            () = keelson_base::accept(front, 8, Shutdown::default(), |client| route.clone().forward(client)) => panic!(),
+            () = route.serve(front, 8, Shutdown::default()) => panic!(),
             failed = route.monitor(&file, plain) => panic!("{failed:?}"),
             responses = async { (request().await, request().await) } => responses,
         };
         assert!(first.is_empty() && second.ends_with("ok"), "{first:?} {second:?}");
+    }
+
+    #[tokio::test]
+    async fn full_port_admits_a_new_client_and_keeps_the_first() {
+        let ((back, server), (front, address)) = (listen().await, listen().await);
+        tokio::spawn(keelson_base::accept(
+            back,
+            100,
+            Shutdown::default(),
+            async |mut stream| {
+                let (mut reader, mut writer) = stream.split();
+                _ = tokio::io::copy(&mut reader, &mut writer).await;
+            },
+        ));
+        let route = Arc::new(Route::new(server.to_string()));
+        tokio::spawn(async move { route.serve(front, 8, Shutdown::default()).await });
+        let echo = async |stream: &mut TcpStream| {
+            stream.write_u8(7).await.unwrap();
+            let answer = timeout(Duration::from_secs(60), stream.read_u8()).await;
+            assert_eq!(answer.unwrap().unwrap(), 7);
+        };
+        let mut held = Vec::new();
+        for _ in 0..20 {
+            let mut stream = TcpStream::connect(address).await.unwrap();
+            echo(&mut stream).await;
+            held.push(stream);
+        }
+        echo(&mut held[0]).await;
     }
 }
