@@ -1,7 +1,12 @@
 //! Approves and signs workers' requests for add-on certificates. Every control node does; the first write wins.
 
+mod queue;
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
 use anyhow::{Context, anyhow};
-use futures::TryStreamExt;
+use futures::{FutureExt, TryStreamExt};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest as Csr;
 use k8s_openapi::api::core::v1::Node;
@@ -10,10 +15,14 @@ use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Client, ResourceExt};
 use serde_json::json;
 
+use self::queue::SigningQueue;
 use crate::certificates::pki::{self, Leaf};
 use crate::model::settings::Settings;
 use crate::operations::addons::{credentials, placement};
 use crate::operations::{expulsion, rights};
+
+/// How long the admission policies of an add-on are taken to exist after they were written.
+const CONFINEMENT_LIFETIME: Duration = Duration::from_secs(60);
 
 /// The certificate that a request gets, or why it gets none.
 type Review = anyhow::Result<(Leaf, rcgen::PublicKey)>;
@@ -22,47 +31,76 @@ type Review = anyhow::Result<(Leaf, rcgen::PublicKey)>;
 pub async fn run(client: &Client, settings: &Settings) -> anyhow::Result<()> {
     let api: Api<Csr> = Api::all(client.clone());
     let ours = watcher::Config::default().fields(&format!("spec.signerName={}", credentials::SIGNER));
-    let mut requests = std::pin::pin!(watcher(api.clone(), ours).applied_objects());
-    while let Some(csr) = requests.try_next().await? {
-        if credentials::certificate(&csr).is_some() || credentials::refusal(&csr).is_some() {
-            continue;
-        }
-        let mut conditions = csr
-            .status
-            .clone()
-            .and_then(|status| status.conditions)
-            .unwrap_or_default();
-        let is_approved = !conditions.is_empty();
-        let mut decide = |kind: &str, message: String| {
-            let condition =
-                json!({"type": kind, "status": "True", "reason": "NodeAddon", "message": message});
-            conditions.push(serde_json::from_value(condition)?);
-            anyhow::Ok(json!({"conditions": conditions}))
+    let mut requests = std::pin::pin!(watcher(api, ours).applied_objects());
+    let (mut queue, mut confined) = (SigningQueue::default(), HashMap::new());
+    loop {
+        // Everything that has arrived enters the queue before the next turn.
+        let arrived = match requests.try_next().now_or_never() {
+            Some(arrived) => arrived?,
+            None => match queue.pop() {
+                Some(csr) => {
+                    handle(client, settings, &csr, &mut confined).await?;
+                    continue;
+                }
+                None => requests.try_next().await?,
+            },
         };
-        let (subresource, status) = match (review(client, &csr).await?, is_approved) {
-            (Err(error), true) => ("status", decide("Failed", error.to_string())?),
-            (Err(error), false) => ("approval", decide("Denied", error.to_string())?),
-            (Ok(_), false) => (
-                "approval",
-                decide("Approved", "requested by the add-on's node".to_owned())?,
-            ),
-            (Ok((leaf, key)), true) => {
-                // No worker gets an identity before the policies that confine it exist.
-                rights::confine(client, leaf.file).await?;
-                let policy = credentials::worker_policy(&settings.cluster);
-                let pem = pki::sign(&settings.layout.pki(), &leaf, &key, policy)?;
-                ("status", json!({"certificate": ByteString(pem.into_bytes())}))
+        match arrived {
+            Some(csr) if credentials::certificate(&csr).is_some() || credentials::refusal(&csr).is_some() => {
             }
-        };
-        let patch =
-            Patch::Merge(json!({"metadata": {"resourceVersion": csr.resource_version()}, "status": status}));
-        match api
-            .patch_subresource(subresource, &csr.name_any(), &PatchParams::default(), &patch)
-            .await
-        {
-            Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => {}
-            outcome => drop(outcome?),
+            Some(csr) => queue.push(csr),
+            None => return Ok(()),
         }
+    }
+}
+
+/// Takes one step: approves or denies a new request, or signs an approved one.
+async fn handle(
+    client: &Client,
+    settings: &Settings,
+    csr: &Csr,
+    confined: &mut HashMap<&'static str, Instant>,
+) -> anyhow::Result<()> {
+    let mut conditions = csr
+        .status
+        .clone()
+        .and_then(|status| status.conditions)
+        .unwrap_or_default();
+    let is_approved = !conditions.is_empty();
+    let mut decide = |kind: &str, message: String| {
+        let condition = json!({"type": kind, "status": "True", "reason": "NodeAddon", "message": message});
+        conditions.push(serde_json::from_value(condition)?);
+        anyhow::Ok(json!({"conditions": conditions}))
+    };
+    let (subresource, status) = match (review(client, csr).await?, is_approved) {
+        (Err(error), true) => ("status", decide("Failed", error.to_string())?),
+        (Err(error), false) => ("approval", decide("Denied", error.to_string())?),
+        (Ok(_), false) => (
+            "approval",
+            decide("Approved", "requested by the add-on's node".to_owned())?,
+        ),
+        (Ok((leaf, key)), true) => {
+            // No worker gets an identity before the policies that confine it exist.
+            if confined
+                .get(leaf.file)
+                .is_none_or(|at| at.elapsed() > CONFINEMENT_LIFETIME)
+            {
+                rights::confine(client, leaf.file).await?;
+                confined.insert(leaf.file, Instant::now());
+            }
+            let policy = credentials::worker_policy(&settings.cluster);
+            let pem = pki::sign(&settings.layout.pki(), &leaf, &key, policy)?;
+            ("status", json!({"certificate": ByteString(pem.into_bytes())}))
+        }
+    };
+    let patch =
+        Patch::Merge(json!({"metadata": {"resourceVersion": csr.resource_version()}, "status": status}));
+    match Api::<Csr>::all(client.clone())
+        .patch_subresource(subresource, &csr.name_any(), &PatchParams::default(), &patch)
+        .await
+    {
+        Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => {}
+        outcome => drop(outcome?),
     }
     Ok(())
 }
