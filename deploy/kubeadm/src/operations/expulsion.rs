@@ -2,16 +2,19 @@
 
 use anyhow::{Context, ensure};
 use k8s_openapi::api::core::v1::{Node, Pod, Secret};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::rbac::v1::ClusterRoleBinding;
-use kube::api::{Api, DeleteParams, ListParams};
+use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams};
 use kube::{Client, ResourceExt};
+use serde::de::DeserializeOwned;
+use serde_json::json;
 
 use crate::io::output::{say, warn};
 use crate::model::settings::Settings;
 use crate::operations::{api, cluster};
 use crate::render::rbac;
 
-/// Revokes a worker's identities and deletes its Node and pods. Safe to run again after an interruption.
+/// Revokes a worker's identities and deletes its Node, endpoints and pods. Safe to run again after an interruption.
 pub(crate) async fn expel(settings: &Settings, node: &str) -> anyhow::Result<()> {
     let client = connect(settings, node).await?;
     ensure!(
@@ -21,13 +24,23 @@ pub(crate) async fn expel(settings: &Settings, node: &str) -> anyhow::Result<()>
     api::ensure_all(&client, &rbac::expulsion(node)).await?;
     say("expel", format!("Revoked the credentials of {node}"));
     // The Node goes first, so that the replacements of its pods are scheduled elsewhere.
-    let deleted = Api::<Node>::all(client.clone())
-        .delete(node, &DeleteParams::default())
-        .await;
-    if is_found(deleted).context("delete the Node")? {
+    if remove(&Api::<Node>::all(client.clone()), node, None)
+        .await
+        .context("delete the Node")?
+    {
         say("expel", format!("Deleted Node {node}"));
     } else {
         warn(format!("there is no Node {node}; check the name"));
+    }
+    for (namespace, name) in [
+        ("kube-system", format!("kube-dns-{node}")),
+        ("keelson-ingress", format!("{node}-ipv4")),
+        ("keelson-ingress", format!("{node}-ipv6")),
+    ] {
+        let slices = Api::<EndpointSlice>::namespaced(client.clone(), namespace);
+        remove(&slices, &name, None)
+            .await
+            .with_context(|| format!("delete EndpointSlice {namespace}/{name}"))?;
     }
     let count = delete_pods(&client, node).await?;
     say(
@@ -55,21 +68,41 @@ async fn delete_pods(client: &Client, node: &str) -> anyhow::Result<usize> {
         .context("list the node's pods")?;
     for pod in &pods {
         let (namespace, name) = (pod.namespace().unwrap_or_default(), pod.name_any());
-        let mut at_once = DeleteParams::default().grace_period(0);
         // A StatefulSet reuses the name on another node.
-        at_once.preconditions = Some(kube::api::Preconditions {
-            uid: pod.uid(),
-            resource_version: None,
-        });
-        match Api::<Pod>::namespaced(client.clone(), &namespace)
-            .delete(&name, &at_once)
-            .await
-        {
-            Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => {}
-            outcome => drop(outcome.with_context(|| format!("delete pod {namespace}/{name}"))?),
-        }
+        let removed = remove(
+            &Api::<Pod>::namespaced(client.clone(), &namespace),
+            &name,
+            pod.uid(),
+        )
+        .await;
+        removed.with_context(|| format!("delete pod {namespace}/{name}"))?;
     }
     Ok(pods.items.len())
+}
+
+/// Deletes an object at once, and drops its finalizers, because the worker may have set them. Returns whether it existed.
+async fn remove<K>(api: &Api<K>, name: &str, uid: Option<String>) -> kube::Result<bool>
+where
+    K: kube::Resource + Clone + DeserializeOwned + std::fmt::Debug,
+{
+    let mut at_once = DeleteParams::default().grace_period(0);
+    at_once.preconditions = Some(kube::api::Preconditions {
+        uid,
+        resource_version: None,
+    });
+    let is_gone = |error: &kube::Error| matches!(error, kube::Error::Api(status) if matches!(status.code, 404 | 409 | 422));
+    let remaining = match api.delete(name, &at_once).await {
+        Err(error) if is_gone(&error) => return Ok(false),
+        deleted => deleted?.left(),
+    };
+    if let Some(object) = remaining.filter(|object| !object.finalizers().is_empty()) {
+        let patch = Patch::Merge(json!({"metadata": {"uid": object.uid(), "finalizers": null}}));
+        match api.patch(name, &PatchParams::default(), &patch).await {
+            Err(error) if !is_gone(&error) => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(true)
 }
 
 /// Lifts an expulsion.
