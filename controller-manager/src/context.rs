@@ -30,6 +30,8 @@ pub struct Context {
     pub recorder: Recorder,
     /// Set when the process ends.
     pub shutdown: Shutdown,
+    /// The autoscalers' default window. `Config` is a released type and cannot gain a field.
+    pub(crate) downscale_stabilization: Duration,
     informers: Informers,
     metrics: Metrics,
     /// The caches that must sync before this controller starts.
@@ -53,6 +55,7 @@ impl Context {
             client,
             recorder,
             shutdown,
+            downscale_stabilization: Duration::from_secs(300),
             informers,
             metrics,
             needs: Mutex::default(),
@@ -67,6 +70,7 @@ impl Context {
             client,
             recorder: self.recorder.clone(),
             shutdown: self.shutdown.clone(),
+            downscale_stabilization: self.downscale_stabilization,
             informers: self.informers.clone(),
             metrics: self.metrics.clone(),
             needs: Mutex::default(),

@@ -65,6 +65,9 @@ pub struct Flags {
     resource_quota_sync_period: Duration,
     #[command(flatten)]
     autoscaling: Autoscaling,
+    /// Time for which an autoscaler's highest recommendation delays a scale-down, unless its behavior sets a window.
+    #[arg(long = "horizontal-pod-autoscaler-downscale-stabilization", value_parser = duration::parse, default_value = "5m")]
+    pub(crate) downscale_stabilization: Duration,
     /// Upstream flags that have no effect.
     #[command(flatten)]
     pub unused: Unused<Unneeded>,

@@ -20,6 +20,8 @@ pub mod table;
 pub mod controllers;
 
 // What controllers share.
+mod trigger_time;
+
 mod claims;
 mod discovery;
 mod history;
@@ -27,6 +29,7 @@ mod pods;
 mod protection;
 mod revision;
 mod scaled;
+mod selector_text;
 mod template;
 mod triggers;
 

@@ -17,6 +17,7 @@ use crate::table;
 
 /// Runs until shutdown is set or the lease is lost.
 pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
+    let downscale_stabilization = flags.downscale_stabilization;
     let mut config = Config::try_from(flags)?;
     let registry = Registry::default();
     keelson_client::metrics::register(&registry);
@@ -38,7 +39,7 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
     let listening = keelson_serving::listen(&component, flags, checks, registry.clone(), shutdown.clone());
     let serving = tokio::spawn(listening.await?);
     let recorder = Recorder::new(client.clone(), COMPONENT, None);
-    let context = Context::new(
+    let mut context = Context::new(
         config.clone(),
         client.clone(),
         informers,
@@ -46,6 +47,7 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
         Metrics::new(&registry),
         shutdown.clone(),
     );
+    context.downscale_stabilization = downscale_stabilization;
     // Lease renewals must not queue behind watches and controller requests.
     let lease_client = keelson_client::connect_config(kubeconfig.clone(), &agent)?;
     let credentials = Credentials::new(&config, client, kubeconfig, &agent)?;

@@ -44,7 +44,6 @@ const OWN: &[Flag] = &[
     valued("external-cloud-volume-plugin", CLOUD),
     valued("flex-volume-plugin-dir", VOLUMES),
     valued("horizontal-pod-autoscaler-cpu-initialization-period", AUTOSCALING).harmless(&["5m", "5m0s"]),
-    valued("horizontal-pod-autoscaler-downscale-stabilization", AUTOSCALING).harmless(&["5m", "5m0s"]),
     valued("horizontal-pod-autoscaler-initial-readiness-delay", AUTOSCALING).harmless(&["30s"]),
     valued("leader-migration-config", MIGRATION),
     valued("max-endpoints-per-slice", "slices hold up to 100 endpoints").harmless(&["100"]),

@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use crate::context::Context;
 use crate::controllers::endpointslice::{self, HEADLESS};
 use crate::limits::ENDPOINTS_ADDRESSES_MAX;
+use crate::trigger_time::{self, TriggerTimes};
 use crate::{pods, triggers};
 
 const NAME: &str = "endpoints-controller";
@@ -50,6 +51,7 @@ pub fn start(context: &Context) {
         pods,
         endpoints,
         gone,
+        trigger_times: TriggerTimes::default(),
     };
     context.run(Arc::new(controller), queue, SOURCE, workers);
 }
@@ -60,6 +62,7 @@ struct EndpointsController {
     endpoints: Informer<Endpoints>,
     /// Deleted Services whose Endpoints still exist.
     gone: Arc<Mutex<HashSet<Key>>>,
+    trigger_times: TriggerTimes,
 }
 
 impl Controller for EndpointsController {
@@ -70,6 +73,7 @@ impl Controller for EndpointsController {
     fn plan(&self, key: &Key, _: Timestamp, _: Option<&Failure>) -> Plan {
         let current = self.endpoints.get_key(key);
         let Some(service) = self.services.get_key(key) else {
+            self.trigger_times.forget(key);
             let mut gone = self.gone.lock();
             let deletion_observed = match current {
                 Some(_) => gone.contains(key),
@@ -79,7 +83,11 @@ impl Controller for EndpointsController {
         };
         let mut pods = self.pods.list_namespace(&key.namespace);
         pods.retain(|pod| endpointslice::selects(&service, pod));
-        reconcile(&service, &pods, current.as_deref())
+        let plan = reconcile(&service, &pods, current.as_deref());
+        if !endpointslice::has_selector(&service) {
+            return plan;
+        }
+        trigger_time::annotate(plan, self.trigger_times.next(&service, &pods))
     }
 }
 
@@ -96,11 +104,7 @@ fn is_ours(endpoints: &Endpoints) -> bool {
 }
 
 fn reconcile(service: &Service, selected: &[Arc<Pod>], current: Option<&Endpoints>) -> Plan {
-    let spec = service.spec.as_ref();
-    let selects_none = spec
-        .and_then(|s| s.selector.as_ref())
-        .is_none_or(BTreeMap::is_empty);
-    if selects_none || spec.and_then(|s| s.type_.as_deref()) == Some("ExternalName") {
+    if !endpointslice::has_selector(service) {
         return Plan::nothing();
     }
     let mut subsets = subsets(service, selected);
@@ -151,51 +155,66 @@ fn wanted_meta(service: &Service, current: Option<&Endpoints>, truncated: bool) 
     meta
 }
 
-/// Addresses by the ports they resolve to, in canonical order.
+/// One subset for each group of ports that the same pods serve, in canonical order.
 fn subsets(service: &Service, selected: &[Arc<Pod>]) -> Vec<EndpointSubset> {
     let spec = service.spec.as_ref();
     let publish_unready = spec.and_then(|s| s.publish_not_ready_addresses) == Some(true);
     let family = spec
         .and_then(|s| s.ip_families.as_ref()?.first().cloned())
         .unwrap_or_default();
-    let mut by_ports: BTreeMap<String, EndpointSubset> = BTreeMap::new();
-    for pod in selected {
-        let terminating = pod.metadata.deletion_timestamp.is_some() && !publish_unready;
-        if pods::is_finished(pod) || terminating {
-            continue;
+    let has_ports = spec
+        .and_then(|s| s.ports.as_ref())
+        .is_some_and(|ports| !ports.is_empty());
+    let is_listed =
+        |pod: &Pod| !pods::is_finished(pod) && (publish_unready || pod.metadata.deletion_timestamp.is_none());
+    let with_ip = |pod| Some((endpointslice::address(pod, &family)?, pod));
+    let mut backends: Vec<(String, &Pod)> = selected
+        .iter()
+        .map(Arc::as_ref)
+        .filter(|pod| is_listed(pod))
+        .filter_map(with_ip)
+        .collect();
+    backends.sort_by(|a, b| (&a.0, &a.1.metadata.uid).cmp(&(&b.0, &b.1.metadata.uid)));
+    // Positions in `backends`, first by port and then with the ports that they share.
+    let mut by_port: BTreeMap<_, (EndpointPort, Vec<usize>)> = BTreeMap::new();
+    for (position, (_, pod)) in backends.iter().enumerate() {
+        for port in ports_of(service, pod) {
+            by_port
+                .entry((port.name.clone(), port.port))
+                .or_insert((port, Vec::new()))
+                .1
+                .push(position);
         }
-        let Some(ip) = endpointslice::address(pod, &family) else {
-            continue;
+    }
+    let mut groups: BTreeMap<Vec<usize>, Option<Vec<EndpointPort>>> = BTreeMap::new();
+    for (port, positions) in by_port.into_values() {
+        groups
+            .entry(positions)
+            .or_default()
+            .get_or_insert_default()
+            .push(port);
+    }
+    if !has_ports && endpointslice::is_headless(service) && !backends.is_empty() {
+        groups.insert((0..backends.len()).collect(), None);
+    }
+    let subset = |(positions, ports): (Vec<usize>, _)| {
+        let mut subset = EndpointSubset {
+            ports,
+            ..EndpointSubset::default()
         };
-        let ports = ports_of(service, pod);
-        if ports.is_empty() && !endpointslice::is_headless(service) {
-            continue;
+        for (ip, pod) in positions.into_iter().map(|position| &backends[position]) {
+            let is_ready = publish_unready || pods::is_ready(pod);
+            let side = if is_ready {
+                &mut subset.addresses
+            } else {
+                &mut subset.not_ready_addresses
+            };
+            side.get_or_insert_default()
+                .push(address(service, pod, ip.clone()));
         }
-        let key = format!(
-            "{:?}",
-            ports
-                .iter()
-                .map(|p| (&p.name, p.port, &p.protocol))
-                .collect::<Vec<_>>()
-        );
-        let subset = by_ports.entry(key).or_default();
-        subset.ports = (!ports.is_empty()).then_some(ports);
-        let side = if publish_unready || pods::is_ready(pod) {
-            &mut subset.addresses
-        } else {
-            &mut subset.not_ready_addresses
-        };
-        side.get_or_insert_default().push(address(service, pod, ip));
-    }
-    let mut subsets: Vec<EndpointSubset> = by_ports.into_values().collect();
-    for side in subsets
-        .iter_mut()
-        .flat_map(|s| [&mut s.addresses, &mut s.not_ready_addresses])
-        .flatten()
-    {
-        side.sort_by(|a, b| a.ip.cmp(&b.ip));
-    }
-    subsets
+        subset
+    };
+    groups.into_iter().map(subset).collect()
 }
 
 fn ports_of(service: &Service, pod: &Pod) -> Vec<EndpointPort> {
@@ -353,5 +372,26 @@ mod tests {
             endpoints.metadata.annotations.unwrap()[OVER_CAPACITY],
             "truncated"
         );
+    }
+
+    #[test]
+    fn groups_ports_by_the_pods_that_serve_them() {
+        let mut service = service();
+        let ports =
+            serde_json::json!([{"name": "a", "port": 80}, {"name": "b", "port": 81, "targetPort": "admin"}]);
+        service.spec.as_mut().unwrap().ports = crate::testing::object(ports);
+        let mut admin = pod(2, true);
+        let container = serde_json::json!({"ports": [{"name": "admin", "containerPort": 9000}]});
+        Arc::make_mut(&mut admin).spec =
+            crate::testing::object(serde_json::json!({"containers": [container]}));
+        let shape = |subset: EndpointSubset| {
+            let ports: Vec<i32> = subset.ports.unwrap().iter().map(|port| port.port).collect();
+            (ports, subset.addresses.unwrap().len())
+        };
+        let found: Vec<_> = subsets(&service, &[pod(1, true), admin])
+            .into_iter()
+            .map(shape)
+            .collect();
+        assert_eq!(found, [(vec![80], 2), (vec![9000], 1)]);
     }
 }

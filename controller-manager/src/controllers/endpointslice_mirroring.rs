@@ -28,7 +28,7 @@ const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
 /// Annotations that are not copied to slices.
 const NOT_COPIED: [&str; 2] = [
     "kubectl.kubernetes.io/last-applied-configuration",
-    "endpoints.kubernetes.io/last-change-trigger-time",
+    crate::trigger_time::ANNOTATION,
 ];
 /// Index of mirrored slices by the key of their Endpoints.
 const INDEX: &str = "mirrored";

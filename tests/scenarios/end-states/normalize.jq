@@ -9,7 +9,7 @@ def normalize:
 | del(.apiVersion, .spec.template, .data)
 # 1.34 lacks this field.
 | del(.status.terminatingReplicas)
-# Upstream's only annotation here is last-change-trigger-time, depending on the last event. Keelson does not set it.
+# The only annotation here is last-change-trigger-time, which depends on the last event.
 | if .kind | startswith("Endpoint") then del(.metadata.annotations) else . end
 # The number of updates depends on timing.
 | if .kind == "EndpointSlice" then del(.metadata.generation) else . end

@@ -23,6 +23,7 @@ use keelson_rules::selector;
 
 use crate::context::Context;
 use crate::scaled::absolute;
+use crate::selector_text::selector_text;
 use crate::{discovery, owner, pods, triggers};
 
 const NAME: &str = "disruption-controller";
@@ -185,10 +186,11 @@ impl Budgets {
                 && !fetched.contains_key(&owner.uid)
                 && self.size_of(&pod.metadata).is_none()
             {
-                let size = self.fetch_size(&key.namespace, owner).await.unwrap_or_else(|error| {
-tracing::debug!(budget = %key, owner = owner.name, "cannot read the scale subresource: {error}");
-None
-});
+                let size = self.fetch_size(&key.namespace, owner).await;
+                let size = size.unwrap_or_else(|error| {
+                    tracing::debug!(budget = %key, owner = owner.name, "cannot read the scale: {error}");
+                    None
+                });
                 fetched.insert(owner.uid.clone(), size);
             }
         }
@@ -217,6 +219,7 @@ fn reconcile(budget: &PodDisruptionBudget, selected: &[Arc<Pod>], size_of: SizeO
     }
     let status = match expected(spec, selected, size_of) {
         Ok((expected, desired)) => {
+            plan.report.notes.extend(unmanaged_pods(budget, spec, selected));
             let (disrupted, due) = still_disrupted(budget, selected, now);
             if let Some(due_s) = due {
                 plan.again_after(Duration::from_secs(due_s.unsigned_abs()));
@@ -237,10 +240,30 @@ fn reconcile(budget: &PodDisruptionBudget, selected: &[Arc<Pod>], size_of: SizeO
         let mut updated = budget.clone();
         updated.status = Some(status);
         plan.status = Some(Action::update_status(&updated));
-    } else {
-        plan.report.notes.clear();
     }
     plan
+}
+
+/// The warning for a budget that is relative to its workloads' sizes and selects pods without a controller.
+fn unmanaged_pods(
+    budget: &PodDisruptionBudget,
+    spec: &PodDisruptionBudgetSpec,
+    selected: &[Arc<Pod>],
+) -> Option<Note> {
+    let is_relative =
+        spec.max_unavailable.is_some() || matches!(spec.min_available, Some(IntOrString::String(_)));
+    let has_unmanaged = selected
+        .iter()
+        .any(|pod| owner::controller_of(&pod.metadata).is_none());
+    (is_relative && has_unmanaged).then(|| {
+        let message = format!(
+            "Pods selected by this PodDisruptionBudget (selector: {}) were found to be unmanaged. As a result, the \
+             status of the PDB cannot be calculated correctly, which may result in undefined behavior. To account for \
+             these pods please set \".spec.minAvailable\" field of the PDB to an integer value.",
+            selector_text(spec.selector.as_ref())
+        );
+        Note::warning(budget, "UnmanagedPods", message)
+    })
 }
 
 /// The expected number of pods, and how many must stay healthy.
@@ -255,7 +278,6 @@ fn expected(
     let mut sizes: HashMap<String, i32> = HashMap::new();
     for pod in selected {
         if owner::controller_of(&pod.metadata).is_none() {
-            // A pod of nobody counts for itself alone.
             continue;
         }
         let (uid, size) = size_of(pod).ok_or_else(|| {
@@ -455,5 +477,18 @@ mod tests {
             (Some(1), Some(0))
         );
         assert_eq!(status.disrupted_pods.unwrap().len(), 1);
+    }
+
+    #[test]
+    fn warns_about_unmanaged_pods_unless_the_minimum_is_a_number() {
+        let one = || Some(IntOrString::Int(1));
+        for (budget, expected) in [
+            (budget(None, one()), &["UnmanagedPods"][..]),
+            (budget(one(), None), &[]),
+        ] {
+            let plan = reconcile(&budget, &[Arc::default()], &|_| None, Timestamp::UNIX_EPOCH);
+            let reasons: Vec<_> = plan.report.notes.iter().map(|note| note.reason).collect();
+            assert_eq!(reasons, expected);
+        }
     }
 }

@@ -38,7 +38,7 @@ fn reconcile(pod: &Pod, now: Timestamp) -> Plan {
         "metadata": {"resourceVersion": pod.metadata.resource_version},
         "status": {"conditions": [{
             "type": "DisruptionTarget", "status": "False", "reason": null, "message": null,
-            "lastTransitionTime": Time(now),
+            "lastTransitionTime": Time(now), "observedGeneration": pod.metadata.generation,
         }]},
     });
     Plan::of(vec![

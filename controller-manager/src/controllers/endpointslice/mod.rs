@@ -2,7 +2,7 @@
 //!
 //! Endpoints are grouped by the ports they resolve to. Existing slices keep their endpoints where they are; what is
 //! new fills slices that change anyway, then those with room, then new slices. An address family without endpoints
-//! keeps one empty slice. The `last-change-trigger-time` annotation is not written.
+//! keeps one empty slice.
 
 mod topology;
 
@@ -22,6 +22,7 @@ use keelson_rules::selector;
 
 use crate::context::Context;
 use crate::limits::ENDPOINTS_PER_SLICE_MAX;
+use crate::trigger_time::{self, TriggerTimes};
 use crate::{owner, pods, triggers};
 
 const NAME: &str = "endpointslice-controller";
@@ -77,6 +78,7 @@ pub fn start(context: &Context) {
         pods,
         slices,
         nodes,
+        trigger_times: TriggerTimes::default(),
     };
     context.run(Arc::new(controller), queue, NAME, workers);
 }
@@ -140,6 +142,7 @@ struct Slices {
     pods: Informer<Pod>,
     slices: Informer<EndpointSlice>,
     nodes: Informer<Node>,
+    trigger_times: TriggerTimes,
 }
 
 impl Controller for Slices {
@@ -149,9 +152,11 @@ impl Controller for Slices {
 
     fn plan(&self, key: &Key, _: Timestamp, _: Option<&Failure>) -> Plan {
         let Some(service) = self.services.get_key(key) else {
+            self.trigger_times.forget(key);
             // The garbage collector deletes the slices.
             return Plan::nothing();
         };
+
         let pods = self.pods.list_namespace(&key.namespace);
         let slices = self.slices.by_index(INDEX, &key.to_string());
         let seen = Observed {
@@ -164,7 +169,8 @@ impl Controller for Slices {
                 node.metadata.labels.as_ref()?.get(ZONE).cloned()
             },
         };
-        reconcile(&seen)
+        let trigger = has_selector(&service).then(|| self.trigger_times.next(&service, &seen.pods));
+        trigger_time::annotate(reconcile(&seen), trigger.flatten())
     }
 }
 
@@ -181,12 +187,16 @@ struct Observed<'a> {
     zone: &'a dyn Fn(&str) -> Option<String>,
 }
 
+/// Whether the Service's endpoints are derived from pods.
+pub(crate) fn has_selector(service: &Service) -> bool {
+    service.spec.as_ref().is_some_and(|spec| {
+        spec.type_.as_deref() != Some("ExternalName")
+            && spec.selector.as_ref().is_some_and(|labels| !labels.is_empty())
+    })
+}
+
 fn reconcile(seen: &Observed) -> Plan {
-    let Some(spec) = &seen.service.spec else {
-        return Plan::nothing();
-    };
-    let selects_none = spec.selector.as_ref().is_none_or(BTreeMap::is_empty);
-    if selects_none || spec.type_.as_deref() == Some("ExternalName") {
+    if !has_selector(seen.service) {
         return Plan::nothing();
     }
     let families = address_types(seen.service);

@@ -1,5 +1,7 @@
 //! Limits the rate of scaling by stabilization windows, policies and replica bounds.
 
+use std::time::Duration;
+
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{
     HPAScalingPolicy, HPAScalingRules, HorizontalPodAutoscalerBehavior, HorizontalPodAutoscalerSpec,
@@ -7,14 +9,14 @@ use k8s_openapi::api::autoscaling::v2::{
 
 /// The longest window and period that the API accepts.
 const HISTORY_S: i64 = 3600;
-/// Entries kept of each kind; at one every 15 s an hour has 240.
+/// The most entries in each list of a history.
 const HISTORY_MAX: usize = 512;
-/// Without a window of its own a decrease waits this long (`--horizontal-pod-autoscaler-downscale-stabilization`).
-const DOWNSCALE_STABILIZATION_S: i32 = 300;
 
 /// Past recommendations and scaling events, with their times.
-#[derive(Default)]
 pub struct History {
+    /// The scale-down window of an autoscaler that sets none.
+    default_window_s: i32,
+    /// The latest time of each recommended count.
     recommendations: Vec<(i64, i32)>,
     /// Pods added, or removed where negative.
     changes: Vec<(i64, i32)>,
@@ -63,10 +65,10 @@ fn up(behavior: Option<&HorizontalPodAutoscalerBehavior>) -> HPAScalingRules {
     rules(behavior.and_then(|behavior| behavior.scale_up.as_ref()), default)
 }
 
-fn down(behavior: Option<&HorizontalPodAutoscalerBehavior>) -> HPAScalingRules {
+fn down(behavior: Option<&HorizontalPodAutoscalerBehavior>, default_window_s: i32) -> HPAScalingRules {
     let default = HPAScalingRules {
         policies: Some(vec![policy("Percent", 100)]),
-        stabilization_window_seconds: Some(DOWNSCALE_STABILIZATION_S),
+        stabilization_window_seconds: Some(default_window_s),
         ..HPAScalingRules::default()
     };
     rules(
@@ -76,9 +78,18 @@ fn down(behavior: Option<&HorizontalPodAutoscalerBehavior>) -> HPAScalingRules {
 }
 
 impl History {
+    /// Earlier recommendations are unknown, so the current count stands in for them and delays the first scale-down.
+    pub fn new(default_window: Duration, current: i32, now: Timestamp) -> Self {
+        Self {
+            default_window_s: i32::try_from(default_window.as_secs()).unwrap_or(i32::MAX),
+            recommendations: vec![(now.as_second(), current)],
+            changes: Vec::new(),
+        }
+    }
+
     /// Records a scaling event.
     pub fn changed(&mut self, by: i32, now: Timestamp) {
-        remember(&mut self.changes, by, now.as_second());
+        remember(&mut self.changes, by, now.as_second(), HISTORY_S);
     }
 
     /// Applies stabilization and limits to `desired`.
@@ -90,16 +101,25 @@ impl History {
         now: Timestamp,
     ) -> Allowed {
         let now_s = now.as_second();
-        let (up, down) = (up(spec.behavior.as_ref()), down(spec.behavior.as_ref()));
-        if self.recommendations.is_empty() {
-            // After a start nothing is known of the time before: no decrease at once.
-            remember(&mut self.recommendations, current, now_s);
-        }
-        let stable = self.stabilized(&up, &down, current, desired, now_s);
-        remember(&mut self.recommendations, desired, now_s);
+        let behavior = spec.behavior.as_ref();
+        let (up, down) = (up(behavior), down(behavior, self.default_window_s));
+        let (lowest, highest) = self.recent_range(&up, &down, desired, now_s);
+        // Without a behavior, an earlier recommendation also drives a scale-up that the rate limit cut short.
+        let stable = if behavior.is_some() {
+            current.clamp(lowest, highest)
+        } else {
+            highest
+        };
+        self.recommendations.retain(|(_, replicas)| *replicas != desired);
+        remember(
+            &mut self.recommendations,
+            desired,
+            now_s,
+            HISTORY_S.max(self.default_window_s.into()),
+        );
         let able = match stable == desired {
             true => ("ReadyForNewScale", "recommended size matches current size"),
-            false if desired >= current => (
+            false if behavior.is_some() && desired >= current => (
                 "ScaleUpStabilized",
                 "recent recommendations were lower than current one, applying the lowest recent recommendation",
             ),
@@ -124,24 +144,24 @@ impl History {
         }
     }
 
-    /// Scales up to the lowest recommendation of the window, and down to the highest.
-    fn stabilized(
+    /// The lowest recommendation of the scale-up window, and the highest of the scale-down window.
+    fn recent_range(
         &self,
         up: &HPAScalingRules,
         down: &HPAScalingRules,
-        current: i32,
         desired: i32,
         now_s: i64,
-    ) -> i32 {
+    ) -> (i32, i32) {
         let recent = |rules: &HPAScalingRules| {
             let since = now_s - i64::from(rules.stabilization_window_seconds.unwrap_or(0));
             let all = self.recommendations.iter();
             all.filter(move |(at, _)| *at > since)
                 .map(|(_, replicas)| *replicas)
         };
-        let least = recent(up).fold(desired, i32::min);
-        let most = recent(down).fold(desired, i32::max);
-        current.max(least).min(most)
+        (
+            recent(up).fold(desired, i32::min),
+            recent(down).fold(desired, i32::max),
+        )
     }
 
     /// The replica count at the start of a policy's period.
@@ -168,6 +188,8 @@ impl History {
         };
         let limits = rules.policies.iter().flatten().map(limit);
         let limit = match rules.select_policy.as_deref() {
+            // Without a behavior, each sync may double the count or raise it to four.
+            _ if spec.behavior.is_none() => Some(current.saturating_mul(2).max(4)),
             Some("Disabled") => Some(current),
             Some("Min") => limits.min(),
             _ => limits.max(),
@@ -235,8 +257,8 @@ impl History {
     }
 }
 
-fn remember(list: &mut Vec<(i64, i32)>, value: i32, now_s: i64) {
-    list.retain(|(at, _)| *at > now_s - HISTORY_S);
+fn remember(list: &mut Vec<(i64, i32)>, value: i32, now_s: i64, keep_s: i64) {
+    list.retain(|(at, _)| *at > now_s - keep_s);
     if list.len() >= HISTORY_MAX {
         list.remove(0);
     }
@@ -251,6 +273,10 @@ mod tests {
         Timestamp::from_second(seconds).unwrap()
     }
 
+    fn history(current: i32) -> History {
+        History::new(Duration::from_secs(300), current, at(0))
+    }
+
     fn spec(behavior: serde_json::Value) -> HorizontalPodAutoscalerSpec {
         let target = serde_json::json!({"kind": "Deployment", "name": "web"});
         let spec = serde_json::json!({"scaleTargetRef": target, "minReplicas": 2, "maxReplicas": 10, "behavior": behavior});
@@ -260,7 +286,7 @@ mod tests {
     #[test]
     fn growth_is_doubled_or_four_at_once() {
         let spec = spec(serde_json::json!({}));
-        let mut history = History::default();
+        let mut history = history(2);
         let mut current = 2;
         let mut steps = Vec::new();
         for round in 0..4 {
@@ -277,7 +303,7 @@ mod tests {
     #[test]
     fn a_decrease_waits_for_the_highest_recent_recommendation() {
         let spec = spec(serde_json::json!({}));
-        let mut history = History::default();
+        let mut history = history(8);
         let first = history.allow(&spec, 8, 1, at(0));
         assert_eq!((first.replicas, first.able.0), (8, "ScaleDownStabilized"));
         assert_eq!(history.allow(&spec, 8, 5, at(200)).replicas, 8);
@@ -291,7 +317,7 @@ mod tests {
         let one = serde_json::json!({"stabilizationWindowSeconds": 0,
             "policies": [{"type": "Pods", "value": 1, "periodSeconds": 60}]});
         let spec = spec(serde_json::json!({"scaleDown": one, "scaleUp": {"selectPolicy": "Disabled"}}));
-        let mut history = History::default();
+        let mut history = history(8);
         let down = history.allow(&spec, 8, 2, at(0));
         assert_eq!((down.replicas, down.limited.1.0), (7, "ScaleDownLimit"));
         history.changed(-1, at(0));
@@ -303,7 +329,29 @@ mod tests {
     #[test]
     fn history_is_bounded() {
         let mut list = Vec::new();
-        (0..1000).for_each(|value| remember(&mut list, value, 0));
+        (0..1000).for_each(|value| remember(&mut list, value, 0, HISTORY_S));
         assert_eq!((list.len(), list[0].1), (HISTORY_MAX, 1000 - HISTORY_MAX as i32));
+    }
+
+    #[test]
+    fn without_a_behavior_each_sync_doubles_towards_the_highest_recent_recommendation() {
+        let spec = spec(serde_json::Value::Null);
+        let mut history = history(2);
+        assert_eq!(history.allow(&spec, 2, 9, at(0)).replicas, 4);
+        history.changed(2, at(0));
+        let next = history.allow(&spec, 4, 4, at(1));
+        assert_eq!((next.replicas, next.able.0), (8, "ScaleDownStabilized"));
+    }
+
+    #[test]
+    fn default_window_may_exceed_an_hour_and_any_number_of_syncs() {
+        let spec = spec(serde_json::Value::Null);
+        let mut history = History::new(Duration::from_secs(7200), 8, at(0));
+        assert!(
+            (0..7200)
+                .step_by(5)
+                .all(|second| history.allow(&spec, 8, 3, at(second)).replicas == 8)
+        );
+        assert_eq!(history.allow(&spec, 8, 3, at(7200)).replicas, 3);
     }
 }

@@ -95,7 +95,13 @@ pub async fn resources(client: &Client, namespace: &str, selector: &str) -> Resu
     let path = format!("/apis/metrics.k8s.io/v1beta1/namespaces/{namespace}/pods");
     let items = list(client, &path, &[("labelSelector", selector)]).await;
     let items = items.map_err(|error| {
-        format!("unable to fetch metrics from resource metrics API: {error} (get pods.metrics.k8s.io)")
+        // client-go names the request if the response is not a Status.
+        let error = if error == super::UNKNOWN_RESOURCE {
+            format!("{error} (get pods.metrics.k8s.io)")
+        } else {
+            error
+        };
+        format!("unable to fetch metrics from resource metrics API: {error}")
     })?;
     some(items, "resource")
 }

@@ -39,6 +39,8 @@ const NAME: &str = "horizontal-pod-autoscaler-controller";
 /// The source of events.
 const SOURCE: &str = "horizontal-pod-autoscaler";
 
+const UNKNOWN_RESOURCE: &str = "the server could not find the requested resource";
+
 /// Built-in kinds with a scale: group, kind, resource.
 const SCALED: [(&str, &str, &str); 4] = [
     ("apps", "Deployment", "deployments"),
@@ -65,6 +67,8 @@ pub fn start(context: &Context) {
         executor: context.executor(SOURCE),
         histories: Mutex::default(),
         settings: context.config.autoscaling,
+        downscale_stabilization: context.downscale_stabilization,
+        discovery: discovery::Cached::default(),
     });
     context.drive(
         NAME,
@@ -79,12 +83,14 @@ pub fn start(context: &Context) {
 
 struct Autoscaler {
     settings: crate::config::Autoscaling,
+    downscale_stabilization: Duration,
+    discovery: discovery::Cached,
     scalers: Informer<HorizontalPodAutoscaler>,
     pods: Informer<Pod>,
     client: Client,
     executor: Executor,
     /// An entry is removed with its autoscaler.
-    histories: Mutex<HashMap<Key, History>>,
+    histories: Mutex<HashMap<Key, Arc<Mutex<History>>>>,
 }
 
 impl Autoscaler {
@@ -140,12 +146,12 @@ impl Autoscaler {
             let root = if group.is_empty() { "/api" } else { "/apis" };
             return Ok(format!("{root}/{version}/namespaces/{namespace}/{plural}"));
         }
-        let found = discovery::fetch(&self.client)
-            .await
-            .map_err(|error| api_message(&error))?;
-        let mut resources = found.resources.iter().filter(|resource| resource.namespaced);
-        resources
-            .find(|resource| resource.group == group && resource.kind == target.kind)
+        let is_target = |resource: &discovery::Resource| {
+            resource.namespaced && resource.group == group && resource.kind == target.kind
+        };
+        let found = self.discovery.find(&self.client, is_target).await;
+        found
+            .map_err(|error| api_message(&error))?
             .map(|resource| resource.path(Some(namespace)))
             .ok_or_else(|| format!("no matches for kind \"{}\" in group \"{group}\"", target.kind))
     }
@@ -160,69 +166,65 @@ impl Autoscaler {
     ) -> (Outcome, Vec<Note>) {
         let (spec, now) = (&scaler.spec, Timestamp::now());
         let current = scale.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(0);
-        let counted = scale.status.as_ref().map_or(0, |status| status.replicas);
-        let mut outcome = Outcome::new(counted, current);
+        let new_history = || {
+            Arc::new(Mutex::new(History::new(
+                self.downscale_stabilization,
+                current,
+                now,
+            )))
+        };
+        let history = self
+            .histories
+            .lock()
+            .entry(key.clone())
+            .or_insert_with(new_history)
+            .clone();
+        let (mut outcome, mut notes) = (Outcome::new(current), Vec::new());
         let (wanted, why) = match status::check_bounds(spec, current) {
             Some(status::WithoutMetrics::Off) => {
                 outcome.is_off = true;
-                return (outcome, Vec::new());
+                return (outcome, notes);
             }
             Some(status::WithoutMetrics::Bound(bound, why)) => (bound, why.to_owned()),
             None => {
-                let selector = scale
-                    .status
-                    .as_ref()
-                    .and_then(|status| status.selector.as_deref());
-                let selector = selector.unwrap_or_default();
+                let status = scale.status.clone().unwrap_or_default();
+                let selector = status.selector.as_deref().unwrap_or_default();
                 let scale_target = ScaleTarget {
                     namespace: &key.namespace,
                     selector,
                     pods: self.selected(&key.namespace, selector),
-                    replicas: (current, counted),
+                    replicas: (current, status.replicas),
                     tolerances: status::tolerances(spec.behavior.as_ref(), self.settings.tolerance),
                     now,
                 };
                 outcome.readings = read::all(&self.client, spec, &scale_target).await;
-                let desired = match status::highest(&outcome.readings, current) {
-                    Ok((desired, why)) => (desired, why),
+                notes = failures(scaler, &outcome.readings);
+                let (desired, why) = match status::highest(&outcome.readings, current) {
+                    Ok(highest) => highest,
                     Err(error) => {
-                        let notes = failures(scaler, &outcome.readings, error);
+                        notes.push(Note::warning(scaler, "FailedComputeMetricsReplicas", error));
                         return (outcome, notes);
                     }
                 };
-                let mut histories = self.histories.lock();
-                let allowed = histories
-                    .entry(key.clone())
-                    .or_default()
-                    .allow(spec, current, desired.0, now);
+                let allowed = history.lock().allow(spec, current, desired, now);
                 outcome.allowed = Some(allowed);
-                (allowed.replicas, desired.1)
+                (allowed.replicas, why)
             }
         };
         if wanted == current {
-            return (outcome, Vec::new());
+            return (outcome, notes);
         }
-        let note = match self.set(scale, &path, wanted).await {
+        let result = self.set(scale, &path, wanted).await;
+        let message = format!("New size: {wanted}; reason: {why}");
+        notes.push(match &result {
             Ok(()) => {
-                self.histories
-                    .lock()
-                    .entry(key.clone())
-                    .or_default()
-                    .changed(wanted - current, now);
-                outcome.set = Some(Ok(wanted));
-                Note::normal(
-                    scaler,
-                    "SuccessfulRescale",
-                    format!("New size: {wanted}; reason: {why}"),
-                )
+                history.lock().changed(wanted - current, now);
+                Note::normal(scaler, "SuccessfulRescale", message)
             }
-            Err(error) => {
-                let text = format!("New size: {wanted}; reason: {why}; error: {error}");
-                outcome.set = Some(Err(error));
-                Note::warning(scaler, "FailedRescale", text)
-            }
-        };
-        (outcome, vec![note])
+            Err(error) => Note::warning(scaler, "FailedRescale", format!("{message}; error: {error}")),
+        });
+        outcome.set = Some(result.map(|()| wanted));
+        (outcome, notes)
     }
 
     async fn set(&self, mut scale: Scale, path: &str, replicas: i32) -> Result<(), String> {
@@ -249,14 +251,14 @@ impl Autoscaler {
     }
 }
 
-/// An event for each metric that failed, and one for all.
-fn failures(scaler: &HorizontalPodAutoscaler, readings: &[Reading], error: String) -> Vec<Note> {
+/// An event for each metric that failed.
+fn failures(scaler: &HorizontalPodAutoscaler, readings: &[Reading]) -> Vec<Note> {
     let failed = readings
         .iter()
         .filter_map(|reading| reading.result.as_ref().err());
-    let notes = failed.map(|failure| Note::warning(scaler, failure.reason, &failure.message));
-    let whole = Note::warning(scaler, "FailedComputeMetricsReplicas", error);
-    notes.chain([whole]).collect()
+    failed
+        .map(|failure| Note::warning(scaler, failure.reason, &failure.message))
+        .collect()
 }
 
 /// The server's message, or any other error with its causes.
@@ -264,7 +266,7 @@ fn api_message(error: &kube::Error) -> String {
     match error {
         // An unknown API group gives plain text, which client-go words this way.
         kube::Error::Api(status) if status.code == 404 && status.reason != "NotFound" => {
-            "the server could not find the requested resource".to_owned()
+            UNKNOWN_RESOURCE.to_owned()
         }
         kube::Error::Api(status) => status.message.clone(),
         other => keelson_base::error::chain(other),

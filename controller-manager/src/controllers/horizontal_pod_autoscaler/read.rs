@@ -10,10 +10,11 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::Client;
 
 use super::metrics_api::{self, PodMetrics};
-use super::reading::{self, Reading, selector_text};
+use super::reading::{self, Reading};
 use super::totals;
 use super::usage::{Proposal, Subject, Tolerances, propose};
 use crate::pods;
+use crate::selector_text::selector_text;
 
 /// The state of the scale target.
 pub struct ScaleTarget<'a> {

@@ -1,5 +1,7 @@
 //! Builds an autoscaler's status and conditions.
 
+use std::cmp::Ordering;
+
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{
     HorizontalPodAutoscaler, HorizontalPodAutoscalerBehavior, HorizontalPodAutoscalerCondition,
@@ -54,11 +56,16 @@ pub fn check_bounds(spec: &HorizontalPodAutoscalerSpec, current: i32) -> Option<
 
 /// The highest proposal and its metric's name. The first wins a tie.
 fn best(readings: &[Reading]) -> Option<(i32, &str)> {
-    let good = readings
+    let valid = readings
         .iter()
-        .rev()
         .filter_map(|reading| Some((*reading.result.as_ref().ok()?, reading.name.as_str())));
-    good.max_by_key(|(replicas, _)| *replicas)
+    valid.reduce(|best, next| {
+        if best.0 == 0 || next.0 > best.0 {
+            next
+        } else {
+            best
+        }
+    })
 }
 
 /// The highest proposal and its reason. While a metric fails, the target is not scaled down.
@@ -83,17 +90,18 @@ pub fn highest(readings: &[Reading], current: i32) -> Result<(i32, String), Stri
 }
 
 fn reason(replicas: i32, name: &str, current: i32) -> String {
-    match replicas > current {
-        true => format!("{name} above target"),
-        false => "All metrics below target".to_owned(),
+    match replicas.cmp(&current) {
+        Ordering::Greater => format!("{name} above target"),
+        Ordering::Less => "All metrics below target".to_owned(),
+        Ordering::Equal => String::new(),
     }
 }
 
 /// The result of one sync.
 pub struct Outcome {
     no_scale: Option<String>,
-    /// `status.replicas` and `spec.replicas` of the target.
-    replicas: (i32, i32),
+    /// The target's `spec.replicas` before this sync.
+    replicas: i32,
     pub is_off: bool,
     pub readings: Vec<Reading>,
     pub allowed: Option<Allowed>,
@@ -103,10 +111,10 @@ pub struct Outcome {
 
 impl Outcome {
     /// For a target whose scale was read.
-    pub fn new(replicas: i32, desired_by_spec: i32) -> Self {
+    pub fn new(replicas: i32) -> Self {
         Self {
             no_scale: None,
-            replicas: (replicas, desired_by_spec),
+            replicas,
             is_off: false,
             readings: Vec::new(),
             allowed: None,
@@ -118,7 +126,7 @@ impl Outcome {
     pub fn no_scale(error: String) -> Self {
         Self {
             no_scale: Some(error),
-            ..Self::new(0, 0)
+            ..Self::new(0)
         }
     }
 
@@ -195,18 +203,25 @@ pub fn next(
             ..before
         };
     }
-    let (replicas, desired_by_spec) = outcome.replicas;
+    let replicas = outcome.replicas;
     let set = outcome.set.as_ref().and_then(|set| set.as_ref().ok()).copied();
+    let has_failed =
+        matches!(outcome.set, Some(Err(_))) || (outcome.allowed.is_none() && !outcome.readings.is_empty());
+    // A failed metric has an empty entry, because clients pair the entries with `spec.metrics` by position.
     let readings: Vec<MetricStatus> = outcome
         .readings
         .into_iter()
-        .filter_map(|one| one.status)
+        .map(|one| one.status.unwrap_or_default())
         .collect();
     HorizontalPodAutoscalerStatus {
         conditions: Some(conditions),
         current_metrics: (!readings.is_empty()).then_some(readings),
         current_replicas: (replicas != 0).then_some(replicas),
-        desired_replicas: set.unwrap_or(desired_by_spec),
+        desired_replicas: set.unwrap_or(if has_failed {
+            before.desired_replicas
+        } else {
+            replicas
+        }),
         last_scale_time: set.map(|_| Time(now)).or(before.last_scale_time),
         observed_generation: scaler.metadata.generation,
     }

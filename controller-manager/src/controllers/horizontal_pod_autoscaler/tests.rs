@@ -89,7 +89,7 @@ fn missing_metrics_are_reported_without_scaling() {
     let scaler = scaler();
     let metric = &scaler.spec.metrics.as_ref().unwrap()[0];
     let error = "failed to get cpu utilization: no metrics returned from resource metrics API";
-    let mut outcome = Outcome::new(2, 2);
+    let mut outcome = Outcome::new(2);
     outcome.readings = vec![Reading::of(metric, Err(error.to_owned()))];
     let why = status::highest(&outcome.readings, 2).unwrap_err();
     assert!(
@@ -117,7 +117,8 @@ fn missing_metrics_are_reported_without_scaling() {
             "ScalingActive=False FailedGetResourceMetric"
         ]
     );
-    assert_eq!(next.desired_replicas, 2);
+    assert_eq!((next.current_replicas, next.desired_replicas), (Some(2), 0));
+    assert_eq!(json!(next.current_metrics), json!([{"type": ""}]));
 }
 
 #[test]
@@ -134,8 +135,13 @@ fn bounds_apply_without_metrics() {
 #[test]
 fn rescale_is_reported() {
     let scaler = scaler();
-    let mut outcome = Outcome::new(2, 2);
-    outcome.allowed = Some(History::default().allow(&scaler.spec, 2, 4, Timestamp::UNIX_EPOCH));
+    let mut outcome = Outcome::new(2);
+    outcome.allowed = Some(History::new(Duration::ZERO, 2, Timestamp::UNIX_EPOCH).allow(
+        &scaler.spec,
+        2,
+        4,
+        Timestamp::UNIX_EPOCH,
+    ));
     outcome.set = Some(Ok(4));
     let next = status::next(&scaler, outcome, Timestamp::UNIX_EPOCH);
     assert_eq!((next.current_replicas, next.desired_replicas), (Some(2), 4));

@@ -104,7 +104,7 @@ fn is_starting(pod: &Pod, sample: &Sample, now: Timestamp) -> bool {
     let (Some(started), Some(ready)) = (started, ready) else {
         return true;
     };
-    let (started_s, is_ready) = (started.0.as_second(), ready.status == "True");
+    let (started_s, is_ready) = (started.0.as_second(), ready.status != "False");
     let changed_s = ready
         .last_transition_time
         .as_ref()
