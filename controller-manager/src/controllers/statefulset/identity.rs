@@ -50,14 +50,17 @@ pub(super) fn pod(
             .iter()
             .any(|t| t.metadata.name.as_ref() == Some(&volume.name))
     });
-    volumes.extend(templates.iter().map(|template| Volume {
-        name: template.metadata.name.clone().unwrap_or_default(),
-        persistent_volume_claim: Some(PersistentVolumeClaimVolumeSource {
-            claim_name: claim_name(set, template, ordinal),
-            read_only: Some(false),
+    volumes.splice(
+        0..0,
+        templates.iter().map(|template| Volume {
+            name: template.metadata.name.clone().unwrap_or_default(),
+            persistent_volume_claim: Some(PersistentVolumeClaimVolumeSource {
+                claim_name: claim_name(set, template, ordinal),
+                read_only: Some(false),
+            }),
+            ..Volume::default()
         }),
-        ..Volume::default()
-    }));
+    );
     pod_spec.volumes = (!volumes.is_empty()).then_some(volumes);
     pod
 }

@@ -56,6 +56,14 @@ pub fn start(context: &Context) {
         let pod = triggers::owner_key(triggers::before_and_after(event).0?.as_ref(), "Pod")?;
         Some(Key::new(&pod.namespace, pod.name.rsplit_once('-')?.0))
     });
+    // Or for a pod that has its name and another owner.
+    triggers::on_change(&pods, &queue, |event| {
+        let (before, None) = triggers::before_and_after(event) else {
+            return None;
+        };
+        let pod = Key::of(before?.as_ref());
+        Some(Key::new(&pod.namespace, pod.name.rsplit_once('-')?.0))
+    });
     let workers = context.config.concurrent.statefulset_syncs;
     let controller = Sets {
         sets,
@@ -109,6 +117,7 @@ impl Controller for Sets {
                 revisions: &revisions.owned,
                 name_taken: &|name| self.revisions.get(&key.namespace, name).is_some(),
                 claim: &|name| self.claims.get(&key.namespace, name),
+                pod_exists: &|name| self.pods.get(&key.namespace, name).is_some(),
             },
             now,
         )
@@ -122,6 +131,8 @@ struct Observed<'a> {
     revisions: &'a [Arc<ControllerRevision>],
     name_taken: &'a dyn Fn(&str) -> bool,
     claim: &'a dyn Fn(&str) -> Option<Arc<PersistentVolumeClaim>>,
+    /// Whether a pod of this name exists, whoever owns it.
+    pod_exists: &'a dyn Fn(&str) -> bool,
 }
 
 /// The current and update revisions.
@@ -138,7 +149,7 @@ fn reconcile(seen: &Observed, now: Timestamp) -> Plan {
         return Plan::nothing();
     };
     if set.metadata.deletion_timestamp.is_some() {
-        return Plan::nothing();
+        return status_while_deleted(seen, spec, now);
     }
     let owner = history::Owner {
         meta: &set.metadata,
@@ -148,6 +159,7 @@ fn reconcile(seen: &Observed, now: Timestamp) -> Plan {
     };
     let update = match history::current(&owner, &spec.template, seen.revisions, seen.name_taken) {
         Current::Is(revision) => revision,
+
         Current::Write(action) => return Plan::of(vec![*action]),
         Current::Collision => {
             let mut updated = set.clone();
@@ -157,8 +169,8 @@ fn reconcile(seen: &Observed, now: Timestamp) -> Plan {
         }
     };
     let revisions = revisions(seen, spec, &update);
+
     let mut plan = walk::step(seen, spec, &revisions, now);
-    plan.actions.splice(0..0, retention::updates(seen, spec));
     let mut live: HashSet<String> = seen
         .pods
         .iter()
@@ -177,6 +189,19 @@ fn reconcile(seen: &Observed, now: Timestamp) -> Plan {
         &[&revisions.current, &revisions.update],
         spec.revision_history_limit,
     ));
+    status(seen, spec, &revisions, &mut plan, now);
+    plan
+}
+
+/// The revisions may be deleted already, so their names are taken from the status.
+fn status_while_deleted(seen: &Observed, spec: &StatefulSetSpec, now: Timestamp) -> Plan {
+    let recorded = seen.set.status.clone().unwrap_or_default();
+    let revisions = Revisions {
+        current: recorded.current_revision.unwrap_or_default(),
+        update: recorded.update_revision.unwrap_or_default(),
+        current_template: PodTemplateSpec::default(),
+    };
+    let mut plan = Plan::nothing();
     status(seen, spec, &revisions, &mut plan, now);
     plan
 }
@@ -292,11 +317,16 @@ fn with_events(set: &StatefulSet, action: Action, verb: &'static str, what: &str
         _ => ("SuccessfulUpdate", "FailedUpdate"),
     };
     let name = set.metadata.name.as_deref().unwrap_or_default();
+    let result = if what.starts_with("Claim ") {
+        "success"
+    } else {
+        "successful"
+    };
     action
         .on_success(Note::normal(
             set,
             success,
-            format!("{verb} {what} in StatefulSet {name} successful"),
+            format!("{verb} {what} in StatefulSet {name} {result}"),
         ))
         .on_failure(Note::warning(
             set,

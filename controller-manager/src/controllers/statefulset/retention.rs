@@ -8,29 +8,31 @@ use keelson_controller::Action;
 use super::{Observed, identity, ordinals, with_events};
 use crate::owner;
 
-/// Updates the claims whose owners do not match the policy. This must precede the deletion of their pods.
-pub(super) fn updates(seen: &Observed, spec: &StatefulSetSpec) -> Vec<Action> {
-    let mut actions = Vec::new();
-    for pod in seen.pods {
-        let Some(ordinal) = identity::ordinal(seen.set, pod) else {
-            continue;
-        };
-        for template in spec.volume_claim_templates.iter().flatten() {
-            let name = identity::claim_name(seen.set, template, ordinal);
-            let wanted = wanted_owner(seen.set, spec, pod, ordinal);
-            if let Some(updated) =
-                (seen.claim)(&name).and_then(|claim| with_owner(&claim, wanted, seen.set, pod))
-            {
-                actions.push(with_events(
-                    seen.set,
-                    Action::update(&updated),
-                    "update",
-                    &format!("Claim {name}"),
-                ));
-            }
-        }
-    }
-    actions
+/// Updates a pod's claims whose owners do not match the policy. This must precede the deletion of the pod.
+pub(super) fn updates(seen: &Observed, spec: &StatefulSetSpec, pod: &Pod) -> Vec<Action> {
+    let Some(ordinal) = identity::ordinal(seen.set, pod) else {
+        return Vec::new();
+    };
+    let update = |template| {
+        let name = identity::claim_name(seen.set, template, ordinal);
+        let wanted = wanted_owner(seen.set, spec, pod, ordinal);
+        let updated = with_owner((seen.claim)(&name)?.as_ref(), wanted, seen.set, pod)?;
+        let action = with_events(
+            seen.set,
+            Action::update(&updated),
+            "update",
+            &format!("Claim {name}"),
+        );
+        Some(Action {
+            on_success: None,
+            ..action
+        })
+    };
+    spec.volume_claim_templates
+        .iter()
+        .flatten()
+        .filter_map(update)
+        .collect()
 }
 
 fn wanted_owner(

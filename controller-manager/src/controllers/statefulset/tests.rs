@@ -73,6 +73,7 @@ fn decide(set: &StatefulSet, pods: &[Arc<Pod>], revisions: &[Arc<ControllerRevis
         revisions,
         name_taken: &|_| false,
         claim: &|_| None,
+        pod_exists: &|_| false,
     };
     reconcile(&seen, Timestamp::from_second(1000).unwrap())
 }
@@ -200,12 +201,79 @@ fn retention_policy_sets_the_owners_of_claims() {
             revisions: &[],
             name_taken: &|_| false,
             claim: &|_| Some(Arc::new(object(json!({"metadata": {"ownerReferences": before}})))),
+            pod_exists: &|_| false,
         };
-        let updates = retention::updates(&seen, set.spec.as_ref().unwrap());
+        let spec = set.spec.as_ref().unwrap();
+        let updates: Vec<_> = seen
+            .pods
+            .iter()
+            .flat_map(|pod| retention::updates(&seen, spec, pod))
+            .collect();
+        assert!(updates.iter().all(|update| update.on_success.is_none()));
         let owners: Vec<_> = updates
             .iter()
             .map(|a| &a.body["metadata"]["ownerReferences"][0]["name"])
             .collect();
         assert_eq!(json!(owners), expected, "{when_deleted} {when_scaled} {before}");
     }
+}
+
+#[test]
+fn status_follows_the_pods_during_a_foreground_deletion() {
+    let mut set = set(2, "OrderedReady");
+    set.metadata.deletion_timestamp = object(json!("2026-01-01T00:00:00Z"));
+    let plan = decide(&set, &[pod(0, "old", "Running", true)], &[]);
+    assert!(plan.actions.is_empty());
+    assert_eq!(plan.status.unwrap().body["status"]["replicas"], 1);
+}
+
+#[test]
+fn unready_pod_delays_the_retention_policy_only_in_order() {
+    for (policy, updates) in [("OrderedReady", 0), ("Parallel", 1)] {
+        let mut set = set(1, policy);
+        set.spec
+            .as_mut()
+            .unwrap()
+            .persistent_volume_claim_retention_policy = object(json!({"whenDeleted": "Delete"}));
+        let seen = Observed {
+            set: &set,
+            pods: &[pod(0, "old", "Running", false)],
+            revisions: &[revision(&set)],
+            name_taken: &|_| false,
+            claim: &|_| Some(Arc::default()),
+            pod_exists: &|_| false,
+        };
+        let actions = reconcile(&seen, crate::testing::at(1000)).actions;
+        assert_eq!(
+            actions
+                .iter()
+                .filter(|action| action.verb == Verb::Update)
+                .count(),
+            updates,
+            "{policy}"
+        );
+    }
+}
+
+#[test]
+fn waits_for_a_foreign_pod_with_the_same_name() {
+    let set = set(1, "OrderedReady");
+    let seen = Observed {
+        set: &set,
+        pods: &[],
+        revisions: &[revision(&set)],
+        name_taken: &|_| false,
+        claim: &|_| None,
+        pod_exists: &|_| true,
+    };
+    let plan = reconcile(&seen, crate::testing::at(1000));
+    assert_eq!(writes(&plan), ["+data-db-0"]);
+    assert!(
+        plan.actions[0]
+            .on_success
+            .as_ref()
+            .unwrap()
+            .message
+            .ends_with(" success")
+    );
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::StatefulSetSpec;
 use k8s_openapi::api::core::v1::Pod;
-use keelson_controller::{Action, Note, Plan};
+use keelson_controller::{Action, Plan};
 
 use super::{
     Observed, Revisions, identity, is_on_delete, is_running_and_ready, is_terminating, ordinals, partition,
@@ -47,12 +47,13 @@ pub(super) fn step(seen: &Observed, spec: &StatefulSetSpec, revisions: &Revision
             return walk.plan;
         }
     }
-    let first_unhealthy = pods
-        .values()
-        .find(|pod| !is_running_and_ready(pod) || is_terminating(pod))
-        .cloned();
-    for (_, pod) in pods.iter().rev().filter(|(ordinal, _)| !range.contains(ordinal)) {
-        if walk.condemned(pod, first_unhealthy.as_ref()) && walk.in_order {
+    let (replicas, condemned): (Vec<_>, Vec<_>) =
+        pods.iter().partition(|(ordinal, _)| range.contains(ordinal));
+    let mut all = replicas.iter().chain(&condemned).map(|(_, pod)| *pod);
+    let first_unhealthy = all.find(|pod| !walk.is_available(pod));
+    condemned.iter().for_each(|(_, pod)| walk.apply_retention(pod));
+    for (_, pod) in condemned.iter().rev() {
+        if walk.condemned(pod, first_unhealthy) && walk.in_order {
             return walk.plan;
         }
     }
@@ -100,32 +101,28 @@ impl Walk<'_> {
             return true;
         };
         let name = pod.metadata.name.clone().unwrap_or_default();
-        if is_terminating(pod) {
-            return self.wait(format!("pod {name} is terminating"));
-        }
         if pods::is_finished(pod) {
-            let set = self.seen.set;
-            if pods::phase(pod) == "Failed" {
-                let (namespace, own) = (set.metadata.namespace.as_deref(), set.metadata.name.as_deref());
-                let (namespace, own) = (namespace.unwrap_or_default(), own.unwrap_or_default());
-                let message = format!("StatefulSet {namespace}/{own} is recreating failed Pod {name}");
-                self.plan.note(Note::warning(set, "RecreatingFailedPod", message));
+            if !is_terminating(pod) {
+                self.delete(pod);
             }
-            self.delete(pod);
             return true;
         }
-        if pods::phase(pod) == "Pending" {
+        let is_pending = pods::phase(pod) == "Pending";
+        if is_pending {
             // A claim may have been deleted while the previous pod still used it.
             self.claims(ordinal);
         }
-        if !is_running_and_ready(pod) {
-            return self.wait(format!("pod {name} is not ready"));
+        let is_available = self.is_available(pod);
+        if is_pending || is_available || !self.in_order {
+            self.apply_retention(pod);
         }
-        let min_ready_s = self.spec.min_ready_seconds.unwrap_or(0);
-        if !pods::is_available(pod, min_ready_s, self.now) {
-            return self.wait(format!("pod {name} is not available yet"));
-        }
-        false
+        !is_available && self.wait(format!("pod {name} is not available"))
+    }
+
+    fn apply_retention(&mut self, pod: &Pod) {
+        self.plan
+            .actions
+            .extend(retention::updates(self.seen, self.spec, pod));
     }
 
     /// Creates the missing claims of an ordinal.
@@ -144,13 +141,18 @@ impl Walk<'_> {
     fn create(&mut self, ordinal: i32, start: i32) {
         self.claims(ordinal);
         let (set, spec) = (self.seen.set, self.spec);
+        let name = identity::pod_name(set, ordinal);
+        if (self.seen.pod_exists)(&name) {
+            self.wait(format!("pod {name} exists and does not belong to this set"));
+            return;
+        }
         let (template, revision) = if self.is_of_current(ordinal, start) {
             (&self.revisions.current_template, &self.revisions.current)
         } else {
             (&spec.template, &self.revisions.update)
         };
         let pod = identity::pod(set, spec, template, ordinal, revision);
-        let what = format!("Pod {}", identity::pod_name(set, ordinal));
+        let what = format!("Pod {name}");
         self.plan
             .actions
             .push(with_events(set, Action::create(&pod), "create", &what));
@@ -182,7 +184,7 @@ impl Walk<'_> {
             return self.wait(format!("pod {name} is terminating"));
         }
         let is_first = first_unhealthy.is_some_and(|first| first.metadata.uid == pod.metadata.uid);
-        if self.in_order && !is_running_and_ready(pod) && !is_first {
+        if self.in_order && !self.is_available(pod) && !is_first {
             return self.wait(format!("pod {name} is not ready and others are unhealthy too"));
         }
         self.delete(pod);
@@ -200,7 +202,9 @@ impl Walk<'_> {
     }
 
     fn is_available(&self, pod: &Pod) -> bool {
-        !is_terminating(pod) && pods::is_available(pod, self.spec.min_ready_seconds.unwrap_or(0), self.now)
+        !is_terminating(pod)
+            && is_running_and_ready(pod)
+            && pods::is_available(pod, self.spec.min_ready_seconds.unwrap_or(0), self.now)
     }
 
     /// Deletes the highest outdated pods, at most `budget` of them.
