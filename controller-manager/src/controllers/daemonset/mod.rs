@@ -3,8 +3,8 @@
 //! `placement` decides which nodes fit and how a pod is bound to its node (by node affinity, so that the scheduler
 //! still places it); `rollout` decides which pods are replaced. One plan: the revision, then missing and superfluous
 //! pods, then a step of the rolling update, then history and status.
-//! Left out: the growing pause before a failed pod is replaced; it is replaced once it is `FAILED_KEPT_S` old.
 
+mod backoff;
 mod placement;
 mod rollout;
 
@@ -18,7 +18,9 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use keelson_client::{Event, Informer, Key};
 use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue};
 use keelson_rules::selector;
+use parking_lot::Mutex;
 
+use self::backoff::Backoff;
 use crate::context::Context;
 use crate::history::{self, Current, HASH_LABEL};
 use crate::{owner, pods, triggers};
@@ -26,8 +28,6 @@ use crate::{owner, pods, triggers};
 const NAME: &str = "daemonset-controller";
 /// Pods created or deleted per plan, at most.
 const BURST: usize = 250;
-/// A failed pod is replaced no sooner than this after it was made, so that a crash loop stays slow.
-const FAILED_KEPT_S: i64 = 5;
 
 /// Starts the controller.
 pub fn start(context: &Context) {
@@ -63,6 +63,7 @@ pub fn start(context: &Context) {
         pods,
         nodes,
         revisions,
+        backoff: Mutex::default(),
     };
     context.run(Arc::new(controller), queue, NAME, workers);
 }
@@ -77,6 +78,7 @@ struct Sets {
     pods: Informer<Pod>,
     nodes: Informer<Node>,
     revisions: Informer<ControllerRevision>,
+    backoff: Mutex<Backoff>,
 }
 
 impl Controller for Sets {
@@ -110,6 +112,7 @@ impl Controller for Sets {
                 nodes: &self.nodes.list(),
                 revisions: &revisions.owned,
                 name_taken: &|name| self.revisions.get(&key.namespace, name).is_some(),
+                backoff: &self.backoff,
             },
             now,
         )
@@ -123,6 +126,7 @@ struct Observed<'a> {
     nodes: &'a [Arc<Node>],
     revisions: &'a [Arc<ControllerRevision>],
     name_taken: &'a dyn Fn(&str) -> bool,
+    backoff: &'a Mutex<Backoff>,
 }
 
 /// A node, whether the DaemonSet should run there, and its pods there.
@@ -183,20 +187,28 @@ fn reconcile(seen: &Observed, now: Timestamp) -> Plan {
             .on_success(Note::normal(set, "SuccessfulCreate", "Created pod: {name}"))
             .on_failure(Note::warning(set, "FailedCreate", failed("creating")))
     }));
+    plan.actions.extend(surplus_revisions(seen, spec, &current));
+    status(seen, spec, &node_states, hash, &mut plan, now);
+    plan
+}
+
+/// Deletes the oldest unused revisions beyond the limit. Unlike a StatefulSet's, those in use count towards it.
+fn surplus_revisions(seen: &Observed, spec: &DaemonSetSpec, current: &ControllerRevision) -> Vec<Action> {
     let live: HashSet<String> = seen
         .pods
         .iter()
         .filter_map(|pod| hash_of(pod).map(str::to_owned))
         .collect();
+    let old = seen
+        .revisions
+        .iter()
+        .filter(|revision| revision.metadata.name != current.metadata.name);
+    let in_use = old
+        .filter(|revision| live.contains(history::hash(revision)))
+        .count() as i32;
+    let limit = spec.revision_history_limit.unwrap_or(10) - in_use;
     let name = current.metadata.name.as_deref().unwrap_or_default();
-    plan.actions.extend(history::cleanup(
-        seen.revisions,
-        &live,
-        &[name],
-        spec.revision_history_limit,
-    ));
-    status(seen, spec, &node_states, hash, &mut plan, now);
-    plan
+    history::cleanup(seen.revisions, &live, &[name], Some(limit.max(0)))
 }
 
 /// A pod's revision hash.
@@ -206,7 +218,8 @@ fn hash_of(pod: &Pod) -> Option<&str> {
 
 fn node_states(seen: &Observed, spec: &DaemonSetSpec) -> Vec<NodeState> {
     let mut by_node: BTreeMap<String, Vec<Arc<Pod>>> = BTreeMap::new();
-    for pod in seen.pods {
+    let is_gone = |pod: &Pod| pods::is_finished(pod) && pod.metadata.deletion_timestamp.is_some();
+    for pod in seen.pods.iter().filter(|pod| !is_gone(pod)) {
         by_node
             .entry(placement::target(pod))
             .or_default()
@@ -271,12 +284,13 @@ fn manage(
                 .cloned()
                 .partition(|pod| pods::is_finished(pod));
             for pod in finished {
-                replace_finished(seen.set, &pod, &state.node, plan, &mut delete, now);
+                replace_finished(seen, &pod, &state.node, plan, &mut delete, now);
             }
-            // During a surge, the oldest pod of each revision stays. `rollout` deletes the old one.
+            // During a surge, the oldest pod of each revision stays, unless the old one is not ready.
             let is_new = |pod: &Arc<Pod>| hash_of(pod) == Some(hash);
             let (new, old): (Vec<_>, Vec<_>) = running.into_iter().partition(|pod| surges && is_new(pod));
-            delete.extend(old.into_iter().skip(1));
+            let is_replaced = !new.is_empty() && old.first().is_some_and(|pod| !pods::is_ready(pod));
+            delete.extend(old.into_iter().skip(usize::from(!is_replaced)));
             delete.extend(new.into_iter().skip(1));
         }
     }
@@ -284,22 +298,24 @@ fn manage(
 }
 
 fn replace_finished(
-    set: &DaemonSet,
+    seen: &Observed,
     pod: &Arc<Pod>,
     node: &str,
     plan: &mut Plan,
     delete: &mut Vec<Arc<Pod>>,
     now: Timestamp,
 ) {
-    let made = pod
-        .metadata
-        .creation_timestamp
-        .as_ref()
-        .map_or(0, |t| t.0.as_second());
-    let left = made + FAILED_KEPT_S - now.as_second();
-    if left > 0 {
-        plan.again_after(Duration::from_secs(left.unsigned_abs()));
-        return;
+    let set = seen.set;
+    if pods::phase(pod) == "Failed" {
+        let (uid, generation) = (set.metadata.uid.clone(), set.metadata.generation);
+        let key = (
+            uid.unwrap_or_default(),
+            generation.unwrap_or_default(),
+            node.to_owned(),
+        );
+        if let Err(delay) = seen.backoff.lock().try_replace(key, now) {
+            return plan.again_after(delay);
+        }
     }
     let key = Key::of(pod.as_ref());
     plan.note(if pods::phase(pod) == "Failed" {

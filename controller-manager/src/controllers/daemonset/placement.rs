@@ -97,14 +97,14 @@ fn pin_to_node(spec: &mut PodSpec, node: &str) {
         .get_or_insert_default()
         .node_affinity
         .get_or_insert_default();
-    let required = affinity
-        .required_during_scheduling_ignored_during_execution
-        .get_or_insert_with(|| NodeSelector {
-            node_selector_terms: vec![NodeSelectorTerm::default()],
-        });
-    for term in &mut required.node_selector_terms {
-        term.match_fields = Some(vec![only.clone()]);
-    }
+    // The node matched the template's own terms when it was chosen.
+    let term = NodeSelectorTerm {
+        match_expressions: None,
+        match_fields: Some(vec![only]),
+    };
+    affinity.required_during_scheduling_ignored_during_execution = Some(NodeSelector {
+        node_selector_terms: vec![term],
+    });
 }
 
 /// The node a daemon pod runs on or is tied to; empty when neither.

@@ -76,7 +76,10 @@ fn pods_to_replace(
     available: &dyn Fn(&Pod) -> bool,
 ) -> Vec<Arc<Pod>> {
     let (mut unavailable, mut broken, mut candidates) = (0, Vec::new(), Vec::new());
-    for state in node_states.iter().filter(|state| state.should_run) {
+    for state in node_states
+        .iter()
+        .filter(|state| state.should_run || !state.pods.is_empty())
+    {
         match new_and_old_pod(state, hash) {
             (Some(new), None) => unavailable += i32::from(!available(new)),
             (None, Some(old)) if available(old) => candidates.push(old.clone()),
@@ -100,22 +103,25 @@ fn plan_surge(
     available: &dyn Fn(&Pod) -> bool,
 ) -> (Vec<String>, Vec<Arc<Pod>>) {
     let (mut surging, mut create, mut candidates, mut delete) = (0, Vec::new(), Vec::new(), Vec::new());
-    for state in node_states.iter().filter(|state| state.should_run) {
-        match new_and_old_pod(state, hash) {
-            (None, Some(old)) if available(old) => candidates.push(state.node.clone()),
-            (None, Some(_)) => {
-                surging += 1;
-                create.push(state.node.clone());
-            }
-            (Some(new), Some(old)) => {
-                surging += 1;
-                if available(new) {
-                    delete.push(old.clone());
-                }
-            }
+    let (mut available_pods, mut misscheduled) = (0, Vec::new());
+    for state in node_states {
+        let (new, old) = new_and_old_pod(state, hash);
+        available_pods += new.into_iter().chain(old).filter(|pod| available(pod)).count();
+        match (new, old) {
+            (None, Some(old)) => match (state.should_run, available(old)) {
+                (true, true) => candidates.push(state.node.clone()),
+                (true, false) => create.push(state.node.clone()),
+                (false, true) => misscheduled.push(old.clone()),
+                (false, false) => delete.push(old.clone()),
+            },
+            (Some(new), Some(old)) if available(new) => delete.push(old.clone()),
+            (Some(_), Some(_)) => surging += 1,
             _ => {}
         }
     }
+    // An old pod on a node that admits no new one goes once enough others are available.
+    let surplus = available_pods.saturating_sub(usize::try_from(desired(node_states)).unwrap_or(0));
+    delete.extend(misscheduled.into_iter().take(surplus));
     let more = usize::try_from(limit - surging).unwrap_or(0);
     create.extend(candidates.into_iter().take(more));
     (create, delete)

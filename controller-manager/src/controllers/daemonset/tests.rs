@@ -98,6 +98,7 @@ fn decide(
         nodes,
         revisions,
         name_taken: &|_| false,
+        backoff: &Mutex::default(),
     };
     reconcile(&seen, Timestamp::from_second(1000).unwrap())
 }
@@ -202,5 +203,58 @@ fn surge_creates_the_new_pod_before_deleting_the_old() {
     pods.push(pod("a2", "n1", &hash, "Running", false));
     assert!(writes(&decide(&set, &nodes, &pods, std::slice::from_ref(&revision))).is_empty());
     pods[2] = pod("a2", "n1", &hash, "Running", true);
-    assert_eq!(writes(&decide(&set, &nodes, &pods, &[revision])), ["-a"]);
+    assert_eq!(writes(&decide(&set, &nodes, &pods, &[revision])), ["-a", "+n2"]);
+}
+
+#[test]
+fn pod_is_pinned_by_name_alone() {
+    let mut set = set(0);
+    let term = serde_json::json!({"matchExpressions": [{"key": "disk", "operator": "DoesNotExist"}]});
+    let required = serde_json::json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term, term]}});
+    set.spec.as_mut().unwrap().template.spec =
+        crate::testing::object(serde_json::json!({"affinity": {"nodeAffinity": required}}));
+    let plan = decide(&set, &[node("n1", &[])], &[], &[revision(&set)]);
+    let required = &plan.actions[0].body["spec"]["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"];
+    let by_name = serde_json::json!({"key": "metadata.name", "operator": "In", "values": ["n1"]});
+    assert_eq!(
+        required["nodeSelectorTerms"],
+        serde_json::json!([{"matchFields": [by_name]}])
+    );
+}
+
+#[test]
+fn update_removes_old_pods_from_nodes_that_admit_no_new_ones() {
+    for surge in [0, 1] {
+        let set = set(surge);
+        let nodes = [node("n1", &[("own", NO_SCHEDULE)])];
+        let plan = decide(
+            &set,
+            &nodes,
+            &[pod("a", "n1", "old", "Running", true)],
+            &[revision(&set)],
+        );
+        assert_eq!(writes(&plan), ["-a"], "surge {surge}");
+    }
+}
+
+#[test]
+fn revisions_in_use_count_towards_the_history_limit() {
+    let mut set = set(0);
+    let spec = set.spec.as_mut().unwrap();
+    spec.revision_history_limit = Some(1);
+    spec.update_strategy = crate::testing::object(serde_json::json!({"type": "OnDelete"}));
+    let old = |hash: &str| {
+        let metadata = serde_json::json!({"name": hash, "labels": {HASH_LABEL: hash}});
+        Arc::new(crate::testing::object(
+            serde_json::json!({"metadata": metadata, "revision": 0}),
+        ))
+    };
+    let pods = [pod("a", "n1", "used", "Running", true)];
+    let plan = decide(
+        &set,
+        &[node("n1", &[])],
+        &pods,
+        &[old("used"), old("unused"), revision(&set)],
+    );
+    assert_eq!(writes(&plan), ["-unused"]);
 }
