@@ -13,8 +13,8 @@ use jiff::tz::TimeZone;
 use k8s_openapi::api::batch::v1::{CronJob, CronJobSpec, CronJobStatus, Job};
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
-use keelson_client::{Informer, Key};
-use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue};
+use keelson_client::{Event, Informer, Key};
+use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue, Verb};
 use keelson_rules::cron::{self as schedule, CronError};
 use serde_json::json;
 
@@ -35,10 +35,32 @@ pub fn start(context: &Context) {
     let jobs = context.informer::<Job>();
     jobs.add_index(owner::INDEX, owner::index);
     let queue = Queue::default();
-    triggers::on_self(&crons, &queue);
+    let own = queue.clone();
+    crons.on(move |event| {
+        let delay = match event {
+            Event::Modified { old, new } => delay_after_edit(&old.spec, &new.spec, Timestamp::now()),
+            _ => None,
+        };
+        let key = Key::of(event.object().as_ref());
+        match delay {
+            Some(delay) => own.add_after(key, delay),
+            None => own.add(key),
+        }
+    });
     triggers::on_owned(&jobs, &queue, "CronJob");
     let workers = context.config.concurrent.cron_job_syncs;
     context.run(Arc::new(CronJobs { crons, jobs }), queue, NAME, workers);
+}
+
+/// A changed schedule takes effect at its next time, so that the edit itself does not start a Job for a past one.
+fn delay_after_edit(old: &CronJobSpec, new: &CronJobSpec, now: Timestamp) -> Option<Duration> {
+    if (&old.schedule, &old.time_zone) == (&new.schedule, &new.time_zone) {
+        return None;
+    }
+    let next = schedule::parse(&new.schedule, new.time_zone.as_deref())
+        .ok()?
+        .next(now)?;
+    Some(Duration::try_from(next.duration_since(now)).ok()? + AFTER_DUE)
 }
 
 struct CronJobs {
@@ -62,16 +84,25 @@ impl Controller for CronJobs {
 
 fn reconcile(cron: &CronJob, jobs: &[Arc<Job>], now: Timestamp) -> Plan {
     let spec = &cron.spec;
-    let mut plan = Plan::nothing();
-    let status = observed(cron, jobs, &mut plan);
-    if cron.status.as_ref().unwrap_or(&CronJobStatus::default()) != &status {
-        let mut updated = cron.clone();
-        updated.status = Some(status.clone());
-        plan.status = Some(Action::update_status(&updated));
-    }
-    plan.actions.extend(beyond_history(cron, spec, jobs));
+    let mut plan = Plan::of(beyond_history(cron, spec, jobs));
+    let mut status = observed(cron, jobs, &mut plan);
     if cron.metadata.deletion_timestamp.is_none() && spec.suspend != Some(true) {
         run_when_due(cron, spec, &status, jobs, &mut plan, now);
+    }
+    // A replaced Job must not be reported as missing by the next plan.
+    status.active.take_if(|active| {
+        active.retain(|job| {
+            !plan
+                .actions
+                .iter()
+                .any(|action| action.verb == Verb::Delete && job.uid.as_ref() == Some(&action.uid))
+        });
+        active.is_empty()
+    });
+    if cron.status.as_ref().unwrap_or(&CronJobStatus::default()) != &status {
+        let mut updated = cron.clone();
+        updated.status = Some(status);
+        plan.status = Some(Action::update_status(&updated));
     }
     plan
 }
@@ -94,6 +125,10 @@ fn observed(cron: &CronJob, jobs: &[Arc<Job>], plan: &mut Plan) -> CronJobStatus
                     "MissingJob",
                     format!("Active job went missing: {name}"),
                 ));
+                false
+            }
+            // A Job beyond the history limit is reported by its deletion.
+            Some((job, Some(_))) if plan.actions.iter().any(|action| action.target.name == name(job)) => {
                 false
             }
             Some((job, Some(condition))) => {

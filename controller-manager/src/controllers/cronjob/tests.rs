@@ -146,3 +146,44 @@ fn schedule_that_never_matches_is_reported() {
         "InvalidSchedule"
     );
 }
+
+#[test]
+fn edited_schedule_waits_for_its_next_time() {
+    let (old, now) = (cron("Allow").spec, at("2026-01-01T00:30:00Z"));
+    let delay = |schedule: &str| {
+        let new = CronJobSpec {
+            schedule: schedule.into(),
+            suspend: Some(true),
+            ..old.clone()
+        };
+        delay_after_edit(&old, &new, now).map(|delay| delay.as_secs())
+    };
+    assert_eq!(
+        [&old.schedule, "10 * * * *", "invalid"].map(delay),
+        [None, Some(2400), None]
+    );
+}
+
+#[test]
+fn job_beyond_the_history_limit_is_only_deleted() {
+    let mut cron = cron("Allow");
+    let done = job_at(&cron, "2026-01-01T00:01:00Z", Some("Complete"));
+    cron.spec.successful_jobs_history_limit = Some(0);
+    cron.status = Some(CronJobStatus {
+        active: Some(vec![reference(&done)]),
+        ..CronJobStatus::default()
+    });
+    let plan = reconcile(&cron, &[done], at("2026-01-01T00:01:30Z"));
+    assert_eq!((plan.actions[0].verb, reasons(&plan)), (Verb::Delete, vec![]));
+}
+
+#[test]
+fn replaced_job_leaves_the_active_list() {
+    let cron = cron("Replace");
+    let plan = reconcile(
+        &cron,
+        &[job_at(&cron, "2026-01-01T00:01:00Z", None)],
+        at("2026-01-01T00:02:01Z"),
+    );
+    assert!(plan.status.unwrap().body["status"]["active"].is_null());
+}

@@ -95,7 +95,12 @@ fn exceeds_backoff_limit(spec: &JobSpec, tally: &Tally) -> bool {
         .spec
         .as_ref()
         .and_then(|pod| pod.restart_policy.as_deref());
-    let containers = tally.active.iter().flat_map(|pod| pods::container_statuses(pod));
+    let unfinished = tally
+        .active
+        .iter()
+        .map(AsRef::as_ref)
+        .chain(tally.terminating.iter().copied());
+    let containers = unfinished.flat_map(pods::container_statuses);
     let restarts = containers.map(|container| i64::from(container.restart_count));
     tally.failed > limit
         || (restart_policy == Some("OnFailure") && restarts.sum::<i64>() >= i64::from(limit.max(1)))

@@ -399,3 +399,19 @@ fn pods_without_their_job_lose_the_finalizer() {
         );
     }
 }
+
+#[test]
+fn restarts_of_terminating_pods_count_too() {
+    let mut job = job(1, 1, "NonIndexed");
+    job.spec.as_mut().unwrap().template =
+        crate::testing::object(json!({"spec": {"restartPolicy": "OnFailure"}}));
+    let terminating = json!({
+        "metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"},
+        "status": {"phase": "Running", "containerStatuses": [{"restartCount": 1}]},
+    });
+    settle(&mut job, &[Arc::new(crate::testing::object(terminating))]);
+    assert_eq!(
+        json!(job.status)["conditions"][0]["reason"],
+        "BackoffLimitExceeded"
+    );
+}
