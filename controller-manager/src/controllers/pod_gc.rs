@@ -182,6 +182,7 @@ fn ended(pod: &Pod, disruption: &str) -> Vec<Action> {
                 "status": "True",
                 "reason": "DeletionByPodGC",
                 "message": disruption,
+                "observedGeneration": pod.metadata.generation,
             }]);
         }
         let patch = Action::patch(Verb::StrategicPatch, pod, json!({ "status": status }));

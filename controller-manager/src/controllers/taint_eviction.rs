@@ -3,7 +3,7 @@
 //! `tolerationSeconds` counts from the later of the pod's start and the taint's `timeAdded`. A taint without that field
 //! counts from when it was first seen.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ pub fn start(context: &Context) {
                 let tolerations = |pod: &Pod| pod.spec.as_ref().and_then(|s| s.tolerations.clone());
                 pods::node_name(old) != pods::node_name(new) || tolerations(old) != tolerations(new)
             }
-            Event::Deleted(_) => false,
+            Event::Deleted(_) => true,
         };
         if is_relevant && !pods::node_name(event.object()).is_empty() {
             changed.add(Key::of(event.object().as_ref()));
@@ -62,6 +62,7 @@ pub fn start(context: &Context) {
         nodes,
         pods,
         first_seen,
+        pending: Mutex::default(),
     };
     context.run(Arc::new(controller), queue, NAME, 8);
 }
@@ -91,6 +92,8 @@ struct Evictions {
     pods: Informer<Pod>,
     /// When each taint (node, key) was first seen here; one entry per NoExecute taint that exists.
     first_seen: Arc<Mutex<HashMap<(String, String), Timestamp>>>,
+    /// Pods whose toleration is running out.
+    pending: Mutex<HashSet<Key>>,
 }
 
 impl Controller for Evictions {
@@ -99,6 +102,7 @@ impl Controller for Evictions {
     }
 
     fn plan(&self, key: &Key, now: Timestamp, _: Option<&Failure>) -> Plan {
+        let was_pending = self.pending.lock().remove(key);
         let Some(pod) = self.pods.get_key(key) else {
             return Plan::nothing();
         };
@@ -123,15 +127,32 @@ impl Controller for Evictions {
                 (taint, since)
             })
             .collect();
-        reconcile(&pod, &taints, now)
+        let mut plan = reconcile(&pod, &taints, now);
+        if plan.retry_after.is_some() {
+            self.pending.lock().insert(key.clone());
+        } else if was_pending && (plan.actions.is_empty() || !tolerates_all(&pod, &taints)) {
+            // An untolerated taint replaces the scheduled eviction with an immediate one.
+            plan.report
+                .notes
+                .insert(0, eviction_event(&pod, "Cancelling deletion of"));
+        }
+        plan
     }
+}
+
+fn tolerates_all(pod: &Pod, taints: &[(Taint, Timestamp)]) -> bool {
+    let tolerations = pod
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.tolerations.as_deref())
+        .unwrap_or_default();
+    taints
+        .iter()
+        .all(|(taint, _)| taints::tolerated(tolerations, taint))
 }
 
 /// Taints with the time from which they count.
 fn reconcile(pod: &Pod, taints: &[(Taint, Timestamp)], now: Timestamp) -> Plan {
-    if pod.metadata.deletion_timestamp.is_some() || pods::is_finished(pod) {
-        return Plan::nothing();
-    }
     let tolerations = pod
         .spec
         .as_ref()
@@ -162,23 +183,26 @@ fn reconcile(pod: &Pod, taints: &[(Taint, Timestamp)], now: Timestamp) -> Plan {
     }
 }
 
-/// The seconds for which a taint is tolerated; `None` means no limit.
+/// The seconds for which a taint is tolerated, by the first matching toleration; `None` means no limit.
 fn allowed_s(tolerations: &[Toleration], taint: &Taint) -> Option<i64> {
-    let mut covering = tolerations
+    match tolerations
         .iter()
-        .filter(|t| taints::tolerates(t, taint))
-        .peekable();
-    if covering.peek().is_none() {
-        return Some(0);
+        .find(|toleration| taints::tolerates(toleration, taint))
+    {
+        Some(first) => first.toleration_seconds.map(|seconds| seconds.max(0)),
+        None => Some(0),
     }
-    covering
-        .filter_map(|t| t.toleration_seconds)
-        .map(|seconds| seconds.max(0))
-        .min()
+}
+
+fn eviction_event(pod: &Pod, action: &str) -> Note {
+    Note::normal(
+        pod,
+        "TaintManagerEviction",
+        format!("{action} Pod {}", Key::of(pod)),
+    )
 }
 
 fn evict(pod: &Pod, now: Timestamp) -> Plan {
-    let key = Key::of(pod);
     let mut marked = pod.clone();
     let conditions = marked
         .status
@@ -192,16 +216,13 @@ fn evict(pod: &Pod, now: Timestamp) -> Plan {
         reason: Some("DeletionByTaintManager".to_owned()),
         message: Some("Taint manager: deleting due to NoExecute taint".to_owned()),
         last_transition_time: Some(Time(now)),
+        observed_generation: pod.metadata.generation,
         ..PodCondition::default()
     });
     let already = pods::condition(pod, "DisruptionTarget").is_some_and(|c| c.status == "True");
     let mut plan = Plan::nothing();
     if !already {
-        plan.note(Note::normal(
-            pod,
-            "TaintManagerEviction",
-            format!("Marking for deletion Pod {key}"),
-        ));
+        plan.note(eviction_event(pod, "Marking for deletion"));
         plan.actions
             .push(pods::write_conditions(&marked).tolerating(&[404]));
     }
@@ -226,7 +247,13 @@ mod tests {
         };
         let taint = |key: &str| (taints::taint(key, NO_EXECUTE, None), at(100));
         type Row = (Vec<Toleration>, Vec<(Taint, Timestamp)>, Option<i64>, bool);
-        let table: [Row; 6] = [
+        let table: [Row; 7] = [
+            (
+                vec![toleration("a", None), toleration("a", Some(0))],
+                vec![taint("a")],
+                None,
+                false,
+            ),
             (vec![], vec![taint("a")], None, true),
             (vec![], vec![], None, false),
             (vec![toleration("a", None)], vec![taint("a")], None, false),
@@ -264,5 +291,17 @@ mod tests {
                 "{tolerations:?}"
             );
         }
+    }
+
+    #[test]
+    fn evicts_finished_pods_and_records_the_generation() {
+        let pod = serde_json::json!({"metadata": {"generation": 3}, "status": {"phase": "Succeeded"}});
+        let taint = (taints::taint("a", NO_EXECUTE, None), Timestamp::UNIX_EPOCH);
+        let plan = reconcile(&crate::testing::object(pod), &[taint], Timestamp::UNIX_EPOCH);
+        assert_eq!(
+            plan.actions[0].body["status"]["conditions"][0]["observedGeneration"],
+            3
+        );
+        assert_eq!(plan.actions[1].verb, Verb::Delete);
     }
 }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimStatus};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimStatus, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 use keelson_client::{Informer, Key};
 use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue};
@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 
 use self::available::Available;
 use crate::context::Context;
-use crate::triggers;
+use crate::{claims, pods, triggers};
 
 /// The source of events.
 const SOURCE: &str = "persistentvolume-controller";
@@ -42,6 +42,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Index of unbound claims by storage class.
 const UNBOUND: &str = "unbound";
+/// Index of claims by their `volumeName`.
+const REQUESTED_VOLUME: &str = "requested-volume";
 /// Volumes by the claim they name.
 pub const BY_CLAIM: &str = "claim";
 
@@ -93,7 +95,14 @@ pub fn start(context: &Context) {
     let index = available.clone();
     volumes.on(move |event| index.lock().apply(event));
     add_triggers(&queue, &volumes, &claims, &classes);
+    let pods = context.pods();
+    pods.add_index(claims::INDEX, claims::index);
+    triggers::on_change(&pods, &queue, |event| match event.object().as_ref() {
+        pod if pods::node_name(pod).is_empty() => claims::of_pod(pod),
+        _ => Vec::new(),
+    });
     let binder = Binder {
+        pods,
         available,
         queue: queue.clone(),
         volumes,
@@ -118,6 +127,13 @@ fn add_triggers(
             RETRY_DELAY,
         ),
     });
+    claims.add_index(REQUESTED_VOLUME, |claim| {
+        volume_of(claim).map(str::to_owned).into_iter().collect()
+    });
+    let requesting = claims.clone();
+    triggers::on_change(volumes, queue, move |event| {
+        triggers::keys(&requesting.by_index(REQUESTED_VOLUME, &Key::of(event.object().as_ref()).name))
+    });
     triggers::on_self(claims, queue);
     let (own, all) = (queue.clone(), volumes.clone());
     claims.on(move |event| {
@@ -140,6 +156,7 @@ fn add_triggers(
 }
 
 struct Binder {
+    pods: Informer<Pod>,
     available: Arc<Mutex<Available>>,
     queue: Queue<Key>,
     volumes: Informer<PersistentVolume>,
@@ -176,7 +193,8 @@ impl Controller for Binder {
             }
         };
         let class = self.classes.get("", matching::claim_class(&claim));
-        reconcile_claim(&claim, &volumes, class.as_deref())
+        let consumers = self.pods.by_index(claims::INDEX, &key.to_string());
+        reconcile_claim(&claim, &volumes, class.as_deref(), &consumers)
     }
 }
 
@@ -185,6 +203,7 @@ fn reconcile_claim(
     claim: &PersistentVolumeClaim,
     volumes: &[Arc<PersistentVolume>],
     class: Option<&StorageClass>,
+    consumers: &[Arc<Pod>],
 ) -> Plan {
     let completed = has(&claim.metadata.annotations, BIND_COMPLETED);
     match (completed, volume_of(claim)) {
@@ -212,7 +231,7 @@ fn reconcile_claim(
             let waits = class.is_some_and(waits_for_consumer);
             match matching::best(claim, volumes, waits) {
                 Some(volume) => bind(volume, claim),
-                None => unmatched(claim, class),
+                None => unmatched(claim, class, consumers),
             }
         }
     }
@@ -247,18 +266,15 @@ fn bind_requested(claim: &PersistentVolumeClaim, name: &str, volume: Option<&Arc
 }
 
 /// Handles a claim that no volume matches.
-fn unmatched(claim: &PersistentVolumeClaim, class: Option<&StorageClass>) -> Plan {
+fn unmatched(claim: &PersistentVolumeClaim, class: Option<&StorageClass>, consumers: &[Arc<Pod>]) -> Plan {
     let name = matching::claim_class(claim);
     let why = match class {
         Some(class) if waits_for_consumer(class) && !has(&claim.metadata.annotations, SELECTED_NODE) => {
-            Note::normal(
-                claim,
-                "WaitForFirstConsumer",
-                "waiting for first consumer to be created before binding",
-            )
+            waiting_for_consumer(claim, consumers)
         }
         Some(class) if class.provisioner.starts_with("kubernetes.io/") => {
-            Note::warning(claim, "ProvisioningFailed", "no volume plugin matched")
+            let message = format!("no volume plugin matched name: {}", class.provisioner);
+            Note::warning(claim, "ProvisioningFailed", message)
         }
         Some(class) => return request_external_provisioning(claim, &class.provisioner),
         None if name.is_empty() => Note::normal(
@@ -273,6 +289,29 @@ fn unmatched(claim: &PersistentVolumeClaim, class: Option<&StorageClass>) -> Pla
         ),
     };
     pending(claim, Some(why))
+}
+
+fn waiting_for_consumer(claim: &PersistentVolumeClaim, consumers: &[Arc<Pod>]) -> Note {
+    let unscheduled = consumers
+        .iter()
+        .filter(|pod| pods::node_name(pod).is_empty() && !pods::is_finished(pod));
+    let mut names: Vec<&str> = unscheduled
+        .filter_map(|pod| pod.metadata.name.as_deref())
+        .collect();
+    names.sort_unstable();
+    if names.is_empty() {
+        return Note::normal(
+            claim,
+            "WaitForFirstConsumer",
+            "waiting for first consumer to be created before binding",
+        );
+    }
+    let noun = if names.len() == 1 { "pod" } else { "pods" };
+    Note::normal(
+        claim,
+        "WaitForPodScheduled",
+        format!("waiting for {noun} {} to be scheduled", names.join(",")),
+    )
 }
 
 /// Annotates a claim for its external provisioner.

@@ -99,7 +99,7 @@ fn binding_takes_one_write_per_plan() {
     let (mut one, mut other) = (claim(json!({})), volume("v", "5Gi", json!({})));
     let mut steps = Vec::new();
     for _ in 0..5 {
-        let plan = reconcile_claim(&one, std::slice::from_ref(&other), None);
+        let plan = reconcile_claim(&one, std::slice::from_ref(&other), None, &[]);
         steps.push(writes(&plan));
         for action in plan.actions.iter().chain(&plan.status) {
             match action.target.kind.as_str() {
@@ -119,7 +119,7 @@ fn binding_takes_one_write_per_plan() {
     let mut grown = other.as_ref().clone();
     let capacity = [("storage".to_owned(), Quantity("9Gi".to_owned()))].into();
     grown.spec.as_mut().unwrap().capacity = Some(capacity);
-    assert_eq!(writes(&reconcile_claim(&one, &[Arc::new(grown)], None)), "");
+    assert_eq!(writes(&reconcile_claim(&one, &[Arc::new(grown)], None, &[])), "");
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn unbound_claim_gets_an_event() {
     ];
     for (rest, class, expected) in table {
         assert_eq!(
-            writes(&reconcile_claim(&claim(rest.clone()), &[], class.as_ref())),
+            writes(&reconcile_claim(&claim(rest.clone()), &[], class.as_ref(), &[])),
             expected,
             "{rest}"
         );
@@ -154,16 +154,19 @@ fn unbound_claim_gets_an_event() {
     let waits = class("example.com/disks", "WaitForFirstConsumer");
     let mut asked = claim(json!({"spec": {"storageClassName": "c"}}));
     assert_eq!(
-        writes(&reconcile_claim(&asked, &[], Some(&waits))),
+        writes(&reconcile_claim(&asked, &[], Some(&waits), &[])),
         "WaitForFirstConsumer"
     );
     annotate(&mut asked.metadata.annotations, SELECTED_NODE, "n");
-    assert_eq!(writes(&reconcile_claim(&asked, &[], Some(&waits))), "Update data");
+    assert_eq!(
+        writes(&reconcile_claim(&asked, &[], Some(&waits), &[])),
+        "Update data"
+    );
     for name in PROVISIONERS {
         annotate(&mut asked.metadata.annotations, name, "example.com/disks");
     }
     assert_eq!(
-        writes(&reconcile_claim(&asked, &[], Some(&external))),
+        writes(&reconcile_claim(&asked, &[], Some(&external), &[])),
         "ExternalProvisioning"
     );
 }
@@ -178,7 +181,7 @@ fn requested_volume_must_match_and_be_available() {
         (volume("v", "5Gi", reference("other", "u")), "FailedBinding"),
     ];
     for (volume, expected) in table {
-        assert_eq!(writes(&reconcile_claim(&asked, &[volume], None)), expected);
+        assert_eq!(writes(&reconcile_claim(&asked, &[volume], None, &[])), expected);
     }
 }
 
@@ -187,16 +190,16 @@ fn lost_claim_gets_one_event() {
     let bound = json!({"metadata": {"annotations": {BIND_COMPLETED: "yes"}}, "spec": {"volumeName": "v"}});
     let mut one = claim(bound);
     assert_eq!(
-        writes(&reconcile_claim(&one, &[], None)),
+        writes(&reconcile_claim(&one, &[], None, &[])),
         "data is Lost, ClaimLost"
     );
     let stolen = volume("v", "5Gi", reference("data", "another"));
     assert_eq!(
-        writes(&reconcile_claim(&one, &[stolen], None)),
+        writes(&reconcile_claim(&one, &[stolen], None, &[])),
         "data is Lost, ClaimMisbound"
     );
     one.status.as_mut().unwrap().phase = Some("Lost".to_owned());
-    assert_eq!(writes(&reconcile_claim(&one, &[], None)), "");
+    assert_eq!(writes(&reconcile_claim(&one, &[], None, &[])), "");
 }
 
 #[test]
@@ -237,4 +240,23 @@ fn volumes_follow_their_claims() {
     let freed = reconcile_volume(&held(json!({})), Some(&elsewhere));
     assert_eq!(freed.actions[0].verb, Verb::Update);
     assert!(freed.actions[0].body["spec"]["claimRef"]["uid"].is_null());
+}
+
+#[test]
+fn waiting_claim_names_its_unscheduled_pods() {
+    let waits = class("example.com/disks", "WaitForFirstConsumer");
+    let pod = |name: &str, node: &str| {
+        Arc::new(crate::testing::object(
+            json!({"metadata": {"name": name}, "spec": {"nodeName": node}}),
+        ))
+    };
+    let pods = [pod("b", ""), pod("a", ""), pod("c", "node")];
+    let note = reconcile_claim(&claim(json!({})), &[], Some(&waits), &pods)
+        .report
+        .notes
+        .remove(0);
+    assert_eq!(
+        (note.reason, note.message.as_str()),
+        ("WaitForPodScheduled", "waiting for pods a,b to be scheduled")
+    );
 }

@@ -42,18 +42,19 @@ pub fn start(context: &Context) {
     let quotas = context.informer::<ResourceQuota>();
     let queue: Queue<Key> = Queue::default();
     let (changed, specs) = (queue.clone(), Arc::new(Notify::new()));
-    let told = specs.clone();
+    let specs_changed = specs.clone();
     quotas.on(move |event| {
         // Admission changes only the status, and its charges need no recount.
-        let news = match event {
+        let changed_quota = match event {
             Event::Added(quota) => Some(quota),
             Event::Modified { old, new } if old.spec != new.spec => Some(new),
             Event::Modified { .. } => return,
             Event::Deleted(_) => None,
         };
-        news.into_iter()
+        changed_quota
+            .into_iter()
             .for_each(|quota| changed.add(Key::of(quota.as_ref())));
-        told.notify_one();
+        specs_changed.notify_one();
     });
     on_usage_decrease(context, &quotas, &queue, specs);
     let counter = Arc::new(Counter {
