@@ -23,6 +23,14 @@ struct QueueLabel {
     queue: &'static str,
 }
 
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct AttemptsLabel {
+    attempts: String,
+}
+
+/// From this number on, attempts share one label value.
+const ATTEMPTS_LABEL_MAX: u32 = 15;
+
 /// All of them.
 #[derive(Clone)]
 pub struct Metrics {
@@ -33,8 +41,9 @@ pub struct Metrics {
     pub attempts_per_pod: Histogram,
     /// Seconds per decision.
     pub algorithm: Histogram,
-    /// Seconds from first seen to bound.
+    /// Seconds from creation to binding. The exported series are those of `sli_by_attempts`.
     pub sli: Histogram,
+    sli_by_attempts: Family<AttemptsLabel, Histogram>,
     pub preemption_victims: Histogram,
     pub preemption_attempts: Counter,
     pending: Family<QueueLabel, Gauge>,
@@ -51,6 +60,9 @@ impl Metrics {
             attempts_per_pod: Histogram::new(exponential_buckets(1.0, 2.0, 5)),
             algorithm: Histogram::new(exponential_buckets(0.00001, 2.0, 15)),
             sli: Histogram::new(exponential_buckets(0.01, 2.0, 20)),
+            sli_by_attempts: Family::new_with_constructor(|| {
+                Histogram::new(exponential_buckets(0.01, 2.0, 20))
+            }),
             preemption_victims: Histogram::new(exponential_buckets(1.0, 2.0, 7)),
             preemption_attempts: Counter::default(),
             pending: Family::default(),
@@ -77,7 +89,7 @@ impl Metrics {
         registry.register(
             "scheduler_pod_scheduling_sli_duration_seconds",
             sli,
-            metrics.sli.clone(),
+            metrics.sli_by_attempts.clone(),
         );
         let victims = "Number of selected preemption victims";
         registry.register(
@@ -94,6 +106,19 @@ impl Metrics {
         let pending = "Number of pending pods, by the queue type";
         registry.register("scheduler_pending_pods", pending, metrics.pending.clone());
         metrics
+    }
+
+    /// Records a pod that was bound.
+    pub(crate) fn observe_scheduled(&self, attempts: u32, age_s: f64) {
+        self.attempts_per_pod.observe(attempts.into());
+        self.sli.observe(age_s);
+        let attempts = match attempts {
+            ..ATTEMPTS_LABEL_MAX => attempts.to_string(),
+            _ => format!("{ATTEMPTS_LABEL_MAX}+"),
+        };
+        self.sli_by_attempts
+            .get_or_create(&AttemptsLabel { attempts })
+            .observe(age_s);
     }
 
     /// Shows the queue's depths.
@@ -114,6 +139,29 @@ impl Metrics {
             self.pending
                 .get_or_create(&QueueLabel { queue })
                 .set(depth as i64);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scheduling_duration_is_labelled_with_the_attempts() {
+        let registry = Registry::default();
+        let metrics = Metrics::new(&registry);
+        [14, 15, 99]
+            .into_iter()
+            .for_each(|attempts| metrics.observe_scheduled(attempts, 1.0));
+        let text = registry.render();
+        for series in [r#"{attempts="14"} 1"#, r#"{attempts="15+"} 2"#] {
+            assert!(
+                text.contains(&format!(
+                    "scheduler_pod_scheduling_sli_duration_seconds_count{series}"
+                )),
+                "{text}"
+            );
         }
     }
 }

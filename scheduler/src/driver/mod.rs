@@ -209,7 +209,8 @@ async fn carry_out(context: Context, decision: Decision, began: Instant, attempt
             let success = bind(&context, &pod, &node, reservation.as_deref()).await;
             count(&context, &pod, if success { "scheduled" } else { "error" }, began);
             if success {
-                context.metrics.attempts_per_pod.observe(attempts.into());
+                let age_s = jiff::Timestamp::now().as_second() - pod.created_s;
+                context.metrics.observe_scheduled(attempts, age_s.max(0) as f64);
             }
             Message::Bound {
                 uid: pod.uid.clone(),
@@ -272,16 +273,30 @@ async fn bind(context: &Context, pod: &Arc<Pod>, node: &str, reservation: Option
     let Ok(_place) = waits.transpose() else {
         return false;
     };
-    match write_binding(context, pod, node, reservation).await {
+    let written = write_binding(context, pod, node, reservation);
+    let result = if reservation.is_some() {
+        // Tells autoscalers, and a restarted scheduler, that the node is taken while volumes and devices are prepared.
+        let nomination =
+            serde_json::json!({"metadata": {"uid": pod.uid.0}, "status": {"nominatedNodeName": node}});
+        write_status(context, pod, Some(nomination)).await;
+        tokio::select! {
+            result = written => result,
+            () = Box::pin(prebind::pod_deleted(&context.client, pod)) => {
+                let note = "the pod was deleted while its volumes and devices were being prepared".to_owned();
+                context.recorder.record(Occurrence::new(pod, "Warning", "FailedScheduling", "Scheduling", note));
+                return false;
+            }
+        }
+    } else {
+        written.await
+    };
+    match result {
         Ok(()) => {
             let note = format!("Successfully assigned {} to {node}", pod.full_name());
             tracing::debug!(pod = pod.full_name(), node, "bound");
             context
                 .recorder
                 .record(Occurrence::new(pod, "Normal", "Scheduled", "Binding", note));
-            let age = jiff::Timestamp::now().as_second() - pod.created_s;
-            context.metrics.sli.observe(age.max(0) as f64);
-
             true
         }
         Err(error) => {

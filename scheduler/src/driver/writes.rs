@@ -96,18 +96,26 @@ pub async fn patch_status(client: &Client, pod: &Pod, patch: Value) -> Result<()
     ignore_missing(patched.map(|_| ()))
 }
 
-/// Deletes a victim, saying why in its status first.
-pub async fn evict(client: &Client, preemptor: &Pod, victim: &Pod) -> Result<(), kube::Error> {
+fn preemption_patch(preemptor: &Pod, victim: &Pod, now: Timestamp) -> Value {
     let message = format!(
         "{}: preempting to accommodate a higher priority pod",
         preemptor.class.scheduler_name
     );
     let condition = json!({
         "type": "DisruptionTarget", "status": "True", "reason": "PreemptionByScheduler", "message": message,
-        "lastProbeTime": null, "lastTransitionTime": Time(Timestamp::now()),
+        "lastProbeTime": null, "lastTransitionTime": Time(now), "observedGeneration": victim.generation,
     });
-    let patch = json!({"metadata": {"uid": victim.uid.0}, "status": {"conditions": [condition]}});
-    patch_status(client, victim, patch).await?;
+    json!({"metadata": {"uid": victim.uid.0}, "status": {"conditions": [condition]}})
+}
+
+/// Deletes a victim, saying why in its status first.
+pub async fn evict(client: &Client, preemptor: &Pod, victim: &Pod) -> Result<(), kube::Error> {
+    patch_status(
+        client,
+        victim,
+        preemption_patch(preemptor, victim, Timestamp::now()),
+    )
+    .await?;
     let pods: Api<api::Pod> = Api::namespaced(client.clone(), &victim.class.namespace);
     let same = Preconditions {
         uid: Some(victim.uid.0.to_string()),
@@ -151,5 +159,13 @@ mod tests {
         pod.nominated_node = Some("n".into());
         let patch = refusal_patch(&pod, "Unschedulable", "no", &Nomination::Clear, now).unwrap();
         assert_eq!(patch["status"], json!({"nominatedNodeName": null}));
+    }
+
+    #[test]
+    fn victims_condition_has_its_generation() {
+        let mut victim = pod("victim", "{}");
+        victim.generation = 4;
+        let patch = preemption_patch(&pod("a", "{}"), &victim, Timestamp::UNIX_EPOCH);
+        assert_eq!(patch["status"]["conditions"][0]["observedGeneration"], 4);
     }
 }

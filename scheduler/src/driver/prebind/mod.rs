@@ -5,7 +5,9 @@
 mod devices;
 mod volumes;
 
-use kube::Client;
+use k8s_openapi::api::core::v1 as api;
+use kube::runtime::wait::{await_condition, conditions};
+use kube::{Api, Client};
 
 use crate::cache::reservation::Reservation;
 use crate::model::pod::Pod;
@@ -33,4 +35,15 @@ pub enum PrebindError {
 pub async fn run(client: &Client, pod: &Pod, reservation: &Reservation) -> Result<(), PrebindError> {
     volumes::bind(client, &pod.class.namespace, reservation).await?;
     devices::reserve(client, pod, reservation).await
+}
+
+/// Returns once the pod no longer exists, and never if the watch fails: the wait for the reservation has a timeout.
+pub(super) async fn pod_deleted(client: &Client, pod: &Pod) {
+    let pods: Api<api::Pod> = Api::namespaced(client.clone(), &pod.class.namespace);
+    if await_condition(pods, &pod.name, conditions::is_deleted(&pod.uid.0))
+        .await
+        .is_err()
+    {
+        std::future::pending().await
+    }
 }
