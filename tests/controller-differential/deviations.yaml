@@ -1,1 +1,25 @@
-[]
+# Differences that Keelson keeps. An entry explains a difference if all of its regular expressions match.
+
+- cause: version
+  why: >
+    Suspending a Job clears its start time since MutableSchedulingDirectivesForSuspendedJobs, which 1.36 turns on
+    (pkg/controller/job/job_controller.go, pkg/features/kube_features.go).
+  object: ^Job/
+  at: ^/status/startTime$
+  upstream: ^TIME$
+  keelson: ^$
+
+- cause: upstream-bug
+  why: >
+    If a claim is missing, upstream's message ends with the text of an internal error, which it also logs as
+    "Status after running PostFilter plugins".
+  object: ^Pod/
+  at: ^/status/conditions/PodScheduled/message$
+  upstream: 'persistentvolumeclaim .*\. not found$'
+  except: '(not found|no new claims to deallocate, preemption: 0/\d+ nodes are available: \d+ Preemption is not helpful for scheduling\.)$'
+
+- cause: upstream-bug
+  why: Upstream erases generateName when it updates a mirrored EndpointSlice.
+  object: ^EndpointSlice/
+  at: ^/metadata/generateName$
+  upstream: ^$

@@ -20,3 +20,6 @@ profiles:
           - {name: NodeResourcesFit, weight: 101}
           - {name: NodeResourcesBalancedAllocation, weight: 101}
           - {name: ImageLocality, weight: 1}
+    # No provisioner runs, so some pods wait for their volumes until the run ends.
+    pluginConfig:
+      - {name: VolumeBinding, args: {bindTimeoutSeconds: 86400}}

@@ -127,6 +127,8 @@ pub enum Selection {
     /// The pod at this position, modulo the number of pods in the state.
     One(PodState, usize),
     Named(String),
+    /// All pods in the state whose first container has this image.
+    WithImage(PodState, String),
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
@@ -163,6 +165,8 @@ pub enum PodAction {
     Evict,
     /// Reports a terminal phase and removes the pod, as a kubelet does after a deletion.
     FinishDeletion,
+    /// Removes the pod in one write.
+    ForceDelete,
     Patch(Value),
 }
 

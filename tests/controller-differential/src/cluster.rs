@@ -57,22 +57,26 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns once nothing has changed while the programs were idle for `quiet` in total. Time in which a program
-    /// waits for a CPU does not count, so the result does not depend on the load of the machine.
+    /// Returns once nothing has changed for `quiet`, without counting the time in which the programs waited for a CPU.
     pub async fn settle(&mut self, quiet: Duration) -> Result<()> {
         let deadline = Instant::now() + SETTLE_TIMEOUT;
-        let (mut changes, mut idle) = (0, Duration::ZERO);
-        while idle < quiet {
+        let (mut changes, mut elapsed, mut cpu_time) = (0, Duration::ZERO, Duration::ZERO);
+        while elapsed < quiet {
             ensure!(Instant::now() < deadline, "the cluster does not settle");
             tokio::time::sleep(SAMPLE_INTERVAL).await;
             if let Some(ended) = self.watches.try_join_next() {
                 ended??;
             }
+            let is_busy = self.control_plane.is_busy()?;
+            let before = std::mem::replace(&mut cpu_time, self.control_plane.cpu_time()?);
             let latest = self.mirror.lock().changes;
             if latest != changes {
-                (changes, idle) = (latest, Duration::ZERO);
-            } else if !self.control_plane.is_busy()? {
-                idle += SAMPLE_INTERVAL;
+                (changes, elapsed) = (latest, Duration::ZERO);
+            } else if is_busy {
+                // On a loaded machine, periodic syncs alone can keep the programs busy.
+                elapsed += (2 * (cpu_time - before)).min(SAMPLE_INTERVAL);
+            } else {
+                elapsed += SAMPLE_INTERVAL;
             }
         }
         Ok(())
@@ -190,7 +194,7 @@ impl Cluster {
                 ));
             }
             PodAction::Delete => send("DELETE", &path, &json!({"preconditions": same_pod})).await?,
-            PodAction::FinishDeletion => {
+            PodAction::FinishDeletion | PodAction::ForceDelete => {
                 send(
                     "DELETE",
                     &path,

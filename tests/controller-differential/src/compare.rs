@@ -56,13 +56,18 @@ pub fn differences(upstream: &Observation, keelson: &Observation) -> Vec<Differe
             .for_each(|one| add(key, one));
     }
     for key in keys(&upstream.events, &keelson.events) {
-        if !upstream.throttled.contains(key) && !keelson.throttled.contains(key) {
-            let [left, right] =
-                [upstream, keelson].map(|side| side.events.get(key).cloned().unwrap_or_default());
-            compare_events(&left, &right)
-                .into_iter()
-                .for_each(|one| add(key, one));
+        let [mut left, mut right] =
+            [upstream, keelson].map(|side| side.events.get(key).cloned().unwrap_or_default());
+        // A throttled side may have dropped any event that it lacks.
+        if upstream.throttled.contains(key) {
+            right.retain(|line| left.contains(line));
         }
+        if keelson.throttled.contains(key) {
+            left.retain(|line| right.contains(line));
+        }
+        compare_events(&left, &right)
+            .into_iter()
+            .for_each(|one| add(key, one));
     }
     found
 }

@@ -33,7 +33,7 @@ const API_SERVER_FLAGS: &str = "--bind-address=127.0.0.1 --advertise-address=127
 const CONTROLLER_FLAGS: &str = "--kubeconfig=kubeconfig --secure-port=0 --leader-elect=false \
     --kube-api-qps=5000 --kube-api-burst=5000 --node-monitor-grace-period=24h --node-startup-grace-period=24h \
     --horizontal-pod-autoscaler-sync-period=1s --horizontal-pod-autoscaler-downscale-stabilization=24h \
-    --pvclaimbinder-sync-period=1s";
+    --pvclaimbinder-sync-period=1s --node-monitor-period=1s";
 
 /// Whose controller manager and scheduler run.
 #[derive(Clone)]
@@ -115,6 +115,10 @@ impl ControlPlane {
             }
         }
         Ok(false)
+    }
+
+    pub fn cpu_time(&self) -> Result<Duration> {
+        self.processes.iter().map(Process::cpu_time).sum()
     }
 
     /// Copies the logs of the programs to a directory.

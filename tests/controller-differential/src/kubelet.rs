@@ -40,6 +40,10 @@ pub fn select<'a>(pods: &'a [Value], selection: &Selection) -> Vec<&'a Value> {
     };
     match selection {
         Selection::All(state) => in_state(*state),
+        Selection::WithImage(state, image) => in_state(*state)
+            .into_iter()
+            .filter(|pod| pod["spec"]["containers"][0]["image"] == **image)
+            .collect(),
         Selection::One(state, index) => in_state(*state)
             .into_iter()
             .cycle()
@@ -82,7 +86,7 @@ pub fn render_status(pod: &Value, action: &PodAction, clock: Clock) -> Option<Va
             Some(1),
         ),
         PodAction::FinishDeletion => (false, clock.long_ago(0), Some(137)),
-        PodAction::Delete | PodAction::Evict | PodAction::Patch(_) => return None,
+        PodAction::Delete | PodAction::ForceDelete | PodAction::Evict | PodAction::Patch(_) => return None,
     };
     let (phase, state) = match exit_code {
         None => ("Running", json!({"running": {"startedAt": time}})),
@@ -109,13 +113,14 @@ pub fn render_status(pod: &Value, action: &PodAction, clock: Clock) -> Option<Va
         conditions.push(condition("DisruptionTarget", true));
     }
     Some(json!({
-        "phase": phase,
-        "message": match action {
-            PodAction::RecentlyReady => "recently ready".to_owned(),
-            _ => format!("{action:?} in step {}", clock.step),
-        },
-        "startTime": pod["status"]["startTime"].as_str().unwrap_or(&time),
-        "conditions": conditions,
-        "containerStatuses": items(&pod["spec"]["containers"]).iter().map(container).collect::<Vec<_>>(),
-    }))
+            "phase": phase,
+            "message": match action {
+                // Controllers do not rank these by step, so such pods must look the same.
+    PodAction::RecentlyReady | PodAction::Unready { .. } => format!("{action:?}"),
+                _ => format!("{action:?} in step {}", clock.step),
+            },
+            "startTime": pod["status"]["startTime"].as_str().unwrap_or(&time),
+            "conditions": conditions,
+            "containerStatuses": items(&pod["spec"]["containers"]).iter().map(container).collect::<Vec<_>>(),
+        }))
 }

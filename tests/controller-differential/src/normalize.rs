@@ -31,6 +31,9 @@ const RACES: &[&str] = &[
     "because it is being terminated",
 ];
 
+const WAITING_FOR_VICTIMS: &str =
+    " no new claims to deallocate, preemption: not eligible due to a terminating pod on the nominated node.";
+
 /// The last word of each node's name.
 pub const NODE_NAMES: [&str; 4] = ["node0", "node1", "node2", "node3"];
 
@@ -73,8 +76,10 @@ impl Aliases {
             let length = rest.bytes().take_while(u8::is_ascii_alphanumeric).count();
             let word;
             (word, rest) = rest.split_at(length.max(first.len_utf8()));
+            // A refused pod had a generated name too, which no watch showed.
+            let is_refused = length == 5 && result.ends_with('-') && rest.starts_with("\" is forbidden");
             let alias = if length > 4 { self.0.get(word) } else { None };
-            result.push_str(alias.map_or(word, String::as_str));
+            result.push_str(alias.map_or(if is_refused { "*" } else { word }, String::as_str));
         }
         result
     }
@@ -99,6 +104,12 @@ pub fn object(kind: &str, object: &Value, aliases: &Aliases) -> Value {
     // The number of writes depends on how many changes a controller sees at once.
     if let Some(metadata) = result["metadata"].as_object_mut() {
         metadata.remove("generation");
+    }
+    // Any pod's deletion may cause a retry, which adds that the preemptor is waiting for its victims.
+    if result["status"]["nominatedNodeName"].is_string()
+        && let Some(Value::String(message)) = result.pointer_mut("/status/conditions/PodScheduled/message")
+    {
+        *message = message.replace(WAITING_FOR_VICTIMS, "");
     }
     // These times follow from the schedule.
     if kind == "CronJob" && result["status"].is_object() {
@@ -154,6 +165,8 @@ pub fn pod_order(pod: &Value, aliases: &Aliases) -> String {
         &pod["spec"]["nodeName"],
         &status["phase"],
         &status["message"],
+        &status["containerStatuses"][0]["restartCount"],
+        &metadata["finalizers"],
         &metadata["annotations"],
         &metadata["labels"]["app"],
     ];

@@ -3,8 +3,12 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+
+/// The unit of CPU times in /proc.
+const CLOCK_TICK: Duration = Duration::from_millis(10);
 
 /// Killed on drop.
 pub struct Process {
@@ -26,6 +30,14 @@ impl Process {
             .spawn()
             .with_context(|| format!("start {}", program.display()))?;
         Ok(Self { child, log })
+    }
+
+    /// The CPU time used so far.
+    pub fn cpu_time(&self) -> Result<Duration> {
+        let stat = fs::read_to_string(format!("/proc/{}/stat", self.child.id()))?;
+        let (_, fields) = stat.rsplit_once(") ").context("a process's stat has its name")?;
+        let user_and_system = fields.split(' ').skip(11).take(2);
+        Ok(CLOCK_TICK * user_and_system.map(str::parse::<u32>).sum::<Result<u32, _>>()?)
     }
 
     /// Whether any thread runs, or waits for a CPU or a disk. Fails if the process has ended.

@@ -107,6 +107,7 @@ pub async fn record(programs: &Programs, cases: &[Case], logs: &Path) -> Result<
         cluster.perform_step(cases, step).await?;
         cluster.settle(QUIET_TO_CONFIRM).await?;
         observations.push(cluster.observe(cases));
+        eprintln!("recorded step {step}");
     }
     cluster.control_plane.save_logs(logs)?;
     Ok(Recording {
@@ -152,6 +153,7 @@ pub async fn compare(
                 break;
             }
         }
+        eprintln!("compared step {step}");
         for (outcome, found) in outcomes.iter_mut().zip(found) {
             for difference in found {
                 let is_same = |(_, known): &(usize, Difference)| {

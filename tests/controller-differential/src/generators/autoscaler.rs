@@ -49,9 +49,9 @@ pub fn generate(script: &mut Script) {
         json!({"metadata": {"name": "web"}, "spec": spec}),
     ));
     script.step(first);
-    script.fill(0, |random| match random.below(12) {
+    script.fill(0, |random| match random.below(15) {
         0 => patch_spec(KIND, json!({"maxReplicas": random.between(2, 12)})),
-        1 => patch_spec("Widget", json!({"replicas": random.pick(&[0, 1, 5, 14])})),
+        1 => patch_spec("Widget", json!({"replicas": random.pick(&[0, 1, 1, 5, 5, 14])})),
         2..=3 => {
             let failed = PodAction::Exit {
                 code: 1,
@@ -73,7 +73,7 @@ fn prepare_pod(script: &mut Script, index: i64) {
     let mut pod = pod(&name);
     let requests = |cpu: &str| json!({"requests": {"cpu": cpu, "memory": "100Mi"}});
     pod["spec"]["containers"][0]["resources"] = requests(random.pick(&["100m", "200m"]));
-    let side = json!({"name": "side", "image": "side", "resources": random.maybe(93, requests("50m"))});
+    let side = json!({"name": "side", "image": "side", "resources": random.maybe(97, requests("50m"))});
     if random.chance(30) {
         pod["spec"]["initContainers"] = json!([side]);
         pod["spec"]["initContainers"][0]["restartPolicy"] = "Always".into();

@@ -4,8 +4,8 @@ use serde_json::{Value, json};
 
 use super::Script;
 use super::objects::{
-    advance, all_ready, case_taint, change_image, confine, finish_deletions, node, node_name, one_pod,
-    patch_spec, push, workload,
+    advance, all_ready, case_taint, change_image, confine, finish_deletions, node, node_name, one_pod, push,
+    set_image, workload,
 };
 use super::random::Random;
 use super::replicas::finish;
@@ -27,6 +27,12 @@ pub fn placement(script: &mut Script) {
         let mut node = node(&case, index);
         node["metadata"]["labels"]["disk"] = script.random.pick(&["ssd", "ssd", "hdd"]).into();
         node["spec"]["unschedulable"] = script.random.chance(15).into();
+        if script.random.chance(20) {
+            push(
+                &mut node["spec"]["taints"],
+                json!({"key": "repair", "effect": "NoExecute"}),
+            );
+        }
         script.prepare(Operation::create("Node", node));
     }
     let mut object = daemon_set(script);
@@ -79,7 +85,8 @@ fn change_node(case: &str, random: &mut Random) -> Operation {
             json!({"status": {"conditions": [{"type": "Ready", "status": "True"}, {"type": "DiskPressure", "status": "True"}]}})
         }
         _ => {
-            let effect = random.pick(&["NoSchedule", "NoExecute", "PreferNoSchedule"]);
+            // With NoExecute, this controller would race with taint eviction.
+            let effect = random.pick(&["NoSchedule", "NoSchedule", "PreferNoSchedule"]);
             push(&mut taints, json!({"key": "repair", "effect": effect}));
             json!({"spec": {"taints": taints}})
         }
@@ -109,10 +116,7 @@ pub fn rollout(script: &mut Script) {
     script.step(vec![Operation::create(KIND, object)]);
     script.step(all_ready());
     // One update only: after a second, the result depends on which of two old revisions upstream replaces first.
-    script.step(patch_spec(
-        KIND,
-        json!({"template": {"spec": {"containers": [{"name": "main", "image": "v2"}]}}}),
-    ));
+    script.step(set_image(KIND, "v2"));
     script.fill(2, |random| match random.below(6) {
         0..=1 => finish_deletions(),
         2 => one_pod(random, PodState::Unready, PodAction::RecentlyReady),

@@ -3,7 +3,9 @@
 use serde_json::{Value, json};
 
 use super::Script;
-use super::objects::{all_ready, finish_deletions, one_pod, patch_spec, pod, pod_incident, workload};
+use super::objects::{
+    all_ready, finish_deletions, one_pod, patch_spec, pod, pod_incident, stray_pod, workload,
+};
 use super::random::Random;
 use crate::case::{Operation, PodAction, PodState};
 
@@ -45,8 +47,11 @@ pub fn generate(script: &mut Script) {
         5..=6 => all_ready(),
         7 => finish_deletions(),
         8..=9 => patch_spec(KIND, limit(random)),
-        10 if owner != "none" => patch_spec(owner, json!({"replicas": random.between(1, 6)})),
-        11 => vec![Operation::create("Pod", pod("stray"))],
+        // Nothing watches a custom resource's scale.
+        10 if owner != "none" && owner != "Widget" => {
+            patch_spec(owner, json!({"replicas": random.between(1, 6)}))
+        }
+        11 => vec![Operation::create("Pod", stray_pod())],
         _ => pod_incident(random),
     });
 }

@@ -6,7 +6,9 @@ use super::Script;
 use super::random::Random;
 use crate::case::{Kind, Operation};
 
-const OBJECTS: usize = 9;
+/// Objects per level: roots, their dependents, and leaves.
+const LEVEL: usize = 3;
+const OBJECTS: usize = 3 * LEVEL;
 
 pub fn generate(script: &mut Script) {
     let kinds: Vec<&str> = (0..OBJECTS)
@@ -40,14 +42,12 @@ fn name(index: usize) -> String {
     format!("object-{index}")
 }
 
-/// References to at most two of the earlier objects.
+/// References to earlier objects. A cascade has one result only if no object has two owners in it, and only leaves
+/// may be non-blocking.
 fn owners(earlier: &[&str], random: &mut Random) -> Value {
-    let count = if earlier.is_empty() {
-        0
-    } else {
-        random.pick(&[0, 1, 1, 1, 2])
-    };
-    let mut indexes: Vec<usize> = (0..count).map(|_| random.below(earlier.len())).collect();
+    let level = earlier.len() / LEVEL;
+    let count = [0, random.pick(&[0, 1, 1, 2, 2]), 1][level];
+    let mut indexes: Vec<usize> = (0..count).map(|_| random.below(level * LEVEL)).collect();
     indexes.dedup();
     let reference = |index: usize| {
         json!({
@@ -55,7 +55,7 @@ fn owners(earlier: &[&str], random: &mut Random) -> Value {
             "kind": earlier[index],
             "name": name(index),
             "uid": format!("$uid:{}", name(index)),
-            "blockOwnerDeletion": random.chance(65),
+            "blockOwnerDeletion": level == 1 || random.chance(60),
         })
     };
     indexes.into_iter().map(reference).collect()

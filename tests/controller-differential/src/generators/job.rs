@@ -61,16 +61,17 @@ fn job_spec(random: &mut Random) -> Value {
     })
 }
 
+/// No fatal rule matches 137, the code of a deleted pod. Upstream applies such a rule even to the pods that it deleted
+/// itself, but only if it syncs in the moment between their last status and their removal.
 fn failure_policy(random: &mut Random, fatal: &str) -> Value {
     let codes = |operator: &str, code: i64| json!({"operator": operator, "values": [code]});
     let disrupted = json!([{"type": "DisruptionTarget", "status": "True"}]);
     json!({"rules": random.one_of(json!([
         [{"action": fatal, "onExitCodes": codes("In", 42)}],
-        [{"action": "Ignore", "onPodConditions": disrupted}, {"action": fatal, "onExitCodes": codes("NotIn", 1)}],
+        [{"action": "Ignore", "onPodConditions": disrupted}, {"action": fatal, "onExitCodes": {"operator": "NotIn", "values": [1, 137]}}],
         [{"action": "Count", "onExitCodes": codes("In", 42)}, {"action": "Ignore", "onExitCodes": codes("NotIn", 42)}],
         [{"action": "FailJob", "onPodConditions": disrupted}],
-        [{"action": fatal, "onExitCodes": {"containerName": "main", "operator": "In", "values": [1, 137]}}],
-    ]))})
+        [{"action": fatal, "onExitCodes": {"containerName": "main", "operator": "In", "values": [1, 42]}}], ]))})
 }
 
 fn run(script: &mut Script, spec: Value, parallelisms: &[i64]) {
@@ -160,11 +161,14 @@ pub fn cron_job(script: &mut Script) {
     let mut hour = 0;
     let rewind = json!({"status": {"lastScheduleTime": "2020-06-01T00:00:00Z"}});
     script.step(vec![Operation::patch(KIND, "web/status", rewind)]);
-    script.fill(1, |random| match random.below(10) {
-        // A later hour of the same day is due at once.
+    script.fill(2, |random| match random.below(10) {
+        // A later hour of the same day is due at the next sync, which the annotation causes.
         0..=3 => {
             hour += 1;
-            patch_spec(KIND, json!({"schedule": format!("0 {hour} 1 1 *")}))
+            let touch = json!({"metadata": {"annotations": {"hour": hour.to_string()}}});
+            let mut operations = patch_spec(KIND, json!({"schedule": format!("0 {hour} 1 1 *")}));
+            operations.push(Operation::patch(KIND, "web", touch));
+            operations
         }
         4 => patch_spec(KIND, json!({"suspend": random.chance(50)})),
         5 => finish_deletions(),
@@ -176,6 +180,7 @@ pub fn cron_job(script: &mut Script) {
             one_pod(random, PodState::Active, exit)
         }
     });
+    script.step(patch_spec(KIND, json!({"schedule": "0 23 1 1 *"})));
     let delete = delete_workload(KIND, &mut script.random);
     script.step(delete);
 }

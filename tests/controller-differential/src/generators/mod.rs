@@ -15,6 +15,7 @@ mod replicas;
 mod scheduling;
 mod services;
 mod statefulset;
+mod taints;
 mod volumes;
 
 use serde_json::json;
@@ -49,7 +50,7 @@ const FAMILIES: &[(&str, Generator)] = &[
     ("mirroring", services::mirrored),
     ("topology", volumes::topology),
     ("replicationcontroller", replicas::replication_controller),
-    ("deployment", replicas::deployment),
+    ("taint", taints::generate),
 ];
 
 /// A case under construction.

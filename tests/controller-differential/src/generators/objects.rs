@@ -8,6 +8,8 @@ use crate::case::{Operation, PodAction, PodState, Selection};
 use crate::kubelet::MIN_READY_SECONDS;
 use crate::normalize::NODE_NAMES;
 
+pub const IMAGES: [&str; 4] = ["v1", "v2", "v2", "v3"];
+
 /// A pod template for the shared node. Its image identifies the revision.
 pub fn template(random: &mut Random) -> Value {
     json!({
@@ -26,6 +28,13 @@ pub fn pod(name: &str) -> Value {
         "metadata": {"name": name, "labels": {"app": "web"}},
         "spec": {"nodeName": "shared", "containers": [{"name": "main", "image": "v1"}]},
     })
+}
+
+/// A pod for a workload to adopt. Its deletion cost keeps it from tying with the workload's own pods.
+pub fn stray_pod() -> Value {
+    let mut pod = pod("stray");
+    pod["metadata"]["annotations"] = json!({"controller.kubernetes.io/pod-deletion-cost": "3"});
+    pod
 }
 
 /// The workload `web`, with the fields that all kinds share.
@@ -50,16 +59,25 @@ pub fn patch_spec(kind: &str, spec: Value) -> Vec<Operation> {
 
 /// Moves to one of three templates, which may be an earlier one.
 pub fn change_image(kind: &str, random: &mut Random) -> Vec<Operation> {
-    let container = json!({"name": "main", "image": random.pick(&["v1", "v2", "v2", "v3"])});
-    patch_spec(kind, json!({"template": {"spec": {"containers": [container]}}}))
+    set_image(kind, random.pick(&IMAGES))
+}
+
+pub fn set_image(kind: &str, image: &str) -> Vec<Operation> {
+    patch_spec(
+        kind,
+        json!({"template": {"spec": {"containers": [{"name": "main", "image": image}]}}}),
+    )
 }
 
 pub fn delete_workload(kind: &str, random: &mut Random) -> Vec<Operation> {
-    vec![Operation::delete(
-        kind,
-        "web",
-        random.pick(&["Background", "Foreground", "Orphan"]),
-    )]
+    // In a foreground deletion, the status of these kinds depends on the order in which their dependents go.
+    let policies = ["Background", "Orphan", "Foreground"];
+    let count = if matches!(kind, "StatefulSet" | "Job" | "CronJob") {
+        2
+    } else {
+        3
+    };
+    vec![Operation::delete(kind, "web", random.pick(&policies[..count]))]
 }
 
 pub fn all_ready() -> Vec<Operation> {

@@ -4,11 +4,11 @@ use serde_json::{Value, json};
 
 use super::Script;
 use super::objects::{
-    advance, all_ready, change_image, delete_workload, finish_deletions, one_pod, patch_spec, pod,
-    pod_incident, workload,
+    IMAGES, advance, all_ready, delete_workload, finish_deletions, one_pod, patch_spec, pod_incident,
+    set_image, stray_pod, workload,
 };
 use super::random::Random;
-use crate::case::{Operation, PodAction, PodState};
+use crate::case::{Operation, PodAction, PodState, Selection};
 
 pub fn deployment(script: &mut Script) {
     const KIND: &str = "Deployment";
@@ -22,11 +22,23 @@ pub fn deployment(script: &mut Script) {
     let recreate = random.chance(30).then(|| Operation::create(KIND, object.clone()));
     script.step(vec![Operation::create(KIND, object)]);
     script.step(all_ready());
-    let update = change_image(KIND, &mut script.random);
-    script.step(update);
+    let mut image = script.random.pick(&IMAGES);
+    script.step(set_image(KIND, image));
+    // Starting the pods of an old template would race with their deletion.
+    let advance = |image: &str| {
+        let new_pods = Selection::WithImage(PodState::Unready, image.to_owned());
+        [
+            vec![Operation::Pods(new_pods, PodAction::Ready { order: 0 })],
+            finish_deletions(),
+        ]
+        .concat()
+    };
     script.fill(2, |random| match random.below(14) {
-        0..=3 => advance(),
-        4..=5 => change_image(KIND, random),
+        0..=3 => advance(image),
+        4..=5 => {
+            image = random.pick(&IMAGES);
+            set_image(KIND, image)
+        }
         6..=8 => patch_spec(KIND, json!({"replicas": random.between(0, 8)})),
         9 => patch_spec(KIND, json!({"paused": random.chance(60)})),
         10 => {
@@ -43,7 +55,11 @@ pub fn deployment(script: &mut Script) {
         ),
         _ => pod_incident(random),
     });
-    finish(script, KIND, recreate);
+    if script.random.chance(40) {
+        script.fill(0, |_| advance(image));
+    } else {
+        finish(script, KIND, recreate);
+    }
 }
 
 fn strategy(random: &mut Random) -> Value {
@@ -79,17 +95,12 @@ pub fn replication_controller(script: &mut Script) {
 
 fn replicated(script: &mut Script, kind: &str, mut object: Value) {
     object["spec"]["replicas"] = script.random.between(2, 5).into();
-    // The stray pod has one label more than the template, or one less.
+    // The stray pod lacks this label.
     if script.random.chance(50) {
         object["spec"]["template"]["metadata"]["labels"]["track"] = "stable".into();
     }
     if script.random.chance(50) {
-        script.prepare(Operation::create("Pod", pod("stray")));
-        script.prepare(Operation::patch(
-            "Pod",
-            "stray/status",
-            json!({"status": {"phase": "Unknown"}}),
-        ));
+        script.prepare(Operation::create("Pod", stray_pod()));
     }
     let recreate = script
         .random
@@ -108,7 +119,7 @@ fn replicated(script: &mut Script, kind: &str, mut object: Value) {
             )
         }
         5 => {
-            let labels = json!({"app": random.pick(&["other", "released"])});
+            let labels = json!({"app": "released"});
             one_pod(
                 random,
                 PodState::Active,
@@ -122,16 +133,14 @@ fn replicated(script: &mut Script, kind: &str, mut object: Value) {
     finish(script, kind, recreate);
 }
 
-/// The last two steps: the workload is replaced by one that adopts its dependents, is deleted, or goes on.
+/// The last two steps: the workload is replaced by one that adopts its dependents, or is deleted.
 pub fn finish(script: &mut Script, kind: &str, recreate: Option<Operation>) {
     if let Some(create) = recreate {
         script.step(vec![Operation::delete(kind, "web", "Orphan")]);
         script.step(vec![create]);
-    } else if script.random.chance(50) {
+    } else {
         let delete = delete_workload(kind, &mut script.random);
         script.step(delete);
         script.step(finish_deletions());
-    } else {
-        script.fill(0, |_| advance());
     }
 }

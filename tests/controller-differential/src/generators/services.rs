@@ -3,9 +3,7 @@
 use serde_json::{Value, json};
 
 use super::Script;
-use super::objects::{
-    finish_deletions, node_name, one_pod, patch_spec, pod, pod_incident, prepare_zoned_nodes,
-};
+use super::objects::{node_name, one_pod, patch_spec, pod, pod_incident, prepare_zoned_nodes};
 use super::random::Random;
 use crate::case::{Operation, PodAction, PodState};
 
@@ -38,7 +36,8 @@ pub fn selected(script: &mut Script) {
             count += 1;
             backend(&case, count, random)
         }
-        2 => finish_deletions(),
+        // A last status would set the trigger time only if a sync came before the removal.
+        2 => one_pod(random, PodState::Terminating, PodAction::ForceDelete),
         3 => one_pod(
             random,
             PodState::Active,
@@ -118,7 +117,10 @@ fn backend(case: &str, index: usize, random: &mut Random) -> Vec<Operation> {
 pub fn mirrored(script: &mut Script) {
     let service = json!({"metadata": {"name": "web"}, "spec": {"ports": [{"name": "a", "port": 80}]}});
     script.prepare(Operation::create("Service", service));
-    let endpoints = json!({"metadata": {"name": "web"}, "subsets": subsets(&mut script.random)});
+    // Upstream can fail to replace a slice by one of another family, so only single-stack addresses change.
+    let ipv6_percent = script.random.pick(&[0, 0, 100, 40]);
+    let endpoints =
+        json!({"metadata": {"name": "web"}, "subsets": subsets(ipv6_percent, &mut script.random)});
     script.step(vec![Operation::create("Endpoints", endpoints)]);
     script.fill(1, |random| {
         let metadata = random.one_of(json!([
@@ -131,10 +133,10 @@ pub fn mirrored(script: &mut Script) {
             {"annotations": null},
             {"annotations": null},
         ]));
-        let patch = if random.chance(45) {
+        let patch = if ipv6_percent == 40 || random.chance(45) {
             json!({"metadata": metadata})
         } else {
-            json!({"subsets": subsets(random)})
+            json!({"subsets": subsets(ipv6_percent, random)})
         };
         vec![Operation::patch("Endpoints", "web", patch)]
     });
@@ -146,11 +148,11 @@ pub fn mirrored(script: &mut Script) {
     script.step(last);
 }
 
-fn subsets(random: &mut Random) -> Value {
+fn subsets(ipv6_percent: usize, random: &mut Random) -> Value {
     let subset = |number: i64| {
         let mut subset = json!({"ports": [{"name": "a", "port": random.pick(&[80, 81]), "appProtocol": random.maybe(20, json!("http"))}]});
         for host in 1..=random.between(1, 3) {
-            let ip = if random.chance(75) {
+            let ip = if !random.chance(ipv6_percent) {
                 format!("10.2.{number}.{host}")
             } else {
                 format!("fd00:2::{number}:{host}")

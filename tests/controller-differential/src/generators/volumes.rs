@@ -129,21 +129,30 @@ pub fn topology(script: &mut Script) {
             json!({"metadata": {"name": format!("claim-{index}")}, "spec": spec}),
         ));
     }
-    let mut pods = 0;
-    script.fill(1, |random| {
-        pods += 1;
-        let mut pod = unscheduled_pod(&case, &format!("pod-{pods}"));
-        // A claim has one consumer, or none of them can bind it: waiting pods are retried in no fixed order.
-        pod["spec"]["volumes"] = match pods {
-            1..=3 => mount(&format!("claim-{}", pods - 1)),
-            4 => mount("absent"),
-            5 => json!([{"name": "data", "ephemeral": {"volumeClaimTemplate": {"spec": claim_spec(&case, random)}}}]),
-            _ => return named_pod(&format!("pod-{}", random.between(1, 5)), PodAction::Delete),
+    // Each claim has one consumer, because waiting pods are retried in no fixed order. The gate lets the volume
+    // controllers see a pod before the scheduler does.
+    for index in 0..4 {
+        let (name, random) = (format!("pod-{index}"), &mut script.random);
+        let mut pod = unscheduled_pod(&case, &name);
+        pod["spec"]["volumes"] = match index {
+            3 => {
+                json!([{"name": "data", "ephemeral": {"volumeClaimTemplate": {"spec": claim_spec(&case, random)}}}])
+            }
+            _ if random.chance(10) => mount("absent"),
+            _ => mount(&format!("claim-{index}")),
         };
+        pod["spec"]["schedulingGates"] = json!([{"name": "example.com/wait"}]);
         if random.chance(40) {
             pod["spec"]["nodeSelector"][ZONE] = random.pick(&["a", "b", "c"]).into();
         }
-        vec![Operation::create("Pod", pod)]
+        script.step(vec![Operation::create("Pod", pod)]);
+        script.step(named_pod(
+            &name,
+            PodAction::Patch(json!({"spec": {"schedulingGates": null}})),
+        ));
+    }
+    script.fill(1, |random| {
+        named_pod(&format!("pod-{}", random.below(4)), PodAction::Delete)
     });
     script.step(finish_deletions());
 }
