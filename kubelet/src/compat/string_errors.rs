@@ -116,6 +116,7 @@ pub mod handlers {
     ) -> Result<(), String> {
         current::run_hook(cri, id, container, hook, ip)
             .await
+            .map(drop)
             .map_err(text)
     }
 

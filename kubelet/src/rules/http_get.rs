@@ -2,6 +2,10 @@
 
 use k8s_openapi::api::core::v1::HTTPGetAction;
 
+pub(crate) const HOOK_AGENT: &str = "kube-lifecycle/1.36";
+/// What Go encodes in a path that is not yet validly encoded.
+const PATH_RESERVED: &[u8] = b"!\"#%'()*<>?[\\]^`{|}";
+
 /// The request target. `path` is read as a URL, of which only the path and the query count.
 pub(crate) fn target(path: &str) -> String {
     let url = path.split('#').next().unwrap_or_default();
@@ -11,10 +15,19 @@ pub(crate) fn target(path: &str) -> String {
             .is_some_and(|hex| hex.bytes().all(|byte| byte.is_ascii_hexdigit()))
     };
     let target = if location.split('%').skip(1).all(is_escape) {
-        escape(without_authority(location), b"\"<>\\^`{|}") + &escape(query, b"\"<>")
+        let path = without_authority(location);
+        let is_encoded = path
+            .bytes()
+            .all(|byte| byte.is_ascii_graphic() && !b"\"<>\\^`{|}".contains(&byte));
+        let path = if is_encoded {
+            path.to_owned()
+        } else {
+            escape(&unescape(path), PATH_RESERVED)
+        };
+        path + &escape(query.as_bytes(), b"\"<>")
     } else {
         // Not a URL: all of it is the path.
-        escape(path, b"\"<>\\^`{|}%?#")
+        escape(path.as_bytes(), PATH_RESERVED)
     };
     format!("/{}", target.strip_prefix('/').unwrap_or(&target))
 }
@@ -34,12 +47,23 @@ fn without_authority(location: &str) -> &str {
 }
 
 /// Percent-encodes `reserved` and everything but visible ASCII.
-fn escape(text: &str, reserved: &[u8]) -> String {
+fn escape(text: &[u8], reserved: &[u8]) -> String {
     let one = |byte: u8| match byte.is_ascii_graphic() && !reserved.contains(&byte) {
         true => char::from(byte).to_string(),
         false => format!("%{byte:02X}"),
     };
-    text.bytes().map(one).collect()
+    text.iter().copied().map(one).collect()
+}
+
+/// Decodes a text in which two hexadecimal digits follow every `%`.
+fn unescape(text: &str) -> Vec<u8> {
+    let mut parts = text.split('%');
+    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
+    for (hex, rest) in parts.filter_map(|part| part.split_at_checked(2)) {
+        bytes.extend(u8::from_str_radix(hex, 16).ok());
+        bytes.extend(rest.bytes());
+    }
+    bytes
 }
 
 /// The user's headers and the defaults. An empty `Accept` or `User-Agent` removes that header.
@@ -47,12 +71,13 @@ pub(crate) fn headers<'a>(
     get: &'a HTTPGetAction,
     address: &'a str,
     agent: &'a str,
+    referer: Option<&'a str>,
 ) -> Vec<(&'a str, &'a str)> {
     let own = get
         .http_headers
         .iter()
         .flatten()
-        .map(|header| (header.name.as_str(), header.value.as_str()));
+        .map(|header| (header.name.as_str(), header.value.trim_matches([' ', '\t'])));
     let first = |name: &str| {
         own.clone()
             .find(|(key, _)| key.eq_ignore_ascii_case(name))
@@ -65,19 +90,24 @@ pub(crate) fn headers<'a>(
     headers.extend(
         Some(("User-Agent", first("User-Agent").unwrap_or(agent))).filter(|(_, agent)| !agent.is_empty()),
     );
-    headers.extend(
-        own.clone()
-            .filter(|(name, _)| match name.to_ascii_lowercase().as_str() {
-                "host" | "user-agent" => false,
-                "accept" => first("Accept") != Some(""),
-                _ => true,
-            }),
-    );
-    headers.extend(
-        [("Accept", "*/*"), ("Connection", "close")]
-            .into_iter()
-            .filter(|(name, _)| first(name).is_none()),
-    );
+    let mut sorted: Vec<_> = own
+        .clone()
+        .filter(|(name, _)| match name.to_ascii_lowercase().as_str() {
+            // The request has no body for the last three to describe.
+            "host" | "user-agent" | "content-length" | "transfer-encoding" | "trailer" => false,
+            "accept" => first("Accept") != Some(""),
+            _ => true,
+        })
+        .collect();
+    let is_unset = |(name, _): &(&str, &str)| first(name).is_none();
+    sorted.extend(Some(("Accept", "*/*")).filter(is_unset));
+    sorted.extend(referer.map(|url| ("Referer", url)).filter(is_unset));
+    sorted.sort_by_key(|(name, _)| name.to_ascii_lowercase());
+    headers.extend(sorted);
+    headers.extend(match agent {
+        HOOK_AGENT => Some(("Accept-Encoding", "gzip")).filter(is_unset),
+        _ => Some(("Connection", "close")).filter(|_| first("Connection") != Some("close")),
+    });
     headers
 }
 
@@ -95,7 +125,8 @@ mod tests {
             ("//host/a", "/a"),
             ("/a/../b//c", "/a/../b//c"),
             ("/to/http://b", "/to/http://b"),
-            ("/a b/%2F/é", "/a%20b/%2F/%C3%A9"),
+            ("/a%2F[1]", "/a%2F[1]"),
+            ("/a b/%2F/é[", "/a%20b///%C3%A9%5B"),
             ("/100%?a", "/100%25%3Fa"),
         ] {
             assert_eq!(target(path), expected, "{path}");
@@ -111,7 +142,7 @@ mod tests {
                 .collect();
             let get = serde_json::from_value(serde_json::json!({"port": 1, "httpHeaders": own})).unwrap();
             Vec::from_iter(
-                headers(&get, "h:1", "probe")
+                headers(&get, "h:1", "probe", None)
                     .iter()
                     .map(|(name, value)| format!("{name}={value}")),
             )
@@ -121,6 +152,27 @@ mod tests {
         assert_eq!(
             sent(&["accept", "User-Agent", "Host", "X"]),
             "Host=h:1 X= Connection=close"
+        );
+    }
+
+    #[test]
+    fn headers_are_sorted_and_describe_no_body() {
+        let own = [
+            ("x-b", " padded "),
+            ("Content-Length", "5"),
+            ("Authorization", "a"),
+        ]
+        .map(|(name, value)| serde_json::json!({"name": name, "value": value}));
+        let get = serde_json::from_value(serde_json::json!({"port": 1, "httpHeaders": own})).unwrap();
+        assert_eq!(
+            headers(&get, "h:1", HOOK_AGENT, Some("from"))[2..],
+            [
+                ("Accept", "*/*"),
+                ("Authorization", "a"),
+                ("Referer", "from"),
+                ("x-b", "padded"),
+                ("Accept-Encoding", "gzip")
+            ]
         );
     }
 }

@@ -1,9 +1,9 @@
 //! Exec, HTTP, TCP and gRPC handlers for lifecycle hooks and probes. Callers set the deadlines.
 
 use crate::resources::cri::{self, Cri};
-use crate::rules::http_get;
+use crate::rules::http_get::{self, HOOK_AGENT};
 use crate::settings::limits;
-use http_body_util::{BodyExt, Empty, Limited};
+use http_body_util::{BodyExt, Empty};
 use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::{Container, HTTPGetAction, LifecycleHandler};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -14,7 +14,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use url::{Position, Url};
 
-const HOOK_AGENT: &str = "kube-lifecycle/1.36";
+pub(super) const PROBE_AGENT: &str = "kube-probe/1.36";
+pub(super) const FALLBACK_REASON: &str = "LifecycleHTTPFallback";
 const REDIRECTS_MAX: usize = 10;
 const RESPONSE_HEADERS_MAX: usize = 1000;
 
@@ -57,6 +58,8 @@ pub(crate) enum Error {
     Eof,
     #[error(transparent)]
     Http(#[from] hyper::Error),
+    #[error("unsupported transfer encoding: {0:?}")]
+    TransferEncoding(http::HeaderValue),
     #[error(transparent)]
     GrpcAddress(tonic::transport::Error),
     #[error("timeout: failed to connect service \"{0}\": {1}")]
@@ -74,16 +77,18 @@ pub struct HttpAnswer {
     pub status: u16,
     pub body: String,
     location: Option<String>,
+    /// Why the body could not be read to its end or to the limit.
+    pub(super) body_error: Option<String>,
 }
 
-/// Runs a lifecycle hook.
+/// Runs a lifecycle hook. Returns the message of a `LifecycleHTTPFallback` event, if one is due.
 pub(crate) async fn run_hook(
     cri: &Cri,
     id: &str,
     container: &Container,
     hook: &LifecycleHandler,
     ip: &str,
-) -> Result<(), Error> {
+) -> Result<Option<String>, Error> {
     if let Some(exec) = &hook.exec {
         let command = exec.command.clone().unwrap_or_default();
         let answer = cri.exec_sync(id, command.clone(), 0).await?;
@@ -95,29 +100,24 @@ pub(crate) async fn run_hook(
                 output,
             });
         }
-        return Ok(());
+        return Ok(None);
     }
     if hook.tcp_socket.is_some() {
         return Err(Error::TcpHook);
     }
     if let Some(sleep) = &hook.sleep {
         tokio::time::sleep(Duration::from_secs(sleep.seconds.max(0).unsigned_abs())).await;
-        return Ok(());
     }
-    if let Some(get) = &hook.http_get {
-        http_hook(container, get, ip).await?;
+    match &hook.http_get {
+        Some(get) => http_hook(container, get, ip).await,
+        None => Ok(None),
     }
-    Ok(())
 }
 
 /// A hook succeeds once it is answered, whatever the status code. As upstream, HTTPS falls back to HTTP.
-async fn http_hook(container: &Container, get: &HTTPGetAction, ip: &str) -> Result<HttpAnswer, Error> {
+async fn http_hook(container: &Container, get: &HTTPGetAction, ip: &str) -> Result<Option<String>, Error> {
     match http_get(container, get, ip, HOOK_AGENT).await {
         Err(Error::Get { source, .. }) if matches!(*source, Error::NotTls) => {
-            tracing::warn!(
-                container = container.name,
-                "an HTTPS lifecycle hook reached a plain HTTP port; retrying over HTTP"
-            );
             let mut plain = HTTPGetAction {
                 scheme: None,
                 ..get.clone()
@@ -125,9 +125,14 @@ async fn http_hook(container: &Container, get: &HTTPGetAction, ip: &str) -> Resu
             if let Some(headers) = &mut plain.http_headers {
                 headers.retain(|header| !header.name.eq_ignore_ascii_case("authorization"));
             }
-            http_get(container, &plain, ip, HOOK_AGENT).await
+            http_get(container, &plain, ip, HOOK_AGENT).await?;
+            let host = get.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(ip);
+            let address = join(host, port(container, &get.port)?);
+            Ok(Some(format!(
+                "request to HTTPS lifecycle hook {address} got HTTP response, retry with HTTP succeeded."
+            )))
         }
-        outcome => outcome,
+        outcome => outcome.map(|_| None),
     }
 }
 
@@ -190,14 +195,19 @@ pub(crate) async fn http_get(
         source: Box::new(error),
     };
     let mut url = Url::parse(&text).map_err(|e| fail(e.into()))?;
+    let mut referer = None;
     for _ in 0..REDIRECTS_MAX {
-        let answer = request(&url, &target, get, agent).await.map_err(fail)?;
+        let answer = request(&url, &target, get, agent, referer.as_deref())
+            .await
+            .map_err(fail)?;
         let location = answer
             .location
             .as_ref()
             .filter(|_| matches!(answer.status, 301..=303 | 307 | 308));
         match location.map(|location| url.join(location)) {
             Some(Ok(next)) if next.host() == url.host() => {
+                let is_downgrade = url.scheme() == "https" && next.scheme() == "http";
+                referer = (!is_downgrade).then(|| format!("{}{target}", &url[..Position::BeforePath]));
                 target = next[Position::BeforePath..Position::AfterQuery].to_owned();
                 url = next;
             }
@@ -208,11 +218,17 @@ pub(crate) async fn http_get(
     Err(fail(Error::Redirects))
 }
 
-async fn request(url: &Url, target: &str, get: &HTTPGetAction, agent: &str) -> Result<HttpAnswer, Error> {
+async fn request(
+    url: &Url,
+    target: &str,
+    get: &HTTPGetAction,
+    agent: &str,
+    referer: Option<&str>,
+) -> Result<HttpAnswer, Error> {
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
     let address = join(host, url.port_or_known_default().unwrap_or_default());
     let mut request = http::Request::get(target);
-    for (name, value) in http_get::headers(get, &address, agent) {
+    for (name, value) in http_get::headers(get, &address, agent, referer) {
         request = request.header(name, value);
     }
     let request = request.body(Empty::new())?;
@@ -251,36 +267,39 @@ where
         .max_headers(RESPONSE_HEADERS_MAX)
         .handshake(TokioIo::new(stream))
         .await?;
-    let driver = tokio::spawn(connection);
-    let answer = sender.send_request(request).await;
-    let answer = match answer {
-        Ok(answer) => answer,
-        Err(error) => {
-            driver.abort();
-            return Err(if error.is_incomplete_message() {
-                Error::Eof
-            } else {
-                error.into()
-            });
+    // A probe that times out must not leave its connection open.
+    let _driver = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(connection));
+    let answer = sender
+        .send_request(request)
+        .await
+        .map_err(|error| match error.is_incomplete_message() {
+            true => Error::Eof,
+            false => error.into(),
+        })?;
+    let (head, mut body) = answer.into_parts();
+    if let Some(encoding) = head.headers.get(http::header::TRANSFER_ENCODING)
+        && !encoding.as_bytes().eq_ignore_ascii_case(b"chunked")
+    {
+        return Err(Error::TransferEncoding(encoding.clone()));
+    }
+    let (mut bytes, mut body_error) = (Vec::new(), None);
+    while bytes.len() < limits::PROBE_BODY_BYTES_MAX && body_error.is_none() {
+        match body.frame().await {
+            Some(Ok(frame)) => bytes.extend_from_slice(&frame.into_data().unwrap_or_default()),
+            Some(Err(error)) => body_error = Some(keelson_base::error::chain(&error)),
+            None => break,
         }
-    };
-    let status = answer.status().as_u16();
-    let location = answer
-        .headers()
+    }
+    bytes.truncate(limits::PROBE_BODY_BYTES_MAX);
+    let location = head
+        .headers
         .get(http::header::LOCATION)
-        .and_then(|value| value.to_str().ok())
-        .map(str::to_owned);
-    let body = Limited::new(answer.into_body(), limits::PROBE_BODY_BYTES_MAX)
-        .collect()
-        .await;
-    driver.abort();
-    let body = body
-        .map(|b| String::from_utf8_lossy(&b.to_bytes()).into_owned())
-        .unwrap_or_default();
+        .and_then(|value| value.to_str().ok());
     Ok(HttpAnswer {
-        status,
-        body,
-        location,
+        status: head.status.as_u16(),
+        body: String::from_utf8_lossy(&bytes).into_owned(),
+        location: location.map(str::to_owned),
+        body_error,
     })
 }
 
@@ -316,6 +335,7 @@ pub(crate) async fn grpc(host: &str, port: u16, service: &str) -> Result<(), Err
         status: i32,
     }
     let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", join(host, port)))
+        .and_then(|endpoint| endpoint.user_agent(PROBE_AGENT))
         .map_err(Error::GrpcAddress)?;
     let unreachable = |error| Error::GrpcConnect(join(host, port), error);
     let channel = endpoint.connect().await.map_err(unreachable)?;
@@ -358,6 +378,8 @@ mod tests {
                 "/remote" => "302 Found\r\nLocation: http://other.invalid/",
                 "/loop" => "302 Found\r\nLocation: /loop",
                 "/folded" => "200 OK\r\nPolicy: a;\r\n  b",
+                "/short" => "200 OK\r\nContent-Length: 10",
+                "/gzip" => "200 OK\r\nTransfer-Encoding: gzip",
                 "/spaces" => "200 OK\r\nA : b\r\nC D: e",
                 _ => "500 Internal Server Error",
             };
@@ -389,6 +411,22 @@ mod tests {
             let get = serde_json::from_value(serde_json::json!({"path": path, "port": port})).unwrap();
             let answer = http_get(&Container::default(), &get, "127.0.0.1", "test").await;
             assert_eq!(answer.unwrap().status, 200, "{path}");
+        }
+    }
+
+    #[tokio::test]
+    async fn reports_bodies_that_cannot_be_read() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        tokio::spawn(serve_redirects(listener));
+        for (path, is_broken) in [("/folded", Some(false)), ("/short", Some(true)), ("/gzip", None)] {
+            let get = serde_json::from_value(serde_json::json!({"path": path, "port": port})).unwrap();
+            let answer = http_get(&Container::default(), &get, "127.0.0.1", "test").await;
+            assert_eq!(
+                answer.ok().map(|answer| answer.body_error.is_some()),
+                is_broken,
+                "{path}"
+            );
         }
     }
 }

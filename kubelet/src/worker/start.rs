@@ -298,8 +298,15 @@ impl Worker {
             return Ok(());
         };
         let ip = self.pod_ips().first().cloned().unwrap_or_default();
-        let Err(why) = handlers::run_hook(&self.host.cri, id, container, hook, &ip).await else {
-            return Ok(());
+        let why = match handlers::run_hook(&self.host.cri, id, container, hook, &ip).await {
+            Ok(fallback) => {
+                if let Some(message) = fallback {
+                    self.host
+                        .pod_event(&self.pod, EventType::Warning, handlers::FALLBACK_REASON, message);
+                }
+                return Ok(());
+            }
+            Err(why) => why,
         };
         tracing::warn!(pod = %pod::full_name(&self.pod), container = %start.name, %why, "postStart hook failed");
         self.container_event(

@@ -125,7 +125,13 @@ impl Stopper {
             return;
         };
         let run = handlers::run_hook(&self.cri, id, &member.container, hook, &self.ip);
-        if let Ok(Err(error)) = tokio::time::timeout(self.remaining(), run).await {
+        let outcome = tokio::time::timeout(self.remaining(), run).await;
+        if let Ok(Ok(Some(message))) = &outcome {
+            let pod = pod::reference(&self.pod, None);
+            self.recorder
+                .event_on(pod, EventType::Warning, handlers::FALLBACK_REASON, message);
+        }
+        if let Ok(Err(error)) = outcome {
             tracing::warn!(pod = %pod::full_name(&self.pod), container = name, %error, "preStop hook failed");
             self.recorder.event_on(
                 reference,

@@ -16,8 +16,6 @@ pub(super) enum Outcome {
     Unknown(String),
 }
 
-const AGENT: &str = "kube-probe/1.36";
-
 pub(super) async fn once(cri: &Cri, container: &Container, id: &str, ip: &str, probe: &Probe) -> Outcome {
     let timeout_s = i64::from(probe.timeout_seconds.unwrap_or(1).max(1));
     let limit = Duration::from_secs(timeout_s.unsigned_abs());
@@ -70,6 +68,7 @@ async fn exec_once(cri: &Cri, id: &str, command: Vec<String>, timeout_s: i64) ->
         Ok(answer) => {
             let mut output = answer.stdout.to_vec();
             output.extend_from_slice(&answer.stderr);
+            output.truncate(crate::settings::limits::PROBE_BODY_BYTES_MAX);
             Outcome::Failure(String::from_utf8_lossy(&output).into_owned())
         }
         Err(status) if status.code() == tonic::Code::DeadlineExceeded => Outcome::Failure(format!(
@@ -85,7 +84,11 @@ async fn http_once(
     get: &k8s_openapi::api::core::v1::HTTPGetAction,
     ip: &str,
 ) -> Outcome {
-    match handlers::http_get(container, get, ip, AGENT).await {
+    match handlers::http_get(container, get, ip, handlers::PROBE_AGENT).await {
+        Ok(handlers::HttpAnswer {
+            body_error: Some(why),
+            ..
+        }) => Outcome::Unknown(why),
         Ok(answer) if (200..300).contains(&answer.status) => Outcome::Success,
         Ok(answer) if (300..400).contains(&answer.status) => Outcome::Warning(format!(
             "Probe terminated redirects, Response body: {}",
