@@ -78,15 +78,15 @@ impl Seen {
         if is_unfinished || reason == KillReason::Changed {
             self.superseded.insert(id.to_owned(), Superseded::Changed);
         }
-        if !is_unfinished {
+        if !matches!(reason, KillReason::Liveness | KillReason::Startup) {
             self.probes.remove(id);
         }
     }
 
-    /// Whether an instance was replaced for a failed probe, whose verdict `note_kill` has kept.
-    fn was_unhealthy(&self, id: &str) -> bool {
+    /// Whether the kubelet stopped an instance for a change, or for a failed probe, whose verdict `note_kill` has kept.
+    fn was_killed(&self, id: &str) -> bool {
         let failed = |verdicts: &Verdicts| verdicts.started == Some(false) || verdicts.live == Some(false);
-        self.superseded.get(id) == Some(&Superseded::Changed) && self.probes.get(id).is_some_and(failed)
+        self.superseded.get(id) == Some(&Superseded::Changed) || self.probes.get(id).is_some_and(failed)
     }
 
     /// Drops the back-offs of containers whose image was changed, so that a corrected image starts at once.
@@ -355,15 +355,22 @@ impl Builder<'_> {
         if self.waits_until(self.seen.retry_at.get(&container.name).copied()) {
             return;
         }
-        // A container that keeps failing a probe, or restarting the whole pod, backs off like any other that crashes.
-        let trigger = self
-            .seen
-            .runtime
-            .latest(&container.name)
-            .filter(|s| restart::restarts_all(container, s) || self.seen.was_unhealthy(&s.id));
-        let last = last.or(trigger);
         let bounds = self.seen.restart_bounds.unwrap_or(DEFAULT_BACKOFF);
         let entry = self.seen.restarts.get(&container.name);
+        let last = match self.seen.runtime.latest(&container.name) {
+            // A killed instance is replaced at once, unless the back-off since its predecessor's end was still running.
+            Some(killed) if self.seen.was_killed(&killed.id) => {
+                let before = self.seen.runtime.previous(&container.name);
+                let ends = before
+                    .and_then(|before| before.finished_at)
+                    .zip(killed.finished_at);
+                let left =
+                    ends.and_then(|(before, killed)| backoff::remaining(entry, before, killed, bounds));
+                if left.is_some() { Some(killed) } else { before }
+            }
+            Some(trigger) if restart::restarts_all(container, trigger) => Some(trigger),
+            _ => last,
+        };
         let failed_at = last
             .filter(|s| s.state == ContainerState::Exited)
             .and_then(|s| s.finished_at);
@@ -390,8 +397,14 @@ impl Builder<'_> {
         self.push_start(kind, container, next);
     }
 
+    /// Starts a container in a new sandbox. One that had exited by itself keeps its back-off.
     fn start_fresh(&mut self, kind: Kind, container: &Container) {
-        self.push_start(kind, container, None);
+        match self.seen.current(&container.name) {
+            Some(last) if kind == Kind::Regular && last.state == ContainerState::Exited => {
+                self.start(kind, container, Some(last));
+            }
+            _ => self.push_start(kind, container, None),
+        }
     }
 
     fn push_start(&mut self, kind: Kind, container: &Container, backoff: Option<Backoff>) {

@@ -411,8 +411,27 @@ fn restarts_a_container_that_exits_cleanly_when_a_probe_kills_it() {
                 updated: at(90),
             },
         );
-        check(&one("OnFailure"), seen, "wait:c:CrashLoopBackOff");
+        for (previous_end, want) in [(85, "start:c:1"), (95, "wait:c:CrashLoopBackOff")] {
+            let mut seen = seen.clone();
+            seen.runtime.containers.push(ContainerSeen {
+                id: "previous".into(),
+                finished_at: Some(at(previous_end)),
+                ..container("c", 0, ContainerState::Exited, 0)
+            });
+            check(&one("OnFailure"), seen, want);
+        }
     }
     // The probe failed only because the container had finished.
     check(&one("OnFailure"), stopped("OnFailure", None), "finished");
+}
+
+#[test]
+fn a_new_sandbox_does_not_end_a_back_off() {
+    let mut seen = seen(
+        vec![sandbox(0, false)],
+        vec![container("c", 1, ContainerState::Exited, 1)],
+    );
+    let (delay_s, updated) = (10, at(90));
+    seen.restarts.insert("c".into(), Backoff { delay_s, updated });
+    check(&one("Always"), seen, "kill-pod sandbox:1 wait:c:CrashLoopBackOff");
 }

@@ -1,7 +1,10 @@
-//! Exponential back-off as upstream's `flowcontrol.Backoff`: 10 s, doubled to 5 min, forgotten after twice the maximum.
+//! Exponential back-off as upstream's `flowcontrol.Backoff`: 10 s, doubled to 5 min, forgotten after 10 min.
 
 use crate::settings::values::Bounds;
 use jiff::{SignedDuration, Timestamp};
+
+/// A lower maximum does not shorten the time after which a back-off starts over.
+const RESET_AFTER_S: i64 = 600;
 
 /// One key's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +38,8 @@ pub fn next(entry: Option<&Backoff>, event_time: Timestamp, now: Timestamp, boun
 }
 
 fn expired(entry: &Backoff, event_time: Timestamp, bounds: Bounds) -> bool {
-    event_time.duration_since(entry.updated) > SignedDuration::from_secs(bounds.max_s * 2)
+    event_time.duration_since(entry.updated)
+        > SignedDuration::from_secs((bounds.max_s * 2).max(RESET_AFTER_S))
 }
 
 #[cfg(test)]
@@ -70,5 +74,16 @@ mod tests {
             next(entry.as_ref(), at(now + 601), at(now + 601), DEFAULT_BACKOFF).delay_s,
             10
         );
+    }
+
+    #[test]
+    fn a_low_maximum_is_not_forgotten_sooner() {
+        let at = |s: i64| Timestamp::from_second(s).unwrap();
+        let bounds = Bounds {
+            max_s: 10,
+            ..DEFAULT_BACKOFF
+        };
+        let entry = next(None, at(0), at(0), bounds);
+        assert!(remaining(Some(&entry), at(100), at(101), bounds).is_some());
     }
 }
