@@ -35,6 +35,8 @@ const INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
 enum Error {
     #[error("unable to decode the request for container logs: {0} {1:?}")]
     Number(String, String),
+    #[error("{{\"message\": \"Invalid request.\"}}")]
+    Invalid,
     #[error("invalid sinceTime {0:?}")]
     SinceTime(String),
     #[error("previous terminated {0} not found")]
@@ -64,6 +66,7 @@ pub(super) async fn serve(server: Arc<Server>, of: (&str, &str, &str), query: Op
     let (namespace, name, container) = of;
     let options = match parse(&Query::parse(query), Timestamp::now()) {
         Ok(options) => options,
+        Err(why @ Error::Invalid) => return text(StatusCode::UNPROCESSABLE_ENTITY, why.to_string()),
         Err(why) => return text(StatusCode::BAD_REQUEST, why.to_string()),
     };
     let Some(pod) = server.find(namespace, name, None) else {
@@ -123,7 +126,13 @@ fn parse(query: &Query, now: Timestamp) -> Result<Options, Error> {
             .map(|v| v.parse().map_err(|_| Error::Number(key.into(), v.into())))
             .transpose()
     };
+    for (key, least) in [("tailLines", 0), ("limitBytes", 1), ("sinceSeconds", 1)] {
+        if number(key)?.is_some_and(|value| value < least) {
+            return Err(Error::Invalid);
+        }
+    }
     let since = match (number("sinceSeconds")?, query.get("sinceTime")) {
+        (Some(_), Some(text)) if !text.is_empty() => return Err(Error::Invalid),
         (Some(s), _) => now.checked_sub(SignedDuration::from_secs(s)).ok(),
         (None, Some(text)) if !text.is_empty() => {
             Some(text.parse().map_err(|_| Error::SinceTime(text.into()))?)
@@ -193,7 +202,8 @@ async fn locate(
                 .filter(|s| s.name == container)
                 .find_map(|s| s.state.as_ref()?.waiting.as_ref()?.reason.clone());
             match why.as_deref() {
-                Some("ErrImagePull" | "ImagePullBackOff") => {
+                Some("ErrImagePull") => Error::Waiting(subject, "image can't be pulled".into()),
+                Some("ImagePullBackOff") => {
                     Error::Waiting(subject, "trying and failing to pull image".into())
                 }
                 Some(why) => Error::Waiting(subject, why.into()),
@@ -475,6 +485,16 @@ mod tests {
         assert!(options.follow && options.tail == Some(5));
         assert_eq!(options.since, Some("2026-01-01T00:00:00Z".parse().unwrap()));
         assert!(parse(&Query::parse(Some("tailLines=x")), now).is_err());
+        for query in [
+            "tailLines=-1",
+            "limitBytes=0",
+            "sinceSeconds=1&sinceTime=2026-01-01T00:00:00Z",
+        ] {
+            assert!(matches!(
+                parse(&Query::parse(Some(query)), now),
+                Err(Error::Invalid)
+            ));
+        }
     }
 
     #[test]
