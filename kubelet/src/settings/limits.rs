@@ -22,6 +22,8 @@ pub const CRI_MESSAGE_BYTES_MAX: usize = 16 << 20;
 pub const CRI_TIMEOUT: Duration = Duration::from_secs(120);
 /// Longest termination message kept of one container, and of the tail of a log used instead.
 pub const TERMINATION_MESSAGE_BYTES_MAX: usize = 4096;
+/// The termination messages of all containers of a pod together.
+pub(crate) const POD_TERMINATION_MESSAGES_BYTES_MAX: usize = 12 << 10;
 /// Fallback to logs: bytes and lines.
 pub const TERMINATION_LOG_BYTES_MAX: usize = 2048;
 pub const TERMINATION_LOG_LINES_MAX: usize = 80;

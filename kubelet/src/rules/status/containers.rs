@@ -30,6 +30,34 @@ pub(super) fn statuses(pod: &Pod, seen: &Seen, known: &Known) -> PodStatus {
     status
 }
 
+/// Sorts all but the init containers by name, and cuts termination messages to their share of the pod's limit.
+pub(super) fn normalize(pod: &Pod, status: &mut PodStatus) {
+    let share =
+        crate::settings::limits::POD_TERMINATION_MESSAGES_BYTES_MAX / pod::members(pod).count().max(1);
+    for list in [
+        &mut status.container_statuses,
+        &mut status.ephemeral_container_statuses,
+    ]
+    .into_iter()
+    .flatten()
+    {
+        list.sort_by(|a, b| a.name.cmp(&b.name));
+    }
+    let lists = [
+        &mut status.init_container_statuses,
+        &mut status.container_statuses,
+        &mut status.ephemeral_container_statuses,
+    ];
+    let states = lists
+        .into_iter()
+        .flatten()
+        .flatten()
+        .flat_map(|one| [&mut one.state, &mut one.last_state]);
+    for message in states.filter_map(|state| state.as_mut()?.terminated.as_mut()?.message.as_mut()) {
+        message.truncate(message.floor_char_boundary(share));
+    }
+}
+
 /// Reports the containers of a stopped pod as terminated, except those that initialization never reached.
 fn terminate_unfinished(pod: &Pod, status: &mut PodStatus) {
     let exit_code = |c: &ContainerStatus| Some(c.state.as_ref()?.terminated.as_ref()?.exit_code);

@@ -58,7 +58,7 @@ pub fn generate(pod: &Pod, seen: &Seen, known: &Known, now: Timestamp) -> PodSta
     let sandbox = seen.runtime.ready_sandbox();
     let host_network = pod::host_network(pod);
     let ips = match sandbox {
-        Some(_) if host_network => known.host_ips.clone(),
+        _ if host_network && !refused => known.host_ips.clone(),
         Some(sandbox) => sandbox.ips.clone(),
         // Addresses stay in the status of a pod that has ended.
         None => old.pod_ips.iter().flatten().map(|ip| ip.ip.clone()).collect(),
@@ -96,6 +96,7 @@ pub fn generate(pod: &Pod, seen: &Seen, known: &Known, now: Timestamp) -> PodSta
     } else {
         Some(conditions::of(pod, &status, known, seen, now))
     };
+    containers::normalize(pod, &mut status);
     status
 }
 

@@ -275,3 +275,29 @@ fn resize_is_in_progress_until_the_container_has_the_new_resources() {
         );
     }
 }
+
+#[test]
+fn sorts_containers_by_name_and_shares_the_message_limit() {
+    let containers = ["d", "c", "b", "a"].map(|name| json!({"name": name}));
+    let mut ended = container("a", 0, ContainerState::Exited, 1);
+    ended.message = "x".repeat(4096);
+    let pod = pod(json!({"containers": containers}));
+    let status = json!(generate(&pod, &seen(vec![ended]), &Known::default(), at(9)));
+    let first = &status["containerStatuses"][0];
+    assert_eq!(first["name"], "a");
+    assert_eq!(
+        first["state"]["terminated"]["message"].as_str().unwrap().len(),
+        3072
+    );
+}
+
+#[test]
+fn host_network_pod_has_its_address_before_its_sandbox() {
+    let known = Known {
+        host_ips: vec!["192.0.2.1".into()],
+        ..Known::default()
+    };
+    let pod = pod(json!({"hostNetwork": true, "containers": [{"name": "c"}]}));
+    let status = generate(&pod, &Seen::default(), &known, at(9));
+    assert_eq!(status.pod_ip.as_deref(), Some("192.0.2.1"));
+}

@@ -43,6 +43,17 @@ pub fn render(uid: &str, old: &PodStatus, new: &PodStatus) -> Option<Value> {
             _ => drop(status.insert(field.clone(), value.clone())),
         }
     }
+    if status.contains_key("conditions") {
+        // Otherwise the changed conditions move to the front.
+        let all = new["conditions"].as_array().into_iter().flatten();
+        let (own, foreign): (Vec<&Value>, Vec<&Value>) =
+            all.partition(|one| is_owned(one["type"].as_str().unwrap_or_default(), one["reason"].as_str()));
+        let order = foreign
+            .into_iter()
+            .chain(own)
+            .map(|one| json!({"type": one["type"]}));
+        status.insert("$setElementOrder/conditions".into(), order.collect());
+    }
     // A field that is gone is nulled; those others own (nominatedNodeName, resize, claims) are never taken away.
     for field in [
         "reason",
@@ -138,8 +149,8 @@ mod tests {
         let pending = json!({"type": "PodResizePending", "status": "True", "reason": "Deferred"});
         let old = status(json!({"conditions": [pending, {"type": "Mine", "status": "True"}]}));
         let patch = render("u", &old, &status(json!({"conditions": []}))).unwrap();
-        let gone = json!({"conditions": [{"$patch": "delete", "type": "PodResizePending"}]});
-        assert_eq!(patch["status"], gone);
+        let gone = json!([{"$patch": "delete", "type": "PodResizePending"}]);
+        assert_eq!(patch["status"]["conditions"], gone);
     }
 
     #[test]
@@ -173,6 +184,7 @@ mod tests {
         assert_eq!(
             patch["status"],
             json!({"phase": "Running", "message": null,
+            "$setElementOrder/conditions": [{"type": "Mine"}, {"type": "Ready"}],
             "podIPs": [{"ip": "2.2.2.2"}, {"$patch": "delete", "ip": "1.1.1.1"}],
             "conditions": [{"type": "Ready", "status": "True", "reason": null}]})
         );
