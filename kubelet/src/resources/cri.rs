@@ -358,6 +358,9 @@ impl Cri {
         let spec = pb::ImageSpec {
             image: image.into(),
             user_specified_image: image.into(),
+            // Runtimes choose a snapshotter or a handler by the pod's annotations.
+            annotations: (sandbox_config.as_ref().map(|config| config.annotations.clone()))
+                .unwrap_or_default(),
             ..pb::ImageSpec::default()
         };
         let request = pb::PullImageRequest {

@@ -16,6 +16,9 @@ pub const CONFIG_HASH: &str = "kubernetes.io/config.hash";
 /// Annotation that marks the API object which mirrors a static pod.
 pub const CONFIG_MIRROR: &str = "kubernetes.io/config.mirror";
 
+/// Annotation with the time since which the kubelet knows a pod.
+const CONFIG_SEEN: &str = "kubernetes.io/config.seen";
+
 /// The list of the spec a container stands in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
@@ -183,6 +186,44 @@ pub fn is_static(pod: &Pod) -> bool {
     annotation(pod, CONFIG_SOURCE).is_some_and(|source| source != "api")
 }
 
+/// Adds the annotations that runtimes and the downward API see on a pod from the API server.
+///
+/// The creation time stands in for the first sight, so that the value survives a restart of the kubelet.
+pub(crate) fn annotate_source(pod: &mut Pod) {
+    if is_mirror(pod) {
+        return;
+    }
+    let created = pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
+    let annotations = pod.metadata.annotations.get_or_insert_default();
+    annotations.insert(CONFIG_SOURCE.into(), "api".into());
+    annotations.insert(CONFIG_SEEN.into(), format!("{:.9}", created.unwrap_or_default()));
+}
+
+/// The volumes that a container refers to. Others are not set up.
+pub(crate) fn used_volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
+    let uses = |container: &Container, name: &str| {
+        let sources = container
+            .env
+            .iter()
+            .flatten()
+            .filter_map(|var| var.value_from.as_ref());
+        let mut files = sources.filter_map(|source| source.file_key_ref.as_ref());
+        container
+            .volume_mounts
+            .iter()
+            .flatten()
+            .any(|mount| mount.name == name)
+            || container
+                .volume_devices
+                .iter()
+                .flatten()
+                .any(|device| device.name == name)
+            || files.any(|file| file.volume_name == name)
+    };
+    let volumes = spec(pod).volumes.iter().flatten();
+    volumes.filter(move |volume| members(pod).any(|member| uses(&member.container, &volume.name)))
+}
+
 /// Whether the pod is exempt from eviction and may preempt others: it is static or has a system priority.
 pub fn is_critical(pod: &Pod) -> bool {
     const SYSTEM_CRITICAL: i32 = 2_000_000_000;
@@ -288,5 +329,32 @@ mod tests {
             Timestamp::UNIX_EPOCH,
         ));
         assert_eq!(grace_period_s(&pod), 1);
+    }
+
+    #[test]
+    fn a_pod_from_the_api_cannot_claim_to_be_static() {
+        let metadata = serde_json::json!({"creationTimestamp": "2026-01-01T00:00:00Z", "annotations": {CONFIG_SOURCE: "file"}});
+        let mut pod = serde_json::from_value(serde_json::json!({"metadata": metadata})).unwrap();
+        annotate_source(&mut pod);
+        assert!(!is_static(&pod));
+        assert_eq!(
+            annotation(&pod, CONFIG_SEEN),
+            Some("2026-01-01T00:00:00.000000000Z")
+        );
+    }
+
+    #[test]
+    fn volumes_without_a_user_are_left_out() {
+        let file = serde_json::json!({"fileKeyRef": {"volumeName": "file", "path": "p", "key": "k"}});
+        let volumes = ["mount", "unused", "device", "file"].map(|name| serde_json::json!({"name": name}));
+        let pod = serde_json::from_value(serde_json::json!({"spec": {
+            "volumes": volumes,
+            "initContainers": [{"name": "i", "volumeDevices": [{"name": "device", "devicePath": "/d"}]}],
+            "containers": [{"name": "c", "env": [{"name": "A", "valueFrom": file}]}],
+            "ephemeralContainers": [{"name": "e", "volumeMounts": [{"name": "mount", "mountPath": "/m"}]}],
+        }}))
+        .unwrap();
+        let used: Vec<_> = used_volumes(&pod).map(|volume| volume.name.as_str()).collect();
+        assert_eq!(used, ["mount", "device", "file"]);
     }
 }

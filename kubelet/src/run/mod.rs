@@ -155,8 +155,10 @@ async fn feed(host: &Arc<Host>, pods: &Arc<Pods>) {
     });
     let own = watcher::Config::default().fields(&format!("spec.nodeName={}", host.settings.node_name));
     // A clone has no spare capacity in its lists, whose items take kilobytes each.
-    let watched =
-        informer::informer_trimmed::<Pod>(Api::all(host.client.clone()), own, |pod| *pod = Pod::clone(pod));
+    let watched = informer::informer_trimmed::<Pod>(Api::all(host.client.clone()), own, |pod| {
+        crate::rules::pod::annotate_source(pod);
+        *pod = Pod::clone(pod);
+    });
     let feed = pods.clone();
     watched.on(move |event| match event {
         Event::Added(pod) | Event::Modified { new: pod, .. } => feed.put(pod),
@@ -367,13 +369,7 @@ fn settings(config: &Config, facts: &object::Facts, runtime: Runtime, cgroups: &
         limits: NodeLimits {
             oom_group: cgroups.is_v2() && !config.kernel.single_process_oom_kill,
             swap_bytes: cgroups.limits_swap().then_some(swap_bytes),
-            huge_page_sizes: facts
-                .machine
-                .huge_pages
-                .iter()
-                .filter(|(_, pool)| **pool > 0)
-                .map(|(size, _)| *size)
-                .collect(),
+            huge_page_sizes: facts.machine.huge_pages.keys().copied().collect(),
             memory_bytes: facts.machine.memory_bytes,
             oom_score_adj_min: facts.machine.oom_score_adj,
             cpu_cfs_quota: config.cpu_cfs_quota,

@@ -88,6 +88,13 @@ impl Worker {
                 security: &settings.security,
             };
             let mut config = container_config::render(&pod, &container, inputs);
+            let linux = config.linux.get_or_insert_default();
+            host.cgroups
+                .limit_v1_swap(linux.resources.get_or_insert_default());
+            let context = linux.security_context.get_or_insert_default();
+            context
+                .supplemental_groups
+                .extend(host.volumes.extra_groups(&pod));
             config.devices = container_mounts::block_devices(root, &pod, &container)?;
             Ok(config)
         };

@@ -263,6 +263,14 @@ impl Worker {
             node_hostname: settings.hostname.clone(),
         };
         let mut config = sandbox_config::render(&self.pod, attempt, &inputs);
+        let context = config
+            .linux
+            .get_or_insert_default()
+            .security_context
+            .get_or_insert_default();
+        context
+            .supplemental_groups
+            .extend(self.host.volumes.extra_groups(&self.pod));
         if let Some(mapping) = self.user_namespace {
             mapping.apply_to_sandbox(&mut config);
         }

@@ -193,6 +193,9 @@ impl Worker {
     async fn take_mail(&mut self) {
         let mail = self.mailbox.take();
         self.seen.note_update(&self.pod, &mail.pod);
+        // An ephemeral container may mount a volume that was not needed before.
+        self.volumes.ready &= Arc::ptr_eq(&self.pod, &mail.pod)
+            || pod::used_volumes(&self.pod).count() == pod::used_volumes(&mail.pod).count();
         self.pod = mail.pod;
         if mail.refresh_volumes {
             // Whatever was missing may be there now. What is mounted stays good, even if its source is gone.

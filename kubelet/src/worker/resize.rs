@@ -62,7 +62,11 @@ impl Worker {
     }
 
     async fn apply(&self, containers: &[(&str, &Container)]) -> Result<(), ResizeError> {
-        let wanted = |container| resources::of_container(&self.pod, container, &self.host.settings.limits);
+        let wanted = |container| {
+            let mut wanted = resources::of_container(&self.pod, container, &self.host.settings.limits);
+            self.host.cgroups.limit_v1_swap(&mut wanted);
+            wanted
+        };
         for (id, container) in containers {
             let limit = wanted(container).memory_limit_in_bytes.unsigned_abs();
             let memory = self

@@ -101,6 +101,18 @@ impl Cgroups {
             .is_some()
     }
 
+    /// Keeps a container with a memory limit from swapping beyond it on cgroup v1.
+    pub(crate) fn limit_v1_swap(&self, resources: &mut keelson_proto::cri::v1::LinuxContainerResources) {
+        let limit = self.read(
+            "memory",
+            &self.class(Qos::Guaranteed),
+            "memory.memsw.limit_in_bytes",
+        );
+        if limit.is_some() {
+            resources.memory_swap_limit_in_bytes = resources.memory_limit_in_bytes;
+        }
+    }
+
     /// Creates `kubepods` with the limits of all pods together, and the QoS cgroups.
     pub fn prepare(&self, all: PodLimits, pids_max: Option<i64>) -> io::Result<()> {
         self.apply(&self.class(Qos::Guaranteed), all, pids_max)?;

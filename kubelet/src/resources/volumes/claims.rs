@@ -109,6 +109,16 @@ pub(crate) fn backend(
     }
 }
 
+/// The group that the volume's annotation gives to the pods that use it.
+pub(super) fn group(volume: &PersistentVolume) -> Option<i64> {
+    let annotations = volume.metadata.annotations.as_ref()?;
+    annotations
+        .get("pv.beta.kubernetes.io/gid")?
+        .parse::<u32>()
+        .ok()
+        .map(i64::from)
+}
+
 /// Whether the volume is a raw block device.
 pub fn is_block(volume: &PersistentVolume) -> bool {
     volume
@@ -226,5 +236,14 @@ mod tests {
         assert!(bound_to(&Pod::default(), &Volume::default(), &claim).is_err());
         claim.metadata.finalizers = Some(vec!["kubernetes.io/pvc-protection".into()]);
         assert_eq!(bound_to(&Pod::default(), &Volume::default(), &claim), Ok("pv"));
+    }
+
+    #[test]
+    fn reads_the_group_annotation() {
+        for (text, expected) in [("4000", Some(4000)), ("staff", None), ("-1", None)] {
+            let volume =
+                serde_json::json!({"metadata": {"annotations": {"pv.beta.kubernetes.io/gid": text}}});
+            assert_eq!(group(&serde_json::from_value(volume).unwrap()), expected);
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! The mounts of one container: its volume mounts, `/etc/hosts`, the termination log.
 
-use super::mount_points;
 use super::{beneath, host_path, mount, pod_dir};
+use super::{layout, mount_points};
 use crate::rules::pod;
 use crate::rules::runtime::expansion::expand;
 use k8s_openapi::api::core::v1::{Container, Pod, Volume, VolumeMount};
@@ -68,7 +68,10 @@ pub fn prepare(pod: &Pod, container: &Container, inputs: &MountInputs<'_>) -> Re
     if !target.is_empty() {
         let path = termination_log(inputs.root, pod, container, inputs.restart_count)
             .map_err(|e| Error::File("the termination log".into(), e))?;
-        mounts.push(plain(target, &path, false));
+        mounts.push(Mount {
+            selinux_relabel: Path::new("/sys/fs/selinux/enforce").exists(),
+            ..plain(target, &path, false)
+        });
     }
     for (wanted, outer) in list.iter().zip(&mounts) {
         if pod::volume(pod, &wanted.name).is_some_and(is_projection) {
@@ -166,7 +169,7 @@ fn resolve_sub_path(mount: &VolumeMount, env: &[(String, String)]) -> Result<Str
 }
 
 /// The kubelet rewrites these volumes and follows the links in them, so containers must not write to them.
-fn is_projection(volume: &Volume) -> bool {
+pub(super) fn is_projection(volume: &Volume) -> bool {
     volume.config_map.is_some()
         || volume.secret.is_some()
         || volume.downward_api.is_some()
@@ -267,10 +270,10 @@ fn sub_path(
             .join(volume.1.to_string());
         mount::unmount_below(&target)?;
         if real.is_dir() {
-            fs::create_dir_all(&target)?;
+            layout::create_private(&target)?;
         } else {
             if let Some(parent) = target.parent() {
-                fs::create_dir_all(parent)?;
+                layout::create_private(parent)?;
             }
             OpenOptions::new()
                 .create(true)
@@ -304,7 +307,7 @@ fn termination_log(root: &Path, pod: &Pod, container: &Container, restart_count:
     let dir = pod_dir(root, pod::uid(pod))
         .join("containers")
         .join(&container.name);
-    fs::create_dir_all(&dir)?;
+    layout::create_private(&dir)?;
     let path = dir.join(format!("{restart_count:08x}"));
     fs::File::create(&path)?;
     // World-writable, because the container's user is not known here.

@@ -12,6 +12,7 @@ mod empty_dir;
 mod error;
 pub mod filesystem;
 pub mod iscsi;
+mod layout;
 mod metrics;
 pub mod mount;
 mod mount_points;

@@ -34,12 +34,17 @@ impl Volumes {
         name: &str,
     ) -> Result<Option<Timestamp>, MountError> {
         let failed = |error: Error| MountError::set_up(volume, &error);
-        let all = pod::spec(pod).volumes.iter().flatten();
+        let all = pod::used_volumes(pod);
         let users = Vec::from_iter(all.filter(|other| claims::name(pod, other).as_deref() == Some(name)));
         if users.first().is_some_and(|first| first.name != volume.name) {
             return Ok(None);
         }
         let claim = self.resolve(pod, users, name).await.map_err(failed)?;
+        if let Some(group) = claims::group(&claim.volume) {
+            self.claim_groups
+                .lock()
+                .insert((pod::uid(pod).into(), name.into()), group);
+        }
         let plugin = plugin(&claim);
         self.metrics.set_plugin(pod::uid(pod), &volume.name, plugin);
         let name = claim.volume.name_any();
@@ -80,6 +85,21 @@ impl Volumes {
             linked.map_err(|error| failed(Error::Path(link, error)))?;
         }
         Ok(again)
+    }
+
+    /// The groups that the pod's PersistentVolumes add to its own supplemental groups.
+    pub(crate) fn extra_groups(&self, pod: &Pod) -> Vec<i64> {
+        let context = pod::spec(pod).security_context.as_ref();
+        let own = context
+            .and_then(|context| context.supplemental_groups.as_deref())
+            .unwrap_or_default();
+        let all = self.claim_groups.lock();
+        let extra = all
+            .iter()
+            .filter(|((uid, _), group)| uid == pod::uid(pod) && !own.contains(group));
+        Vec::from_iter(std::collections::BTreeSet::from_iter(
+            extra.map(|(_, group)| *group),
+        ))
     }
 
     /// Reads a claim and its volume, and checks that the pod may use them.

@@ -66,6 +66,8 @@ pub struct Volumes {
     tokens: Arc<Tokens>,
     pub csi: Arc<Csi>,
     pub iscsi: Iscsi,
+    /// The groups that mounted PersistentVolumes ask for, by pod uid and claim.
+    pub(super) claim_groups: Arc<parking_lot::Mutex<BTreeMap<(String, String), i64>>>,
     /// The results of `mount_iscsi`, by pod uid and volume name.
     iscsi_paths: Arc<parking_lot::Mutex<BTreeMap<(String, String), PathBuf>>>,
 }
@@ -83,6 +85,7 @@ impl Volumes {
         Volumes {
             iscsi: Iscsi::new(root.clone()),
             iscsi_paths: Default::default(),
+            claim_groups: Default::default(),
             metrics: Arc::default(),
             root,
             client,
@@ -109,7 +112,11 @@ impl Volumes {
 
     /// Makes or refreshes every volume; answers when contents must be refreshed at the latest.
     pub async fn ensure(&self, pod: &Pod, context: &Context) -> Result<Option<Timestamp>, Vec<MountError>> {
-        let volumes = pod::spec(pod).volumes.as_deref().unwrap_or_default();
+        if let Err(error) = super::layout::create_pod_directories(&self.root, pod::uid(pod)) {
+            // Whatever needs these directories fails with its own message.
+            tracing::warn!(pod = %pod::full_name(pod), %error, "cannot create the pod's directories");
+        }
+        let volumes: Vec<Volume> = pod::used_volumes(pod).cloned().collect();
         let results = futures::future::join_all(volumes.iter().map(async |volume| {
             let started = Instant::now();
             let result = self.ensure_one(pod, volume, context).await;
@@ -146,6 +153,7 @@ impl Volumes {
         self.csi.unpublish_all(pod_uid).await?;
         self.objects.release(pod_uid);
         self.tokens.forget(pod_uid);
+        self.claim_groups.lock().retain(|(uid, _), _| uid != pod_uid);
         self.iscsi_paths.lock().retain(|(uid, _), _| uid != pod_uid);
         let off_thread = |step: fn(&Path) -> std::io::Result<()>| {
             let dir = pod_dir(&self.root, pod_uid);
@@ -254,6 +262,7 @@ impl Volumes {
                 let source = volume.empty_dir.clone().unwrap_or_default();
                 return Medium::of(pod, &source, context.allocatable.get("memory"))
                     .and_then(|medium| medium.create(&dir, group))
+                    .and_then(|()| super::layout::mark_ready(&self.root, pod::uid(pod), volume))
                     .map(|()| None)
                     .map_err(Error::from);
             }
@@ -274,6 +283,7 @@ impl Volumes {
             }
             fs::set_permissions(&dir, fs::Permissions::from_mode(mode))?;
             chown(&dir, None, group)?;
+            super::layout::mark_ready(&self.root, pod::uid(pod), volume)?;
             atomic_writer::write(&dir, &payload, owner, Timestamp::now()).map(drop)
         };
         write().map_err(|e| Error::Path(dir.clone(), e))?;

@@ -24,7 +24,7 @@ pub struct NodeLimits {
     pub oom_group: bool,
     /// Swap that containers may share; `None` if the kernel cannot limit it.
     pub swap_bytes: Option<i64>,
-    /// The huge page sizes that the node has a pool of, in bytes.
+    /// The huge page sizes that the kernel supports, in bytes.
     pub huge_page_sizes: Vec<i64>,
     pub memory_bytes: i64,
     /// The kubelet's own score: the lowest it can give where lowering is forbidden.

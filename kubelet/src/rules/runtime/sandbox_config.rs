@@ -7,6 +7,7 @@ use keelson_proto::cri::v1::{
     DnsConfig, LinuxContainerResources, LinuxPodSandboxConfig, PodSandboxConfig, PodSandboxMetadata,
     PortMapping, Protocol,
 };
+use keelson_rules::resources::{ResourceList, list_from_typed};
 
 /// Longest host name Linux takes.
 const HOSTNAME_CHARS_MAX: usize = 63;
@@ -71,7 +72,8 @@ pub fn render(pod: &Pod, attempt: u32, settings: &SandboxSettings) -> PodSandbox
         .security_context
         .as_ref()
         .and_then(|s| s.sysctls.as_ref());
-    let limits = resources::of_pod(pod);
+    let totals = resources::totals(pod).without_overhead();
+    let overhead = list_from_typed(pod::spec(pod).overhead.as_ref());
     PodSandboxConfig {
         metadata: Some(PodSandboxMetadata {
             name: pod::name(pod).into(),
@@ -93,16 +95,25 @@ pub fn render(pod: &Pod, attempt: u32, settings: &SandboxSettings) -> PodSandbox
                 .flatten()
                 .map(|s| (crate::rules::sysctls::normalized(&s.name), s.value.clone()))
                 .collect(),
-            overhead: None,
-            resources: Some(LinuxContainerResources {
-                cpu_shares: limits.cpu_shares,
-                cpu_period: 100_000,
-                cpu_quota: limits.cpu_quota_us.unwrap_or(0),
-                memory_limit_in_bytes: limits.memory_bytes.unwrap_or(0),
-                ..LinuxContainerResources::default()
+            overhead: Some(match overhead.is_empty() {
+                true => LinuxContainerResources::default(),
+                false => sizing(&overhead, &overhead),
             }),
+            resources: Some(sizing(&totals.requests(), &totals.limits())),
         }),
         windows: None,
+    }
+}
+
+/// What runtimes with a virtual machine per pod size it by. Unlike in the pod's cgroup, partial limits count.
+fn sizing(requests: &ResourceList, limits: &ResourceList) -> LinuxContainerResources {
+    let milli_cpu = |list: &ResourceList| list.get("cpu").map_or(0, |cpu| cpu.milli_value());
+    LinuxContainerResources {
+        cpu_shares: resources::shares(milli_cpu(requests)),
+        cpu_period: 100_000,
+        cpu_quota: resources::quota(milli_cpu(limits)),
+        memory_limit_in_bytes: limits.get("memory").map_or(0, |memory| memory.value()),
+        ..LinuxContainerResources::default()
     }
 }
 
@@ -154,5 +165,20 @@ mod tests {
             "web-0.s.ns.svc.cluster.local",
             "s.ns.svc.cluster.local",
         );
+    }
+
+    #[test]
+    fn overhead_is_sent_apart_from_the_containers_resources() {
+        let containers = json!([{"name": "a", "resources": {"limits": {"memory": "3"}}}, {"name": "b"}]);
+        let pod = json!({"spec": {"containers": containers, "overhead": {"cpu": "250m", "memory": "5"}}});
+        let config = render(
+            &serde_json::from_value(pod).unwrap(),
+            0,
+            &SandboxSettings::default(),
+        );
+        let linux = config.linux.unwrap();
+        let sizes = [linux.resources, linux.overhead]
+            .map(|it| it.map(|it| (it.cpu_shares, it.memory_limit_in_bytes)));
+        assert_eq!(sizes, [Some((2, 3)), Some((256, 5))]);
     }
 }

@@ -56,16 +56,19 @@ pub fn namespaces(pod: &Pod, target_id: Option<&str>) -> NamespaceOption {
         }
     };
     let pid = match (spec.host_pid, spec.share_process_namespace, target_id) {
-        (_, _, Some(_)) => NamespaceMode::Target,
         (Some(true), _, _) => NamespaceMode::Node,
         (_, Some(true), _) => NamespaceMode::Pod,
+        (_, _, Some(_)) => NamespaceMode::Target,
         _ => NamespaceMode::Container,
     };
     NamespaceOption {
         network: node(spec.host_network) as i32,
         ipc: node(spec.host_ipc) as i32,
         pid: pid as i32,
-        target_id: target_id.unwrap_or_default().to_owned(),
+        target_id: target_id
+            .filter(|_| pid == NamespaceMode::Target)
+            .unwrap_or_default()
+            .to_owned(),
         userns_options: None,
     }
 }
@@ -79,6 +82,15 @@ fn apparmor(profile: &AppArmorProfile) -> SecurityProfile {
     SecurityProfile {
         profile_type: profile_type as i32,
         localhost_ref: profile.localhost_profile.clone().unwrap_or_default(),
+    }
+}
+
+/// The older form of a profile, which some runtimes still read.
+fn apparmor_name(profile: &SecurityProfile) -> String {
+    match profile.profile_type() {
+        ProfileType::RuntimeDefault => "runtime/default".into(),
+        ProfileType::Unconfined => "unconfined".into(),
+        ProfileType::Localhost => format!("localhost/{}", profile.localhost_ref),
     }
 }
 
@@ -164,7 +176,10 @@ pub fn of_container(
         .as_ref()
         .or(pod_context.seccomp_profile.as_ref());
     let privileged = context.privileged.unwrap_or(false);
-    let unmasked = privileged || context.proc_mount.as_deref() == Some("Unmasked");
+    let unmasked = context.proc_mount.as_deref() == Some("Unmasked");
+    let apparmor = (context.app_armor_profile.as_ref())
+        .or(pod_context.app_armor_profile.as_ref())
+        .map(apparmor);
     LinuxContainerSecurityContext {
         capabilities: context.capabilities.as_ref().map(|c| Capability {
             add_capabilities: c.add.clone().unwrap_or_default(),
@@ -172,11 +187,8 @@ pub fn of_container(
             add_ambient_capabilities: vec![],
         }),
         privileged,
-        apparmor: context
-            .app_armor_profile
-            .as_ref()
-            .or(pod_context.app_armor_profile.as_ref())
-            .map(apparmor),
+        apparmor_profile: apparmor.as_ref().map(apparmor_name).unwrap_or_default(),
+        apparmor,
         namespace_options: Some(namespaces(pod, target_id.filter(|_| kind == Kind::Ephemeral))),
         selinux_options: selinux(
             context
@@ -206,7 +218,6 @@ pub fn of_container(
             strings(READONLY_PATHS.iter())
         },
         seccomp: Some(match profile {
-            _ if privileged => unconfined(),
             Some(profile) => seccomp(profile, defaults),
             None if defaults.seccomp_default => SecurityProfile {
                 profile_type: ProfileType::RuntimeDefault as i32,
@@ -232,13 +243,8 @@ fn no_new_privs(context: &SecurityContext) -> bool {
 }
 
 fn groups(context: &PodSecurityContext) -> Vec<i64> {
-    let mut groups: Vec<i64> = context.fs_group.into_iter().collect();
-    for group in context.supplemental_groups.iter().flatten() {
-        if !groups.contains(group) {
-            groups.push(*group);
-        }
-    }
-    groups
+    let supplemental = context.supplemental_groups.iter().flatten().copied();
+    context.fs_group.into_iter().chain(supplemental).collect()
 }
 
 fn groups_policy(context: &PodSecurityContext) -> i32 {
@@ -359,5 +365,38 @@ mod tests {
             of_sandbox(&pod).seccomp.unwrap().profile_type(),
             ProfileType::RuntimeDefault
         );
+    }
+
+    #[test]
+    fn target_container_counts_only_without_a_shared_process_namespace() {
+        for (spec, mode, target) in [
+            (json!({}), NamespaceMode::Target, "id"),
+            (json!({"shareProcessNamespace": true}), NamespaceMode::Pod, ""),
+            (json!({"hostPID": true}), NamespaceMode::Node, ""),
+        ] {
+            let options = namespaces(
+                &serde_json::from_value(json!({"spec": spec})).unwrap(),
+                Some("id"),
+            );
+            assert_eq!((options.pid(), options.target_id.as_str()), (mode, target));
+        }
+    }
+
+    #[test]
+    fn privileged_container_keeps_its_profiles() {
+        let profile = json!({"type": "RuntimeDefault"});
+        let context = json!({"privileged": true, "seccompProfile": profile, "appArmorProfile": profile});
+        let container = serde_json::from_value(json!({"securityContext": context})).unwrap();
+        let (image, defaults) = (ImageUser::default(), Defaults::default());
+        let sent = of_container(
+            &Pod::default(),
+            &container,
+            Kind::Regular,
+            &image,
+            None,
+            &defaults,
+        );
+        assert_eq!(sent.seccomp.unwrap().profile_type(), ProfileType::RuntimeDefault);
+        assert_eq!(sent.apparmor_profile, "runtime/default");
     }
 }

@@ -37,9 +37,9 @@ impl Saved {
 
     /// Puts it there in one step, with the directory where that is missing.
     pub fn write(&self, directory: &Path) -> io::Result<()> {
-        fs::create_dir_all(directory)?;
+        crate::resources::volumes::layout::create_private(directory)?;
         let fresh = directory.join(FRESH);
-        fs::write(&fresh, serde_json::to_vec(self)?)?;
+        fs::write(&fresh, serde_json::to_string(self)? + "\n")?;
         fs::rename(fresh, directory.join(FILE))
     }
 
@@ -87,7 +87,10 @@ mod tests {
             ("d", "h", "Persistent")
         );
         saved.write(&volume).unwrap();
-        assert_eq!(fs::read_to_string(volume.join(FILE)).unwrap(), text);
+        assert_eq!(
+            fs::read_to_string(volume.join(FILE)).unwrap(),
+            format!("{text}\n")
+        );
         assert_eq!(list(root.path()), [(volume.clone(), saved)]);
         fs::create_dir(volume.join("mount")).unwrap();
         Saved::remove(&volume, "mount").unwrap();
