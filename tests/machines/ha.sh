@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Three control nodes and two workers, installed from the Debian package: refused joins, add-ons, failover under load,
+# Three control nodes and two workers, installed from the Debian package: refused joins, add-ons, the virtual IP,
 # loss of quorum, key rotation, replacing control nodes, a restore onto a new address, and an external etcd.
-# Times are printed, not asserted.
+# Times are printed, not asserted. The failover of the other components is part of tests/campaign.
 #   ha.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
 # shellcheck disable=SC2317
 set -euo pipefail
@@ -81,45 +81,26 @@ addons_are_switched() {
     until_true 120 "the volume is deleted with its claim" equals 0 volumes
 }
 
-leaders_are_not() {
-    local holders
-    holders=$(k --request-timeout=2s get leases -n kube-system kube-scheduler kube-controller-manager \
-        -o jsonpath='{.items[*].spec.holderIdentity}') && [[ $holders == *_*_* && $holders != *$1_* ]]
-}
-
-has_scheduled_pod() { [ -n "$(k --request-timeout=2s get pods -l "app=$1" -o jsonpath='{.items[*].spec.nodeName}')" ]; }
-
-# survive NAME FAULT REPAIR
-survive() {
-    local began since address_ms probe=standby-$1-${2#machine_}
-    # Make the writer's balancer use the node that is about to fail.
-    sed -i "s/ balancer.* \\\\$/ balancer --prefer=10.98.7.${1#c}:6443 \\\\/" "$work/w1/etc/systemd/system/keelson-balancer.service"
-    machine w1 sh -c 'systemctl daemon-reload && systemctl restart keelson-balancer'
-    until_true 60 "writes go through $1" first_write_after "${EPOCHREALTIME/./}"
+# address_survives FAULT REPAIR
+address_survives() {
+    local name holder began
+    local answers=(outside curl --noproxy '*' -ksf --max-time 0.5 "https://$vip:6443/readyz")
+    for name in c1 c2 c3; do
+        if machine $name ip -o address | grep -F " $vip/" > /dev/null; then holder=$name; fi
+    done
     began=${EPOCHREALTIME/./}
-    "$2" "$1"
-    since=${EPOCHREALTIME/./}
-    say "$2 $1"
-    poll=0.1 until_true 60 "the virtual IP answers" outside curl --noproxy '*' -ksf --max-time 0.5 \
-        https://$vip:6443/api/v1/namespaces/kube-public/configmaps/cluster-info
-    address_ms=$(milliseconds_since "$began")
-    until_true 60 "writes succeed" first_write_after "$since"
-    poll=0.3 until_true 90 "the leaders are on other nodes" leaders_are_not "$1"
-    quietly k create deployment "$probe" --image keelson.local/pause:1
-    poll=0.3 until_true 60 "they create and schedule a pod" has_scheduled_pod "$probe"
-    say "back after: writes $(($(first_write_after "$since") + (since - began) / 1000)) ms," \
-        "virtual IP $address_ms ms, leaders $(milliseconds_since "$began") ms"
-    quietly k delete deployment "$probe"
-    "$3" "$1"
-    healthy "$1"
+    "$1" "$holder"
+    poll=0.1 until_true 60 "the virtual IP answers after $1 $holder" "${answers[@]}"
+    say "back after $(milliseconds_since "$began") ms"
+    "$2" "$holder"
+    healthy "$holder"
 }
 
-control_nodes_fail_in_turn() {
-    local name
+virtual_ip_moves() {
     start_load w1
-    for name in c1 c2 c3; do survive $name machine_freeze machine_thaw; done
-    for name in c1 c2 c3; do survive $name machine_disconnect machine_connect; done
-    for name in c1 c2 c3; do survive $name machine_off machine_boot; done
+    address_survives machine_freeze machine_thaw
+    address_survives machine_disconnect machine_connect
+    address_survives machine_off machine_boot
     stop_load
 }
 
@@ -230,5 +211,5 @@ external_etcd_is_used() {
 }
 
 run_steps install_machines init_cluster refuse_bad_joins join_nodes rights_are_minimal addons_are_switched \
-    control_nodes_fail_in_turn quorum_is_lost key_is_rotated control_node_is_replaced cluster_is_restored \
-    failed_join_is_undone external_etcd_is_used
+    virtual_ip_moves quorum_is_lost key_is_rotated control_node_is_replaced cluster_is_restored failed_join_is_undone \
+    external_etcd_is_used
