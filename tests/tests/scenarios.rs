@@ -70,6 +70,7 @@ fn scenario(name: &str, text: &str) -> anyhow::Result<()> {
         ("CLIENT_KUBE_RS", env!("CARGO_BIN_EXE_client-kube-rs").to_owned()),
         ("CSI_DRIVER", env!("CARGO_BIN_EXE_csi-driver").to_owned()),
         ("CHURN", env!("CARGO_BIN_EXE_churn").to_owned()),
+        ("FALSE_WORKER", env!("CARGO_BIN_EXE_false-worker").to_owned()),
         ("HOME", work.display().to_string()),
         ("LC_ALL", "C".to_owned()),
         // Garbage collection is a quarter of a short kubectl run.
