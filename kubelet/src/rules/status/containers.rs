@@ -132,6 +132,7 @@ fn of_container(
             status.last_state = replaced.or(status.last_state);
         }
     }
+    keep_messages(&mut status, old);
     let verdicts = latest
         .and_then(|l| seen.probes.get(&l.id))
         .copied()
@@ -159,6 +160,23 @@ fn of_container(
     }
     status.volume_mounts = mounts(c, known);
     status
+}
+
+/// Keeps reported termination messages, whose files are removed with the pod's volumes.
+fn keep_messages(status: &mut ContainerStatus, old: Option<&ContainerStatus>) {
+    let states = [&mut status.state, &mut status.last_state];
+    for ended in states
+        .into_iter()
+        .filter_map(|state| state.as_mut()?.terminated.as_mut())
+    {
+        let reported = old.into_iter().flat_map(|old| [&old.state, &old.last_state]);
+        let same = reported
+            .filter_map(|state| state.as_ref()?.terminated.as_ref())
+            .find(|known| (&known.container_id, &known.reason) == (&ended.container_id, &ended.reason));
+        if let Some(message) = same.and_then(|known| known.message.clone()) {
+            ended.message = Some(message);
+        }
+    }
 }
 
 fn from_runtime(seen: &ContainerSeen, c: &Container, known: &Known) -> ContainerStatus {

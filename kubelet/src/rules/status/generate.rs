@@ -65,8 +65,8 @@ pub fn generate(pod: &Pod, seen: &Seen, known: &Known, now: Timestamp) -> PodSta
     };
     status.pod_ip = ips.first().cloned();
     status.pod_ips = (!ips.is_empty()).then(|| ips.into_iter().map(|ip| PodIP { ip }).collect());
-    status.host_ip = known.host_ips.first().cloned();
-    status.host_ips = (!known.host_ips.is_empty()).then(|| {
+    status.host_ip = known.host_ips.first().filter(|_| !refused).cloned();
+    status.host_ips = status.host_ip.is_some().then(|| {
         known
             .host_ips
             .iter()

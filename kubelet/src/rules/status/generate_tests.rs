@@ -301,3 +301,33 @@ fn host_network_pod_has_its_address_before_its_sandbox() {
     let status = generate(&pod, &Seen::default(), &known, at(9));
     assert_eq!(status.pod_ip.as_deref(), Some("192.0.2.1"));
 }
+
+#[test]
+fn rejected_pod_has_no_host_address() {
+    let known = Known {
+        host_ips: vec!["192.0.2.1".into()],
+        failed: Some(("NodeAffinity".into(), String::new())),
+        ..Known::default()
+    };
+    let status = generate(
+        &pod(json!({"containers": [{"name": "c"}]})),
+        &Seen::default(),
+        &known,
+        at(9),
+    );
+    assert_eq!((status.host_ip, status.host_ips), (None, None));
+}
+
+#[test]
+fn termination_message_outlives_its_file() {
+    let mut pod = pod(json!({"restartPolicy": "Never", "containers": [{"name": "c"}]}));
+    let mut ended = container("c", 0, ContainerState::Exited, 0);
+    let without_file = seen(vec![ended.clone()]);
+    ended.message = "done".into();
+    pod.status = Some(generate(&pod, &seen(vec![ended]), &Known::default(), at(9)));
+    let status = json!(generate(&pod, &without_file, &Known::default(), at(10)));
+    assert_eq!(
+        status["containerStatuses"][0]["state"]["terminated"]["message"],
+        "done"
+    );
+}
