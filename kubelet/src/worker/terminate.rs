@@ -11,6 +11,8 @@ use std::time::Duration;
 
 /// After this many attempts a busy cgroup is left to garbage collection, so that it cannot block the deletion.
 const CGROUP_REMOVAL_ATTEMPTS: u32 = 10;
+/// Even a forced deletion starts the preStop hooks.
+const GRACE_MIN_S: i64 = 1;
 const RETRY: Duration = Duration::from_millis(500);
 const VOLUME_RETRY: Duration = Duration::from_secs(2);
 
@@ -22,7 +24,8 @@ impl Worker {
         let mut grace = self.mailbox.grace();
         let deadline = grace
             .borrow_and_update()
-            .unwrap_or_else(|| pod::grace_period_s(&self.pod));
+            .unwrap_or_else(|| pod::grace_period_s(&self.pod))
+            .max(GRACE_MIN_S);
         let stopped = tokio::select! {
             done = self.kill_all(deadline) => done,
             _ = grace.changed() => return Next::Again,
