@@ -357,7 +357,6 @@ impl Cri {
     ) -> Result<String, Status> {
         let spec = pb::ImageSpec {
             image: image.into(),
-            user_specified_image: image.into(),
             // Runtimes choose a snapshotter or a handler by the pod's annotations.
             annotations: (sandbox_config.as_ref().map(|config| config.annotations.clone()))
                 .unwrap_or_default(),

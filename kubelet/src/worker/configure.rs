@@ -63,10 +63,6 @@ impl Worker {
         // File access can hang on a network volume, and must then block only this pod.
         let build = move || -> Result<ContainerConfig, Error> {
             let (settings, root) = (&host.settings, &host.settings.root_dir);
-            // CRI-O does not create the container's log directory.
-            let logs =
-                Path::new(&sandbox_config::log_directory(&settings.pod_logs_dir, &pod)).join(&container.name);
-            std::fs::create_dir_all(&logs).map_err(|e| Error::LogDirectory(logs, e))?;
             sources.files = container_mounts::env_files(root, &pod, &container)?;
             let env = env::of_container(&pod, &container, &sources)?;
             let inputs = MountInputs {
@@ -96,6 +92,10 @@ impl Worker {
                 .supplemental_groups
                 .extend(host.volumes.extra_groups(&pod));
             config.devices = container_mounts::block_devices(root, &pod, &container)?;
+            // CRI-O does not create the container's log directory.
+            let logs =
+                Path::new(&sandbox_config::log_directory(&settings.pod_logs_dir, &pod)).join(&container.name);
+            std::fs::create_dir_all(&logs).map_err(|e| Error::LogDirectory(logs, e))?;
             Ok(config)
         };
         let mut config = self.in_flight.spawn_blocking(build).await??;

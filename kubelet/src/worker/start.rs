@@ -144,7 +144,9 @@ impl Worker {
         let secrets = self.pull_secrets().await;
         let config = self.current_sandbox_config();
         let (host, pod) = (self.host.clone(), self.pod.clone());
-        let on = pod::reference(&pod, Some((start.kind, &start.name)));
+        // The image of a volume belongs to no container.
+        let subject = Some((start.kind, start.name.as_str())).filter(|_| !container.name.is_empty());
+        let on = pod::reference(&pod, subject);
         let record_event =
             |type_, reason: &str, message: String| host.event(on.clone(), type_, reason, message);
         let result = host

@@ -68,10 +68,10 @@ pub fn prepare(pod: &Pod, container: &Container, inputs: &MountInputs<'_>) -> Re
     if !target.is_empty() {
         let path = termination_log(inputs.root, pod, container, inputs.restart_count)
             .map_err(|e| Error::File("the termination log".into(), e))?;
-        mounts.push(Mount {
-            selinux_relabel: Path::new("/sys/fs/selinux/enforce").exists(),
-            ..plain(target, &path, false)
-        });
+        mounts.push(plain(target, &path, false));
+    }
+    if !Path::new("/sys/fs/selinux/enforce").exists() {
+        mounts.iter_mut().for_each(|mount| mount.selinux_relabel = false);
     }
     for (wanted, outer) in list.iter().zip(&mounts) {
         if pod::volume(pod, &wanted.name).is_some_and(is_projection) {
@@ -204,6 +204,7 @@ fn volume_mount(
     if let Some(source) = &volume.image {
         let image = ImageSpec {
             user_specified_image: source.reference.clone().unwrap_or_default(),
+            annotations: crate::rules::runtime::labels::sandbox_annotations(pod),
             ..ImageSpec::default()
         };
         return Ok(Mount {

@@ -19,6 +19,15 @@ pub(super) enum Medium {
     HugePages { page_bytes: i64 },
 }
 
+/// The size of a tmpfs: the lowest of `limits` and the pod's memory limit.
+pub(super) fn memory_bytes<'a>(pod: &Pod, limits: impl IntoIterator<Item = &'a Quantity>) -> Option<i64> {
+    let limits = limits.into_iter().map(quantity::value);
+    limits
+        .chain(resources::of_pod(pod).memory_bytes)
+        .filter(|bytes| *bytes > 0)
+        .min()
+}
+
 impl Medium {
     pub(super) fn of(
         pod: &Pod,
@@ -30,13 +39,8 @@ impl Medium {
             return Ok(Self::Disk);
         }
         if medium == "Memory" {
-            let limits = source.size_limit.iter().chain(node_memory).map(quantity::value);
-            return Ok(Self::Memory {
-                size_bytes: limits
-                    .chain(resources::of_pod(pod).memory_bytes)
-                    .filter(|bytes| *bytes > 0)
-                    .min(),
-            });
+            let size_bytes = memory_bytes(pod, source.size_limit.iter().chain(node_memory));
+            return Ok(Self::Memory { size_bytes });
         }
         let Some(suffix) = medium.strip_prefix("HugePages") else {
             return Err(io::Error::other(format!("unknown storage medium {medium:?}")));

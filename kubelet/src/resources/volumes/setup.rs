@@ -278,7 +278,10 @@ impl Volumes {
             let mut mode = if group.is_some() { 0o2777 } else { 0o777 };
             if volume.config_map.is_none() {
                 // Secrets, tokens and pod data never reach a disk.
-                mount::tmpfs(&dir, None)?;
+                mount::tmpfs(
+                    &dir,
+                    super::empty_dir::memory_bytes(pod, context.allocatable.get("memory")),
+                )?;
                 mode |= 0o1000;
             }
             fs::set_permissions(&dir, fs::Permissions::from_mode(mode))?;

@@ -120,7 +120,7 @@ fn unassigned_memory(pod: &Pod) -> i64 {
 pub fn of_container(pod: &Pod, container: &Container, node: &NodeLimits) -> LinuxContainerResources {
     let own = container.resources.clone().unwrap_or_default();
     let cpu_limit = effective_limit(pod, container, "cpu").map_or(0, quantity::milli);
-    let cpu_request = quantity::get(&own.requests, "cpu").or(quantity::get(&own.limits, "cpu"));
+    let cpu_request = quantity::get(&own.requests, "cpu").or(effective_limit(pod, container, "cpu"));
     let memory_limit = effective_limit(pod, container, "memory").map_or(0, quantity::value);
     let mut unified = HashMap::new();
     if node.oom_group {
@@ -276,6 +276,10 @@ mod tests {
         pod.spec.as_mut().unwrap().resources =
             serde_json::from_value(json!({"requests": amounts, "limits": amounts})).unwrap();
         assert_eq!(qos(&pod), Qos::Guaranteed);
+        assert_eq!(
+            of_container(&pod, &pod::containers(&pod)[0], &NodeLimits::default()).cpu_shares,
+            512
+        );
         assert_eq!(
             of_pod(&pod),
             PodLimits {

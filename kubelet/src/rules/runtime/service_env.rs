@@ -12,16 +12,20 @@ const MASTER: (&str, &str) = ("default", "kubernetes");
 pub fn variables(pod: &Pod, services: &[Arc<Service>]) -> BTreeMap<String, String> {
     let links = pod::spec(pod).enable_service_links.unwrap_or(true);
     let mut out = BTreeMap::new();
-    // The pod's own namespace wins over the master service of the same name.
-    let (master, own): (Vec<_>, Vec<_>) = services
+    let own = services
         .iter()
-        .partition(|s| key(s) == MASTER && pod::namespace(pod) != MASTER.0);
-    for service in master.into_iter().chain(own) {
-        let visible = key(service) == MASTER || (links && key(service).0 == pod::namespace(pod));
-        if visible {
-            of_service(service, &mut out);
+        .filter(|service| links && key(service).0 == pod::namespace(pod));
+    let master = services.iter().filter(|service| key(service) == MASTER);
+    // A service of the pod's namespace replaces the master service of the same name, with all its variables.
+    let mut by_name = BTreeMap::new();
+    for service in master.chain(own) {
+        let mut variables = BTreeMap::new();
+        of_service(service, &mut variables);
+        if !variables.is_empty() {
+            by_name.insert(key(service).1, variables);
         }
     }
+    out.extend(by_name.into_values().flatten());
     out
 }
 
@@ -104,5 +108,18 @@ mod tests {
                 .count(),
             0
         );
+    }
+
+    #[test]
+    fn own_kubernetes_service_hides_every_variable_of_the_master() {
+        let service = |namespace: &str, port: u16| {
+            let spec = serde_json::json!({"clusterIP": "10.0.0.1", "ports": [{"port": port}]});
+            let metadata = serde_json::json!({"name": "kubernetes", "namespace": namespace});
+            Arc::new(serde_json::from_value(serde_json::json!({"metadata": metadata, "spec": spec})).unwrap())
+        };
+        let pod = serde_json::from_value(serde_json::json!({"metadata": {"namespace": "own"}})).unwrap();
+        let found = variables(&pod, &[service("own", 53), service("default", 443)]);
+        assert_eq!(found["KUBERNETES_SERVICE_PORT"], "53");
+        assert!(!found.contains_key("KUBERNETES_PORT_443_TCP"));
     }
 }
