@@ -1,0 +1,292 @@
+//! Compares two recordings, and sorts their differences by the entries of `deviations.yaml`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write;
+
+use anyhow::{Context, Result};
+use regex::Regex;
+use serde::{Deserialize, Deserializer};
+
+use crate::life::{CONTAINERS, Life};
+use crate::observe::{Recording, Snapshot, THROTTLED};
+
+/// Stands for the value of a path that one side lacks.
+const ABSENT: &str = "<absent>";
+
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+enum Kind {
+    /// Upstream's behaviour is a bug.
+    Bug,
+    Wording,
+    /// Upstream changed between the reference binary and 1.36.
+    Version,
+    /// Keelson lacks something. It is counted apart and does not fail the run.
+    Gap,
+}
+
+struct Pattern(Regex);
+
+impl<'de> Deserialize<'de> for Pattern {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Regex::new(&String::deserialize(deserializer)?)
+            .map(Self)
+            .map_err(serde::de::Error::custom)
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Deviation {
+    kind: Kind,
+    why: String,
+    at: Pattern,
+    upstream: Option<Pattern>,
+    keelson: Option<Pattern>,
+    /// Matches the life's features and replies, the rounds so far, and its phase.
+    life: Option<Pattern>,
+    /// Removed from both values, which must then be equal.
+    ignore: Option<Pattern>,
+}
+
+struct Difference<'a> {
+    path: &'a str,
+    upstream: &'a str,
+    keelson: &'a str,
+    life: &'a str,
+}
+
+pub struct Report {
+    deviations: Vec<Deviation>,
+    /// The lives that each deviation applied to. `None` is the node.
+    explained: BTreeMap<usize, BTreeSet<Option<u16>>>,
+    /// Examples by the shape of their path.
+    unexplained: BTreeMap<String, Vec<String>>,
+    differing: BTreeSet<Option<u16>>,
+    lives: usize,
+    values: usize,
+}
+
+impl Report {
+    pub fn new() -> Result<Self> {
+        let path = keelson_testkit::repository().join("tests/node-differential/deviations.yaml");
+        Ok(Self {
+            deviations: serde_yaml::from_slice(&std::fs::read(path)?).context("deviations.yaml")?,
+            explained: BTreeMap::new(),
+            unexplained: BTreeMap::new(),
+            differing: BTreeSet::new(),
+            lives: 0,
+            values: 0,
+        })
+    }
+
+    pub fn add(&mut self, lives: &[Life], upstream: &Recording, keelson: &Recording) {
+        self.lives += lives.len();
+        self.compare(
+            None,
+            "end",
+            "",
+            [&upstream.node, &keelson.node],
+            &mut BTreeSet::new(),
+        );
+        for life in lives {
+            let (mut history, mut steps) = (life.features.join(", "), life.steps.iter());
+            for reply in life
+                .behaviours
+                .values()
+                .flat_map(|behaviour| behaviour.replies.values())
+            {
+                history += &format!(", reply {reply:?}");
+            }
+            let mut reported = BTreeSet::new();
+            for ((round, theirs), (_, ours)) in upstream.rounds.iter().zip(&keelson.rounds) {
+                match round.starts_with("step").then(|| steps.next()).flatten() {
+                    Some(step) => history += &format!("; {}", serde_json::json!(step)),
+                    None => history += &format!("; {round}"),
+                }
+                let sides = [&theirs[&life.number], &ours[&life.number]];
+                let phase = sides[1].get("status/phase").map_or("gone", String::as_str);
+                self.compare(
+                    Some(life.number),
+                    round,
+                    &format!("{history}; {phase}"),
+                    sides,
+                    &mut reported,
+                );
+            }
+        }
+    }
+
+    fn compare(
+        &mut self,
+        number: Option<u16>,
+        round: &str,
+        life: &str,
+        sides: [&Snapshot; 2],
+        reported: &mut BTreeSet<String>,
+    ) {
+        let only_ours = sides[1].keys().filter(|path| !sides[0].contains_key(*path));
+        for path in sides[0].keys().chain(only_ours) {
+            self.values += 1;
+            let [upstream, keelson] = sides.map(|side| side.get(path).map_or(ABSENT, String::as_str));
+            if upstream == keelson || reported.contains(path) {
+                continue;
+            }
+            if is_dropped_event(path, sides) || is_same_json(upstream, keelson) {
+                continue;
+            }
+            let difference = Difference {
+                path,
+                upstream,
+                keelson,
+                life,
+            };
+            if let Some(entries) = explain(&self.deviations, &difference) {
+                for entry in entries {
+                    self.explained.entry(entry).or_default().insert(number);
+                }
+                continue;
+            }
+            reported.insert(path.clone());
+            self.differing.insert(number);
+            let subject = number.map_or("node".to_owned(), |number| format!("life {number}"));
+            let example = format!(
+                "  {subject}, {round}: {path}\n    upstream {upstream:?}\n    keelson  {keelson:?}\n"
+            );
+            self.unexplained.entry(shape(path)).or_default().push(example);
+        }
+    }
+
+    pub fn passed(&self) -> bool {
+        self.unexplained.is_empty()
+    }
+
+    pub fn render(&self, examples: usize) -> String {
+        let mut out = String::new();
+        // Writing to a String cannot fail.
+        for (shape, all) in &self.unexplained {
+            let _ = write!(
+                out,
+                "{} x {shape}\n{}",
+                all.len(),
+                all[..examples.min(all.len())].concat()
+            );
+        }
+        for (index, lives) in &self.explained {
+            let Deviation { kind, why, .. } = &self.deviations[*index];
+            let _ = writeln!(out, "{kind:?} in {} lives: {why}", lives.len());
+        }
+        let differing: Vec<_> = self.differing.iter().flatten().collect();
+        let _ = writeln!(
+            out,
+            "{} lives, {} values compared, {} kinds of unexplained differences in {} lives {differing:?}",
+            self.lives,
+            self.values,
+            self.unexplained.len(),
+            differing.len(),
+        );
+        out
+    }
+}
+
+/// Some annotations hold JSON, whose keys may come in any order.
+fn is_same_json(upstream: &str, keelson: &str) -> bool {
+    let [upstream, keelson] =
+        [upstream, keelson].map(|text| serde_json::from_str::<serde_json::Value>(text).ok());
+    upstream.is_some() && upstream == keelson
+}
+
+/// Whether one side lacks some of the other's events after it has reached the limit on their number.
+fn is_dropped_event(path: &str, sides: [&Snapshot; 2]) -> bool {
+    let Some((kind, reason)) = path
+        .strip_prefix("events/")
+        .and_then(|event| event.split_once(' '))
+    else {
+        return false;
+    };
+    let messages =
+        sides.map(|side| BTreeSet::from_iter(side.get(path).into_iter().flat_map(|all| all.split(" | "))));
+    let is_throttled = |side: usize| sides[side].contains_key(&format!("events/{kind} {THROTTLED}"));
+    reason == THROTTLED
+        || (0..2).any(|side| is_throttled(side) && messages[side].is_subset(&messages[1 - side]))
+}
+
+/// The entries that together account for a difference.
+fn explain(deviations: &[Deviation], difference: &Difference) -> Option<Vec<usize>> {
+    let allows = |pattern: &Option<Pattern>, text| pattern.as_ref().is_none_or(|it| it.0.is_match(text));
+    let mut values = [difference.upstream, difference.keelson].map(str::to_owned);
+    let mut used = Vec::new();
+    for (index, entry) in deviations.iter().enumerate() {
+        if !entry.at.0.is_match(difference.path)
+            || !allows(&entry.upstream, difference.upstream)
+            || !allows(&entry.keelson, difference.keelson)
+            || !allows(&entry.life, difference.life)
+        {
+            continue;
+        }
+        let Some(ignore) = &entry.ignore else {
+            return Some(vec![index]);
+        };
+        let rest = values
+            .each_ref()
+            .map(|value| ignore.0.replace_all(value, "").into_owned());
+        if rest != values {
+            used.push(index);
+            values = rest;
+        }
+        // Nothing may remain of a value that the other side lacks.
+        if values[0] == values[1] || (!used.is_empty() && values.concat() == ABSENT) {
+            return Some(used);
+        }
+    }
+    None
+}
+
+/// The path without the names of containers and without numbers, which groups similar differences.
+fn shape(path: &str) -> String {
+    let words = path.split_inclusive(|c: char| !c.is_ascii_alphanumeric());
+    let general = |word: &str| {
+        let name = word.trim_end_matches(|c: char| !c.is_ascii_alphanumeric());
+        match CONTAINERS.contains(&name) || name == "debug" || name.parse::<u32>().is_ok() {
+            true => format!("*{}", &word[name.len()..]),
+            false => word.to_owned(),
+        }
+    };
+    words.map(general).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_entry_explains_only_its_own_difference() {
+        let entries: Vec<Deviation> =
+            serde_yaml::from_str("[{kind: version, why: '', at: ^handlers/, ignore: 'probe/1\\.3[46]'}]")
+                .unwrap();
+        let explained = |path, keelson| {
+            let difference = Difference {
+                path,
+                upstream: "GET / probe/1.34",
+                keelson,
+                life: "",
+            };
+            explain(&entries, &difference).is_some()
+        };
+        assert!(explained("handlers/app", "GET / probe/1.36"));
+        assert!(!explained("handlers/app", "GET /other probe/1.36"));
+        assert!(!explained("events/app", "GET / probe/1.36"));
+    }
+
+    #[test]
+    fn every_deviation_has_a_reason_and_a_condition() {
+        for entry in Report::new().unwrap().deviations {
+            let conditions = [&entry.upstream, &entry.keelson, &entry.life, &entry.ignore];
+            assert!(
+                !entry.why.is_empty() && conditions.iter().any(|it| it.is_some()),
+                "{}",
+                entry.at.0
+            );
+        }
+    }
+}

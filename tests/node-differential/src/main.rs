@@ -1,0 +1,175 @@
+//! Runs the same generated pods under upstream's kubelet and Keelson's, and compares what can be seen of them.
+
+mod api;
+mod compare;
+mod driver;
+mod generate;
+mod host;
+mod journal;
+mod life;
+mod mocks;
+mod observe;
+mod process;
+mod settle;
+
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitCode};
+
+use anyhow::{Context, Result, ensure};
+use clap::{Args, Parser, Subcommand};
+
+use crate::life::Runtime;
+
+/// Compares Keelson's kubelet with upstream's
+#[derive(Parser)]
+struct Cli {
+    #[command(subcommand)]
+    command: Task,
+}
+
+#[derive(Subcommand)]
+enum Task {
+    /// Records both kubelets and compares them
+    Run(Run),
+    /// Records one kubelet; must run under tests/isolated.sh
+    #[command(hide = true)]
+    Record {
+        #[command(flatten)]
+        lives: Lives,
+        #[arg(long)]
+        kubelet: PathBuf,
+        #[arg(long)]
+        upstream: bool,
+        #[arg(long)]
+        out: PathBuf,
+    },
+    /// Prints the generated lives
+    Show(Lives),
+}
+
+#[derive(Args, Clone, Copy)]
+struct Lives {
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Number of the first life
+    #[arg(long, default_value_t = 0)]
+    first: u16,
+    #[arg(long, default_value_t = 24)]
+    lives: u16,
+    /// Scripted actions in each life
+    #[arg(long, default_value_t = 2)]
+    steps: usize,
+    #[arg(long, value_enum, default_value_t = Runtime::Scripted)]
+    runtime: Runtime,
+}
+
+#[derive(Args)]
+struct Run {
+    #[command(flatten)]
+    lives: Lives,
+    /// Lives that share one node
+    #[arg(long, default_value_t = 120, value_parser = clap::value_parser!(u16).range(1..=200))]
+    batch: u16,
+    /// Keeps recordings and logs here, and reuses the recordings that it finds
+    #[arg(long)]
+    keep: Option<PathBuf>,
+    /// Records upstream's kubelet and compares nothing
+    #[arg(long, requires = "keep")]
+    upstream_only: bool,
+    /// Directory of Keelson's kubelet (default: that of this program)
+    #[arg(long, env = "KEELSON_BIN")]
+    bin: Option<PathBuf>,
+    /// Examples to print for each kind of difference
+    #[arg(long, default_value_t = 1)]
+    examples: usize,
+}
+
+fn main() -> Result<ExitCode> {
+    keelson_base::tls::install_provider();
+    match Cli::parse().command {
+        Task::Run(options) => return run(&options),
+        Task::Record {
+            lives,
+            kubelet,
+            upstream,
+            out,
+        } => {
+            let record = driver::record(lives.generate()?, lives.runtime, &kubelet, upstream, &out);
+            tokio::runtime::Runtime::new()?.block_on(record)?;
+        }
+        Task::Show(lives) => println!("{}", serde_json::to_string_pretty(&lives.generate()?)?),
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+impl Lives {
+    fn end(&self) -> u16 {
+        self.first.saturating_add(self.lives)
+    }
+
+    fn generate(&self) -> Result<Vec<life::Life>> {
+        let generator = generate::Generator::new(self.runtime, self.steps)?;
+        (self.first..self.end())
+            .map(|number| generator.life(self.seed, number))
+            .collect()
+    }
+}
+
+fn run(options: &Run) -> Result<ExitCode> {
+    let scratch = tempfile::tempdir()?;
+    let directory = std::path::absolute(options.keep.as_deref().unwrap_or(scratch.path()))?;
+    std::fs::create_dir_all(&directory)?;
+    let ours = match &options.bin {
+        Some(bin) => bin.canonicalize()?.join("kubelet"),
+        None => std::env::current_exe()?.with_file_name("kubelet"),
+    };
+    let theirs = keelson_testkit::upstream::program("kubelet");
+    let mut report = compare::Report::new()?;
+    for first in (options.lives.first..options.lives.end()).step_by(options.batch.into()) {
+        let batch = Lives {
+            first,
+            lives: options.batch.min(options.lives.end() - first),
+            ..options.lives
+        };
+        let lives = batch.generate()?;
+        // A recording is reused only for exactly the same lives.
+        let digest = journal::digest(&serde_json::to_string(&lives)?);
+        let [upstream, keelson] = ["upstream", "keelson"]
+            .map(|side| directory.join(format!("{}-{first}-{}.{side}.json", batch.seed, &digest[..8])));
+        let mut recorders = vec![start_recorder(&batch, &theirs, true, &upstream)?];
+        if !options.upstream_only {
+            recorders.push(start_recorder(&batch, &ours, false, &keelson)?);
+        }
+        let ends: Vec<_> = recorders.iter_mut().flatten().map(Child::wait).collect();
+        for end in ends {
+            ensure!(end?.success(), "a recording failed");
+        }
+        if !options.upstream_only {
+            report.add(&lives, &read(&upstream)?, &read(&keelson)?);
+        }
+    }
+    print!("{}", report.render(options.examples));
+    Ok(ExitCode::from(u8::from(!report.passed())))
+}
+
+fn start_recorder(lives: &Lives, kubelet: &Path, upstream: bool, out: &Path) -> Result<Option<Child>> {
+    if out.exists() {
+        return Ok(None);
+    }
+    let mut command = Command::new(keelson_testkit::repository().join("tests/isolated.sh"));
+    command.arg(std::env::current_exe()?).arg("record").args([
+        format!("--seed={}", lives.seed),
+        format!("--first={}", lives.first),
+        format!("--lives={}", lives.lives),
+        format!("--steps={}", lives.steps),
+        format!("--runtime={:?}", lives.runtime).to_lowercase(),
+        format!("--kubelet={}", kubelet.display()),
+        format!("--out={}", out.display()),
+    ]);
+    command.args(upstream.then_some("--upstream"));
+    Ok(Some(command.spawn().context("start tests/isolated.sh")?))
+}
+
+fn read(path: &Path) -> Result<observe::Recording> {
+    serde_json::from_slice(&std::fs::read(path)?).with_context(|| format!("read {}", path.display()))
+}
