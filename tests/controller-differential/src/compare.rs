@@ -116,10 +116,8 @@ fn compare_groups(left: &[Value], right: &[Value]) -> Vec<Mismatch> {
 fn compare_values(path: &str, left: &Value, right: &Value, found: &mut Vec<Mismatch>) {
     match (left, right) {
         _ if left == right => {}
-        (Value::Object(_), Value::Object(_) | Value::Null) | (Value::Null, Value::Object(_))
-            if [left, right]
-                .iter()
-                .all(|side| side.as_object().is_none_or(|fields| !fields.is_empty())) =>
+        (Value::Object(fields), other) | (other, Value::Object(fields))
+            if other.is_object() || (other.is_null() && !fields.is_empty()) =>
         {
             let names = [left, right]
                 .into_iter()

@@ -28,8 +28,8 @@ struct CaseObjects {
     aliases: Aliases,
     /// By kind and name.
     objects: BTreeMap<(&'static str, String), Value>,
-    /// By name. They stay when the API server deletes them.
-    events: BTreeMap<String, Value>,
+    /// By name and message, because a recorder reuses one object for similar events. They are never removed.
+    events: BTreeMap<(String, String), Value>,
 }
 
 impl Mirror {
@@ -59,7 +59,11 @@ impl Mirror {
         let name = text(&object["metadata"]["name"]).to_owned();
         object["metadata"]["managedFields"] = Value::Null;
         if kind == "Event" {
-            self.changes += u64::from(case.events.insert(name, object).is_none());
+            // The new version's count includes the earlier ones.
+            let earlier = case.events.iter_mut().filter(|((other, _), _)| *other == name);
+            earlier.for_each(|(_, event)| event["count"] = 0.into());
+            let key = (name, text(&object["message"]).to_owned());
+            self.changes += u64::from(case.events.insert(key, object).is_none());
             return;
         }
         self.changes += 1;

@@ -16,7 +16,9 @@ use crate::deviations::Deviation;
 
 /// Longer than the one second for which upstream batches pod updates, backs off, and waits between resyncs.
 const QUIET: Duration = Duration::from_millis(1500);
-/// Before a difference is believed or an observation is recorded. It covers two retries of a Job.
+/// Before a difference is reported. It covers several retries after conflicts.
+const QUIET_TO_REPORT: Duration = Duration::from_secs(10);
+/// Before an observation is recorded, or compared a second time. It covers two retries.
 const QUIET_TO_CONFIRM: Duration = Duration::from_millis(3500);
 
 /// What one side did.
@@ -135,7 +137,7 @@ pub async fn compare(
             keelson.perform_step(cases, step)
         )?;
         let mut found: Vec<Vec<Difference>> = Vec::new();
-        for quiet in [QUIET, QUIET_TO_CONFIRM] {
+        for quiet in [QUIET, QUIET_TO_CONFIRM, QUIET_TO_REPORT] {
             let (left, right) = tokio::try_join!(
                 upstream.observe(cases, step, quiet),
                 keelson.observe(cases, step, quiet)
