@@ -35,7 +35,8 @@ pub fn commands(message: &str) -> Vec<String> {
 
 /// The unit whose log a message refers to.
 pub fn log(message: &str) -> Option<&str> {
-    let (_, rest) = message.split_once("journalctl -u ")?;
+    let (_, flags) = message.split_once("journalctl -")?;
+    let (_, rest) = flags.split_once("u ")?;
     rest.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '-')
         .next()
 }
@@ -58,6 +59,11 @@ mod tests {
             log("not running; see 'journalctl -u kube-store' on that node"),
             Some("kube-store")
         );
+    }
+
+    #[test]
+    fn finds_the_unit_after_combined_flags() {
+        assert_eq!(log("see 'journalctl -xeu kubelet'"), Some("kubelet"));
     }
 
     #[test]

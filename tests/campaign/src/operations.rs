@@ -66,13 +66,23 @@ fn commands(node: Node, operation: Operation) -> Commands {
 
 /// Runs what an error says to run on another control node. The status covers the advice for other places.
 async fn follow_advice(cluster: &Cluster, node: Node, error: &str) {
-    for line in error.lines().filter(|line| line.contains("on another control node")) {
-        for command in advice::commands(line) {
-            let other = node.other_control();
-            match cluster.call(&Vec::from_iter(["on", other.name()].into_iter().chain(command.split(' ')))).await {
-                Ok(_) => cluster.say(format_args!("repair on {other}: {command}")),
-                Err(error) => cluster.say(format_args!("repair: {error:#}")),
-            }
+    let other = node.other_control().name();
+    let lines = error
+        .lines()
+        .filter(|line| line.contains("on another control node"));
+    let printed: Vec<String> = lines.flat_map(advice::commands).collect();
+    let mut commands: Vec<Vec<&str>> = printed
+        .iter()
+        .map(|command| ["on", other].into_iter().chain(command.split(' ')).collect())
+        .collect();
+    // The machines have no kubectl.
+    if error.contains(&format!("kubectl delete node {node}")) {
+        commands.push(vec!["delete_node", node.name(), other]);
+    }
+    for command in commands {
+        match cluster.call(&command).await {
+            Ok(_) => cluster.say(format_args!("repair: {}", command.join(" "))),
+            Err(error) => cluster.say(format_args!("repair: {error:#}")),
         }
     }
 }
@@ -98,7 +108,10 @@ impl Running {
     pub fn start(cluster: Arc<Cluster>, node: Node, operation: Operation) -> Self {
         let moving = operation.changes_membership().then_some(node);
         let mut running = Self {
-            cluster, node, moving, task: JoinSet::new(),
+            cluster,
+            node,
+            moving,
+            task: JoinSet::new(),
             left: commands(node, operation),
         };
         running.resume();

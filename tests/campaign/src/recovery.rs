@@ -57,19 +57,21 @@ pub async fn recover(api: &Api, observer: Node, mut operation: Option<Running>) 
             observer
         };
         let is_last = Instant::now() >= end && progress != Progress::Running;
-        // The status is costly. It is read when the probe is content, and now and then for its advice.
-        if !is_last
-            && progress != Progress::Failed
-            && Instant::now() < next_status
-            && probe::healthy(api).await.is_err()
-        {
+        // The status is costly. It is read for the verdict, and now and then for its advice.
+        let is_due = Instant::now() >= next_status;
+        let needs_status = match progress {
+            Progress::Running => is_due && probe::components(api).await.values().any(|works| !works),
+            Progress::Failed => true,
+            Progress::Done => is_due || is_last || probe::healthy(api).await.is_ok(),
+        };
+        if !needs_status {
             tokio::time::sleep(PAUSE).await;
             continue;
         }
         let status = Status::on(cluster, observer).await?;
         next_status = Instant::now() + STATUS_PAUSE;
         let problem = match operation {
-            Some(_) => anyhow!("the operation keeps failing; {}", status.summary()),
+            Some(_) => anyhow!("the operation has not succeeded; {}", status.summary()),
             None => match healthy(api, &status).await {
                 Ok(()) => return Ok(()),
                 Err(problem) => problem,

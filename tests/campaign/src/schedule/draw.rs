@@ -203,11 +203,11 @@ fn stale_majority(chance: &mut Chance) -> Vec<Step> {
     let damage = pick(chance, &[damage, damage, Damage::Wipe]);
     vec![
         Step::Inject(stale, Fault::Partition(vec![stopped, damaged])),
-        Step::WaitMs(7000),
+        Step::WaitMs(10_000),
         Step::Inject(stopped, pick(chance, &[Fault::PowerOff, Fault::Freeze])),
         Step::Inject(damaged, Fault::Damage(damage)),
         Step::Heal(stale),
-        Step::WaitMs(8000),
+        Step::WaitMs(10_000),
         Step::CompareStatus(stale),
         Step::Heal(stopped),
         Step::Heal(damaged),
