@@ -47,6 +47,8 @@
   upstream: '^(ContainersNotReady|containers with unready status: .*)$'
   keelson: '^(PodFailed|<absent>)$'
   life: '; deletion; Failed$'
+- {kind: bug, why: "Upstream's pod directory is open to others if a volume is set up before it.", at: '^host/pod/(\.|volumes|plugins)$', upstream: '^40755 0:0$', keelson: '^40750 0:0$'}
+- {kind: bug, why: "Upstream's source records a hook's fallback to HTTP, but no event arrives.", at: ^events/Warning LifecycleHTTPFallback$, upstream: ^<absent>$}
 
 # Wording
 - {kind: wording, why: "An option that is not a number.", at: '^logs/.*=many$', upstream: '^400 ', keelson: '^400 unable to decode'}

@@ -129,7 +129,7 @@ async fn http_hook(container: &Container, get: &HTTPGetAction, ip: &str) -> Resu
             let host = get.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(ip);
             let address = join(host, port(container, &get.port)?);
             Ok(Some(format!(
-                "request to HTTPS lifecycle hook {address} got HTTP response, retry with HTTP succeeded."
+                "request to HTTPS lifecycle hook {address} got HTTP response, retry with HTTP succeeded"
             )))
         }
         outcome => outcome.map(|_| None),

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::watch;
 
-use crate::life::{self, Handler, Life, text};
+use crate::life::{self, Handler, Life, items, text};
 
 pub type Shared = Arc<Mutex<Journal>>;
 
@@ -132,6 +132,20 @@ impl Journal {
         let phase = text(&pod["status"]["phase"]).to_owned();
         if entry.phases.last() != Some(&phase) {
             entry.phases.push(phase);
+        }
+        // Until it reports a new instance, upstream probes on behalf of the old one.
+        let ids = |pod: &Value| {
+            let lists =
+                ["initContainerStatuses", "containerStatuses"].map(|list| items(&pod["status"][list]));
+            Vec::from_iter(
+                lists
+                    .into_iter()
+                    .flatten()
+                    .map(|status| status["containerID"].clone()),
+            )
+        };
+        if ids(&entry.pod) != ids(&pod) {
+            entry.release_probes();
         }
         entry.uid = text(&pod["metadata"]["uid"]).to_owned();
         entry.pod = if change == "DELETED" { Value::Null } else { pod };

@@ -35,7 +35,11 @@ pub fn is_pending(entry: &Entry) -> bool {
             };
             let state = &status["state"];
             if let Some(waiting) = state.get("waiting") {
-                return !entry.blocked || waiting["reason"] == "CrashLoopBackOff";
+                // Upstream shows the reason for a failed start only at the next attempt.
+                let is_unexplained =
+                    matches!(text(&waiting["reason"]), "ContainerCreating" | "PodInitializing")
+                        && has_failed(entry, list, text(&container["name"]));
+                return !entry.blocked || is_unexplained || waiting["reason"] == "CrashLoopBackOff";
             }
             let latest = entry.instances.iter().rfind(|it| container["name"] == *it.name);
             let is_current = latest.is_some_and(|it| {
@@ -45,6 +49,12 @@ pub fn is_pending(entry: &Entry) -> bool {
             !is_current || exit_code.is_some_and(|code| restarts(pod, list, container, code))
         })
     })
+}
+
+fn has_failed(entry: &Entry, list: &str, name: &str) -> bool {
+    let path = format!("spec.{list}{{{name}}}");
+    let mut events = entry.events.values();
+    events.any(|event| event["reason"] == "Failed" && event["involvedObject"]["fieldPath"] == *path)
 }
 
 fn restarts(pod: &Value, list: &str, container: &Value, code: &Value) -> bool {
