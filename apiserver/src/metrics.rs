@@ -4,6 +4,7 @@ mod admission;
 mod aggregated;
 mod authentication;
 mod caches;
+mod controllers;
 mod conversions;
 mod hooks;
 mod repairs;
@@ -83,6 +84,7 @@ pub struct Metrics {
     pub conversions: Conversions,
     pub repairs: Repairs,
     pub aggregated: Aggregated,
+    pub(crate) controllers: controllers::Controllers,
     caches: Caches,
     certificate_expirations: Histogram,
     in_flight: Family<InFlightLabels, Gauge>,
@@ -104,6 +106,7 @@ impl Default for Metrics {
             conversions: Conversions::new(&registry),
             repairs: Repairs::new(&registry),
             aggregated: Aggregated::new(&registry),
+            controllers: controllers::Controllers::new(&registry),
             caches: Caches::new(&registry),
             certificate_expirations: Histogram::new(EXPIRATIONS),
             in_flight: Family::default(),
@@ -112,6 +115,7 @@ impl Default for Metrics {
             registry,
         };
         let registry = &metrics.registry;
+        crate::outbound::metrics::register(registry);
         registry.register(
             "apiserver_client_certificate_expiration_seconds",
             "Distribution of the remaining lifetime on the certificate used to authenticate a request",

@@ -1,9 +1,10 @@
 //! Which aggregated API servers are not available, by upstream's names.
 
 use keelson_base::metrics::Registry;
-use prometheus_client::encoding::EncodeLabelSet;
+use prometheus_client::encoding::{EncodeLabelSet, EncodeMetric, MetricEncoder};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::{MetricType, TypedMetric};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct NameLabels {
@@ -19,8 +20,25 @@ struct ReasonLabels {
 /// Availability of APIServices that other servers answer for.
 pub struct Aggregated {
     unavailable: Family<NameLabels, Gauge>,
-    /// A counter. As one it would share the other's name, which a reader of the text refuses.
-    turned: Family<ReasonLabels, Gauge>,
+    turned: Family<ReasonLabels, Total>,
+}
+
+/// A counter that is registered with its `_total`. Without, it would share the gauge's name, which parsers refuse.
+#[derive(Debug, Default)]
+struct Total(Gauge);
+
+impl TypedMetric for Total {
+    const TYPE: MetricType = MetricType::Counter;
+}
+
+impl EncodeMetric for Total {
+    fn encode(&self, encoder: MetricEncoder<'_>) -> std::fmt::Result {
+        self.0.encode(encoder)
+    }
+
+    fn metric_type(&self) -> MetricType {
+        Self::TYPE
+    }
 }
 
 impl Aggregated {
@@ -53,7 +71,7 @@ impl Aggregated {
     /// One that was available no longer is.
     pub fn turned(&self, name: &str, reason: &'static str) {
         let name = name.to_owned();
-        self.turned.get_or_create(&ReasonLabels { name, reason }).inc();
+        self.turned.get_or_create(&ReasonLabels { name, reason }).0.inc();
     }
 
     /// One is none any more.

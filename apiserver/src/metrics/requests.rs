@@ -85,7 +85,7 @@ type Histograms<L> = Family<L, Histogram, fn() -> Histogram>;
 pub struct Requests {
     requests: Family<RequestLabels, Counter>,
     durations: Histograms<DurationLabels>,
-    sli_durations: Histograms<DurationLabels>,
+    sli_durations: Histograms<Labels>,
     sizes: Histograms<Labels>,
     running: Family<Labels, Gauge>,
     terminations: Family<TerminationLabels, Counter>,
@@ -107,11 +107,11 @@ impl Abort {
 
 impl Requests {
     pub fn new(registry: &Registry) -> Self {
-        let durations = || Histograms::new_with_constructor(|| Histogram::new(DURATIONS));
+        let durations = || Histogram::new(DURATIONS);
         let requests = Self {
             requests: Family::default(),
-            durations: durations(),
-            sli_durations: durations(),
+            durations: Histograms::new_with_constructor(durations),
+            sli_durations: Histograms::new_with_constructor(durations),
             sizes: Histograms::new_with_constructor(|| Histogram::new(exponential_buckets(1_000.0, 10.0, 7))),
             running: Family::default(),
             terminations: Family::default(),
@@ -203,7 +203,7 @@ impl Requests {
             // Neither webhooks nor queues delay a request here yet, so both histograms see the same time.
             let took = context.received.elapsed().as_secs_f64();
             self.durations.get_or_create(&of).observe(took);
-            self.sli_durations.get_or_create(&of).observe(took);
+            self.sli_durations.get_or_create(&labels).observe(took);
             match code == StatusCode::OK && matches!(labels.verb.as_str(), "GET" | "LIST") {
                 true => {
                     let sizes = self.sizes.get_or_create(&labels).clone();

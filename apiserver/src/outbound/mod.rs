@@ -3,13 +3,14 @@
 pub mod dial;
 pub mod identities;
 pub mod kubeconfig;
+pub(crate) mod metrics;
 pub(crate) mod proxy;
 pub mod service;
 pub mod trust;
 pub mod webhook;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::{Request, Response};
@@ -92,6 +93,7 @@ impl Client {
         timeout: Duration,
         bytes_max: usize,
     ) -> Result<Response<Bytes>, Error> {
+        let (method, uri, started) = (request.method().clone(), request.uri().clone(), Instant::now());
         let request = request.map(|body| Either::Right(Full::new(body)));
         let exchange = async {
             let (head, body) = self.send(request).await?.into_parts();
@@ -99,9 +101,15 @@ impl Client {
             let body = body.map_err(|error| Error::Transport(error.to_string()))?;
             Ok(Response::from_parts(head, body.to_bytes()))
         };
-        tokio::time::timeout(timeout, exchange)
-            .await
-            .unwrap_or(Err(Error::Timeout))
+        let outcome = tokio::time::timeout(timeout, exchange).await;
+        let outcome = outcome.unwrap_or(Err(Error::Timeout));
+        metrics::record(
+            &method,
+            &uri,
+            outcome.as_ref().ok().map(Response::status),
+            started.elapsed(),
+        );
+        outcome
     }
 }
 

@@ -1,6 +1,6 @@
 //! Wakes an internal controller when its resources change, or to retry with backoff.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::future::select_all;
 use keelson_machinery::{GroupResource, Status};
@@ -20,6 +20,10 @@ pub struct Changes<'a> {
     watches: Vec<Subscription>,
     /// Before the next attempt, if the last one failed.
     pause: Duration,
+    /// When the current pass began.
+    woken: Instant,
+    /// Changes that the metrics do not show yet.
+    received: u64,
 }
 
 impl<'a> Changes<'a> {
@@ -31,6 +35,8 @@ impl<'a> Changes<'a> {
             selection: Selection::all(namespace.map(str::to_owned)),
             watches: Vec::new(),
             pause: PAUSE,
+            woken: Instant::now(),
+            received: 0,
         };
         changes.begin();
         changes
@@ -53,13 +59,25 @@ impl<'a> Changes<'a> {
             // The watcher fell behind, or the cache was relisted.
             return self.begin();
         }
+        self.received += 1;
         for watch in &mut self.watches {
-            while watch.events.try_recv().is_ok() {}
+            while watch.events.try_recv().is_ok() {
+                self.received += 1;
+            }
         }
     }
 
-    /// Waits for a change or, after a failure, for the backoff. `what` names the controller in the log.
+    /// Waits for a change or, after a failure, for the backoff. `what` names the controller in the log and the metrics.
     pub async fn next_look(&mut self, last: Result<(), Status>, what: &str) {
+        let metrics = &self.backend.metrics.controllers;
+        let waiting = self.watches.iter().map(|watch| watch.events.len()).sum();
+        metrics.passed(what, self.woken.elapsed(), waiting);
+        metrics.received(what, std::mem::take(&mut self.received));
+        self.wait_or_retry(last, what).await;
+        self.woken = Instant::now();
+    }
+
+    async fn wait_or_retry(&mut self, last: Result<(), Status>, what: &str) {
         let Err(error) = last else {
             self.pause = PAUSE;
             return self.wait().await;
