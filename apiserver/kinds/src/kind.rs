@@ -85,6 +85,11 @@ pub trait Kind: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Those warnings that a create gets even if it is refused.
+    fn warnings_if_invalid(&self, _new: &Value) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Fills in defaults that need the current time, after `prepare_create` or `prepare_update`.
     fn stamp(&self, _obj: &mut Value, _now: Timestamp) {}
 

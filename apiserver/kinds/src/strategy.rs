@@ -26,6 +26,19 @@ pub fn metadata_errors(kind: &dyn Kind, new: &Value, old: Option<&Value>, rule: 
     e
 }
 
+/// For kinds whose rules do not cover metadata: a create reports its errors only if the `rest` is valid.
+pub(crate) fn metadata_last(
+    mut metadata: FieldErrors,
+    rest: FieldErrors,
+    old: Option<&Value>,
+) -> FieldErrors {
+    if old.is_none() && !rest.is_empty() {
+        return rest;
+    }
+    metadata.extend(rest);
+    metadata
+}
+
 /// A create starts without status and, where the kind counts generations, at 1.
 pub fn start(obj: &mut Value) {
     set::remove(obj, "status");
@@ -98,6 +111,7 @@ pub const ALL_METADATA: &[&str] = &[
     "deletionTimestamp",
     "deletionGracePeriodSeconds",
     "generateName",
+    "uid",
 ];
 
 impl Subresource for Status {

@@ -86,6 +86,7 @@ impl Kind for Job {
             ["manualSelector", "selector"]
                 .iter()
                 .any(|key| new["spec"][key] != old["spec"][key])
+                || meta::uid(new) != meta::uid(old)
                 || meta::labels(&new["spec"]["template"]) != meta::labels(&old["spec"]["template"])
         }) && !spec.child("selector").is_absent()
         {

@@ -65,9 +65,13 @@ impl Kind for Event {
     resource!("", "v1", "events");
 
     fn validate(&self, new: &Value, old: Option<&Value>) -> FieldErrors {
-        let mut e = metadata::validate(new, old, true, metadata::path_segment_name);
+        let mut e = FieldErrors::default();
         sensible(&mut e, &Cursor::root(new), "reportingComponent");
-        e
+        strategy::metadata_last(
+            metadata::validate(new, old, true, metadata::path_segment_name),
+            e,
+            old,
+        )
     }
 
     fn create_on_update(&self) -> bool {

@@ -28,7 +28,7 @@ const COLUMNS: &[Column] = &[
         "PriorityLevel",
         "priorityLevelConfiguration should reference a PriorityLevelConfiguration in the cluster.",
     ),
-    cells::integer(
+    cells::text(
         "MatchingPrecedence",
         "matchingPrecedence is used to choose among the FlowSchemas that match a given request.",
     ),

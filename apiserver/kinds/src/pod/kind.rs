@@ -105,6 +105,10 @@ impl Kind for Pod {
         out
     }
 
+    fn warnings_if_invalid(&self, new: &Value) -> Vec<String> {
+        warnings::app_armor(&Cursor::root(new), true)
+    }
+
     fn canonicalize(&self, pod: &mut Value) {
         defaults::sync_service_account(set::object(pod, "spec"));
     }

@@ -48,7 +48,8 @@ impl Kind for PodDisruptionBudget {
     }
 
     fn validate(&self, new: &Value, old: Option<&Value>) -> FieldErrors {
-        let mut e = strategy::metadata_errors(self, new, old, names::is_valid_path_segment_name);
+        let metadata = strategy::metadata_errors(self, new, old, names::is_valid_path_segment_name);
+        let mut e = FieldErrors::default();
         let spec = Cursor::root(new).child("spec");
         let (min, max) = (spec.child("minAvailable"), spec.child("maxUnavailable"));
         if !min.is_absent() && !max.is_absent() {
@@ -68,7 +69,7 @@ impl Kind for PodDisruptionBudget {
             &spec.child("unhealthyPodEvictionPolicy"),
             &["AlwaysAllow", "IfHealthyBudget"],
         );
-        e
+        strategy::metadata_last(metadata, e, old)
     }
 
     fn subresource(&self, name: &str) -> Option<&dyn Subresource> {

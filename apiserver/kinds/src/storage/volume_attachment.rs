@@ -8,7 +8,7 @@ use crate::core::volume;
 use crate::kind::{Column, Kind, Name, Subresource, resource};
 use crate::pod::{defaults, drivers};
 use crate::strategy::{self, Status};
-use crate::{cells, check, set};
+use crate::{cells, check, quantities, set};
 
 const MESSAGE_BYTES_MAX: usize = 1024;
 const METADATA_BYTES_MAX: usize = 256 * 1024;
@@ -50,6 +50,7 @@ impl Kind for VolumeAttachment {
             .and_then(|source| set::some(source, "inlineVolumeSpec"));
         if let Some(volume) = inline {
             defaults::source_constants(volume);
+            quantities::round(volume, &["capacity"]);
         }
     }
 

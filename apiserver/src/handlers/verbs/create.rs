@@ -123,7 +123,15 @@ async fn attempt_once(
         served.kind.prepare_create(new)
     })?;
     served.kind.stamp(&mut object, context.now);
-    check(api, context, target, &mut object)?;
+    if let Err(refusal) = check(api, context, target, &mut object) {
+        for warning in served.kind.warnings_if_invalid(&object) {
+            context.warn(warning);
+        }
+        if rules::simulate_allocation(api, target, &mut object, None, &refusal).await? {
+            check(api, context, target, &mut object)?;
+        }
+        return Err(refusal);
+    }
     let reservation = hooks.reserve(api, &mut object, None, dry_run).await?;
     if let Err(status) = write.validate(api, context, &object).await {
         reservation.release(api).await;

@@ -7,6 +7,7 @@ use keelson_schema::managed;
 
 use super::Target;
 pub use crate::registry::metadata::{fill_metadata, is_finished, is_held, is_namespace, keep_metadata};
+use crate::registry::{Backend, hooks};
 use crate::request::context::Context;
 
 /// Checks the namespace against the path's, and sets it.
@@ -80,6 +81,32 @@ pub(super) fn dedup_admitted_owners(context: &mut Context, object: &mut Value) {
     if let Some(warning) = keelson_kinds::metadata::dedup_owner_references(object) {
         context.warn(warning.replacen(';', " after mutating admission happens;", 1));
     }
+}
+
+/// Simulates the allocations of an invalid object, and returns whether that changed it.
+///
+/// Upstream allocates a Service's addresses and ports after it has checked the addresses, but before the rest. A failed
+/// allocation therefore hides the other errors, and those can name allocated ports.
+pub(super) async fn simulate_allocation(
+    backend: &Backend,
+    target: &Target,
+    new: &mut Value,
+    old: Option<&Value>,
+    refusal: &Status,
+) -> Result<bool, Status> {
+    let causes = refusal.details["causes"].as_array().into_iter().flatten();
+    let mut fields = causes.filter_map(|cause| cause["field"].as_str());
+    if !target.subresource.is_empty()
+        || fields.any(|field| field.starts_with("spec.clusterIP") || field.starts_with("spec.ipFamil"))
+    {
+        return Ok(false);
+    }
+    let before = new["spec"]["ports"].clone();
+    let simulated = hooks::of(&target.served.hub)
+        .reserve(backend, new, old, true)
+        .await?;
+    simulated.release(backend).await;
+    Ok(before != new["spec"]["ports"])
 }
 
 /// Drops the fields of disabled features, with a warning.

@@ -3,7 +3,7 @@
 use http::StatusCode;
 use keelson_admission::Operation;
 use keelson_kinds::ratchet;
-use keelson_machinery::{FieldErrors, Path, Status, Value, meta};
+use keelson_machinery::{Path, Status, Value, meta};
 
 use super::admit::Write;
 use super::{Target, create, decode, owners, privileged, rules};
@@ -133,7 +133,7 @@ impl Change<'_> {
             write.mutate(api, context, &mut new).await?;
         }
         rules::dedup_admitted_owners(context, &mut new);
-        let refused = self.metadata_errors(&new, old);
+        let refused = self.refused_metadata(&new, old);
         rules::keep_metadata(&mut new, old);
         let hooks = hooks::of(&served.hub);
         match target.subresource.is_empty() {
@@ -149,7 +149,12 @@ impl Change<'_> {
                 part.stamp(&mut new, old, context.now);
             }
         }
-        self.check(api, context, &mut new, old, refused)?;
+        if let Err(refusal) = self.check(api, context, &mut new, old, &refused) {
+            if rules::simulate_allocation(api, target, &mut new, Some(old), &refusal).await? {
+                self.check(api, context, &mut new, old, &refused)?;
+            }
+            return Err(refusal);
+        }
         let mut reservation = Reservation::default();
         if !self.admitted {
             if target.subresource.is_empty() {
@@ -176,34 +181,33 @@ impl Change<'_> {
     }
 
     /// Changes to metadata that only the server sets, found before the stored values are restored.
-    fn metadata_errors(&self, new: &Value, old: &Value) -> FieldErrors {
-        let mut errors = deletion_errors(new, old);
-        // Some subresources ignore the deletion fields.
-        if !errors.is_empty()
+    fn refused_metadata(&self, new: &Value, old: &Value) -> Vec<(&'static str, Value)> {
+        let refused = server_metadata_changes(new, old);
+        // Some subresources ignore these fields.
+        if !refused.is_empty()
             && let Ok(part) = self.subresource()
         {
             let mut prepared = new.clone();
             part.prepare_update(&mut prepared, old);
-            errors = deletion_errors(&prepared, old);
+            return server_metadata_changes(&prepared, old);
         }
-        let uid = meta::uid(new);
-        if !uid.is_empty() && uid != meta::uid(old) {
-            errors.invalid(&Path::new("metadata").child("uid"), uid, "field is immutable");
-        }
-        errors
+        refused
     }
 
-    /// Adds the kind's errors to `errors`, and rejects the change if there are any.
+    /// Validates the change. The kind's rules see the `refused` metadata, which is an error in any case.
     fn check(
         &self,
         api: &Api,
         context: &mut Context,
         new: &mut Value,
         old: &Value,
-        mut errors: FieldErrors,
+        refused: &[(&'static str, Value)],
     ) -> Result<(), Status> {
         let served = &self.target.served;
-        let (found, warnings) = match self.target.subresource.is_empty() {
+        for (field, sent) in refused {
+            meta::of_mut(new).insert((*field).to_owned(), sent.clone());
+        }
+        let (mut errors, warnings) = match self.target.subresource.is_empty() {
             true => (
                 served.validate(new, Some(old)),
                 served.kind.warnings(new, Some(old)),
@@ -215,7 +219,15 @@ impl Change<'_> {
                 (errors, part.warnings(new, old))
             }
         };
-        errors.extend(found);
+        if errors.is_empty() {
+            for (field, sent) in refused {
+                errors.invalid(
+                    &Path::new("metadata").child(field),
+                    sent.clone(),
+                    "field is immutable",
+                );
+            }
+        }
         let changes_containers = matches!(&*self.target.subresource, "" | "ephemeralcontainers");
         if !api.options.allow_privileged && changes_containers {
             privileged::refuse(&mut errors, new, &served.hub.def);
@@ -235,21 +247,16 @@ impl Change<'_> {
     }
 }
 
-/// Only DELETE starts a deletion or changes its grace period.
-fn deletion_errors(new: &Value, old: &Value) -> FieldErrors {
-    let mut errors = FieldErrors::default();
-    for (field, is_restored) in [
+/// The changed fields that a client cannot change. Only DELETE starts a deletion or changes its grace period.
+fn server_metadata_changes(new: &Value, old: &Value) -> Vec<(&'static str, Value)> {
+    let fields = [
         ("deletionTimestamp", meta::deletion_timestamp(old).is_some()),
         ("deletionGracePeriodSeconds", false),
-    ] {
+        ("uid", meta::uid(new).is_empty()),
+    ];
+    let changed = fields.into_iter().filter_map(|(field, is_restored)| {
         let sent = meta::field(new, field);
-        if !is_restored && !sent.is_null() && sent != meta::field(old, field) {
-            errors.invalid(
-                &Path::new("metadata").child(field),
-                sent.clone(),
-                "field is immutable",
-            );
-        }
-    }
-    errors
+        (!is_restored && !sent.is_null() && sent != meta::field(old, field)).then(|| (field, sent.clone()))
+    });
+    changed.collect()
 }

@@ -51,7 +51,10 @@ pub(super) fn validate_fields(e: &mut FieldErrors, rule: &Cursor, schema: &Value
     if has_breaks(path.str()) {
         check::invalid_str(e, &path, "must not contain line breaks");
     }
-    if field_path::resolve(path.str(), schema, true).is_err() {
+    // As upstream, a schema that is not structural has no paths to check.
+    if field_path::resolve(path.str(), schema, true).is_err()
+        && super::why_unreadable(&Cursor::root(schema)).is_none()
+    {
         check::invalid_str(e, &path, "must be a valid path");
     }
 }

@@ -65,16 +65,15 @@ pub fn pod(pod: &Cursor) -> Vec<String> {
 }
 
 /// In a pod, the annotations have already been `converted` to fields.
-fn app_armor(template: &Cursor, converted: bool) -> Vec<String> {
+pub(crate) fn app_armor(template: &Cursor, converted: bool) -> Vec<String> {
     let (spec, mut out) = (template.child("spec"), Vec::new());
     let of_pod = &spec.value()["securityContext"]["appArmorProfile"];
     for container in all_containers(&spec) {
         let key = format!("{APP_ARMOR}{}", container.child("name").str());
-        let repeats_pod = meta::annotation(template.value(), &key)
-            .and_then(app_armor_field)
-            .as_ref()
-            == Some(of_pod);
-        if !repeats_pod && (converted != container.value()["securityContext"]["appArmorProfile"].is_null()) {
+        let profile = meta::annotation(template.value(), &key).and_then(app_armor_field);
+        let has_field = !container.value()["securityContext"]["appArmorProfile"].is_null();
+        let is_unconvertible = converted && profile.is_none() && spec.value()["os"]["name"] != "windows";
+        if profile.as_ref() != Some(of_pod) && (converted == has_field || is_unconvertible) {
             warnings::annotations(
                 &mut out,
                 template,
