@@ -1,78 +1,97 @@
-# Behaviour of upstream that Keelson deliberately does not copy. docs/compatibility.md lists it for users.
+# Behaviour of upstream that Keelson does not copy. README.md describes the format; docs/compatibility.md lists it for users.
+
+# Keelson accepts seLinuxChangePolicy MountOption, whose gate is off upstream. With the gate on, it is compared.
+upstreamFlags:
+  - --feature-gates=SELinuxMount=true
 
 wording:
+  # After an immutability error, upstream prints a diff of its internal Go structs, and Keelson the changed fields.
+  - reason: wording
+    upstream: 'Forbidden: (pod updates may not change|spec(\.persistentvolumesource)? is immutable after creation)'
+    remove: '(?s)(previously negative\)|for bound claims|immutable after creation)\n.*'
   # Upstream quotes a rejected struct in its internal Go form, Keelson in its API form.
-  - 'value: .*: must be an allocated device in the claim'
-  - 'value: (\[?\{.*\}\]?|"(\{|map\[).*[\]}]"|null|\[\])'
-  # The layout of the diff after an immutability error.
-  - '(?s)(previously negative\)|for bound claims|immutable after creation)\n.*'
+  - {reason: wording, upstream: 'must be an allocated device in the claim$', remove: 'value: .*: must be'}
+  - {reason: wording, upstream: '^\w+: \S+ (Invalid|Duplicate|Unsupported) value: (\[?\{"[A-Z]|\{.*,"Spec":\{)'}
+  # The order of fields in a quoted selector or patch result.
+  - {reason: wording, upstream: '^\w+: \S+ Invalid value: \{"matchLabels":'}
+  - {reason: wording, upstream: '^\w+: patch: Invalid value: "(\{|map\[)', remove: 'value: "(\{|map\[).*[\]}]"'}
+  # An empty list or map is quoted as null.
+  - {reason: wording, upstream: '^\w+: \S+ (Invalid|Unsupported) value: (\{\}|\[\]|null)', remove: ' value: (\{\}|\[\]|null)'}
   # In a dry run, upstream names a storage key without its prefix.
-  - 'Code: 4, Key: (/registry)?'
+  - {reason: wording, upstream: 'Code: 4, Key: /', remove: 'Code: 4, Key: (/registry)?'}
   # The random suffix after an invalid generateName.
-  - 'Not Valid%[a-z0-9]{5}'
+  - {reason: wording, upstream: 'Not Valid%[a-z0-9]{5}', remove: 'Not Valid%[a-z0-9]{5}'}
+  # The error names 262144 bytes, although the limit is 1024.
+  - {reason: upstream-bug, upstream: 'tachError.message: Too long: may not be more than 262144', remove: '262144|1024'}
+  # A status cannot hold a 32-bit UID. Fixed after 1.36.
+  - {reason: upstream-bug, upstream: 'user\.linux\.uid: .* between 0 and 2147483647', remove: 'between 0 and \d+'}
 
 differences:
-  # Keelson accepts three fields whose feature gates are off upstream, and warns when it drops any other.
-  - {case: /stopSignal=, at: /stopSignal$}
-  - {case: /stopSignal=, at: /lifecycle$, upstream: ^$, keelson: '^\{"stopSignal":"[^"]*"\}$'}
-  - {case: '^StatefulSet.*maxUnavailable', at: '/maxUnavailable$|^/metadata/generation'}
-  - {case: '/stopSignal=|^StatefulSet.*maxUnavailable', keelson: '\.(stopSignal|maxUnavailable): '}
-  - {either: 'seLinuxChangePolicy: Unsupported value'}
-  - {at: warning, keelson: 'was dropped: the \w+ feature is disabled'}
-  # An empty list, map or byte string equals an absent one. Upstream tells them apart until it stores the object.
-  - {case: &empty '[A-Za-z]"?[=:](\[\]|\{\}|\{"[^"]+":null\})|caBundle"?[=:]""', at: '^/metadata/(managedFields|generation)'}
-  - {case: *empty, upstream: 'cannot be set|claims may not be set|Overhead set without|binaryData: Forbidden|at least one Policy'}
-  - {case: '^ResourceSlice.*/spec/devices=null', at: '/f:spec$', upstream: '^\{"f:devices":\{\}\}$'}
-  - {case: '^PersistentVolumeClaim/bound.*/requests(=\{\}|/storage=null)', at: ^error, keelson: spec is immutable}
-  - {at: ^code, upstream: ^500 no elements in any of the given slices}
-  # Invalid input gets 4xx where upstream panics or answers 500.
-  - {at: ^code, upstream: '^500 (\[target|duplicate nodePort|(invalid )?resource name)', keelson: ^4}
-  - {body: selectableFields, at: ^code, upstream: ^599, keelson: ^422}
-  - {case: ^Job/indexed, at: ^code, upstream: ^599, keelson: '^422.*spec.completions: Required'}
-  # A dry run predicts the real request: it checks the node port range and does not echo selfLink.
-  - {case: '^Service.*[nN]odePort=(-?1|101|65536|2147483647)\b', either: 'port is not in the valid range|healthCheckNodePort: .* must be between'}
-  - {at: ^/metadata/selfLink, keelson: ^$}
-  # A client cannot choose a new pod's QoS class, or send another uid to a status subresource.
-  - {case: '^Pod/status Create.*/status/qosClass=', at: ^/status/qosClass$, keelson: BestEffort}
-  - {case: '^(FlowSchema|PriorityLevel).*/status/', at: ^code, upstream: ^$, keelson: 'metadata.uid: .*immutable'}
-
-  # Both refuse the request, but list different errors or warnings.
-  # Allocation, the admin access check and warnings come after validation.
-  - {case: ^Service, at: ^error, alongside: 'failed to allocate IP|port is already allocated'}
-  - {at: ^error, upstream: 'nodePort: Duplicate value|adminAccess: Forbidden|failed to check for dual stack'}
-  - {case: ^Pod/metadata Create, at: warning, upstream: deprecated since v1.30}
-  # Upstream stops at a Service's invalid addresses.
-  - {case: '^Service.*/spec/clusterIP.*/metadata/uid=|^Service.*/metadata/uid=.*/spec/clusterIP', at: ^error, keelson: 'metadata.uid: .*immutable'}
-  - {case: '^Service.*/metadata/deletionTimestamp=.*/spec/ipFamilies=', at: ^error, keelson: 'deletionTimestamp: .*immutable'}
-  # Upstream checks the metadata of these kinds only if the rest is valid.
-  - {case: '^(Event|PodDisruptionBudget) Create /.* /', at: ^error, upstream: ^$, keelson: '^\w+: metadata\.(finalizers|ownerReferences)'}
-  # Keelson does not compile the selectors of a list that is too long.
-  - {case: '^DeviceClass.*/spec/selectors=\[', at: ^error, upstream: compilation failed, keelson: ^$}
-  # A refused change of uid or deletionTimestamp is undone before the rest is validated.
-  - {case: '^Job [^C].*/metadata/uid=', at: ^error, upstream: controller-uid}
-  - {case: '^Namespace [^C].*/metadata/deletionTimestamp=', at: ^error, either: 'status.Phase: '}
+  # Both drop the field. Keelson says so.
+  - {reason: wording, at: ^warning$, keelson: '"\w+ was dropped: the \w+ feature is disabled"$'}
+  # Both refuse the request. Keelson checks admin access only in an otherwise valid claim.
+  - {reason: wording, case: ^ResourceClaim, at: ^error$, upstream: 'adminAccess: Forbidden: admin access to devices requires'}
+  # Both refuse repeated ports. Upstream has given them one node port, and reports that as repeated too.
+  - {reason: wording, case: '^Service.* Create.*/spec/ports=\[', at: ^error$, upstream: 'spec\.ports\[\d+\]\.nodePort: Duplicate value: \*$'}
+  # Both refuse the addresses. Upstream adds the error of its dual-stack check.
+  - {reason: wording, at: ^error$, upstream: 'failed to check for dual stack'}
   # If no alternative matches, each server picks the closest one to report in its own way.
-  - {case: '^custom (schemas|versions)', body: '"(anyOf|oneOf)"', at: ^error, either: '\.default'}
-  # Upstream skips this check when the schema has certain other errors.
-  - {case: ^custom, at: ^error, keelson: 'fieldPath: .*must be a valid path'}
+  - {reason: wording, case: '^custom (schemas|versions)', body: '"(anyOf|oneOf)"', at: ^error$, either: '^\w+: \S+\.default\b'}
 
-  # Faults in upstream.
+  # With these gates on, upstream would also require spec.os for a stop signal, and set a default for maxUnavailable.
+  - {reason: released-feature, case: /stopSignal=, at: '/(f:)?stopSignal$', upstream: ^$}
+  - {reason: released-feature, case: /stopSignal=, at: /lifecycle$, upstream: ^$, keelson: '^\{"stopSignal":"[^"]*"\}$'}
+  - {reason: released-feature, case: /stopSignal=, at: ^(code|error)$, keelson: '\.stopSignal: '}
+  - {reason: released-feature, case: '^StatefulSet.*maxUnavailable', at: '/(f:)?maxUnavailable$', upstream: ^$}
+  - {reason: released-feature, case: '^StatefulSet [^C].*maxUnavailable', at: ^/metadata/generation$, upstream: ^1$, keelson: ^2$}
+  - {reason: released-feature, case: '^StatefulSet.*maxUnavailable', at: '^(code|error)$', keelson: 'rollingUpdate\.maxUnavailable: '}
+
+  # Upstream tells an empty list, map or byte string from an absent one only until it stores the object, and only in JSON.
+  # A write that changes nothing can therefore move ownership, raise the generation or be refused.
+  - {reason: upstream-bug, case: &empty '[A-Za-z]"?[=:](\[\]|\{\}|\{"[^"]+":null\})|caBundle"?[=:]""', at: ^/metadata/managedFields, either: ^$}
+  - {reason: upstream-bug, case: *empty, at: ^/metadata/generation$, upstream: ^2$, keelson: ^1$}
+  - reason: upstream-bug
+    case: *empty
+    at: ^(code|error)$
+    upstream: 'Forbidden: cannot be set|claims may not be set|Overhead set without|binaryData: Forbidden|at least one Policy'
+  - {reason: upstream-bug, case: '^ResourceSlice.*/spec/devices=null', at: '/f:spec$', upstream: '^\{"f:devices":\{\}\}$'}
+  - {reason: upstream-bug, case: '^PersistentVolumeClaim/bound.*/requests(=\{\}|/storage=null)', at: ^error$, keelson: spec is immutable}
+  # It answers 500 or panics: for a patch that merges two empty lists, and for some invalid input.
+  - {reason: upstream-bug, at: ^code$, upstream: ^500 no elements in any of the given slices}
+  - {reason: upstream-bug, at: ^code$, upstream: '^500 (\[target|duplicate nodePort|(invalid )?resource name)', keelson: ^4}
+  - {reason: upstream-bug, body: selectableFields, at: ^code$, upstream: ^599, keelson: ^422}
+  - {reason: upstream-bug, case: ^Job/indexed, at: ^code$, upstream: ^599, keelson: '^422.*spec.completions: Required'}
+  # Its dry run differs from the real request: it does not check the node port range, and echoes selfLink.
+  - reason: upstream-bug
+    case: '^Service.*[nN]odePort"?[=:](-?1|101|65536|2147483647)\b'
+    at: ^(code|error)$
+    alongside: 'port is not in the valid range'
+    either: 'port is not in the valid range|^FieldValue'
+  - {reason: upstream-bug, case: '^Service.*healthCheckNodePort=(-1|65536|2147483647)\b', at: ^(code|error)$, either: 'healthCheckNodePort: .* must be between'}
+  - {reason: upstream-bug, at: ^/metadata/selfLink$, keelson: ^$}
+  # It lets a client choose a new pod's QoS class, and empty pod-level resources hide the containers'.
+  - {reason: upstream-bug, case: '^Pod/status Create.*/status/qosClass=', at: ^/status/qosClass$, keelson: BestEffort}
+  - {reason: upstream-bug, case: '^Pod.*/spec/resources', at: ^/status/qosClass$, upstream: BestEffort}
+  # A status cannot hold a 32-bit UID.
+  - {reason: upstream-bug, at: ^(code|error)$, upstream: 'user\.linux\.uid: Invalid value: [2-4]\d{9}: must be between'}
   # It drops all of managedFields if a list item lacks its key.
-  - {case: '^(ServiceAccount.*/secrets|(FlowSchema|PriorityLevel).*conditions)', at: ^/metadata/managedFields$, upstream: ^$}
-  # Fixed after 1.36: empty pod-level resources hide the containers' from the QoS class; a status cannot hold a 32-bit UID.
-  - {case: '^Pod.*/spec/resources', at: ^/status/qosClass, upstream: BestEffort}
-  - {either: 'user.linux.uid: Invalid value'}
+  - {reason: upstream-bug, case: '^(ServiceAccount.*/secrets|(FlowSchema|PriorityLevel).*conditions)', at: ^/metadata/managedFields$, upstream: ^$}
   # An update of a ReplicationController gets the warnings of the old template instead of the new one.
-  - {case: '^ReplicationController [^C]', at: warning, upstream: ^$, keelson: '"spec\.template\.'}
+  - {reason: upstream-bug, case: '^ReplicationController [^C]', at: ^warning$, upstream: ^$, keelson: '"spec\.template\.'}
   # Merging into a list of strings that has duplicates reorders it. Only a JSON patch creates duplicates here.
-  - {case: ^patches, after: '"op":"(add|copy|replace)","path":"/metadata/finalizers/', body: 'finalizers":\["', at: '^/metadata/finalizers/\d$'}
+  - reason: upstream-bug
+    case: ^patches
+    after: '"op":"(add|copy|replace)","path":"/metadata/finalizers/'
+    body: 'finalizers":\["'
+    at: '^/metadata/finalizers/\d$'
+    upstream: '^".+"$'
+    keelson: '^".+"$'
   # It accepts an array as the default of an object that has a format.
-  - {case: ^custom schemas, body: '"default":\[.*"format":', at: ^code, upstream: ^$, keelson: 'default: .*must be of type object: "array"'}
-  # An error names the wrong limit, and flexVolume is not counted as a second source.
-  - {case: ^VolumeAttachment, at: ^error, either: 'Error.message: Too long'}
-  - {alongside: '[sS]pec.flexVolume: Forbidden', either: '[sS]pec.flexVolume'}
+  - {reason: upstream-bug, case: ^custom schemas, body: '"default":\[.*"format":', at: ^code$, upstream: ^$, keelson: 'default: .*must be of type object: "array"'}
+  # It does not count flexVolume as a second source.
+  - {reason: upstream-bug, at: ^(code|error)$, alongside: '[sS]pec.flexVolume: Forbidden', either: '[sS]pec.flexVolume'}
   # It takes an emptied node affinity key for the renaming of a beta label, and reports only the invalid key.
-  - {case: '^PersistentVolume/local.*/key=(""|null)', at: ^error, keelson: 'nodeAffinity: .*field is immutable'}
+  - {reason: upstream-bug, case: '^PersistentVolume/local.*/key=(""|null)', at: ^error$, keelson: 'nodeAffinity: .*field is immutable'}
   # It cannot print a ResourceClaim's status as a table, and adds a cell without a column to IPAddresses.
-  - {case: '^ResourceClaim Table.*/status', upstream: ^406}
-  - {case: ^IPAddress, at: ^/rows/0/cells$}
+  - {reason: upstream-bug, case: '^ResourceClaim Table.*/status', at: ^code$, upstream: ^406}
+  - {reason: upstream-bug, case: ^IPAddress, at: ^/rows/0/cells$, upstream: ',"\d+[smh]\w*"\]$'}

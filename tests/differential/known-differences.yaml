@@ -8,35 +8,36 @@ upstreamFlags:
   - --feature-gates=DRADeviceTaints=true,DRAPartitionableDevices=true,DRAConsumableCapacity=true,DRAExtendedResource=true,DRADeviceBindingConditions=true
 
 wording:
-  - 'no more than 63 (bytes|characters)'
-  - '(will be considered invalid in a future Kubernetes release|is invalid): use'
-  - 'must include a domain|a fully qualified name must be a domain and a name separated by a slash'
-  - '^FieldValue\w+: status.startTime: .* for unsuspended job.*'
+  - {reason: version, upstream: 'no more than 63 characters', remove: 'no more than 63 (bytes|characters)'}
+  - {reason: version, upstream: 'will be considered invalid', remove: '(will be considered invalid in a future Kubernetes release|is invalid): use'}
+  - {reason: version, upstream: 'must include a domain$', remove: 'must include a domain|a fully qualified name must be a domain and a name separated by a slash'}
+  - {reason: version, upstream: 'startTime cannot be removed for unsuspended job$', remove: '^FieldValue\w+: status.startTime: .* for unsuspended job.*'}
   # Device taints gained the effect None.
-  - '"NoExecute", "NoSchedule"(, "None")?'
+  - {reason: version, upstream: 'supported values: "NoExecute", "NoSchedule"$', remove: ', "None"$'}
   # A failed CEL rule shows the value's type in 1.34. Later versions show a scalar itself, and nothing for the rest.
-  - 'Invalid value(: "(object|array)")?'
-  - '("integer"|\d+): failed rule'
+  - {reason: version, upstream: 'Invalid value: "(object|array)"', remove: 'Invalid value(: "(object|array)")?'}
+  - {reason: version, upstream: '"integer": failed rule', remove: '("integer"|\d+): failed rule'}
 
 differences:
-  - {at: warning, keelson: 'externalIPs is deprecated|PreferClose.. is deprecated|should be less than limits'}
+  - {reason: version, at: ^warning$, keelson: 'externalIPs is deprecated|PreferClose.. is deprecated|should be less than limits'}
   # ServiceAccounts lost their Secrets column.
-  - {case: ^ServiceAccount, at: '^/(columnDefinitions|rows/0/cells)$'}
+  - {reason: version, case: ^ServiceAccount, at: '^/(columnDefinitions|rows/0/cells)$', upstream: '"name":"Secrets"|^\["[^"]*",\d+,null\]$'}
   # A ServiceCIDR's spec and status can only be written separately.
-  - {case: '^ServiceCIDR .*/status', at: '^/status|managedFields', keelson: ^$}
+  - {reason: version, case: '^ServiceCIDR .*/status', at: '^/status|managedFields', keelson: ^$}
   # Init containers and sidecars follow the restart rules of other containers.
-  - {case: '^Pod/(init|sidecar)', alongside: 'not allowed for init containers with restart policy Always', either: '^\w+: \S+restartPolicyRules'}
-  - {keelson: 'initContainers\[0\].restartPolicy: Required value: must specify restartPolicy'}
+  - {reason: version, case: '^Pod/(init|sidecar)', at: ^(code|error)$, alongside: 'not allowed for init containers with restart policy Always', either: '^\w+: \S+restartPolicyRules'}
+  - {reason: version, at: ^(code|error)$, keelson: 'initContainers\[0\].restartPolicy: Required value: must specify restartPolicy'}
   # StorageClasses report immutable fields as other kinds do, and an empty driver name is only reported as missing.
-  - {case: ^StorageClass, at: ^error, alongside: 'updates to \w+ are forbidden', either: 'are forbidden\.$|field is immutable$'}
-  - {at: ^error, upstream: '(driver|attacher|drivers\[\d+\]\.name): Invalid value: "": a lowercase'}
+  - {reason: version, case: ^StorageClass, at: ^error$, alongside: 'updates to \w+ are forbidden', either: 'are forbidden\.$|field is immutable$'}
+  - {reason: version, at: ^error$, upstream: '(driver|attacher|drivers\[\d+\]\.name): Invalid value: "": a lowercase'}
   # DRA: a changed spec, and a request with both forms, are refused without validating their content.
-  - {case: '^ResourceClaim\w* [^C]', at: ^error, upstream: '^\w+: spec\.'}
-  - {case: '^ResourceClaim\w* Create.*/requests/0/(firstAvailable=\[[^\]]|exactly=\{)', at: ^error, upstream: '\.(firstAvailable\[|exactly\.)'}
-  # DRA: duplicates are reported at the item, and not at all in an overlong list. Two Required errors became Invalid.
-  - {case: '^Resource(Claim|Slice)', at: ^error, either: '^FieldValueDuplicate|exactly one value must be specified'}
-  - {case: '^ResourceClaim.*Attribute=""', at: ^error, either: 'Attribute: '}
+  - {reason: version, case: '^ResourceClaim\w* [^C].*/spec', at: ^error$, upstream: '^\w+: spec\.'}
+  - {reason: version, case: '^ResourceClaim\w* Create.*/requests/0/(firstAvailable=\[[^\]]|exactly=\{)', at: ^error$, upstream: '\.(firstAvailable\[|exactly\.)'}
+  # DRA: duplicates are reported at the item, and the items of an overlong list not at all. Two Required errors became Invalid.
+  - {reason: version, case: '^Resource(Claim|Slice)', at: ^error$, either: '^FieldValueDuplicate|exactly one value must be specified'}
+  - {reason: version, case: '^DeviceClass.*/spec/selectors=\[', at: ^error$, upstream: 'selectors\[\d+\].*compilation failed', keelson: ^$}
+  - {reason: version, case: '^ResourceClaim.*Attribute=""', at: ^error$, either: 'Attribute: '}
   # DRA: counters moved to slices of their own, and an empty device list is omitted.
-  - {case: ^ResourceSlice, either: 'only one of `sharedCounters` or `devices`|\.counterSet: Invalid value'}
-  - {case: ^ResourceSlice, at: ^/metadata/managedFields/, upstream: '"fieldsV1":\{"f:spec":\{"f:devices":\{\}\}\}', keelson: ^$}
-  - {case: ^ResourceSlice, at: 'spec/(f:)?devices$', upstream: '^(null|\{\})$', keelson: ^$}
+  - {reason: version, case: ^ResourceSlice, at: ^(code|error)$, either: 'only one of `sharedCounters` or `devices`|\.counterSet: Invalid value'}
+  - {reason: version, case: ^ResourceSlice, at: ^/metadata/managedFields/, upstream: '"fieldsV1":\{"f:spec":\{"f:devices":\{\}\}\}', keelson: ^$}
+  - {reason: version, case: ^ResourceSlice, at: 'spec/(f:)?devices$', upstream: '^(null|\{\})$', keelson: ^$}

@@ -283,6 +283,10 @@ tables:
   - - TABLE-MERGE /api/v1/~/services/printed/status?dryRun=All
     - {status: {loadBalancer: {ingress: [{ip: 192.0.2.2}, {ip: 192.0.2.1}, {ip: 192.0.2.2}]}}}
   - [TABLE-POST /apis/discovery.k8s.io/v1/~/endpointslices?dryRun=All, {metadata: {name: a}, addressType: IPv4, ports: [{name: http}]}]
+  - - TABLE-POST /apis/flowcontrol.apiserver.k8s.io/v1/flowschemas?dryRun=All
+    - {metadata: {name: a}, spec: {priorityLevelConfiguration: {name: a}}}
+  - - TABLE-POST /apis/flowcontrol.apiserver.k8s.io/v1/prioritylevelconfigurations?dryRun=All
+    - {metadata: {name: a}, spec: {type: Limited, limited: {limitResponse: {type: Queue}}}}
   - [TABLE-POST /api/v1/nodes?dryRun=All, {metadata: {name: a}, status: {addresses: [{type: InternalIP}]}}]
   - [TABLE-POST /api/v1/~/events?dryRun=All, {metadata: {name: a}, count: -1}]
   - [POST /api/v1/~/pods, {metadata: {name: printed}, spec: {containers: *containers}}]
@@ -314,3 +318,34 @@ replaced-lists:
 exact-floats:
   - - POST /apis/apps/v1/~/controllerrevisions?dryRun=All
     - '{"metadata":{"name":"a"},"revision":1,"data":{"a":[94.52706955539223,23.308445025757262,99.25434121760651]}}'
+order-of-errors:
+  - - POST /api/v1/~/services?dryRun=All
+    - {metadata: {name: a}, spec: {clusterIP: 127.0.0.1}}
+    - {metadata: {name: a}, spec: {type: NodePort, ports: [{name: a, port: 0, nodePort: 30011}, {name: b, port: 81, nodePort: 30011}]}}
+  - - POST /api/v1/~/pods?dryRun=All
+    - {metadata: {name: Invalid, annotations: {container.apparmor.security.beta.kubernetes.io/a: unconfined}}, spec: {containers: [{name: a, image: a}]}}
+  - - POST /apis/policy/v1/~/poddisruptionbudgets?dryRun=All
+    - {metadata: {name: a, finalizers: ["not valid"]}, spec: {minAvailable: -1}}
+    - {metadata: {name: a, finalizers: ["not valid"]}, spec: {minAvailable: 1}}
+  - - POST /api/v1/~/events?dryRun=All
+    - {metadata: {name: a, ownerReferences: [{}]}, involvedObject: {namespace: other}}
+  - [POST /apis/batch/v1/~/jobs, {metadata: {name: ordered}, spec: {template: {spec: {restartPolicy: Never, containers: [{name: a, image: a}]}}}}]
+  - [MERGE /apis/batch/v1/~/jobs/ordered?dryRun=All, {metadata: {uid: other}}]
+  - [POST /api/v1/namespaces, {metadata: {name: ordered}}]
+  - [MERGE /api/v1/namespaces/ordered/status?dryRun=All, {metadata: {deletionTimestamp: "2001-02-03T00:00:00Z"}}]
+  - - POST /apis/flowcontrol.apiserver.k8s.io/v1/flowschemas
+    - {metadata: {name: ordered}, spec: {priorityLevelConfiguration: {name: catch-all}}}
+  # The server writes this status in the background, so only a refusal can be compared.
+  - - MERGE /apis/flowcontrol.apiserver.k8s.io/v1/flowschemas/ordered/status?dryRun=All
+    - {metadata: {uid: other}, status: {conditions: [{status: "True"}]}}
+  - - POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions?dryRun=All
+    - metadata: {name: orders.example.com}
+      spec:
+        group: example.com
+        scope: Cluster
+        names: {plural: orders, kind: Order}
+        versions:
+          - name: v1
+            served: true
+            storage: true
+            schema: {openAPIV3Schema: {type: object, id: a, x-kubernetes-validations: [{rule: "true", fieldPath: .absent}]}}

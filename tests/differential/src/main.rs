@@ -30,6 +30,9 @@ struct Options {
     /// Run the cases of a report instead of generating new ones.
     #[arg(long)]
     replay: Option<PathBuf>,
+    /// Print how many requests needed each entry of the two lists.
+    #[arg(long)]
+    entries: bool,
     /// Directory with Keelson's kube-apiserver and kube-store [default: the build directory].
     #[arg(long, env = "KEELSON_BIN")]
     bin: Option<PathBuf>,
@@ -45,7 +48,7 @@ async fn main() -> Result<()> {
 
 async fn run(options: &Options) -> Result<()> {
     let known = known::Known::load(&options.data)?;
-    let servers = servers::Servers::start(options.bin.as_deref(), &known.versions.upstream_flags).await?;
+    let servers = servers::Servers::start(options.bin.as_deref(), &known.upstream_flags).await?;
     let suites = match &options.replay {
         Some(report) => serde_json::from_slice(&std::fs::read(report)?)?,
         None => generators::suites(options, &servers.upstream).await?,
@@ -61,16 +64,22 @@ async fn run(options: &Options) -> Result<()> {
     if let Some(report) = &options.report {
         std::fs::write(report, serde_json::to_vec(&failed)?)?;
     }
+    if options.entries {
+        let mut usage = known.usage();
+        usage.sort_by_key(|(requests, ..)| std::cmp::Reverse(*requests));
+        for (requests, reason, label) in usage {
+            println!("{requests:6} {reason:?} {label}");
+        }
+    }
     let totals = runner.totals();
     println!(
-        "seed {}: {} requests, {} accepted by upstream, {} version differences, {} deviations, {} unexplained",
-        options.seed,
-        totals.requests,
-        totals.accepted,
-        totals.versions,
-        totals.deviations,
-        totals.unexplained
+        "seed {}: {} requests, {} accepted by upstream, {} unexplained",
+        options.seed, totals.requests, totals.accepted, totals.unexplained
     );
+    for (reason, requests) in &totals.explained {
+        let percent = 100.0 * *requests as f64 / totals.requests as f64;
+        println!("  {reason:?}: {requests} ({percent:.2}%)");
+    }
     ensure!(totals.requests > 0, "no suite matches --only");
     ensure!(failed.is_empty(), "the API servers differ");
     Ok(())

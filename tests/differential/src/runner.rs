@@ -1,31 +1,32 @@
 //! Runs suites against both servers and prints the unexplained differences.
 
-use std::cell::Cell;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 
 use anyhow::Result;
 use futures::{StreamExt, TryStreamExt};
 
 use crate::case::{Case, Request, Suite};
 use crate::compare::{self, Difference};
-use crate::known::Known;
+use crate::known::{Known, Reason};
 use crate::servers::{Response, Servers};
 
 const CONCURRENT_CASES: usize = 4;
 
 /// Counts of compared requests.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Default)]
 pub struct Totals {
     pub requests: usize,
     pub accepted: usize,
-    pub versions: usize,
-    pub deviations: usize,
+    /// Each request counts once, under the least harmless of its reasons.
+    pub explained: BTreeMap<Reason, usize>,
     pub unexplained: usize,
 }
 
 pub struct Runner<'a> {
     servers: &'a Servers,
     known: &'a Known,
-    totals: Cell<Totals>,
+    totals: RefCell<Totals>,
 }
 
 impl<'a> Runner<'a> {
@@ -33,12 +34,12 @@ impl<'a> Runner<'a> {
         Self {
             servers,
             known,
-            totals: Cell::default(),
+            totals: RefCell::default(),
         }
     }
 
     pub fn totals(&self) -> Totals {
-        self.totals.get()
+        self.totals.borrow().clone()
     }
 
     /// Returns the suite with only its failed cases, if it has any.
@@ -122,21 +123,16 @@ impl<'a> Runner<'a> {
         requests: &[Request],
         (upstream, keelson): (Response, Response),
     ) -> Vec<Difference> {
-        let mut totals = self.totals.get();
+        let mut totals = self.totals.borrow_mut();
         totals.requests += 1;
         totals.accepted += usize::from(upstream.code < 300);
         let mut differences = compare::responses(upstream, keelson);
-        for (list, count) in [
-            (&self.known.versions, &mut totals.versions),
-            (&self.known.deviations, &mut totals.deviations),
-        ] {
-            if !differences.is_empty() {
-                list.remove_from(&mut differences, case, requests);
-                *count += usize::from(differences.is_empty());
+        if !differences.is_empty() {
+            match self.known.remove_from(&mut differences, case, requests) {
+                Some(reason) if differences.is_empty() => *totals.explained.entry(reason).or_default() += 1,
+                _ => totals.unexplained += 1,
             }
         }
-        totals.unexplained += usize::from(!differences.is_empty());
-        self.totals.set(totals);
         differences
     }
 }
