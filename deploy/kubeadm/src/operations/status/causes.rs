@@ -52,11 +52,16 @@ pub(super) fn not_running(settings: &Settings, unit: &str) -> String {
     match (is_systemd && unit == STORE).then(last_store_error).flatten() {
         Some(error) => format!(
             "does not start: {}; {}",
-            crate::io::text::printable(&error, LOGGED_BYTES_MAX),
+            crate::io::text::printable(first_sentence(&error), LOGGED_BYTES_MAX),
             advice::for_store(&error).unwrap_or(&log)
         ),
         None => format!("{NOT_RUNNING}; {log}"),
     }
+}
+
+/// The rest of a store's error is advice, partly for nodes without kubeadm.
+fn first_sentence(error: &str) -> &str {
+    error.split_once(". ").map_or(error, |(cause, _)| cause)
 }
 
 fn last_store_error() -> Option<String> {
