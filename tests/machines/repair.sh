@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# The repairs of control nodes, on three machines installed from the Debian package: an emptied and a damaged store
-# member, a changed address, a lost majority, a truncated log on the only member, and `reset --keep-data`.
+# The repairs of control nodes, on three of them and a worker installed from the Debian package: an emptied, a split and a
+# damaged store member, the quota, a changed address, a lost majority, a truncated log on the only member,
+# `reset --keep-data` and a restore. Each repair is killed midway before it runs to its end.
 #   repair.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
 # shellcheck disable=SC2317
 set -euo pipefail
@@ -8,11 +9,25 @@ here=$(cd "$(dirname "$0")" && pwd)
 suite=repair bin=${1:-${CARGO_TARGET_DIR:-$here/../../target}/release}
 # shellcheck source=tests/machines/cluster.sh
 . "$here/cluster.sh"
+# shellcheck source=tests/machines/operator.sh
+. "$here/operator.sh"
 
 store_log_has() { until_true 60 "the store on $1 says '$2'" shows "$2" machine "$1" journalctl -u kube-store -n 20; }
 address_of() { awk -v name="$1" '$2 == name { print $1 }' "$work/$1/etc/hosts"; }
 has_write() { until_true 120 "$1 serves the write '$2'" k --server "https://$(address_of "$1"):6443" get configmap "$2"; }
 write() { use_admin_of "$1"; until_true 120 "the write '$2' is acknowledged" k create configmap "$2"; }
+
+# kill_at_each NAME REPAIR TEXT...
+kill_at_each() {
+    local text
+    for text in "${@:3}"; do kill_at "$1" "$text" kubeadm repair "$2"; done
+}
+
+# write_config NAME QUOTA_MIB
+write_config() {
+    echo "{apiVersion: kubeadm.k8s.io/v1beta4, kind: ClusterConfiguration, apiServer: {certSANs: [kept.example]},
+        etcd: {local: {extraArgs: [{name: quota-backend-bytes, value: '$(($2 << 20))'}]}}}" > "$work/$1/root/cluster.yaml"
+}
 
 # readdress NAME OLD NEW: reboots a machine with another address.
 readdress() {
@@ -25,13 +40,15 @@ readdress() {
 create_cluster() {
     local name number=0
     prepare deb
-    for name in c1 c2 c3; do
+    for name in c1 c2 c3 w1; do
         new_machine $name $((++number))
         install_deb $name
     done
-    quietly machine c1 kubeadm init --addons none --token $token --upload-certs --certificate-key "$key" \
-        --apiserver-cert-extra-sans kept.example
+    write_config c1 8
+    quietly machine c1 kubeadm init --config /root/cluster.yaml --addons none --token $token --upload-certs --certificate-key "$key"
     for name in c2 c3; do quietly join_control $name 10.98.7.1; done
+    fails_with 'kubeadm remove-control-node c3' join_control w1 10.98.7.1 --node-name c3
+    quietly join w1 10.98.7.1
     write c1 first
     shows '"healthy": true' machine c1 kube-store status
 }
@@ -39,15 +56,53 @@ create_cluster() {
 emptied_founder() {
     machine c1 sh -c 'systemctl stop kube-store; rm -r /var/lib/etcd; systemctl start --no-block kube-store'
     store_log_has c1 'does not found a new cluster'
+    status_shows c2 '^c1 +kube-store +Unhealthy .*does not start.*kubeadm repair member'
     shows 'This would' machine c1 kubeadm repair member --dry-run
-    timed "repair of an emptied member" machine c1 kubeadm repair member
+}
+
+# An operator who deletes the proof of the earlier run gets a second cluster.
+second_cluster() {
+    machine c1 sh -c 'rm /etc/kubernetes/pki/store/cluster-id*'
+    status_shows c2 '^c1 +kube-store +Unhealthy .*belongs to cluster.*kubeadm repair member'
+    kill_at_each c1 member 'Stopping' 'The old files are in' 'Starting kube-store' 'Promoted'
+    status_shows c1 '^c1 +kube-apiserver +Unhealthy .*interrupted'
+    quietly machine c1 kubeadm repair member
     equals 3 voters c1
     has_write c1 first
     shows 'because it works' machine c1 kubeadm repair member
 }
 
+overwritten_log() {
+    # shellcheck disable=SC2016
+    machine c2 sh -ec 'systemctl stop kube-store; set -- /var/lib/etcd/member/wal/*.wal
+        dd if=/dev/urandom of="$1" bs=64 seek=2000 count=1 conv=notrunc status=none; systemctl start --no-block kube-store'
+    status_shows c2 '^c2 +kube-store +Unhealthy .*damaged.*kubeadm repair member'
+    timed "repair of a damaged member" machine c2 kubeadm repair member
+    has_write c2 first
+    healthy c1
+}
+
+quota_of_three_members() {
+    local number name
+    head -c 675000 /dev/urandom | base64 > "$work/large"
+    for number in $(seq 40); do k create configmap "large-$number" --from-file "$work/large" > /dev/null || break; done
+    status_shows c1 '^c1 +kube-store +Unhealthy .*NOSPACE.*kubeadm upgrade apply'
+    for name in c1 c2 c3; do write_config $name 256; done
+    for name in c1 c2; do
+        # Whether writes work before every member has the new quota depends on which one leads.
+        machine $name kubeadm upgrade apply --config /root/cluster.yaml --force > "$work/output" 2>&1 ||
+            shows 'on the other control nodes' cat "$work/output"
+    done
+    quietly machine c3 kubeadm upgrade apply --config /root/cluster.yaml --force
+    write c1 raised
+    quietly k delete configmap --ignore-not-found --wait=false large-{1..40}
+    quietly machine c1 kube-store compact
+}
+
 changed_address_of_one_of_three() {
     readdress c3 3 13
+    status_shows c3 '^c3 +address +Unhealthy .*kubeadm repair address'
+    kill_at_each c3 address 'Stopping' 'Starting'
     timed "repair of an address" machine c3 kubeadm repair address
     shows https://10.98.7.13:2380 machine c1 kube-store member list
     has_write c3 first
@@ -61,12 +116,19 @@ lost_majority() {
     machine_off c1
     machine_off c3
     until_true 60 "c2 has no quorum" shows '"hasQuorum": false' machine c2 kube-store status
-    timeout 60 nsenter --target "$(machine_leader c2)" --all systemctl restart kube-store
+    machine_off c2
+    machine_boot c2
+    until_true 180 "c2 finishes booting without quorum" machine c2 systemctl is-active multi-user.target
+    status_shows c2 '^c2 +kube-store +Unhealthy .*no quorum.*kubeadm repair quorum'
     shows 'This would' machine c2 kubeadm repair quorum --dry-run
+    kill_at_each c2 quorum 'Stopping' '[kube-store]' 'Waiting for the API server' 'no longer a control node'
     timed "repair of the quorum" machine c2 kubeadm repair quorum
     quietly machine c2 kubeadm repair quorum
     has_write c2 newest
     write c2 alone
+    quietly k delete node c1 c3
+    healthy c2
+    deploy_application
 }
 
 former_member_returns() {
@@ -76,7 +138,7 @@ former_member_returns() {
     equals 2 voters c2
     has_write c1 alone
     quietly machine c1 kubeadm reset --force
-    quietly k delete node c1
+    quietly k delete node c1 --ignore-not-found
     machine_off c1
 }
 
@@ -84,6 +146,7 @@ truncated_log_of_the_only_member() {
     write c2 last
     machine c2 sh -c 'systemctl stop kube-store; truncate -s 4096 /var/lib/etcd/member/wal/*.wal; systemctl start --no-block kube-store'
     store_log_has c2 'acknowledged writes are missing'
+    kill_at_each c2 member 'Stopping' '[kube-store]'
     timed "recovery of the only member" machine c2 kubeadm repair member
     has_write c2 last
 }
@@ -93,6 +156,9 @@ changed_address_of_the_only_node() {
     timed "repair of the only address" machine c2 kubeadm repair address
     write c2 moved
     shows 10.98.7.12:6443 k get configmap -n kube-public cluster-info -o yaml
+    quietly machine w1 kubeadm reconnect 10.98.7.12:6443
+    healthy c2
+    new_pod_works
 }
 
 init_resumes_kept_data() {
@@ -107,5 +173,22 @@ init_resumes_kept_data() {
     equals 2 voters c1
 }
 
-run_steps create_cluster emptied_founder changed_address_of_one_of_three lost_majority former_member_returns \
-    truncated_log_of_the_only_member changed_address_of_the_only_node init_resumes_kept_data
+status_after_a_restore() {
+    quietly machine c2 kubeadm backup /root/backup.tar
+    cp "$work/c2/root/backup.tar" "$work/c3/root/"
+    machine_off c1
+    machine_off c2
+    machine_boot c3
+    quietly machine c3 kubeadm reset --force --skip-phases remove-etcd-member
+    quietly machine c3 kubeadm restore /root/backup.tar
+    row c3 '^c1 +kubelet +Un'
+    row c3 '^c2 +kube-apiserver +Un'
+    use_admin_of c3
+    quietly k delete node c1 c2
+    quietly machine w1 kubeadm reconnect 10.98.7.13:6443
+    healthy c3
+}
+
+run_steps create_cluster emptied_founder second_cluster overwritten_log quota_of_three_members changed_address_of_one_of_three \
+    lost_majority former_member_returns truncated_log_of_the_only_member changed_address_of_the_only_node init_resumes_kept_data \
+    status_after_a_restore
