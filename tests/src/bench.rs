@@ -2,12 +2,14 @@
 
 pub mod api;
 pub mod chain;
+pub mod listeners;
 pub mod processes;
 pub mod rest;
 pub mod scale;
 pub mod start;
 pub mod steps;
 pub mod store;
+pub mod tenants;
 
 use std::time::Duration;
 

@@ -48,6 +48,18 @@ pub fn list(run_dir: &Path) -> anyhow::Result<Vec<Process>> {
     Ok(processes)
 }
 
+/// The number and command line of each process in this network namespace.
+pub fn in_this_network() -> anyhow::Result<Vec<(u32, Vec<String>)>> {
+    let network = std::fs::read_link("/proc/self/ns/net")?;
+    let process = |entry: std::fs::DirEntry| {
+        let pid = entry.file_name().to_str()?.parse().ok()?;
+        let command = std::fs::read_to_string(entry.path().join("cmdline")).ok()?;
+        (std::fs::read_link(entry.path().join("ns/net")).ok()? == network)
+            .then(|| (pid, command.split('\0').map(str::to_owned).collect()))
+    };
+    Ok(std::fs::read_dir("/proc")?.flatten().filter_map(process).collect())
+}
+
 /// User and system time so far of all threads, also of those that ended, by the kernel's clock of the process.
 #[expect(
     unsafe_code,

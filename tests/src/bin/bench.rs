@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use keelson_tests::bench::{api, chain, rest, scale, start, store};
+use keelson_tests::bench::{api, chain, listeners, rest, scale, start, store, tenants};
 
 /// Measures a cluster.
 #[derive(Parser)]
@@ -19,6 +19,8 @@ enum What {
     Api(api::Options),
     /// From `kubectl create deployment` to all pods Running, and from `kubectl delete` to all gone, step by step
     Chain(chain::Options),
+    /// The time of an answer on each port of a node, while one client holds all the connections it may
+    Listeners(listeners::Options),
     /// Memory and CPU of processes at rest
     Rest(rest::Options),
     /// Whole control planes with simulated nodes: beside upstream, at full size, and under churn
@@ -27,6 +29,8 @@ enum What {
     Start(start::Options),
     /// kube-store beside etcd: speed, CPU, memory, restart, change of leader
     Store(store::Options),
+    /// What one namespace notices while another is over every limit of the add-ons
+    Tenants(tenants::Options),
     /// Print where the admin kubeconfig of a local cluster lies
     Where {
         /// The cluster's directory
@@ -58,10 +62,12 @@ async fn run(what: What) -> anyhow::Result<()> {
     match what {
         What::Api(options) => api::run(&options).await,
         What::Chain(options) => chain::run(&options).await,
+        What::Listeners(options) => listeners::run(&options),
         What::Rest(options) => rest::run(&options),
         What::Scale(options) => scale::run(&options).await,
         What::Start(options) => start::run(&options).await,
         What::Store(options) => store::run(&options).await,
+        What::Tenants(options) => tenants::run(&options).await,
         What::Where { dir } => {
             println!("{}", dir.join("admin.conf").display());
             Ok(())
