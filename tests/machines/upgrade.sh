@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # A cluster made by 0.1.0 or 0.2.0: a failed upgrade rolls back; a good one, and growing to three control nodes,
-# restart no container. Then certificates that last minutes are renewed under load, and backups are pruned.
-#   upgrade.sh OLD_BIN_DIR [BIN_DIR]      new programs from BIN_DIR (default target/release)
+# restart no container. The upgraded cluster passes the isolation tests and benchmarks, for which OpenSearch is installed as in
+# tests/bench/tenants.sh. Then certificates that last minutes are renewed under load, and backups are pruned.
+#   upgrade.sh OLD_BIN_DIR [BIN_DIR]      new programs, bench and false-worker from BIN_DIR (default target/release)
 # shellcheck disable=SC2317
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
@@ -9,6 +10,8 @@ old=${1:?usage: upgrade.sh OLD_BIN_DIR [BIN_DIR]}
 suite=upgrade bin=${2:-${CARGO_TARGET_DIR:-$here/../../target}/release}
 # shellcheck source=tests/machines/cluster.sh
 . "$here/cluster.sh"
+# shellcheck source=tests/machines/isolation.sh
+. "$here/isolation.sh"
 first=10.98.7.1 kubelet_certificate=/var/lib/kubelet/pki/kubelet-client-current.pem
 kubelet_client=$work/u1/etc/kubernetes/pki/apiserver-kubelet-client.crt
 
@@ -62,7 +65,7 @@ running_addons() {
 
 old_weaknesses_are_repaired() {
     local id name names=(kube-proxy cluster-dns network)
-    id=$(machine u1 kubeadm status -o json | jq -er .u1.store.clusterId)
+    id=$({ machine u1 kubeadm status -o json || true; } | jq -er .u1.store.clusterId)
     equals "$id" cat "$work/u1/etc/kubernetes/pki/store/cluster-id"
     equals subject=CN=kube-apiserver-kubelet-client openssl x509 -in "$kubelet_client" -noout -subject -nameopt RFC2253
     fails_with differ cmp "$work/old-kubelet-client.pub" <(openssl x509 -in "$kubelet_client" -noout -pubkey)
@@ -91,6 +94,9 @@ nodes_are_upgraded() {
     else
         equals 4 running_addons
     fi
+}
+
+upgraded_cluster_works() {
     old_weaknesses_are_repaired
     quietly machine u1 kubeadm addon enable metrics local-storage
     shows node-monitor-grace-period=20s units
@@ -152,4 +158,6 @@ certificates_renew_under_load() {
     until_true 10 "two scheduled backups are kept" equals 2 scheduled_backups
 }
 
-run_steps make_old_cluster failed_upgrade_rolls_back nodes_are_upgraded cluster_grows certificates_renew_under_load
+run_steps make_old_cluster failed_upgrade_rolls_back nodes_are_upgraded upgraded_cluster_works \
+    rights_match_the_manual false_worker_harms_nobody full_ports_answer tenant_gets_only_its_share \
+    cluster_grows certificates_renew_under_load
