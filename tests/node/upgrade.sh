@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Checks that a running pod keeps the volumes of its claims while the kubelet is upgraded, rolled back and upgraded again.
+# Checks that a running pod keeps the volumes of its claims while the kubelet is upgraded, rolled back and upgraded again,
+# and that their data survives every way of removing the pod's directory.
 #   tests/node/upgrade.sh OLD_KUBELET
 # Needs root and a loop device. A stand-in for mount.nfs binds a local directory.
 set -euo pipefail
@@ -116,6 +117,10 @@ switch_to() {
 
 delete_pod() {
     kubectl delete pod app > /dev/null
+    keeps_data
+}
+
+keeps_data() {
     eventually '' test ! -e "$pod"
     eventually 'plain nested same export right left ' cat {plain,plain/nested,same,export,right,left}/name
 }
@@ -148,3 +153,16 @@ start_pod
 switch_to "$old"
 delete_pod
 echo "ok: the old kubelet runs and removes a pod of the new one, and keeps the data"
+
+use_kubelet new
+start_pod
+kill -STOP "$(cat "$KEELSON_DIR/run/kubelet.pid")"
+kubectl delete pod app --force > /dev/null 2>&1
+kill -KILL "$(cat "$KEELSON_DIR/run/kubelet.pid")"
+keeps_data
+echo "ok: a restarted kubelet removes an orphaned pod and keeps the data"
+
+start_pod
+"$(dirname "$0")/../../deploy/down.sh" --dir "$KEELSON_DIR" > /dev/null
+keeps_data
+echo "ok: down.sh and kubeadm reset keep the data"
