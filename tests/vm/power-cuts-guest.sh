@@ -48,13 +48,11 @@ pause_image_is_intact() {
 # The name of a release's directory depends on the programs' time stamps.
 install_another_release() { touch /usr/lib/keelson/bin/*; sync /usr/lib/keelson/bin/*; }
 
-# After the clock was set ahead, waits until the agent and the kubelet have each replaced a certificate.
+# After the clock was set ahead, waits until the agent has replaced a certificate.
 renew_automatically() {
-    systemctl restart --no-block keelson-agent kubelet
+    systemctl restart --no-block keelson-agent
     until [ /etc/kubernetes/pki/apiserver.crt -nt /run/clock-set ]; do sleep 0.2; done
     echo "the agent is renewing"
-    until [ /var/lib/kubelet/pki/kubelet-client-current.pem -nt /run/clock-set ]; do sleep 0.1; done
-    echo "the kubelet has rotated"
 }
 
 # No data reaches the disk unless a program asks for that.

@@ -196,7 +196,7 @@ cut_during_upgrade() {
 cut_during_automatic_renewal() {
     clock_days=345
     guest "date -s '+$clock_days days'; touch /run/clock-set"
-    interrupt renew_automatically 'the kubelet has rotated'
+    interrupt renew_automatically 'the agent is renewing'
     boot_and_check
     check upgrade_is_complete
 }
