@@ -1,5 +1,6 @@
 //! Calls to the container runtime, with timeouts and metrics. Stopping or removing something absent succeeds.
 
+use crate::resources::cni_cache;
 use crate::resources::metrics::Metrics;
 use crate::rules::runtime::features::{self, Features};
 use crate::settings::limits;
@@ -180,6 +181,7 @@ impl Cri {
             pod_sandbox_id: id.into(),
         };
         gone_is_fine(call!(self, runtime.stop_pod_sandbox, request, self.timeout).map(drop))
+            .inspect_err(|status| cni_cache::repair_after(status.message(), id))
     }
 
     pub async fn remove_pod_sandbox(&self, id: &str) -> Result<(), Status> {
@@ -187,6 +189,7 @@ impl Cri {
             pod_sandbox_id: id.into(),
         };
         gone_is_fine(call!(self, runtime.remove_pod_sandbox, request, self.timeout).map(drop))
+            .inspect_err(|status| cni_cache::repair_after(status.message(), id))
     }
 
     pub async fn pod_sandbox_status(&self, id: &str) -> Result<pb::PodSandboxStatus, Status> {

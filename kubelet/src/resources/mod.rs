@@ -4,6 +4,7 @@
 
 pub mod certificates;
 pub mod cgroups;
+mod cni_cache;
 pub mod cpus;
 pub mod cri;
 #[cfg(test)]
