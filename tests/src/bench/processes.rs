@@ -57,7 +57,10 @@ pub fn in_this_network() -> anyhow::Result<Vec<(u32, Vec<String>)>> {
         (std::fs::read_link(entry.path().join("ns/net")).ok()? == network)
             .then(|| (pid, command.split('\0').map(str::to_owned).collect()))
     };
-    Ok(std::fs::read_dir("/proc")?.flatten().filter_map(process).collect())
+    Ok(std::fs::read_dir("/proc")?
+        .flatten()
+        .filter_map(process)
+        .collect())
 }
 
 /// User and system time so far of all threads, also of those that ended, by the kernel's clock of the process.

@@ -71,7 +71,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
             &client,
             PODS,
             QUIET,
-            excess::pod("counter", &format!("seq {LINES}")),
+            excess::pod("counter", &format!("seq {LINES}; sleep 600")),
         )
         .await?;
         let beside = time_sites(&client, "beside").await?;
