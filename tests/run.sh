@@ -127,7 +127,7 @@ test_stores_and_machines() {
     stage "store processes under faults" unshare --mount "${nextest[@]}" 'package(keelson-store-tests)'
     stage "two machines" tests/machines/two.sh "$KEELSON_BIN"
     stage "cleanup by down.sh" tests/isolated.sh tests/down.sh
-    stage "add-ons" tests/addons/run.sh load-balancer local-storage metrics
+    stage "add-ons" tests/addons/run.sh load-balancer local-storage metrics worker-writes
     stage "dashboard in Chromium" addons/dashboard/tests/browser.sh
 }
 test_scenarios() {
