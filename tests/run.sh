@@ -119,30 +119,27 @@ sync
 stage "clippy" lint_rust &
 stage "unit, simulation, API and differential tests" "${nextest[@]}" 'not binary(scenarios) & not binary(store) & not package(keelson-store-tests)'
 stage "documentation tests" cargo test --workspace --doc --locked -q
+wait
+[ $cluster = yes ] || { stop_on_failure; exit 0; }
 
-# These stages mostly wait, and each has its own namespaces or ports, so the two groups run side by side.
-test_stores_and_machines() {
-    stage "store transcripts, on kube-store and etcd" "${nextest[@]}" 'package(keelson-tests) & binary(store)'
-    # A copy of their mounts in another test's namespace would keep the loop devices busy.
-    stage "store processes under faults" unshare --mount "${nextest[@]}" 'package(keelson-store-tests)'
+mkdir -p "$target/path"
+ln -sf "$(tests/reference/fetch.sh kubernetes)/kubectl" "$target/path/"
+export PATH=$target/path:$PATH
+# The stores' elections and etcdctl have timeouts of a few seconds, so nothing runs beside them.
+stage "store transcripts, on kube-store and etcd" "${nextest[@]}" 'package(keelson-tests) & binary(store)'
+stage "store processes under faults" "${nextest[@]}" 'package(keelson-store-tests)'
+
+# The other stages mostly wait, and each has its own namespaces, so two groups run side by side.
+{
     stage "two machines" tests/machines/two.sh "$KEELSON_BIN"
     stage "cleanup by down.sh" tests/isolated.sh tests/down.sh
     stage "add-ons" tests/addons/run.sh load-balancer local-storage metrics worker-writes
     stage "dashboard in Chromium" addons/dashboard/tests/browser.sh
-}
-test_scenarios() {
-    stage "scenarios and faults" tests/cluster.sh "${nextest[@]}" 'binary(scenarios)' -j 6
-    stage "our API server among upstream's components" tests/swaps.sh ours:kube-apiserver
     stage "upstream's API server among our components" tests/swaps.sh upstream:kube-apiserver
-    stage "watches and lists on etcd 3.4" tests/cluster.sh --upstream etcd-old \
-        "${nextest[@]}" 'binary(scenarios) & test(/::(apply|chain|clients|custom-resources)$/)' -j 6
-}
-if [ $cluster = yes ]; then
-    mkdir -p "$target/path"
-    ln -sf "$(tests/reference/fetch.sh kubernetes)/kubectl" "$target/path/"
-    export PATH=$target/path:$PATH
-    test_stores_and_machines &
-    test_scenarios
-fi
+} &
+stage "scenarios and faults" tests/cluster.sh "${nextest[@]}" 'binary(scenarios)' -j 6
+stage "our API server among upstream's components" tests/swaps.sh ours:kube-apiserver
+stage "watches and lists on etcd 3.4" tests/cluster.sh --upstream etcd-old \
+    "${nextest[@]}" 'binary(scenarios) & test(/::(apply|chain|clients|custom-resources)$/)' -j 6
 wait
 stop_on_failure
