@@ -3,13 +3,14 @@
 //! All share one connection without a client certificate. Tokens are requested with the credentials of the process and
 //! renewed after four fifths of their lifetime.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use anyhow::Context as _;
 use http::HeaderValue;
 use k8s_openapi::api::authentication::v1::{TokenRequest, TokenRequestSpec};
 use k8s_openapi::api::core::v1::ServiceAccount;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use keelson_base::clock::sleep_on_both_clocks;
 use keelson_client::{Connection, Token};
 use kube::api::PostParams;
 use kube::{Api, Client};
@@ -20,8 +21,6 @@ use crate::limits::TOKEN_LIFETIME_S;
 /// An account name that selects the credentials of the process.
 pub const OWN_IDENTITY: &str = "";
 const NAMESPACE: &str = "kube-system";
-/// How soon a jump of the wall clock is noticed.
-const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Gives controllers their clients.
 pub struct Credentials {
@@ -62,7 +61,7 @@ impl Credentials {
 async fn renew(own: Client, account: &'static str, current: Token, mut lifetime: Duration) {
     loop {
         let delay = lifetime.mul_f64(0.8).max(Duration::from_secs(10));
-        sleep_on_both_clocks(delay, SystemTime::now).await;
+        sleep_on_both_clocks(delay).await;
         match token(&own, account).await {
             Ok((value, next)) => {
                 *current.lock() = value;
@@ -74,17 +73,6 @@ async fn renew(own: Client, account: &'static str, current: Token, mut lifetime:
             }
         }
     }
-}
-
-/// Ends early if the wall clock, by which tokens expire, jumps ahead: after a correction or when a virtual machine resumes.
-async fn sleep_on_both_clocks(delay: Duration, wall_clock: impl Fn() -> SystemTime) {
-    let end = wall_clock() + delay;
-    let _ = tokio::time::timeout(delay, async {
-        while wall_clock() < end {
-            tokio::time::sleep(CLOCK_CHECK_INTERVAL).await;
-        }
-    })
-    .await;
 }
 
 async fn token(own: &Client, account: &str) -> anyhow::Result<(HeaderValue, Duration)> {
@@ -139,25 +127,5 @@ async fn ensure(own: &Client, accounts: &Api<ServiceAccount>, account: &str) -> 
         }
         Err(kube::Error::Api(status)) if status.code == 409 => Ok(()),
         outcome => Ok(outcome.map(|_| ())?),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::cell::Cell;
-
-    use futures::FutureExt;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn renewal_is_due_after_a_jump_of_the_wall_clock() {
-        let hour = Duration::from_secs(3600);
-        for (jump, is_due) in [(hour / 2, false), (hour * 2, true)] {
-            let now = Cell::new(SystemTime::UNIX_EPOCH);
-            let wall_clock = || now.replace(now.get() + jump);
-            let ended = sleep_on_both_clocks(hour, wall_clock).now_or_never();
-            assert_eq!(ended.is_some(), is_due, "{jump:?}");
-        }
     }
 }

@@ -5,6 +5,7 @@
 mod accept;
 mod any_client;
 mod any_server;
+pub mod clock;
 pub mod error;
 pub mod files;
 mod footprint;

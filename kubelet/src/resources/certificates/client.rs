@@ -8,6 +8,7 @@ use crate::resources::metrics::BareCounter;
 use crate::settings::Config;
 use anyhow::{Context, bail};
 use jiff::Timestamp;
+use keelson_base::clock::sleep_on_both_clocks;
 use keelson_base::error::chain;
 use keelson_base::kubeconfig::Kubeconfig;
 use keelson_base::metrics::Registry;
@@ -92,7 +93,7 @@ pub(crate) async fn renew_with_metrics(
         let Some(life) = Life::read(&current) else {
             return;
         };
-        tokio::time::sleep(wait_until(life.renewal_due(), Timestamp::now())).await;
+        sleep_on_both_clocks(wait_until(life.renewal_due(), Timestamp::now())).await;
         let renewed = async {
             let pem = CLIENT.request(&client, &node, Vec::new()).await?;
             CLIENT.store(&cert_dir, &pem, Timestamp::now())

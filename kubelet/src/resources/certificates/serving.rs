@@ -7,6 +7,7 @@ use crate::resources::metrics::BareCounter;
 use anyhow::{Context, ensure};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeAddress};
+use keelson_base::clock::sleep_on_both_clocks;
 use keelson_base::error::chain;
 use keelson_base::metrics::Registry;
 use keelson_base::tls;
@@ -227,7 +228,7 @@ impl Serving {
         let Some(at) = ask_at(self.held.read().as_ref(), &self.node, names, now) else {
             return std::future::pending().await;
         };
-        tokio::time::sleep(wait_until(at, now)).await;
+        sleep_on_both_clocks(wait_until(at, now)).await;
         let pem = SERVING.request(client, &self.node, names.texts()).await?;
         let current = SERVING.store(&self.dir, &pem, Timestamp::now())?;
         let held = Held::read(&current, &current)?;
