@@ -2,7 +2,7 @@
 //!
 //! Three stages, with client-go's figures: (1) more than ten events alike but for their message, within ten
 //! minutes, become one "(combined from similar events)"; (2) an event equal to an earlier one raises that one's
-//! count; (3) each source may tell of each object 25 times at once and then once in five minutes.
+//! count; (3) each source may send 25 events of each type about an object at once, and then one in five minutes.
 //!
 //! Example: `Scheduled` for pod a is created; `BackOff` with the same message again becomes a patch of count 2.
 
@@ -172,6 +172,7 @@ fn spam_key(event: &Event) -> String {
         object.name.as_deref(),
         object.uid.as_deref(),
         object.api_version.as_deref(),
+        event.type_.as_deref(),
     ]
     .map(Option::unwrap_or_default)
     .join("\u{0}")
@@ -181,7 +182,6 @@ fn key_without_message(event: &Event) -> String {
     [
         spam_key(event).as_str(),
         event.involved_object.field_path.as_deref().unwrap_or_default(),
-        event.type_.as_deref().unwrap_or_default(),
         event.reason.as_deref().unwrap_or_default(),
         event.reporting_component.as_deref().unwrap_or_default(),
         event.reporting_instance.as_deref().unwrap_or_default(),
@@ -283,6 +283,18 @@ mod tests {
             .count();
         assert_eq!(dropped, 5);
         assert!(correlator.decide(event("m", 31), at(400)) != Verdict::Drop);
+    }
+
+    #[test]
+    fn normal_events_do_not_suppress_warnings() {
+        let mut correlator = Correlator::default();
+        let mut send = |type_: &str| {
+            let mut event = event("m", 1);
+            event.type_ = Some(type_.into());
+            correlator.decide(event, at(1))
+        };
+        assert_eq!((0..26).map(|_| send("Normal")).last(), Some(Verdict::Drop));
+        assert!(matches!(send("Warning"), Verdict::Create(_)));
     }
 
     #[test]
