@@ -68,7 +68,7 @@ compile() {
         options=(--target "$triple" --config "target.$triple.linker=\"$tools-gcc\"")
         bin=$target/$triple/release
     fi
-    build_programs "$bin" --release "${options[@]}"
+    build_release "$bin" "${options[@]}"
 }
 
 run() { "${emulator[@]}" "$lib/bin/$1" "${@:2}"; }
