@@ -110,7 +110,9 @@ RUNTIME
 
 build() {
     say "building with the $profile profile"
-    build_programs "$(cd "$repo" && realpath -m "$target/$profile")" --profile "$profile" || fail "the build failed"
+    local out
+    out=$(cd "$repo" && realpath -m "$target/$profile")
+    if [ "$profile" = release ]; then build_release "$out"; else build_programs "$out" --profile "$profile"; fi || fail "the build failed"
     bin=${KEELSON_BIN:-$target/$profile}
 }
 
