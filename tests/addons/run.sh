@@ -10,8 +10,8 @@ RSYSLOG=$(tests/reference/fetch.sh rsyslog)
 export PROMETHEUS RSYSLOG=${RSYSLOG%/bin} KEELSON_SUITES=addons
 selection='binary(scenarios)'
 if [[ " $* " = *' opensearch '* ]]; then
-    export OPENSEARCH=${OPENSEARCH:-${CARGO_TARGET_DIR:-$PWD/target}/reference/opensearch}
-    [ -d "$OPENSEARCH" ] || micromamba create --quiet --yes --prefix "$OPENSEARCH" --channel conda-forge opensearch
+    OPENSEARCH=${OPENSEARCH:-$(dirname "$(tests/reference/fetch.sh opensearch)")}
+    export OPENSEARCH
 else
     selection+=' - test(opensearch)'
 fi

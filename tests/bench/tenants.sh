@@ -7,8 +7,8 @@ set -euo pipefail
 repo=$(cd "$(dirname "$0")/../.." && pwd)
 target=${CARGO_TARGET_DIR:-$repo/target}
 if [ "${1:-}" != --inside ]; then
-    export OPENSEARCH=${OPENSEARCH:-$target/reference/opensearch} BENCH=${KEELSON_BIN:-$target/debug}/bench
-    [ -d "$OPENSEARCH" ] || micromamba create --quiet --yes --prefix "$OPENSEARCH" --channel conda-forge opensearch
+    OPENSEARCH=${OPENSEARCH:-$(dirname "$("$repo/tests/reference/fetch.sh" opensearch)")}
+    export OPENSEARCH BENCH=${KEELSON_BIN:-$target/debug}/bench
     exec "$repo/tests/cluster.sh" --addons all "$0" --inside
 fi
 

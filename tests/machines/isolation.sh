@@ -31,8 +31,8 @@ full_ports_answer() {
 }
 
 start_opensearch() {
-    export OPENSEARCH=${OPENSEARCH:-${CARGO_TARGET_DIR:-$repo/target}/reference/opensearch}
-    [ -d "$OPENSEARCH" ] || micromamba create --quiet --yes --prefix "$OPENSEARCH" --channel conda-forge opensearch
+    OPENSEARCH=${OPENSEARCH:-$(dirname "$("$repo/tests/reference/fetch.sh" opensearch)")}
+    export OPENSEARCH
     (
         # It ends with the machine at the latest.
         # shellcheck disable=SC2016 # The inner shell expands its argument.

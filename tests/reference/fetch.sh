@@ -9,13 +9,19 @@
 #   fetch.sh prometheus   Prometheus of Debian 13                      -> target/reference/prometheus/usr/bin
 #   fetch.sh rsyslog      rsyslog of Debian 12                         -> target/reference/rsyslog/usr/sbin
 #   fetch.sh kubernetes   Kubernetes and Helm from conda-forge         -> target/reference/kubernetes/bin
+#   fetch.sh opensearch   OpenSearch from conda-forge, by micromamba   -> target/reference/opensearch/bin
 # Prints the directory of the programs.
 set -euo pipefail
-name=${1:?usage: fetch.sh etcd|etcd-old|kubectl|kubectl-old|containerd|docker-registry|prometheus|rsyslog|kubernetes}
+name=${1:?usage: fetch.sh etcd|etcd-old|kubectl|kubectl-old|containerd|docker-registry|prometheus|rsyslog|kubernetes|opensearch}
 root=$(cd "$(dirname "$0")/../.." && pwd)
 out=${CARGO_TARGET_DIR:-$root/target}/reference
 case $name in
     kubernetes) exec "$root/tests/reference/conda.sh" "$out/kubernetes" ;;
+    opensearch)
+        [ -d "$out/$name" ] || micromamba create --quiet --yes --prefix "$out/$name" --channel conda-forge opensearch >&2
+        printf '%s\n' "$out/$name/bin"
+        exit
+        ;;
     etcd) suite=sid packages="etcd-server etcd-client" ;;
     containerd) suite=sid packages=containerd ;;
     kubectl) suite=trixie packages=kubectl ;;
