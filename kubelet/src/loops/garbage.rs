@@ -1,15 +1,18 @@
 //! Garbage collection of sandboxes, containers, logs, directories and cgroups.
 
 use crate::pods::ListPods;
+use crate::resources::activity::ACTIVITY;
 use crate::resources::cgroups::Cgroups;
 use crate::resources::cpus::Cpus;
 use crate::resources::cri::{self, Cri};
 use crate::resources::devices::claims::Claims;
 use crate::resources::release::release;
 use crate::resources::volumes::Volumes;
+use crate::rules::pod;
 use crate::rules::runtime::labels;
 use crate::settings::limits;
-use crate::worker::removal::{log_directories, remove_logs};
+use crate::worker::removal::{log_directories, remove_instance, remove_logs};
+use k8s_openapi::api::core::v1::Pod;
 use keelson_proto::cri::v1::{Container, ContainerFilter, ContainerState, PodSandboxFilter, PodSandboxState};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -39,8 +42,13 @@ async fn collect_once(inputs: &Inputs, pods: &Arc<dyn ListPods>) -> Result<(), t
     let sandboxes = inputs.cri.list_pod_sandbox(PodSandboxFilter::default()).await?;
     let containers = inputs.cri.list_containers(ContainerFilter::default()).await?;
     let live = pods.uids();
-    for id in old_attempts(&containers, &live) {
-        inputs.cri.remove_container(&id).await?;
+    let kept = HashMap::from_iter(
+        pods.list()
+            .iter()
+            .map(|pod| (pod::uid(pod).to_owned(), attempts_kept(pod))),
+    );
+    for id in old_attempts(&containers, &kept) {
+        remove_instance(&inputs.cri, &id).await?;
     }
     let owner = |labels: &HashMap<String, String>| labels.get(labels::POD_UID).cloned();
     for sandbox in &sandboxes {
@@ -57,6 +65,7 @@ async fn collect_once(inputs: &Inputs, pods: &Arc<dyn ListPods>) -> Result<(), t
         let dead = sandbox.state() == PodSandboxState::SandboxNotready;
         if !live.contains(&uid) {
             // No pod of the API server: an object that went while the kubelet was away.
+            ACTIVITY.orphaned_pods.inc_by((!dead).into());
             inputs.cri.stop_pod_sandbox(&sandbox.id).await?;
             inputs.cri.remove_pod_sandbox(&sandbox.id).await?;
         } else if dead && !used && sandbox.created_at < newest {
@@ -66,12 +75,16 @@ async fn collect_once(inputs: &Inputs, pods: &Arc<dyn ListPods>) -> Result<(), t
     let directories = || inputs.volumes.pods().into_iter().map(|uid| (uid, ())).collect();
     // Together: a driver that does not answer holds up no other pod's.
     let remove = |(uid, ()): (String, ())| async move {
-        if let Err(error) = release(&uid, inputs.cpus.as_deref(), &inputs.claims, &inputs.volumes).await {
-            tracing::warn!(uid, %error, "failed to remove an orphaned pod directory");
-        }
+        let released = release(&uid, inputs.cpus.as_deref(), &inputs.claims, &inputs.volumes).await;
+        released
+            .inspect_err(|error| tracing::warn!(uid, %error, "failed to remove an orphaned pod directory"))
     };
     let orphaned = orphans(directories, || pods.uids());
-    futures::future::join_all(orphaned.into_iter().map(remove)).await;
+    let results = futures::future::join_all(orphaned.into_iter().map(remove)).await;
+    ACTIVITY.orphaned_directories.set(results.len() as f64);
+    ACTIVITY
+        .orphaned_directory_errors
+        .set(results.iter().filter(|result| result.is_err()).count() as f64);
     let csi = inputs.volumes.csi.clone();
     tokio::spawn(async move { csi.unstage_idle().await });
     let (inputs, pods) = (inputs.clone(), pods.clone());
@@ -99,8 +112,17 @@ fn orphans<T>(
     found.into_iter().filter(|(uid, _)| !live.contains(uid)).collect()
 }
 
-/// Ended containers of live pods beyond the newest two attempts (the current and `--previous`).
-fn old_attempts(containers: &[Container], live: &HashSet<String>) -> Vec<String> {
+/// The worker of a pod that has not ended removes its old instances itself, and needs the newest two until then.
+fn attempts_kept(pod: &Pod) -> usize {
+    match (pod::is_terminal_phase(pod::phase(pod)), pod::deletion_time(pod)) {
+        (false, _) => 2,
+        (true, None) => 1,
+        (true, Some(_)) => 0,
+    }
+}
+
+/// Ended containers beyond the number of attempts that their pod keeps.
+fn old_attempts(containers: &[Container], kept: &HashMap<String, usize>) -> Vec<String> {
     let mut groups: HashMap<(&str, &str), Vec<&Container>> = HashMap::new();
     for container in containers {
         let key = (
@@ -108,17 +130,17 @@ fn old_attempts(containers: &[Container], live: &HashSet<String>) -> Vec<String>
             container.labels.get(labels::CONTAINER_NAME),
         );
         if let (Some(uid), Some(name)) = key
-            && live.contains(uid)
+            && kept.contains_key(uid)
         {
             groups.entry((uid, name)).or_default().push(container);
         }
     }
     let mut old = Vec::new();
-    for mut group in groups.into_values() {
+    for ((uid, _), mut group) in groups {
         group.sort_by_key(|c| std::cmp::Reverse(c.created_at));
         let ended = group
             .into_iter()
-            .skip(2)
+            .skip(kept[uid])
             .filter(|c| c.state() == ContainerState::ContainerExited);
         old.extend(ended.map(|c| c.id.clone()));
     }
@@ -159,10 +181,14 @@ mod tests {
             container("c", 3, exited),
             container("d", 4, ContainerState::ContainerRunning),
         ];
-        let live = HashSet::from(["u".to_owned()]);
+        let live = HashMap::from([("u".to_owned(), 2)]);
         let mut old = old_attempts(&list, &live);
         old.sort();
         assert_eq!(old, ["a", "b"]);
-        assert!(old_attempts(&list, &HashSet::new()).is_empty());
+        assert!(old_attempts(&list, &HashMap::new()).is_empty());
+        assert_eq!(
+            old_attempts(&list, &HashMap::from([("u".to_owned(), 0)])).len(),
+            3
+        );
     }
 }

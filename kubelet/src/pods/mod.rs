@@ -5,6 +5,7 @@ mod views;
 
 pub(crate) use views::{EvictPods, ListPods, RefreshVolumes};
 
+use crate::resources::activity::{self, ACTIVITY};
 use crate::resources::cgroups::Cgroups;
 use crate::resources::runtime_events::{Listener, Owner, RuntimeEvent};
 use crate::rules::admission::{self, NodeView, Refusal};
@@ -69,6 +70,14 @@ impl Pods {
             return self.start(pod, &mut workers);
         };
         let before = std::mem::replace(&mut handle.requested, pod.clone());
+        for [operation, requirement, resource] in allocation::changes(&before, pod) {
+            let labels = [
+                ("operation", operation),
+                ("requirement", requirement),
+                ("resource", resource),
+            ];
+            activity::count(&ACTIVITY.requested_resizes, &labels);
+        }
         self.allocate(&workers[pod::uid(pod)], &workers);
         if allocation::is_resize(&before, pod) || pod::is_terminal_phase(pod::phase(pod)) {
             self.rebalance(&workers);
@@ -81,6 +90,13 @@ impl Pods {
         let (preempted, rejected) = match self.admit(pod, workers) {
             Ok(preempted) => (preempted, None),
             Err(Refusal { reason, message }) => {
+                // Any extended resource can be named in a reason.
+                let label = if reason.contains('/') {
+                    "OutOfExtendedResources"
+                } else {
+                    &reason
+                };
+                activity::count(&ACTIVITY.rejections, &[("reason", label)]);
                 self.host
                     .pod_event(pod, EventType::Warning, &reason, message.clone());
                 (Vec::new(), Some((reason, format!("Pod was rejected: {message}"))))
@@ -119,6 +135,9 @@ impl Pods {
         // The successor may have the same uid, so it starts only when nothing of this pod is left.
         crate::worker::removal::remove_pod(&self.host, uid).await;
         if let Some(successor) = self.remove(uid) {
+            if pod::uid(&successor) == uid {
+                activity::count(&ACTIVITY.restarted_pods, &[("static", "true")]);
+            }
             static_pods::publish(self.host.as_ref().into(), self.clone(), successor).await;
         }
     }

@@ -1,5 +1,6 @@
 //! The static CPU manager: checkpoints exclusive CPUs and keeps every other container off them.
 
+use crate::resources::activity::ACTIVITY;
 use crate::resources::cri::{self, Cri};
 use crate::resources::volumes::pod_dir;
 use crate::rules::cpu_policy::{self, Assignment};
@@ -78,10 +79,10 @@ impl Cpus {
     pub fn assign(&self, pod: &Pod) -> Result<(), Error> {
         let (uid, mut assignments) = (pod::uid(pod), self.assignments.lock());
         if cpu_policy::has_exclusive(pod) && !assignments.contains_key(uid) {
-            let assignment = self
-                .policy
-                .assign(pod, &assigned(&assignments))
-                .ok_or(Error::Exhausted)?;
+            let assignment = self.policy.assign(pod, &assigned(&assignments));
+            ACTIVITY.pinning_requests.inc();
+            ACTIVITY.pinning_errors.inc_by(assignment.is_none().into());
+            let assignment = assignment.ok_or(Error::Exhausted)?;
             checkpoint::write(&pod_dir(&self.root, uid).join(CHECKPOINT), &assignment)?;
             assignments.insert(uid.into(), assignment);
             self.recheck();
@@ -117,6 +118,11 @@ impl Cpus {
     pub async fn enforce(self: Arc<Self>, cri: Cri) {
         let mut applied = HashMap::new();
         loop {
+            let exclusive = assigned(&self.assignments.lock());
+            ACTIVITY.exclusive_cpus.set(exclusive.len() as f64);
+            ACTIVITY
+                .shared_millicores
+                .set(self.policy.shared(&exclusive).len() as f64 * 1e3);
             match self.update_containers(&cri, &mut applied).await {
                 Ok(()) => self.changed.notified().await,
                 Err(status) => {

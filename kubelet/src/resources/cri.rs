@@ -1,5 +1,6 @@
 //! Calls to the container runtime, with timeouts and metrics. Stopping or removing something absent succeeds.
 
+use crate::resources::activity::{self, ACTIVITY};
 use crate::resources::cni_cache;
 use crate::resources::metrics::Metrics;
 use crate::rules::runtime::features::{self, Features};
@@ -173,7 +174,12 @@ impl Cri {
             runtime_handler: handler.into(),
         };
         // Upstream gives sandboxes twice the time: network plugins are slow.
-        call!(self, runtime.run_pod_sandbox, request, self.timeout * 2).map(|r| r.pod_sandbox_id)
+        let (started, labels) = (Instant::now(), [("runtime_handler", handler)]);
+        let answer = call!(self, runtime.run_pod_sandbox, request, self.timeout * 2);
+        activity::time(&ACTIVITY.sandbox_seconds, &labels, started);
+        answer
+            .map(|r| r.pod_sandbox_id)
+            .inspect_err(|_| activity::count(&ACTIVITY.sandbox_errors, &labels))
     }
 
     pub async fn stop_pod_sandbox(&self, id: &str) -> Result<(), Status> {
@@ -235,6 +241,13 @@ impl Cri {
             ..pb::UpdateContainerResourcesRequest::default()
         };
         call!(self, runtime.update_container_resources, request, self.timeout).map(drop)
+    }
+
+    pub(crate) async fn update_pod_sandbox_resources(
+        &self,
+        request: pb::UpdatePodSandboxResourcesRequest,
+    ) -> Result<(), Status> {
+        call!(self, runtime.update_pod_sandbox_resources, request, self.timeout).map(drop)
     }
 
     pub async fn start_container(&self, id: &str) -> Result<(), Status> {

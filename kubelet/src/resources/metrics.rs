@@ -1,5 +1,6 @@
 //! The kubelet's own metrics, under upstream's names where they exist.
 
+use super::activity::ACTIVITY;
 use k8s_openapi::api::core::v1::{ContainerStatus, PodStatus};
 use keelson_base::metrics::Registry;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeMetric, MetricEncoder};
@@ -19,7 +20,7 @@ pub struct Step {
     step: &'static str,
 }
 
-const POD_START_BUCKETS: [f64; 25] = [
+pub(super) const POD_START_BUCKETS: [f64; 25] = [
     0.5, 1.0, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 20.0, 30.0, 45.0, 60.0, 120.0, 180.0, 240.0, 300.0, 360.0,
     480.0, 600.0, 900.0, 1200.0, 1800.0, 2700.0, 3600.0,
 ];
@@ -110,6 +111,7 @@ pub struct Metrics {
     steps: Timings<Step>,
     terminated: Family<Labels, Counter>,
     probes: Family<Labels, Counter>,
+    probe_seconds: Timings<Labels>,
     loops: Loops,
 }
 
@@ -138,6 +140,7 @@ impl Metrics {
             "Duration in seconds of the steps of a pod's start",
             steps.clone(),
         );
+        ACTIVITY.register(&registry);
         let terminated = Family::default();
         registry.register(
             "kubelet_terminated_containers",
@@ -147,6 +150,7 @@ impl Metrics {
         Metrics {
             terminated,
             probes: Family::default(),
+            probe_seconds: Timings::new_with_constructor(loop_buckets),
             loops: Loops::new(&registry),
             registry,
             cri_seconds,
@@ -202,6 +206,9 @@ impl Metrics {
 
     /// Notes a list of the runtime's state, and the time since the previous one began.
     pub(crate) fn relist(&self, took: Duration, interval: Duration) {
+        ACTIVITY
+            .last_listing
+            .set(jiff::Timestamp::now().as_second() as f64);
         self.loops.relist.observe(took.as_secs_f64());
         self.loops.relist_interval.observe(interval.as_secs_f64());
     }
@@ -259,6 +266,7 @@ impl Metrics {
     pub fn probe(&self, labels: Labels) -> ProbeCounters {
         ProbeCounters {
             family: self.probes.clone(),
+            seconds: self.probe_seconds.clone(),
             labels,
         }
     }
@@ -270,6 +278,11 @@ impl Metrics {
             "prober_probe",
             "Probe results by container and probe type",
             self.probes.clone(),
+        );
+        registry.register(
+            "prober_probe_duration_seconds",
+            "Duration in seconds of successful probes",
+            self.probe_seconds.clone(),
         );
         registry.render_registered()
     }
@@ -300,6 +313,7 @@ fn call_buckets() -> Histogram {
 /// Counts a probe's results. Dropping it removes the series, which bounds their number.
 pub struct ProbeCounters {
     family: Family<Labels, Counter>,
+    seconds: Timings<Labels>,
     labels: Labels,
 }
 
@@ -307,6 +321,21 @@ impl ProbeCounters {
     /// Counts a success, a failure, or a probe that could not run (`None`).
     pub fn count(&self, success: Option<bool>) {
         self.family.get_or_create(&self.series(success)).inc();
+    }
+
+    /// Records how long a successful probe took.
+    pub(crate) fn time(&self, took: Duration) {
+        self.seconds
+            .get_or_create(&self.timing_series())
+            .observe(took.as_secs_f64());
+    }
+
+    fn timing_series(&self) -> Labels {
+        self.labels
+            .iter()
+            .filter(|(name, _)| *name != "pod_uid")
+            .cloned()
+            .collect()
     }
 
     fn series(&self, success: Option<bool>) -> Labels {
@@ -321,6 +350,7 @@ impl ProbeCounters {
 
 impl Drop for ProbeCounters {
     fn drop(&mut self) {
+        self.seconds.remove(&self.timing_series());
         for result in [Some(true), Some(false), None] {
             self.family.remove(&self.series(result));
         }

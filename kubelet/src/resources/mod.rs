@@ -2,6 +2,7 @@
 //!
 //! Nothing here knows the workers or the pod table.
 
+pub(crate) mod activity;
 pub mod certificates;
 pub mod cgroups;
 mod cni_cache;

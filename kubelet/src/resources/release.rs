@@ -24,6 +24,6 @@ pub(crate) async fn release(
     if let Some(cpus) = cpus {
         cpus.release(pod_uid);
     }
-    claims.unprepare(pod_uid).await?;
+    super::activity::claim_operation("UnprepareResources", claims.unprepare(pod_uid)).await?;
     Ok(volumes.tear_down(pod_uid).await?)
 }

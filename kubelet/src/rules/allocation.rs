@@ -151,6 +151,38 @@ pub fn is_outdated(container: &Container, applied: &ResourceRequirements) -> boo
         .any(|resource| differs_in(applied, &wanted, resource))
 }
 
+/// What a resize changes in the containers: the operation, `requests` or `limits`, and the resource.
+pub(crate) fn changes(old: &Pod, new: &Pod) -> Vec<[&'static str; 3]> {
+    let mut changes = Vec::new();
+    for (old, new) in pod::workload_containers(old).zip(pod::workload_containers(new)) {
+        for (requirement, resource) in [
+            ("requests", "cpu"),
+            ("requests", "memory"),
+            ("limits", "cpu"),
+            ("limits", "memory"),
+        ] {
+            let amount = |container: &Container| {
+                let all = container.resources.as_ref()?;
+                let list = if requirement == "limits" {
+                    &all.limits
+                } else {
+                    &all.requests
+                };
+                crate::quantity::get(list, resource).map(crate::quantity::milli)
+            };
+            let operation = match (amount(old), amount(new)) {
+                (old, new) if old == new => continue,
+                (None, _) => "add",
+                (_, None) => "remove",
+                (old, new) if old < new => "increase",
+                _ => "decrease",
+            };
+            changes.push([operation, requirement, resource]);
+        }
+    }
+    changes
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -9,6 +9,7 @@ pub mod node;
 pub mod plan;
 pub mod pod;
 pub mod preemption;
+pub(crate) mod reply_head;
 pub mod runtime;
 pub mod status;
 pub mod sysctls;

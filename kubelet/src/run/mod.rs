@@ -1,5 +1,6 @@
 //! Starts the kubelet's components and runs until shutdown.
 
+mod startup_times;
 mod wiring;
 
 use crate::loops::eviction::{self, usage};
@@ -87,8 +88,9 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
         "Starting kubelet.",
     );
     if config.register {
+        let began = Timestamp::now();
         tokio::select! {
-            () = node_status::register(&client, &facts) => {}
+            () = node_status::register(&client, &facts) => startup_times::record(&host.node, began),
             () = shutdown.wait() => return Ok(()),
         }
     }
@@ -116,12 +118,17 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Creates the directories that plugins mount. They hold Secrets and volumes, so other users get no access.
+/// Creates the directories that plugins mount. Those that hold Secrets and volumes are closed to other users.
 fn make_directories(config: &Config) -> anyhow::Result<()> {
-    for directory in ["pods", "plugins", PLUGINS_REGISTRY] {
+    for (directory, mode) in [
+        ("pods", 0o750),
+        ("plugins", 0o750),
+        (PLUGINS_REGISTRY, 0o755),
+        ("device-plugins", 0o755),
+    ] {
         let path = config.root_dir.join(directory);
         std::fs::create_dir_all(&path)
-            .and_then(|()| std::fs::set_permissions(&path, Permissions::from_mode(0o750)))
+            .and_then(|()| std::fs::set_permissions(&path, Permissions::from_mode(mode)))
             .with_context(|| format!("cannot create {}", path.display()))?;
     }
     Ok(())

@@ -90,6 +90,7 @@ impl From<&Host> for shutdown::Inputs {
             shutting_down: host.shutting_down.clone(),
             node_name: host.settings.node_name.clone(),
             stages: host.config.shutdown_stages.clone(),
+            root: host.settings.root_dir.clone(),
         }
     }
 }

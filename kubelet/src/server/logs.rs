@@ -45,6 +45,8 @@ enum Error {
     Waiting(String, String),
     #[error("{0} is not available")]
     Unavailable(String),
+    #[error("unable to retrieve container logs for {0}")]
+    Removed(String),
     #[error("{}", crate::resources::cri::describe(.0))]
     Runtime(#[from] tonic::Status),
 }
@@ -80,6 +82,8 @@ pub(super) async fn serve(server: Arc<Server>, of: (&str, &str, &str), query: Op
     }
     let (id, path, ended) = match locate(&server, &pod, container, options.previous).await {
         Ok(found) => found,
+        // Upstream has sent its status code by the time it notices.
+        Err(why @ Error::Removed(_)) => return text(StatusCode::OK, why.to_string()),
         Err(why) => return text(StatusCode::BAD_REQUEST, why.to_string()),
     };
     let file = match File::open(&path) {
@@ -174,19 +178,18 @@ async fn locate(
     let mut found = server.inputs.cri.list_containers(filter).await?;
     found.sort_by_key(|c| std::cmp::Reverse(c.created_at));
     let subject = format!("container \"{container}\" in pod \"{}\"", pod::name(pod));
+    let status = server.inputs.sender.latest(pod::uid(pod));
+    let status = status.or_else(|| pod.status.clone()).unwrap_or_default();
     let chosen = if previous {
-        let status = server
-            .inputs
-            .sender
-            .latest(pod::uid(pod))
-            .or_else(|| pod.status.clone())
-            .unwrap_or_default();
         found
             .into_iter()
             .find(|one| last_terminated(&status, container) == Some(&one.id))
     } else {
         found.into_iter().next()
     };
+    if let Some(id) = terminated_id(&status, container, previous).filter(|_| chosen.is_none()) {
+        return Err(Error::Removed(id.into()));
+    }
     let Some(one) = chosen else {
         return Err(if previous {
             Error::NoPrevious(subject)
@@ -220,6 +223,11 @@ async fn locate(
 
 /// The id of the instance in a container's `lastState`. During a back-off it is the newest one.
 fn last_terminated<'a>(status: &'a PodStatus, container: &str) -> Option<&'a str> {
+    Some(terminated_id(status, container, true)?.split_once("://")?.1)
+}
+
+/// The id, with the runtime's name, of the instance in `lastState` or of a terminated one in `state`.
+fn terminated_id<'a>(status: &'a PodStatus, container: &str, previous: bool) -> Option<&'a str> {
     let lists = [
         &status.container_statuses,
         &status.init_container_statuses,
@@ -230,14 +238,8 @@ fn last_terminated<'a>(status: &'a PodStatus, container: &str) -> Option<&'a str
         .flatten()
         .flatten()
         .find(|one| one.name == container)?;
-    let id = found
-        .last_state
-        .as_ref()?
-        .terminated
-        .as_ref()?
-        .container_id
-        .as_deref()?;
-    Some(id.split_once("://")?.1)
+    let state = if previous { &found.last_state } else { &found.state };
+    state.as_ref()?.terminated.as_ref()?.container_id.as_deref()
 }
 
 /// Reads one log file to a client.

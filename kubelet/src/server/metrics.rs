@@ -6,8 +6,9 @@ use crate::resources::cgroups::usage::Usage;
 use crate::resources::cri;
 use crate::rules::pod;
 use crate::server::stats::exposition::{self, CONTENT_TYPE, Exposition};
-use crate::server::stats::{self, PodStats, contention, procfs};
+use crate::server::stats::{self, PodStats, contention, details, gauges, procfs};
 use http::StatusCode;
+use std::collections::HashSet;
 use std::sync::Arc;
 
 /// The kubelet's own metrics, with the gauges that are computed on request.
@@ -16,34 +17,44 @@ pub(super) async fn own(server: &Server) -> Answer {
     let mut gauges = Exposition::default();
     gauges.volumes(&server.volumes.get(&settings.root_dir, &pods).await);
     gauges.add("kubelet_node_name", &[("node", &settings.node_name)], 1.0, None);
-    let statuses = pods
-        .iter()
-        .filter_map(|pod| server.inputs.sender.latest(pod::uid(pod)));
-    let running: Vec<usize> = statuses
-        .map(|status| {
-            let containers = status
-                .init_container_statuses
-                .into_iter()
-                .chain(status.container_statuses)
-                .flatten();
-            containers
-                .filter_map(|container| container.state?.running)
-                .count()
-        })
-        .filter(|count| *count > 0)
-        .collect();
-    gauges.add("kubelet_running_pods", &[], running.len() as f64, None);
-    gauges.add(
-        "kubelet_running_containers",
-        &[("container_state", "running")],
-        running.iter().sum::<usize>() as f64,
-        None,
-    );
-    with_type(
-        StatusCode::OK,
-        keelson_base::metrics::CONTENT_TYPE,
-        gauges.render() + &server.inputs.metrics.render(),
-    )
+    let version = if server.inputs.cgroups.is_v2() { 2.0 } else { 1.0 };
+    gauges.add("kubelet_cgroup_version", &[], version, None);
+    let staying = HashSet::<String>::from_iter(server.pods.staying().iter().map(|pod| pod::uid(pod).into()));
+    let managed = pods.into_iter().map(|pod| gauges::Managed {
+        status: server.inputs.sender.latest(pod::uid(&pod)).unwrap_or_default(),
+        is_terminating: !staying.contains(pod::uid(&pod)),
+        pod,
+    });
+    let managed = Vec::from_iter(managed);
+    let (settings, metrics) = (settings.clone(), server.inputs.metrics.clone());
+    let render = move || {
+        gauges::add_pods(&mut gauges, &managed);
+        gauges::add_logs(&mut gauges, &managed, &settings.pod_logs_dir);
+        gauges::add_process(&mut gauges);
+        gauges::add_claims(&mut gauges, &settings.root_dir);
+        with_type(
+            StatusCode::OK,
+            keelson_base::metrics::CONTENT_TYPE,
+            gauges.render() + &metrics.render(),
+        )
+    };
+    tokio::task::spawn_blocking(render)
+        .await
+        .unwrap_or_else(|error| text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
+}
+
+pub(super) fn probes(server: &Server) -> Answer {
+    let mut own = Exposition::default();
+    if let Some((started, _)) = procfs::process(std::process::id()) {
+        own.add(
+            "process_start_time_seconds",
+            &[],
+            started.as_second() as f64,
+            None,
+        );
+    }
+    let body = own.render() + &server.inputs.metrics.render_probes();
+    with_type(StatusCode::OK, keelson_base::metrics::CONTENT_TYPE, body)
 }
 
 pub(super) async fn resource(server: &Server) -> Answer {
@@ -51,7 +62,11 @@ pub(super) async fn resource(server: &Server) -> Answer {
 }
 
 pub(super) async fn cadvisor(server: &Server) -> Answer {
-    usage(server, exposition::cadvisor, contention::add_to_cadvisor).await
+    usage(server, exposition::cadvisor, |out, cgroups, pods| {
+        contention::add_to_cadvisor(out, cgroups, pods);
+        details::add_to_cadvisor(out, cgroups, pods);
+    })
+    .await
 }
 
 async fn usage(

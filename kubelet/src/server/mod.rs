@@ -187,7 +187,7 @@ async fn answer(
             if has_credentials {
                 connection.set_authenticated();
             }
-            routes::route(server, request).await
+            routes::measured(server, request).await
         }
         Err((status, why)) => text(status, why),
     }

@@ -1,7 +1,8 @@
 //! The server's paths.
 
 use super::access::STREAMS;
-use super::{Answer, Server, json, logs, metrics, streams, system_logs, text, with_type};
+use super::{Answer, Server, json, logs, metrics, streams, system_logs, text};
+use crate::resources::activity::{self, ACTIVITY};
 use crate::rules::pod;
 use http::{Method, Request, StatusCode};
 use http_body_util::BodyExt;
@@ -23,7 +24,52 @@ const DEBUGGING: [&str; 8] = [
 ];
 const NOT_FOUND: &str = "404 page not found\n";
 
-pub(super) async fn route(server: Arc<Server>, request: Request<Incoming>) -> Answer {
+/// With `DEBUGGING`, the paths that metrics name. Others count together, which bounds the series.
+const MEASURED: [&str; 4] = ["healthz", "metrics", "pods", "stats"];
+
+/// Routes a request and records it in the metrics.
+pub(super) async fn measured(server: Arc<Server>, request: Request<Incoming>) -> Answer {
+    let path = request.uri().path().trim_start_matches('/');
+    let first = path.split('/').next().unwrap_or_default();
+    let name = match path {
+        "metrics/cadvisor" | "metrics/probes" | "metrics/resource" | "metrics/slis" => path,
+        _ if DEBUGGING.contains(&first) || MEASURED.contains(&first) => first,
+        _ => "other",
+    };
+    let is_known = matches!(*request.method(), Method::GET | Method::HEAD | Method::POST);
+    let labels = activity::labels(&[
+        ("long_running", &STREAMS.contains(&first).to_string()),
+        (
+            "method",
+            if is_known {
+                request.method().as_str()
+            } else {
+                "other"
+            },
+        ),
+        ("path", name),
+        ("server_type", "readwrite"),
+    ]);
+    ACTIVITY.requests.get_or_create(&labels).inc();
+    ACTIVITY.requests_in_flight.get_or_create(&labels).inc();
+    let _in_flight = InFlight(labels, std::time::Instant::now());
+    route(server, request).await
+}
+
+/// Records the end of a request, also of one whose client has gone.
+struct InFlight(activity::Labels, std::time::Instant);
+
+impl Drop for InFlight {
+    fn drop(&mut self) {
+        ACTIVITY.requests_in_flight.get_or_create(&self.0).dec();
+        ACTIVITY
+            .request_seconds
+            .get_or_create(&self.0)
+            .observe(self.1.elapsed().as_secs_f64());
+    }
+}
+
+async fn route(server: Arc<Server>, request: Request<Incoming>) -> Answer {
     let path = request.uri().path().to_owned();
     let parts: Vec<&str> = path.split('/').filter(|p| !p.is_empty()).collect();
     let reads = matches!(*request.method(), Method::GET | Method::HEAD);
@@ -47,11 +93,7 @@ pub(super) async fn route(server: Arc<Server>, request: Request<Incoming>) -> An
         ["metrics"] if reads => metrics::own(&server).await,
         ["metrics", "resource"] if reads => metrics::resource(&server).await,
         ["metrics", "cadvisor"] if reads => metrics::cadvisor(&server).await,
-        ["metrics", "probes"] if reads => with_type(
-            StatusCode::OK,
-            keelson_base::metrics::CONTENT_TYPE,
-            server.inputs.metrics.render_probes(),
-        ),
+        ["metrics", "probes"] if reads => metrics::probes(&server),
         ["stats", "summary"] if reads => metrics::summary(server).await,
         ["logs", ..] if !server.inputs.config.server.system_logs => {
             text(StatusCode::METHOD_NOT_ALLOWED, "logs endpoint is disabled.\n")

@@ -48,7 +48,6 @@ impl Worker {
         container: &Container,
         image: &Ensured,
     ) -> Result<ContainerConfig, Error> {
-        security::verify_non_root(&self.pod, container, &image.user)?;
         let devices = self.host.devices.prepare(&self.pod, container).await?;
         let claimed = self.host.claims.cdi_devices(&self.pod, container)?;
         let mut sources = self.env_sources(container).await?;
@@ -72,12 +71,14 @@ impl Worker {
                 restart_count,
                 recursive_read_only: features.recursive_read_only_mounts,
             };
+            let mounts = container_mounts::prepare_volumes(&pod, &container, &inputs)?;
+            security::verify_non_root(&pod, &container, &image.user)?;
             let inputs = ContainerInputs {
                 kind,
                 restart_count,
                 image_ref: &image.id,
                 env: &env,
-                mounts: container_mounts::prepare(&pod, &container, &inputs)?,
+                mounts: container_mounts::complete(&pod, &container, &inputs, mounts)?,
                 image_user: image.user,
                 target_id: target_id.as_deref(),
                 node: &settings.limits,

@@ -1,11 +1,12 @@
 //! Executes the planner's actions against the runtime.
 
 use super::{Next, Worker};
+use crate::resources::activity::{self, ACTIVITY};
 use crate::resources::volumes::setup::Context;
 use crate::resources::{cri, user_namespaces};
 use crate::rules::plan::actions::{KillReason, PodAction};
 use crate::rules::pod;
-use crate::rules::runtime::{dns, sandbox_config};
+use crate::rules::runtime::{dns, labels, resources, sandbox_config};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::node::v1::RuntimeClass;
 use keelson_client::EventType;
@@ -58,6 +59,10 @@ impl Worker {
         match action {
             PodAction::KillPod { changed } => return self.kill_sandbox(changed).await,
             PodAction::CreateSandbox { attempt } => {
+                if let Err(error) = self.update_cgroup().await {
+                    return self
+                        .sandbox_failed(&format!("failed to ensure that the pod's cgroup exists: {error}"));
+                }
                 // Volumes can take minutes, so they must not occupy a start slot.
                 if !self.volumes.ready {
                     let started = Instant::now();
@@ -66,7 +71,8 @@ impl Worker {
                     }
                     self.host.metrics.step("volumes", started.elapsed());
                 }
-                if let Err(error) = self.host.claims.prepare(&self.pod).await {
+                let prepared = self.host.claims.prepare(&self.pod);
+                if let Err(error) = activity::claim_operation("PrepareResources", prepared).await {
                     return self.hold_back(
                         "FailedPrepareDynamicResources",
                         format!("Failed to prepare dynamic resources: {error}"),
@@ -74,7 +80,9 @@ impl Worker {
                 }
                 let host = self.host.clone();
                 let _permit = host.turns.start().await;
-                return self.create_sandbox(attempt).await;
+                let created = self.create_sandbox(attempt).await;
+                self.count_sandbox(created);
+                return created;
             }
             PodAction::KillContainer {
                 id,
@@ -131,12 +139,18 @@ impl Worker {
         killed
     }
 
+    fn count_sandbox(&self, created: bool) {
+        ACTIVITY.started_pods.inc();
+        ACTIVITY.started_pod_errors.inc_by((!created).into());
+        if pod::spec(&self.pod).host_users == Some(false) {
+            ACTIVITY.started_user_namespaces.inc();
+            ACTIVITY.started_user_namespace_errors.inc_by((!created).into());
+        }
+    }
+
     async fn create_sandbox(&mut self, attempt: u32) -> bool {
         let started = Instant::now();
 
-        if let Err(error) = self.update_cgroup().await {
-            return self.sandbox_failed(&format!("failed to ensure that the pod's cgroup exists: {error}"));
-        }
         let handler = match self.runtime_handler().await {
             Ok(handler) => handler,
             Err(why) => return self.sandbox_failed(&why.to_string()),
@@ -157,7 +171,7 @@ impl Worker {
             .await;
         self.host.metrics.step("sandbox", started.elapsed());
         self.sandbox_config = Some(config);
-
+        self.sandbox_limits = resources::of_pod(&self.pod);
         match sandbox {
             Ok(id) => {
                 self.sandbox_failures = 0;
@@ -268,9 +282,16 @@ impl Worker {
             .get_or_insert_default()
             .security_context
             .get_or_insert_default();
+        // In upstream's order: after `fsGroup`, and before the pod's other groups.
+        let at = usize::from(
+            pod::spec(&self.pod)
+                .security_context
+                .as_ref()
+                .is_some_and(|it| it.fs_group.is_some()),
+        );
         context
             .supplemental_groups
-            .extend(self.host.volumes.extra_groups(&self.pod));
+            .splice(at..at, self.host.volumes.extra_groups(&self.pod));
         if let Some(mapping) = self.user_namespace {
             mapping.apply_to_sandbox(&mut config);
         }
@@ -284,6 +305,8 @@ impl Worker {
             self.sandbox_config = Some(self.render_sandbox(attempt));
         }
         let mut config = self.sandbox_config.clone().unwrap_or_default();
+        config.labels = labels::sandbox_labels(&self.pod);
+        config.annotations = labels::sandbox_annotations(&self.pod);
         // Runtimes refuse a privileged container unless this flag is set, and an ephemeral one may have been added.
         if let Some(context) = config
             .linux

@@ -1,23 +1,22 @@
 //! Exec, HTTP, TCP and gRPC handlers for lifecycle hooks and probes. Callers set the deadlines.
 
+use super::http_exchange;
+use crate::resources::activity::ACTIVITY;
 use crate::resources::cri::{self, Cri};
 use crate::rules::http_get::{self, HOOK_AGENT};
 use crate::settings::limits;
 use http_body_util::{BodyExt, Empty};
-use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::{Container, HTTPGetAction, LifecycleHandler};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use rustls_pki_types::ServerName;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use url::{Position, Url};
 
 pub(super) const PROBE_AGENT: &str = "kube-probe/1.36";
 pub(super) const FALLBACK_REASON: &str = "LifecycleHTTPFallback";
 const REDIRECTS_MAX: usize = 10;
-const RESPONSE_HEADERS_MAX: usize = 1000;
 
 /// Why a hook or a probe failed, in the words of upstream's clients.
 #[derive(Debug, thiserror::Error)]
@@ -56,7 +55,7 @@ pub(crate) enum Error {
     Handshake(std::io::Error),
     #[error("EOF")]
     Eof,
-    #[error(transparent)]
+    #[error("{}", keelson_base::error::chain(.0))]
     Http(#[from] hyper::Error),
     #[error("unsupported transfer encoding: {0:?}")]
     TransferEncoding(http::HeaderValue),
@@ -126,6 +125,7 @@ async fn http_hook(container: &Container, get: &HTTPGetAction, ip: &str) -> Resu
                 headers.retain(|header| !header.name.eq_ignore_ascii_case("authorization"));
             }
             http_get(container, &plain, ip, HOOK_AGENT).await?;
+            ACTIVITY.http_fallbacks.inc();
             let host = get.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(ip);
             let address = join(host, port(container, &get.port)?);
             Ok(Some(format!(
@@ -195,7 +195,7 @@ pub(crate) async fn http_get(
         source: Box::new(error),
     };
     let mut url = Url::parse(&text).map_err(|e| fail(e.into()))?;
-    let mut referer = None;
+    let (mut referer, mut last_location) = (None, String::new());
     for _ in 0..REDIRECTS_MAX {
         let answer = request(&url, &target, get, agent, referer.as_deref())
             .await
@@ -210,12 +210,16 @@ pub(crate) async fn http_get(
                 referer = (!is_downgrade).then(|| format!("{}{target}", &url[..Position::BeforePath]));
                 target = next[Position::BeforePath..Position::AfterQuery].to_owned();
                 url = next;
+                last_location = answer.location.unwrap_or_default();
             }
             Some(Err(error)) => return Err(fail(Error::Location(error))),
             _ => return Ok(answer),
         }
     }
-    Err(fail(Error::Redirects))
+    Err(Error::Get {
+        url: last_location,
+        source: Box::new(Error::Redirects),
+    })
 }
 
 async fn request(
@@ -238,13 +242,17 @@ async fn request(
     // Hooks have no timeout, so only keepalive notices a peer that has vanished.
     keelson_base::socket::long_lived(&stream);
     if url.scheme() != "https" {
-        return exchange(stream, request).await;
+        return read(http_exchange::over_http1(stream, request).await).await;
     }
     let name = ServerName::try_from(host.to_owned())?;
-    let stream = tokio_rustls::TlsConnector::from(unverified())
-        .connect(name, stream)
-        .await;
-    exchange(stream.map_err(handshake_error)?, request).await
+    // As upstream, only probes offer HTTP/2.
+    let connector = tokio_rustls::TlsConnector::from(unverified(agent != HOOK_AGENT));
+    let stream = connector.connect(name, stream).await.map_err(handshake_error)?;
+    if stream.get_ref().1.alpn_protocol() == Some(b"h2") {
+        let request = http_exchange::for_http2(request)?;
+        return read(http_exchange::over_http2(stream, request).await).await;
+    }
+    read(http_exchange::over_http1(stream, request).await).await
 }
 
 fn handshake_error(error: std::io::Error) -> Error {
@@ -254,28 +262,11 @@ fn handshake_error(error: std::io::Error) -> Error {
     }
 }
 
-async fn exchange<S>(stream: S, request: http::Request<Empty<bytes::Bytes>>) -> Result<HttpAnswer, Error>
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
-    // Applications are tested against Go's client, so responses that it reads must pass.
-    let (mut sender, connection) = hyper::client::conn::http1::Builder::new()
-        .title_case_headers(true)
-        .allow_obsolete_multiline_headers_in_responses(true)
-        .allow_spaces_after_header_name_in_responses(true)
-        .ignore_invalid_headers_in_responses(true)
-        .max_headers(RESPONSE_HEADERS_MAX)
-        .handshake(TokioIo::new(stream))
-        .await?;
-    // A probe that times out must not leave its connection open.
-    let _driver = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(connection));
-    let answer = sender
-        .send_request(request)
-        .await
-        .map_err(|error| match error.is_incomplete_message() {
-            true => Error::Eof,
-            false => error.into(),
-        })?;
+async fn read(exchange: hyper::Result<http_exchange::Exchange>) -> Result<HttpAnswer, Error> {
+    let (answer, _connection) = exchange.map_err(|error| match error.is_incomplete_message() {
+        true => Error::Eof,
+        false => error.into(),
+    })?;
     let (head, mut body) = answer.into_parts();
     if let Some(encoding) = head.headers.get(http::header::TRANSFER_ENCODING)
         && !encoding.as_bytes().eq_ignore_ascii_case(b"chunked")
@@ -314,12 +305,15 @@ fn os_text(error: &std::io::Error) -> String {
 }
 
 /// As upstream, probes do not verify server certificates.
-fn unverified() -> Arc<rustls::ClientConfig> {
-    static CONFIG: std::sync::LazyLock<Arc<rustls::ClientConfig>> = std::sync::LazyLock::new(|| {
-        let config = keelson_base::any_server_config(None);
-        Arc::new(config.expect("it depends on no file"))
+fn unverified(offers_http2: bool) -> Arc<rustls::ClientConfig> {
+    static CONFIGS: std::sync::LazyLock<[Arc<rustls::ClientConfig>; 2]> = std::sync::LazyLock::new(|| {
+        [vec![], vec![b"h2".to_vec(), b"http/1.1".to_vec()]].map(|protocols| {
+            let mut config = keelson_base::any_server_config(None).expect("it depends on no file");
+            config.alpn_protocols = protocols;
+            Arc::new(config)
+        })
     });
-    CONFIG.clone()
+    CONFIGS[usize::from(offers_http2)].clone()
 }
 
 /// `grpc.health.v1.Health/Check`.

@@ -7,9 +7,11 @@ mod configure;
 mod execute;
 pub(crate) mod handlers;
 mod host;
+mod http_exchange;
 mod mailbox;
 mod observe;
 pub(crate) mod probes;
+mod pruning;
 pub(crate) mod removal;
 mod report;
 mod resize;
@@ -22,13 +24,16 @@ mod termination_message;
 pub use host::Host;
 pub use mailbox::{Eviction, Mailbox, Verdict};
 
+use crate::resources::activity::ACTIVITY;
 use crate::rules::plan::{Phase, PodEvent, Seen, next_phase};
 use crate::rules::pod;
+use crate::rules::runtime::resources;
 use crate::rules::status::Known;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use keelson_proto::cri::v1::PodSandboxConfig;
 use probes::Probes;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
@@ -56,6 +61,8 @@ pub struct Worker {
     /// The last status generated: the basis of the next one's transition times.
     reported: Option<PodStatus>,
     sandbox_config: Option<PodSandboxConfig>,
+    /// The pod's limits as the runtime knows them.
+    sandbox_limits: resources::PodLimits,
     volumes: VolumeState,
     sandbox_failures: u32,
     /// The current wait for the pod network has had its event.
@@ -69,6 +76,14 @@ pub struct Worker {
     in_flight: TaskTracker,
     /// Whether the start of the current resize was announced in an event.
     resize_announced: bool,
+    /// Instances in `seen` that were removed from the runtime.
+    pruned: HashSet<String>,
+    /// The stop signals that the runtime reports, by container id.
+    stop_signals: HashMap<String, &'static str>,
+    /// When the current resize began.
+    resize_began: Instant,
+    /// The time spent on images so far. `None` once the start latency is recorded, and for an adopted pod.
+    pull_time: Option<Duration>,
     cgroup_removal_attempts: u32,
     created: Instant,
     running_noted: bool,
@@ -110,6 +125,7 @@ impl Worker {
         };
         let probes = Probes::with(probes::Inputs::from(&*host), mailbox.clone());
         Worker {
+            sandbox_limits: resources::of_pod(&crate::rules::allocation::remembered(&pod)),
             host,
             mailbox,
             pod,
@@ -127,6 +143,10 @@ impl Worker {
             in_flight: TaskTracker::new(),
             user_namespace: None,
             resize_announced: false,
+            pruned: HashSet::new(),
+            stop_signals: HashMap::new(),
+            resize_began: Instant::now(),
+            pull_time: fresh.then_some(Duration::ZERO),
             cgroup_removal_attempts: 0,
             created: Instant::now(),
             running_noted: false,
@@ -139,6 +159,12 @@ impl Worker {
         if self.known.failed.is_some() {
             self.phase = next_phase(self.phase, PodEvent::Rejected);
         }
+        ACTIVITY
+            .worker_start
+            .observe(self.created.elapsed().as_secs_f64());
+        ACTIVITY
+            .containers_per_pod
+            .observe(pod::containers(&self.pod).len() as f64);
         // The steps are boxed, so that an idle pod's task does not hold their memory.
         loop {
             Box::pin(self.take_mail()).await;
@@ -281,7 +307,8 @@ impl Worker {
         }
         if plan.actions.is_empty() {
             self.refresh_volumes(now).await;
-            return Next::Wait(self.wake_at(&plan, now));
+            let prune_at = self.prune(now).await;
+            return Next::Wait(self.wake_at(&plan, now).into_iter().chain(prune_at).min());
         }
         self.executing = true;
         let next = self.execute(plan.actions).await;

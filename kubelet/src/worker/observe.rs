@@ -7,7 +7,7 @@ use crate::rules::pod;
 use crate::rules::runtime::labels;
 use crate::rules::runtime::state::{self, ContainerSeen, ContainerState, PodSeen};
 use crate::worker::probes::remembered;
-use keelson_proto::cri::v1::{ContainerFilter, PodSandboxFilter};
+use keelson_proto::cri::v1::{ContainerFilter, ContainerStatus, PodSandboxFilter, Signal};
 use std::collections::HashMap;
 use tonic::Code;
 
@@ -32,7 +32,7 @@ impl Worker {
                 self.seen
                     .probes
                     .retain(|id, _| seen.containers.iter().any(|c| c.id == *id));
-                self.seen.runtime = seen;
+                self.replace_runtime_state(seen);
                 self.adopted = true;
             }
             Err(status) => {
@@ -43,7 +43,7 @@ impl Worker {
         }
     }
 
-    async fn list(&self) -> Result<PodSeen, tonic::Status> {
+    async fn list(&mut self) -> Result<PodSeen, tonic::Status> {
         let selector = HashMap::from([(labels::POD_UID.to_owned(), pod::uid(&self.pod).to_owned())]);
         let filter = PodSandboxFilter {
             label_selector: selector.clone(),
@@ -65,7 +65,7 @@ impl Worker {
             match self.host.cri.container_status(&container.id).await {
                 Ok(status) => seen
                     .containers
-                    .push(self.complete(state::container(&container.pod_sandbox_id, &status))),
+                    .push(self.container_from(&container.pod_sandbox_id, &status)),
                 Err(status) if status.code() == Code::NotFound => {}
                 Err(status) => return Err(status),
             }
@@ -79,6 +79,9 @@ impl Worker {
         if self.seen.runtime.sandboxes.iter().any(|s| s.id == id) {
             return self.observe_sandbox(id).await;
         }
+        if self.pruned.contains(id) {
+            return;
+        }
         let sandbox = self
             .seen
             .runtime
@@ -89,7 +92,7 @@ impl Worker {
             .or_else(|| self.seen.runtime.sandbox().map(|s| s.id.clone()));
         match self.host.cri.container_status(id).await {
             Ok(status) => {
-                let seen = self.complete(state::container(&sandbox.unwrap_or_default(), &status));
+                let seen = self.container_from(&sandbox.unwrap_or_default(), &status);
                 self.seen.runtime.put_container(seen);
             }
             Err(status) if status.code() == Code::NotFound => {
@@ -117,6 +120,14 @@ impl Worker {
             sandbox.ips.clear();
         }
         sandbox
+    }
+
+    fn container_from(&mut self, sandbox: &str, status: &ContainerStatus) -> ContainerSeen {
+        if status.stop_signal() != Signal::RuntimeDefault {
+            self.stop_signals
+                .insert(status.id.clone(), status.stop_signal().as_str_name());
+        }
+        self.complete(state::container(sandbox, status))
     }
 
     /// Adds the termination message of a container that ended.

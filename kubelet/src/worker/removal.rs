@@ -31,6 +31,37 @@ pub async fn remove_pod(host: &Host, uid: &str) {
     remove_logs(logs.into_iter().filter(|(owner, _)| owner == uid));
 }
 
+/// Removes a container instance with its log files and their link.
+pub(crate) async fn remove_instance(runtime: &cri::Cri, id: &str) -> Result<(), tonic::Status> {
+    let log = match runtime.container_status(id).await {
+        Err(status) if status.code() == tonic::Code::NotFound => return Ok(()),
+        status => PathBuf::from(status?.log_path),
+    };
+    runtime.remove_container(id).await?;
+    let link_suffix = format!("-{id}.log");
+    let remove = move || {
+        if let Some((directory, name)) = log.parent().zip(log.file_name().and_then(|name| name.to_str())) {
+            // Rotated files add a suffix.
+            remove_files(directory, |file| file.starts_with(name));
+        }
+        remove_files(Path::new("/var/log/containers"), |file| {
+            file.ends_with(&link_suffix)
+        });
+    };
+    tokio::task::spawn_blocking(remove)
+        .await
+        .map_err(|error| tonic::Status::internal(error.to_string()))
+}
+
+/// What cannot be removed now goes with the pod.
+fn remove_files(directory: &Path, is_wanted: impl Fn(&str) -> bool) {
+    for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
+        if is_wanted(&entry.file_name().to_string_lossy()) {
+            let _ = std::fs::remove_file(entry.path());
+        }
+    }
+}
+
 /// The directories of pods' logs (`NAMESPACE_NAME_UID`), by uid.
 pub(crate) fn log_directories(root: &str) -> Vec<(String, PathBuf)> {
     let entries = std::fs::read_dir(root).into_iter().flatten().flatten();

@@ -1,19 +1,22 @@
 //! Reports the pod's status and container events.
 
 use super::Worker;
+use crate::resources::activity::ACTIVITY;
 use crate::rules::plan::actions::Waiting;
 use crate::rules::{pod, status};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Pod, PodStatus};
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
 use keelson_client::EventType;
 
 impl Worker {
     /// Generates the status and hands it to the sender.
     pub(super) fn report(&mut self) {
-        self.mailbox.set_fingerprint(self.seen.runtime.fingerprint());
+        self.publish_fingerprint();
         self.known.recursive_read_only = self.handler_features().recursive_read_only_mounts;
         let basis = self.basis();
-        let status = status::generate(&basis, &self.seen, &self.known, Timestamp::now());
+        let mut status = status::generate(&basis, &self.seen, &self.known, Timestamp::now());
+        self.add_stop_signals(&mut status);
+        self.record_start_latency(&status);
         if !self.running_noted && status.phase.as_deref() == Some("Running") {
             self.running_noted = true;
             self.host.metrics.step("total", self.created.elapsed());
@@ -23,6 +26,47 @@ impl Worker {
             .terminations(&basis.status.unwrap_or_default(), &status);
         self.reported = Some(status.clone());
         self.host.sender.set(&self.pod, status);
+    }
+
+    /// Only for containers that set one: an API server that has the feature turned off drops the field in both places.
+    fn add_stop_signals(&self, status: &mut PodStatus) {
+        let lists = [
+            &mut status.init_container_statuses,
+            &mut status.container_statuses,
+        ];
+        for one in lists.into_iter().flatten().flatten() {
+            let reported = || {
+                pod::find(&self.pod, &one.name)?
+                    .container
+                    .lifecycle
+                    .as_ref()?
+                    .stop_signal
+                    .as_ref()?;
+                self.stop_signals.get(&self.seen.runtime.latest(&one.name)?.id)
+            };
+            one.stop_signal = reported().map(|signal| (*signal).to_owned());
+        }
+    }
+
+    /// Records the time from the pod's creation until all its containers have started.
+    fn record_start_latency(&mut self, status: &PodStatus) {
+        let containers = status.container_statuses.as_deref().unwrap_or_default();
+        let is_running =
+            |one: &ContainerStatus| one.state.as_ref().is_some_and(|state| state.running.is_some());
+        let has_started = !containers.is_empty() && containers.iter().all(is_running);
+        let Some(pull_time) = self.pull_time.take_if(|_| has_started) else {
+            return;
+        };
+        let created = self.pod.metadata.creation_timestamp.as_ref();
+        let total = created.map_or(0.0, |at| {
+            Timestamp::now().duration_since(at.0).as_secs_f64().max(0.0)
+        });
+        let own = (total - pull_time.as_secs_f64()).max(0.0);
+        ACTIVITY.pod_start_total.observe(total);
+        ACTIVITY.pod_start_sli.observe(own);
+        if !pod::host_network(&self.pod) && ACTIVITY.first_network_pod.get() == 0.0 {
+            ACTIVITY.first_network_pod.set(own);
+        }
     }
 
     /// The pod with the status reported last: the API server's copy may be older than that.

@@ -1,6 +1,7 @@
 //! Applies in-place resizes to the pod's cgroup and its running containers.
 
 use super::Worker;
+use crate::resources::activity::{self, ACTIVITY};
 use crate::resources::cri;
 use crate::rules::allocation::Pending;
 use crate::rules::runtime::resources;
@@ -9,6 +10,7 @@ use crate::rules::{plan, pod};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Container;
 use keelson_client::EventType;
+use keelson_proto::cri::v1::UpdatePodSandboxResourcesRequest;
 use serde_json::{Value, json};
 
 const RETRY: SignedDuration = SignedDuration::from_secs(10);
@@ -33,6 +35,7 @@ impl Worker {
         };
         match self.apply(&[(id, &container)]).await {
             Ok(()) => {
+                self.announce_limits().await;
                 self.seen.retry_at.remove(name);
                 self.seen
                     .applied
@@ -53,10 +56,12 @@ impl Worker {
         });
         let running: Vec<_> = running.collect();
         match self.apply(&running).await {
-            Ok(()) => self
-                .seen
-                .applied_to_pod
-                .clone_from(&pod::spec(&self.pod).resources),
+            Ok(()) => {
+                self.announce_limits().await;
+                self.seen
+                    .applied_to_pod
+                    .clone_from(&pod::spec(&self.pod).resources);
+            }
             Err(error) => self.seen.pod_resize_retry_at = Some(self.resize_failed(&error)),
         }
     }
@@ -109,9 +114,36 @@ impl Worker {
             .await?
     }
 
+    /// Tells the runtime, and through it its plugins, that the pod's cgroup has new limits. Few runtimes implement this.
+    pub(super) async fn announce_limits(&mut self) {
+        let limits = resources::of_pod(&self.pod);
+        let has_changed = std::mem::replace(&mut self.sandbox_limits, limits) != limits;
+        let Some(id) = self
+            .seen
+            .runtime
+            .sandbox()
+            .filter(|_| has_changed)
+            .map(|it| it.id.clone())
+        else {
+            return;
+        };
+        let request = UpdatePodSandboxResourcesRequest {
+            pod_sandbox_id: id,
+            overhead: self
+                .current_sandbox_config()
+                .linux
+                .and_then(|linux| linux.overhead),
+            resources: Some(self.host.cgroups.limits(&self.host.cgroups.pod_parent(&self.pod))),
+        };
+        if let Err(status) = self.host.cri.update_pod_sandbox_resources(request).await {
+            tracing::debug!(error = %cri::describe(&status), "failed to tell the runtime of a pod's new limits");
+        }
+    }
+
     /// Reports a failure and returns when to retry.
     fn resize_failed(&mut self, error: &ResizeError) -> Timestamp {
         self.known.resize_failed = Some(error.to_string());
+        self.time_resize(false);
         self.resize_event(
             EventType::Warning,
             "ResizeError",
@@ -121,13 +153,25 @@ impl Worker {
         Timestamp::now() + RETRY
     }
 
+    fn time_resize(&self, success: bool) {
+        let labels = activity::labels(&[("success", &success.to_string())]);
+        ACTIVITY
+            .resizes
+            .get_or_create(&labels)
+            .observe(self.resize_began.elapsed().as_secs_f64() * 1e3);
+    }
+
     /// Emits the events for the start and the end of a resize.
     pub(super) fn note_resize_progress(&mut self) {
         let resizing = plan::is_resizing(&self.pod, &self.seen);
         match (std::mem::replace(&mut self.resize_announced, resizing), resizing) {
-            (false, true) => self.resize_event(EventType::Normal, "ResizeStarted", "started", None),
+            (false, true) => {
+                self.resize_began = std::time::Instant::now();
+                self.resize_event(EventType::Normal, "ResizeStarted", "started", None);
+            }
             (true, false) => {
                 self.known.resize_failed = None;
+                self.time_resize(true);
                 self.resize_event(EventType::Normal, "ResizeCompleted", "completed", None);
             }
             _ => {}
@@ -151,17 +195,21 @@ impl Worker {
         let list = |containers: &[Container]| -> Value {
             containers
                 .iter()
-                .map(|c| json!({"name": c.name, "resources": c.resources}))
+                .map(|c| json!({"name": c.name, "resources": c.resources.clone().unwrap_or_default()}))
                 .collect()
         };
-        let mut summary = json!({"containers": list(pod::containers(&self.pod))});
-        summary["generation"] = self.pod.metadata.generation.into();
-        if !pod::init_containers(&self.pod).is_empty() {
-            summary["initContainers"] = list(pod::init_containers(&self.pod));
-        }
-        if let Some(error) = error {
-            summary["error"] = error.into();
-        }
+        let inits = Some(pod::init_containers(&self.pod)).filter(|inits| !inits.is_empty());
+        // In upstream's order, which a JSON map would not keep.
+        let fields = [
+            ("initContainers", inits.map(list)),
+            ("containers", Some(list(pod::containers(&self.pod)))),
+            ("generation", self.pod.metadata.generation.map(Value::from)),
+            ("error", error.map(Value::from)),
+        ];
+        let fields = fields
+            .into_iter()
+            .filter_map(|(key, value)| Some(format!("\"{key}\":{}", value?)));
+        let summary = format!("{{{}}}", Vec::from_iter(fields).join(","));
         self.host
             .pod_event(&self.pod, type_, reason, format!("Pod resize {state}: {summary}"));
     }

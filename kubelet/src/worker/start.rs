@@ -1,6 +1,7 @@
 //! Starts one container: image, configuration, create, start, postStart hook.
 
 use super::Worker;
+use crate::resources::activity::{self, ACTIVITY};
 use crate::resources::images;
 use crate::resources::volumes::Volumes;
 use crate::rules::plan::actions::{Start, Waiting};
@@ -11,6 +12,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container, Secret};
 use keelson_client::EventType;
 use keelson_proto::cri::v1::ContainerConfig;
+use std::collections::HashMap;
 use std::time::Instant;
 
 /// How soon a container is tried again that could not be created, and one that could not be started.
@@ -46,7 +48,9 @@ impl Worker {
         };
         let container = member.container.into_owned();
         self.seen.retry_at.remove(&start.name);
-        match self.try_start(start, &container).await {
+        let outcome = self.try_start(start, &container).await;
+        self.count_start(start, &container, outcome.as_ref().err());
+        match outcome {
             Ok(()) => {
                 self.known.waiting.remove(&start.name);
             }
@@ -70,21 +74,46 @@ impl Worker {
         self.report();
     }
 
+    fn count_start(&self, start: &Start, container: &Container, failure: Option<&Failure>) {
+        let kind = match start.kind {
+            pod::Kind::Init => "init_container",
+            pod::Kind::Regular => "container",
+            pod::Kind::Ephemeral => "ephemeral_container",
+        };
+        activity::count(&ACTIVITY.started_containers, &[("container_type", kind)]);
+        let mounts = container.volume_mounts.iter().flatten();
+        let images = mounts
+            .filter_map(|mount| pod::volume(&self.pod, &mount.name)?.image.as_ref())
+            .count() as u64;
+        ACTIVITY.image_volumes.inc_by(images);
+        let Some(failure) = failure else {
+            ACTIVITY.image_volumes_mounted.inc_by(images);
+            return;
+        };
+        ACTIVITY.image_volume_errors.inc_by(images);
+        activity::count(
+            &ACTIVITY.started_container_errors,
+            &[("code", failure.reason), ("container_type", kind)],
+        );
+    }
+
     async fn try_start(&mut self, start: &Start, container: &Container) -> Result<(), Failure> {
         let host = self.host.clone();
         let handler = self.sandbox_handler().await;
         self.ensure_user_namespace(&handler)
             .map_err(|error| self.creation_failed(start, CONFIG_ERROR, &error.to_string()))?;
+        let volume_images = self.pull_volume_images(start, container).await?;
         let image = self.ensure_image(start, container).await?;
         let configured = self.configure(start, container, &image).await;
         let mut config =
             configured.map_err(|error| self.creation_failed(start, CONFIG_ERROR, &error.to_string()))?;
-        self.ensure_volume_images(start, container, &mut config).await?;
+        self.mount_volume_images(start, container, &volume_images, &mut config)?;
         if start.restart_count > 0 {
             // The container may have been resized while it was not running.
             self.update_cgroup()
                 .await
                 .map_err(|error| self.creation_failed(start, CONFIG_ERROR, &error.to_string()))?;
+            self.announce_limits().await;
         }
         let pinned = self.pin(&start.name, &mut config).await;
         pinned.map_err(|error| self.creation_failed(start, CONFIG_ERROR, &error.to_string()))?;
@@ -154,6 +183,7 @@ impl Worker {
             .ensure(&pod, container, &secrets, &config, &record_event)
             .await;
         host.metrics.step("image", began.elapsed());
+        self.pull_time = self.pull_time.map(|so_far| so_far + began.elapsed());
         result.map_err(|error| {
             let message = format!("Error: {}", error.reason);
             record_event(EventType::Warning, "Failed", message);
@@ -203,33 +233,48 @@ impl Worker {
         found
     }
 
-    /// Pulls the images of the container's image volumes and puts their ids into its mounts.
-    async fn ensure_volume_images(
+    /// Pulls the images of the container's image volumes, and returns their ids by volume.
+    async fn pull_volume_images(
         &mut self,
         start: &Start,
         container: &Container,
+    ) -> Result<HashMap<String, String>, Failure> {
+        let (pod, mut ids) = (self.pod.clone(), HashMap::new());
+        for mount in container.volume_mounts.iter().flatten() {
+            let source = pod::volume(&pod, &mount.name).and_then(|volume| volume.image.as_ref());
+            if let Some(source) = source.filter(|_| self.host.cri.features().image_volumes) {
+                let pulled = Container {
+                    image: source.reference.clone(),
+                    image_pull_policy: source.pull_policy.clone(),
+                    ..Container::default()
+                };
+                ids.insert(mount.name.clone(), self.ensure_image(start, &pulled).await?.id);
+            }
+        }
+        Ok(ids)
+    }
+
+    /// Puts the ids of the volumes' images into the container's mounts.
+    fn mount_volume_images(
+        &self,
+        start: &Start,
+        container: &Container,
+        ids: &HashMap<String, String>,
         config: &mut ContainerConfig,
     ) -> Result<(), Failure> {
-        let pod = self.pod.clone();
         for (wanted, mount) in container.volume_mounts.iter().flatten().zip(&mut config.mounts) {
-            let source = pod::volume(&pod, &wanted.name).and_then(|volume| volume.image.as_ref());
-            let Some((source, image)) = source.zip(mount.image.as_mut()) else {
+            let Some(image) = mount.image.as_mut() else {
                 continue;
             };
-            if !self.host.cri.features().image_volumes {
+            let Some(id) = ids.get(&wanted.name) else {
                 let message = "image volumes require containerd 2.1 or CRI-O 1.31 or later";
                 return Err(self.creation_failed(start, CONFIG_ERROR, message));
-            }
+            };
             if !mount.image_sub_path.is_empty() && !self.host.cri.features().image_volume_sub_paths {
                 let message = "a subPath in an image volume requires containerd 2.2 or CRI-O 1.33 or later";
                 return Err(self.creation_failed(start, CONFIG_ERROR, message));
             }
-            let pulled = Container {
-                image: source.reference.clone(),
-                image_pull_policy: source.pull_policy.clone(),
-                ..Container::default()
-            };
-            image.image = self.ensure_image(start, &pulled).await?.id;
+            image.image.clone_from(id);
         }
         Ok(())
     }

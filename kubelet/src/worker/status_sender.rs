@@ -2,6 +2,7 @@
 //!
 //! Fields of the kubelet that another writer changes are restored. After a deleted pod's final status, the pod is removed.
 
+use crate::resources::activity::ACTIVITY;
 use crate::rules::status::patch;
 use crate::rules::{pod, version};
 use crate::settings::limits;
@@ -249,6 +250,7 @@ impl StatusSender {
     async fn send(&self, uid: &str, step: &Step) -> Result<(), kube::Error> {
         match &step.what {
             What::Patch(body, status) => {
+                let started = std::time::Instant::now();
                 let _permit = self.permits.acquire().await;
                 let params = PatchParams {
                     field_manager: Some(FIELD_MANAGER.into()),
@@ -256,6 +258,7 @@ impl StatusSender {
                 };
                 let patch = Patch::Strategic(body);
                 let answer = self.api(step).patch_status(&step.name, &params, &patch).await?;
+                ACTIVITY.status_updates.observe(started.elapsed().as_secs_f64());
                 self.answered(uid, body, status, &answer);
             }
             What::Delete => {

@@ -126,6 +126,9 @@ impl Stopper {
         };
         let run = handlers::run_hook(&self.cri, id, &member.container, hook, &self.ip);
         let outcome = tokio::time::timeout(self.remaining(), run).await;
+        if outcome.is_err() && hook.sleep.is_some() {
+            crate::resources::activity::ACTIVITY.interrupted_sleeps.inc();
+        }
         if let Ok(Ok(Some(message))) = &outcome {
             let pod = pod::reference(&self.pod, None);
             self.recorder

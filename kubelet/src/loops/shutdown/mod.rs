@@ -3,12 +3,15 @@
 mod logind;
 
 use crate::pods::EvictPods;
+use crate::resources::activity::ACTIVITY;
 use crate::rules::node::object;
 use crate::rules::pod;
 use crate::settings::shutdown_stages::{self, Stage};
+use crate::system::checkpoint;
 use crate::worker::Eviction;
 use crate::worker::status_sender::StatusSender;
 use futures::stream::{FuturesUnordered, StreamExt};
+use jiff::Timestamp;
 use keelson_client::EventType;
 use keelson_client::Recorder;
 use std::sync::Arc;
@@ -28,6 +31,32 @@ pub(crate) struct Inputs {
     pub shutting_down: watch::Sender<bool>,
     pub node_name: String,
     pub stages: Vec<Stage>,
+    pub root: std::path::PathBuf,
+}
+
+const TIMES_FILE: &str = "graceful_node_shutdown_state";
+
+/// The last shutdown, in upstream's format. It is saved because the metrics are read after the next boot.
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Times {
+    start_time: Option<Timestamp>,
+    end_time: Option<Timestamp>,
+}
+
+impl Times {
+    fn export(&self) {
+        let seconds = |time: Option<Timestamp>| time.map_or(0, |time| time.as_second().max(0)) as f64;
+        ACTIVITY.shutdown_start.set(seconds(self.start_time));
+        ACTIVITY.shutdown_end.set(seconds(self.end_time));
+    }
+
+    fn save(&self, inputs: &Inputs) {
+        self.export();
+        if let Err(error) = checkpoint::write(&inputs.root.join(TIMES_FILE), self) {
+            tracing::warn!(%error, "cannot record the time of the shutdown");
+        }
+    }
 }
 
 /// Handles shutdowns, if grace periods are configured.
@@ -35,6 +64,10 @@ pub(crate) async fn run(inputs: Inputs, pods: Arc<dyn EvictPods>) {
     if inputs.stages.is_empty() {
         return;
     }
+    // A damaged file loses only two metrics.
+    checkpoint::read::<Times>(&inputs.root.join(TIMES_FILE))
+        .unwrap_or_default()
+        .export();
     loop {
         if let Err(error) = handle_next(&inputs, &*pods).await {
             tracing::warn!(%error, "graceful node shutdown is inactive: it needs systemd-logind; retrying");
@@ -72,7 +105,18 @@ async fn handle_next(inputs: &Inputs, pods: &dyn EvictPods) -> Result<(), logind
         "Shutdown",
         "Shutdown manager detected shutdown event",
     );
+    let start_time = Some(Timestamp::now());
+    Times {
+        start_time,
+        end_time: None,
+    }
+    .save(inputs);
     stop_pods(inputs, pods).await;
+    Times {
+        start_time,
+        end_time: Some(Timestamp::now()),
+    }
+    .save(inputs);
     drop(inhibitor);
     monitor.wait_for(false).await
 }

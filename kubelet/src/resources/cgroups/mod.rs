@@ -3,6 +3,7 @@
 //! The runtime creates the containers' cgroups below the pod's. Functions that change cgroups block.
 
 pub(crate) mod contention;
+pub(crate) mod details;
 mod driver;
 pub mod systemd;
 pub mod usage;

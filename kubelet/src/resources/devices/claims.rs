@@ -120,6 +120,20 @@ impl Claims {
         pod_dir(&self.root, pod_uid).join(FILE)
     }
 
+    /// The uids of the prepared claims, by driver. Blocks.
+    pub(crate) fn in_use(
+        root: &std::path::Path,
+    ) -> std::io::Result<BTreeMap<String, std::collections::BTreeSet<String>>> {
+        let mut claims = BTreeMap::<_, std::collections::BTreeSet<_>>::new();
+        for part in checkpoint::read_all_pods::<Vec<Prepared>>(root, FILE)?
+            .into_iter()
+            .flat_map(|(_, parts)| parts)
+        {
+            claims.entry(part.driver).or_default().insert(part.uid);
+        }
+        Ok(claims)
+    }
+
     /// Prepares all claims of a pod. Drivers are idempotent, so this is repeated for each new sandbox.
     pub async fn prepare(&self, pod: &Pod) -> Result<(), Error> {
         let mut parts = self.resolve(pod).await?;

@@ -15,18 +15,16 @@ pub(crate) enum Error {
 pub(crate) fn with_default_tag(image: &str) -> Result<String, Error> {
     let invalid = || Error::Invalid(image.into());
     let (name, tag, digest) = split(image);
-    if digest.is_some_and(|d| !is_digest(d)) || tag.is_some_and(|t| !is_tag(t)) {
-        return Err(invalid());
-    }
     let repository = repository(image);
     let (_, path) = repository.split_once('/').unwrap_or_default();
+    let path = path.split(':').next().unwrap_or_default();
     if path.bytes().any(|b| b.is_ascii_uppercase()) {
         return Err(Error::Uppercase {
             image: image.into(),
             path: path.into(),
         });
     }
-    if !is_name(name) {
+    if !is_name(name) || digest.is_some_and(|d| !is_digest(d)) || tag.is_some_and(|t| !is_tag(t)) {
         return Err(invalid());
     }
     Ok(match (tag, digest) {

@@ -5,6 +5,7 @@
 use super::access::{self, ANY_POD, Access};
 use super::providers::Providers;
 use super::{credentials, keyring, name};
+use crate::resources::activity::{self, ACTIVITY};
 use crate::resources::cri::{self, Cri};
 use crate::rules::plan::backoff::{self, Backoff};
 use crate::rules::pod;
@@ -188,6 +189,8 @@ impl Images {
         match self.pull_with_any(pod, image, secrets, sandbox).await {
             Ok(found) => {
                 self.backoffs.lock().remove(&key);
+                let size = activity::image_size_class(found.size);
+                activity::time(&ACTIVITY.image_pulls, &[("image_size_in_bytes", &size)], asked);
                 let message = format!(
                     "Successfully pulled image \"{wanted}\" in {} ({} including waiting). Image size: {} bytes.",
                     pod::go_duration_ms(started.elapsed().as_millis()),

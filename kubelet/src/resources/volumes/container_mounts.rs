@@ -49,6 +49,15 @@ pub enum Error {
 
 /// Creates the files that the mounts need. The result starts with the container's `volumeMounts`, in order.
 pub fn prepare(pod: &Pod, container: &Container, inputs: &MountInputs<'_>) -> Result<Vec<Mount>, Error> {
+    complete(pod, container, inputs, prepare_volumes(pod, container, inputs)?)
+}
+
+/// The first half of `prepare`: the mounts of volumes and of `/etc/hosts`.
+pub(crate) fn prepare_volumes(
+    pod: &Pod,
+    container: &Container,
+    inputs: &MountInputs<'_>,
+) -> Result<Vec<Mount>, Error> {
     let mut mounts = Vec::new();
     let list = container.volume_mounts.as_deref().unwrap_or_default();
     for (index, m) in list.iter().enumerate() {
@@ -61,6 +70,19 @@ pub fn prepare(pod: &Pod, container: &Container, inputs: &MountInputs<'_>) -> Re
         write_hosts(&path, text).map_err(|e| Error::File(path.display().to_string(), e))?;
         mounts.push(plain("/etc/hosts", &path, false));
     }
+    layout::create_private(&container_dir(inputs.root, pod, container))
+        .map_err(|e| Error::File("the termination log".into(), e))?;
+    Ok(mounts)
+}
+
+/// The second half of `prepare`: the termination log and the mount points inside volumes.
+pub(crate) fn complete(
+    pod: &Pod,
+    container: &Container,
+    inputs: &MountInputs<'_>,
+    mut mounts: Vec<Mount>,
+) -> Result<Vec<Mount>, Error> {
+    let list = container.volume_mounts.as_deref().unwrap_or_default();
     let target = container
         .termination_message_path
         .as_deref()
@@ -264,9 +286,15 @@ fn sub_path(
         let place = beneath::open_or_make(base, relative, mode)?;
         // The open place itself is mounted: its path may mean another one by now.
         let real = PathBuf::from(format!("/proc/self/fd/{}", place.as_raw_fd()));
-        let target = pod_dir(root, pod::uid(pod))
+        // `volumes/PLUGIN/NAME` has the PersistentVolume's name, under which upstream's kubelet unmounts subPaths.
+        let dir = pod_dir(root, pod::uid(pod));
+        let name = base
+            .strip_prefix(dir.join("volumes"))
+            .ok()
+            .and_then(|rest| rest.iter().nth(1));
+        let target = dir
             .join("volume-subpaths")
-            .join(volume.0)
+            .join(name.unwrap_or(volume.0.as_ref()))
             .join(&container.name)
             .join(volume.1.to_string());
         mount::unmount_below(&target)?;
@@ -303,13 +331,15 @@ fn write_hosts(path: &Path, text: &str) -> io::Result<()> {
     fs::set_permissions(path, fs::Permissions::from_mode(0o644))
 }
 
+fn container_dir(root: &Path, pod: &Pod, container: &Container) -> PathBuf {
+    pod_dir(root, pod::uid(pod))
+        .join("containers")
+        .join(&container.name)
+}
+
 /// A file per attempt: an old message is never taken for a new one.
 fn termination_log(root: &Path, pod: &Pod, container: &Container, restart_count: u32) -> io::Result<PathBuf> {
-    let dir = pod_dir(root, pod::uid(pod))
-        .join("containers")
-        .join(&container.name);
-    layout::create_private(&dir)?;
-    let path = dir.join(format!("{restart_count:08x}"));
+    let path = container_dir(root, pod, container).join(format!("{restart_count:08x}"));
     fs::File::create(&path)?;
     // World-writable, because the container's user is not known here.
     fs::set_permissions(&path, fs::Permissions::from_mode(0o666))?;

@@ -1,5 +1,6 @@
 //! The number of volumes and the duration of mounts and unmounts, under upstream's names.
 
+use crate::resources::activity::{self, ACTIVITY};
 use keelson_base::metrics::Registry;
 use parking_lot::Mutex;
 use prometheus_client::metrics::family::Family;
@@ -17,6 +18,7 @@ struct Entry {
     /// The plugin's directory name.
     plugin: &'static str,
     is_mounted: bool,
+    wanted_since: std::time::Instant,
 }
 
 pub(super) struct Metrics {
@@ -64,6 +66,7 @@ impl Metrics {
             Entry {
                 plugin,
                 is_mounted: false,
+                wanted_since: std::time::Instant::now(),
             }
         });
     }
@@ -77,6 +80,11 @@ impl Metrics {
         self.observe("volume_mount", entry.plugin, took, succeeded);
         if succeeded && !std::mem::replace(&mut entry.is_mounted, true) {
             self.count(entry.plugin, ACTUAL).inc();
+            let labels = [
+                ("operation_name", "volume_mount"),
+                ("plugin_name", &entry.plugin.replace('~', "/")),
+            ];
+            activity::time(&ACTIVITY.volume_operations, &labels, entry.wanted_since);
         }
     }
 

@@ -1,8 +1,11 @@
 //! Creates the mount points of nested mounts inside read-only volumes, where runc cannot create them.
 
-use super::beneath;
+use super::{beneath, claims};
+use crate::rules::pod;
+use k8s_openapi::api::core::v1::{Pod, VolumeMount};
 use keelson_proto::cri::v1::Mount;
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 use std::{fs, io};
 
@@ -34,6 +37,34 @@ pub(super) fn create(outer: &Mount, all: &[Mount]) -> io::Result<()> {
     Ok(())
 }
 
+/// Creates the mount points in a volume that are known to be directories before any container is configured.
+pub(super) fn create_directories(pod: &Pod, volume: &str, directory: &Path) -> io::Result<()> {
+    let is_directory = |mount: &&VolumeMount| {
+        let sub_paths = [&mount.sub_path, &mount.sub_path_expr];
+        let source = pod::volume(pod, &mount.name);
+        sub_paths.into_iter().flatten().all(String::is_empty)
+            && source.is_some_and(|source| source.host_path.is_none() && claims::name(pod, source).is_none())
+    };
+    let as_mount = |mount: &VolumeMount| Mount {
+        container_path: mount.mount_path.clone(),
+        host_path: directory.to_string_lossy().into_owned(),
+        ..Mount::default()
+    };
+    for member in pod::members(pod) {
+        let whole = member
+            .container
+            .volume_mounts
+            .iter()
+            .flatten()
+            .filter(is_directory);
+        let all = Vec::from_iter(whole.clone().map(as_mount));
+        for outer in whole.filter(|mount| mount.name == volume) {
+            create(&as_mount(outer), &all)?;
+        }
+    }
+    Ok(())
+}
+
 fn create_one(volume: &Path, path: &Path, is_file: bool) -> io::Result<()> {
     if is_file && volume.join(path).is_file() {
         return Ok(());
@@ -43,10 +74,12 @@ fn create_one(volume: &Path, path: &Path, is_file: bool) -> io::Result<()> {
     if !first.as_encoded_bytes().starts_with(b"..") && volume.join(first).is_symlink() {
         fs::remove_file(volume.join(first))?;
     }
+    // With `fsGroup` the volume's directories are setgid.
+    let mode = 0o755 | (fs::metadata(volume)?.mode() & 0o2000);
     match path.parent().zip(path.file_name()).filter(|_| is_file) {
-        None => beneath::open_or_make(volume, path, 0o755).map(drop),
+        None => beneath::open_or_make(volume, path, mode).map(drop),
         Some((parent, name)) => {
-            let parent = beneath::open_or_make(volume, &Path::new(".").join(parent), 0o755)?;
+            let parent = beneath::open_or_make(volume, &Path::new(".").join(parent), mode)?;
             fs::File::create_new(Path::new(&format!("/proc/self/fd/{}", parent.as_raw_fd())).join(name))
                 .map(drop)
         }
@@ -104,5 +137,28 @@ mod tests {
         assert!(dir.join("b/file").is_file() && dir.join("hidden").is_dir());
         assert_eq!(fs::read_to_string(dir.join("covered")).unwrap(), "text");
         assert_eq!(fs::read_dir(dir).unwrap().count(), 5);
+    }
+
+    #[test]
+    fn creates_only_certain_directories_with_the_volume() {
+        let pod = serde_json::from_value(serde_json::json!({"spec": {
+            "containers": [{"name": "app", "volumeMounts": [
+                {"name": "config", "mountPath": "/app"},
+                {"name": "keys", "mountPath": "/app/keys"},
+                {"name": "keys", "mountPath": "/app/key", "subPath": "key"},
+                {"name": "host", "mountPath": "/app/host"},
+            ]}],
+            "volumes": [
+                {"name": "config", "configMap": {"name": "config"}},
+                {"name": "keys", "secret": {}},
+                {"name": "host", "hostPath": {"path": "/file"}},
+            ],
+        }}));
+        let volume = tempfile::tempdir().unwrap();
+        create_directories(&pod.unwrap(), "config", volume.path()).unwrap();
+        let made = fs::read_dir(volume.path())
+            .unwrap()
+            .map(|entry| entry.unwrap().file_name());
+        assert_eq!(Vec::from_iter(made), ["keys"]);
     }
 }

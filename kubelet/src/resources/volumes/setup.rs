@@ -287,7 +287,8 @@ impl Volumes {
             fs::set_permissions(&dir, fs::Permissions::from_mode(mode))?;
             chown(&dir, None, group)?;
             super::layout::mark_ready(&self.root, pod::uid(pod), volume)?;
-            atomic_writer::write(&dir, &payload, owner, Timestamp::now()).map(drop)
+            atomic_writer::write(&dir, &payload, owner, Timestamp::now())?;
+            super::mount_points::create_directories(pod, &volume.name, &dir)
         };
         write().map_err(|e| Error::Path(dir.clone(), e))?;
         Ok(refresh)

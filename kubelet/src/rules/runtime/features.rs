@@ -70,4 +70,20 @@ mod tests {
             [(false, false), (false, false), (true, false), (true, true)]
         );
     }
+
+    #[test]
+    fn cri_events_are_unreliable_before_containerd_2() {
+        for (name, version, is_reliable) in [
+            ("containerd", "v1.7.24", false),
+            ("containerd", "2.0.0", true),
+            ("cri-o", "1.33.0", true),
+        ] {
+            let runtime = VersionResponse {
+                runtime_name: name.into(),
+                runtime_version: version.into(),
+                ..VersionResponse::default()
+            };
+            assert_eq!(has_reliable_cri_events(&runtime), is_reliable, "{name} {version}");
+        }
+    }
 }

@@ -174,7 +174,12 @@ pub fn of_pod(pod: &Pod) -> PodLimits {
             .filter(|_| pod::workload_containers(pod).all(|c| effective_limit(pod, c, name).is_some()))
     };
     PodLimits {
-        cpu_shares: shares(pod_request_milli(pod, "cpu")),
+        // A RuntimeClass's overhead gives a best-effort pod no weight.
+        cpu_shares: if qos(pod) == Qos::BestEffort {
+            MIN_SHARES
+        } else {
+            shares(pod_request_milli(pod, "cpu"))
+        },
         cpu_quota_us: bound("cpu").map(|limit| quota(limit.milli_value())),
         memory_bytes: bound("memory").map(|limit| limit.value()),
     }

@@ -6,7 +6,8 @@ use k8s_openapi::api::core::v1::{
 };
 use keelson_proto::cri::v1::{
     Capability, Int64Value, LinuxContainerSecurityContext, LinuxSandboxSecurityContext, NamespaceMode,
-    NamespaceOption, SeLinuxOption, SecurityProfile, SupplementalGroupsPolicy, security_profile::ProfileType,
+    NamespaceOption, SeLinuxOption, SecurityProfile, SupplementalGroupsPolicy, UserNamespace,
+    security_profile::ProfileType,
 };
 
 const MASKED_PATHS: [&str; 10] = [
@@ -69,7 +70,11 @@ pub fn namespaces(pod: &Pod, target_id: Option<&str>) -> NamespaceOption {
             .filter(|_| pid == NamespaceMode::Target)
             .unwrap_or_default()
             .to_owned(),
-        userns_options: None,
+        // A pod with its own user namespace gets its mapping later.
+        userns_options: (spec.host_users != Some(false)).then(|| UserNamespace {
+            mode: NamespaceMode::Node as i32,
+            ..UserNamespace::default()
+        }),
     }
 }
 

@@ -25,7 +25,7 @@ pub(super) fn statuses(pod: &Pod, seen: &Seen, known: &Known) -> PodStatus {
         list.get_or_insert_default().push(one);
     }
     if known.stopped {
-        terminate_unfinished(pod, &mut status);
+        terminate_unfinished(pod, seen, &mut status);
     }
     status
 }
@@ -59,14 +59,29 @@ pub(super) fn normalize(pod: &Pod, status: &mut PodStatus) {
 }
 
 /// Reports the containers of a stopped pod as terminated, except those that initialization never reached.
-fn terminate_unfinished(pod: &Pod, status: &mut PodStatus) {
+fn terminate_unfinished(pod: &Pod, seen: &Seen, status: &mut PodStatus) {
     let exit_code = |c: &ContainerStatus| Some(c.state.as_ref()?.terminated.as_ref()?.exit_code);
     let was_created = |c: &ContainerStatus| c.container_id.is_some();
     let inits = status.init_container_statuses.as_deref_mut().unwrap_or_default();
     let regular = status.container_statuses.as_deref_mut().unwrap_or_default();
     let last_init = pod::init_containers(pod).last().zip(inits.last());
-    let initialized = regular.iter().any(was_created)
-        || last_init.is_none_or(|(c, s)| exit_code(s) == Some(0) && !pod::is_sidecar(c));
+    let had_started = |c: &Container| {
+        seen.runtime.latest(&c.name).is_some_and(|latest| {
+            c.startup_probe.is_none()
+                || seen
+                    .probes
+                    .get(&latest.id)
+                    .is_some_and(|it| it.started == Some(true))
+        })
+    };
+    let is_done = |(c, s)| {
+        if pod::is_sidecar(c) {
+            had_started(c)
+        } else {
+            exit_code(s) == Some(0)
+        }
+    };
+    let initialized = regular.iter().any(was_created) || last_init.is_none_or(is_done);
     let reached = inits.iter().rposition(was_created).unwrap_or(0) + 1;
     let due = inits
         .iter_mut()

@@ -22,7 +22,7 @@ pub(super) fn of(pod: &Pod, status: &PodStatus, known: &Known) -> String {
     let phase = from_containers(pod, status);
     if pod::is_terminal_phase(phase) && !known.stopped {
         // Sidecars and the sandbox still have to go; until then the pod shows the phase it had.
-        return if pod::phase(pod) == "Pending" && !started_regular(status) {
+        return if pod::phase(pod) == "Pending" {
             "Pending"
         } else {
             "Running"

@@ -13,6 +13,16 @@ pub(crate) fn add_to_cadvisor(out: &mut Exposition, cgroups: &Cgroups, pods: &[P
     add_cgroup(out, &cadvisor_labels(["", "/", "", "", "", ""]), &node, &devices);
     for stats in pods {
         let (namespace, name) = (pod::namespace(&stats.pod), pod::name(&stats.pod));
+        let mut sample = cgroups.contention(&stats.cgroup);
+        sample
+            .throttled_ns
+            .take_if(|_| stats.usage.is_none_or(|usage| usage.periods == 0));
+        add_cgroup(
+            out,
+            &cadvisor_labels(["", &stats.cgroup, "", "", namespace, name]),
+            &sample,
+            &devices,
+        );
         for c in &stats.containers {
             let labels = cadvisor_labels([&c.name, &c.cgroup, &c.image, &c.id, namespace, name]);
             let mut sample = cgroups.contention(&c.cgroup);
@@ -91,6 +101,8 @@ pub(crate) fn add_to_resource(out: &mut Exposition, cgroups: &Cgroups, pods: &[P
                 swap(&container.cgroup),
                 now,
             );
+            let limit = cgroups.swap_limit(&container.cgroup).unwrap_or(0);
+            out.add("container_swap_limit_bytes", &labels, limit as f64, now);
         }
     }
 }

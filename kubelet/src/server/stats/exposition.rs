@@ -4,6 +4,7 @@
 
 use super::PodStats;
 use super::volumes::VolumeStats;
+use crate::resources::activity::escape;
 use crate::resources::cgroups::usage::Usage;
 use crate::rules::pod;
 use jiff::Timestamp;
@@ -17,11 +18,6 @@ pub struct Exposition(BTreeMap<String, BTreeMap<String, String>>);
 
 impl Exposition {
     pub fn add(&mut self, name: &str, labels: &[(&str, &str)], value: f64, time: Option<Timestamp>) {
-        let escape = |text: &str| {
-            text.replace('\\', "\\\\")
-                .replace('"', "\\\"")
-                .replace('\n', "\\n")
-        };
         let pairs: Vec<String> = labels
             .iter()
             .map(|(name, text)| format!("{name}=\"{}\"", escape(text)))
@@ -106,6 +102,21 @@ impl Exposition {
         }
     }
 
+    pub(crate) fn interfaces(&mut self, labels: &[(&str, &str)], interfaces: &[super::procfs::Interface]) {
+        for interface in interfaces {
+            let labels = [labels, &[("interface", interface.name.as_str())]].concat();
+            for (direction, traffic) in [("receive", interface.received), ("transmit", interface.sent)] {
+                for (counter, value) in ["bytes", "packets", "errors", "packets_dropped"]
+                    .iter()
+                    .zip(traffic)
+                {
+                    let name = format!("container_network_{direction}_{counter}_total");
+                    self.add(&name, &labels, value as f64, None);
+                }
+            }
+        }
+    }
+
     /// Adds `kubelet_volume_stats_*` for the volumes of claims.
     pub fn volumes(&mut self, volumes: &[VolumeStats]) {
         for VolumeStats {
@@ -175,6 +186,12 @@ pub fn cadvisor(node: Usage, pods: &[PodStats]) -> Exposition {
     out.cgroup(&cadvisor_labels(["", "/", "", "", "", ""]), node);
     for stats in pods {
         let (namespace, name) = (pod::namespace(&stats.pod), pod::name(&stats.pod));
+        if let Some(usage) = stats.usage {
+            out.cgroup(
+                &cadvisor_labels(["", &stats.cgroup, "", "", namespace, name]),
+                usage,
+            );
+        }
         for c in &stats.containers {
             let labels = cadvisor_labels([&c.name, &c.cgroup, &c.image, &c.id, namespace, name]);
             out.cgroup(&labels, c.usage);
@@ -186,23 +203,10 @@ pub fn cadvisor(node: Usage, pods: &[PodStats]) -> Exposition {
                 None,
             );
         }
-        for interface in &stats.interfaces {
-            let mut labels = cadvisor_labels(["", &stats.cgroup, "", "", namespace, name]);
-            labels.push(("interface", &interface.name));
-            for (direction, traffic) in [("receive", interface.received), ("transmit", interface.sent)] {
-                for (counter, value) in ["bytes", "packets", "errors", "packets_dropped"]
-                    .iter()
-                    .zip(traffic)
-                {
-                    out.add(
-                        &format!("container_network_{direction}_{counter}_total"),
-                        &labels,
-                        value as f64,
-                        None,
-                    );
-                }
-            }
-        }
+        out.interfaces(
+            &cadvisor_labels(["", &stats.cgroup, "", "", namespace, name]),
+            &stats.interfaces,
+        );
     }
     out
 }

@@ -1,7 +1,9 @@
 //! Resource usage of the node, its pods and their volumes, collected when a client asks for it.
 
 pub(crate) mod contention;
+pub(crate) mod details;
 pub mod exposition;
+pub(crate) mod gauges;
 pub mod procfs;
 pub mod summary;
 pub mod volumes;

@@ -80,6 +80,32 @@ pub fn process(pid: u32) -> Option<(Timestamp, Usage)> {
     ))
 }
 
+pub(crate) fn virtual_memory(pid: u32) -> Option<u64> {
+    Some(numbers(read(&format!("{pid}/status")).split_once("VmSize:")?.1).first()? * 1024)
+}
+
+/// A soft limit of a process, by its name in `/proc/PID/limits`. An absent limit is the largest number.
+pub(crate) fn soft_limit(pid: u32, name: &str) -> Option<u64> {
+    let limits = read(&format!("{pid}/limits"));
+    let word = limits.split_once(name)?.1.split_whitespace().next()?;
+    Some(word.parse().unwrap_or(u64::MAX))
+}
+
+/// How many files a process has open, and how many of them are sockets.
+pub(crate) fn descriptors(pid: u32) -> (u64, u64) {
+    let entries = std::fs::read_dir(format!("/proc/{pid}/fd"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    entries.fold((0, 0), |(all, sockets), entry| {
+        let target = std::fs::read_link(entry.path()).unwrap_or_default();
+        (
+            all + 1,
+            sockets + u64::from(target.as_os_str().as_encoded_bytes().starts_with(b"socket:")),
+        )
+    })
+}
+
 /// The interfaces in a process's network namespace, without loopback and the host ends of pod links.
 pub fn interfaces(pid: u32) -> Vec<Interface> {
     let parse = |line: &str| {

@@ -3,6 +3,7 @@
 //! Each volume has at most one measurement in flight, so a hung mount costs one thread and delays one request briefly.
 
 use crate::loops::eviction::usage;
+use crate::resources::activity::{self, ACTIVITY};
 use crate::resources::volumes;
 use crate::rules::pod;
 use crate::system::machine::{self, FsFigures};
@@ -124,7 +125,14 @@ fn refresh(entry: Arc<Mutex<Entry>>, path: PathBuf, is_local: bool) -> Option<to
         DiskUsage::of_filesystem
     };
     Some(tokio::task::spawn_blocking(move || {
+        let started = std::time::Instant::now();
         let usage = path.is_dir().then(|| measure(&path));
+        let source = if is_local { "du" } else { "statfs" };
+        activity::time(
+            &ACTIVITY.volume_measurements,
+            &[("metric_source", source)],
+            started,
+        );
         *entry.lock() = Entry {
             measuring: false,
             usage,

@@ -202,6 +202,7 @@ async fn watch(inputs: Arc<Inputs>, mailbox: Arc<Mailbox>, target: Target) {
     ]);
     loop {
         ticks.tick().await;
+        let started = std::time::Instant::now();
         let outcome = run::once(
             &inputs.cri,
             &target.container,
@@ -214,6 +215,9 @@ async fn watch(inputs: Arc<Inputs>, mailbox: Arc<Mailbox>, target: Target) {
         let success = matches!(outcome, Outcome::Success | Outcome::Warning(_));
         let is_unknown = matches!(outcome, Outcome::Unknown(_));
         results.count((!is_unknown).then_some(success));
+        if success {
+            results.time(started.elapsed());
+        }
         if let Some(verdict) = counter.count(success, is_unknown) {
             let verdict = Verdict {
                 container_id: target.container_id.clone(),

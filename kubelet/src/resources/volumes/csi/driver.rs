@@ -1,6 +1,7 @@
 //! The capabilities and Node service of one CSI driver. Requests contain secrets and are never logged.
 
 use super::Error;
+use crate::resources::activity::{self, ACTIVITY};
 use crate::system::socket;
 use keelson_proto::csi::v1::{
     NodeExpandVolumeRequest, NodeGetCapabilitiesRequest, NodeGetCapabilitiesResponse, NodeGetInfoRequest,
@@ -50,6 +51,8 @@ impl Capabilities {
 #[derive(Clone)]
 pub struct Driver {
     node: NodeClient<Channel>,
+    /// For metrics. Empty until the driver is registered.
+    pub(super) name: String,
     pub capabilities: Capabilities,
 }
 
@@ -58,6 +61,7 @@ impl Driver {
     pub(crate) async fn open(endpoint: &Path) -> Result<(Self, NodeGetInfoResponse), Error> {
         let mut driver = Driver {
             node: NodeClient::new(socket::channel(PathBuf::from(endpoint))),
+            name: String::new(),
             capabilities: Capabilities::default(),
         };
         let mut node = driver.node.clone();
@@ -76,24 +80,78 @@ impl Driver {
         )
     }
 
+    async fn timed<T>(
+        &self,
+        method: &str,
+        call: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, Status> {
+        let (started, answer) = (std::time::Instant::now(), call.await);
+        let code = answer
+            .as_ref()
+            .err()
+            .map_or("OK".into(), |status| format!("{:?}", status.code()));
+        let method = format!("/csi.v1.Node/{method}");
+        let labels = [
+            ("driver_name", &*self.name),
+            ("grpc_status_code", &code),
+            ("method_name", &method),
+            ("migrated", "false"),
+        ];
+        activity::time(&ACTIVITY.csi_calls, &labels, started);
+        answer
+    }
+
     pub(crate) async fn node_stage(&self, request: NodeStageVolumeRequest) -> Result<(), Error> {
-        unwrap_response(self.node.clone().node_stage_volume(limited(request)).await).map(drop)
+        unwrap_response(
+            self.timed(
+                "NodeStageVolume",
+                self.node.clone().node_stage_volume(limited(request)),
+            )
+            .await,
+        )
+        .map(drop)
     }
 
     pub(crate) async fn node_publish(&self, request: NodePublishVolumeRequest) -> Result<(), Error> {
-        unwrap_response(self.node.clone().node_publish_volume(limited(request)).await).map(drop)
+        unwrap_response(
+            self.timed(
+                "NodePublishVolume",
+                self.node.clone().node_publish_volume(limited(request)),
+            )
+            .await,
+        )
+        .map(drop)
     }
 
     pub(crate) async fn node_expand(&self, request: NodeExpandVolumeRequest) -> Result<(), Error> {
-        unwrap_response(self.node.clone().node_expand_volume(limited(request)).await).map(drop)
+        unwrap_response(
+            self.timed(
+                "NodeExpandVolume",
+                self.node.clone().node_expand_volume(limited(request)),
+            )
+            .await,
+        )
+        .map(drop)
     }
 
     pub(crate) async fn node_unpublish(&self, request: NodeUnpublishVolumeRequest) -> Result<(), Error> {
-        ignore_not_found(self.node.clone().node_unpublish_volume(limited(request)).await)
+        ignore_not_found(
+            self.timed(
+                "NodeUnpublishVolume",
+                self.node.clone().node_unpublish_volume(limited(request)),
+            )
+            .await,
+        )
     }
 
     pub(crate) async fn node_unstage(&self, request: NodeUnstageVolumeRequest) -> Result<(), Error> {
-        ignore_not_found(self.node.clone().node_unstage_volume(limited(request)).await)
+        ignore_not_found(
+            self.timed(
+                "NodeUnstageVolume",
+                self.node.clone().node_unstage_volume(limited(request)),
+            )
+            .await,
+        )
     }
 }
 

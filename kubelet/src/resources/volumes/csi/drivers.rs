@@ -58,7 +58,8 @@ impl Drivers {
             endpoint: endpoint.into(),
             source: Box::new(error),
         })?;
-        let (driver, info) = Driver::open(endpoint).await?;
+        let (mut driver, info) = Driver::open(endpoint).await?;
+        driver.name = name.into();
         let info = NodeInfo::from_response(name, info)?;
         let record = self.record.lock().await;
         let is_newer = |entry: &Entry| entry.registration > registration;

@@ -1,0 +1,111 @@
+//! Removes a container's older instances. As upstream, only the newest one that has exited stays.
+
+use super::{Worker, removal};
+use crate::resources::cri;
+use crate::rules::runtime::state::{ContainerSeen, ContainerState, PodSeen};
+use jiff::{SignedDuration, Timestamp};
+
+/// How long an instance stays after its exit at least, so that log collectors find its file.
+const AGE_MIN: SignedDuration = SignedDuration::from_secs(2);
+
+impl Worker {
+    /// Removes the instances that are due, and returns when the next one is.
+    pub(super) async fn prune(&mut self, now: Timestamp) -> Option<Timestamp> {
+        let mut surplus = surplus(&self.seen.runtime);
+        surplus.retain(|(id, _)| !self.pruned.contains(id));
+        for (id, _) in surplus.iter().filter(|(_, at)| *at <= now) {
+            match removal::remove_instance(&self.host.cri, id).await {
+                Ok(()) => drop(self.pruned.insert(id.clone())),
+                // Garbage collection tries again.
+                Err(status) => {
+                    tracing::debug!(id, error = %cri::describe(&status), "failed to remove a container")
+                }
+            }
+            self.forget_pruned();
+            self.publish_fingerprint();
+        }
+        surplus.iter().map(|(_, at)| *at).filter(|at| *at > now).min()
+    }
+
+    /// Takes a new listing. Removed instances stay known while they precede the newest one, because `lastState` and
+    /// the back-off depend on them.
+    pub(super) fn replace_runtime_state(&mut self, listed: PodSeen) {
+        let old = std::mem::replace(&mut self.seen.runtime, listed);
+        for instance in old.containers {
+            if self.pruned.contains(&instance.id) && self.seen.runtime.latest(&instance.name).is_some() {
+                self.seen.runtime.put_container(instance);
+            }
+        }
+        self.forget_pruned();
+    }
+
+    fn forget_pruned(&mut self) {
+        let runtime = &mut self.seen.runtime;
+        let previous = runtime
+            .containers
+            .iter()
+            .filter_map(|c| runtime.previous(&c.name));
+        let needed = Vec::from_iter(previous.map(|instance| instance.id.clone()));
+        runtime
+            .containers
+            .retain(|c| !self.pruned.contains(&c.id) || needed.contains(&c.id));
+        self.pruned.retain(|id| needed.contains(id));
+        self.stop_signals
+            .retain(|id, _| runtime.containers.iter().any(|c| c.id == *id));
+    }
+
+    /// Tells the pod table what a listing of the runtime should show.
+    pub(super) fn publish_fingerprint(&self) {
+        let mut fingerprint = self.seen.runtime.fingerprint();
+        fingerprint.retain(|(id, _)| !self.pruned.contains(id));
+        self.mailbox.set_fingerprint(fingerprint);
+    }
+}
+
+/// The exited instances that a newer exited one follows, and when each may be removed.
+fn surplus(runtime: &PodSeen) -> Vec<(String, Timestamp)> {
+    let mut names = std::collections::HashSet::new();
+    let exited = runtime
+        .containers
+        .iter()
+        .filter(|c| c.state == ContainerState::Exited);
+    let due = |c: &ContainerSeen| c.finished_at.and_then(|at| at.checked_add(AGE_MIN).ok());
+    exited
+        .filter(|c| !names.insert(&c.name))
+        .map(|c| (c.id.clone(), due(c).unwrap_or_default()))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rules::runtime::state;
+    use keelson_proto::cri::v1 as pb;
+
+    #[test]
+    fn keeps_the_newest_exited_instance_of_each_container() {
+        let mut runtime = PodSeen::default();
+        for (name, attempt, has_exited) in [("a", 0, true), ("a", 1, true), ("a", 2, false), ("b", 0, true)] {
+            let status = pb::ContainerStatus {
+                id: format!("{name}{attempt}"),
+                metadata: Some(pb::ContainerMetadata {
+                    name: name.into(),
+                    attempt,
+                }),
+                state: if has_exited {
+                    pb::ContainerState::ContainerExited
+                } else {
+                    pb::ContainerState::ContainerRunning
+                }
+                .into(),
+                finished_at: 1_000_000_000,
+                ..Default::default()
+            };
+            runtime.put_container(state::container("sandbox", &status));
+        }
+        assert_eq!(
+            surplus(&runtime),
+            [("a0".into(), Timestamp::from_second(3).unwrap())]
+        );
+    }
+}
