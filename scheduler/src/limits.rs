@@ -10,8 +10,8 @@ pub const EVENTS_MAX: usize = 1024;
 pub const EVENTS_PER_TURN: usize = 1024;
 /// API writes under way at once; decisions wait beyond that.
 pub const WRITES_MAX: usize = 64;
-/// Pods that wait for volumes or devices while they are bound; further ones are tried again later. It is less than `WRITES_MAX`,
-/// because what provides volumes may be a pod that has to be scheduled.
+/// Pods whose volumes or devices are written or read at once, in addition to `WRITES_MAX`. A pod that only waits for them
+/// is not counted.
 pub const VOLUME_WAITS_MAX: usize = 32;
 /// Events waiting to be written; the newest are dropped beyond that.
 pub const RECORDED_MAX: usize = 4096;
@@ -36,6 +36,3 @@ pub const DEVICES_PER_POD_MAX: usize = 256;
 pub const EXTENDER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes of an extender's response, which may hold every Node object.
 pub const EXTENDER_RESPONSE_MAX: usize = 256 << 20;
-
-// Pods that wait for volumes must never take all the writes.
-const _: () = assert!(VOLUME_WAITS_MAX < WRITES_MAX);

@@ -1,7 +1,8 @@
 //! The scheduling loop: hands events to the scheduler, asks it for decisions, and carries them out.
 //!
 //! One task owns the scheduler. Writes run beside it, at most `limits::WRITES_MAX` at a time; what became of a binding
-//! comes back through the same channel as the watches' events.
+//! comes back through the same channel as the watches' events. Pods with a reservation may wait for minutes, so they are
+//! not counted as writes: `Context::volume_waits` limits their requests.
 
 pub mod metrics;
 pub mod prebind;
@@ -21,6 +22,7 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::sync::{Semaphore, mpsc};
 
 use self::metrics::{Attempt, Metrics};
+use self::prebind::waits::{Waiter, Waits};
 use self::recorder::{Occurrence, Recorder};
 use self::watches::Message;
 use self::writes::BindError;
@@ -37,7 +39,7 @@ pub use self::Context as Surroundings;
 /// What the loop needs besides the scheduler.
 #[derive(Clone)]
 pub struct Context {
-    /// Limits the pods that wait for their volumes, so that they cannot use up `WRITES_MAX`.
+    /// Limits the pods with a reservation that make requests at the same time.
     pub volume_waits: Arc<Semaphore>,
     pub client: Client,
     pub extenders: Arc<Extenders>,
@@ -54,6 +56,7 @@ struct Driver {
     started: Instant,
     unsynced: usize,
     writes: usize,
+    waits: Waits,
     /// The last write of each pod that is being written: its next one comes after that, so that the last word stays.
     written: HashMap<Uid, oneshot::Receiver<()>>,
     /// Events taken in before this process leads: decisions wait, state does not.
@@ -71,6 +74,7 @@ pub async fn run(scheduler: Scheduler, context: Context, lead: impl Future<Outpu
         started: Instant::now(),
         unsynced: watches::KINDS,
         writes: 0,
+        waits: Waits::default(),
         written: HashMap::new(),
         leading: false,
     };
@@ -124,7 +128,10 @@ impl Driver {
     fn take_in(&mut self, message: Message) {
         let now = self.now();
         match message {
-            Message::Observed(observed) => self.scheduler.observe(observed, now),
+            Message::Observed(observed) => {
+                self.waits.observe(&observed);
+                self.scheduler.observe(observed, now);
+            }
             Message::Synced => {
                 self.unsynced = self.unsynced.saturating_sub(1);
                 if self.unsynced == 0 {
@@ -133,15 +140,20 @@ impl Driver {
                 }
             }
             Message::Bound { uid, success } => {
+                if !self.waits.remove(&uid) {
+                    self.writes -= 1;
+                }
                 self.write_ended(&uid);
                 self.scheduler.bound(&uid, success, now);
             }
-            Message::Written(uid) => self.write_ended(&uid),
+            Message::Written(uid) => {
+                self.writes -= 1;
+                self.write_ended(&uid);
+            }
         }
     }
 
     fn write_ended(&mut self, uid: &Uid) {
-        self.writes -= 1;
         let last = self.written.get_mut(uid).map(oneshot::Receiver::try_recv);
         if last == Some(Err(TryRecvError::Closed)) {
             self.written.remove(uid);
@@ -166,6 +178,7 @@ impl Driver {
                 Err(error) => {
                     let now = self.now();
                     self.scheduler.queue.requeue(popped, Failure::Error, now);
+                    self.writes += 1;
                     self.write(pod.uid.clone(), async move {
                         report_error(&context, &pod, keelson_base::error::chain(&error)).await;
                         count(&context, &pod, "error", began);
@@ -177,13 +190,23 @@ impl Driver {
         }
         let decision = self.scheduler.decide_on(popped, advice.as_ref(), self.now());
         context.metrics.algorithm.observe(began.elapsed().as_secs_f64());
-        self.write(pod.uid.clone(), carry_out(context, decision, began, attempts));
+        let waiter = match &decision {
+            Decision::Bind {
+                reservation: Some(reservation),
+                ..
+            } => Some(self.waits.add(&pod, reservation, context.volume_waits.clone())),
+            _ => None,
+        };
+        self.writes += usize::from(waiter.is_none());
+        self.write(
+            pod.uid.clone(),
+            carry_out(context, decision, waiter, began, attempts),
+        );
         true
     }
 
     /// Runs a pod's write in the background, after its previous one.
     fn write(&mut self, uid: Uid, write: impl Future<Output = Message> + Send + 'static) {
-        self.writes += 1;
         let (ends, ended) = oneshot::channel();
         let (previous, sender) = (self.written.insert(uid, ended), self.sender.clone());
         tokio::spawn(async move {
@@ -199,14 +222,28 @@ impl Driver {
     }
 }
 
-async fn carry_out(context: Context, decision: Decision, began: Instant, attempts: u32) -> Message {
+async fn carry_out(
+    context: Context,
+    decision: Decision,
+    waiter: Option<Waiter>,
+    began: Instant,
+    attempts: u32,
+) -> Message {
     match decision {
         Decision::Bind {
             pod,
             node,
             reservation,
         } => {
-            let success = bind(&context, &pod, &node, reservation.as_deref()).await;
+            let success = match reservation.zip(waiter) {
+                // Boxed, so that the task of an ordinary pod stays small.
+                Some((reservation, waiter)) => {
+                    Box::pin(bind_reserved(&context, &pod, &reservation, waiter)).await
+                }
+                None => {
+                    report_binding(&context, &pod, &node, write_binding(&context, &pod, &node).await).await
+                }
+            };
             count(&context, &pod, if success { "scheduled" } else { "error" }, began);
             if success {
                 let age_s = jiff::Timestamp::now().as_second() - pod.created_s;
@@ -252,44 +289,50 @@ fn count(context: &Context, pod: &Pod, result: &'static str, began: Instant) {
         .observe(began.elapsed().as_secs_f64());
 }
 
-async fn write_binding(
-    context: &Context,
-    pod: &Pod,
-    node: &str,
-    reservation: Option<&Reservation>,
-) -> Result<(), BindError> {
-    if let Some(reservation) = reservation {
-        // Boxed, so that the task of an ordinary pod stays small.
-        Box::pin(prebind::run(&context.client, pod, reservation)).await?;
-    }
+async fn write_binding(context: &Context, pod: &Pod, node: &str) -> Result<(), BindError> {
     match context.extenders.binder(pod) {
         Some(extender) => Ok(extender.bind(pod, node).await?),
         None => writes::bind(&context.client, pod, node).await,
     }
 }
 
-async fn bind(context: &Context, pod: &Arc<Pod>, node: &str, reservation: Option<&Reservation>) -> bool {
-    let waits = reservation.map(|_| context.volume_waits.try_acquire());
-    let Ok(_place) = waits.transpose() else {
-        return false;
-    };
-    let written = write_binding(context, pod, node, reservation);
-    let result = if reservation.is_some() {
-        // Tells autoscalers, and a restarted scheduler, that the node is taken while volumes and devices are prepared.
-        let nomination =
-            serde_json::json!({"metadata": {"uid": pod.uid.0}, "status": {"nominatedNodeName": node}});
-        write_status(context, pod, Some(nomination)).await;
-        tokio::select! {
-            result = written => result,
-            () = Box::pin(prebind::pod_deleted(&context.client, pod)) => {
-                let note = "the pod was deleted while its volumes and devices were being prepared".to_owned();
-                context.recorder.record(Occurrence::new(pod, "Warning", "FailedScheduling", "Scheduling", note));
-                return false;
-            }
+/// Binds a pod once its volumes and devices are ready. Returns whether it is bound.
+async fn bind_reserved(
+    context: &Context,
+    pod: &Arc<Pod>,
+    reservation: &Reservation,
+    mut waiter: Waiter,
+) -> bool {
+    let (node, signals) = (&*reservation.node, waiter.signals.clone());
+    waiter.acquire().await;
+    // Tells autoscalers, and a restarted scheduler, that the node is taken while volumes and devices are prepared.
+    let nomination =
+        serde_json::json!({"metadata": {"uid": pod.uid.0}, "status": {"nominatedNodeName": node}});
+    write_status(context, pod, Some(nomination)).await;
+    let prepared = tokio::select! {
+        prepared = prebind::prepare(&context.client, pod, reservation, &mut waiter) => prepared,
+        () = signals.pod_gone.notified() => {
+            let note = "the pod was deleted while its volumes and devices were being prepared".to_owned();
+            context.recorder.record(Occurrence::new(pod, "Warning", "FailedScheduling", "Scheduling", note));
+            return false;
         }
-    } else {
-        written.await
     };
+    // A timeout ends the wait without a permit.
+    waiter.acquire().await;
+    let result = match prepared {
+        Ok(()) => write_binding(context, pod, node).await,
+        Err(error) => Err(error.into()),
+    };
+    report_binding(context, pod, node, result).await
+}
+
+/// Returns whether the pod is bound.
+async fn report_binding(
+    context: &Context,
+    pod: &Arc<Pod>,
+    node: &str,
+    result: Result<(), BindError>,
+) -> bool {
     match result {
         Ok(()) => {
             let note = format!("Successfully assigned {} to {node}", pod.full_name());

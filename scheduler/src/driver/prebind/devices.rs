@@ -5,10 +5,10 @@ use k8s_openapi::api::resource::v1::{AllocationResult, ResourceClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use keelson_rules::devices::{self, FINALIZER};
 use kube::api::PostParams;
-use kube::runtime::wait::await_condition;
 use kube::{Api, Client, ResourceExt};
 
 use super::PrebindError;
+use super::waits::Waiter;
 use crate::cache::devices::ClaimAllocation;
 use crate::cache::reservation::Reservation;
 use crate::limits::VOLUME_WAITS_MAX;
@@ -18,6 +18,7 @@ pub(super) async fn reserve(
     client: &Client,
     pod: &Pod,
     reservation: &Reservation,
+    waiter: &mut Waiter,
 ) -> Result<(), PrebindError> {
     let api = Api::namespaced(client.clone(), &pod.class.namespace);
     let mut stored = Vec::new();
@@ -26,13 +27,12 @@ pub(super) async fn reserve(
     }
     for claim in stored.iter().filter(|claim| readiness(claim) != Some(true)) {
         let name = claim.name_any();
-        let settled = await_condition(api.clone(), &name, |claim: Option<&ResourceClaim>| {
-            claim.is_none_or(|claim| readiness(claim).is_some())
-        });
+        let settled = waiter.settled_claim(&api, &name, |claim| readiness(claim).is_some());
         let latest = tokio::time::timeout(reservation.device_timeout, settled)
             .await
             .unwrap_or(Ok(None))?;
         if latest.as_ref().and_then(readiness) != Some(true) {
+            waiter.acquire().await;
             let mut claim = api.get(&name).await?;
             devices::unreserve(&mut claim, &pod.uid.0);
             api.replace_status(&name, &PostParams::default(), &claim).await?;

@@ -4,11 +4,19 @@
 
 mod devices;
 mod volumes;
+pub(super) mod waits;
 
-use k8s_openapi::api::core::v1 as api;
-use kube::runtime::wait::{await_condition, conditions};
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::api::resource::v1::ResourceClaim;
+use keelson_client::changes::{changes, namespaced_key};
+use kube::runtime::watcher;
 use kube::{Api, Client};
+use tokio::sync::Semaphore;
 
+use self::waits::{Signals, Waiter};
 use crate::cache::reservation::Reservation;
 use crate::model::pod::Pod;
 
@@ -31,19 +39,36 @@ pub enum PrebindError {
     Api(#[from] kube::Error),
 }
 
-/// Returns when the pod may be bound.
+/// Returns when the pod may be bound. For callers outside the scheduling loop: it starts its own watches.
 pub async fn run(client: &Client, pod: &Pod, reservation: &Reservation) -> Result<(), PrebindError> {
-    volumes::bind(client, &pod.class.namespace, reservation).await?;
-    devices::reserve(client, pod, reservation).await
+    let mut waiter = Waiter::new(Arc::new(Semaphore::new(1)));
+    let (signals, namespace) = (waiter.signals.clone(), &pod.class.namespace);
+    let volumes =
+        signal_changes::<PersistentVolumeClaim>(Api::namespaced(client.clone(), namespace), &signals);
+    let devices = signal_changes::<ResourceClaim>(Api::namespaced(client.clone(), namespace), &signals);
+    tokio::select! {
+        result = prepare(client, pod, reservation, &mut waiter) => result,
+        never = volumes, if !reservation.volumes.is_empty() => match never {},
+        never = devices, if !reservation.devices.is_empty() => match never {},
+    }
 }
 
-/// Returns once the pod no longer exists, and never if the watch fails: the wait for the reservation has a timeout.
-pub(super) async fn pod_deleted(client: &Client, pod: &Pod) {
-    let pods: Api<api::Pod> = Api::namespaced(client.clone(), &pod.class.namespace);
-    if await_condition(pods, &pod.name, conditions::is_deleted(&pod.uid.0))
-        .await
-        .is_err()
-    {
-        std::future::pending().await
+/// Returns when the pod may be bound.
+pub(super) async fn prepare(
+    client: &Client,
+    pod: &Pod,
+    reservation: &Reservation,
+    waiter: &mut Waiter,
+) -> Result<(), PrebindError> {
+    volumes::bind(client, &pod.class.namespace, reservation, waiter).await?;
+    devices::reserve(client, pod, reservation, waiter).await
+}
+
+async fn signal_changes<K: keelson_client::Object>(api: Api<K>, signals: &Signals) -> Infallible {
+    let mut changes = changes(api, watcher::Config::default(), namespaced_key);
+    while changes.next().await.is_some() {
+        signals.claim_changed.notify_one();
     }
+    // The reservation's timeout ends the wait.
+    std::future::pending().await
 }

@@ -3,10 +3,10 @@
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use keelson_rules::volumes::{self, BOUND_BY_CONTROLLER, SELECTED_NODE};
 use kube::api::PostParams;
-use kube::runtime::wait::await_condition;
 use kube::{Api, Client, ResourceExt};
 
 use super::PrebindError;
+use super::waits::Waiter;
 use crate::cache::reservation::Reservation;
 use crate::cache::unbound_claims::VolumeChoice;
 use crate::model::volume::{BoundVolume, Claim};
@@ -15,6 +15,7 @@ pub(super) async fn bind(
     client: &Client,
     namespace: &str,
     reservation: &Reservation,
+    waiter: &mut Waiter,
 ) -> Result<(), PrebindError> {
     let (claims, volumes) = (
         Api::namespaced(client.clone(), namespace),
@@ -28,7 +29,7 @@ pub(super) async fn bind(
     }
     let all_bound = async {
         for choice in &reservation.volumes {
-            let volume = volumes.get(&bound_volume(&claims, choice).await?).await?;
+            let volume = volumes.get(&bound_volume(&claims, choice, waiter).await?).await?;
             if !BoundVolume::new(&volume).is_reachable(&reservation.node, &reservation.node_labels) {
                 return Err(PrebindError::Unreachable(choice.claim.name_any()));
             }
@@ -77,15 +78,14 @@ async fn select_node(api: &Api<PersistentVolumeClaim>, name: &str, node: &str) -
 async fn bound_volume(
     api: &Api<PersistentVolumeClaim>,
     choice: &VolumeChoice,
+    waiter: &mut Waiter,
 ) -> Result<Box<str>, PrebindError> {
     let name = choice.claim.name_any();
-    let is_settled = |claim: Option<&PersistentVolumeClaim>| {
-        claim.is_none_or(|claim| {
-            let is_rejected = choice.volume.is_none() && !claim.annotations().contains_key(SELECTED_NODE);
-            is_rejected || Claim::new(claim).bound
-        })
+    let is_settled = |claim: &PersistentVolumeClaim| {
+        let is_rejected = choice.volume.is_none() && !claim.annotations().contains_key(SELECTED_NODE);
+        is_rejected || Claim::new(claim).bound
     };
-    let claim = await_condition(api.clone(), &name, is_settled).await?;
+    let claim = waiter.settled_claim(api, &name, is_settled).await?;
     claim
         .and_then(|claim| Claim::new(&claim).volume_name)
         .ok_or(PrebindError::ProvisioningFailed(name))

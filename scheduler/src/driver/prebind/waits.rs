@@ -1,0 +1,196 @@
+//! Pods that wait for their claims. The scheduler's own watches wake them, so waiting takes no request.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use kube::{Api, ResourceExt};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+
+use crate::cache::devices::DeviceChange;
+use crate::cache::observed::{ObjectChange, Observed};
+use crate::cache::reservation::Reservation;
+use crate::model::ObjectKey;
+use crate::model::pod::{Pod, Uid};
+
+/// The pods with a reservation. Each has a place on a node, so the nodes' capacity bounds their number.
+#[derive(Default)]
+pub(crate) struct Waits {
+    pods: HashMap<Uid, (Vec<ObjectKey>, Arc<Signals>)>,
+    /// PersistentVolumeClaims and ResourceClaims. A name that both kinds use only causes an extra read.
+    by_claim: HashMap<ObjectKey, HashSet<Uid>>,
+}
+
+/// A signal that is sent before the pod waits is kept.
+#[derive(Default)]
+pub(crate) struct Signals {
+    pub(super) claim_changed: Notify,
+    pub(crate) pod_gone: Notify,
+}
+
+/// One pod's side of the wait. It holds a permit only while the pod makes requests.
+pub(crate) struct Waiter {
+    pub(crate) signals: Arc<Signals>,
+    permits: Arc<Semaphore>,
+    permit: Option<OwnedSemaphorePermit>,
+}
+
+impl Waits {
+    pub(crate) fn add(&mut self, pod: &Pod, reservation: &Reservation, permits: Arc<Semaphore>) -> Waiter {
+        let volumes = reservation.volumes.iter().map(|choice| choice.claim.name_any());
+        let devices = reservation.devices.iter().map(|wanted| wanted.claim.name_any());
+        let claims: Vec<ObjectKey> = volumes
+            .chain(devices)
+            .map(|name| (pod.class.namespace.clone(), name.into()))
+            .collect();
+        for claim in &claims {
+            self.by_claim
+                .entry(claim.clone())
+                .or_default()
+                .insert(pod.uid.clone());
+        }
+        let waiter = Waiter::new(permits);
+        self.pods
+            .insert(pod.uid.clone(), (claims, waiter.signals.clone()));
+        waiter
+    }
+
+    /// Returns whether the pod was there.
+    pub(crate) fn remove(&mut self, uid: &Uid) -> bool {
+        let Some((claims, _)) = self.pods.remove(uid) else {
+            return false;
+        };
+        for claim in claims {
+            if let Some(pods) = self.by_claim.get_mut(&claim)
+                && pods.remove(uid)
+                && pods.is_empty()
+            {
+                self.by_claim.remove(&claim);
+            }
+        }
+        true
+    }
+
+    /// Wakes the pods that an event concerns.
+    pub(crate) fn observe(&self, event: &Observed) {
+        let signals = |uid: &Uid| self.pods.get(uid).map(|(_, signals)| signals);
+        match event {
+            Observed::PodGone(uid) => signals(uid).into_iter().for_each(|pod| pod.pod_gone.notify_one()),
+            Observed::Object(
+                ObjectChange::Claim(key, _) | ObjectChange::Devices(DeviceChange::Claim(key, _)),
+            ) => {
+                let pods = self.by_claim.get(key).into_iter().flatten();
+                pods.filter_map(signals)
+                    .for_each(|pod| pod.claim_changed.notify_one());
+            }
+            _ => {}
+        }
+    }
+}
+
+impl Waiter {
+    pub(super) fn new(permits: Arc<Semaphore>) -> Self {
+        Self {
+            signals: Arc::default(),
+            permits,
+            permit: None,
+        }
+    }
+
+    /// Returns when the pod may make requests.
+    pub(crate) async fn acquire(&mut self) {
+        if self.permit.is_none() {
+            // A closed semaphore limits nothing.
+            self.permit = self.permits.clone().acquire_owned().await.ok();
+        }
+    }
+
+    /// Reads a claim after each change until it is settled, or returns `None` once it is gone. The watch's own copy may
+    /// be older than this pod's write.
+    pub(super) async fn settled_claim<K: keelson_client::Object>(
+        &mut self,
+        api: &Api<K>,
+        name: &str,
+        is_settled: impl Fn(&K) -> bool,
+    ) -> Result<Option<K>, kube::Error> {
+        loop {
+            let claim = api.get_opt(name).await?;
+            if claim.as_ref().is_none_or(&is_settled) {
+                return Ok(claim);
+            }
+            self.wait_for_change().await;
+        }
+    }
+
+    async fn wait_for_change(&mut self) {
+        self.permit = None;
+        self.signals.claim_changed.notified().await;
+        self.acquire().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::{Pin, pin};
+    use std::task::{Context, Waker};
+    use std::time::Duration;
+
+    use serde_json::json;
+
+    use super::*;
+    use crate::cache::unbound_claims::VolumeChoice;
+    use crate::model::labels::Labels;
+    use crate::testing::{object, pod};
+
+    fn add(waits: &mut Waits, name: &str, claim: &str, permits: &Arc<Semaphore>) -> Waiter {
+        let claim = Arc::new(object(json!({"metadata": {"name": claim}})));
+        let reservation = Reservation {
+            node: "node".into(),
+            node_labels: Labels::default(),
+            volumes: vec![VolumeChoice { claim, volume: None }],
+            devices: Vec::new(),
+            volume_timeout: Duration::MAX,
+            device_timeout: Duration::MAX,
+        };
+        waits.add(&pod(name, "{}"), &reservation, permits.clone())
+    }
+
+    fn is_ready(future: Pin<&mut impl Future>) -> bool {
+        future.poll(&mut Context::from_waker(Waker::noop())).is_ready()
+    }
+
+    fn claim_event(name: &str) -> Observed {
+        Observed::Object(ObjectChange::Claim(("default".into(), name.into()), None))
+    }
+
+    #[test]
+    fn a_waiting_pod_releases_its_permit_until_its_claim_changes() {
+        let (mut waits, permits) = (Waits::default(), Arc::new(Semaphore::new(1)));
+        let mut first = add(&mut waits, "a", "slow", &permits);
+        let mut second = add(&mut waits, "b", "fast", &permits);
+        assert!(is_ready(pin!(first.acquire())));
+        assert!(!is_ready(pin!(second.acquire())));
+        let mut waiting = pin!(first.wait_for_change());
+        assert!(!is_ready(waiting.as_mut()));
+        assert!(is_ready(pin!(second.acquire())));
+        drop(second);
+        waits.observe(&claim_event("fast"));
+        assert!(!is_ready(waiting.as_mut()));
+        waits.observe(&claim_event("slow"));
+        assert!(is_ready(waiting));
+    }
+
+    #[test]
+    fn keeps_early_signals_and_forgets_removed_pods() {
+        let (mut waits, permits) = (Waits::default(), Arc::new(Semaphore::new(1)));
+        let [first, mut second] = ["a", "b"].map(|name| add(&mut waits, name, "shared", &permits));
+        let [a, b] = ["a", "b"].map(|uid| Uid(uid.into()));
+        waits.observe(&Observed::PodGone(a.clone()));
+        assert!(is_ready(pin!(first.signals.pod_gone.notified())));
+        assert!(!is_ready(pin!(second.signals.pod_gone.notified())));
+        assert!(waits.remove(&a));
+        waits.observe(&claim_event("shared"));
+        assert!(is_ready(pin!(second.wait_for_change())));
+        assert!(waits.remove(&b) && !waits.remove(&b));
+        assert!(waits.pods.is_empty() && waits.by_claim.is_empty());
+    }
+}
