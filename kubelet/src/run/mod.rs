@@ -56,6 +56,8 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     let metrics = Metrics::new(Registry::default());
     keelson_client::metrics::register(&metrics.registry());
     kernel::prepare(&config.kernel)?;
+    // The boot waits for this, so it must not depend on the runtime or the API server.
+    keelson_base::notify::ready();
     let cri = Cri::new(&config.runtime, metrics.clone());
     let Some(runtime) = connect_runtime(&cri, &shutdown).await else {
         return Ok(());
@@ -112,7 +114,6 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
         () = shutdown.wait() => return Ok(()),
     }
     start_loops(&config, &host, &pods);
-    keelson_base::notify::ready();
     tracing::info!(node = %name, runtime = %runtime.runtime_name, version = %runtime.runtime_version, "kubelet started");
     shutdown.wait().await;
     Ok(())
