@@ -89,9 +89,7 @@ quota_of_three_members() {
     status_shows c1 '^c1 +kube-store +Unhealthy .*NOSPACE.*kubeadm upgrade apply'
     for name in c1 c2 c3; do write_config $name 256; done
     for name in c1 c2; do
-        # Whether writes work before every member has the new quota depends on which one leads.
-        machine $name kubeadm upgrade apply --config /root/cluster.yaml --force > "$work/output" 2>&1 ||
-            shows 'on the other control nodes' cat "$work/output"
+        fails_with 'on the other control nodes' machine $name kubeadm upgrade apply --config /root/cluster.yaml --force
     done
     quietly machine c3 kubeadm upgrade apply --config /root/cluster.yaml --force
     write c1 raised

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, anyhow, ensure};
 
 use super::journal::Journal;
 use crate::host::{services, store_client};
@@ -13,6 +13,7 @@ use crate::model::settings::Settings;
 use crate::model::store::Store;
 use crate::operations::api;
 use crate::operations::status::observe;
+use crate::operations::status::verdict::Member;
 use crate::phases::services::install;
 use crate::render::units;
 
@@ -21,6 +22,8 @@ const VARIABLE: &str = "ETCD_QUOTA_BACKEND_BYTES";
 const STORE: &str = "kube-store";
 /// How long writes may keep failing once this member has the new quota.
 const WRITE_LIMIT: Duration = Duration::from_secs(20);
+const ADVICE: &str = "this member has the new quota, but the store is still full; run the same command on the other \
+    control nodes, then here again, or choose a larger quota";
 
 /// The node's settings with the file's quota and no other change; `None` if that is the quota it has.
 fn with_quota_of(old: &Settings, file: &Configuration) -> Option<Settings> {
@@ -40,6 +43,10 @@ fn with_quota_of(old: &Settings, file: &Configuration) -> Option<Settings> {
     Some(new)
 }
 
+fn is_full(member: &Member) -> bool {
+    member.quota_used_percent().is_some_and(|used| used >= 95)
+}
+
 /// If this node's member is at its quota and the file sets another, restarts the member with that.
 pub(crate) async fn raise_if_exceeded(
     old: &Settings,
@@ -52,7 +59,7 @@ pub(crate) async fn raise_if_exceeded(
     let member = observe::members(Store::of(old)).await.pop().unwrap_or_default();
     let has_alarm = member.errors.iter().any(|error| error.contains("NOSPACE"));
     // Members that have the new quota clear the alarm, and this one would raise it again.
-    if !has_alarm && member.quota_used_percent().is_none_or(|used| used < 95) {
+    if !has_alarm && !is_full(&member) {
         return Ok(());
     }
     say(
@@ -79,10 +86,16 @@ pub(crate) async fn raise_if_exceeded(
         observe::write_probe(&client).await
     })
     .await
-    .context(
-        "this member has the new quota, but writes still fail; run the same command on the other control nodes, \
-         then here again, or choose a larger quota",
-    )
+    .context(ADVICE)?;
+    // Single writes succeed until a member with the old quota raises the alarm again.
+    match observe::members(Store::of(&new).voters()?)
+        .await
+        .into_iter()
+        .find(is_full)
+    {
+        Some(full) => Err(anyhow!("the member at {} is at its quota", full.endpoint).context(ADVICE)),
+        None => Ok(()),
+    }
 }
 
 async fn restart_store(new: &Settings, limit: Duration) -> anyhow::Result<()> {
