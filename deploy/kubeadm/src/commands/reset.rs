@@ -81,7 +81,7 @@ pub async fn run(reset: &Reset<'_>) -> anyhow::Result<()> {
     let mut failed = Vec::new();
     let mut note = |outcome: anyhow::Result<()>| {
         if let Err(error) = outcome {
-            eprintln!("[reset] {error:#}");
+            eprintln!("[reset] {}", crate::io::text::describe(&error));
             failed.push(format!("{error:#}"));
         }
     };

@@ -15,8 +15,8 @@ use self::journal::Journal;
 use crate::certificates::{kubeconfig, pki};
 use crate::commands::init;
 use crate::host::{certs, release, services};
-use crate::io::files;
 use crate::io::output::{say, warn};
+use crate::io::{files, text};
 use crate::model::addons;
 use crate::model::cluster::Cluster;
 use crate::model::configuration::Configuration;
@@ -147,7 +147,7 @@ impl Plan {
         }
         let journal = Journal::begin(&self.old)?;
         if let Err(error) = self.switch(limit).await {
-            say("upgrade", format!("Failed: {error:#}"));
+            say("upgrade", format!("Failed: {}", text::describe(&error)));
             journal.roll_back().await.context(
                 "the upgrade failed, and so did the rollback; retry with 'kubeadm upgrade rollback'",
             )?;
