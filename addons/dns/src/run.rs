@@ -68,6 +68,8 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
         sockets.push((udp, TcpListener::bind(address).await.with_context(context)?));
     }
     serve_health(&flags, &watched, registry, &shutdown).await?;
+    // The boot waits for this, so it must not depend on the API server.
+    keelson_base::notify::ready();
 
     // Clients would cache the wrong answers of an empty zone.
     let loaded = async {
@@ -84,7 +86,6 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
         tokio::spawn(server::udp(server.clone(), udp, shutdown.clone()));
         tokio::spawn(server::tcp(server.clone(), tcp, shutdown.clone()));
     }
-    keelson_base::notify::ready();
     let publication = Publication {
         node,
         address: flags.node_ip,

@@ -6,8 +6,10 @@ use anyhow::{Context, ensure};
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 
+use crate::host::health::{self, Endpoint};
 use crate::host::services;
 use crate::io::output::say;
+use crate::model::addons;
 use crate::model::settings::Settings;
 use crate::model::store::Store;
 use crate::operations::api;
@@ -46,7 +48,7 @@ impl<'a> Gate<'a> {
                 .pid(unit)?
                 .filter(|pid| Some(*pid) != old)
                 .context("the unit is not running")?;
-            self.check(unit, since).await.map(|()| pid)
+            self.check(unit, pid, since).await.map(|()| pid)
         };
         let pid = api::retry(self.limit, healthy)
             .await
@@ -55,7 +57,7 @@ impl<'a> Gate<'a> {
         Ok(())
     }
 
-    async fn check(&self, unit: &str, since: Timestamp) -> anyhow::Result<()> {
+    async fn check(&self, unit: &str, pid: u32, since: Timestamp) -> anyhow::Result<()> {
         match unit {
             "kube-store" => Store::of(self.settings).require_healthy(),
             "kube-apiserver" => {
@@ -76,6 +78,12 @@ impl<'a> Gate<'a> {
                     "it has not renewed its lease"
                 );
                 Ok(())
+            }
+            _ if unit == addons::DNS.unit => {
+                match Endpoint::of(unit, &health::command_line(pid), &serde_json::Value::Null) {
+                    Some(endpoint) => endpoint.check().await,
+                    None => Ok(()),
+                }
             }
             _ => Ok(()),
         }
