@@ -104,7 +104,9 @@ impl Report {
     /// Whether the published report differs from this one or must be renewed.
     pub fn supersedes(&self, mut published: Self, now: Timestamp) -> bool {
         let end = published.valid_until.take();
-        published != *self || end.is_none_or(|end| end.0 < now + REPORT_LIFETIME / 2)
+        // A later end is from before the clock was set back. Readers do not trust it.
+        let current = now + REPORT_LIFETIME / 2..=now + REPORT_LIFETIME;
+        published != *self || end.is_none_or(|end| !current.contains(&end.0))
     }
 
     pub async fn publish(self, nodes: &Api<Node>, name: &str, until: Timestamp) -> anyhow::Result<()> {
@@ -363,6 +365,16 @@ mod tests {
         assert!(!Report::default().supersedes(published.clone(), after(4)));
         assert!(Report::default().supersedes(published.clone(), after(6)));
         assert!(changed.supersedes(published, start));
+    }
+
+    #[test]
+    fn report_is_renewed_after_the_clock_was_set_back() {
+        let now = Timestamp::UNIX_EPOCH;
+        let published = Report {
+            valid_until: Some(Time(now + SignedDuration::from_hours(1) + REPORT_LIFETIME)),
+            ..Report::default()
+        };
+        assert!(Report::default().supersedes(published, now));
     }
 
     #[test]
