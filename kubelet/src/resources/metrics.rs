@@ -173,9 +173,7 @@ impl Metrics {
         let label = Operation { operation_type };
         self.cri_seconds.get_or_create(&label).observe(took.as_secs_f64());
         self.cri_calls.get_or_create(&label).inc();
-        if failed {
-            self.cri_errors.get_or_create(&label).inc();
-        }
+        self.cri_errors.get_or_create(&label).inc_by(failed.into());
     }
 
     /// Notes one step of a pod's start: `volumes`, `sandbox`, `image`, `container`, `total`.

@@ -222,7 +222,13 @@ impl Worker {
         // An ephemeral container may mount a volume that was not needed before.
         self.volumes.ready &= Arc::ptr_eq(&self.pod, &mail.pod)
             || pod::used_volumes(&self.pod).count() == pod::used_volumes(&mail.pod).count();
+        let is_resized =
+            !Arc::ptr_eq(&self.pod, &mail.pod) && crate::rules::allocation::is_resize(&self.pod, &mail.pod);
         self.pod = mail.pod;
+        if is_resized && self.phase == Phase::Syncing {
+            // Also if no running container is affected, in which case the resize is complete at once.
+            self.begin_resize();
+        }
         if mail.refresh_volumes {
             // Whatever was missing may be there now. What is mounted stays good, even if its source is gone.
             self.volumes.refresh_at = Some(Timestamp::now());

@@ -163,18 +163,19 @@ impl Worker {
 
     /// Emits the events for the start and the end of a resize.
     pub(super) fn note_resize_progress(&mut self) {
-        let resizing = plan::is_resizing(&self.pod, &self.seen);
-        match (std::mem::replace(&mut self.resize_announced, resizing), resizing) {
-            (false, true) => {
-                self.resize_began = std::time::Instant::now();
-                self.resize_event(EventType::Normal, "ResizeStarted", "started", None);
-            }
-            (true, false) => {
-                self.known.resize_failed = None;
-                self.time_resize(true);
-                self.resize_event(EventType::Normal, "ResizeCompleted", "completed", None);
-            }
-            _ => {}
+        if plan::is_resizing(&self.pod, &self.seen) {
+            self.begin_resize();
+        } else if std::mem::take(&mut self.resize_announced) {
+            self.known.resize_failed = None;
+            self.time_resize(true);
+            self.resize_event(EventType::Normal, "ResizeCompleted", "completed", None);
+        }
+    }
+
+    pub(super) fn begin_resize(&mut self) {
+        if !std::mem::replace(&mut self.resize_announced, true) {
+            self.resize_began = std::time::Instant::now();
+            self.resize_event(EventType::Normal, "ResizeStarted", "started", None);
         }
     }
 

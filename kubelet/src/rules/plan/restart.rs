@@ -86,10 +86,7 @@ fn rule_action(container: &Container, exit_code: i32) -> Option<&str> {
     })
 }
 
-/// Whether the pod gets a new sandbox after losing one.
+/// Whether the pod gets a new sandbox after losing one. As upstream, a container's own policy does not count.
 pub fn pod_may_restart(pod: &Pod) -> bool {
     pod::restart_policy(pod) != "Never"
-        || pod::containers(pod)
-            .iter()
-            .any(|c| c.restart_policy.as_deref().is_some_and(|p| p != "Never"))
 }

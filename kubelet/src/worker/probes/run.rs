@@ -72,8 +72,9 @@ async fn exec_once(cri: &Cri, id: &str, command: Vec<String>, timeout_s: i64) ->
             Outcome::Failure(String::from_utf8_lossy(&output).into_owned())
         }
         Err(status) if status.code() == tonic::Code::DeadlineExceeded => Outcome::Failure(format!(
-            "command timed out: \"{}\" timed out after {timeout_s}s",
-            command.join(" ")
+            "command timed out: \"{}\" timed out after {}",
+            command.join(" "),
+            crate::rules::pod::go_duration_s(timeout_s)
         )),
         Err(status) => Outcome::Unknown(cri::describe(&status)),
     }
