@@ -14,6 +14,13 @@
   keelson: '^([^{]|\{pad)'
   life: 'init-fails|"do":"(exit|killSandbox|toggle|patch)"|post-start|startup'
 - {kind: version, why: "1.36 announces the start of a resize (pkg/kubelet/allocation).", at: ^events/Normal ResizeStarted$, upstream: ^<absent>$}
+- kind: version
+  why: "Without that lastState, 1.34 knows of no previous instance whose log was removed."
+  at: '^logs/.*previous=true'
+  upstream: '^400 previous terminated container'
+  keelson: '^200 unable to retrieve container logs'
+- {kind: version, why: "1.36 names the generation in resize events.", at: ^events/Normal ResizeCompleted$, ignore: ',"generation":\d+'}
+- {kind: version, why: "The counter of terminated containers is newer than 1.34.", at: ^metrics/kubelet_terminated_containers_total$, upstream: ^<absent>$}
 
 # Bugs
 - kind: bug
@@ -37,10 +44,10 @@
   upstream: ^<absent>$
   life: '; restart.*; (Succeeded|Failed)$'
 - kind: bug
-  why: "After its restart upstream reports the containers of a rejected pod as killed."
+  why: "After an edit or its restart upstream reports the containers of a rejected pod as killed."
   at: '^status/(condition|(initC|c)ontainerStatuses|hostIP|podIP)'
   keelson: ^<absent>$
-  life: 'rejected.*; restart.*; Failed$'
+  life: 'rejected.*(; restart|"do":"(edit|patch)").*; Failed$'
 - kind: bug
   why: "Upstream leaves the old reason in the conditions of a pod that is deleted before it starts."
   at: '^status/conditions/(Containers)?Ready/(reason|message)$'
@@ -49,6 +56,46 @@
   life: '; deletion; Failed$'
 - {kind: bug, why: "Upstream's pod directory is open to others if a volume is set up before it.", at: '^host/pod/(\.|volumes|plugins)$', upstream: '^40755 0:0$', keelson: '^40750 0:0$'}
 - {kind: bug, why: "Upstream's source records a hook's fallback to HTTP, but no event arrives.", at: ^events/Warning LifecycleHTTPFallback$, upstream: ^<absent>$}
+- {kind: bug, why: "Upstream sends a quotation mark in a query as it is, which no URI may contain.", at: ^handlers/, ignore: 'a=(\\+"b\\+"|%22b%22)'}
+- kind: bug
+  why: "Upstream ignores a probe's own grace period when it kills the last container of a pod that does not restart."
+  at: '^calls/StopContainer (app|second)/\d+/timeout$'
+  keelson: ^2$
+  life: '(policy Never|restart-rules).*"probe":"Liveness"'
+- kind: bug
+  why: "Upstream normalizes the name of a sysctl only in the sync that creates the sandbox."
+  at: '^calls/.*/sandbox_config/linux/sysctls/net[./]ipv4[./]tcp_syncookies$'
+  ignore: ^0$
+- kind: bug
+  why: "Upstream reports an inherited pod-level limit as the container's own, but only if that has another limit."
+  at: '^status/\w+Statuses/\w+/resources/limits/(cpu|memory)$'
+  upstream: ^(2|256Mi)$
+  keelson: ^<absent>$
+  life: pod-resources
+- kind: bug
+  why: "Upstream takes a memory limit that the kernel has rounded for a changed one, and announces it."
+  at: '^(calls/UpdatePodSandboxResources|order/sandbox/)'
+  life: '"memory":"24Mi"'
+  upstream: '^([^R]|.*UpdatePodSandboxResources)'
+  keelson: '^(<absent>|RunPodSandbox(, StopPodSandbox)?)$'
+- {kind: bug, why: "Upstream sends spaces around an HTTP/2 header value, which the protocol forbids.", at: ^handlers/, life: http2-readiness, ignore: ' ?padded ?'}
+- {kind: bug, why: "Upstream skips a broken log record, unless it is the first that it reads.", at: ^logs/, upstream: '^200 failed to get parse function', keelson: '^200 '}
+- kind: bug
+  why: "In a pod with an image volume, upstream gives the subPaths of other volumes as image subPaths too."
+  at: '^calls/.*/mounts//(etc/one|part|expr|data)/image_sub_path$'
+  keelson: ^<absent>$
+  life: image-volume
+- kind: bug
+  why: "Upstream takes an init container without limits for limited if a limited sidecar precedes it, and so limits the pod."
+  at: '^(host/cgroup/|calls/UpdatePodSandboxResources .*/)(cpu.cfs_quota_us|memory.limit_in_bytes|cpu_quota)$'
+  keelson: '(-1|9223372036854771712)$'
+  life: &after-limited-sidecar 'sidecar, (proxy|setup).*resources (sidecar|proxy)'
+- {kind: bug, why: "That limit also bounds the pod's tmpfs volumes.", at: '^(host|inside/\w+)/mounts/', life: *after-limited-sidecar, ignore: 'size=\d+k'}
+- kind: bug
+  why: "Having taken up a rejected pod again, upstream answers as if its containers had existed."
+  at: '^(logs/|status/observedGeneration$)'
+  keelson: '^(400 container .* is not available|1)$'
+  life: 'rejected.*(; restart|"do":"(edit|patch)").*; Failed$'
 
 # Wording
 - {kind: wording, why: "An option that is not a number.", at: '^logs/.*=many$', upstream: '^400 ', keelson: '^400 unable to decode'}
@@ -56,43 +103,59 @@
   why: "A sidecar is stopped for a change or a failed probe."
   at: '^events/Normal Killing spec.initContainers'
   ignore: '(Init c|C)ontainer (sidecar|proxy) |, will be restarted|Stopping container (sidecar|proxy)| \| '
-- {kind: wording, why: "The order of keys in resize events.", at: ^events/Normal ResizeCompleted, upstream: '^Pod resize completed: ', keelson: '^Pod resize completed: '}
-- {kind: wording, why: "A request cannot be sent or its reply not be parsed.", at: ^events/Warning Unhealthy, ignore: '(probe failed: Get "[^ ]*( [^ ]*)?"|probe errored and resulted in \w+ state): [^|]*'}
+- kind: wording
+  why: "A failed probe ends the last container of a pod that does not restart."
+  at: '^events/Normal Killing spec.containers'
+  upstream: '^Stopping container \w+$'
+  keelson: '^Container \w+ failed (liveness|startup) probe$'
+- kind: wording
+  why: "Without watches, as in this test, upstream names a missing object's kind in the plural."
+  at: '^(events/Warning Failed|status/.*/waiting/message$)'
+  upstream: 's "late" not found'
+  keelson: '"late" not found'
+  ignore: 's? "late" not found'
+- kind: wording
+  why: "A request cannot be sent or its reply not be parsed."
+  at: ^events/Warning Unhealthy
+  upstream: probe
+  keelson: probe
+  ignore: '(probe failed: Get "[^ ]*( [^ ]*)?"|probe errored and resulted in \w+ state): [^|]*'
 - {kind: wording, why: "A gRPC probe fails.", at: ^events/Warning Unhealthy, life: grpc-readiness, ignore: 'probe failed: (error: |service unhealthy|this server does not)[^|]*'}
 - {kind: wording, why: "The place of the second Connection header.", at: ^handlers/, upstream: 'Connection: keep-alive', ignore: 'Connection: close\\+r\\+n'}
 
-# Gaps
-- {kind: gap, why: "HTTPS probes do not offer HTTP/2.", at: ^handlers/\w+ Readiness, ignore: 'TLS None \[[^\]]*\]'}
-- kind: gap
-  why: "A header line without a colon passes a probe, and the version HTTP/2.0 in a text reply fails it."
-  at: '^(events/Warning Unhealthy|status/(conditions/(Containers)?Ready/|\w+Statuses/\w+/ready$))'
-  life: 'no colon|HTTP/2\.0'
-- kind: gap
-  why: "Ended instances and their logs are removed later than upstream removes them."
-  at: '^host/(logs/\w+/\d+\.log|logLinks/.*)$'
-  upstream: ^<absent>$
-  life: 'init-fails|"do":"(exit|killSandbox|toggle|patch)"|post-start|startup'
-- {kind: gap, why: "Logs of ended instances can be read for longer.", at: ^logs/, upstream: '^200 unable to retrieve container logs', keelson: '^200 '}
-- kind: gap
-  why: "The kubelet's own state files differ."
-  at: '^files/((actuated|allocated)_pods_state|checkpoints|(cpu|dra|memory)_manager_state|image_pulls.json)$'
-  ignore: '^(100600|40700) 0:0$'
-- {kind: gap, why: "Plugin directories are closed to other users.", at: '^files/(device-plugins|plugins_registry)$', ignore: '^4075[05]'}
-- {kind: gap, why: "Metrics that Keelson does not export.", at: ^metrics/, keelson: ^<absent>$}
-- {kind: gap, why: "The build information lacks some labels.", at: ^metrics/kubernetes_build_info$, ignore: '(build_date|git_commit|git_tree_state|go_version),'}
-- kind: gap
-  why: "Metrics that the reference binary lacks, or has not exported by the end of a run."
-  at: '^metrics/(cadvisor/|resource/|kubelet_(evictions|pod_start_step_duration_seconds_\w+|terminated_containers_total|volume_stats_\w+)$)'
-  upstream: ^<absent>$
-- kind: gap
-  why: "The NODE user namespace mode is left out: containerd would refuse it in sandboxes of earlier releases."
-  at: '^calls/.*/namespace_options(/userns_options/mode)?$'
-  ignore: '^(2|\{\})$'
-- {kind: gap, why: "The status lacks stopSignal, an alpha field.", at: '^status/.*/stopSignal$', keelson: ^<absent>$}
-- {kind: gap, why: "A pod that waits for its volumes has no cgroup yet.", at: ^host/cgroup, keelson: '^(<absent>|\{\})$', life: 'missing-object|cannot-start'}
-- kind: gap
-  why: "Nested mount points are made with the container, not with the volume."
-  at: '^host/pod/volumes/kubernetes.io~configmap/config/keys$'
+# Decisions. These describe how a kubelet is built; no pod can see them.
+- kind: decision
+  why: "Keelson keeps allocations in the pod's status and directory, so it has none of upstream's checkpoints."
+  at: '^files/((actuated|allocated)_pods_state|checkpoints|(cpu|dra|memory)_manager_state)$'
   keelson: ^<absent>$
-  life: 'missing-object|cannot-start|init-fails'
-- {kind: gap, why: "A pod's directory has extra links to its claims.", at: ^host/pod/claims(/|$), upstream: ^<absent>$}
+- {kind: decision, why: "Keelson records which credentials pulled an image in one file.", at: ^files/image_pulls.json$, upstream: ^<absent>$}
+- kind: decision
+  why: "Links to a pod's claims, which upstream keeps in memory. Running pods of earlier releases have them."
+  at: ^host/pod/claims(/\w+)?$
+  upstream: ^<absent>$
+- {kind: decision, why: "There is no Go runtime.", at: ^metrics/go_, keelson: ^<absent>$}
+- kind: decision
+  why: "Builds record no date or commit, and there is no Go version."
+  at: ^metrics/kubernetes_build_info$
+  ignore: '(build_date|git_commit|git_tree_state|go_version),'
+- kind: decision
+  why: "Metrics of Go libraries: API server code, the metrics registry, feature gates, work queues and client-go's transport."
+  at: '^metrics/((aggregator_discovery|apiserver|cardinality_enforcement|workqueue)_\w+|(disabled|hidden|registered)_metrics_total|kubernetes_feature_enabled|rest_client_(exec_plugin|rate_limiter|transport|request_size|response_size)_\w+|cadvisor/cadvisor_version_info)$'
+  keelson: ^<absent>$
+- kind: decision
+  why: "There is no memory manager, topology manager, queue of PLEG events or reconstruction of volumes."
+  at: '^metrics/(kubelet_(memory_manager|topology_manager|evented_pleg)_\w+|kubelet_pleg_discard_events|(reconstruct|force_cleaned_failed)_volume_operation\w+)$'
+  keelson: ^<absent>$
+- kind: decision
+  why: "Series that upstream's kubelet does not measure and exports as zero."
+  at: '^metrics/cadvisor/(container_cpu_load_(d_)?average_10s|container_tasks_state|machine_nvm_\w+)$'
+  keelson: ^<absent>$
+- kind: decision
+  why: "Keelson's own series for the steps of a pod's start, and evictions and errors from zero, so that a rate sees the first."
+  at: '^metrics/kubelet_(evictions|runtime_operations_errors_total|pod_start_step_duration_seconds_\w+)$'
+  upstream: ^<absent>$
+- kind: decision
+  why: "Keelson measures the node's disks and CSI volumes itself; upstream needs I/O accounting and the driver's support."
+  at: '^metrics/(cadvisor/container_fs_(reads|writes)_bytes_total|kubelet_volume_stats_\w+)$'
+  upstream: ^<absent>$
+- {kind: decision, why: "Keelson goes on supporting runtimes without RuntimeConfig.", at: ^metrics/kubelet_cri_losing_support$, keelson: ^<absent>$}

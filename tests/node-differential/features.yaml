@@ -113,7 +113,8 @@
 - {name: runtime-class, chance: 8, add: {spec: {runtimeClassName: heavy}}}
 - {name: priority, chance: 6, add: {spec: {priorityClassName: {$any: [system-node-critical, system-cluster-critical]}}}}
 - {name: deadline, chance: 8, add: {spec: {activeDeadlineSeconds: 10000}, steps: [{do: patch, body: {spec: {activeDeadlineSeconds: 1}}}]}}
-- {name: sandbox-dies, chance: 20, without: [shared-processes], add: {steps: [{do: killSandbox}]}}
+# In a new sandbox, 1.34 can skip the sidecars, and the two lives diverge for good.
+- {name: sandbox-dies, chance: 20, without: [shared-processes, sidecar], add: {steps: [{do: killSandbox}]}}
 - name: debug-container
   chance: 10
   add:
@@ -128,7 +129,8 @@
                  targetContainerName: {$any: [null, app]}, terminationMessagePath: /tmp/end, terminationMessagePolicy: File}
 - name: rejected
   chance: 3
-  without: [stop-signal, priority]
+  # Upstream would fail the pod a second time at its deadline.
+  without: [stop-signal, priority, deadline]
   add:
     spec:
       $any:
@@ -501,6 +503,18 @@
   add:
     steps: [*unready]
     container: {readinessProbe: {periodSeconds: 1, timeoutSeconds: 3600, failureThreshold: 1, grpc: {port: $ReadinessPort, service: {$any: [null, db, unimplemented, missing, unknown]}}}}
+- name: http2-readiness
+  chance: 8
+  each: [app]
+  without: [http-readiness app, http-readiness second, http-readiness sidecar, other-readiness, grpc-readiness, host-network]
+  add:
+    tls: h2
+    steps: [*unready]
+    container:
+      readinessProbe:
+        periodSeconds: 1
+        timeoutSeconds: 3600
+        httpGet: {host: $HOST, port: $ReadinessPort, scheme: HTTPS, path: {$any: [null, "/a b?q=%2F"]}, httpHeaders: *headers}
 - name: liveness
   chance: 12
   each: [app, second, sidecar]

@@ -21,8 +21,8 @@ enum Kind {
     Wording,
     /// Upstream changed between the reference binary and 1.36.
     Version,
-    /// Keelson lacks something. It is counted apart and does not fail the run.
-    Gap,
+    /// Keelson differs on purpose, in what describes a kubelet's own construction.
+    Decision,
 }
 
 struct Pattern(Regex);
@@ -91,6 +91,10 @@ impl Report {
         );
         for life in lives {
             let (mut history, mut steps) = (life.features.join(", "), life.steps.iter());
+            history += &format!(
+                ", policy {}",
+                life.pod["spec"]["restartPolicy"].as_str().unwrap_or_default()
+            );
             for reply in life
                 .behaviours
                 .values()

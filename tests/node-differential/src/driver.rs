@@ -25,6 +25,10 @@ const ROUND_TRIPS: usize = 3;
 /// Longer than any back-off that a life causes.
 const STUCK: Duration = Duration::from_secs(40);
 const ROUND_TIMEOUT: Duration = Duration::from_secs(900);
+/// Pods that are created together. Kubelets drop events once a thousand are queued.
+const WAVE: usize = 60;
+/// A pause in events that lets the next wave begin.
+const LULL: Duration = Duration::from_millis(400);
 const CONCURRENT_REQUESTS: usize = 8;
 const CANARY: &str = "/api/v1/namespaces/default/pods/canary";
 
@@ -133,11 +137,11 @@ impl Driver {
         self.prepare().await?;
         // Pods that wait for an object come last, so that their back-offs are still short when it appears.
         for late in [false, true] {
-            self.for_each_life(async |life| match life.late.is_empty() != late {
-                true => self.create(life).await,
-                false => Ok(()),
-            })
-            .await?;
+            let lives = Vec::from_iter(self.lives.iter().filter(|life| life.late.is_empty() != late));
+            for wave in lives.chunks(WAVE) {
+                futures::future::try_join_all(wave.iter().map(|life| self.create(life))).await?;
+                self.wait_for_lull().await;
+            }
             if !late && self.lives.iter().any(|life| !life.late.is_empty()) {
                 self.settle().await?;
             }
@@ -147,17 +151,28 @@ impl Driver {
         for step in 0..steps {
             self.for_each_life(async |life| self.act(life, &life.steps[step]).await)
                 .await?;
+            self.nudge_edited(step).await?;
             self.finish_round(&format!("step {}", step + 1)).await?;
             if step == steps.saturating_sub(2) {
+                // Many series exist only once something has happened since the kubelet's start.
+                self.recording.node = self.observer().node().await?;
                 self.start_kubelet().await?;
                 self.journal.lock().lives.values().for_each(Entry::release_probes);
                 self.finish_round("restart").await?;
             }
         }
-        self.recording.node = self.observer().node().await?;
+        self.recording.node.extend(self.observer().node().await?);
         self.for_each_life(async |life| self.api.delete(&life.pod_path(), &life.deletion).await.map(drop))
             .await?;
         self.finish_round("deletion").await
+    }
+
+    async fn wait_for_lull(&self) {
+        let start = Instant::now();
+        self.journal.lock().last_event = start;
+        while self.journal.lock().last_event.elapsed() < LULL && start.elapsed() < STUCK {
+            tokio::time::sleep(LULL / 4).await;
+        }
     }
 
     async fn prepare(&mut self) -> Result<()> {
@@ -287,11 +302,24 @@ impl Driver {
             Some(body) => self.api.send("PATCH", &path, MERGE, body).await?,
             None => self.api.delete(&path, &Value::Null).await?,
         };
-        // Upstream refreshes volumes when it syncs the pod, which without a change happens once a minute.
+        Ok(())
+    }
+
+    /// Upstream refreshes volumes when it syncs the pod, which without a change happens once a minute.
+    async fn nudge_edited(&self, step: usize) -> Result<()> {
         for nudge in ["first", "second"] {
             tokio::time::sleep(Duration::from_secs(1)).await;
             let patch = json!({"metadata": {"annotations": {"nudge": nudge}}});
-            self.api.send("PATCH", &life.pod_path(), MERGE, &patch).await?;
+            self.for_each_life(async |life| match &life.steps[step] {
+                Action::Patch { body, .. } if body.get("metadata").is_none() => Ok(()),
+                Action::Edit { .. } | Action::Patch { .. } => self
+                    .api
+                    .send("PATCH", &life.pod_path(), MERGE, &patch)
+                    .await
+                    .map(drop),
+                _ => Ok(()),
+            })
+            .await?;
         }
         Ok(())
     }

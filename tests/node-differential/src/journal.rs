@@ -21,6 +21,8 @@ pub struct Journal {
     pub owners: HashMap<String, u16>,
     /// When something new last happened to any life.
     pub changed: Instant,
+    /// When an Event object was last created.
+    pub last_event: Instant,
     /// Calls that change something and have not returned.
     pub calls_in_flight: usize,
     pub canary: Value,
@@ -87,6 +89,7 @@ impl Journal {
             lives: lives.iter().map(|life| (life.number, entry(life))).collect(),
             owners: HashMap::new(),
             changed: Instant::now(),
+            last_event: Instant::now(),
             calls_in_flight: 0,
             canary: Value::Null,
         }))
@@ -162,7 +165,12 @@ impl Journal {
         let is_late = text(&event["lastTimestamp"])
             .parse()
             .is_ok_and(|at| jiff::Timestamp::now().duration_since(at).as_secs() >= 3);
-        events.insert(text(&event["metadata"]["name"]).to_owned(), event);
+        if events
+            .insert(text(&event["metadata"]["name"]).to_owned(), event)
+            .is_none()
+        {
+            self.last_event = Instant::now();
+        }
         if !is_repeat || is_late {
             self.changed = Instant::now();
         }

@@ -111,7 +111,9 @@ impl Proxy {
                 return Err(Status::unknown("scripted failure"));
             }
             let is_sidecar = matches!(subject.name.as_str(), "sidecar" | "proxy");
-            if method == "StopPodSandbox" || (method == "StopContainer" && is_sidecar) {
+            // The end of a short grace period races with the other containers' exits.
+            let has_time = request["timeout"].as_u64() > Some(2);
+            if method == "StopPodSandbox" || (method == "StopContainer" && is_sidecar && has_time) {
                 request["whileRunning"] = json!(entry.running_containers());
             }
             // What is left of a grace period depends on the speed of hooks and of earlier stops.

@@ -20,7 +20,8 @@ use crate::life::{self, CONTAINERS, HANDLERS, Handler};
 const HEAD_BYTES_MAX: usize = 1 << 16;
 const PASS: &str = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
 const FAIL: &str = "HTTP/1.1 500 Internal Server Error\r\nContent-Length: 4\r\n\r\nsick";
-const TLS_SETUPS: [&str; 7] = [
+const TLS_SETUPS: [&str; 8] = [
+    "h2",
     "plain",
     "expired",
     "ed25519",
@@ -90,7 +91,11 @@ fn tls_setup(name: &str) -> Result<Arc<rustls::ServerConfig>> {
         builder.with_no_client_auth()
     };
     let resolver = SingleCertAndKey::from(CertifiedKey::new(vec![certificate], signer));
-    Ok(Arc::new(builder.with_cert_resolver(Arc::new(resolver))))
+    let mut config = builder.with_cert_resolver(Arc::new(resolver));
+    config
+        .alpn_protocols
+        .extend((name == "h2").then(|| b"h2".to_vec()));
+    Ok(Arc::new(config))
 }
 
 impl Port {
@@ -138,8 +143,11 @@ impl Port {
                     .collect();
                 let prefix = format!("TLS {:?} {protocols:?} ", hello.server_name());
                 let setup = self.tls.get(setup.as_str()).context("no such TLS setup")?;
-                self.http(&life, prefix, start.into_stream(setup.clone()).await?)
-                    .await?;
+                let stream = start.into_stream(setup.clone()).await?;
+                match stream.get_ref().1.alpn_protocol() {
+                    Some(_) => self.http2(number, &prefix, stream).await?,
+                    None => self.http(&life, prefix, stream).await?,
+                }
             }
             _ => self.http(&life, String::new(), stream).await?,
         }
@@ -179,6 +187,32 @@ impl Port {
         };
         stream.write_all(reply.as_bytes()).await?;
         Ok(stream.shutdown().await?)
+    }
+
+    /// Headers are sorted by name, because upstream takes them from a Go map.
+    async fn http2(
+        &self,
+        number: u16,
+        prefix: &str,
+        stream: impl AsyncRead + AsyncWrite + Unpin,
+    ) -> Result<()> {
+        let service = hyper::service::service_fn(|request: http::Request<hyper::body::Incoming>| {
+            let mut headers = Vec::from_iter(request.headers());
+            headers.sort_by_key(|(name, _)| name.as_str());
+            let (port, seen) = (
+                self.clone(),
+                format!("{prefix}{} {} {headers:?}", request.method(), request.uri()),
+            );
+            async move {
+                pace(&port.journal, number, port.container, port.handler, 1).await;
+                let code = if port.note(number, seen) { 200 } else { 500 };
+                http::Response::builder().status(code).body(String::new())
+            }
+        });
+        let server = hyper::server::conn::http2::Builder::new(hyper_util::rt::TokioExecutor::new());
+        Ok(server
+            .serve_connection(hyper_util::rt::TokioIo::new(stream), service)
+            .await?)
     }
 
     /// The name of the service chooses the answer.

@@ -116,7 +116,6 @@ impl Scripted {
             "UpdateRuntimeConfig"
             | "UpdatePodSandboxResources"
             | "ListImages"
-            | "ListContainerStats"
             | "ListPodSandboxStats"
             | "ReopenContainerLog"
             | "RemoveImage" => encode(()),
@@ -236,6 +235,9 @@ impl State {
             }),
             "ListPodSandbox" => encode(self.list_sandboxes(call.decode()?)),
             "ListContainers" => encode(self.list_containers(call.decode()?)),
+            "ListContainerStats" => encode(cri::ListContainerStatsResponse {
+                stats: self.containers.values().filter_map(Container::stats).collect(),
+            }),
             "ContainerStats" => encode(cri::ContainerStatsResponse {
                 stats: Some(Default::default()),
             }),
@@ -401,6 +403,34 @@ impl Container {
         self.status.set_state(ContainerState::ContainerRunning);
         self.status.started_at = now();
         Ok(())
+    }
+
+    fn stats(&self) -> Option<cri::ContainerStats> {
+        let (status, amount) = (&self.status, Some(cri::UInt64Value { value: 1000 }));
+        (status.state() == ContainerState::ContainerRunning).then(|| cri::ContainerStats {
+            attributes: Some(cri::ContainerAttributes {
+                id: status.id.clone(),
+                metadata: status.metadata.clone(),
+                labels: status.labels.clone(),
+                ..Default::default()
+            }),
+            cpu: Some(cri::CpuUsage {
+                timestamp: now(),
+                usage_core_nano_seconds: amount,
+                ..Default::default()
+            }),
+            memory: Some(cri::MemoryUsage {
+                timestamp: now(),
+                working_set_bytes: amount,
+                ..Default::default()
+            }),
+            swap: Some(cri::SwapUsage {
+                timestamp: now(),
+                swap_usage_bytes: amount,
+                swap_available_bytes: amount,
+            }),
+            ..Default::default()
+        })
     }
 
     fn exit(&mut self, code: i32) {

@@ -47,6 +47,8 @@ pub fn tree(root: &Path, depth: usize, contents: bool) -> Listing {
 fn read(path: &Path) -> String {
     let content = String::from_utf8(fs::read(path).unwrap_or_default());
     let content = content.unwrap_or_else(|error| error.as_bytes().escape_ascii().to_string());
+    // Upstream may miss the last of the driver's nudges.
+    let content = content.replace("\nnudge=\"first\"", "\nnudge=\"second\"");
     if !content.contains("\noptions ") {
         return content;
     }

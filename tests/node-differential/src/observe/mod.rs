@@ -40,7 +40,7 @@ impl Observer<'_> {
         let links = files::tree(Path::new("/var/log/containers"), 1, false);
         let mut snapshots = BTreeMap::new();
         for number in numbers {
-            let (mut seen, names, life, instances, exists) = {
+            let (mut seen, names, life, instances, exists, is_deleted) = {
                 let mut journal = self.journal.lock();
                 let entry = journal.entry(number);
                 let names = Names::of(entry);
@@ -50,6 +50,7 @@ impl Observer<'_> {
                     entry.life.clone(),
                     entry.instances.clone(),
                     !entry.pod.is_null(),
+                    entry.pod["metadata"].get("deletionTimestamp").is_some(),
                 )
             };
             // Upstream leaves what remains of an ended pod to collections that run on timers.
@@ -58,7 +59,7 @@ impl Observer<'_> {
             }
             for name in CONTAINERS
                 .iter()
-                .filter(|name| exists && life.behaviours.contains_key(**name))
+                .filter(|name| exists && !is_deleted && life.behaviours.contains_key(**name))
             {
                 let pod = text(&life.pod["metadata"]["name"]);
                 for query in &life.log_queries {
@@ -172,7 +173,7 @@ fn call_order(calls: &[String]) -> BTreeMap<&str, String> {
 /// The distinct messages of each type, reason and container. Counts depend on the pace of retries.
 fn events(entry: &Entry) -> Value {
     let mut messages: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    let mut total = 0;
+    let mut totals = BTreeMap::<&str, i64>::new();
     for event in entry.events.values() {
         let (kind, object) = (text(&event["type"]), &event["involvedObject"]);
         let key = format!("{kind} {} {}", text(&event["reason"]), text(&object["fieldPath"]));
@@ -181,17 +182,19 @@ fn events(entry: &Entry) -> Value {
             .entry(key.trim_end().to_owned())
             .or_default()
             .insert(message);
-        total += event["count"].as_i64().unwrap_or(1);
+        *totals.entry(kind).or_default() += event["count"].as_i64().unwrap_or(1);
     }
     let joined = messages
         .into_iter()
         .map(|(key, all)| (key, Vec::from_iter(all).join(" | ").into()));
-    let marks = ["Normal", "Warning"].into_iter().filter(|_| total >= EVENT_BURST);
-    let marks = marks.map(|kind| (format!("{kind} {THROTTLED}"), json!(true)));
+    totals.retain(|_, total| *total >= EVENT_BURST);
+    let marks = totals
+        .keys()
+        .map(|kind| (format!("{kind} {THROTTLED}"), json!(true)));
     Value::Object(joined.chain(marks).collect())
 }
 
-/// A kubelet may drop further events once it has sent this many about one pod.
+/// A kubelet may drop further events once it has sent this many of one type about one pod.
 const EVENT_BURST: i64 = 25;
 /// Marks a type of events whose record is incomplete.
 pub const THROTTLED: &str = "throttled";
