@@ -91,6 +91,8 @@ pub(super) fn rolling_update(seen: &Observed, sets: &Sets, now: Timestamp) -> Pl
 
 /// Scales down old ReplicaSets, oldest first: unhealthy replicas, then as many as availability allows.
 fn shrink_old(deployment: &Deployment, new: &ReplicaSet, old: &[Arc<ReplicaSet>]) -> Vec<Action> {
+    // The status of a ReplicaSet that was just scaled down still counts the pods that it is deleting.
+    let available = |set: &ReplicaSet| available(set).min(size(set));
     let old_total = total_size(old);
     if old_total == 0 {
         return Vec::new();
@@ -104,7 +106,7 @@ fn shrink_old(deployment: &Deployment, new: &ReplicaSet, old: &[Arc<ReplicaSet>]
     let mut sizes: HashMap<&str, i32> = HashMap::new();
     let mut unhealthy_left = removable;
     for set in old {
-        let unhealthy = (size(set) - available(set)).max(0).min(unhealthy_left);
+        let unhealthy = (size(set) - available(set)).min(unhealthy_left);
         unhealthy_left -= unhealthy;
         sizes.insert(name_of(set), size(set) - unhealthy);
     }

@@ -277,3 +277,10 @@ fn progress_ends_in_available_or_a_missed_deadline() {
     let status = late.status.unwrap().body["status"].clone();
     assert_eq!(reason(&status, "Progressing"), "ProgressDeadlineExceeded");
 }
+
+#[test]
+fn pods_that_a_replica_set_is_about_to_delete_do_not_count_as_available() {
+    let sets = [set("a", "old", 3, 5, 2, 3), set("b", "new", 0, 0, 2, 3)];
+    let plan = decide(&recorded(deployment(2, "new", "RollingUpdate")), &sets, true);
+    assert_eq!(writes(&plan), ["Update a 2"]);
+}
