@@ -286,6 +286,10 @@ fn manage(
             for pod in finished {
                 replace_finished(seen, &pod, &state.node, plan, &mut delete, now);
             }
+            // A set that may surge does not wait for a terminating pod.
+            if surges && state.should_run && running.is_empty() {
+                create.push(state.node.clone());
+            }
             // During a surge, the oldest pod of each revision stays, unless the old one is not ready.
             let is_new = |pod: &Arc<Pod>| hash_of(pod) == Some(hash);
             let (new, old): (Vec<_>, Vec<_>) = running.into_iter().partition(|pod| surges && is_new(pod));

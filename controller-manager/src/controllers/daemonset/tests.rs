@@ -258,3 +258,18 @@ fn revisions_in_use_count_towards_the_history_limit() {
     );
     assert_eq!(writes(&plan), ["-unused"]);
 }
+
+#[test]
+fn only_a_surging_set_replaces_a_pod_that_is_still_terminating() {
+    let mut terminating = Pod::clone(&pod("a", "n1", "old", "Running", true));
+    terminating.metadata.deletion_timestamp =
+        crate::testing::object(serde_json::json!("2026-01-01T00:00:00Z"));
+    let pods = [Arc::new(terminating)];
+    for (surge, expected) in [(0, &[][..]), (1, &["+n1"])] {
+        let set = set(surge);
+        assert_eq!(
+            writes(&decide(&set, &[node("n1", &[])], &pods, &[revision(&set)])),
+            expected
+        );
+    }
+}
