@@ -78,8 +78,27 @@ impl Controller for CronJobs {
             return Plan::nothing();
         };
         let uid = cron.metadata.uid.as_deref().unwrap_or_default();
-        reconcile(&cron, &self.jobs.by_index(owner::INDEX, uid), now)
+        let mut jobs = self.jobs.by_index(owner::INDEX, uid);
+        jobs.extend(released_active_jobs(&cron, |name| {
+            self.jobs.get(&key.namespace, name)
+        }));
+        reconcile(&cron, &jobs, now)
     }
+}
+
+/// The active Jobs that the CronJob no longer owns. They still run, so they count for its concurrency policy.
+fn released_active_jobs(cron: &CronJob, find: impl Fn(&str) -> Option<Arc<Job>>) -> Vec<Arc<Job>> {
+    let active = cron
+        .status
+        .iter()
+        .flat_map(|status| status.active.iter().flatten());
+    let existing = active
+        .filter_map(|listed| find(listed.name.as_deref()?).filter(|job| job.metadata.uid == listed.uid));
+    let is_released =
+        |job: &Job| owner::controller_of(&job.metadata).map(|owner| &owner.uid) != cron.metadata.uid.as_ref();
+    existing
+        .filter(|job| is_released(job) && finished(job).is_none())
+        .collect()
 }
 
 fn reconcile(cron: &CronJob, jobs: &[Arc<Job>], now: Timestamp) -> Plan {

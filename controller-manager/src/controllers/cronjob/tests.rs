@@ -187,3 +187,17 @@ fn replaced_job_leaves_the_active_list() {
     );
     assert!(plan.status.unwrap().body["status"]["active"].is_null());
 }
+
+#[test]
+fn a_released_job_stays_active_until_it_finishes() {
+    let mut cron = cron("Forbid");
+    for (ended, is_released, expected) in [(None, true, 1), (None, false, 0), (Some("Complete"), true, 0)] {
+        let mut job = Job::clone(&job_at(&cron, "2026-01-01T00:01:00Z", ended));
+        job.metadata.owner_references.take_if(|_| is_released);
+        cron.status.get_or_insert_default().active = Some(vec![reference(&job)]);
+        assert_eq!(
+            released_active_jobs(&cron, |_| Some(Arc::new(job.clone()))).len(),
+            expected
+        );
+    }
+}
