@@ -225,3 +225,14 @@ fn utilization_is_relative_to_pod_level_requests() {
         "missing request for memory in container c of Pod a"
     );
 }
+
+#[test]
+fn memory_is_reported_with_binary_suffixes() {
+    for (resource, milli, expected) in [
+        ("memory", 178_782_208_000, "174592Ki"),
+        ("memory", 1_500_500, "1500500m"),
+        ("cpu", 1_024_000, "1024"),
+    ] {
+        assert_eq!(usage::to_quantity(resource, milli).0, expected);
+    }
+}

@@ -261,10 +261,21 @@ pub fn propose(
         replicas,
         current: MetricValueStatus {
             average_utilization: percent,
-            average_value: Some(ApiQuantity(Quantity::from_milli(average).to_string())),
+            average_value: Some(to_quantity(subject.resource, average)),
             value: None,
         },
     })
+}
+
+/// Memory is written with a binary suffix where one fits.
+pub(super) fn to_quantity(resource: &str, milli: i64) -> ApiQuantity {
+    let is_kibibytes = resource == "memory" && milli % (1024 * 1000) == 0;
+    let quantity = if is_kibibytes {
+        Quantity::from_bytes(milli / 1000)
+    } else {
+        Quantity::from_milli(milli)
+    };
+    ApiQuantity(quantity.to_string())
 }
 
 fn replicas(
