@@ -277,3 +277,30 @@ fn waits_for_a_foreign_pod_with_the_same_name() {
             .ends_with(" success")
     );
 }
+
+#[test]
+fn changing_the_claim_owners_of_a_started_pod_is_reported() {
+    let mut set = set(1, "OrderedReady");
+    set.spec
+        .as_mut()
+        .unwrap()
+        .persistent_volume_claim_retention_policy = object(json!({"whenDeleted": "Delete"}));
+    for (phase, expected) in [
+        ("Pending", None),
+        ("Running", Some("update Pod db-0 in StatefulSet db successful")),
+    ] {
+        let seen = Observed {
+            set: &set,
+            pods: &[pod(0, "old", phase, phase == "Running")],
+            revisions: &[revision(&set)],
+            name_taken: &|_| false,
+            claim: &|_| Some(Arc::default()),
+            pod_exists: &|_| false,
+        };
+        let actions = reconcile(&seen, crate::testing::at(1000)).actions;
+        assert_eq!(
+            actions[0].on_success.as_ref().map(|note| note.message.as_str()),
+            expected
+        );
+    }
+}

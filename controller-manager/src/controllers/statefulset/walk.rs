@@ -113,8 +113,15 @@ impl Walk<'_> {
             self.claims(ordinal);
         }
         let is_available = self.is_available(pod);
-        if is_pending || is_available || !self.in_order {
+        if is_pending {
             self.apply_retention(pod);
+        } else if is_available || !self.in_order {
+            let mut updates = retention::updates(self.seen, self.spec, pod);
+            // Upstream reports this as an update of the pod.
+            let last = updates
+                .pop()
+                .map(|last| with_events(self.seen.set, last, "update", &format!("Pod {name}")));
+            self.plan.actions.extend(updates.into_iter().chain(last));
         }
         !is_available && self.wait(format!("pod {name} is not available"))
     }
