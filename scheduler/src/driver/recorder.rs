@@ -90,11 +90,31 @@ impl Recorder {
 /// The least time between two scans of a full table for idle series.
 const SWEEP_PERIOD: Duration = Duration::from_secs(1);
 
+/// The least time between two writes of a series' count, so that pods that are retried often do not delay other events.
+const SERIES_WRITE_PERIOD: Duration = Duration::from_secs(60);
+
 struct Series {
     /// The Event's name.
     name: String,
     count: i32,
     last: Instant,
+    /// When the count was last written.
+    written: Option<Instant>,
+}
+
+impl Series {
+    /// Counts a repetition. Returns whether the count is to be written.
+    fn repeat(&mut self, now: Instant) -> bool {
+        self.count += 1;
+        self.last = now;
+        let is_due = self
+            .written
+            .is_none_or(|at| now.duration_since(at) >= SERIES_WRITE_PERIOD);
+        if is_due {
+            self.written = Some(now);
+        }
+        is_due
+    }
 }
 
 async fn write_all(client: Client, host: String, mut receiver: mpsc::Receiver<Occurrence>) {
@@ -112,8 +132,9 @@ async fn write_all(client: Client, host: String, mut receiver: mpsc::Receiver<Oc
             .filter(|s| s.last.elapsed() < SERIES_AGE);
         let written = match known {
             Some(known) => {
-                known.count += 1;
-                known.last = Instant::now();
+                if !known.repeat(Instant::now()) {
+                    continue;
+                }
                 let patch = serde_json::json!({
                     "series": {"count": known.count, "lastObservedTime": MicroTime(now)}
                 });
@@ -131,6 +152,7 @@ async fn write_all(client: Client, host: String, mut receiver: mpsc::Receiver<Oc
                         name,
                         count: 1,
                         last: Instant::now(),
+                        written: None,
                     },
                 );
                 written
@@ -187,5 +209,18 @@ mod tests {
         let note = shortened("ä".repeat(NOTE_MAX));
         assert!(note.len() <= NOTE_MAX && note.ends_with("ä ..."));
         assert_eq!(shortened("short".into()), "short");
+    }
+
+    #[test]
+    fn writes_the_first_repetition_and_then_one_per_period() {
+        let start = Instant::now();
+        let mut series = Series {
+            name: String::new(),
+            count: 1,
+            last: start,
+            written: None,
+        };
+        let written = [1, 2, 60, 61, 62].map(|second| series.repeat(start + Duration::from_secs(second)));
+        assert_eq!((written, series.count), ([true, false, false, true, false], 6));
     }
 }
