@@ -23,3 +23,12 @@
   object: ^EndpointSlice/
   at: ^/metadata/generateName$
   upstream: ^$
+
+- cause: upstream-bug
+  why: >
+    Upstream takes the stored null of a slice without ports for other ports than its own empty list. It therefore rewrites
+    such a slice in every sync, with that sync's trigger time (NewPortMapKey in k8s.io/endpointslice/util).
+  object: ^EndpointSlice/.* without ports$
+  at: ^/metadata/annotations/endpoints.kubernetes.io/last-change-trigger-time$
+  upstream: ^(TIME)?$
+  keelson: ^(TIME)?$

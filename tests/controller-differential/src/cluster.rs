@@ -35,7 +35,9 @@ pub struct Cluster {
 
 impl Cluster {
     pub async fn start(programs: &Programs, cases: &[Case]) -> Result<Self> {
-        let control_plane = ControlPlane::start(programs).await?;
+        let operations = cases.iter().flat_map(|case| case.steps.iter().flatten());
+        let nodes = operations.filter(|one| matches!(one, Operation::Create { kind, .. } if kind == "Node"));
+        let control_plane = ControlPlane::start(programs, nodes.count()).await?;
         let mirror = Arc::new(Mutex::new(Mirror::new(cases)));
         let mut watches = JoinSet::new();
         for kind in KINDS {

@@ -11,10 +11,20 @@ pub struct Observation {
     pub objects: BTreeMap<String, Vec<Value>>,
     /// The distinct events so far, by `Kind/name` of their subject.
     pub events: BTreeMap<String, BTreeSet<String>>,
-    /// Subjects with so many events that the recorder may have dropped some.
-    pub throttled: BTreeSet<String>,
+    /// By subject, the `TYPE SOURCE` pairs with so many events that the recorder may have dropped some.
+    pub throttled: BTreeMap<String, BTreeSet<String>>,
     /// The step's requests that the API server refused.
     pub refusals: Vec<String>,
+}
+
+impl Observation {
+    fn may_have_dropped(&self, subject: &str, line: &str) -> bool {
+        let mut words = line.split([' ', ':']);
+        let (type_, source) = (words.next().unwrap_or_default(), words.nth(1).unwrap_or_default());
+        self.throttled
+            .get(subject)
+            .is_some_and(|pairs| pairs.contains(&format!("{type_} {source}")))
+    }
 }
 
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize)]
@@ -58,13 +68,8 @@ pub fn differences(upstream: &Observation, keelson: &Observation) -> Vec<Differe
     for key in keys(&upstream.events, &keelson.events) {
         let [mut left, mut right] =
             [upstream, keelson].map(|side| side.events.get(key).cloned().unwrap_or_default());
-        // A throttled side may have dropped any event that it lacks.
-        if upstream.throttled.contains(key) {
-            right.retain(|line| left.contains(line));
-        }
-        if keelson.throttled.contains(key) {
-            left.retain(|line| right.contains(line));
-        }
+        right.retain(|line| left.contains(line) || !upstream.may_have_dropped(key, line));
+        left.retain(|line| right.contains(line) || !keelson.may_have_dropped(key, line));
         compare_events(&left, &right)
             .into_iter()
             .for_each(|one| add(key, one));
@@ -206,5 +211,24 @@ mod tests {
     fn reports_an_empty_object_that_one_side_lacks() {
         let found = compare_groups(&[json!({"status": {}})], &[json!({})]);
         assert_eq!(found, [("/status".to_owned(), "{}".to_owned(), String::new())]);
+    }
+
+    #[test]
+    fn throttling_excuses_only_events_of_the_same_type_and_source() {
+        let lines = [
+            "Normal Scaled hpa: a",
+            "Warning Failed hpa: b",
+            "Warning Lost other: c",
+        ];
+        let upstream = Observation {
+            events: [("Pod/a".to_owned(), lines.map(str::to_owned).into())].into(),
+            ..Observation::default()
+        };
+        let keelson = Observation {
+            throttled: [("Pod/a".to_owned(), ["Warning hpa".to_owned()].into())].into(),
+            ..Observation::default()
+        };
+        let found = Vec::from_iter(differences(&upstream, &keelson).into_iter().map(|one| one.at));
+        assert_eq!(found, ["event Lost", "event Scaled"]);
     }
 }

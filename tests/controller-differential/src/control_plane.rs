@@ -35,6 +35,9 @@ const CONTROLLER_FLAGS: &str = "--kubeconfig=kubeconfig --secure-port=0 --leader
     --horizontal-pod-autoscaler-sync-period=1s --horizontal-pod-autoscaler-downscale-stabilization=24h \
     --pvclaimbinder-sync-period=1s --node-monitor-period=1s";
 
+/// With more nodes, a node's TTL annotation depends on how many others were created before it.
+const TTL_NODES_MAX: usize = 100;
+
 /// Whose controller manager and scheduler run.
 #[derive(Clone)]
 pub enum Programs {
@@ -57,7 +60,8 @@ struct Fixture {
 }
 
 impl ControlPlane {
-    pub async fn start(programs: &Programs) -> Result<Self> {
+    /// `nodes` is the number that the cases will create.
+    pub async fn start(programs: &Programs, nodes: usize) -> Result<Self> {
         let identity = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
         let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0"));
         let [port, clients, peers] =
@@ -88,8 +92,14 @@ impl ControlPlane {
         this.spawn(&upstream::program("kube-apiserver"), &flags)?;
         this.wait_for("/readyz").await?;
         this.create_fixtures().await?;
+        let disabled = if nodes < TTL_NODES_MAX {
+            ""
+        } else {
+            ",-ttl-controller"
+        };
+        let controller_flags = format!("{CONTROLLER_FLAGS} --controllers=*{disabled}");
         for (name, flags) in [
-            ("kube-controller-manager", CONTROLLER_FLAGS),
+            ("kube-controller-manager", controller_flags.as_str()),
             ("kube-scheduler", "--config=scheduler.yaml --secure-port=0"),
         ] {
             match programs {

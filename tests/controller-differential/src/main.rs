@@ -31,7 +31,7 @@ struct Options {
     /// Seeds for the generators. Each gets new control planes.
     #[arg(long, value_delimiter = ',', default_value = "1")]
     seed: Vec<u64>,
-    /// Number of cases per seed. They run at the same time.
+    /// Number of generated cases per seed. They run at the same time.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=400))]
     cases: u16,
     /// Run only the cases whose name matches this regular expression.

@@ -1,6 +1,6 @@
 //! A copy of every case's objects, kept up to date by watches.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use anyhow::{Result, bail, ensure};
@@ -9,16 +9,16 @@ use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::api::Api;
-use crate::case::{Case, Kind, text};
+use crate::case::{Case, Kind, items, text};
 use crate::compare::Observation;
 use crate::normalize::{self, Aliases};
 
-/// Upstream's event recorder drops an object's events beyond this number, and which ones depends on timing.
+/// An event recorder drops an object's events of one type beyond this number, and which ones depends on timing.
 const EVENT_BURST: i64 = 25;
 
 #[derive(Default)]
 pub struct Mirror {
-    /// Counts changes other than the repetition of an event.
+    /// Counts changes other than the repetition of an event, also with another generated name.
     pub changes: u64,
     cases: HashMap<String, CaseObjects>,
 }
@@ -30,6 +30,8 @@ struct CaseObjects {
     objects: BTreeMap<(&'static str, String), Value>,
     /// By name and message, because a recorder reuses one object for similar events. They are never removed.
     events: BTreeMap<(String, String), Value>,
+    /// The normalized events by the UID of their subject.
+    seen: HashSet<(String, Option<String>)>,
 }
 
 impl Mirror {
@@ -63,7 +65,12 @@ impl Mirror {
             let earlier = case.events.iter_mut().filter(|((other, _), _)| *other == name);
             earlier.for_each(|(_, event)| event["count"] = 0.into());
             let key = (name, text(&object["message"]).to_owned());
-            self.changes += u64::from(case.events.insert(key, object).is_none());
+            let subject = text(&object["involvedObject"]["uid"]).to_owned();
+            self.changes += u64::from(
+                case.seen
+                    .insert((subject, normalize::event(&object, &case.aliases))),
+            );
+            case.events.insert(key, object);
             return;
         }
         self.changes += 1;
@@ -88,14 +95,21 @@ impl Mirror {
         let case = &self.cases[case];
         let mut observation = Observation::default();
         for ((kind, name), object) in &case.objects {
-            let key = format!("{kind}/{}", case.aliases.rewrite(name));
+            let mut key = format!("{kind}/{}", case.aliases.rewrite(name));
+            // These get their own key, so that a deviation can name them.
+            if *kind == "EndpointSlice"
+                && items(&object["ports"]).is_empty()
+                && !items(&object["endpoints"]).is_empty()
+            {
+                key.push_str(" without ports");
+            }
             observation
                 .objects
                 .entry(key)
                 .or_default()
                 .push(normalize::object(kind, object, &case.aliases));
         }
-        let mut counts = HashMap::<&str, (String, i64)>::new();
+        let mut counts = HashMap::<(&str, String), (String, i64)>::new();
         for event in case.events.values() {
             let involved = &event["involvedObject"];
             let subject = format!(
@@ -103,16 +117,20 @@ impl Mirror {
                 text(&involved["kind"]),
                 case.aliases.rewrite(text(&involved["name"]))
             );
+            let limited = format!("{} {}", text(&event["type"]), normalize::event_source(event));
             let count = counts
-                .entry(text(&involved["uid"]))
+                .entry((text(&involved["uid"]), limited))
                 .or_insert((subject.clone(), 0));
             count.1 += event["count"].as_i64().unwrap_or(1);
             if let Some(line) = normalize::event(event, &case.aliases) {
                 observation.events.entry(subject).or_default().insert(line);
             }
         }
-        let throttled = counts.into_values().filter(|(_, count)| *count >= EVENT_BURST);
-        observation.throttled = throttled.map(|(subject, _)| subject).collect();
+        for ((_, limited), (subject, count)) in counts {
+            if count >= EVENT_BURST {
+                observation.throttled.entry(subject).or_default().insert(limited);
+            }
+        }
         observation
     }
 

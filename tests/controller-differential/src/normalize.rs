@@ -187,17 +187,21 @@ pub fn event(event: &Value, aliases: &Aliases) -> Option<String> {
         "FailedScheduling" => "",
         _ => message,
     };
-    let source = [&event["source"]["component"], &event["reportingComponent"]];
-    let source = source
-        .into_iter()
-        .map(text)
-        .find(|name| !name.is_empty())
-        .unwrap_or_default();
+    let source = event_source(event);
     Some(format!(
         "{} {reason} {source}: {}",
         text(&event["type"]),
         aliases.rewrite(message)
     ))
+}
+
+/// The component that sent an event.
+pub fn event_source(event: &Value) -> &str {
+    let names = [&event["source"]["component"], &event["reportingComponent"]].map(text);
+    names
+        .into_iter()
+        .find(|name| !name.is_empty())
+        .unwrap_or_default()
 }
 
 /// Whether a pod has a condition with the status True.

@@ -38,6 +38,14 @@ pub struct Outcome {
     pub deviations: BTreeSet<usize>,
 }
 
+impl Outcome {
+    fn has_reported(&self, difference: &Difference) -> bool {
+        self.unexplained
+            .iter()
+            .any(|(_, known)| (&known.object, &known.at) == (&difference.object, &difference.at))
+    }
+}
+
 enum Side {
     Live(Box<Cluster>),
     Recorded(Recording),
@@ -147,23 +155,21 @@ pub async fn compare(
                 .zip(&right)
                 .map(|(left, right)| differences(left, right))
                 .collect();
-            if found
-                .iter()
-                .flatten()
-                .all(|difference| explanation(difference).is_some())
-            {
+            let is_decided = |(outcome, found): (&Outcome, &Vec<Difference>)| {
+                found
+                    .iter()
+                    .all(|one| explanation(one).is_some() || outcome.has_reported(one))
+            };
+            if outcomes.iter().zip(&found).all(is_decided) {
                 break;
             }
         }
         eprintln!("compared step {step}");
         for (outcome, found) in outcomes.iter_mut().zip(found) {
             for difference in found {
-                let is_same = |(_, known): &(usize, Difference)| {
-                    (&known.object, &known.at) == (&difference.object, &difference.at)
-                };
                 match explanation(&difference) {
                     Some(index) => drop(outcome.deviations.insert(index)),
-                    None if outcome.unexplained.iter().any(is_same) => {}
+                    None if outcome.has_reported(&difference) => {}
                     None => outcome.unexplained.push((step, difference)),
                 }
             }

@@ -62,7 +62,9 @@ pub fn placement(script: &mut Script) {
         0..=1 => all_ready(),
         2 => finish_deletions(),
         3..=4 => change_image(KIND, random),
-        5..=8 => vec![change_node(&case, random)],
+        5..=8 => std::iter::once(change_node(&case, random))
+            .chain(force_sync())
+            .collect(),
         9 if std::mem::take(&mut may_fail) => one_pod(
             random,
             PodState::Active,
@@ -75,6 +77,18 @@ pub fn placement(script: &mut Script) {
         _ => one_pod(random, PodState::Unready, PodAction::RecentlyReady),
     });
     finish(script, KIND, recreate);
+}
+
+/// Upstream leaves the status outdated after a change of a node that neither adds nor removes a pod. The edit is
+/// repeated, because the node's change may reach the controller after the first.
+fn force_sync() -> impl Iterator<Item = Operation> {
+    (0..4).map(|count| {
+        Operation::patch(
+            KIND,
+            "web",
+            json!({"metadata": {"labels": {"edit": count.to_string()}}}),
+        )
+    })
 }
 
 fn change_node(case: &str, random: &mut Random) -> Operation {

@@ -53,6 +53,9 @@ const FAMILIES: &[(&str, Generator)] = &[
     ("taint", taints::generate),
 ];
 
+/// Every run has one of these cases in addition. They are large and hardly vary.
+const FIXED: &[(&str, Generator)] = &[("backlog", volumes::backlog)];
+
 /// A case under construction.
 struct Script {
     case: Case,
@@ -98,6 +101,7 @@ pub fn cases(seed: u64, count: usize) -> Vec<Case> {
         .cycle()
         .take(count)
         .enumerate()
+        .chain(FIXED.iter().enumerate())
         .map(generate)
         .collect()
 }

@@ -54,7 +54,13 @@ pub fn selected(script: &mut Script) {
             ]));
             vec![Operation::patch("Service", "web", json!({"metadata": metadata}))]
         }
-        _ => pod_incident(random),
+        // Upstream keeps the address of a pod that ends while it is not ready, until something else causes a sync.
+        _ => match pod_incident(random).as_slice() {
+            [Operation::Pods(_, exit @ PodAction::Exit { .. })] => {
+                one_pod(random, PodState::Ready, exit.clone())
+            }
+            other => other.to_vec(),
+        },
     });
     let last = match script.random.below(3) {
         0 => vec![Operation::delete("Service", "web", "Background")],

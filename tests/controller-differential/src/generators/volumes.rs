@@ -3,9 +3,11 @@
 use serde_json::{Value, json};
 
 use super::Script;
-use super::objects::{finish_deletions, named_pod, pod, prepare_zoned_nodes, unscheduled_pod};
+use super::objects::{
+    finish_deletions, named_pod, node, node_name, one_pod, pod, prepare_zoned_nodes, unscheduled_pod,
+};
 use super::random::Random;
-use crate::case::{Operation, PodAction};
+use crate::case::{Operation, PodAction, PodState};
 
 const CLAIM: &str = "PersistentVolumeClaim";
 const VOLUME: &str = "PersistentVolume";
@@ -151,8 +153,59 @@ pub fn topology(script: &mut Script) {
             PodAction::Patch(json!({"spec": {"schedulingGates": null}})),
         ));
     }
-    script.fill(1, |random| {
-        named_pod(&format!("pod-{}", random.below(4)), PodAction::Delete)
+    // Only a scheduled pod's ephemeral claim is deleted: an unbound one may get another event before it is collected.
+    script.fill(1, |random| match random.below(4) {
+        3 => one_pod(random, PodState::Unready, PodAction::Delete),
+        index => named_pod(&format!("pod-{index}"), PodAction::Delete),
     });
     script.step(finish_deletions());
+}
+
+/// Many pods wait for one provisioner. They must not delay a pod whose volume exists, and all are bound in the end.
+pub fn backlog(script: &mut Script) {
+    /// More than the requests that Keelson's scheduler makes at once.
+    const WAITING_PODS: usize = 70;
+    let case = script.case.name.clone();
+    let mut node = node(&case, 0);
+    node["status"]["allocatable"]["pods"] = "100".into();
+    script.prepare(Operation::create("Node", node));
+    let mut class = class(&case, "WaitForFirstConsumer", &mut script.random);
+    class["provisioner"] = "csi.example.com".into();
+    script.prepare(Operation::create("StorageClass", class));
+    let mut spec = claim_spec(&case, &mut script.random);
+    spec["resources"]["requests"]["storage"] = "1Gi".into();
+    // With the node selected, the pods do not race to write the claim.
+    let selected = json!({"volume.kubernetes.io/selected-node": node_name(&case, 0)});
+    for metadata in [
+        json!({"name": "slow", "annotations": selected}),
+        json!({"name": "fast"}),
+    ] {
+        script.prepare(Operation::create(
+            CLAIM,
+            json!({"metadata": metadata, "spec": spec}),
+        ));
+    }
+    let consumer = |name: &str, claim: &str| {
+        let mut pod = unscheduled_pod(&case, name);
+        pod["spec"]["volumes"] = mount(claim);
+        pod
+    };
+    let waiting = (0..WAITING_PODS).map(|index| consumer(&format!("waiting-{index}"), "slow"));
+    script.step(waiting.map(|pod| Operation::create("Pod", pod)).collect());
+    let mut late = consumer("late", "fast");
+    late["spec"]["schedulingGates"] = json!([{"name": "example.com/wait"}]);
+    let existing = volume(&case, 0, &mut script.random);
+    script.step(vec![
+        Operation::create(VOLUME, existing),
+        Operation::create("Pod", late),
+    ]);
+    script.step(named_pod(
+        "late",
+        PodAction::Patch(json!({"spec": {"schedulingGates": null}})),
+    ));
+    script.step(named_pod("waiting-0", PodAction::Delete));
+    let mut provisioned = volume(&case, 1, &mut script.random);
+    provisioned["spec"]["claimRef"] = json!({"namespace": case, "name": "slow", "uid": "$uid:slow"});
+    script.step(vec![Operation::create(VOLUME, provisioned)]);
+    script.fill(0, |_| Vec::new());
 }
