@@ -39,6 +39,7 @@ pub async fn run(command: RecoveryCommand) -> anyhow::Result<()> {
         RecoveryCommand::Repair(command) => repair::run(command).await,
         RecoveryCommand::Reconnect { endpoint, paths } => {
             let _lock = paths.layout().lock()?;
+            crate::commands::upgrade::abandon(&paths.layout())?;
             crate::commands::restore::reconnect(paths.node()?, &endpoint).await
         }
         RecoveryCommand::RemoveControlNode { name, paths } => {

@@ -51,16 +51,6 @@ fn require_store(settings: &Settings) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A member cannot start at an address that the machine has lost.
-fn require_address(settings: &Settings) -> anyhow::Result<()> {
-    let address = settings.node.address;
-    ensure!(
-        address::is_assigned(address),
-        "{address} is no longer an address of this machine: run 'kubeadm repair address' first"
-    );
-    Ok(())
-}
-
 /// Copies the configuration that a repair may replace.
 fn keep_configuration(settings: &Settings, repair: &str) {
     let layout = &settings.layout;

@@ -252,6 +252,16 @@ pub async fn roll_back(layout: &crate::model::layout::Layout) -> anyhow::Result<
     }
 }
 
+/// Undoes an unfinished upgrade before a repair, without waiting for a node that needs one. A later rollback would undo the repair.
+pub(crate) fn abandon(layout: &crate::model::layout::Layout) -> anyhow::Result<()> {
+    let Some(journal) = Journal::load(layout)? else {
+        return Ok(());
+    };
+    warn("an upgrade of this node has not finished; run it again after the repair");
+    journal.restore()?;
+    journal.commit()
+}
+
 /// Running add-ons pass the health gate too. One that is already down must not block an upgrade; the agent updates it.
 fn running_addons(new: &Settings) -> anyhow::Result<Vec<Unit>> {
     let (running, ours) = (

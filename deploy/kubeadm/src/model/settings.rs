@@ -220,6 +220,16 @@ pub fn nth_address(cidr: &str, n: u32) -> anyhow::Result<IpAddr> {
     }
 }
 
+/// Fails if the machine no longer has the node's address, which its components cannot start without.
+pub(crate) fn require_address(settings: &Settings) -> anyhow::Result<()> {
+    let address = settings.node.address;
+    if UdpSocket::bind((address, 0)).is_err_and(|error| error.kind() == std::io::ErrorKind::AddrNotAvailable)
+    {
+        bail!("{address} is no longer an address of this machine: run 'kubeadm repair address' first");
+    }
+    Ok(())
+}
+
 /// The source address of the default route, preferring IPv4.
 pub fn default_address() -> anyhow::Result<IpAddr> {
     route_source(false).or_else(|| route_source(true)).context(

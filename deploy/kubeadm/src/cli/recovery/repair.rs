@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use clap::{Args, Subcommand};
 
 use crate::cli::node::LayoutArgs;
-use crate::commands::repair;
+use crate::commands::{repair, upgrade};
 use crate::model::token::Token;
 use crate::operations::expiry;
 use crate::phases::worker_address;
@@ -59,27 +59,34 @@ pub struct RepairArgs {
 }
 
 impl RepairArgs {
-    fn lock(&self) -> anyhow::Result<Option<std::fs::File>> {
-        (!self.dry_run).then(|| self.paths.layout().lock()).transpose()
+    /// Takes the node's lock and undoes an unfinished upgrade.
+    fn take_over(&self) -> anyhow::Result<Option<std::fs::File>> {
+        if self.dry_run {
+            return Ok(None);
+        }
+        let layout = self.paths.layout();
+        let lock = layout.lock()?;
+        upgrade::abandon(&layout)?;
+        Ok(Some(lock))
     }
 }
 
 pub async fn run(command: RepairCommand) -> anyhow::Result<()> {
     match command {
         RepairCommand::Quorum { force, common } => {
-            let _lock = common.lock()?;
+            let _lock = common.take_over()?;
             repair::quorum::run(common.paths.control_node()?, force, common.dry_run).await
         }
         RepairCommand::Member { from, force, common } => {
-            let _lock = common.lock()?;
+            let _lock = common.take_over()?;
             repair::member::run(common.paths.control_node()?, from, force, common.dry_run).await
         }
         RepairCommand::Certificates { token, common } => {
-            let _lock = common.lock()?;
+            let _lock = common.take_over()?;
             expiry::repair(&common.paths.node()?, token.as_ref(), common.dry_run).await
         }
         RepairCommand::Address { address, common } => {
-            let _lock = common.lock()?;
+            let _lock = common.take_over()?;
             let settings = common.paths.node()?;
             match settings.node.control_plane {
                 true => repair::address::run(settings, address, common.dry_run).await,

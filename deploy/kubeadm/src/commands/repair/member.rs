@@ -71,7 +71,7 @@ pub(crate) async fn run(
         }
         return Ok(());
     }
-    super::require_address(&settings)?;
+    crate::model::settings::require_address(&settings)?;
     match repair {
         Repair::Nothing => {}
         Repair::Recover => recover(&settings)?,

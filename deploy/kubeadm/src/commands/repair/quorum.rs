@@ -42,7 +42,7 @@ pub(crate) async fn run(mut settings: Settings, force: bool, dry_run: bool) -> a
     if !super::announce(&settings, dry_run, &steps)? {
         return Ok(());
     }
-    super::require_address(&settings)?;
+    crate::model::settings::require_address(&settings)?;
     super::keep_configuration(&settings, "quorum");
     if !is_alone {
         super::stop_store(&settings)?;

@@ -10,7 +10,7 @@ use crate::host::health::{self, Endpoint};
 use crate::host::services;
 use crate::io::output::say;
 use crate::model::addons;
-use crate::model::settings::Settings;
+use crate::model::settings::{Settings, require_address};
 use crate::model::store::Store;
 use crate::operations::api;
 
@@ -44,15 +44,19 @@ impl<'a> Gate<'a> {
         let (old, since) = (self.pid(unit)?, Timestamp::now());
         services::restart(self.settings.manager, &self.settings.layout, &[unit])?;
         let healthy = async || {
+            // Waiting would only keep the repair from taking the node's lock.
+            if let Err(error) = require_address(self.settings) {
+                return Ok(Err(error));
+            }
             let pid = self
                 .pid(unit)?
                 .filter(|pid| Some(*pid) != old)
                 .context("the unit is not running")?;
-            self.check(unit, pid, since).await.map(|()| pid)
+            self.check(unit, pid, since).await.map(|()| Ok(pid))
         };
         let pid = api::retry(self.limit, healthy)
             .await
-            .with_context(|| format!("{unit} is not healthy (see {})", self.settings.log_of(unit)))?;
+            .with_context(|| format!("{unit} is not healthy (see {})", self.settings.log_of(unit)))??;
         self.passed.push((unit, pid));
         Ok(())
     }

@@ -12,7 +12,7 @@ use crate::host::{hardening, release};
 use crate::io::files;
 use crate::io::output::say;
 use crate::model::layout::Layout;
-use crate::model::settings::Settings;
+use crate::model::settings::{Settings, require_address};
 use crate::operations::api;
 use crate::render::units;
 
@@ -102,8 +102,8 @@ impl Journal {
         files::remove_file(&self.settings.layout.rollback())
     }
 
-    /// Restores the files and restarts every unit that is no longer the process it was.
-    pub async fn roll_back(&self) -> anyhow::Result<()> {
+    /// Restores the files and restarts every unit that is no longer the process it was. Returns those with their last processes.
+    pub(crate) fn restore(&self) -> anyhow::Result<Vec<(&'static str, Option<u32>)>> {
         say("upgrade", "Rolling back");
         let (manager, layout) = (self.settings.manager, &self.settings.layout);
         let existed = |name: &&str| matches!(self.files.get(&unit_file(layout, name)), Some(Some(_)));
@@ -122,17 +122,6 @@ impl Journal {
         let now = services::running(manager, layout)?;
         restart.retain(|name| !now.contains_key(*name) || now.get(*name) != self.running.get(*name));
         services::restart(manager, layout, &restart)?;
-        api::retry(self.settings.node.timeouts.control_plane(), async || {
-            let after = services::running(manager, layout)?;
-            for name in restart.iter().filter(|name| self.running.contains_key(**name)) {
-                anyhow::ensure!(
-                    after.contains_key(*name) && after.get(*name) != now.get(*name),
-                    "{name} is not running"
-                );
-            }
-            Ok(())
-        })
-        .await?;
         if self.settings.cluster.agentless {
             // 0.1 does not maintain the NetworkPolicy table, which would keep new pods blocked. It may not exist.
             _ = crate::io::process::output(std::process::Command::new("nft").args([
@@ -142,6 +131,32 @@ impl Journal {
                 "keelson-policy",
             ]));
         }
+        Ok(restart
+            .into_iter()
+            .map(|name| (name, now.get(name).copied()))
+            .collect())
+    }
+
+    /// Restores the node and waits until it works again, which it cannot without its address.
+    pub async fn roll_back(&self) -> anyhow::Result<()> {
+        let restarted = self.restore()?;
+        if require_address(&self.settings).is_err() {
+            return self.commit();
+        }
+        api::retry(self.settings.node.timeouts.control_plane(), async || {
+            let after = services::running(self.settings.manager, &self.settings.layout)?;
+            for (name, before) in restarted
+                .iter()
+                .filter(|(name, _)| self.running.contains_key(*name))
+            {
+                anyhow::ensure!(
+                    after.get(*name).is_some_and(|pid| Some(*pid) != *before),
+                    "{name} is not running"
+                );
+            }
+            Ok(())
+        })
+        .await?;
         if self.settings.node.control_plane && self.running.contains_key("kube-apiserver") {
             api::wait_ready(&self.settings).await?;
         }
