@@ -190,8 +190,16 @@ pub(crate) async fn claim_operation<E>(
     result
 }
 
+pub(crate) fn image_pull(bytes: u64, started: Instant) {
+    time(
+        &ACTIVITY.image_pulls,
+        &[("image_size_in_bytes", &image_size_class(bytes))],
+        started,
+    );
+}
+
 /// Upstream's label for the size of an image.
-pub(crate) fn image_size_class(bytes: u64) -> String {
+fn image_size_class(bytes: u64) -> String {
     const BOUNDS: [(u64, &str); 12] = [
         (0, "0"),
         (10 << 20, "10MB"),

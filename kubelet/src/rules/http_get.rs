@@ -32,6 +32,12 @@ pub(crate) fn target(path: &str) -> String {
     format!("/{}", target.strip_prefix('/').unwrap_or(&target))
 }
 
+/// The target as it appears in the URL's text, where an empty path stays empty.
+pub(crate) fn shown_target(path: &str) -> String {
+    let location = path.split(['?', '#']).next().unwrap_or_default();
+    target(path).split_off(without_authority(location).is_empty().into())
+}
+
 fn without_authority(location: &str) -> &str {
     let is_scheme = |text: &str| {
         text.starts_with(|first: char| first.is_ascii_alphabetic())
@@ -173,6 +179,14 @@ mod tests {
                 ("x-b", "padded"),
                 ("Accept-Encoding", "gzip")
             ]
+        );
+    }
+
+    #[test]
+    fn shows_an_empty_path_without_a_slash() {
+        assert_eq!(
+            ["?a", "//host", "/", "a"].map(shown_target),
+            ["?a", "", "/", "/a"]
         );
     }
 }

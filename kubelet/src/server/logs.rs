@@ -47,6 +47,8 @@ enum Error {
     Unavailable(String),
     #[error("unable to retrieve container logs for {0}")]
     Removed(String),
+    #[error("{0} is terminated")]
+    Terminated(String),
     #[error("{}", crate::resources::cri::describe(.0))]
     Runtime(#[from] tonic::Status),
 }
@@ -201,15 +203,17 @@ async fn locate(
                     .chain(&s.ephemeral_container_statuses)
                     .flatten()
             });
-            let why = waiting
+            let state = waiting
                 .filter(|s| s.name == container)
-                .find_map(|s| s.state.as_ref()?.waiting.as_ref()?.reason.clone());
+                .find_map(|s| s.state.as_ref());
+            let why = state.and_then(|state| state.waiting.as_ref()?.reason.clone());
             match why.as_deref() {
                 Some("ErrImagePull") => Error::Waiting(subject, "image can't be pulled".into()),
                 Some("ImagePullBackOff") => {
                     Error::Waiting(subject, "trying and failing to pull image".into())
                 }
                 Some(why) => Error::Waiting(subject, why.into()),
+                None if state.is_some_and(|state| state.terminated.is_some()) => Error::Terminated(subject),
                 None => Error::Unavailable(subject),
             }
         });

@@ -185,8 +185,9 @@ pub(crate) async fn http_get(
     let host = get.host.as_deref().filter(|h| !h.is_empty()).unwrap_or(ip);
     let scheme = get.scheme.as_deref().unwrap_or("HTTP");
     let mut target = http_get::target(get.path.as_deref().unwrap_or_default());
+    let mut shown = http_get::shown_target(get.path.as_deref().unwrap_or_default());
     let text = format!(
-        "{}://{}{target}",
+        "{}://{}{shown}",
         scheme.to_lowercase(),
         join(host, port(container, &get.port)?),
     );
@@ -207,8 +208,9 @@ pub(crate) async fn http_get(
         match location.map(|location| url.join(location)) {
             Some(Ok(next)) if next.host() == url.host() => {
                 let is_downgrade = url.scheme() == "https" && next.scheme() == "http";
-                referer = (!is_downgrade).then(|| format!("{}{target}", &url[..Position::BeforePath]));
+                referer = (!is_downgrade).then(|| format!("{}{shown}", &url[..Position::BeforePath]));
                 target = next[Position::BeforePath..Position::AfterQuery].to_owned();
+                shown.clone_from(&target);
                 url = next;
                 last_location = answer.location.unwrap_or_default();
             }

@@ -127,13 +127,20 @@ impl Worker {
         else {
             return;
         };
+        let linux = self.current_sandbox_config().linux;
+        let overhead = linux.and_then(|linux| linux.overhead).unwrap_or_default();
+        let mut own = self.host.cgroups.limits(&self.host.cgroups.pod_parent(&self.pod));
+        own.cpu_shares -= overhead.cpu_shares;
+        if own.cpu_quota > 0 {
+            own.cpu_quota -= overhead.cpu_quota;
+        }
+        if own.memory_limit_in_bytes > 0 {
+            own.memory_limit_in_bytes -= overhead.memory_limit_in_bytes;
+        }
         let request = UpdatePodSandboxResourcesRequest {
             pod_sandbox_id: id,
-            overhead: self
-                .current_sandbox_config()
-                .linux
-                .and_then(|linux| linux.overhead),
-            resources: Some(self.host.cgroups.limits(&self.host.cgroups.pod_parent(&self.pod))),
+            overhead: Some(overhead),
+            resources: Some(own),
         };
         if let Err(status) = self.host.cri.update_pod_sandbox_resources(request).await {
             tracing::debug!(error = %cri::describe(&status), "failed to tell the runtime of a pod's new limits");
@@ -173,6 +180,8 @@ impl Worker {
     }
 
     pub(super) fn begin_resize(&mut self) {
+        // It holds the pod's totals.
+        self.sandbox_config = None;
         if !std::mem::replace(&mut self.resize_announced, true) {
             self.resize_began = std::time::Instant::now();
             self.resize_event(EventType::Normal, "ResizeStarted", "started", None);

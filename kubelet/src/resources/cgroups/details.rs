@@ -30,12 +30,10 @@ impl Cgroups {
         // Under systemd, crun keeps a container's processes in a child cgroup.
         let processes = text("memory", "cgroup.procs") + &text("memory", "container/cgroup.procs");
         let processes = Vec::from_iter(processes.lines().filter_map(|pid| pid.parse().ok()));
-        let limit_hits = match self.v2 {
-            true => field(&text("", "memory.events"), "max"),
-            false => self.number("memory", path, "memory.failcnt"),
-        };
+        let limit_hits = field(&text("memory", "memory.events"), "max");
+        let failures = || self.number("memory", path, "memory.failcnt");
         let numbers = [
-            ("memory_failcnt", limit_hits),
+            ("memory_failcnt", limit_hits.or_else(failures)),
             (
                 "memory_kernel_usage",
                 field(&stat, "kernel").or_else(|| self.number("memory", path, "memory.kmem.usage_in_bytes")),
@@ -83,16 +81,7 @@ impl Cgroups {
                 .into_iter()
                 .filter_map(|(name, value)| Some((name, value? as f64))),
         );
-        let (times, unit) = match self.v2 {
-            true => (text("", "cpu.stat"), 1e6),
-            false => (text("cpuacct", "cpuacct.stat"), TICKS_PER_SECOND),
-        };
-        for (name, key) in [
-            ("cpu_user_seconds_total", pick("user", "user_usec")),
-            ("cpu_system_seconds_total", pick("system", "system_usec")),
-        ] {
-            values.extend(field(&times, key).map(|time| (name, time as f64 / unit)));
-        }
+        values.extend(self.cpu_times(path));
         let faults = [
             of_memory("total_pgfault", "pgfault"),
             of_memory("total_pgmajfault", "pgmajfault"),
@@ -102,6 +91,20 @@ impl Cgroups {
             faults: faults.map(Option::unwrap_or_default),
             processes,
         }
+    }
+
+    fn cpu_times(&self, path: &str) -> Vec<(&'static str, f64)> {
+        let (controller, file, suffix, unit) = match self.v2 {
+            true => ("", "cpu.stat", "_usec", 1e6),
+            false => ("cpuacct", "cpuacct.stat", "", TICKS_PER_SECOND),
+        };
+        let times = self.read(controller, path, file).unwrap_or_default();
+        let seconds = |(name, key)| Some((name, field(&times, &format!("{key}{suffix}"))? as f64 / unit));
+        let series = [
+            ("cpu_user_seconds_total", "user"),
+            ("cpu_system_seconds_total", "system"),
+        ];
+        series.into_iter().filter_map(seconds).collect()
     }
 
     /// The limits in effect.

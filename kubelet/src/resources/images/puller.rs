@@ -5,7 +5,7 @@
 use super::access::{self, ANY_POD, Access};
 use super::providers::Providers;
 use super::{credentials, keyring, name};
-use crate::resources::activity::{self, ACTIVITY};
+use crate::resources::activity;
 use crate::resources::cri::{self, Cri};
 use crate::rules::plan::backoff::{self, Backoff};
 use crate::rules::pod;
@@ -189,8 +189,7 @@ impl Images {
         match self.pull_with_any(pod, image, secrets, sandbox).await {
             Ok(found) => {
                 self.backoffs.lock().remove(&key);
-                let size = activity::image_size_class(found.size);
-                activity::time(&ACTIVITY.image_pulls, &[("image_size_in_bytes", &size)], asked);
+                activity::image_pull(found.size, asked);
                 let message = format!(
                     "Successfully pulled image \"{wanted}\" in {} ({} including waiting). Image size: {} bytes.",
                     pod::go_duration_ms(started.elapsed().as_millis()),
@@ -211,14 +210,9 @@ impl Images {
                     format!("Failed to pull image \"{wanted}\": {why}"),
                 );
                 let now = Timestamp::now();
-                let next = backoff::next(failure.as_ref().map(|f| &f.backoff), now, now, DEFAULT_BACKOFF);
-                self.backoffs.lock().insert(
-                    key,
-                    Failure {
-                        backoff: next,
-                        last: why.clone(),
-                    },
-                );
+                let backoff = backoff::next(failure.as_ref().map(|f| &f.backoff), now, now, DEFAULT_BACKOFF);
+                let last = why.clone();
+                self.backoffs.lock().insert(key, Failure { backoff, last });
                 // Tried again soon only to show ImagePullBackOff; the back-off holds the pull itself.
                 Err(ImageError {
                     reason: "ErrImagePull",
