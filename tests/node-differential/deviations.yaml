@@ -46,7 +46,7 @@
 - kind: bug
   why: "After an edit or its restart upstream reports the containers of a rejected pod as killed."
   at: '^status/(condition|(initC|c)ontainerStatuses|hostIP|podIP)'
-  keelson: ^<absent>$
+  keelson: ^(<absent>|example.test/gate)$
   life: 'rejected.*(; restart|"do":"(edit|patch)").*; Failed$'
 - kind: bug
   why: "Upstream leaves the old reason in the conditions of a pod that is deleted before it starts."
@@ -96,6 +96,7 @@
   at: '^(logs/|status/observedGeneration$)'
   keelson: '^(400 container .* is not available|1)$'
   life: 'rejected.*(; restart|"do":"(edit|patch)").*; Failed$'
+- {kind: bug, why: "Upstream subtracts the overhead from the -1 that means no quota.", at: '^calls/UpdatePodSandboxResources .*/cpu_quota$', upstream: ^-1001$, keelson: ^-1$}
 
 # Wording
 - {kind: wording, why: "An option that is not a number.", at: '^logs/.*=many$', upstream: '^400 ', keelson: '^400 unable to decode'}

@@ -574,6 +574,8 @@
 - name: missing-object
   chance: 8
   each: [app]
+  # The events about a pulled image would depend on the pace of retries.
+  without: [pulled]
   add:
     $any:
       - {blocked: true, late: &late [{kind: ConfigMap, metadata: {name: late}, data: {a: b}}, {kind: Secret, metadata: {name: late}, stringData: {a: b}}],

@@ -136,7 +136,7 @@ impl Report {
             if upstream == keelson || reported.contains(path) {
                 continue;
             }
-            if is_dropped_event(path, sides) || is_same_json(upstream, keelson) {
+            if is_dropped_event(&self.deviations, life, path, sides) || is_same_json(upstream, keelson) {
                 continue;
             }
             let difference = Difference {
@@ -201,7 +201,7 @@ fn is_same_json(upstream: &str, keelson: &str) -> bool {
 }
 
 /// Whether one side lacks some of the other's events after it has reached the limit on their number.
-fn is_dropped_event(path: &str, sides: [&Snapshot; 2]) -> bool {
+fn is_dropped_event(deviations: &[Deviation], life: &str, path: &str, sides: [&Snapshot; 2]) -> bool {
     let Some((kind, reason)) = path
         .strip_prefix("events/")
         .and_then(|event| event.split_once(' '))
@@ -211,8 +211,24 @@ fn is_dropped_event(path: &str, sides: [&Snapshot; 2]) -> bool {
     let messages =
         sides.map(|side| BTreeSet::from_iter(side.get(path).into_iter().flat_map(|all| all.split(" | "))));
     let is_throttled = |side: usize| sides[side].contains_key(&format!("events/{kind} {THROTTLED}"));
+    let is_known = |side: usize, own: &str| {
+        messages[1 - side].iter().any(|&other| {
+            let [upstream, keelson] = if side == 0 { [own, other] } else { [other, own] };
+            own == other
+                || explain(
+                    deviations,
+                    &Difference {
+                        path,
+                        upstream,
+                        keelson,
+                        life,
+                    },
+                )
+                .is_some()
+        })
+    };
     reason == THROTTLED
-        || (0..2).any(|side| is_throttled(side) && messages[side].is_subset(&messages[1 - side]))
+        || (0..2).any(|side| is_throttled(side) && messages[side].iter().all(|own| is_known(side, own)))
 }
 
 /// The entries that together account for a difference.

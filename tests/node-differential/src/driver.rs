@@ -170,7 +170,11 @@ impl Driver {
     async fn wait_for_lull(&self) {
         let start = Instant::now();
         self.journal.lock().last_event = start;
-        while self.journal.lock().last_event.elapsed() < LULL && start.elapsed() < STUCK {
+        let is_busy = || {
+            let journal = self.journal.lock();
+            journal.last_event.elapsed() < if journal.has_backlog { QUIET } else { LULL }
+        };
+        while is_busy() && start.elapsed() < STUCK {
             tokio::time::sleep(LULL / 4).await;
         }
     }

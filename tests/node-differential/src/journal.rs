@@ -23,6 +23,8 @@ pub struct Journal {
     pub changed: Instant,
     /// When an Event object was last created.
     pub last_event: Instant,
+    /// The latest event was late, so others are probably queued.
+    pub has_backlog: bool,
     /// Calls that change something and have not returned.
     pub calls_in_flight: usize,
     pub canary: Value,
@@ -90,6 +92,7 @@ impl Journal {
             owners: HashMap::new(),
             changed: Instant::now(),
             last_event: Instant::now(),
+            has_backlog: false,
             calls_in_flight: 0,
             canary: Value::Null,
         }))
@@ -107,6 +110,9 @@ impl Journal {
             entry.calls.push(call.clone());
             entry.requests.insert(call, request);
             self.changed = Instant::now();
+        } else if call.starts_with("Update") {
+            // Upstream resizes one resource at a time, so the last call has the result.
+            entry.requests.insert(call, request);
         }
     }
 
@@ -155,7 +161,9 @@ impl Journal {
     }
 
     pub fn note_event(&mut self, event: Value) {
-        let Some(number) = life::number_in(text(&event["involvedObject"]["namespace"])) else {
+        let object = &event["involvedObject"];
+        let Some(number) = life::number_in(text(&object["namespace"])).filter(|_| object["kind"] == "Pod")
+        else {
             return;
         };
         let events = &mut self.entry(number).events;
@@ -171,6 +179,7 @@ impl Journal {
         {
             self.last_event = Instant::now();
         }
+        self.has_backlog = is_late;
         if !is_repeat || is_late {
             self.changed = Instant::now();
         }

@@ -68,7 +68,7 @@ struct Run {
     #[command(flatten)]
     lives: Lives,
     /// Lives that share one node
-    #[arg(long, default_value_t = 120, value_parser = clap::value_parser!(u16).range(1..=200))]
+    #[arg(long, default_value_t = 80, value_parser = clap::value_parser!(u16).range(1..=200))]
     batch: u16,
     /// Keeps recordings and logs here, and reuses the recordings that it finds
     #[arg(long)]

@@ -120,6 +120,10 @@ impl Proxy {
             if let Some(seconds) = request["timeout"].as_u64().filter(|seconds| *seconds > 2) {
                 request["timeout"] = seconds.next_multiple_of(10).into();
             }
+            // Upstream passes on either the limit that it wants or the one that the kernel has rounded to pages.
+            if let Some(limit) = request.pointer_mut("/resources/memory_limit_in_bytes") {
+                *limit = limit.as_u64().map(|bytes| bytes / 4096 * 4096).into();
+            }
             if subject.attempt == 0 {
                 subject.failing = entry.life.behaviour(&subject.name).failing;
             }
