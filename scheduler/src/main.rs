@@ -3,13 +3,11 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use keelson_base::{logging, runtime};
+use keelson_base::logging;
 use kube_scheduler::flags::Flags;
 
 fn main() -> ExitCode {
     let flags = Flags::parse();
     logging::init(&flags.logging);
-    runtime::main("kube-scheduler", runtime::WORKERS_FEW, |shutdown| {
-        kube_scheduler::run::run(flags, shutdown)
-    })
+    kube_scheduler::run::main(flags)
 }

@@ -1,13 +1,14 @@
 //! Puts the process together: configuration, client, health server, election, scheduling loop.
 
 use std::path::Path;
+use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, Result};
-use keelson_base::Shutdown;
 use keelson_base::health::Checks;
 use keelson_base::metrics::Registry;
+use keelson_base::{Shutdown, runtime};
 use keelson_client::election;
 use keelson_rules::time::parse_std_duration as duration;
 use keelson_serving::Component;
@@ -23,6 +24,13 @@ use crate::driver::resource_metrics::ResourceMetrics;
 use crate::extenders::Extenders;
 use crate::limits::VOLUME_WAITS_MAX;
 use crate::queue::Backoff;
+
+/// The whole program after its flags. In the binary crate, this would compile much of the library a second time.
+pub fn main(flags: Flags) -> ExitCode {
+    runtime::main("kube-scheduler", runtime::WORKERS_FEW, |shutdown| {
+        run(flags, shutdown)
+    })
+}
 
 /// Runs kube-scheduler until shutdown.
 pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {

@@ -27,4 +27,4 @@ mod program;
 
 pub use flags::Flags;
 pub use program::COMPONENT;
-pub use run::run;
+pub use run::{main, run};

@@ -3,8 +3,8 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use keelson_base::{logging, runtime};
-use keelson_ingress::{COMPONENT, Flags, run};
+use keelson_base::logging;
+use keelson_ingress::Flags;
 
 /// Every proxied request makes several small allocations.
 #[global_allocator]
@@ -13,5 +13,5 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     let flags = Flags::parse();
     logging::init(&flags.logging);
-    runtime::main(COMPONENT, runtime::WORKERS_FEW, |shutdown| run(flags, shutdown))
+    keelson_ingress::main(flags)
 }

@@ -1,21 +1,28 @@
 //! Startup and shutdown.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::Context;
-use keelson_base::Shutdown;
 use keelson_base::health::{self, Checks, Condition};
 use keelson_base::metrics::Registry;
+use keelson_base::{Shutdown, runtime};
 use socket2::{Domain, Socket, Type};
 use tokio::net::TcpListener;
 
 use crate::controller;
 use crate::flags::Flags;
 use crate::limits::{LISTEN_BACKLOG, RETRY_INTERVAL, WITHDRAWAL_DELAY};
+use crate::program::COMPONENT;
 use crate::proxy::{Server, Shared};
 use crate::publish::Publication;
 use crate::watches::Watches;
+
+/// The whole program after its flags. In the binary crate, this would compile much of the library a second time.
+pub fn main(flags: Flags) -> ExitCode {
+    runtime::main(COMPONENT, runtime::WORKERS_FEW, |shutdown| run(flags, shutdown))
+}
 
 /// Runs until shutdown, then lets open requests finish.
 pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
