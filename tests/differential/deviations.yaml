@@ -28,7 +28,9 @@ wording:
 
 differences:
   # Both drop the field. Keelson says so.
-  - {reason: wording, at: ^warning$, keelson: '"\w+ was dropped: the \w+ feature is disabled"$'}
+  - reason: wording
+    at: ^warning$
+    keelson: '"(strategy|preferredHolder|dataSourceRef|clusterTrustBundle|podCertificate) was dropped: the \w+ feature is disabled"$'
   # Both refuse the request. Keelson checks admin access only in an otherwise valid claim.
   - {reason: wording, case: ^ResourceClaim, at: ^error$, upstream: 'adminAccess: Forbidden: admin access to devices requires'}
   # Both refuse repeated ports. Upstream has given them one node port, and reports that as repeated too.
@@ -48,7 +50,11 @@ differences:
 
   # Upstream tells an empty list, map or byte string from an absent one only until it stores the object, and only in JSON.
   # A write that changes nothing can therefore move ownership, raise the generation or be refused.
-  - {reason: upstream-bug, case: &empty '[A-Za-z]"?[=:](\[\]|\{\}|\{"[^"]+":null\})|caBundle"?[=:]""', at: ^/metadata/managedFields, either: ^$}
+  # The ownership of one field differs: alone, or as all that a manager owns.
+  - reason: upstream-bug
+    case: &empty '[A-Za-z]"?[=:](\[\]|\{\}|\{"[^"]+":null\})|caBundle"?[=:]""'
+    at: ^/metadata/managedFields
+    either: '(^|"fieldsV1":)(\{("\.":\{\},)?"([^"\\]|\\.)+":)*\{\}+($|,"manager":)'
   - {reason: upstream-bug, case: *empty, at: ^/metadata/generation$, upstream: ^2$, keelson: ^1$}
   - reason: upstream-bug
     case: *empty
@@ -57,7 +63,7 @@ differences:
   - {reason: upstream-bug, case: '^ResourceSlice.*/spec/devices=null', at: '/f:spec$', upstream: '^\{"f:devices":\{\}\}$'}
   - {reason: upstream-bug, case: '^PersistentVolumeClaim/bound.*/requests(=\{\}|/storage=null)', at: ^error$, keelson: spec is immutable}
   # It answers 500 or panics: for a patch that merges two empty lists, and for some invalid input.
-  - {reason: upstream-bug, at: ^code$, upstream: ^500 no elements in any of the given slices}
+  - {reason: upstream-bug, at: ^code$, upstream: ^500 no elements in any of the given slices, keelson: '^[24]'}
   - {reason: upstream-bug, at: ^code$, upstream: '^500 (\[target|duplicate nodePort|(invalid )?resource name)', keelson: ^4}
   - {reason: upstream-bug, body: selectableFields, at: ^code$, upstream: ^599, keelson: ^422}
   - {reason: upstream-bug, case: ^Job/indexed, at: ^code$, upstream: ^599, keelson: '^422.*spec.completions: Required'}
@@ -68,10 +74,10 @@ differences:
     alongside: 'port is not in the valid range'
     either: 'port is not in the valid range|^FieldValue'
   - {reason: upstream-bug, case: '^Service.*healthCheckNodePort=(-1|65536|2147483647)\b', at: ^(code|error)$, either: 'healthCheckNodePort: .* must be between'}
-  - {reason: upstream-bug, at: ^/metadata/selfLink$, keelson: ^$}
+  - {reason: upstream-bug, body: selfLink, at: ^/metadata/selfLink$, keelson: ^$}
   # It lets a client choose a new pod's QoS class, and empty pod-level resources hide the containers'.
   - {reason: upstream-bug, case: '^Pod/status Create.*/status/qosClass=', at: ^/status/qosClass$, keelson: BestEffort}
-  - {reason: upstream-bug, case: '^Pod.*/spec/resources', at: ^/status/qosClass$, upstream: BestEffort}
+  - {reason: upstream-bug, case: '^Pod.*/spec/resources', at: ^/status/qosClass$, upstream: ^"BestEffort"$, keelson: Burstable|Guaranteed}
   # A status cannot hold a 32-bit UID.
   - {reason: upstream-bug, at: ^(code|error)$, upstream: 'user\.linux\.uid: Invalid value: [2-4]\d{9}: must be between'}
   # It drops all of managedFields if a list item lacks its key.
@@ -93,5 +99,5 @@ differences:
   # It takes an emptied node affinity key for the renaming of a beta label, and reports only the invalid key.
   - {reason: upstream-bug, case: '^PersistentVolume/local.*/key=(""|null)', at: ^error$, keelson: 'nodeAffinity: .*field is immutable'}
   # It cannot print a ResourceClaim's status as a table, and adds a cell without a column to IPAddresses.
-  - {reason: upstream-bug, case: '^ResourceClaim Table.*/status', at: ^code$, upstream: ^406}
-  - {reason: upstream-bug, case: ^IPAddress, at: ^/rows/0/cells$, upstream: ',"\d+[smh]\w*"\]$'}
+  - {reason: upstream-bug, case: '^ResourceClaim Table.*/status', at: ^code$, upstream: ^406 only the following media types, keelson: ^(200|422)}
+  - {reason: upstream-bug, case: ^IPAddress, at: ^/rows/0/cells$, upstream: ',"\d+[smh]\w*"\]$', keelson: '^\["[^"]*","[^"]*"\]$'}
