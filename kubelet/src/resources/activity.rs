@@ -148,17 +148,11 @@ fn timings(buckets: fn() -> Histogram) -> Timings {
     Family::new_with_constructor(buckets)
 }
 
-/// The metrics library writes label values as they are, so they are escaped here.
 pub(crate) fn labels(pairs: &[(&'static str, &str)]) -> Labels {
-    pairs.iter().map(|(name, value)| (*name, escape(value))).collect()
-}
-
-/// Escapes a label value for the text format.
-pub(crate) fn escape(value: &str) -> String {
-    value
-        .replace('\\', "\\\\")
-        .replace('"', "\\\"")
-        .replace('\n', "\\n")
+    pairs
+        .iter()
+        .map(|(name, value)| (*name, (*value).to_owned()))
+        .collect()
 }
 
 pub(crate) fn count(family: &Counters, pairs: &[(&'static str, &str)]) {

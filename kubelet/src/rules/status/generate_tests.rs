@@ -161,11 +161,12 @@ fn phases_and_conditions() {
         false,
         "Running [PodReadyToStartContainers Initialized PodScheduled]",
     );
+    // As upstream, a pod that was never reported as running keeps its phase until it has stopped.
     check(
         spec("Never"),
         vec![container("c", 0, Exited, 0)],
         false,
-        "Running [PodReadyToStartContainers Initialized PodScheduled]",
+        "Pending [PodReadyToStartContainers Initialized PodScheduled]",
     );
     check(
         spec("Never"),

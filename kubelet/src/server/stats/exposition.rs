@@ -4,7 +4,6 @@
 
 use super::PodStats;
 use super::volumes::VolumeStats;
-use crate::resources::activity::escape;
 use crate::resources::cgroups::usage::Usage;
 use crate::rules::pod;
 use jiff::Timestamp;
@@ -145,6 +144,14 @@ impl Exposition {
             }
         }
     }
+}
+
+/// Escapes a label value for the text format.
+fn escape(value: &str) -> String {
+    value
+        .replace('\\', "\\\\")
+        .replace('"', "\\\"")
+        .replace('\n', "\\n")
 }
 
 /// `/metrics/resource`, which metrics-server reads.
