@@ -97,6 +97,11 @@
   keelson: '^(400 container .* is not available|1)$'
   life: 'rejected.*(; restart|"do":"(edit|patch)").*; Failed$'
 - {kind: bug, why: "Upstream subtracts the overhead from the -1 that means no quota.", at: '^calls/UpdatePodSandboxResources .*/cpu_quota$', upstream: ^-1001$, keelson: ^-1$}
+- kind: bug
+  why: "After its restart a kubelet on a busy machine reports mounted volumes as failed until their CSI driver has registered again."
+  at: ^events/Warning FailedMount$
+  life: '; restart'
+  ignore: '(^| \| )[^|]*driver name \S+ not found in the list of registered CSI drivers( \| )?'
 
 # Wording
 - {kind: wording, why: "An option that is not a number.", at: '^logs/.*=many$', upstream: '^400 ', keelson: '^400 unable to decode'}
