@@ -4,7 +4,7 @@
 #   run.sh [BIN_DIR [SCRIPT]]      defaults: target/release and stock-host.sh
 # Use release binaries: emulated debug builds miss their timeouts.
 # Needs debootstrap, qemu-system-x86 and kubectl. The root file system is cached in $KEELSON_VM.
-# KEELSON_VM_PACKAGES replaces the extra Debian packages (docker.io). The files in KEELSON_VM_FILES appear in /test.
+# KEELSON_VM_PACKAGES replaces the extra Debian packages (docker.io and two mkfs). The files in KEELSON_VM_FILES appear in /test.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 repo=$here/../..
@@ -14,7 +14,7 @@ for program in qemu-system-x86_64 kubectl; do
     command -v $program > /dev/null || { echo "$program is missing" >&2; exit 1; }
 done
 
-read -ra packages <<< "${KEELSON_VM_PACKAGES-docker.io}"
+read -ra packages <<< "${KEELSON_VM_PACKAGES-docker.io e2fsprogs xfsprogs}"
 "$here/../machines/debian.sh" "$base" udev linux-image-cloud-amd64 systemd-resolved curl "${packages[@]}"
 work=$(mktemp -d "$base.XXXXXX")
 trap 'rm -rf "$work"' EXIT

@@ -69,6 +69,56 @@ out_of_memory_ends_the_container() {
     until_true 180 "it serves again" service_answers
 }
 
+# write_to_claim NAME: a root pod writes 4 MB to a new claim of 8 MiB, then tries 16 MB more.
+write_to_claim() {
+    kubectl apply -f - > /dev/null << END
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: $1}
+spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 8Mi}}}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: $1}
+spec:
+  restartPolicy: Never
+  volumes: [{name: data, persistentVolumeClaim: {claimName: $1}}]
+  containers:
+  - name: main
+    image: keelson.local/web:1
+    command: [sh, -c, "for mb in 4 16; do head -c \${mb}000000 /dev/zero > /data/\$mb; echo \$?; done 2> /dev/null"]
+    volumeMounts: [{name: data, mountPath: /data}]
+END
+    until_true 300 "the pod $1 has ended" equals Succeeded kubectl get pod "$1" -o jsonpath='{.status.phase}'
+}
+
+# volumes_have_quotas MKFS OPTION...
+volumes_have_quotas() {
+    local data=/var/lib/keelson/local-storage name=${1#mkfs.}
+    truncate -s 320M "/test/$name.img"
+    "$@" -q "/test/$name.img"
+    mount -o loop,prjquota "/test/$name.img" "$data"
+    systemctl restart keelson-local-storage
+    write_to_claim "$name"
+    equals $'0\n1' kubectl logs "$name"
+    [ "$(du -sk "$data"/pvc-* | cut -f 1)" -le 8192 ]
+    say "$name stops the write at the claim's size"
+    kubectl delete "pod/$name" "pvc/$name" > /dev/null
+    until_true 180 "its directory is deleted" equals "" find "$data" -name 'pvc-*'
+    umount "$data"
+}
+
+volumes_have_quotas_on_ext4() { volumes_have_quotas mkfs.ext4 -O quota,project; }
+volumes_have_quotas_on_xfs() { volumes_have_quotas mkfs.xfs; }
+
+oversized_volume_is_reported_without_quotas() {
+    systemctl restart keelson-local-storage
+    write_to_claim plain
+    equals $'0\n0' kubectl logs plain
+    until_true 180 "its claim has an event" shows VolumeOverCapacity kubectl events --for pvc/plain
+    kubectl delete pod/plain pvc/plain > /dev/null
+}
+
 no_unit_crashed() { equals "" journalctl --quiet --grep '^(k|cluster-|cloud-).*Scheduled restart job' _PID=1 || return; }
 
 units_are_protected() {
@@ -106,7 +156,8 @@ reset_and_remove() {
 failed=0
 for step in install_package preflight_names_disabled_cri init_with_systemd_cgroups pod_and_service_work \
     pods_work_beside_docker_and_resolved out_of_memory_ends_the_container units_are_protected \
-    rules_survive_firewall_reload pod_cgroup_follows_the_pod no_unit_crashed reset_and_remove; do
+    rules_survive_firewall_reload pod_cgroup_follows_the_pod volumes_have_quotas_on_{ext4,xfs} \
+    oversized_volume_is_reported_without_quotas no_unit_crashed reset_and_remove; do
     (set -e; $step)
     code=$?
     say "$step: exit status $code"
