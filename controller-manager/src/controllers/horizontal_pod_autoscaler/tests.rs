@@ -76,6 +76,47 @@ fn replicas_follow_usage() {
     assert!(proposed(&[], half()).unwrap_err().starts_with("no pods returned"));
 }
 
+#[test]
+fn sample_of_a_deleted_pod_counts_for_an_average_but_not_for_a_utilization() {
+    let at: Timestamp = "2030-01-01T01:00:00Z".parse().unwrap();
+    let samples = [("a", 100), ("deleted", 300)]
+        .map(|(name, milli)| {
+            (
+                name.to_owned(),
+                Sample {
+                    milli,
+                    at,
+                    window_s: 15,
+                },
+            )
+        })
+        .into();
+    let subject = Subject {
+        resource: "cpu",
+        container: None,
+    };
+    for (target, expected) in [
+        (
+            json!({"type": "AverageValue", "averageValue": "100m"}),
+            ("200m", 2),
+        ),
+        (
+            json!({"type": "Utilization", "averageUtilization": 50}),
+            ("100m", 1),
+        ),
+    ] {
+        let (target, pods) = (
+            serde_json::from_value(target).unwrap(),
+            [pod("a", "Running", true)],
+        );
+        let found = propose(1, subject, &target, &pods, &samples, (0.1, 0.1), at).unwrap();
+        assert_eq!(
+            (&*found.current.average_value.unwrap().0, found.replicas),
+            expected
+        );
+    }
+}
+
 fn scaler() -> HorizontalPodAutoscaler {
     let metric = json!({"type": "Resource", "resource": {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 50}}});
     let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"});

@@ -71,13 +71,18 @@ fn name_of(pod: &Pod) -> &str {
 
 fn group<'a>(
     pods: &'a [Arc<Pod>],
-    samples: &BTreeMap<String, Sample>,
+    samples: &'a BTreeMap<String, Sample>,
     resource: &str,
     now: Timestamp,
 ) -> Groups<'a> {
     let mut groups = Groups::default();
+    // As upstream does, keep the samples of pods that are not in the list.
+    groups
+        .values
+        .extend(samples.iter().map(|(name, sample)| (name.as_str(), sample.milli)));
     for pod in pods {
         let (name, status) = (name_of(pod), pod.status.as_ref());
+        groups.values.remove(name);
         let phase = status.and_then(|status| status.phase.as_deref());
         if pod.metadata.deletion_timestamp.is_some() || phase == Some("Failed") {
             continue;
@@ -188,18 +193,22 @@ impl UsageTarget {
         }
     }
 
-    /// The ratio of usage to target, and the utilization in percent.
+    /// The ratio of usage to target, the average usage, and the utilization in percent. A utilization counts only
+    /// pods whose requests are known.
     fn ratio(
         self,
         values: &ValuesByPod<'_>,
         requests: &ValuesByPod<'_>,
-    ) -> Result<(f64, Option<i32>), String> {
-        let total: i64 = values.values().sum();
+    ) -> Result<(f64, i64, Option<i32>), String> {
+        let counted = values
+            .iter()
+            .filter(|(name, _)| matches!(self, Self::Average(_)) || requests.contains_key(*name));
+        let (total, count) = counted.fold((0_i64, 0), |(total, count), (_, value)| {
+            (total.saturating_add(*value), count + 1)
+        });
+        let average = total / i64::max(count, 1);
         match self {
-            Self::Average(target_value) => {
-                let average = total / i64::try_from(values.len()).unwrap_or(i64::MAX).max(1);
-                Ok((average as f64 / target_value as f64, None))
-            }
+            Self::Average(target_value) => Ok((average as f64 / target_value as f64, average, None)),
             Self::Utilization(target_value) => {
                 let requested: i64 = values.keys().filter_map(|name| requests.get(name)).sum();
                 if requested == 0 {
@@ -207,7 +216,7 @@ impl UsageTarget {
                 }
                 let percent = total.saturating_mul(100) / requested;
                 let to_status = i32::try_from(percent).unwrap_or(i32::MAX);
-                Ok((percent as f64 / target_value as f64, Some(to_status)))
+                Ok((percent as f64 / target_value as f64, average, Some(to_status)))
             }
         }
     }
@@ -253,9 +262,7 @@ pub fn propose(
             requests.insert(name_of(pod), request(pod, subject)?);
         }
     }
-    let (ratio, percent) = target_value.ratio(&groups.values, &requests)?;
-    let count = i64::try_from(groups.values.len()).unwrap_or(i64::MAX);
-    let average = groups.values.values().sum::<i64>() / count;
+    let (ratio, average, percent) = target_value.ratio(&groups.values, &requests)?;
     let replicas = replicas(current, target_value, ratio, groups, &requests, tolerances)?;
     Ok(Proposal {
         replicas,
@@ -307,7 +314,7 @@ fn replicas(
     if grows {
         values.extend(groups.unready.into_iter().map(|name| (name, 0)));
     }
-    let (dampened, _) = target_value.ratio(&values, requests)?;
+    let (dampened, ..) = target_value.ratio(&values, requests)?;
     let turned = (dampened > 1.0) != grows;
     let replicas = needed(dampened, values.len());
     let contrary = (dampened < 1.0 && replicas > current) || (dampened > 1.0 && replicas < current);
