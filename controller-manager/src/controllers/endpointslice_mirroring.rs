@@ -99,9 +99,11 @@ fn is_mirrored(endpoints: &Endpoints, service: Option<&Service>) -> bool {
 fn actions(endpoints: Option<&Endpoints>, mut existing: Vec<Arc<EndpointSlice>>) -> Vec<Action> {
     let mut actions = Vec::new();
     for wanted in endpoints.map(slices_of).unwrap_or_default() {
-        let found = existing
-            .iter()
-            .position(|slice| slice.address_type == wanted.address_type && slice.ports == wanted.ports);
+        // An empty list of ports is stored as null.
+        let found = existing.iter().position(|slice| {
+            slice.address_type == wanted.address_type
+                && slice.ports.iter().flatten().eq(wanted.ports.iter().flatten())
+        });
         let Some(slice) = found.map(|at| existing.swap_remove(at)) else {
             actions.push(Action::create(&wanted));
             continue;
@@ -256,6 +258,16 @@ mod tests {
             [Verb::Update, Verb::Delete]
         );
         assert_eq!(verbs(actions(None, existing)), [Verb::Delete, Verb::Delete]);
+    }
+
+    #[test]
+    fn keeps_a_stored_slice_without_ports() {
+        let endpoints = endpoints(json!([{"addresses": [{"ip": "10.0.0.1"}]}]));
+        let stored = EndpointSlice {
+            ports: None,
+            ..slices_of(&endpoints).remove(0)
+        };
+        assert!(actions(Some(&endpoints), vec![Arc::new(stored)]).is_empty());
     }
 
     #[test]
