@@ -410,13 +410,14 @@ fn wanted_endpoints(seen: &Observed, family: &str) -> ByPorts {
     wanted
 }
 
-/// The pod's address of a family.
+/// The pod's address of a family. A node reports it, and one that no endpoint may have would get the whole slice refused.
 pub fn address(pod: &Pod, family: &str) -> Option<String> {
     let ips = pod.status.as_ref()?.pod_ips.as_ref()?;
     let v6 = family == "IPv6";
     ips.iter()
-        .map(|ip| ip.ip.clone())
-        .find(|ip| ip.contains(':') == v6)
+        .filter_map(|ip| keelson_machinery::names::parse_ip_sloppy(&ip.ip))
+        .find(|ip| ip.is_ipv6() == v6 && keelson_hostnet::ranges::is_remote_host(*ip))
+        .map(|ip| ip.to_string())
 }
 
 fn ports_of(service: &Service, pod: &Pod) -> Vec<EndpointPort> {

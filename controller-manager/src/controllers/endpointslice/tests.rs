@@ -127,3 +127,21 @@ fn a_service_without_pods_keeps_one_empty_slice() {
     none.spec.as_mut().unwrap().selector = None;
     assert!(decide(&none, vec![], vec![]).actions.is_empty());
 }
+
+#[test]
+fn lists_only_addresses_that_an_endpoint_may_have() {
+    for (reported, family, expected) in [
+        ("10.0.0.1", "IPv4", Some("10.0.0.1")),
+        ("FD00:0::1", "IPv6", Some("fd00::1")),
+        ("127.0.0.1", "IPv4", None),
+        ("0.0.0.0", "IPv4", None),
+        ("169.254.0.1", "IPv4", None),
+        ("224.0.0.1", "IPv4", None),
+        ("::1", "IPv6", None),
+        ("fe80::1", "IPv6", None),
+    ] {
+        let mut pod = Arc::unwrap_or_clone(pod(1, true));
+        pod.status.as_mut().unwrap().pod_ips = Some(vec![PodIP { ip: reported.into() }]);
+        assert_eq!(address(&pod, family).as_deref(), expected, "{reported}");
+    }
+}
