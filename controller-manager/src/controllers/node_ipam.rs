@@ -3,7 +3,6 @@
 //! Allocations are read from the nodes, so there is no other state. One worker, which waits for the cache to reflect each
 //! write, keeps them unique.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 
 use ipnet::IpNet;
@@ -11,6 +10,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 use keelson_client::{Event, Informer, Key};
 use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue, Verb};
+use keelson_hostnet::ranges::Claims;
 use serde_json::json;
 
 use crate::context::Context;
@@ -62,12 +62,14 @@ impl Controller for Allocator {
         if !ranges_of(&node).is_empty() || node.metadata.deletion_timestamp.is_some() {
             return Plan::nothing();
         }
-        let used: HashSet<IpNet> = self
-            .nodes
-            .list()
-            .iter()
-            .flat_map(|node| ranges_of(node))
-            .collect();
+        let mut nodes = self.nodes.list();
+        nodes.sort_by_cached_key(|node| {
+            (
+                node.metadata.creation_timestamp.clone(),
+                node.metadata.name.clone(),
+            )
+        });
+        let used: Vec<IpNet> = nodes.iter().flat_map(|node| ranges_of(node)).collect();
         reconcile(&node, &self.ranges, &self.reserved, &used)
     }
 }
@@ -80,10 +82,16 @@ fn ranges_of(node: &Node) -> Vec<IpNet> {
     all.filter_map(|text| text.parse().ok()).collect()
 }
 
-fn reconcile(node: &Node, ranges: &[(IpNet, u8)], reserved: &[IpNet], used: &HashSet<IpNet>) -> Plan {
+/// `used` has the oldest Node's ranges first.
+fn reconcile(node: &Node, ranges: &[(IpNet, u8)], reserved: &[IpNet], used: &[IpNet]) -> Plan {
+    let allocate = |(range, size): &(IpNet, u8)| {
+        // An invalid range becomes valid when the older Node goes, so it is avoided for as long as possible.
+        first_free(range, *size, reserved, used)
+            .or_else(|| first_free(range, *size, reserved, &valid_ranges(range, used)))
+    };
     let free: Option<Vec<String>> = ranges
         .iter()
-        .map(|(range, size)| first_free(range, *size, reserved, used).map(|net| net.to_string()))
+        .map(|range| Some(allocate(range)?.to_string()))
         .collect();
     let Some(parts) = free else {
         let name = node.metadata.name.as_deref().unwrap_or_default();
@@ -99,8 +107,15 @@ fn reconcile(node: &Node, ranges: &[(IpNet, u8)], reserved: &[IpNet], used: &Has
     Plan::of(vec![Action::patch(Verb::StrategicPatch, node, patch)])
 }
 
+/// The ranges that the pod network routes. A kubelet can register its Node with any other.
+fn valid_ranges(cluster: &IpNet, used: &[IpNet]) -> Vec<IpNet> {
+    let mut claims = Claims::default();
+    let is_valid = |range: &IpNet| cluster.contains(range) && claims.claim(range.trunc(), ()).is_ok();
+    used.iter().copied().filter(is_valid).collect()
+}
+
 /// The lowest subnet of `range` that overlaps nothing used or reserved. Used CIDRs may have any mask size.
-fn first_free(range: &IpNet, size: u8, reserved: &[IpNet], used: &HashSet<IpNet>) -> Option<IpNet> {
+fn first_free(range: &IpNet, size: u8, reserved: &[IpNet], used: &[IpNet]) -> Option<IpNet> {
     let all: Vec<IpNet> = used.iter().chain(reserved).copied().collect();
     let taken = IpNet::aggregate(&all);
     range.subnets(size).ok()?.find(|subnet| {
@@ -117,7 +132,10 @@ mod tests {
     fn allocates_the_lowest_free_cidr() {
         let net = |text: &str| text.parse::<IpNet>().unwrap();
         let ranges = [(net("10.244.0.0/22"), 24)];
-        let table: [(&[&str], &[&str], Option<&str>); 6] = [
+        let table: [(&[&str], &[&str], Option<&str>); 9] = [
+            (&["0.0.0.0/0"], &[], Some("10.244.0.0/24")),
+            (&["10.244.0.0/24", "10.244.0.0/22"], &[], Some("10.244.1.0/24")),
+            (&["10.244.0.0/24", "10.244.0.0/23"], &[], Some("10.244.2.0/24")),
             (&["10.244.0.0/23"], &["fd00::/8"], Some("10.244.2.0/24")),
             (&["10.244.0.128/25"], &[], Some("10.244.1.0/24")),
             (&[], &[], Some("10.244.0.0/24")),
@@ -126,7 +144,7 @@ mod tests {
             (&["10.244.3.0/24", "10.244.2.0/24"], &["10.244.0.0/23"], None),
         ];
         for (used, reserved, expected) in table {
-            let used: HashSet<IpNet> = used.iter().map(|t| net(t)).collect();
+            let used: Vec<IpNet> = used.iter().map(|t| net(t)).collect();
             let reserved: Vec<IpNet> = reserved.iter().map(|t| net(t)).collect();
             let plan = reconcile(&Node::default(), &ranges, &reserved, &used);
             let given = plan
