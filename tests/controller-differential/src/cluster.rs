@@ -20,7 +20,7 @@ use crate::mirror::{self, Mirror};
 
 const CONCURRENT_CASES: usize = 8;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(600);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(180);
 
 pub struct Cluster {
     watches: JoinSet<Result<()>>,
@@ -64,7 +64,11 @@ impl Cluster {
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         let (mut changes, mut elapsed, mut cpu_time) = (0, Duration::ZERO, Duration::ZERO);
         while elapsed < quiet {
-            ensure!(Instant::now() < deadline, "the cluster does not settle");
+            ensure!(
+                Instant::now() < deadline,
+                "the cluster does not settle; the latest change is {}",
+                self.mirror.lock().latest
+            );
             tokio::time::sleep(SAMPLE_INTERVAL).await;
             if let Some(ended) = self.watches.try_join_next() {
                 ended??;

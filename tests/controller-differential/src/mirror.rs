@@ -20,6 +20,8 @@ const EVENT_BURST: i64 = 25;
 pub struct Mirror {
     /// Counts changes other than the repetition of an event, also with another generated name.
     pub changes: u64,
+    /// The object of the latest counted change.
+    pub latest: String,
     cases: HashMap<String, CaseObjects>,
 }
 
@@ -44,8 +46,8 @@ impl Mirror {
             (case.name.clone(), objects)
         };
         Self {
-            changes: 0,
             cases: cases.iter().map(entry).collect(),
+            ..Self::default()
         }
     }
 
@@ -59,6 +61,7 @@ impl Mirror {
             return;
         };
         let name = text(&object["metadata"]["name"]).to_owned();
+        let label = format!("{kind}/{name} of {}", case_name(subject));
         object["metadata"]["managedFields"] = Value::Null;
         if kind == "Event" {
             // The new version's count includes the earlier ones.
@@ -66,14 +69,18 @@ impl Mirror {
             earlier.for_each(|(_, event)| event["count"] = 0.into());
             let key = (name, text(&object["message"]).to_owned());
             let subject = text(&object["involvedObject"]["uid"]).to_owned();
-            self.changes += u64::from(
-                case.seen
-                    .insert((subject, normalize::event(&object, &case.aliases))),
-            );
+            if case
+                .seen
+                .insert((subject, normalize::event(&object, &case.aliases)))
+            {
+                self.changes += 1;
+                self.latest = format!("{label}: {}", key.1);
+            }
             case.events.insert(key, object);
             return;
         }
         self.changes += 1;
+        self.latest = label;
         case.aliases.learn(kind, &object);
         if deleted {
             case.objects.remove(&(kind, name));
