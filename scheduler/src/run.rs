@@ -25,7 +25,7 @@ use crate::extenders::Extenders;
 use crate::limits::VOLUME_WAITS_MAX;
 use crate::queue::Backoff;
 
-/// The whole program after its flags. In the binary crate, this would compile much of the library a second time.
+/// The whole program after its flags.
 pub fn main(flags: Flags) -> ExitCode {
     runtime::main("kube-scheduler", runtime::WORKERS_FEW, |shutdown| {
         run(flags, shutdown)

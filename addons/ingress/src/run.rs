@@ -19,7 +19,7 @@ use crate::proxy::{Server, Shared};
 use crate::publish::Publication;
 use crate::watches::Watches;
 
-/// The whole program after its flags. In the binary crate, this would compile much of the library a second time.
+/// The whole program after its flags.
 pub fn main(flags: Flags) -> ExitCode {
     runtime::main(COMPONENT, runtime::WORKERS_FEW, |shutdown| run(flags, shutdown))
 }
