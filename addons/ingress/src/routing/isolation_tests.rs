@@ -276,6 +276,33 @@ fn invalid_reservation_keeps_owned_hosts_and_grants_no_new_ones() {
 }
 
 #[test]
+fn invalid_reservation_closes_wildcards_and_rules_without_a_host() {
+    let ingresses = [
+        ingress("b/wild", "*.corp.test", &["/"]),
+        ingress("b/any", "", &["/"]),
+    ];
+    for (value, expected) in [("other.test=a", "b /"), ("corp.test: a", "404")] {
+        let table = configured(
+            &ingresses,
+            json!({"reserved-domains": value}),
+            json!({"_.corp.test": "b"}),
+        );
+        for host in ["shop.corp.test", "shop.example"] {
+            assert_eq!(lookup(&table, host, "/"), expected, "{value} {host}");
+        }
+    }
+}
+
+#[test]
+fn invalid_trusted_proxies_block_all_requests() {
+    let ingresses = [ingress("a/web", "a.test", &["/"])];
+    for (value, expected) in [("10.0.0.0/8", "a /"), ("", "a /"), ("10.0.0.0/33", "403")] {
+        let table = configured(&ingresses, json!({"trusted-proxies": value}), json!({}));
+        assert_eq!(lookup(&table, "a.test", "/"), expected, "{value}");
+    }
+}
+
+#[test]
 fn tenant_sets_no_default_certificate_and_no_default_backend_for_anothers_domain() {
     let mut catch_all = ingress("b/any", "", &["/"]);
     catch_all["spec"]["tls"] = json!([{"secretName": "tls"}]);

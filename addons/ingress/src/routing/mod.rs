@@ -163,7 +163,11 @@ impl Table {
             let wildcard = wildcard_for(host)?;
             let entry = map.get(&wildcard)?;
             let owner = self.owners.get(&wildcard);
-            let covers = owner.is_none_or(|owner| self.settings.reservations.permits(host, &owner.namespace));
+            let covers = owner.is_none_or(|owner| {
+                self.settings
+                    .reservations
+                    .permits_unlisted(host, &owner.namespace)
+            });
             covers.then_some(entry)
         })
     }

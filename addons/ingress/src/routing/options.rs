@@ -176,6 +176,7 @@ impl Options {
                 // Some name the port.
                 return Ok(value == "443" || boolean(value)?);
             }
+            "force-https" => return Ok(value == "enabled" || (value != "disabled" && boolean(value)?)),
             "client-max-body-size" | "proxy-body-size" => {
                 self.body_bytes_max = self.body_bytes_max.min(size(value)?)
             }

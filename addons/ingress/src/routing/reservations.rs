@@ -15,6 +15,11 @@ pub struct Reservations {
 }
 
 impl Reservations {
+    /// The same as `permits` for a host that only a wildcard or a rule without a host would serve.
+    pub(super) fn permits_unlisted(&self, host: &str, namespace: &str) -> bool {
+        !self.incomplete && self.permits(host, namespace)
+    }
+
     /// The longest reserved domain that contains `host` decides.
     pub fn permits(&self, host: &str, namespace: &str) -> bool {
         if self.domains.is_empty() {

@@ -17,6 +17,7 @@ use super::values::{OptionError, boolean, networks};
 use crate::limits::{HOST_HOLD_DEFAULT, HOST_HOLD_MAX, LIMIT_FACTOR_MAX};
 
 const RESERVED_DOMAINS: &str = "reserved-domains";
+const TRUSTED_PROXIES: &str = "trusted-proxies";
 const HOSTLESS_NAMESPACES: &str = "hostless-namespaces";
 
 #[derive(Clone, Debug, Default)]
@@ -55,8 +56,14 @@ impl Settings {
             let value = value.trim_start_matches('\u{feff}').trim();
             let (error, effect) = match settings.set(key, value) {
                 Ok(()) => continue,
-                Err(error) if key == RESERVED_DOMAINS => (error, "no new host is accepted"),
+                Err(error) if key == RESERVED_DOMAINS => {
+                    (error, "only hosts that already have an owner are served")
+                }
                 Err(error) if key == HOSTLESS_NAMESPACES => (error, "unlisted hosts are not served"),
+                // Address lists would otherwise see the proxy as the client.
+                Err(error) if key == TRUSTED_PROXIES && settings.defaults.fail(key, value, &error) => {
+                    (error, "all requests get 403")
+                }
                 Err(OptionError::Unsupported) => match settings.defaults.set(key, value) {
                     Ok(()) => continue,
                     Err(error) if settings.defaults.fail(key, value, &error) => {
@@ -83,7 +90,7 @@ impl Settings {
 
     fn set(&mut self, key: &str, value: &str) -> Result<(), OptionError> {
         match key {
-            "trusted-proxies" => self.trusted_proxies = networks(value)?,
+            TRUSTED_PROXIES => self.trusted_proxies = networks(value)?,
             "access-log" => self.access_log = boolean(value)?,
             "default-ssl-certificate" => {
                 let (namespace, name) = value

@@ -322,6 +322,7 @@ fn unsupported_or_invalid_protections_fail_closed() {
         ("whitelist-source-range", "off"),
         ("denylist-source-range", ", "),
         ("kubernetes.io/ingress.allow-http", "never"),
+        ("ingress.cilium.io/force-https", "always"),
         ("haproxy.org/allow-list", ""),
         ("haproxy.org/rate-limit-requests", "10"),
         ("haproxy.org/path-rewrite", "/public"),

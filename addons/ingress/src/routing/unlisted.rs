@@ -40,7 +40,7 @@ impl Unlisted {
             return chosen.contains(namespace);
         }
         let mut users = domains_of(host).filter_map(|domain| self.domains.get(domain));
-        settings.reservations.permits(host, namespace)
+        settings.reservations.permits_unlisted(host, namespace)
             && (self.established.contains(namespace) || users.all(|sole| sole.as_deref() == Some(namespace)))
     }
 }
