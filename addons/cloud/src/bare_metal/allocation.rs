@@ -86,12 +86,19 @@ pub fn is_reserved(service: &Service, pools: &Pools, ip: IpAddr) -> bool {
         .any(|range| range.contains(ip))
 }
 
+/// Whether the Service restricts its clients only in a way that kube-proxy does not enforce.
+pub(super) fn has_unenforced_source_ranges(service: &Service) -> bool {
+    let field = service
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.load_balancer_source_ranges.as_ref());
+    service.annotations().contains_key(SOURCE_RANGES_ANNOTATION) && field.is_none()
+}
+
 /// One address per IP family: the requested one, or else the current one, or else the first free one.
 pub fn allocate(service: &Service, pools: &Pools, taken: &BTreeSet<IpAddr>) -> Result<Vec<IpAddr>, Error> {
     let spec = service.spec.clone().unwrap_or_default();
-    if service.annotations().contains_key(SOURCE_RANGES_ANNOTATION)
-        && spec.load_balancer_source_ranges.is_none()
-    {
+    if has_unenforced_source_ranges(service) {
         return Err(Error::SourceRanges);
     }
     let annotation = |keys: [&str; 3]| keys.into_iter().find_map(|key| service.annotations().get(key));

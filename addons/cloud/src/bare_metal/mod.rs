@@ -126,7 +126,8 @@ impl Provider for BareMetal {
 
     fn is_revoked(&self, service: &Service) -> bool {
         let pools = self.pools();
-        load_balancer_ips(service).any(|ip| allocation::is_reserved(service, &pools, ip))
+        let is_unenforced = allocation::has_unenforced_source_ranges(service);
+        load_balancer_ips(service).any(|ip| is_unenforced || allocation::is_reserved(service, &pools, ip))
     }
 
     async fn delete_load_balancer(&self, service: &Key) -> Result<(), Error> {

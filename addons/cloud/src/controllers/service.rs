@@ -73,9 +73,9 @@ impl<P: Provider> Controller<P> {
                     }
                     Ok(ips) => assign(service, &ips, Timestamp::now()),
                     Err(_) if foreign => None,
-                    Err(_) if provider.is_revoked(service) => {
+                    Err(failure) if provider.is_revoked(service) => {
                         provider.delete_load_balancer(&key).await.map_err(failed)?;
-                        Some(revoke(service))
+                        Some(revoke(service, &failure.error))
                     }
                     Err(failure) => return self.fail(service, failure.error),
                 }
@@ -162,13 +162,13 @@ fn release(service: &Service) -> Option<Action> {
     })
 }
 
-fn revoke(service: &Service) -> Action {
+fn revoke(service: &Service, why: &str) -> Action {
     let status =
         json!({"loadBalancer": {"ingress": null}, "conditions": [{"type": ASSIGNED, "$patch": "delete"}]});
     patch_status(service, &status).on_success(Note::warning(
         service,
         "AddressRevoked",
-        "The load balancer address is reserved for other namespaces",
+        format!("Took the load balancer address away: {why}"),
     ))
 }
 
