@@ -91,6 +91,7 @@ fn start(settings: &Settings, addons: &[Optional]) -> anyhow::Result<()> {
     services::prepare(manager, &changed)?;
     for unit in &changed {
         tracing::info!(unit = unit.name, "starting an add-on");
+        hardening::prepare(settings, unit.name)?;
         hardening::write_config(
             settings,
             &services::unit_file(layout, unit.name),
