@@ -245,7 +245,9 @@ async fn track_keys(client: &Client, settings: &Settings, failures: &Failures) -
 
 async fn renew(client: &Client, settings: &Arc<Settings>) -> anyhow::Result<()> {
     if !settings.node.control_plane {
-        return credentials::refresh_credentials(client, settings).await;
+        credentials::refresh_credentials(client, settings).await?;
+        credentials::shorten(client, settings).await;
+        return Ok(());
     }
     let settings = settings.clone();
     spawn_blocking(move || {

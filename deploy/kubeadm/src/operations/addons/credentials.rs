@@ -91,13 +91,13 @@ pub async fn refresh_credentials(kubelet: &Client, settings: &Settings) -> anyho
     refresh(kubelet, settings, &installed(settings)).await
 }
 
-/// Exchanges the year-long certificates of earlier releases for short-lived ones.
-pub(crate) async fn shorten(kubelet: &Client, settings: &Settings) -> anyhow::Result<()> {
+/// Exchanges the year-long certificates of earlier releases for short-lived ones. They keep working if that fails.
+pub(crate) async fn shorten(kubelet: &Client, settings: &Settings) {
     let latest_end = jiff::Timestamp::now() + worker_policy(&settings.cluster).leaf + LIFETIME_MAX;
-    replace_unless(kubelet, settings, &installed(settings), |validity| {
-        validity.end <= latest_end
-    })
-    .await
+    let is_short = |validity: pki::Validity| validity.end <= latest_end;
+    if let Err(error) = replace_unless(kubelet, settings, &installed(settings), is_short).await {
+        crate::io::output::warn(format!("keeping long-lived add-on certificates: {error:#}"));
+    }
 }
 
 fn installed(settings: &Settings) -> Vec<Addon> {
