@@ -78,11 +78,11 @@ impl Reset<'_> {
 /// Stops the node's services and removes its pods, rules and files; every failure at the end.
 pub async fn run(reset: &Reset<'_>) -> anyhow::Result<()> {
     let layout = reset.layout;
-    let mut failed = Vec::new();
+    let mut failed = 0;
     let mut note = |outcome: anyhow::Result<()>| {
         if let Err(error) = outcome {
             eprintln!("[reset] {}", crate::io::text::describe(&error));
-            failed.push(format!("{error:#}"));
+            failed += 1;
         }
     };
     say("reset", "Stopping the kubelet service");
@@ -123,8 +123,8 @@ pub async fn run(reset: &Reset<'_>) -> anyhow::Result<()> {
             format!("Keeping the persistent volumes in {}", volumes.display()),
         );
     }
-    if !failed.is_empty() {
-        bail!("{} steps failed, see above", failed.len());
+    if failed > 0 {
+        bail!("{failed} steps failed, see above");
     }
     println!(
         "\nThe reset process does not clean your kubeconfig files and you must remove them manually.\n\
