@@ -9,7 +9,6 @@ use super::{certs, services};
 use crate::certificates::kubeconfig;
 use crate::certificates::pki::{self, CAS, Policy};
 use crate::io::files;
-use crate::model::layout::Layout;
 use crate::model::settings::Settings;
 use crate::render::units;
 
@@ -76,9 +75,24 @@ pub(crate) fn credentials(settings: &Settings) -> Vec<PathBuf> {
     paths
 }
 
-/// The damaged files among those that all control nodes share, which cannot be issued again.
-pub(crate) fn shared_keys(layout: &Layout) -> Vec<PathBuf> {
-    let mut damaged = Vec::new();
+/// What to do about a file that `shared_keys` lists.
+pub(crate) const SHARED_KEY_ADVICE: &str =
+    "copy it from another control node or from a backup (see troubleshooting.md)";
+
+/// The lost or damaged files among those that all control nodes share, which cannot be issued again.
+pub(crate) fn shared_keys(settings: &Settings) -> Vec<PathBuf> {
+    let (layout, node) = (&settings.layout, &settings.node);
+    let required = [
+        ("ca.crt", true),
+        ("ca.key", !node.external_ca),
+        ("sa.key", true),
+        ("sa.pub", true),
+    ];
+    let required = required
+        .into_iter()
+        .filter(|(_, is_required)| node.control_plane && *is_required);
+    let mut damaged: Vec<PathBuf> = required.map(|(name, _)| layout.pki_file(name)).collect();
+    damaged.retain(|path| !path.exists());
     for (ca, _) in CAS {
         let [cert, key] = ["crt", "key"].map(|ending| layout.pki_file(&format!("{ca}.{ending}")));
         if (cert.exists() || key.exists()) && certified_keys(&bytes(&cert)).is_empty() {
@@ -137,6 +151,7 @@ pub(crate) fn complete_renewals(settings: &Settings) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::layout::Layout;
 
     fn control_node(dir: &Path) -> Settings {
         let settings = Settings {
@@ -211,15 +226,22 @@ mod tests {
     #[test]
     fn finds_damaged_shared_keys_and_accepts_a_bundle() {
         let dir = tempfile::tempdir().unwrap();
-        let layout = control_node(dir.path()).layout;
+        let mut settings = control_node(dir.path());
+        let layout = settings.layout.clone();
         pki::ensure_service_account_key(&layout.pki(), Policy::default()).unwrap();
         let bundle = ["etcd/ca.crt", "ca.crt"].map(|name| bytes(&layout.pki_file(name)));
         std::fs::write(layout.pki_file("ca.crt"), bundle.concat()).unwrap();
         files::remove_file(&layout.pki_file("front-proxy-ca.key")).unwrap();
-        assert!(shared_keys(&layout).is_empty());
+        assert!(shared_keys(&settings).is_empty());
+
+        let key = layout.pki_file("ca.key");
+        files::remove_file(&key).unwrap();
+        assert_eq!(shared_keys(&settings), [key]);
+        settings.inspect_host();
+        assert!(shared_keys(&settings).is_empty(), "the CA is external now");
 
         let emptied = ["ca.key", "etcd/ca.crt", "sa.key"].map(|name| layout.pki_file(name));
         emptied.iter().for_each(|path| std::fs::write(path, "").unwrap());
-        assert_eq!(shared_keys(&layout), emptied);
+        assert_eq!(shared_keys(&settings), emptied);
     }
 }

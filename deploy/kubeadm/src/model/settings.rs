@@ -220,11 +220,15 @@ pub fn nth_address(cidr: &str, n: u32) -> anyhow::Result<IpAddr> {
     }
 }
 
+/// Whether an interface of this machine has the address.
+pub(crate) fn is_assigned(address: IpAddr) -> bool {
+    !address.is_unspecified() && !address.is_multicast() && UdpSocket::bind((address, 0)).is_ok()
+}
+
 /// Fails if the machine no longer has the node's address, which its components cannot start without.
 pub(crate) fn require_address(settings: &Settings) -> anyhow::Result<()> {
     let address = settings.node.address;
-    if UdpSocket::bind((address, 0)).is_err_and(|error| error.kind() == std::io::ErrorKind::AddrNotAvailable)
-    {
+    if !is_assigned(address) {
         bail!("{address} is no longer an address of this machine: run 'kubeadm repair address' first");
     }
     Ok(())

@@ -9,6 +9,10 @@ use crate::model::settings::Settings;
 /// The environment variable that names [`id_file`] to the store and the API server.
 pub(crate) const ID_FILE_VARIABLE: &str = "KEELSON_STORE_ID_FILE";
 
+/// What to do about a store without quorum.
+pub(crate) const QUORUM_ADVICE: &str =
+    "start the other control nodes, or if they are lost for good run 'kubeadm repair quorum'";
+
 /// The file that records which store cluster this node belongs to. It lives with the keys: it must survive the loss of
 /// the data directory, and every release's `reset` removes it from there.
 pub(crate) fn id_file(layout: &Layout) -> PathBuf {

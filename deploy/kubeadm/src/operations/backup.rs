@@ -17,7 +17,7 @@ use crate::io::files;
 use crate::model::configuration::or_seconds;
 use crate::model::servers::Servers;
 use crate::model::settings::Settings;
-use crate::model::store::Store;
+use crate::model::store::{self, Store};
 use crate::operations::shared_keys::{self, SharedKeys};
 
 pub const SNAPSHOT: &str = "snapshot.db";
@@ -45,7 +45,7 @@ fn prefix(settings: &Settings) -> String {
     format!("{}_{}_", settings.node.name, &ca[..8])
 }
 
-/// A new file name in the backup directory; `reason` is `manual`, `scheduled` or `upgrade`.
+/// A new file name in the backup directory; `reason` is `manual`, `scheduled`, `incomplete` or `upgrade`.
 pub fn default_path(settings: &Settings, reason: &str) -> PathBuf {
     settings.backup_dir().join(format!(
         "{}{}_{reason}.tar",
@@ -83,11 +83,20 @@ pub fn interval(settings: &Settings) -> Option<Duration> {
         .then(|| or_seconds(schedule.interval, 6 * 3600))
 }
 
+/// Backups that lack a key are kept apart, so that they do not push out the last ones that have it.
+fn scheduled_reason(settings: &Settings) -> &'static str {
+    match crate::host::damage::shared_keys(settings).is_empty() {
+        true => "scheduled",
+        false => "incomplete",
+    }
+}
+
 pub fn take_if_due(settings: &Settings, interval: Duration) -> anyhow::Result<()> {
     let recent =
         |(time, _): &(Timestamp, PathBuf)| Timestamp::now().duration_since(*time).unsigned_abs() < interval;
-    if !list(settings, "scheduled").iter().any(recent) {
-        let path = take_and_prune(settings, "scheduled")?;
+    let reason = scheduled_reason(settings);
+    if !list(settings, reason).iter().any(recent) {
+        let path = take_and_prune(settings, reason)?;
         tracing::info!(path = %path.display(), "saved a backup");
     }
     Ok(())
@@ -116,7 +125,9 @@ pub fn take(settings: &Settings, path: &Path) -> anyhow::Result<()> {
     let keys = shared_keys::read(settings)?;
     let store = Store::of(settings);
     // A member that is cut off would serve an ever older snapshot and push good backups out.
-    store.members().context("the store has no quorum")?;
+    store
+        .members()
+        .with_context(|| format!("the store has no quorum; {}", store::QUORUM_ADVICE))?;
     store.save_snapshot(&dir.path.join(SNAPSHOT))?;
     ensure!(
         keys == shared_keys::read(settings)?,

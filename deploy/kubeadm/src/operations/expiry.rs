@@ -26,10 +26,11 @@ const FAR_FUTURE: SignedDuration = SignedDuration::from_hours(24 * 365 * 1000);
 /// Replaces this node's invalid certificates, and restarts its units. A worker needs a bootstrap token.
 pub(crate) async fn repair(settings: &Settings, token: Option<&Token>, dry_run: bool) -> anyhow::Result<()> {
     let (layout, now) = (&settings.layout, Timestamp::now());
-    if let Some(path) = damage::shared_keys(layout).first() {
+    if let Some(path) = damage::shared_keys(settings).first() {
         bail!(
-            "{} is damaged and cannot be issued again: copy it from another control node, or restore a backup",
-            path.display()
+            "{} is missing or damaged, and cannot be issued again: {}",
+            path.display(),
+            damage::SHARED_KEY_ADVICE
         );
     }
     let damaged = damage::credentials(settings);
@@ -61,9 +62,12 @@ pub(crate) async fn repair(settings: &Settings, token: Option<&Token>, dry_run: 
         None => None,
     };
     let current = layout.kubelet().join("pki/kubelet-client-current.pem");
-    let mut replaced = invalid.clone();
+    // Those that are merely due are renewed too.
+    let mut replaced = [invalid.clone(), certs::paths(layout)].concat();
     replaced.extend(damaged.iter().map(|path| path.with_extension("key")));
     replaced.extend(kubelet.then_some(current));
+    replaced.sort();
+    replaced.dedup();
     copies::keep_or_warn(layout, "certificates", &replaced);
     files::write_public(&pending, "")?;
     if settings.node.control_plane {

@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use crate::io::output::{say, warn};
 use crate::model::servers::Servers;
 use crate::model::settings::Settings;
-use crate::model::store::Store;
+use crate::model::store::{QUORUM_ADVICE, Store};
 use crate::operations::{api, cluster};
 
 const LIMIT: Duration = Duration::from_secs(30);
@@ -50,7 +50,9 @@ pub async fn remove(settings: &Settings, name: &str) -> anyhow::Result<()> {
         "use 'kubeadm reset' to remove this node"
     );
     let client = api::admin(settings).await?;
-    let nodes = api::retry(LIMIT, async || cluster::control_nodes(&client).await).await?;
+    let nodes = api::retry(LIMIT, async || cluster::control_nodes(&client).await)
+        .await
+        .with_context(|| format!("cannot list the control nodes; without quorum, {QUORUM_ADVICE}"))?;
     let address = *nodes
         .get(name)
         .with_context(|| format!("{name} is not a control node"))?;

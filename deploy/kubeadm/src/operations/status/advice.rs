@@ -1,7 +1,7 @@
 //! The next step for each kind of failure.
 
-pub(super) const QUORUM: &str =
-    "start the other control nodes, or if they are lost for good run 'kubeadm repair quorum'";
+pub(super) use crate::model::store::QUORUM_ADVICE as QUORUM;
+
 pub(super) const MEMBER: &str = "run 'kubeadm repair member' on that node";
 pub(super) const QUOTA: &str = "delete objects and run 'kube-store compact', or raise \
     quota-backend-bytes with 'kubeadm upgrade apply --config FILE --force'";

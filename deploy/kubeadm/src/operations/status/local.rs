@@ -11,7 +11,7 @@ use crate::host::health::{self, Disk, Endpoint};
 use crate::host::{damage, services};
 use crate::io::text::describe;
 use crate::model::layout::Layout;
-use crate::model::settings::Settings;
+use crate::model::settings::{Settings, is_assigned};
 use crate::model::{addons, configuration};
 use crate::render::{objects, units};
 
@@ -56,8 +56,7 @@ pub(crate) async fn measure(settings: &Settings) -> anyhow::Result<Published> {
         report.fail(&unit, Health::Unhealthy, format!("{cause}; {step}"));
     }
     let address = settings.node.address;
-    if std::net::UdpSocket::bind((address, 0)).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
-    {
+    if !is_assigned(address) {
         let problem = format!("no interface has {address}; {}", advice::ADDRESS);
         report.problems.insert("address".to_owned(), problem);
     }
@@ -82,8 +81,8 @@ fn inspect_files(settings: &Settings, report: &mut Report) {
     for (unit, problem) in causes::lost_units(settings) {
         report.fail(unit, Health::Unhealthy, problem);
     }
-    let shared = damage::shared_keys(&settings.layout).into_iter();
-    let shared = shared.map(|path| (path, "copy it from another control node, or restore a backup"));
+    let shared = damage::shared_keys(settings).into_iter();
+    let shared = shared.map(|path| (path, damage::SHARED_KEY_ADVICE));
     let own = damage::credentials(settings).into_iter();
     if let Some((path, step)) = shared.chain(own.map(|path| (path, advice::CERTIFICATES))).next() {
         let problem = format!(
