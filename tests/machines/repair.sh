@@ -45,6 +45,7 @@ create_cluster() {
         install_deb $name
     done
     write_config c1 8
+    fails_with 'another host answers at 10.98.7.4' machine c1 kubeadm init --virtual-ip 10.98.7.4
     quietly machine c1 kubeadm init --config /root/cluster.yaml --addons none --token $token --upload-certs --certificate-key "$key"
     for name in c2 c3; do quietly join_control $name 10.98.7.1; done
     fails_with 'kubeadm remove-control-node c3' join_control w1 10.98.7.1 --node-name c3
@@ -64,12 +65,35 @@ emptied_founder() {
 second_cluster() {
     machine c1 sh -c 'rm /etc/kubernetes/pki/store/cluster-id*'
     status_shows c2 '^c1 +kube-store +Unhealthy .*belongs to cluster.*kubeadm repair member'
+    machine c2 systemctl stop kube-store
+    until_true 60 "c2 does not copy the second cluster" \
+        fails_with 'systemctl stop kube-store' machine c2 kubeadm repair member --dry-run
+    machine c1 systemctl stop kube-store
+    machine c2 systemctl start kube-store
+    until_true 60 "c2 has quorum again" shows '"hasQuorum": true' machine c2 kube-store status
+    machine c1 systemctl start kube-store
     kill_at_each c1 member 'Stopping' 'The old files are in' 'Starting kube-store' 'Promoted'
     status_shows c1 '^c1 +kube-apiserver +Unhealthy .*interrupted'
     quietly machine c1 kubeadm repair member
     equals 3 voters c1
     has_write c1 first
     shows 'because it works' machine c1 kubeadm repair member
+}
+
+# moved_away NAME FILE COMMAND...: runs a command while a file of the machine is missing.
+moved_away() {
+    mv "$work/$1$2" "$work/moved"
+    "${@:3}"
+    mv "$work/moved" "$work/$1$2"
+}
+
+lost_files_are_named() {
+    local pki=/etc/kubernetes/pki
+    moved_away c2 $pki/apiserver-etcd-client.key fails_with 'repair certificates' machine c2 kubeadm repair quorum
+    moved_away c2 $pki/ca.key status_shows c2 '^c2 +certificates +Unhealthy .*ca.key is missing'
+    moved_away c2 /etc/kubernetes/keelson-node.json fails_with 'newest backup' machine c2 kubeadm repair member
+    quietly machine c2 kubeadm backup /root/keys.tar
+    tar -xOf "$work/c2/root/keys.tar" cluster.json | jq -j '.keys["ca.key"]' | cmp - "$work/c2$pki/ca.key"
 }
 
 overwritten_log() {
@@ -87,6 +111,7 @@ quota_of_three_members() {
     head -c 675000 /dev/urandom | base64 > "$work/large"
     for number in $(seq 40); do k create configmap "large-$number" --from-file "$work/large" > /dev/null || break; done
     status_shows c1 '^c1 +kube-store +Unhealthy .*NOSPACE.*kubeadm upgrade apply'
+    timed "repair of a member under the alarm" machine c3 kubeadm repair member --force
     for name in c1 c2 c3; do write_config $name 256; done
     for name in c1 c2; do
         fails_with 'on the other control nodes' machine $name kubeadm upgrade apply --config /root/cluster.yaml --force
@@ -187,6 +212,6 @@ status_after_a_restore() {
     healthy c3
 }
 
-run_steps create_cluster emptied_founder second_cluster overwritten_log quota_of_three_members changed_address_of_one_of_three \
-    lost_majority former_member_returns truncated_log_of_the_only_member changed_address_of_the_only_node init_resumes_kept_data \
-    status_after_a_restore
+run_steps create_cluster emptied_founder second_cluster lost_files_are_named overwritten_log quota_of_three_members \
+    changed_address_of_one_of_three lost_majority former_member_returns truncated_log_of_the_only_member \
+    changed_address_of_the_only_node init_resumes_kept_data status_after_a_restore

@@ -3,7 +3,7 @@
 pub mod addons;
 pub mod certs;
 pub mod preflight;
-mod ranges;
+pub(crate) mod ranges;
 pub mod runtime;
 pub mod services;
 pub mod upload;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
 
-use crate::host::release;
+use crate::host::{release, services};
 use crate::io::output::warn;
 use crate::model::cluster::Cluster;
 use crate::model::configuration::{self, Configuration, InitConfiguration};
@@ -16,6 +16,7 @@ use crate::model::service_manager::ServiceManager;
 use crate::model::settings::{Node, Settings, default_address, default_node_name};
 use crate::operations::legacy;
 use crate::phases::runtime;
+use crate::render::units;
 
 /// Overwrites a setting if a value was given.
 pub fn set<T: Clone>(setting: &mut Option<T>, given: &Option<T>) {
@@ -51,6 +52,14 @@ impl LayoutArgs {
     }
 
     pub fn node(&self) -> anyhow::Result<Settings> {
+        let layout = self.layout();
+        // Only a node of 0.1, which has no agent, can be reconstructed from its units.
+        ensure!(
+            layout.record().exists() || services::present(&layout, &[units::AGENT]).is_empty(),
+            "{} is missing. On a control node, take it from that node's newest backup with 'tar -xOf BACKUP \
+             cluster.json | jq .settings'. On a worker, run 'kubeadm reset' and join again",
+            layout.record().display()
+        );
         self.existing()?
             .context("this machine is not a node: run 'kubeadm init' or 'kubeadm join' first")
     }

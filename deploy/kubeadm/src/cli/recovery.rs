@@ -38,8 +38,7 @@ pub async fn run(command: RecoveryCommand) -> anyhow::Result<()> {
         RecoveryCommand::Restore(args) => backup::restore(*args).await,
         RecoveryCommand::Repair(command) => repair::run(command).await,
         RecoveryCommand::Reconnect { endpoint, paths } => {
-            let _lock = paths.layout().lock()?;
-            crate::commands::upgrade::abandon(&paths.layout())?;
+            let _lock = crate::commands::upgrade::lock_for_repair(&paths.layout(), false)?;
             crate::commands::restore::reconnect(paths.node()?, &endpoint).await
         }
         RecoveryCommand::RemoveControlNode { name, paths } => {

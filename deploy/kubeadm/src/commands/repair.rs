@@ -10,18 +10,19 @@ pub(crate) mod quorum;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, Patch, PatchParams};
 
 use crate::certificates::kubeconfig;
-use crate::host::{copies, hardening, services};
+use crate::host::store_client::Probe;
+use crate::host::{certs, copies, damage, hardening, services};
 use crate::io::files;
 use crate::io::output::say;
 use crate::model::cluster::Cluster;
 use crate::model::service_manager::ServiceManager;
 use crate::model::settings::{Settings, split_endpoint};
-use crate::model::store;
+use crate::model::store::{self, Store};
 use crate::operations::{api, cluster};
 use crate::phases::services::files_of;
 use crate::render::{objects, units};
@@ -49,6 +50,28 @@ fn require_store(settings: &Settings) -> anyhow::Result<()> {
         "this cluster uses an external etcd: repair it with etcd's tools"
     );
     Ok(())
+}
+
+/// Fails if the store's certificates are invalid, because healthy members would then seem to be lost.
+fn probe_own_member(settings: &Settings) -> anyhow::Result<Probe> {
+    let (layout, store) = (&settings.layout, Store::of(settings));
+    let [ca, client, _] = &store.tls;
+    let invalid = [
+        certs::out_of_date(layout, jiff::Timestamp::now()),
+        damage::credentials(settings),
+    ]
+    .concat();
+    if let Some(path) = invalid
+        .iter()
+        .find(|path| *path == client || path.parent() == ca.parent())
+    {
+        bail!(
+            "{} is damaged or not valid at this time, so the store's members cannot be asked: run 'kubeadm repair \
+             certificates' first",
+            path.display()
+        );
+    }
+    Ok(store.probe()?.pop().unwrap_or_default())
 }
 
 /// Copies the configuration that a repair may replace.
@@ -155,6 +178,17 @@ fn forget_endpoint(settings: &mut Settings, gone: &[IpAddr]) {
     let endpoint = &mut settings.cluster.config.control_plane_endpoint;
     if is_among(endpoint.as_deref(), gone) {
         *endpoint = None;
+    }
+}
+
+/// Workers follow by themselves only while they reach a control node that they know.
+fn advise_reconnect(settings: &Settings) {
+    let endpoint = settings.endpoint();
+    if endpoint == settings.api_address().to_string() {
+        say(
+            PHASE,
+            format!("On each worker that stays NotReady, run 'kubeadm reconnect {endpoint}'"),
+        );
     }
 }
 

@@ -66,7 +66,16 @@ impl Plan {
         if old.cluster.agentless {
             legacy::keep_local_settings(&old, &mut new)?;
         }
+        let stored_virtual_ip = new.cluster.keelson.virtual_ip;
         new.cluster.update(file);
+        let added = new
+            .cluster
+            .keelson
+            .virtual_ip
+            .filter(|ip| ![stored_virtual_ip, old.cluster.keelson.virtual_ip].contains(&Some(*ip)));
+        if let Some(why) = added.and_then(crate::phases::preflight::other_holder) {
+            anyhow::bail!(why);
+        }
         new.cluster.agentless = false;
         let endpoint = &mut new.cluster.config.control_plane_endpoint;
         if endpoint.is_none() && new.cluster.keelson.virtual_ip.is_none() {
@@ -182,9 +191,7 @@ impl Plan {
             }
         } else {
             credentials::refresh_credentials(&self.client, new).await?;
-            if let Err(error) = credentials::shorten(&self.client, new).await {
-                warn(format!("keeping long-lived add-on certificates: {error:#}"));
-            }
+            credentials::shorten(&self.client, new).await;
         }
         if self.cluster_wide {
             for addon in crate::operations::addons::selection::fetch(&self.client)
@@ -252,14 +259,23 @@ pub async fn roll_back(layout: &crate::model::layout::Layout) -> anyhow::Result<
     }
 }
 
-/// Undoes an unfinished upgrade before a repair, without waiting for a node that needs one. A later rollback would undo the repair.
-pub(crate) fn abandon(layout: &crate::model::layout::Layout) -> anyhow::Result<()> {
-    let Some(journal) = Journal::load(layout)? else {
-        return Ok(());
-    };
-    warn("an upgrade of this node has not finished; run it again after the repair");
-    journal.restore()?;
-    journal.commit()
+/// Takes the node's lock for a repair, and first undoes an unfinished upgrade, whose rollback would undo the repair.
+/// It does not wait for the components, which may need the repair to start.
+pub(crate) fn lock_for_repair(
+    layout: &crate::model::layout::Layout,
+    dry_run: bool,
+) -> anyhow::Result<Option<std::fs::File>> {
+    let lock = (!dry_run).then(|| layout.lock()).transpose()?;
+    if let Some(journal) = Journal::load(layout)? {
+        warn(
+            "an upgrade of this node has not finished: a repair first rolls it back, so run it again afterwards",
+        );
+        if !dry_run {
+            journal.restore()?;
+            journal.commit()?;
+        }
+    }
+    Ok(lock)
 }
 
 /// Running add-ons pass the health gate too. One that is already down must not block an upgrade; the agent updates it.

@@ -1,20 +1,30 @@
 //! Checks that run before anything is written. Each failure names its cause and the fix.
 
-use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
 use std::path::Path;
+use std::time::Duration;
 
 use super::{Run, runtime};
 use crate::io::output::{say, warn};
 use crate::io::{files, process};
 use crate::model::addons::optional::INGRESS;
 use crate::model::service_manager::ServiceManager;
-use crate::model::settings::Settings;
+use crate::model::settings::{Settings, is_assigned};
 
 /// Runs the checks; those named in `--ignore-preflight-errors` only warn.
 pub async fn run(run: &mut Run, phase: &str) -> anyhow::Result<()> {
     say(phase, "Running pre-flight checks");
     let mut failures = machine(run);
     failures.extend(components(run).await);
+    if let Some(ip) = run
+        .settings
+        .cluster
+        .keelson
+        .virtual_ip
+        .filter(|_| !run.options.resuming)
+    {
+        failures.extend(other_holder(ip).map(|why| Failure::new("VirtualIP", why)));
+    }
     let ingress = run
         .settings
         .cluster
@@ -44,7 +54,7 @@ pub async fn run(run: &mut Run, phase: &str) -> anyhow::Result<()> {
 /// A check that failed.
 pub struct Failure {
     name: String,
-    why: String,
+    pub(super) why: String,
 }
 
 impl Failure {
@@ -138,7 +148,7 @@ pub async fn components(run: &Run) -> Vec<Failure> {
     if !settings.layout.is_local() {
         failures.extend(runtime::check(settings).await);
     }
-    if settings.has_store() && UdpSocket::bind((address, 0)).is_err() {
+    if settings.has_store() && !is_assigned(address) {
         failures.push(Failure::new(
             "AdvertiseAddress",
             format!("{address} is not an address of this machine: set --apiserver-advertise-address"),
@@ -162,7 +172,7 @@ pub async fn components(run: &Run) -> Vec<Failure> {
         ));
     }
     if let Some(ip) = settings.cluster.keelson.virtual_ip
-        && UdpSocket::bind((ip, 0)).is_ok()
+        && is_assigned(ip.into())
     {
         failures.push(Failure::new(
             "VirtualIP",
@@ -170,6 +180,16 @@ pub async fn components(run: &Run) -> Vec<Failure> {
         ));
     }
     failures
+}
+
+/// Says so if another host answers at an address that is to become the virtual IP, also with a refusal.
+pub(crate) fn other_holder(ip: Ipv4Addr) -> Option<String> {
+    let answer = TcpStream::connect_timeout(&(ip, 6443).into(), Duration::from_secs(1));
+    let answers = answer
+        .err()
+        .is_none_or(|error| error.kind() == std::io::ErrorKind::ConnectionRefused);
+    (answers && !is_assigned(ip.into()))
+        .then(|| format!("another host answers at {ip}: choose a free virtual IP"))
 }
 
 fn ports(settings: &Settings) -> Vec<Failure> {

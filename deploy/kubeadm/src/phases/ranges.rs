@@ -71,6 +71,11 @@ pub(super) fn check(settings: &Settings) -> Vec<Failure> {
     failures
 }
 
+/// For a running cluster, whose ranges cannot be changed.
+pub(crate) fn warn_about_overlaps(settings: &Settings) {
+    check(settings).into_iter().for_each(|failure| warn(failure.why));
+}
+
 fn ranges(list: &str) -> impl Iterator<Item = IpNet> {
     list.split(',')
         .filter_map(|range| range.parse().ok())

@@ -1,6 +1,6 @@
 //! `kubeadm repair address` on a worker: moves its units and its Node to a new address. Pods keep theirs.
 
-use std::net::{IpAddr, UdpSocket};
+use std::net::IpAddr;
 
 use anyhow::{Context, ensure};
 use k8s_openapi::api::core::v1::Node;
@@ -11,13 +11,9 @@ use crate::io::files;
 use crate::io::output::say;
 use crate::model::servers::Servers;
 use crate::model::service_manager::ServiceManager;
-use crate::model::settings::{Settings, source_towards, source_towards_endpoint};
+use crate::model::settings::{Settings, is_assigned, source_towards, source_towards_endpoint};
 use crate::operations::api;
 use crate::render::units;
-
-fn is_local(address: IpAddr) -> bool {
-    !address.is_unspecified() && !address.is_multicast() && UdpSocket::bind((address, 0)).is_ok()
-}
 
 /// Without `address`, the node takes the one from which it reaches the API.
 pub(crate) async fn change(old: Settings, address: Option<IpAddr>, dry_run: bool) -> anyhow::Result<()> {
@@ -27,7 +23,10 @@ pub(crate) async fn change(old: Settings, address: Option<IpAddr>, dry_run: bool
         .or_else(|| servers.find_map(|server| source_towards(server.ip())))
         .or_else(|| source_towards_endpoint(&old.endpoint()))
         .context("this machine has no route to the API server: fix its network, or pass --address")?;
-    ensure!(is_local(address), "{address} is not an address of this machine");
+    ensure!(
+        is_assigned(address),
+        "{address} is not an address of this machine"
+    );
     ensure!(!old.cluster.agentless, "run 'kubeadm upgrade node' first");
     ensure!(
         address.is_ipv4() == old.node.address.is_ipv4(),
@@ -35,7 +34,7 @@ pub(crate) async fn change(old: Settings, address: Option<IpAddr>, dry_run: bool
         old.node.address
     );
     let mut new = moved(&old, address);
-    new.node.second_address = new.node.second_address.filter(|second| is_local(*second));
+    new.node.second_address = new.node.second_address.filter(|second| is_assigned(*second));
     new.inspect_host();
     let all = units::of(&new)?;
     if let Some((file, _)) = all.iter().find_map(|unit| unit.extra_args_from) {

@@ -59,34 +59,27 @@ pub struct RepairArgs {
 }
 
 impl RepairArgs {
-    /// Takes the node's lock and undoes an unfinished upgrade.
-    fn take_over(&self) -> anyhow::Result<Option<std::fs::File>> {
-        if self.dry_run {
-            return Ok(None);
-        }
-        let layout = self.paths.layout();
-        let lock = layout.lock()?;
-        upgrade::abandon(&layout)?;
-        Ok(Some(lock))
+    fn lock(&self) -> anyhow::Result<Option<std::fs::File>> {
+        upgrade::lock_for_repair(&self.paths.layout(), self.dry_run)
     }
 }
 
 pub async fn run(command: RepairCommand) -> anyhow::Result<()> {
     match command {
         RepairCommand::Quorum { force, common } => {
-            let _lock = common.take_over()?;
+            let _lock = common.lock()?;
             repair::quorum::run(common.paths.control_node()?, force, common.dry_run).await
         }
         RepairCommand::Member { from, force, common } => {
-            let _lock = common.take_over()?;
+            let _lock = common.lock()?;
             repair::member::run(common.paths.control_node()?, from, force, common.dry_run).await
         }
         RepairCommand::Certificates { token, common } => {
-            let _lock = common.take_over()?;
+            let _lock = common.lock()?;
             expiry::repair(&common.paths.node()?, token.as_ref(), common.dry_run).await
         }
         RepairCommand::Address { address, common } => {
-            let _lock = common.take_over()?;
+            let _lock = common.lock()?;
             let settings = common.paths.node()?;
             match settings.node.control_plane {
                 true => repair::address::run(settings, address, common.dry_run).await,

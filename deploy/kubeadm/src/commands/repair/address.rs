@@ -1,6 +1,6 @@
 //! `kubeadm repair address` on a control node: moves its certificates, units and store member to a new address.
 
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context, ensure};
 
@@ -10,9 +10,10 @@ use crate::host::{certs, services};
 use crate::io::files;
 use crate::io::output::say;
 use crate::model::servers::Servers;
-use crate::model::settings::{Settings, default_address};
+use crate::model::settings::{Settings, default_address, is_assigned, source_towards};
 use crate::model::store::Store;
 use crate::operations::api;
+use crate::phases::ranges;
 use crate::render::units;
 
 /// Moves the node to `address`. By default it keeps its address while the machine has it.
@@ -22,7 +23,7 @@ pub(crate) async fn run(
     dry_run: bool,
 ) -> anyhow::Result<()> {
     let old = settings.node.address;
-    let new = address.map_or_else(|| current(old).context("pass --address"), Ok)?;
+    let new = address.map_or_else(|| current(&settings).context("pass --address"), Ok)?;
     ensure!(is_assigned(new), "{new} is not an address of this machine");
     ensure!(
         new.is_ipv4() == old.is_ipv4() && Some(new) != settings.cluster.keelson.virtual_ip.map(IpAddr::from),
@@ -39,6 +40,7 @@ pub(crate) async fn run(
             "{file} sets --node-ip: remove it there first"
         );
     }
+    ranges::warn_about_overlaps(&settings);
     let steps = [
         format!("move this control node from {old} to {new}, keeping its settings and data"),
         "add the address to its certificates, and rewrite its units and kubeconfigs".to_owned(),
@@ -77,25 +79,20 @@ pub(crate) async fn run(
         PHASE,
         format!("This control node now serves {}", settings.api_address()),
     );
-    if others.is_empty() && settings.endpoint() == settings.api_address().to_string() {
-        say(
-            PHASE,
-            format!("On each worker, run 'kubeadm reconnect {}'", settings.endpoint()),
-        );
-    }
+    super::advise_reconnect(&settings);
     Ok(())
 }
 
-pub(super) fn is_assigned(address: IpAddr) -> bool {
-    !address.is_unspecified() && !address.is_multicast() && UdpSocket::bind((address, 0)).is_ok()
-}
-
-/// The recorded address while the machine has it, otherwise that of the default route.
-pub(in crate::commands) fn current(recorded: IpAddr) -> anyhow::Result<IpAddr> {
-    if is_assigned(recorded) {
-        return Ok(recorded);
+/// The recorded address while the machine has it, otherwise the one from which it reaches the other control nodes, or
+/// else that of the default route.
+pub(in crate::commands) fn current(settings: &Settings) -> anyhow::Result<IpAddr> {
+    if is_assigned(settings.node.address) {
+        return Ok(settings.node.address);
     }
-    default_address()
+    let mut others = Servers::other_control_nodes(settings).into_iter();
+    others
+        .find_map(|other| source_towards(other.ip()))
+        .map_or_else(default_address, Ok)
 }
 
 /// Replaces the node's address wherever its settings name it.

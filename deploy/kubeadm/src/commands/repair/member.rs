@@ -39,7 +39,11 @@ pub(crate) async fn run(
         Some(address) => vec![SocketAddr::new(address, settings.node.bind_port)],
         None => Servers::other_control_nodes(&settings),
     };
-    let own = Store::of(&settings).probe()?.pop().unwrap_or_default();
+    let mut own = super::probe_own_member(&settings)?;
+    if own.cluster_id.is_empty() {
+        let recorded = files::read(&store::id_file(&settings.layout));
+        own.cluster_id = recorded.unwrap_or_default().trim().to_owned();
+    }
     let repair = plan(
         &own,
         &Store::on(&settings, &others).probe()?,
@@ -112,11 +116,13 @@ fn plan(own: &Probe, others: &[Probe], force: bool, chosen: bool) -> anyhow::Res
     if works && agree && own.cluster_id == first.cluster_id {
         return Ok(Repair::Nothing);
     }
-    // Two members that agree outweigh this one.
-    if !agree || (works && !chosen && sources.len() < 2) {
+    let is_disputed = |member: &Probe| !member.cluster_id.is_empty() && member.cluster_id != first.cluster_id;
+    // Two members that agree outweigh a third. One alone may be a second, empty cluster.
+    if !agree || (!chosen && sources.len() < 2 && others.iter().chain([own]).any(is_disputed)) {
         bail!(
-            "the control nodes belong to different store clusters. On each node with the wrong data, run 'kubeadm \
-             repair member --from ADDRESS' with the address of a node that has the right data"
+            "the control nodes belong to different store clusters. On each node with the wrong data, run 'systemctl \
+             stop kube-store', which lets the other members start, and then 'kubeadm repair member --from ADDRESS' with \
+             the address of a node that has the right data"
         );
     }
     Ok(Repair::Replace(
@@ -145,6 +151,10 @@ fn recover(settings: &Settings) -> anyhow::Result<()> {
 async fn replace(settings: &mut Settings, peers: &Store) -> anyhow::Result<()> {
     let (node, limit) = (settings.node.clone(), settings.node.timeouts.store());
     super::keep_configuration(settings, "member");
+    // The settings are needed again after the old member is gone.
+    settings
+        .save()
+        .context("cannot write the node's settings, so nothing was changed; free disk space")?;
     super::stop_store(settings)?;
     say(PHASE, "Removing the old member and adding a learner");
     if let Err(error) = api::retry(limit, async || peers.remove_node(&node.name, node.address)).await {
@@ -217,12 +227,12 @@ async fn fetch_encryption_keys(settings: &Settings, others: &[SocketAddr]) {
 mod tests {
     use super::*;
 
-    /// A member with quorum in a cluster named by a letter; `-` does not answer.
+    /// A member of a cluster named by a letter. A capital has no quorum, and `-` does not answer.
     fn probe(cluster: char) -> Probe {
         Probe {
             endpoint: cluster.into(),
-            cluster_id: cluster.into(),
-            leader: if cluster == '-' { "" } else { "1" }.to_owned(),
+            cluster_id: cluster.to_ascii_lowercase().to_string().replace('-', ""),
+            leader: if cluster.is_lowercase() { "1" } else { "" }.to_owned(),
             ..Probe::default()
         }
     }
@@ -243,6 +253,10 @@ mod tests {
             ('b', "aa", false, false, replace("aa")),
             ('b', "a", false, true, replace("a")),
             ('b', "-", false, true, None),
+            ('A', "a-", false, false, replace("a")),
+            ('A', "b-", false, false, None),
+            ('-', "bA", false, false, None),
+            ('A', "b", false, true, replace("b")),
         ] {
             let probes: Vec<Probe> = others.chars().map(probe).collect();
             assert_eq!(

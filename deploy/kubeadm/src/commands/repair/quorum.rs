@@ -17,7 +17,7 @@ use crate::render::units;
 pub(crate) async fn run(mut settings: Settings, force: bool, dry_run: bool) -> anyhow::Result<()> {
     super::require_store(&settings)?;
     let others = Servers::other_control_nodes(&settings);
-    let own = Store::of(&settings).probe()?.pop().unwrap_or_default();
+    let own = super::probe_own_member(&settings)?;
     let members = own
         .has_quorum()
         .then(|| Store::of(&settings).members().ok())
@@ -62,6 +62,7 @@ pub(crate) async fn run(mut settings: Settings, force: bool, dry_run: bool) -> a
     services::restart(settings.manager, &settings.layout, &agent)?;
     Servers::new(&settings, &Default::default()).write(&settings.layout)?;
     say(PHASE, "This node is now the only control node");
+    super::advise_reconnect(&settings);
     if !lost.is_empty() {
         warn(format!(
             "keep the other control nodes off: together they would serve the old cluster. To bring one back, start it \
@@ -82,6 +83,11 @@ fn check_survivors(own: &Probe, others: &[Probe], force: bool) -> anyhow::Result
     }
     let newest = others.iter().max_by_key(|other| other.raft_index);
     match newest {
+        Some(other) if own.raft_index == 0 && other.raft_index > 0 && !force => bail!(
+            "this node's member does not answer, so its data cannot be compared with that at {}: start it with \
+             'systemctl start kube-store' and run this command again, or pass --force",
+            other.endpoint
+        ),
         Some(other) if other.raft_index > own.raft_index && !force => bail!(
             "the member at {} may have newer data: run this command on that node, or pass --force",
             other.endpoint
@@ -111,5 +117,7 @@ mod tests {
             let checked = check_survivors(&probe("0", 5), &[Probe::default(), other], force);
             assert_eq!(checked.is_ok(), allowed, "{checked:?}");
         }
+        let silent = check_survivors(&Probe::default(), &[probe("0", 5)], false).unwrap_err();
+        assert!(silent.to_string().contains("does not answer"), "{silent}");
     }
 }

@@ -48,7 +48,7 @@ pub(crate) fn base(kept: &Settings) -> anyhow::Result<Settings> {
     let mut settings = kept.clone();
     settings.bin_dir = release::directory(&kept.layout)?;
     // Without a default route, a flag must name the address, or preflight refuses the old one.
-    if let Ok(current) = address::current(kept.node.address) {
+    if let Ok(current) = address::current(kept) {
         address::set_address(&mut settings, current);
     }
     Ok(settings)
