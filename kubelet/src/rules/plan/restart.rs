@@ -53,7 +53,8 @@ fn unseen_exit_code(pod: &Pod, container: &Container, kind: Kind) -> Option<i32>
     lost.or(state.terminated.as_ref().map(|ended| ended.exit_code))
 }
 
-fn restarts_after(pod: &Pod, container: &Container, kind: Kind, exit_code: i32) -> bool {
+/// Whether a container is started again after it exits with this code.
+pub(crate) fn restarts_after(pod: &Pod, container: &Container, kind: Kind, exit_code: i32) -> bool {
     match policy(pod, container) {
         _ if kind == Kind::Ephemeral => false,
         _ if rule_action(container, exit_code).is_some() => true,

@@ -54,16 +54,11 @@ fn from_containers(pod: &Pod, status: &PodStatus) -> &'static str {
         .iter()
         .zip(status.container_statuses.iter().flatten())
         .any(|(c, s)| {
-            let code = s
-                .state
-                .as_ref()
-                .and_then(|s| s.terminated.as_ref())
+            let mut states = s.state.iter().chain(&s.last_state);
+            let code = states
+                .find_map(|s| s.terminated.as_ref())
                 .map_or(0, |t| t.exit_code);
-            match restart::policy(pod, c) {
-                "Never" => false,
-                "OnFailure" => code != 0,
-                _ => true,
-            }
+            restart::restarts_after(pod, c, pod::Kind::Regular, code)
         });
     match (restarts, count.succeeded == count.stopped) {
         (true, _) => "Running",
@@ -85,7 +80,7 @@ fn init_phase(pod: &Pod, status: &PodStatus) -> Option<&'static str> {
             pending |= s.started != Some(true) && !started_regular(status);
         } else if let Some(ended) = ended {
             if ended.exit_code != 0 {
-                if restart::policy(pod, c) == "Never" {
+                if !restart::restarts_after(pod, c, pod::Kind::Init, ended.exit_code) {
                     return Some("Failed");
                 }
                 pending = true;
@@ -141,5 +136,33 @@ fn terminal(status: &PodStatus) -> &'static str {
         "Succeeded"
     } else {
         "Failed"
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn pod_is_running_while_its_container_awaits_a_restart() {
+        let rules = json!([{"action": "Restart", "exitCodes": {"operator": "In", "values": [42]}}]);
+        for (policy, code, expected) in [
+            ("Never", 42, "Running"),
+            ("Never", 1, "Failed"),
+            ("OnFailure", 1, "Running"),
+        ] {
+            let container = json!({"name": "c", "restartPolicy": policy, "restartPolicyRules": rules});
+            let pod = from_value(json!({"spec": {"containers": [container]}})).unwrap();
+            let ended = json!({"terminated": {"exitCode": code}});
+            for status in [
+                json!({"state": ended}),
+                json!({"state": {"waiting": {}}, "lastState": ended}),
+            ] {
+                let status = from_value(json!({"containerStatuses": [status]})).unwrap();
+                assert_eq!(from_containers(&pod, &status), expected, "{policy} {code}");
+            }
+        }
     }
 }
