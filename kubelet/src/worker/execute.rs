@@ -233,6 +233,8 @@ impl Worker {
             pod::uid(&self.pod),
             pool,
         )?);
+        // One that was rendered before has no mappings.
+        self.sandbox_config = None;
         Ok(())
     }
 
