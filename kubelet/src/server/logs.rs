@@ -187,7 +187,10 @@ async fn locate(
             .into_iter()
             .find(|one| last_terminated(&status, container) == Some(&one.id))
     } else {
-        found.into_iter().next()
+        // An instance has no log until it starts.
+        found
+            .into_iter()
+            .find(|one| one.state() != ContainerState::ContainerCreated)
     };
     if let Some(id) = terminated_id(&status, container, previous).filter(|_| chosen.is_none()) {
         return Err(Error::Removed(id.into()));
