@@ -121,11 +121,17 @@
   keelson: '"late" not found'
   ignore: 's? "late" not found'
 - kind: wording
-  why: "A request cannot be sent or its reply not be parsed."
+  why: "A request gets no reply that can be parsed."
   at: ^events/Warning Unhealthy
-  upstream: probe
-  keelson: probe
-  ignore: '(probe failed: Get "[^ ]*( [^ ]*)?"|probe errored and resulted in \w+ state): [^|]*'
+  upstream: 'probe failed: Get'
+  keelson: 'probe failed: Get'
+  ignore: 'probe failed: Get "[^ ]*( [^ ]*)?": [^|]*'
+- kind: wording
+  why: "A request cannot be made, or its reply's body not be read."
+  at: ^events/Warning Unhealthy
+  upstream: probe errored
+  keelson: probe errored
+  ignore: 'probe errored and resulted in \w+ state: [^|]*'
 - {kind: wording, why: "A gRPC probe fails.", at: ^events/Warning Unhealthy, life: grpc-readiness, ignore: 'probe failed: (error: |service unhealthy|this server does not)[^|]*'}
 - {kind: wording, why: "The place of the second Connection header.", at: ^handlers/, upstream: 'Connection: keep-alive', ignore: 'Connection: close\\+r\\+n'}
 

@@ -125,6 +125,7 @@ fn run(options: &Run) -> Result<ExitCode> {
     };
     let theirs = keelson_testkit::upstream::program("kubelet");
     let mut report = compare::Report::new()?;
+    let mut saw_inside = false;
     for first in (options.lives.first..options.lives.end()).step_by(options.batch.into()) {
         let batch = Lives {
             first,
@@ -145,10 +146,18 @@ fn run(options: &Run) -> Result<ExitCode> {
             ensure!(end?.success(), "a recording failed");
         }
         if !options.upstream_only {
-            report.add(&lives, &read(&upstream)?, &read(&keelson)?);
+            let (upstream, keelson) = (read(&upstream)?, read(&keelson)?);
+            let mut snapshots = upstream.rounds.iter().flat_map(|(_, lives)| lives.values());
+            saw_inside |= snapshots.any(|snapshot| snapshot.keys().any(|path| path.starts_with("inside/")));
+            report.add(&lives, &upstream, &keelson);
         }
     }
     print!("{}", report.render(options.examples));
+    let needs_inside = options.lives.runtime == Runtime::Containerd && !options.upstream_only;
+    ensure!(
+        saw_inside || !needs_inside,
+        "no container was inspected from inside"
+    );
     Ok(ExitCode::from(u8::from(!report.passed())))
 }
 
