@@ -546,35 +546,32 @@ fn detects_a_diverged_member_at_startup_and_periodically() -> anyhow::Result<()>
     cluster.stop_all()
 }
 
-/// Overwrites some keys again and again, compacting what was there before; gives the engine's size after each half.
-async fn churn(url: &str) -> anyhow::Result<[i64; 2]> {
-    const ROUNDS: usize = 30;
-    const KEYS: usize = 100;
+const CHURN_KEYS: usize = 100;
+const CHURN_VALUE_BYTES: usize = 10 << 10;
+
+/// Overwrites the same keys in each round and compacts the history. Returns the engine's size at the end.
+async fn churn(url: &str, rounds: usize) -> anyhow::Result<usize> {
     let mut kv = KvClient::new(connect(url).await?);
-    let mut sizes = [0; 2];
-    for size in &mut sizes {
-        for round in 0..ROUNDS {
-            let put = |key: usize| pb::RequestOp {
-                request: Some(pb::request_op::Request::RequestPut(pb::PutRequest {
-                    key: format!("{key}").into(),
-                    value: vec![round as u8; 10 << 10].into(),
-                    ..Default::default()
-                })),
-            };
-            let txn = pb::TxnRequest {
-                success: (0..KEYS).map(put).collect(),
+    for round in 0..rounds {
+        let put = |key: usize| pb::RequestOp {
+            request: Some(pb::request_op::Request::RequestPut(pb::PutRequest {
+                key: format!("{key}").into(),
+                value: vec![round as u8; CHURN_VALUE_BYTES].into(),
                 ..Default::default()
-            };
-            let header = kv.txn(txn).await?.into_inner().header.context("no header")?;
-            let compaction = pb::CompactionRequest {
-                revision: header.revision,
-                physical: true,
-            };
-            kv.compact(compaction).await?;
-        }
-        *size = status(url).await?.db_size;
+            })),
+        };
+        let txn = pb::TxnRequest {
+            success: (0..CHURN_KEYS).map(put).collect(),
+            ..Default::default()
+        };
+        let header = kv.txn(txn).await?.into_inner().header.context("no header")?;
+        let compaction = pb::CompactionRequest {
+            revision: header.revision,
+            physical: true,
+        };
+        kv.compact(compaction).await?;
     }
-    Ok(sizes)
+    Ok(status(url).await?.db_size.try_into()?)
 }
 
 #[test]
@@ -584,8 +581,11 @@ fn space_is_used_again_while_the_member_serves() -> anyhow::Result<()> {
     cluster.start_all()?;
     let url = cluster.members[0].client_url.clone();
     eventually(SERVE, || runtime.block_on(put(&url, "serves", 10)))?;
-    let [first, second] = runtime.block_on(churn(&url))?;
-    // As much was written in the second half as in the first.
-    ensure!(second < first + first / 4, "{first} bytes, then {second}");
+    // sled's file varies between 5 and 10 MB here, so a leak of 5% needs many rounds to stand out.
+    let rounds = 150;
+    let before = runtime.block_on(churn(&url, 30))?;
+    let after = runtime.block_on(churn(&url, rounds))?;
+    let written = rounds * CHURN_KEYS * CHURN_VALUE_BYTES;
+    ensure!(after < before + written / 20, "{before} bytes, then {after}");
     cluster.stop_all()
 }
