@@ -201,7 +201,7 @@ async fn restart_and_wait(settings: &Settings) -> anyhow::Result<()> {
 mod tests {
     use super::*;
     use crate::certificates::kubeconfig;
-    use crate::certificates::pki::ensure_ca;
+    use crate::certificates::pki::{ensure_ca, ensure_service_account_key};
     use crate::model::configuration::Period;
     use crate::model::layout::Layout;
 
@@ -209,6 +209,7 @@ mod tests {
     fn expired_node(dir: &std::path::Path) -> Settings {
         let layout = Layout::new(Some(dir.into()), None);
         ensure_ca(&layout.pki(), "ca", "kubernetes", Policy::default()).unwrap();
+        ensure_service_account_key(&layout.pki(), Policy::default()).unwrap();
         let settings = Settings {
             layout,
             ..crate::model::settings::tests::sample()
@@ -265,6 +266,6 @@ mod tests {
 
         std::fs::write(layout.pki_file("ca.key"), "").unwrap();
         let error = repair(&settings, None, false).await.unwrap_err();
-        assert!(error.to_string().contains("ca.key is damaged"));
+        assert!(error.to_string().contains("ca.key is missing or damaged"));
     }
 }
