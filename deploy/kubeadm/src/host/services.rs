@@ -26,7 +26,6 @@ pub fn unit_file(layout: &Layout, name: &str) -> PathBuf {
 
 /// Creates the users and directories that the units' sandboxes name.
 pub fn prepare(manager: ServiceManager, units: &[Unit]) -> anyhow::Result<()> {
-    use std::os::unix::fs::DirBuilderExt;
     let mut users = std::collections::BTreeSet::new();
     for sandbox in units.iter().filter_map(|unit| unit.sandbox.as_ref()) {
         users.extend(sandbox.user.map(|user| format!("u {user} - Keelson")));
@@ -44,12 +43,7 @@ pub fn prepare(manager: ServiceManager, units: &[Unit]) -> anyhow::Result<()> {
             .map(PathBuf::from)
             .filter(|dir| !dir.exists())
         {
-            dir.parent().map_or(Ok(()), files::create_dirs)?;
-            std::fs::DirBuilder::new()
-                .mode(0o700)
-                .create(&dir)
-                .with_context(|| format!("create {}", dir.display()))?;
-            files::sync_entry(&dir)?;
+            files::create_private_dir(&dir)?;
         }
         for file in volumes("FileOrCreate")
             .map(PathBuf::from)

@@ -115,6 +115,18 @@ pub(crate) fn create_dirs(dir: &Path) -> anyhow::Result<()> {
     missing.into_iter().try_for_each(sync_entry)
 }
 
+/// Like `create_dirs`, with mode 0700 for the directory itself. An existing one is left as it is.
+pub(crate) fn create_private_dir(dir: &Path) -> anyhow::Result<()> {
+    use std::os::unix::fs::DirBuilderExt;
+    if dir.is_dir() {
+        return Ok(());
+    }
+    dir.parent().map_or(Ok(()), create_dirs)?;
+    let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    created.with_context(|| format!("create {}", dir.display()))?;
+    sync_entry(dir)
+}
+
 /// Renames a file or directory durably.
 pub(crate) fn rename(from: &Path, to: &Path) -> anyhow::Result<()> {
     fs::rename(from, to).with_context(|| format!("move {} to {}", from.display(), to.display()))?;
