@@ -71,4 +71,10 @@ impl Servers {
         nodes.retain(|node| node.ip() != settings.node.address);
         nodes
     }
+
+    /// The address from which this machine reaches the other control nodes.
+    pub(crate) fn source_address(settings: &Settings) -> Option<std::net::IpAddr> {
+        let mut others = Self::other_control_nodes(settings).into_iter();
+        others.find_map(|other| super::settings::source_towards(other.ip()))
+    }
 }

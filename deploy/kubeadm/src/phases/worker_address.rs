@@ -11,16 +11,15 @@ use crate::io::files;
 use crate::io::output::say;
 use crate::model::servers::Servers;
 use crate::model::service_manager::ServiceManager;
-use crate::model::settings::{Settings, is_assigned, source_towards, source_towards_endpoint};
+use crate::model::settings::{Settings, is_assigned, source_towards_endpoint};
 use crate::operations::api;
 use crate::render::units;
 
 /// Without `address`, the node takes the one from which it reaches the API.
 pub(crate) async fn change(old: Settings, address: Option<IpAddr>, dry_run: bool) -> anyhow::Result<()> {
     let layout = &old.layout;
-    let mut servers = Servers::other_control_nodes(&old).into_iter();
     let address = address
-        .or_else(|| servers.find_map(|server| source_towards(server.ip())))
+        .or_else(|| Servers::source_address(&old))
         .or_else(|| source_towards_endpoint(&old.endpoint()))
         .context("this machine has no route to the API server: fix its network, or pass --address")?;
     ensure!(

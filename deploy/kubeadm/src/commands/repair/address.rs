@@ -10,7 +10,7 @@ use crate::host::{certs, services};
 use crate::io::files;
 use crate::io::output::say;
 use crate::model::servers::Servers;
-use crate::model::settings::{Settings, default_address, is_assigned, source_towards};
+use crate::model::settings::{Settings, default_address, is_assigned};
 use crate::model::store::Store;
 use crate::operations::api;
 use crate::phases::ranges;
@@ -89,10 +89,7 @@ pub(in crate::commands) fn current(settings: &Settings) -> anyhow::Result<IpAddr
     if is_assigned(settings.node.address) {
         return Ok(settings.node.address);
     }
-    let mut others = Servers::other_control_nodes(settings).into_iter();
-    others
-        .find_map(|other| source_towards(other.ip()))
-        .map_or_else(default_address, Ok)
+    Servers::source_address(settings).map_or_else(default_address, Ok)
 }
 
 /// Replaces the node's address wherever its settings name it.
