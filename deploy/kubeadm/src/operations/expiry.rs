@@ -63,11 +63,9 @@ pub(crate) async fn repair(settings: &Settings, token: Option<&Token>, dry_run: 
     };
     let current = layout.kubelet().join("pki/kubelet-client-current.pem");
     // Those that are merely due are renewed too.
-    let mut replaced = [invalid.clone(), certs::paths(layout)].concat();
+    let mut replaced = certs::paths(layout);
     replaced.extend(damaged.iter().map(|path| path.with_extension("key")));
     replaced.extend(kubelet.then_some(current));
-    replaced.sort();
-    replaced.dedup();
     copies::keep_or_warn(layout, "certificates", &replaced);
     files::write_public(&pending, "")?;
     if settings.node.control_plane {
