@@ -1,4 +1,4 @@
-//! Certificates, keys and kubeconfigs that are lost, unreadable or no longer a pair, and how they are replaced.
+//! Certificates, keys and kubeconfigs that are lost, unreadable, foreign or no longer a pair, and how they are replaced.
 
 use std::path::{Path, PathBuf};
 
@@ -67,9 +67,10 @@ pub(crate) fn credentials(settings: &Settings) -> Vec<PathBuf> {
     let named: String = unit_files.filter_map(|path| files::read(&path).ok()).collect();
     // The agent of a control node uses admin.conf.
     let admin = (settings.node.control_plane && !named.is_empty()).then(|| layout.conf("admin"));
+    let foreign = certs::from_another_ca(layout);
     let mut paths = certs::paths(layout);
     paths.retain(|path| match path.exists() {
-        true => !is_intact(path),
+        true => !is_intact(path) || foreign.contains(path),
         false => named.contains(&*path.to_string_lossy()) || admin.as_ref() == Some(path),
     });
     paths
@@ -133,6 +134,7 @@ pub(crate) fn complete_renewals(settings: &Settings) -> anyhow::Result<()> {
     let _lock = certs::lock(layout)?;
     let is_split = |path: &&PathBuf| {
         is_certificate(path)
+            && !is_intact(path)
             && !certified_keys(&bytes(path)).is_empty()
             && public_key(&bytes(&path.with_extension("key"))).is_some()
     };
@@ -204,6 +206,22 @@ mod tests {
                 assert!(credentials(&settings).is_empty());
             }
         }
+    }
+
+    #[test]
+    fn finds_and_replaces_the_credentials_of_another_cluster() {
+        let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let [settings, _] = dirs.each_ref().map(|dir| control_node(dir.path()));
+        for name in ["admin.conf", "pki/etcd/peer.crt", "pki/etcd/peer.key"] {
+            std::fs::copy(dirs[1].path().join(name), dirs[0].path().join(name)).unwrap();
+        }
+        let foreign = ["admin.conf", "pki/etcd/peer.crt"].map(|name| dirs[0].path().join(name));
+        // Only an explicit repair replaces them.
+        complete_renewals(&settings).unwrap();
+        assert_eq!(credentials(&settings), foreign);
+
+        foreign.iter().for_each(|path| replace(&settings, path).unwrap());
+        assert!(credentials(&settings).is_empty());
     }
 
     #[test]

@@ -86,7 +86,7 @@ fn inspect_files(settings: &Settings, report: &mut Report) {
     let own = damage::credentials(settings).into_iter();
     if let Some((path, step)) = shared.chain(own.map(|path| (path, advice::CERTIFICATES))).next() {
         let problem = format!(
-            "{} is missing, damaged or not part of a pair; {step}",
+            "{} is missing, damaged or from another CA; {step}",
             path.display()
         );
         report.problems.insert("certificates".to_owned(), problem);
