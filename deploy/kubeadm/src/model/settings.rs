@@ -220,9 +220,19 @@ pub fn nth_address(cidr: &str, n: u32) -> anyhow::Result<IpAddr> {
     }
 }
 
-/// Whether an interface of this machine has the address.
+/// Whether an interface of this machine has the address. A lack of descriptors or ports does not count as its loss.
 pub(crate) fn is_assigned(address: IpAddr) -> bool {
-    !address.is_unspecified() && !address.is_multicast() && UdpSocket::bind((address, 0)).is_ok()
+    let is_foreign = |error: std::io::Error| {
+        let refusals = [
+            nix::libc::EADDRNOTAVAIL,
+            nix::libc::EAFNOSUPPORT,
+            nix::libc::EINVAL,
+        ];
+        error.raw_os_error().is_some_and(|code| refusals.contains(&code))
+    };
+    !address.is_unspecified()
+        && !address.is_multicast()
+        && !UdpSocket::bind((address, 0)).is_err_and(is_foreign)
 }
 
 /// Fails if the machine no longer has the node's address, which its components cannot start without.
