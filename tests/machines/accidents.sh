@@ -89,6 +89,20 @@ full_disk_shows() {
     healthy
 }
 
+damaged_member_on_a_full_disk() {
+    k create configmap before-the-damage
+    machine one sh -c 'systemctl stop kube-store; truncate -s 4096 /var/lib/etcd/member/wal/*.wal'
+    fails_with 'No space left' machine one dd if=/dev/zero of=/var/lib/etcd/filler bs=1M
+    machine one systemctl start --no-block kube-store
+    status_shows one '^one +kube-store +Unhealthy'
+    machine one kubeadm diagnose /root/full.tar.gz
+    fails_with 'No space left' machine one kubeadm repair member
+    machine one rm /var/lib/etcd/filler
+    machine one kubeadm repair member
+    k get configmap before-the-damage
+    healthy
+}
+
 # fill_store NAMESPACE
 fill_store() {
     local number
@@ -286,8 +300,8 @@ create_machines() {
 
 trap finish EXIT
 for step in ${STEPS:-create_machines overlapping_ranges_are_refused missing_default_route_is_reported cluster_comes_up \
-    worker_with_nat_and_a_web_server_joins full_disk_shows compaction_ends_the_alarm quota_is_raised_under_the_alarm \
-    status_and_bundle_work_without_the_api worker_changes_its_address deleted_node_returns_with_another_range \
+    worker_with_nat_and_a_web_server_joins full_disk_shows damaged_member_on_a_full_disk compaction_ends_the_alarm \
+    quota_is_raised_under_the_alarm status_and_bundle_work_without_the_api worker_changes_its_address deleted_node_returns_with_another_range \
     expired_nodes_return damaged_credentials_are_replaced lost_units_are_rewritten frozen_agent_shows \
     dead_node_shows_at_once external_etcd_is_reported_and_survives_a_move}; do
     say "== $step"

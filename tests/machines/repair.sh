@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # The repairs of control nodes, on three of them and a worker installed from the Debian package: an emptied, a split and a
-# damaged store member, the quota, a changed address, a lost majority, a truncated log on the only member,
+# damaged store member, the quota, changed addresses, a lost majority, a truncated log on the only member,
 # `reset --keep-data` and a restore. Each repair is killed midway before it runs to its end.
 #   repair.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
 # shellcheck disable=SC2317
@@ -196,6 +196,20 @@ init_resumes_kept_data() {
     equals 2 voters c1
 }
 
+all_control_nodes_move() {
+    readdress c1 1 31
+    readdress c2 22 32
+    fails_with 'kubeadm repair quorum' machine c1 kubeadm repair address &
+    fails_with 'kubeadm repair quorum' machine c2 kubeadm repair address
+    wait $!
+    shows 'kubeadm repair member --from 10.98.7.32' machine c2 kubeadm repair quorum
+    quietly machine c1 kubeadm repair member --from 10.98.7.32
+    equals 2 voters c1
+    has_write c1 moved
+    quietly machine w1 kubeadm reconnect 10.98.7.32:6443
+    healthy c2
+}
+
 status_after_a_restore() {
     quietly machine c2 kubeadm backup /root/backup.tar
     cp "$work/c2/root/backup.tar" "$work/c3/root/"
@@ -214,4 +228,4 @@ status_after_a_restore() {
 
 run_steps create_cluster emptied_founder second_cluster lost_files_are_named overwritten_log quota_of_three_members \
     changed_address_of_one_of_three lost_majority former_member_returns truncated_log_of_the_only_member \
-    changed_address_of_the_only_node init_resumes_kept_data status_after_a_restore
+    changed_address_of_the_only_node init_resumes_kept_data all_control_nodes_move status_after_a_restore

@@ -238,6 +238,22 @@ mod tests {
     }
 
     #[test]
+    fn backups_without_a_shared_key_are_kept_apart() {
+        use crate::certificates::pki;
+        let dir = tempfile::tempdir().unwrap();
+        let mut settings = crate::model::settings::tests::sample();
+        settings.layout = crate::model::layout::Layout::new(Some(dir.path().into()), None);
+        pki::ensure_ca(&settings.layout.pki(), "ca", "kubernetes", pki::Policy::default()).unwrap();
+        pki::ensure_service_account_key(&settings.layout.pki(), pki::Policy::default()).unwrap();
+        let whole = scheduled_reason(&settings);
+        files::write_secret(&default_path(&settings, whole), "").unwrap();
+
+        files::remove_file(&settings.layout.pki_file("sa.key")).unwrap();
+        assert_eq!((whole, scheduled_reason(&settings)), ("scheduled", "incomplete"));
+        assert!(list(&settings, scheduled_reason(&settings)).is_empty());
+    }
+
+    #[test]
     fn retention_sees_only_this_clusters_scheduled_backups() {
         let dir = tempfile::tempdir().unwrap();
         let mut settings = crate::model::settings::tests::sample();
