@@ -29,6 +29,7 @@ command -v systemd-nspawn > /dev/null || missing+=(systemd-container)
 command -v openssl > /dev/null || missing+=(openssl)
 command -v iptables > /dev/null || missing+=(iptables)
 command -v jq > /dev/null || missing+=(jq)
+compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' > /dev/null || missing+=(libfaketime)
 command -v shellcheck > /dev/null || missing+=(shellcheck)
 command -v npm > /dev/null || missing+=(nodejs npm)
 command -v chromium > /dev/null || missing+=(chromium fonts-liberation)
@@ -128,6 +129,7 @@ export PATH=$target/path:$PATH
 # The stores' elections and etcdctl have timeouts of a few seconds, so nothing runs beside them.
 stage "store transcripts, on kube-store and etcd" "${nextest[@]}" 'package(keelson-tests) & binary(store)'
 stage "store processes under faults" "${nextest[@]}" 'package(keelson-store-tests)'
+stage "fault campaign" "$KEELSON_BIN/keelson-campaign" --seed 48 --faults 10 --bin-dir "$KEELSON_BIN"
 
 # The other stages mostly wait, and each has its own namespaces, so two groups run side by side.
 {
