@@ -166,7 +166,7 @@ pub(crate) mod server {
             config: config.clone(),
             ..host.as_ref().into()
         };
-        crate::server::listen(inputs, pods, shutdown).await
+        crate::server::listen(inputs, pods, Default::default(), shutdown).await
     }
 }
 

@@ -35,6 +35,7 @@ use crate::worker::status_sender::StatusSender;
 use anyhow::Context;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
+use keelson_base::health::{Checks, Condition};
 use keelson_base::{Shutdown, metrics::Registry};
 use keelson_client::{Event, EventType, Recorder, informer};
 use kube::Api;
@@ -107,10 +108,13 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
         name.clone(),
         config.lease_duration_s,
     ));
-    crate::server::listen(host.as_ref().into(), pods.clone(), shutdown.clone()).await?;
+    let has_pods = Condition::default();
+    has_pods.fail("the kubelet has not received its pods from the API server");
+    let checks = Checks::default().ready("pods", has_pods.check());
+    crate::server::listen(host.as_ref().into(), pods.clone(), checks, shutdown.clone()).await?;
 
     tokio::select! {
-        () = feed(&host, &pods) => {}
+        () = feed(&host, &pods) => has_pods.pass(),
         () = shutdown.wait() => return Ok(()),
     }
     start_loops(&config, &host, &pods);

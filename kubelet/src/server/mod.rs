@@ -72,11 +72,11 @@ pub(crate) struct Server {
 pub(crate) async fn listen(
     inputs: Inputs,
     pods: Arc<dyn ListPods>,
+    checks: Checks,
     shutdown: Shutdown,
 ) -> anyhow::Result<()> {
     let config = &inputs.config;
     let settings = &config.server;
-    let checks = Checks::default();
     serve_healthz(settings, &inputs, checks.clone(), shutdown.clone()).await?;
     if !settings.enabled {
         return Ok(());

@@ -81,7 +81,18 @@ impl<'a> Gate<'a> {
                     renewed.is_some_and(|time| time.0 > since),
                     "it has not renewed its lease"
                 );
-                Ok(())
+                let command = health::command_line(pid);
+                match Endpoint::of(unit, &command, &health::configuration(&command)) {
+                    Some(endpoint) => {
+                        Endpoint {
+                            path: "/readyz",
+                            ..endpoint
+                        }
+                        .check()
+                        .await
+                    }
+                    None => Ok(()),
+                }
             }
             _ if unit == addons::DNS.unit => {
                 match Endpoint::of(unit, &health::command_line(pid), &serde_json::Value::Null) {
