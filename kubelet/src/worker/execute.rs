@@ -42,6 +42,7 @@ impl Worker {
         if needs_sandbox && !self.has_network().await {
             return Next::Wait(Some(Timestamp::now() + NETWORK_RETRY));
         }
+        self.seen.note_sandbox_change(&self.pod, &actions);
         for action in actions {
             if !self.execute_one(action).await {
                 self.report();

@@ -59,6 +59,25 @@ impl Seen {
         self.superseded = stopped.map(|c| (c.id.clone(), Superseded::RestartAll)).collect();
     }
 
+    /// Marks the running containers that `actions` stop with their sandbox and start in the next one.
+    ///
+    /// A clean exit must not be reported for them: under `OnFailure` the API server would take it as final.
+    pub(crate) fn note_sandbox_change(&mut self, pod: &Pod, actions: &[PodAction]) {
+        if !actions.contains(&PodAction::KillPod { changed: true }) {
+            return;
+        }
+        for container in pod::containers(pod) {
+            let is_started = |action: &PodAction| matches!(action, PodAction::StartContainer(start) if start.name == container.name);
+            if let Some(latest) = self.runtime.latest(&container.name)
+                && latest.state == ContainerState::Running
+                && restart::policy(pod, container) != "Always"
+                && actions.iter().any(is_started)
+            {
+                self.superseded.insert(latest.id.clone(), Superseded::Changed);
+            }
+        }
+    }
+
     /// Records that `PodAction::KillContainer` has stopped an instance.
     ///
     /// A container that failed a probe has not done its work, so `OnFailure` restarts it even after a clean exit.
@@ -102,7 +121,7 @@ impl Seen {
 /// Why a container instance is being replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Superseded {
-    /// Its image changed, a resize requires a restart, or it failed a probe.
+    /// Its image changed, a resize requires a restart, it failed a probe, or its sandbox is replaced.
     Changed,
     RestartAll,
 }

@@ -60,7 +60,6 @@ pub(super) fn normalize(pod: &Pod, status: &mut PodStatus) {
 
 /// Reports the containers of a stopped pod as terminated, except those that initialization never reached.
 fn terminate_unfinished(pod: &Pod, seen: &Seen, status: &mut PodStatus) {
-    let exit_code = |c: &ContainerStatus| Some(c.state.as_ref()?.terminated.as_ref()?.exit_code);
     let was_created = |c: &ContainerStatus| c.container_id.is_some();
     let inits = status.init_container_statuses.as_deref_mut().unwrap_or_default();
     let regular = status.container_statuses.as_deref_mut().unwrap_or_default();
@@ -147,6 +146,9 @@ fn of_container(
             status.last_state = replaced.or(status.last_state);
         }
     }
+    if let Some(old) = old.filter(|old| is_final(pod, c, kind, old) && exit_code(&status).is_none()) {
+        return old.clone();
+    }
     keep_messages(&mut status, old);
     let verdicts = latest
         .and_then(|l| seen.probes.get(&l.id))
@@ -175,6 +177,19 @@ fn of_container(
     }
     status.volume_mounts = mounts(c, known);
     status
+}
+
+fn exit_code(status: &ContainerStatus) -> Option<i32> {
+    Some(status.state.as_ref()?.terminated.as_ref()?.exit_code)
+}
+
+/// Whether the API server refuses to see this container run again, as an init container does in a new sandbox.
+/// It would refuse the pod's whole status with it.
+fn is_final(pod: &Pod, c: &Container, kind: Kind, reported: &ContainerStatus) -> bool {
+    kind == Kind::Init
+        && restart::policy(pod, c) != "Always"
+        && !restart::has_restart_all_rule(pod)
+        && exit_code(reported).is_some_and(|code| !restart::restarts_after(pod, c, kind, code))
 }
 
 /// Keeps reported termination messages, whose files are removed with the pod's volumes.
@@ -292,7 +307,7 @@ fn held_back(
         .get(&c.name)
         .map(|why| waiting(&why.reason, &why.message));
     match seen.superseded.get(&latest.id) {
-        _ if known.stopped => None,
+        _ if known.stopped || latest.state == State::Running => None,
         Some(why) => failure.or_else(|| Some(waiting(why.reason(), ""))),
         None => failure.filter(|_| restart::should_restart(pod, c, kind, Some(latest))),
     }

@@ -57,6 +57,48 @@ fn seen(containers: Vec<ContainerSeen>) -> Seen {
 }
 
 #[test]
+fn clean_exit_during_a_sandbox_change_is_not_final() {
+    let pod = pod(json!({"restartPolicy": "OnFailure", "containers": [{"name": "c"}]}));
+    let mut seen = seen(vec![container("c", 0, ContainerState::Running, 0)]);
+    seen.runtime.sandboxes[0].ready = false;
+    let plan = crate::rules::plan::pod_actions(&pod, &seen, at(9));
+    seen.note_sandbox_change(&pod, &plan.actions);
+    let state = |seen: &Seen| {
+        json!(generate(&pod, seen, &Known::default(), at(9)))["containerStatuses"][0]["state"].take()
+    };
+    assert!(state(&seen).get("running").is_some());
+
+    seen.runtime
+        .put_container(container("c", 0, ContainerState::Exited, 0));
+    assert_eq!(state(&seen), json!({"waiting": {"reason": "ContainerCreating"}}));
+}
+
+#[test]
+fn init_container_that_runs_again_stays_completed_unless_the_pod_always_restarts() {
+    for (policy, state, phase) in [
+        ("OnFailure", "terminated", "Running"),
+        ("Always", "running", "Pending"),
+    ] {
+        let mut pod = pod(
+            json!({"restartPolicy": policy, "initContainers": [{"name": "i"}], "containers": [{"name": "c"}]}),
+        );
+        let mut seen = seen(vec![
+            container("i", 0, ContainerState::Exited, 0),
+            container("c", 0, ContainerState::Exited, 1),
+        ]);
+        pod.status = Some(generate(&pod, &seen, &Known::default(), at(8)));
+        seen.runtime
+            .put_container(container("i", 1, ContainerState::Running, 0));
+        let status = json!(generate(&pod, &seen, &Known::default(), at(9)));
+        assert!(
+            status["initContainerStatuses"][0]["state"].get(state).is_some(),
+            "{status}"
+        );
+        assert_eq!(status["phase"], phase);
+    }
+}
+
+#[test]
 fn reports_containers_that_the_runtime_lost() {
     for (policy, is_final) in [("Always", false), ("Never", true)] {
         let mut pod = pod(json!({"restartPolicy": policy, "containers": [{"name": "c"}]}));
