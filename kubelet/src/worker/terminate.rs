@@ -81,6 +81,7 @@ impl Worker {
             crate::worker::removal::remove_pod(&self.host, uid).await;
             drop(waiting);
         }
+        self.prune(jiff::Timestamp::now()).await;
         self.phase = next_phase(self.phase, PodEvent::ResourcesReleased);
         Next::Again
     }
