@@ -32,10 +32,16 @@ pub(crate) fn target(path: &str) -> String {
     format!("/{}", target.strip_prefix('/').unwrap_or(&target))
 }
 
-/// The target as it appears in the URL's text, where an empty path stays empty.
+/// The target as it appears in the URL's text, where an empty path stays empty and the fragment follows.
 pub(crate) fn shown_target(path: &str) -> String {
     let location = path.split(['?', '#']).next().unwrap_or_default();
-    target(path).split_off(without_authority(location).is_empty().into())
+    let shown = target(path).split_off(without_authority(location).is_empty().into());
+    match path.split_once('#') {
+        Some((_, fragment)) if !fragment.is_empty() && !shown.contains("%23") => {
+            format!("{shown}#{}", escape(fragment.as_bytes(), b"\"#<>`"))
+        }
+        _ => shown,
+    }
 }
 
 fn without_authority(location: &str) -> &str {
@@ -136,6 +142,17 @@ mod tests {
             ("/100%?a", "/100%25%3Fa"),
         ] {
             assert_eq!(target(path), expected, "{path}");
+        }
+    }
+
+    #[test]
+    fn shows_the_fragment_that_is_not_sent() {
+        for (path, shown) in [
+            ("/x/../y#part", "/x/../y#part"),
+            ("/a#", "/a"),
+            ("/100%#b", "/100%25%23b"),
+        ] {
+            assert_eq!(shown_target(path), shown);
         }
     }
 

@@ -210,7 +210,7 @@ pub(crate) async fn http_get(
                 let is_downgrade = url.scheme() == "https" && next.scheme() == "http";
                 referer = (!is_downgrade).then(|| format!("{}{shown}", &url[..Position::BeforePath]));
                 target = next[Position::BeforePath..Position::AfterQuery].to_owned();
-                shown.clone_from(&target);
+                next[Position::BeforePath..].clone_into(&mut shown);
                 url = next;
                 last_location = answer.location.unwrap_or_default();
             }
