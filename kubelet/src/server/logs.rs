@@ -12,7 +12,7 @@ use http::{Response, StatusCode};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::PodStatus;
+use k8s_openapi::api::core::v1::{ContainerStatus, PodStatus};
 use keelson_proto::cri::v1::ContainerState;
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use std::fs::File;
@@ -182,43 +182,36 @@ async fn locate(
     let subject = format!("container \"{container}\" in pod \"{}\"", pod::name(pod));
     let status = server.inputs.sender.latest(pod::uid(pod));
     let status = status.or_else(|| pod.status.clone()).unwrap_or_default();
-    let chosen = if previous {
-        found
-            .into_iter()
-            .find(|one| last_terminated(&status, container) == Some(&one.id))
-    } else {
-        // An instance has no log until it starts.
-        found
-            .into_iter()
-            .find(|one| one.state() != ContainerState::ContainerCreated)
-    };
-    if let Some(id) = terminated_id(&status, container, previous).filter(|_| chosen.is_none()) {
-        return Err(Error::Removed(id.into()));
-    }
-    let Some(one) = chosen else {
-        return Err(if previous {
-            Error::NoPrevious(subject)
+    let status = container_status(&status, container);
+    let state = status.and_then(|status| {
+        if previous {
+            &status.last_state
         } else {
-            let waiting = pod.status.iter().flat_map(|s| {
-                s.container_statuses
-                    .iter()
-                    .chain(&s.init_container_statuses)
-                    .chain(&s.ephemeral_container_statuses)
-                    .flatten()
-            });
-            let state = waiting
-                .filter(|s| s.name == container)
-                .find_map(|s| s.state.as_ref());
-            let why = state.and_then(|state| state.waiting.as_ref()?.reason.clone());
-            match why.as_deref() {
-                Some("ErrImagePull") => Error::Waiting(subject, "image can't be pulled".into()),
-                Some("ImagePullBackOff") => {
-                    Error::Waiting(subject, "trying and failing to pull image".into())
-                }
-                Some(why) => Error::Waiting(subject, why.into()),
-                None if state.is_some_and(|state| state.terminated.is_some()) => Error::Terminated(subject),
-                None => Error::Unavailable(subject),
+            &status.state
+        }
+        .as_ref()
+    });
+    // With the runtime's name. During a back-off, `lastState` has the newest instance.
+    let ended = state.and_then(|state| state.terminated.as_ref()?.container_id.as_deref());
+    let chosen = found.into_iter().find(|one| match previous {
+        true => ended
+            .and_then(|id| id.split_once("://"))
+            .is_some_and(|(_, id)| id == one.id),
+        // An instance has no log until it starts.
+        false => one.state() != ContainerState::ContainerCreated,
+    });
+    let Some(one) = chosen else {
+        let waiting = state.and_then(|state| state.waiting.as_ref()?.reason.as_deref());
+        return Err(match (ended, waiting) {
+            (Some(id), _) => Error::Removed(id.into()),
+            _ if previous && status.is_some() => Error::NoPrevious(subject),
+            (_, Some("ErrImagePull")) => Error::Waiting(subject, "image can't be pulled".into()),
+            (_, Some("ImagePullBackOff")) => {
+                Error::Waiting(subject, "trying and failing to pull image".into())
             }
+            (_, Some(why)) => Error::Waiting(subject, why.into()),
+            _ if state.is_some_and(|state| state.terminated.is_some()) => Error::Terminated(subject),
+            _ => Error::Unavailable(subject),
         });
     };
     let attempt = one.metadata.as_ref().map_or(0, |m| m.attempt);
@@ -228,25 +221,17 @@ async fn locate(
     Ok((one.id, path, ended))
 }
 
-/// The id of the instance in a container's `lastState`. During a back-off it is the newest one.
-fn last_terminated<'a>(status: &'a PodStatus, container: &str) -> Option<&'a str> {
-    Some(terminated_id(status, container, true)?.split_once("://")?.1)
-}
-
-/// The id, with the runtime's name, of the instance in `lastState` or of a terminated one in `state`.
-fn terminated_id<'a>(status: &'a PodStatus, container: &str, previous: bool) -> Option<&'a str> {
+fn container_status<'a>(status: &'a PodStatus, container: &str) -> Option<&'a ContainerStatus> {
     let lists = [
         &status.container_statuses,
         &status.init_container_statuses,
         &status.ephemeral_container_statuses,
     ];
-    let found = lists
+    lists
         .into_iter()
         .flatten()
         .flatten()
-        .find(|one| one.name == container)?;
-    let state = if previous { &found.last_state } else { &found.state };
-    state.as_ref()?.terminated.as_ref()?.container_id.as_deref()
+        .find(|one| one.name == container)
 }
 
 /// Reads one log file to a client.
@@ -281,6 +266,10 @@ impl Reader {
             }
             let Some(watch) = &watch else { return Ok(()) };
             if self.rotated() {
+                // The runtime may have written to the old file since the last read.
+                if !self.drain().await? {
+                    return Ok(());
+                }
                 self.file = File::open(&self.path)?;
                 continue;
             }
