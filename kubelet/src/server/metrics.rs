@@ -35,7 +35,7 @@ pub(super) async fn own(server: &Server) -> Answer {
         with_type(
             StatusCode::OK,
             keelson_base::metrics::CONTENT_TYPE,
-            gauges.render() + &metrics.render(),
+            gauges.render_open_metrics() + &metrics.render(),
         )
     };
     tokio::task::spawn_blocking(render)

@@ -33,16 +33,21 @@ impl Exposition {
     }
 
     pub fn render(&self) -> String {
+        self.render_with("_total")
+    }
+
+    /// OpenMetrics names a counter's family without the suffix of its samples.
+    pub(crate) fn render_open_metrics(&self) -> String {
+        self.render_with("")
+    }
+
+    fn render_with(&self, counter_suffix: &str) -> String {
         let mut text = String::new();
         for (name, series) in &self.0 {
-            text += &format!(
-                "# TYPE {name} {}\n",
-                if name.ends_with("_total") {
-                    "counter"
-                } else {
-                    "gauge"
-                }
-            );
+            text += &match name.strip_suffix("_total") {
+                Some(family) => format!("# TYPE {family}{counter_suffix} counter\n"),
+                None => format!("# TYPE {name} gauge\n"),
+            };
             text.extend(
                 series
                     .iter()
