@@ -106,6 +106,14 @@ impl Mapping {
         }
     }
 
+    /// Maps the ids of image volumes too. containerd needs no mappings for them, and some of its releases fail on any.
+    pub(crate) fn apply_to_image_volumes(self, config: &mut ContainerConfig, runtime: &str) {
+        let mounts = config.mounts.iter_mut().filter(|mount| mount.image.is_some());
+        for mount in mounts.filter(|_| runtime != "containerd") {
+            (mount.uid_mappings, mount.gid_mappings) = (self.to_cri(), self.to_cri());
+        }
+    }
+
     fn apply(self, options: &mut Option<NamespaceOption>) {
         options.get_or_insert_default().userns_options = Some(UserNamespace {
             mode: NamespaceMode::Pod.into(),

@@ -106,6 +106,7 @@ impl Worker {
         }
         if let Some(mapping) = self.user_namespace {
             mapping.apply_to_container(&mut config);
+            mapping.apply_to_image_volumes(&mut config, &self.host.settings.runtime_name);
         }
         Ok(config)
     }
