@@ -61,7 +61,7 @@ pub fn ensure_bound(source: &Path, target: &Path, read_only: bool) -> io::Result
 /// Creates `target` and bind-mounts `source` on it, unless that is done. Unmounting below `target` leaves `source` as it is.
 pub(super) fn ensure_bound_as_slave(source: &Path, target: &Path) -> io::Result<()> {
     if mounts_below(target)?.is_empty() {
-        fs::create_dir_all(target)?;
+        super::layout::create_private(target)?;
         bind(source, target)?;
         for propagation in [MsFlags::MS_SLAVE, MsFlags::MS_SHARED] {
             mount(

@@ -6,7 +6,7 @@ use super::mount;
 use k8s_openapi::api::core::v1::NFSVolumeSource;
 use std::path::Path;
 use std::time::Duration;
-use std::{fs, io};
+use std::io;
 
 /// The plugin's directory among a pod's volumes.
 pub const DIRECTORY: &str = "kubernetes.io~nfs";
@@ -55,7 +55,7 @@ impl Export {
         if !mount::mounts_below(dir)?.is_empty() {
             return Ok(());
         }
-        fs::create_dir_all(dir)?;
+        super::layout::create_private(dir)?;
         let mut command = tokio::process::Command::new("mount.nfs");
         command.arg(&self.address).arg(dir).kill_on_drop(true);
         if !self.options.is_empty() {

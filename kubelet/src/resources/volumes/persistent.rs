@@ -223,7 +223,7 @@ fn ensure_link(link: &Path, target: &Path) -> io::Result<()> {
     // A disk can have another name after a reboot.
     remove_link(link)?;
     if let Some(parent) = link.parent() {
-        fs::create_dir_all(parent)?;
+        super::layout::create_private(parent)?;
     }
     std::os::unix::fs::symlink(target, link)
 }
