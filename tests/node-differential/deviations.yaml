@@ -102,6 +102,19 @@
   at: ^events/Warning FailedMount$
   life: '; restart'
   ignore: '(^| \| )[^|]*driver name \S+ not found in the list of registered CSI drivers( \| )?'
+- kind: bug
+  why: "While it waits for a volume, upstream ignores edits of the pod for up to two minutes."
+  at: '^status/((conditions/\w+/)?observedGeneration$|ephemeralContainerStatuses|initContainerStatuses/sidecar/image$)'
+  upstream: '^(<absent>|\d|keelson.local/web:1)$'
+  life: 'cannot-mount.*"do":"patch"'
+- kind: bug
+  why: "That includes a shortened deadline."
+  at: '^(stuck$|phases$|status/|host/|events/Normal DeadlineExceeded$)'
+  life: '^stuck, .*cannot-mount.*"activeDeadlineSeconds":1.*; (Failed|gone)$'
+- kind: bug
+  why: "A pod that never restarts gets no new sandbox. If a container's own policy restarts it, upstream leaves the pod Running forever."
+  at: '^(stuck$|phases$|status/(phase$|observedGeneration$|conditions/|podIP)|host/|calls/NodeUn|order/(claim|inline)$)'
+  life: '^stuck, .*(restarts-always|restart-rules).*policy Never.*killSandbox.*; (Succeeded|Failed|gone)$'
 
 # Wording
 - {kind: wording, why: "An option that is not a number.", at: '^logs/.*=many$', upstream: '^400 ', keelson: '^400 unable to decode'}
@@ -145,6 +158,10 @@
   why: "Links to a pod's claims, which upstream keeps in memory. Running pods of earlier releases have them."
   at: ^host/pod/claims(/\w+)?$
   upstream: ^<absent>$
+- kind: decision
+  why: "A local volume keeps its nested mounts, as in earlier releases. As a slave it can be unmounted without unmounting those."
+  at: '^(host|inside/\w+)/mounts/.*(-disk(/|$)|/disk$)'
+  ignore: ', "master"'
 - {kind: decision, why: "There is no Go runtime.", at: ^metrics/go_, keelson: ^<absent>$}
 - kind: decision
   why: "Builds record no date or commit, and there is no Go version."

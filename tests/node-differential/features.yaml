@@ -413,6 +413,26 @@
           mountOptions: {$any: [null, [noatime]]}
           csi: {driver: *driver, volumeHandle: $NS-data, fsType: {$any: [null, ext4]}, volumeAttributes: {$any: [null, {tier: fast}]},
                 nodeStageSecretRef: &reference {$any: [null, {namespace: $NS, name: keys}]}, nodePublishSecretRef: *reference}
+- name: local-claim
+  chance: 10
+  each: [app]
+  add:
+    prepare: [mkdir disk, echo data > disk/stored]
+    container: {volumeMounts: [{name: disk, mountPath: /disk, readOnly: {$any: [null, true]}, subPath: {$any: [null, null, part]}}]}
+    spec: {volumes: [{name: disk, persistentVolumeClaim: {claimName: disk, readOnly: {$any: [null, null, false]}}}]}
+    objects:
+      - kind: PersistentVolumeClaim
+        metadata: {name: disk}
+        spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}, volumeName: $NS-disk}
+        status: {phase: Bound, capacity: {storage: 1Gi}}
+      - kind: PersistentVolume
+        metadata: {name: $NS-disk}
+        spec:
+          capacity: {storage: 1Gi}
+          accessModes: [ReadWriteOnce]
+          claimRef: {namespace: $NS, name: disk}
+          local: {path: $DIR/disk}
+          nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [node]}]}]}}
 - {name: unused-volume, chance: 5, add: {spec: {volumes: [{$any: [{name: unused, emptyDir: {}}, {name: unused, configMap: {name: absent}}]}]}}}
 
 # Probes and hooks. The recorder answers them; a command's first word names its handler.
@@ -562,7 +582,8 @@
   add:
     logQueries:
       $some: ["", previous=true, timestamps=true, tailLines=0, tailLines=2, limitBytes=5, "limitBytes=45&timestamps=true", "tailLines=3&timestamps=true&previous=true",
-              "sinceTime=2020-01-01T00:00:02Z", "sinceTime=2020-01-01T00:00:02Z&tailLines=4", sinceSeconds=100000, tailLines=-1, limitBytes=0, "sinceSeconds=1&sinceTime=2020-01-01T00:00:02Z", tailLines=many]
+              "sinceTime=2020-01-01T00:00:02Z", "sinceTime=2020-01-01T00:00:02Z&tailLines=4", "follow=true&limitBytes=5", "follow=true&previous=true",
+              sinceSeconds=100000, tailLines=-1, limitBytes=0, "sinceSeconds=1&sinceTime=2020-01-01T00:00:02Z", tailLines=many]
 - name: log-records
   chance: 60
   each: [app, init]
@@ -591,9 +612,13 @@
       - {blocked: true, container: {image: "keelson.local/absent:1", imagePullPolicy: Never}}
       - {blocked: true, container: {image: "Not/Valid::"}}
       - {blocked: true, container: {securityContext: {runAsNonRoot: true}}}
-      - {blocked: true, container: {volumeMounts: [{name: wrong, mountPath: /wrong}]}, spec: {volumes: [{name: wrong, hostPath: {path: $DIR/absent, type: {$any: [Directory, File, Socket]}}}]}}
       - {blocked: true, container: {volumeMounts: [{name: wrong, mountPath: /wrong, subPathExpr: "$(UNSET)"}]}, spec: {volumes: [{name: wrong, emptyDir: {}}]}}
+- name: cannot-mount
+  chance: 2
+  each: [app]
+  without: [missing-object app, cannot-start app, pulled, image-edit]
+  add: {blocked: true, container: {volumeMounts: [{name: wrong, mountPath: /wrong}]}, spec: {volumes: [{name: wrong, hostPath: {path: $DIR/absent, type: {$any: [Directory, File, Socket]}}}]}}
 - name: failing-call
   chance: 8
-  without: [missing-object app, cannot-start app, second]
+  without: [missing-object app, cannot-start app, cannot-mount app, second]
   add: {faults: [{$any: [RunPodSandbox sandbox, CreateContainer app, NodeStageVolume claim, NodePublishVolume claim, "PullImage registry.test/$NS/app:1"]}]}

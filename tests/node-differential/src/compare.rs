@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
+use std::rc::Rc;
 
 use anyhow::{Context, Result};
 use regex::Regex;
@@ -57,12 +58,14 @@ struct Difference<'a> {
 }
 
 pub struct Report {
-    deviations: Vec<Deviation>,
+    deviations: Rc<[Deviation]>,
     /// The lives that each deviation applied to. `None` is the node.
     explained: BTreeMap<usize, BTreeSet<Option<u16>>>,
     /// Examples by the shape of their path.
     unexplained: BTreeMap<String, Vec<String>>,
     differing: BTreeSet<Option<u16>>,
+    /// Lives that matched only a later recording of upstream.
+    varying: BTreeSet<u16>,
     lives: usize,
     values: usize,
 }
@@ -70,54 +73,76 @@ pub struct Report {
 impl Report {
     pub fn new() -> Result<Self> {
         let path = keelson_testkit::repository().join("tests/node-differential/deviations.yaml");
-        Ok(Self {
-            deviations: serde_yaml::from_slice(&std::fs::read(path)?).context("deviations.yaml")?,
+        let deviations: Vec<_> = serde_yaml::from_slice(&std::fs::read(path)?).context("deviations.yaml")?;
+        Ok(Self::with(deviations.into()))
+    }
+
+    fn with(deviations: Rc<[Deviation]>) -> Self {
+        Self {
+            deviations,
             explained: BTreeMap::new(),
             unexplained: BTreeMap::new(),
             differing: BTreeSet::new(),
+            varying: BTreeSet::new(),
             lives: 0,
             values: 0,
-        })
+        }
     }
 
-    pub fn add(&mut self, lives: &[Life], upstream: &Recording, keelson: &Recording) {
+    /// Adds a batch. Each life is compared with the one of upstream's recordings that it matches, or else the first.
+    pub fn add(&mut self, lives: &[Life], upstream: &[Recording], keelson: &Recording) -> Result<()> {
         self.lives += lives.len();
+        let (first, later) = upstream.split_first().context("no recording of upstream")?;
         self.compare(
             None,
             "end",
             "",
-            [&upstream.node, &keelson.node],
+            [&first.node, &keelson.node],
             &mut BTreeSet::new(),
         );
         for life in lives {
-            let (mut history, mut steps) = (life.features.join(", "), life.steps.iter());
-            history += &format!(
-                ", policy {}",
-                life.pod["spec"]["restartPolicy"].as_str().unwrap_or_default()
-            );
-            for reply in life
-                .behaviours
-                .values()
-                .flat_map(|behaviour| behaviour.replies.values())
-            {
-                history += &format!(", reply {reply:?}");
+            let matching = later
+                .iter()
+                .find(|recording| self.matches(life, recording, keelson));
+            self.varying.extend(matching.map(|_| life.number));
+            self.add_life(life, matching.unwrap_or(first), keelson);
+        }
+        Ok(())
+    }
+
+    /// Whether upstream's recording has this life, and all its differences are explained.
+    pub fn matches(&self, life: &Life, upstream: &Recording, keelson: &Recording) -> bool {
+        let mut trial = Self::with(self.deviations.clone());
+        upstream.has(life.number) && {
+            trial.add_life(life, upstream, keelson);
+            trial.passed()
+        }
+    }
+
+    fn add_life(&mut self, life: &Life, upstream: &Recording, keelson: &Recording) {
+        let (mut history, mut steps) = (life.features.join(", "), life.steps.iter());
+        history += &format!(
+            ", policy {}",
+            life.pod["spec"]["restartPolicy"].as_str().unwrap_or_default()
+        );
+        for reply in life
+            .behaviours
+            .values()
+            .flat_map(|behaviour| behaviour.replies.values())
+        {
+            history += &format!(", reply {reply:?}");
+        }
+        let mut reported = BTreeSet::new();
+        for ((round, theirs), (_, ours)) in upstream.rounds.iter().zip(&keelson.rounds) {
+            match round.starts_with("step").then(|| steps.next()).flatten() {
+                Some(step) => history += &format!("; {}", serde_json::json!(step)),
+                None => history += &format!("; {round}"),
             }
-            let mut reported = BTreeSet::new();
-            for ((round, theirs), (_, ours)) in upstream.rounds.iter().zip(&keelson.rounds) {
-                match round.starts_with("step").then(|| steps.next()).flatten() {
-                    Some(step) => history += &format!("; {}", serde_json::json!(step)),
-                    None => history += &format!("; {round}"),
-                }
-                let sides = [&theirs[&life.number], &ours[&life.number]];
-                let phase = sides[1].get("status/phase").map_or("gone", String::as_str);
-                self.compare(
-                    Some(life.number),
-                    round,
-                    &format!("{history}; {phase}"),
-                    sides,
-                    &mut reported,
-                );
-            }
+            let sides = [&theirs[&life.number], &ours[&life.number]];
+            let phase = sides[1].get("status/phase").map_or("gone", String::as_str);
+            let is_stuck = sides[0].get("stuck").is_some_and(|stuck| stuck == "true");
+            let description = format!("{}{history}; {phase}", if is_stuck { "stuck, " } else { "" });
+            self.compare(Some(life.number), round, &description, sides, &mut reported);
         }
     }
 
@@ -179,6 +204,13 @@ impl Report {
         for (index, lives) in &self.explained {
             let Deviation { kind, why, .. } = &self.deviations[*index];
             let _ = writeln!(out, "{kind:?} in {} lives: {why}", lives.len());
+        }
+        if !self.varying.is_empty() {
+            let _ = writeln!(
+                out,
+                "Upstream's own runs differ in lives {:?}, and one of them matches",
+                self.varying
+            );
         }
         let differing: Vec<_> = self.differing.iter().flatten().collect();
         let _ = writeln!(
@@ -300,7 +332,7 @@ mod tests {
 
     #[test]
     fn every_deviation_has_a_reason_and_a_condition() {
-        for entry in Report::new().unwrap().deviations {
+        for entry in &*Report::new().unwrap().deviations {
             let conditions = [&entry.upstream, &entry.keelson, &entry.life, &entry.ignore];
             assert!(
                 !entry.why.is_empty() && conditions.iter().any(|it| it.is_some()),

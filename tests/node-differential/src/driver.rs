@@ -2,6 +2,7 @@
 //!
 //! All lives take a step together. The snapshot follows once the whole node has settled.
 
+use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,7 +14,7 @@ use serde_json::{Value, json};
 use crate::api::{self, Api, MERGE, STRATEGIC};
 use crate::host::{self, Host};
 use crate::journal::{Entry, Instance, Journal, SANDBOX, Shared};
-use crate::life::{Action, Life, Runtime, items, padded};
+use crate::life::{Action, Life, Runtime, items, padded, text};
 use crate::mocks::{cri::Proxy, csi, pod_ports};
 use crate::observe::{Observer, Recording};
 use crate::{process, settle};
@@ -24,6 +25,8 @@ const QUIET: Duration = Duration::from_secs(3);
 const ROUND_TRIPS: usize = 3;
 /// Longer than any back-off that a life causes.
 const STUCK: Duration = Duration::from_secs(40);
+/// How long an init container waits to be reported, which under some restart policies it never is.
+const REPORT_WAIT: Duration = Duration::from_secs(10);
 const ROUND_TIMEOUT: Duration = Duration::from_secs(900);
 /// Pods that are created together. Kubelets drop events once a thousand are queued.
 const WAVE: usize = 60;
@@ -93,6 +96,7 @@ async fn watch(api: Api, journal: Shared, resource: &str) -> Result<()> {
 
 /// Ends the instances that exit by themselves, such as those of init containers.
 async fn end_short_lived(journal: Shared, proxy: Arc<Proxy>) {
+    let mut first_seen = HashMap::new();
     loop {
         tokio::time::sleep(Duration::from_millis(300)).await;
         let mut due = Vec::new();
@@ -102,6 +106,13 @@ async fn end_short_lived(journal: Shared, proxy: Arc<Proxy>) {
                     continue;
                 };
                 let always = matches!(instance.name.as_str(), "init" | "setup").then_some(&0);
+                let age = first_seen
+                    .entry(instance.id.clone())
+                    .or_insert_with(Instant::now)
+                    .elapsed();
+                if always.is_some() && age < REPORT_WAIT && is_unreported_rerun(entry, instance) {
+                    continue;
+                }
                 if let Some(code) = behaviour.exits.get(instance.attempt as usize).or(always) {
                     due.push((entry.life.clone(), instance.clone(), *code));
                 }
@@ -112,6 +123,15 @@ async fn end_short_lived(journal: Shared, proxy: Arc<Proxy>) {
             let _ = exit(&journal, &proxy, &life, &instance, code).await;
         }
     }
+}
+
+/// An init container in a later sandbox takes the pod back to Pending, if the kubelet sees it running.
+fn is_unreported_rerun(entry: &Entry, instance: &Instance) -> bool {
+    let statuses = items(&entry.pod["status"]["initContainerStatuses"]);
+    entry.instances.iter().filter(|it| it.name == SANDBOX).count() > 1
+        && !statuses
+            .iter()
+            .any(|status| text(&status["containerID"]).ends_with(&instance.id))
 }
 
 async fn exit(journal: &Shared, proxy: &Proxy, life: &Life, instance: &Instance, code: i32) -> Result<()> {

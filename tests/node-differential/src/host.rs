@@ -140,6 +140,8 @@ impl Host {
         ]);
         // Statistics are not compared, and collecting them is costly.
         command.args(self.upstream.then_some("--housekeeping-interval=60s"));
+        // Otherwise the periodic collection counts an instance that is being started as dead, and removes its predecessor.
+        command.args(self.upstream.then_some("--minimum-container-ttl-duration=10s"));
         self.running = Some(self.spawn("kubelet", &mut command)?);
         Ok(())
     }

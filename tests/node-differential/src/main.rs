@@ -18,7 +18,7 @@ use std::process::{Child, Command, ExitCode};
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Parser, Subcommand};
 
-use crate::life::Runtime;
+use crate::life::{Life, Runtime};
 
 /// Compares Keelson's kubelet with upstream's
 #[derive(Parser)]
@@ -47,7 +47,7 @@ enum Task {
     Show(Lives),
 }
 
-#[derive(Args, Clone, Copy)]
+#[derive(Args, Clone)]
 struct Lives {
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -56,6 +56,9 @@ struct Lives {
     first: u16,
     #[arg(long, default_value_t = 24)]
     lives: u16,
+    /// Leaves out the lives that do not have one of these numbers
+    #[arg(long, value_delimiter = ',')]
+    only: Vec<u16>,
     /// Scripted actions in each life
     #[arg(long, default_value_t = 2)]
     steps: usize,
@@ -70,6 +73,9 @@ struct Run {
     /// Lives that share one node
     #[arg(long, default_value_t = 80, value_parser = clap::value_parser!(u16).range(1..=200))]
     batch: u16,
+    /// How often a life that differs may run under upstream, whose result can depend on timing. Keelson runs once
+    #[arg(long, default_value_t = 2)]
+    upstream_runs: u8,
     /// Keeps recordings and logs here, and reuses the recordings that it finds
     #[arg(long)]
     keep: Option<PathBuf>,
@@ -107,11 +113,20 @@ impl Lives {
         self.first.saturating_add(self.lives)
     }
 
-    fn generate(&self) -> Result<Vec<life::Life>> {
+    fn generate(&self) -> Result<Vec<Life>> {
         let generator = generate::Generator::new(self.runtime, self.steps)?;
         (self.first..self.end())
+            .filter(|number| self.only.is_empty() || self.only.contains(number))
             .map(|number| generator.life(self.seed, number))
             .collect()
+    }
+
+    /// Where a recording is kept. It is reused only for exactly the same lives.
+    fn path(&self, directory: &Path, side: &str) -> Result<PathBuf> {
+        let lives = self.generate()?;
+        let digest = journal::digest(&serde_json::to_string(&lives)?);
+        let first = lives.first().map_or(0, |life| life.number);
+        Ok(directory.join(format!("{}-{first}-{}.{side}.json", self.seed, &digest[..8])))
     }
 }
 
@@ -126,31 +141,41 @@ fn run(options: &Run) -> Result<ExitCode> {
     let theirs = keelson_testkit::upstream::program("kubelet");
     let mut report = compare::Report::new()?;
     let mut saw_inside = false;
-    for first in (options.lives.first..options.lives.end()).step_by(options.batch.into()) {
+    for lives in options.lives.generate()?.chunks(options.batch.into()) {
         let batch = Lives {
-            first,
-            lives: options.batch.min(options.lives.end() - first),
-            ..options.lives
+            only: lives.iter().map(|life| life.number).collect(),
+            ..options.lives.clone()
         };
-        let lives = batch.generate()?;
-        // A recording is reused only for exactly the same lives.
-        let digest = journal::digest(&serde_json::to_string(&lives)?);
-        let [upstream, keelson] = ["upstream", "keelson"]
-            .map(|side| directory.join(format!("{}-{first}-{}.{side}.json", batch.seed, &digest[..8])));
+        let [upstream, keelson] = [
+            batch.path(&directory, "upstream")?,
+            batch.path(&directory, "keelson")?,
+        ];
         let mut recorders = vec![start_recorder(&batch, &theirs, true, &upstream)?];
         if !options.upstream_only {
             recorders.push(start_recorder(&batch, &ours, false, &keelson)?);
         }
-        let ends: Vec<_> = recorders.iter_mut().flatten().map(Child::wait).collect();
-        for end in ends {
-            ensure!(end?.success(), "a recording failed");
+        finish(recorders)?;
+        if options.upstream_only {
+            continue;
         }
-        if !options.upstream_only {
-            let (upstream, keelson) = (read(&upstream)?, read(&keelson)?);
-            let mut snapshots = upstream.rounds.iter().flat_map(|(_, lives)| lives.values());
-            saw_inside |= snapshots.any(|snapshot| snapshot.keys().any(|path| path.starts_with("inside/")));
-            report.add(&lives, &upstream, &keelson);
+        let (mut upstream, keelson) = (vec![read(&upstream)?], read(&keelson)?);
+        let mut snapshots = upstream[0].rounds.iter().flat_map(|(_, lives)| lives.values());
+        saw_inside |= snapshots.any(|snapshot| snapshot.keys().any(|path| path.starts_with("inside/")));
+        for run in 2..=options.upstream_runs {
+            let differs = |life: &&Life| !upstream.iter().any(|one| report.matches(life, one, &keelson));
+            let only = Vec::from_iter(lives.iter().filter(differs).map(|life| life.number));
+            if only.is_empty() {
+                break;
+            }
+            let again = Lives {
+                only,
+                ..batch.clone()
+            };
+            let path = again.path(&directory, &format!("upstream-{run}"))?;
+            finish(vec![start_recorder(&again, &theirs, true, &path)?])?;
+            upstream.push(read(&path)?);
         }
+        report.add(lives, &upstream, &keelson)?;
     }
     print!("{}", report.render(options.examples));
     let needs_inside = options.lives.runtime == Runtime::Containerd && !options.upstream_only;
@@ -175,8 +200,17 @@ fn start_recorder(lives: &Lives, kubelet: &Path, upstream: bool, out: &Path) -> 
         format!("--kubelet={}", kubelet.display()),
         format!("--out={}", out.display()),
     ]);
+    command.args(lives.only.iter().map(|number| format!("--only={number}")));
     command.args(upstream.then_some("--upstream"));
     Ok(Some(command.spawn().context("start tests/isolated.sh")?))
+}
+
+fn finish(mut recorders: Vec<Option<Child>>) -> Result<()> {
+    let ends: Vec<_> = recorders.iter_mut().flatten().map(Child::wait).collect();
+    for end in ends {
+        ensure!(end?.success(), "a recording failed");
+    }
+    Ok(())
 }
 
 fn read(path: &Path) -> Result<observe::Recording> {

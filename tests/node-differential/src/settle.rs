@@ -20,6 +20,14 @@ pub fn is_pending(entry: &Entry) -> bool {
     if pod["spec"]["activeDeadlineSeconds"] == 1 {
         return true;
     }
+    // The driver has yet to end these.
+    if entry
+        .running_containers()
+        .iter()
+        .any(|name| name == "init" || name == "setup")
+    {
+        return true;
+    }
     let lists = [
         ("initContainers", "initContainerStatuses"),
         ("containers", "containerStatuses"),

@@ -18,6 +18,9 @@ use crate::mocks::cri::{Backend, Proxy};
 use crate::process;
 use normalize::Names;
 
+/// Ends a request that follows a log.
+const LOG_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(15);
+
 pub type Snapshot = BTreeMap<String, String>;
 
 #[derive(Default, Serialize, Deserialize)]
@@ -25,6 +28,14 @@ pub struct Recording {
     /// The name of each round, and its snapshots by life.
     pub rounds: Vec<(String, BTreeMap<u16, Snapshot>)>,
     pub node: Snapshot,
+}
+
+impl Recording {
+    pub fn has(&self, life: u16) -> bool {
+        self.rounds
+            .first()
+            .is_some_and(|(_, lives)| lives.contains_key(&life))
+    }
 }
 
 pub struct Observer<'a> {
@@ -68,7 +79,10 @@ impl Observer<'_> {
                         api::KUBELET,
                         life.namespace()
                     );
-                    let (code, body) = self.api.get(&url).await.unwrap_or((0, "broken response".into()));
+                    let (code, body) = match tokio::time::timeout(LOG_TIMEOUT, self.api.get(&url)).await {
+                        Ok(response) => response.unwrap_or((0, "broken response".into())),
+                        Err(_) => (0, "no end".into()),
+                    };
                     seen["logs"][name][query] = format!("{code} {}", self.log_text(&body)).into();
                 }
             }
