@@ -18,17 +18,6 @@ pub struct Observation {
 }
 
 impl Observation {
-    /// Whether an event of this side shows only that a controller ran between two other changes.
-    fn is_transient(&self, subject: &str, line: &str) -> bool {
-        if let Some((_, job)) = line.split_once("Active job went missing: ") {
-            let deletion = format!("Deleted job {job}");
-            return self.events[subject]
-                .iter()
-                .any(|other| other.ends_with(&deletion));
-        }
-        line.starts_with("Normal NoPods ") && self.objects.keys().any(|key| key.starts_with("Pod/"))
-    }
-
     fn may_have_dropped(&self, subject: &str, line: &str) -> bool {
         let mut words = line.split([' ', ':']);
         let (type_, source) = (words.next().unwrap_or_default(), words.nth(1).unwrap_or_default());
@@ -79,12 +68,8 @@ pub fn differences(upstream: &Observation, keelson: &Observation) -> Vec<Differe
     for key in keys(&upstream.events, &keelson.events) {
         let [mut left, mut right] =
             [upstream, keelson].map(|side| side.events.get(key).cloned().unwrap_or_default());
-        right.retain(|line| {
-            left.contains(line) || !(upstream.may_have_dropped(key, line) || keelson.is_transient(key, line))
-        });
-        left.retain(|line| {
-            right.contains(line) || !(keelson.may_have_dropped(key, line) || upstream.is_transient(key, line))
-        });
+        right.retain(|line| left.contains(line) || !upstream.may_have_dropped(key, line));
+        left.retain(|line| right.contains(line) || !keelson.may_have_dropped(key, line));
         compare_events(&left, &right)
             .into_iter()
             .for_each(|one| add(key, one));

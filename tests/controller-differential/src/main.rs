@@ -49,6 +49,9 @@ struct Options {
     /// What upstream is compared with. Against itself, every difference is a race in a case.
     #[arg(long, default_value = "keelson")]
     against: Implementation,
+    /// How often a case that differs may run under upstream, whose result can depend on timing. Keelson runs once.
+    #[arg(long, default_value_t = 2)]
+    upstream_runs: u8,
     /// Directory with Keelson's kube-controller-manager and kube-scheduler [default: the build directory].
     #[arg(long, env = "KEELSON_BIN")]
     bin: Option<PathBuf>,
@@ -127,6 +130,7 @@ async fn run_seeds(options: &Options) -> Result<()> {
                 [upstream, other],
                 &cases,
                 &deviations,
+                options.upstream_runs,
             )
             .await?;
             failed += report(seed, &cases, &outcomes, &deviations);
@@ -148,6 +152,12 @@ fn print_case(case: &Case) -> Result<()> {
 /// Prints the results and returns the number of cases with unexplained differences.
 fn report(seed: u64, cases: &[Case], outcomes: &[Outcome], deviations: &[Deviation]) -> usize {
     for (case, outcome) in cases.iter().zip(outcomes) {
+        if outcome.upstream_varies {
+            println!(
+                "{}: upstream's own runs differ, and one of them matches",
+                case.name
+            );
+        }
         for (step, difference) in &outcome.unexplained {
             println!(
                 "{} step {step}: {} {}",

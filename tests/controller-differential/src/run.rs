@@ -36,6 +36,8 @@ pub struct Outcome {
     pub unexplained: Vec<(usize, Difference)>,
     /// Positions in the list of deviations.
     pub deviations: BTreeSet<usize>,
+    /// The case matched only a second run of upstream.
+    pub upstream_varies: bool,
 }
 
 impl Outcome {
@@ -127,19 +129,56 @@ pub async fn record(programs: &Programs, cases: &[Case], logs: &Path) -> Result<
 }
 
 /// Compares upstream with `programs`. A side that has a recording is not run.
+///
+/// Upstream's result can depend on timing, so it runs again for the cases that differ. The other side runs once.
 pub async fn compare(
     programs: &Programs,
     [upstream, keelson]: [Option<Recording>; 2],
     cases: &[Case],
     deviations: &[Deviation],
+    upstream_runs: u8,
 ) -> Result<Vec<Outcome>> {
-    let (mut upstream, mut keelson) = tokio::try_join!(
+    let sides = tokio::try_join!(
         Side::start(&Programs::Upstream, upstream, cases),
         Side::start(programs, keelson, cases)
     )?;
+    let (mut outcomes, observations) = compare_sides(sides, cases, deviations).await?;
+    for _ in 1..upstream_runs {
+        let differing =
+            Vec::from_iter((0..cases.len()).filter(|index| !outcomes[*index].unexplained.is_empty()));
+        if differing.is_empty() {
+            break;
+        }
+        let again = Vec::from_iter(differing.iter().map(|index| cases[*index].clone()));
+        let select = |step: &Vec<Observation>| differing.iter().map(|index| step[*index].clone()).collect();
+        let recorded = Side::Recorded(Recording {
+            cases: again.clone(),
+            observations: observations.iter().map(select).collect(),
+        });
+        let upstream = Side::start(&Programs::Upstream, None, &again).await?;
+        let (second, _) = compare_sides((upstream, recorded), &again, deviations).await?;
+        for (index, outcome) in differing.into_iter().zip(second) {
+            if outcome.unexplained.is_empty() {
+                outcomes[index] = Outcome {
+                    upstream_varies: true,
+                    ..outcome
+                };
+            }
+        }
+    }
+    Ok(outcomes)
+}
+
+/// Also returns the second side's observations, by step and case.
+async fn compare_sides(
+    (mut upstream, mut keelson): (Side, Side),
+    cases: &[Case],
+    deviations: &[Deviation],
+) -> Result<(Vec<Outcome>, Vec<Vec<Observation>>)> {
+    let mut observations = vec![Vec::new(); step_count(cases)];
     let mut outcomes: Vec<Outcome> = cases.iter().map(|_| Outcome::default()).collect();
     let explanation = |difference: &Difference| deviations.iter().position(|one| one.explains(difference));
-    for step in 0..step_count(cases) {
+    for (step, observed) in observations.iter_mut().enumerate() {
         tokio::try_join!(
             upstream.perform_step(cases, step),
             keelson.perform_step(cases, step)
@@ -155,6 +194,7 @@ pub async fn compare(
                 .zip(&right)
                 .map(|(left, right)| differences(left, right))
                 .collect();
+            *observed = right;
             let is_decided = |(outcome, found): (&Outcome, &Vec<Difference>)| {
                 found
                     .iter()
@@ -175,5 +215,5 @@ pub async fn compare(
             }
         }
     }
-    Ok(outcomes)
+    Ok((outcomes, observations))
 }

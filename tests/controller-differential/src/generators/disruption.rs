@@ -45,11 +45,14 @@ pub fn generate(script: &mut Script) {
     script.fill(0, |random| match random.below(14) {
         0..=4 => one_pod(random, PodState::Active, PodAction::Evict),
         5..=6 => all_ready(),
+        // A StatefulSet replaces a pod only once it is gone, and the budget may or may not notice that it has none.
+        7 if owner == "StatefulSet" => one_pod(random, PodState::Terminating, PodAction::FinishDeletion),
         7 => finish_deletions(),
         8..=9 => patch_spec(KIND, limit(random)),
         // Nothing watches a custom resource's scale.
         10 if owner != "none" && owner != "Widget" => {
-            patch_spec(owner, json!({"replicas": random.between(1, 6)}))
+            let least = if owner == "StatefulSet" { 2 } else { 1 };
+            patch_spec(owner, json!({"replicas": random.between(least, 6)}))
         }
         11 => vec![Operation::create("Pod", stray_pod())],
         _ => pod_incident(random),
