@@ -24,6 +24,16 @@ install_cluster() {
     new_pod_works
 }
 
+later_backups_are_hidden_from_addons() {
+    local pid
+    machine hard1 rm -rf /var/backups/keelson
+    quietly machine hard1 kubeadm addon enable logs
+    quietly machine hard1 kubeadm backup
+    shows _manual.tar machine hard1 ls /var/backups/keelson
+    pid=$(machine hard1 systemctl show --value --property MainPID keelson-logs)
+    equals "" machine hard1 ls "/proc/$pid/root/var/backups/keelson"
+}
+
 audited() { jq -c "select(.objectRef.name == \"$1\") | [.user.username, .requestObject]" "$work/hard1$audit_log"; }
 modes() { machine "$1" sh -c "stat -c %a $2 | sort -u"; }
 
@@ -52,4 +62,4 @@ profile_survives_a_reboot_and_an_upgrade() {
     new_pod_works
 }
 
-run_steps install_cluster profile_is_enforced profile_survives_a_reboot_and_an_upgrade
+run_steps install_cluster later_backups_are_hidden_from_addons profile_is_enforced profile_survives_a_reboot_and_an_upgrade

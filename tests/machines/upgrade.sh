@@ -13,17 +13,20 @@ suite=upgrade bin=${2:-${CARGO_TARGET_DIR:-$here/../../target}/release}
 # shellcheck source=tests/machines/isolation.sh
 . "$here/isolation.sh"
 first=10.98.7.1 kubelet_certificate=/var/lib/kubelet/pki/kubelet-client-current.pem
-kubelet_client=$work/u1/etc/kubernetes/pki/apiserver-kubelet-client.crt
+pki=$work/u1/etc/kubernetes/pki
+kubelet_client=$pki/apiserver-kubelet-client.crt
 
 # 0.1.0 had no agents and no optional add-ons.
 is_from_first_release() { ! "$old/kubeadm" addon --help > /dev/null 2>&1; }
+
+dashboard_is_signed_by() { openssl verify -CAfile "$pki/$1.crt" "$pki/keelson-dashboard.crt"; }
 
 make_old_cluster() {
     local name
     prepare all
     mkdir "$programs/old"
     cp "$old"/{kubeadm,kubelet,keelson-network,cluster-dns,kube-{proxy,store,apiserver,scheduler,controller-manager}} "$programs/old/"
-    for name in keelson-{metrics,local-storage,ingress} cloud-controller-manager; do
+    for name in keelson-{metrics,local-storage,ingress,dashboard} cloud-controller-manager; do
         is_from_first_release || cp "$old/$name" "$programs/old/"
     done
     new_machine u1 1
@@ -35,6 +38,12 @@ make_old_cluster() {
     quietly machine u1 /usr/local/bin/old/kubeadm init --config /root/init.yaml
     quietly machine worker /usr/local/bin/old/kubeadm join --config /root/join.yaml
     use_admin_of u1
+    if ! is_from_first_release; then
+        quietly machine u1 /usr/local/bin/old/kubeadm addon enable dashboard
+        until_true 60 "the cluster's CA vouches for the old dashboard" dashboard_is_signed_by ca
+        cp "$pki/keelson-dashboard.key" "$work/old-dashboard.key"
+        cp "$work/worker/etc/kubernetes/kube-proxy.conf" "$work/old-kube-proxy.conf"
+    fi
     quietly k taint nodes u1 node-role.kubernetes.io/control-plane-
     quietly k create secret generic early --from-literal value=abc
     deploy_application
@@ -60,22 +69,40 @@ failed_upgrade_rolls_back() {
 }
 
 running_addons() {
-    machine u1 kubeadm addon list -o json | jq '[.[] | select(.enabled and all(.nodes[]; . == "Running"))] | length'
+    machine u1 kubeadm addon list -o json | jq -r '[.[] | select(.enabled and all(.nodes[]; . == "Running")).name] | join(" ")'
+}
+
+# is_short_lived NAME: the worker's kubeconfig has a valid certificate that ends within 25 hours.
+is_short_lived() {
+    sed -n 's/.*client-certificate-data: //p' "$work/worker/etc/kubernetes/$1.conf" | base64 -d > "$work/addon.crt"
+    openssl x509 -in "$work/addon.crt" -checkend 0 && ! openssl x509 -in "$work/addon.crt" -checkend $((25 * 3600))
+}
+
+# What the worker's pod network can read of a pod on another node.
+foreign_pod_as_worker() {
+    outside kubectl --kubeconfig "$work/worker/etc/kubernetes/network.conf" --server "https://$first:6443" get pods -o json |
+        grep -o 'visible\|hidden' | sort -u
 }
 
 old_weaknesses_are_repaired() {
     local id name names=(kube-proxy cluster-dns network)
     id=$({ machine u1 kubeadm status -o json || true; } | jq -er .u1.store.clusterId)
-    equals "$id" cat "$work/u1/etc/kubernetes/pki/store/cluster-id"
+    equals "$id" cat "$pki/store/cluster-id"
     equals subject=CN=kube-apiserver-kubelet-client openssl x509 -in "$kubelet_client" -noout -subject -nameopt RFC2253
     fails_with differ cmp "$work/old-kubelet-client.pub" <(openssl x509 -in "$kubelet_client" -noout -pubkey)
     is_from_first_release || names+=(keelson-ingress keelson-local-storage cloud-controller-manager)
-    for name in "${names[@]}"; do
-        sed -n 's/.*client-certificate-data: //p' "$work/worker/etc/kubernetes/$name.conf" | base64 -d > "$work/addon.crt"
-        quietly openssl x509 -in "$work/addon.crt" -checkend 0
-        fails_with 'will expire' openssl x509 -in "$work/addon.crt" -checkend $((25 * 3600))
-    done
+    for name in "${names[@]}"; do quietly is_short_lived "$name"; done
     say "the cluster ID is recorded, the kubelet client has a new key and no group, and add-on certificates are short"
+    quietly k run private --image none --env PASSWORD=hidden --labels app=visible --overrides '{"spec": {"nodeName": "spare"}}'
+    equals visible foreign_pod_as_worker
+    quietly k delete pod private --force
+    ! is_from_first_release || return 0
+    quietly dashboard_is_signed_by dashboard-ca
+    fails_with differ cmp "$work/old-dashboard.key" "$pki/keelson-dashboard.key"
+    # As if no control node had signed during the worker's upgrade.
+    cp "$work/old-kube-proxy.conf" "$work/worker/etc/kubernetes/kube-proxy.conf"
+    machine worker systemctl restart keelson-agent
+    until_true 120 "the agent replaces a long-lived certificate" is_short_lived kube-proxy
 }
 
 nodes_are_upgraded() {
@@ -92,7 +119,7 @@ nodes_are_upgraded() {
     if is_from_first_release; then
         equals "" k get storageclasses,ingressclasses -o name
     else
-        equals 4 running_addons
+        until_true 60 "the add-ons run" equals "metrics local-storage load-balancer ingress dashboard" running_addons
     fi
 }
 
