@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Number, Value};
 
-use crate::types::{Shape, TypeDef};
+use crate::types::{FieldDef, Shape, TypeDef};
 
 /// Compact text of an object of `def`, without a line end.
 pub fn to_vec(value: &Value, def: &TypeDef) -> Vec<u8> {
@@ -13,6 +13,18 @@ pub fn to_vec(value: &Value, def: &TypeDef) -> Vec<u8> {
 
 /// Appends the compact text of an object of `def`.
 pub fn write_object(out: &mut Vec<u8>, value: &Value, def: &TypeDef) {
+    write_fields(out, value, def, |out, field, value| {
+        write_shape(out, value, &field.shape)
+    });
+}
+
+/// As [`write_object`], with `write` for the values of the fields that `def` has.
+pub(crate) fn write_fields(
+    out: &mut Vec<u8>,
+    value: &Value,
+    def: &TypeDef,
+    write: impl Fn(&mut Vec<u8>, &FieldDef, &Value),
+) {
     let Value::Object(map) = value else {
         return write_untyped(out, value);
     };
@@ -24,7 +36,7 @@ pub fn write_object(out: &mut Vec<u8>, value: &Value, def: &TypeDef) {
         }
         if let Some(value) = map.get(&*field.name) {
             separate(out, &mut written, &field.name);
-            write_shape(out, value, &field.shape);
+            write(out, field, value);
         }
     }
     if written < map.len() {
@@ -65,7 +77,7 @@ fn separate(out: &mut Vec<u8>, written: &mut usize, name: &str) {
     out.push(b':');
 }
 
-fn write_items(out: &mut Vec<u8>, items: &[Value], mut write: impl FnMut(&mut Vec<u8>, &Value)) {
+pub(crate) fn write_items(out: &mut Vec<u8>, items: &[Value], mut write: impl FnMut(&mut Vec<u8>, &Value)) {
     out.push(b'[');
     for (index, item) in items.iter().enumerate() {
         if index > 0 {
@@ -86,7 +98,7 @@ fn write_map(out: &mut Vec<u8>, map: &Map<String, Value>, mut write: impl FnMut(
     out.push(b'}');
 }
 
-fn write_shape(out: &mut Vec<u8>, value: &Value, shape: &Shape) {
+pub(crate) fn write_shape(out: &mut Vec<u8>, value: &Value, shape: &Shape) {
     match (shape, value) {
         (Shape::Object(def), _) => write_object(out, value, def),
         (Shape::List(item), Value::Array(items)) => {

@@ -10,6 +10,8 @@
 
 mod compare;
 mod entries;
+mod fields;
+pub mod packed;
 mod set;
 mod typed;
 mod versions;
@@ -23,6 +25,7 @@ use serde_json::{Value, json};
 use crate::decode;
 use crate::types::TypeDef;
 use entries::Entry;
+use fields::Fields;
 use set::Set;
 use typed::Type;
 use versions::Changes;
@@ -60,7 +63,19 @@ pub fn update<'a>(
     subresource: &str,
     now: &str,
 ) {
-    let known = def.into();
+    update_packed(old, new, def.into(), manager, subresource, now);
+    packed::unpack(new);
+}
+
+/// As [`update`], and leaves `new` [packed]. Both objects may be packed already.
+pub fn update_packed(
+    old: Option<&Value>,
+    new: &mut Value,
+    known: Known<'_>,
+    manager: &str,
+    subresource: &str,
+    now: &str,
+) {
     let live = &*old.map_or_else(|| Cow::Owned(blank(known.def)), Cow::Borrowed);
     let reset = subresource.is_empty() && entries::is_reset(new);
     let mut owners = match reset || !subresource.is_empty() {
@@ -95,7 +110,7 @@ fn took(
         changes.take_from(owner);
         strip(&mut owner.fields);
     }
-    writer.fields = changes.own.taken;
+    writer.fields = changes.own.taken.into();
     strip(&mut writer.fields);
 
     if !writer.fields.is_empty() {
@@ -122,7 +137,12 @@ fn blank(def: &TypeDef) -> Value {
     object
 }
 
-fn strip(fields: &mut Set) {
+fn strip(fields: &mut Fields) {
+    let owns_metadata = fields.at(&["f:metadata"]).is_some_and(|metadata| metadata.member);
+    if !fields.member && !owns_metadata && UNOWNED.iter().all(|path| fields.at(path).is_none()) {
+        return;
+    }
+    let fields = fields.edit();
     for path in UNOWNED {
         fields.remove_tree(path);
     }
@@ -182,13 +202,30 @@ pub fn apply<'a>(
     subresource: &str,
     now: &str,
 ) -> Result<Value, Status> {
+    let mut result = apply_packed(live, applied, def.into(), manager, force, subresource, now)?;
+    packed::unpack(&mut result);
+    Ok(result)
+}
+
+/// As [`apply`], with a [packed] result. The live object may be packed already.
+///
+/// # Errors
+/// As [`apply`].
+pub fn apply_packed(
+    live: Option<&Value>,
+    applied: &Value,
+    known: Known<'_>,
+    manager: &str,
+    force: bool,
+    subresource: &str,
+    now: &str,
+) -> Result<Value, Status> {
     let request = Apply {
         manager,
         force,
         subresource,
         now,
     };
-    let known = def.into();
     let config = configuration(applied)?;
     let fields = owned_fields(&config, applied, known.def, subresource)?;
     let live_object = &*live.map_or_else(|| Cow::Owned(blank(known.def)), Cow::Borrowed);
@@ -223,14 +260,14 @@ pub fn merge(live: &Value, config: &Value, def: &TypeDef) -> Result<Value, Strin
 }
 
 /// The configuration without what only the server writes.
-fn configuration(applied: &Value) -> Result<Value, Status> {
+fn configuration(applied: &Value) -> Result<Cow<'_, Value>, Status> {
     let managed = meta::field(applied, "managedFields");
     if managed.as_array().is_some_and(|entries| !entries.is_empty()) {
         return Err(Status::bad_request("metadata.managedFields must be nil"));
     }
-    let mut config = applied.clone();
-    if config.get("metadata").is_some_and(Value::is_object) {
-        meta::set(&mut config, "managedFields", Value::Null);
+    let mut config = Cow::Borrowed(applied);
+    if applied["metadata"].get("managedFields").is_some() {
+        meta::set(config.to_mut(), "managedFields", Value::Null);
     }
     Ok(config)
 }
@@ -265,7 +302,7 @@ fn unconvertible(config: &Value, why: &str) -> Status {
     Status::new(500, "", message, Value::Null)
 }
 
-fn owned_fields(config: &Value, applied: &Value, def: &TypeDef, subresource: &str) -> Result<Set, Status> {
+fn owned_fields(config: &Value, applied: &Value, def: &TypeDef, subresource: &str) -> Result<Fields, Status> {
     let mut fields = typed::fields_of(config, Type::Struct(def)).map_err(|why| {
         let message = format!(
             "failed to create typed patch object ({}): {why}",
@@ -273,8 +310,9 @@ fn owned_fields(config: &Value, applied: &Value, def: &TypeDef, subresource: &st
         );
         Status::new(500, "", message, Value::Null)
     })?;
-    strip(&mut fields);
     unreset(&mut fields, def, subresource);
+    let mut fields = fields.into();
+    strip(&mut fields);
     Ok(fields)
 }
 
@@ -283,7 +321,7 @@ fn merged(
     config: &Value,
     known: Known<'_>,
     mut owners: Vec<Entry>,
-    fields: Set,
+    fields: Fields,
     request: &Apply<'_>,
 ) -> Result<Value, Status> {
     let def = known.def;
@@ -305,10 +343,7 @@ fn merged(
     }
     let mut result = match &last {
         // Where nothing is given up nothing is to be removed.
-        Some(last)
-            if known.is_other(&last.api_version, &whole)
-                || !last.fields.difference(&writer.fields).is_empty() =>
-        {
+        Some(last) if known.is_other(&last.api_version, &whole) || !last.fields.is_within(&writer.fields) => {
             // With the name, which nobody owns: it is what keeps the metadata when nothing else of it is applied.
             let own = typed::fields_of(config, of).unwrap_or_default();
             let mut claimed = BTreeMap::from([(meta::api_version(&whole), own)]);
@@ -394,7 +429,7 @@ fn pruned(whole: &Value, last: &Entry, claimed: &BTreeMap<&str, Set>, known: Kno
 fn conflicts<'a>(owners: &'a [Entry], changes: &Changes) -> Vec<(&'a Entry, Set)> {
     let mut found: Vec<(&Entry, Set)> = owners
         .iter()
-        .map(|owner| (owner, owner.fields.intersection(&changes.of(owner).taken)))
+        .map(|owner| (owner, changes.of(owner).taken.intersection(&owner.fields)))
         .filter(|(_, fields)| !fields.is_empty())
         .collect();
     found.sort_by_cached_key(|(owner, _)| owner.printed());
@@ -410,9 +445,7 @@ fn excused(conflicts: &[(&Entry, Set)], live: &Value, def: &TypeDef, manager: &s
     let Ok(allowed) = typed::fields_of(&noted, Type::Struct(def)) else {
         return false;
     };
-    conflicts
-        .iter()
-        .all(|(_, fields)| fields.difference(&allowed).is_empty())
+    conflicts.iter().all(|(_, fields)| fields.is_within(&allowed))
 }
 
 /// Keeps kubectl's annotation true where an object still carries it.

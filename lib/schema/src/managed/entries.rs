@@ -1,9 +1,10 @@
 //! `metadata.managedFields`: who owns which fields, read and written.
 
 use keelson_machinery::meta;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
-use super::set::Set;
+use super::fields::Fields;
+use super::packed;
 
 /// Most entries of operation Update; older ones are joined in one bucket.
 const UPDATE_MANAGERS_MAX: usize = 10;
@@ -11,7 +12,7 @@ const UPDATE_MANAGERS_MAX: usize = 10;
 const ANCIENT: &str = "ancient-changes";
 
 /// One owner.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug)]
 pub(super) struct Entry {
     pub manager: String,
     /// By server-side apply, not by another write.
@@ -20,7 +21,7 @@ pub(super) struct Entry {
     pub subresource: String,
     /// RFC 3339, "" where unknown.
     pub time: String,
-    pub fields: Set,
+    pub fields: Fields,
 }
 
 impl Entry {
@@ -31,7 +32,7 @@ impl Entry {
             api_version: api_version.to_owned(),
             subresource: subresource.to_owned(),
             time: String::new(),
-            fields: Set::default(),
+            fields: Fields::default(),
         }
     }
 
@@ -62,8 +63,7 @@ impl Entry {
             "apiVersion": self.api_version,
             "fieldsType": "FieldsV1",
         });
-        // `json!` would copy the tree.
-        entry["fieldsV1"] = self.fields.into_value();
+        entry["fieldsV1"] = packed::of_text(self.fields.text());
         for (name, text) in [("time", &self.time), ("subresource", &self.subresource)] {
             if !text.is_empty() {
                 entry[name] = text.as_str().into();
@@ -80,7 +80,16 @@ impl Entry {
             "Update" => false,
             _ => return None,
         };
-        let fields = Set::from_value(value.get("fieldsV1").unwrap_or(&Value::Object(Map::new())))?;
+        let fields = match value
+            .get("fieldsV1")
+            .map(|fields| (fields, packed::text_of(fields)))
+        {
+            None => Fields::default(),
+            Some((_, Some(text))) => Fields::parse(text)?,
+            Some((tree, None)) => {
+                Fields::parse(std::str::from_utf8(&crate::json::to_vec_untyped(tree)).ok()?)?
+            }
+        };
         Some(Self {
             manager: text("manager"),
             applied,
@@ -108,7 +117,7 @@ pub(super) fn is_reset(object: &Value) -> bool {
     }
 }
 
-/// Writes the entries in upstream's order, without empty ones; none removes the field.
+/// Writes the entries packed, in upstream's order, without empty ones; none removes the field.
 pub(super) fn write(object: &mut Value, mut entries: Vec<Entry>) {
     entries.retain(|entry| !entry.fields.is_empty());
     fn place(entry: &Entry) -> (bool, &str, &str, &str, &str) {

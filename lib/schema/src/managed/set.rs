@@ -65,6 +65,31 @@ impl Set {
         }
     }
 
+    /// Whether a path is in both sets. It takes time for the paths of `other`.
+    pub fn overlaps(&self, other: &Set) -> bool {
+        let below = |(element, theirs): (&String, &Set)| {
+            self.children
+                .get(element)
+                .is_some_and(|mine: &Set| mine.overlaps(theirs))
+        };
+        (self.member && other.member) || other.children.iter().any(below)
+    }
+
+    /// Whether every path of this set is in `other`.
+    pub fn is_within(&self, other: &Set) -> bool {
+        let below = |(element, mine): (&String, &Set)| match other.children.get(element) {
+            Some(theirs) => mine.is_within(theirs),
+            None => mine.is_empty(),
+        };
+        (!self.member || other.member) && self.children.iter().all(below)
+    }
+
+    /// The node of a path.
+    pub fn at(&self, path: &[&str]) -> Option<&Set> {
+        path.iter()
+            .try_fold(self, |node, element| node.children.get(*element))
+    }
+
     #[must_use]
     pub fn intersection(&self, other: &Set) -> Set {
         let mut common = Set {
@@ -147,16 +172,25 @@ impl Set {
         }
     }
 
-    /// `FieldsV1`.
-    pub fn into_value(self) -> Value {
-        let mut map = Map::new();
+    /// `FieldsV1` as compact JSON.
+    pub fn to_text(&self) -> String {
+        let mut text = Vec::with_capacity(256);
+        self.write(&mut text);
+        String::from_utf8(text).expect("JSON is UTF-8")
+    }
+
+    fn write(&self, out: &mut Vec<u8>) {
+        out.push(b'{');
         if self.member && !self.children.is_empty() {
-            map.insert(".".to_owned(), Value::Object(Map::new()));
+            out.extend_from_slice(br#"".":{},"#);
         }
-        for (element, child) in self.children {
-            map.insert(element, child.into_value());
+        for (index, (element, child)) in self.children.iter().enumerate() {
+            out.extend((index > 0).then_some(b','));
+            crate::json::write_string(out, element);
+            out.push(b':');
+            child.write(out);
         }
-        Value::Object(map)
+        out.push(b'}');
     }
 
     /// Reads `FieldsV1`; `None` where it is malformed.
@@ -263,7 +297,7 @@ mod tests {
     fn fields_v1_reads_and_writes() {
         let text = json!({"f:a": {".": {}, "f:b": {}}, "f:c": {"k:{\"x\":1,\"y\":\"z\"}": {".": {}, "f:d": {}}}, "f:e": {"v:\"w\"": {}}});
         let set = Set::from_value(&text).unwrap();
-        assert_eq!(set.clone().into_value(), text);
+        assert_eq!(set.to_text(), text.to_string());
         let mut paths = Vec::new();
         set.each_path(&mut |path| paths.push(path.to_owned()));
         assert_eq!(
@@ -323,16 +357,16 @@ mod tests {
         let left = Set::from_value(&json!({"f:a": {".": {}, "f:b": {}}, "f:c": {}})).unwrap();
         let right = Set::from_value(&json!({"f:a": {"f:b": {}}, "f:d": {}})).unwrap();
         assert_eq!(
-            left.intersection(&right).into_value(),
-            json!({"f:a": {"f:b": {}}})
+            left.intersection(&right).to_text(),
+            json!({"f:a": {"f:b": {}}}).to_string()
         );
         assert_eq!(
-            left.difference(&right).into_value(),
-            json!({"f:a": {}, "f:c": {}})
+            left.difference(&right).to_text(),
+            json!({"f:a": {}, "f:c": {}}).to_string()
         );
         assert_eq!(
-            left.union(&right).into_value(),
-            json!({"f:a": {".": {}, "f:b": {}}, "f:c": {}, "f:d": {}})
+            left.union(&right).to_text(),
+            json!({"f:a": {".": {}, "f:b": {}}, "f:c": {}, "f:d": {}}).to_string()
         );
     }
 }
