@@ -116,6 +116,24 @@ impl Entry {
         }
     }
 
+    /// A copy for one response, without `managedFields` and selectable fields; `None` if it has no `managedFields`.
+    pub(crate) fn without_managed_fields(&self) -> Option<Self> {
+        let text = self.text.without_managed_fields(self.metadata.start as usize)?;
+        let removed = u32::try_from(self.text.len() - text.len()).ok()?;
+        Some(Self {
+            key: self.key.clone(),
+            revision: self.revision,
+            text,
+            metadata: self.metadata.start..self.metadata.end - removed,
+            labels: self.labels.clone(),
+            fields: Box::default(),
+            parsed: None,
+            row: OnceLock::new(),
+            message: OnceLock::new(),
+            unreadable: None,
+        })
+    }
+
     pub fn namespace(&self) -> &str {
         self.key.split_once('/').map_or("", |(namespace, _)| namespace)
     }
@@ -207,6 +225,8 @@ pub struct Event {
     gone: OnceLock<Arc<Entry>>,
     frames: [OnceLock<Bytes>; FRAME_KINDS],
     summary: OnceLock<Arc<Event>>,
+    /// The same change, for the frames without `managedFields`.
+    twin: OnceLock<Arc<Event>>,
 }
 
 /// Encodings worth keeping per event: they are the same for every watcher.
@@ -248,12 +268,18 @@ impl Event {
             gone: OnceLock::new(),
             frames: Default::default(),
             summary: OnceLock::new(),
+            twin: OnceLock::new(),
         }
     }
 
     /// The same change with a frame cache of its own.
     pub(super) fn for_watchers(&self) -> Arc<Self> {
         Arc::new(Self::new(self.revision, self.old.clone(), self.new.clone()))
+    }
+
+    /// The same change with a second frame cache, shared by the watchers that drop `managedFields`.
+    pub(crate) fn twin(&self) -> &Self {
+        self.twin.get_or_init(|| self.for_watchers())
     }
 
     /// The same change between reduced objects, made once for all watchers.

@@ -69,6 +69,14 @@ impl Text {
         }
     }
 
+    /// A copy without the `managedFields` of the metadata that start at `metadata`; `None` if there are none.
+    pub(super) fn without_managed_fields(&self, metadata: usize) -> Option<Self> {
+        // Every interned range is inside that member, whose brackets also match without them.
+        let member = codec::whole_member(&self.own, metadata, "managedFields")?;
+        let own = [&self.own[..member.start], &self.own[member.end..]].concat();
+        Some(Self::whole(own.into()))
+    }
+
     pub fn len(&self) -> usize {
         self.length
     }
@@ -289,6 +297,32 @@ mod tests {
             again.stretches().next().unwrap().as_ptr(),
             "it is still in use"
         );
+    }
+
+    #[test]
+    fn removes_managed_fields_in_any_position() {
+        let member = format!(
+            r#""managedFields":[{{"manager":"]","fieldsV1":{}}}]"#,
+            fields("a")
+        );
+        for (metadata, expected) in [
+            (r#""name":"x",@"#, r#""name":"x""#),
+            (r#"@,"name":"x""#, r#""name":"x""#),
+            (
+                r#""labels":{"managedFields":"a"},@,"name":"x""#,
+                r#""labels":{"managedFields":"a"},"name":"x""#,
+            ),
+            ("@", ""),
+        ] {
+            let object = |metadata: &str| format!(r#"{{"metadata":{{{metadata}}},"spec":{{{member}}}}}"#);
+            let start = r#"{"metadata":"#.len();
+            let json = Bytes::from(object(&metadata.replace('@', &member)));
+            for text in [text(&json, &Interner::default()), Text::whole(json)] {
+                let short = text.without_managed_fields(start).unwrap();
+                assert_eq!(short.joined(), object(expected));
+                assert!(short.without_managed_fields(start).is_none());
+            }
+        }
     }
 
     #[test]

@@ -162,6 +162,17 @@ pub fn member(text: &[u8], at: usize, name: &str) -> Option<Range<usize>> {
     Some(start..value_end(text, start)?)
 }
 
+/// The bytes to cut out to remove a member: its key, its value and one adjoining comma.
+pub(crate) fn whole_member(text: &[u8], at: usize, name: &str) -> Option<Range<usize>> {
+    let value = member(text, at, name)?;
+    let start = value.start - name.len() - r#""":"#.len();
+    Some(match (text[start - 1], text.get(value.end)) {
+        (b',', _) => start - 1..value.end,
+        (_, Some(b',')) => start..value.end + 1,
+        _ => start..value.end,
+    })
+}
+
 /// The start of [`member`], which is found without reading the value.
 fn member_start(text: &[u8], at: usize, name: &str) -> Option<usize> {
     let mut members = Members::of(text, at)?;

@@ -91,6 +91,20 @@ impl Form {
         })
     }
 
+    /// Whether the `Accept` clause that chose this form has `drop=metadata.managedFields`. Only JSON objects and their
+    /// metadata can be sent that way.
+    pub(crate) fn drops_managed_fields(self, headers: &HeaderMap, watch: bool) -> bool {
+        if self.encoding != Encoding::Json || self.shape == Shape::Table {
+            return false;
+        }
+        let accept = accept(headers);
+        let is_chosen = |clause: &&str| accepted(clause, watch) == Some((self.encoding, self.shape));
+        let chosen = clauses(&accept).into_iter().find(is_chosen).unwrap_or_default();
+        chosen
+            .split(';')
+            .any(|parameter| parameter.trim() == "drop=metadata.managedFields")
+    }
+
     fn negotiate_of(
         headers: &HeaderMap,
         query: &Query,
@@ -280,6 +294,37 @@ mod tests {
             ("application/json;as=Nothing;v=v1;g=meta.k8s.io", false, None),
         ] {
             assert_eq!(form(accept, watch), want, "{accept}");
+        }
+    }
+
+    #[test]
+    fn drop_applies_only_in_the_chosen_json_clause() {
+        for (accept, expected) in [
+            ("application/json;@", true),
+            ("text/html, application/json; @, application/json", true),
+            (
+                "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1;@",
+                true,
+            ),
+            ("", false),
+            ("application/json,application/json;@", false),
+            ("application/json;@;q=0.5,application/json", false),
+            ("application/json;as=Nothing;@,application/json", false),
+            ("application/json;as=Table;g=meta.k8s.io;v=v1;@", false),
+            ("application/json;drop=spec", false),
+            ("application/yaml;@", false),
+            ("application/vnd.kubernetes.protobuf;@", false),
+        ] {
+            let mut headers = HeaderMap::new();
+            headers.insert(
+                ACCEPT,
+                accept
+                    .replace('@', "drop=metadata.managedFields")
+                    .parse()
+                    .unwrap(),
+            );
+            let form = Form::negotiate(&headers, &Query::default(), false).unwrap();
+            assert_eq!(form.drops_managed_fields(&headers, false), expected, "{accept}");
         }
     }
 

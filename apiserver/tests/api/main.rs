@@ -15,6 +15,7 @@ mod crowd;
 mod custom_resources;
 mod definitions;
 mod discovery;
+mod dropped_fields;
 mod election;
 mod encodings;
 mod encryption;

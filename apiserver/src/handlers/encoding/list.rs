@@ -33,12 +33,25 @@ pub async fn respond(
     form: Form,
     view: View,
 ) -> Result<Response, Status> {
+    respond_dropping(served, entries, meta, form, view, false).await
+}
+
+/// As [`respond`]; a list in JSON can leave out `managedFields`.
+pub(crate) async fn respond_dropping(
+    served: &Arc<Served>,
+    entries: Entries,
+    meta: &ListMeta,
+    form: Form,
+    view: View,
+    drops_managed_fields: bool,
+) -> Result<Response, Status> {
+    let json = |entries| in_json(served, entries, meta, form, view, drops_managed_fields);
     let large = form.gzip && entries.iter().map(|entry| entry.text.len()).sum::<usize>() >= GZIP_BYTES_MIN;
     let pieces: Pieces = match form.encoding {
         Encoding::Protobuf => Box::new(in_protobuf(served, entries, meta, form.shape).await?),
         Encoding::Yaml => Box::new(in_yaml(served, entries, meta, form, view)?),
-        Encoding::Json if form.pretty => Box::new(in_lines(in_json(served, entries, meta, form, view))),
-        Encoding::Json => Box::new(in_json(served, entries, meta, form, view)),
+        Encoding::Json if form.pretty => Box::new(in_lines(json(entries))),
+        Encoding::Json => Box::new(json(entries)),
     };
     let body = Body::Pieces(if large { Box::new(gzip(pieces)) } else { pieces });
     let mut response = body::response(StatusCode::OK, form.encoding.content_type(), body);
@@ -119,6 +132,7 @@ fn in_json(
     meta: &ListMeta,
     form: Form,
     view: View,
+    drops_managed_fields: bool,
 ) -> impl FnMut(&mut Rope) -> bool + Send + use<> {
     let head = head(served, meta, form);
     let (served, foot) = (served.clone(), Bytes::from_static(FOOT.as_bytes()));
@@ -126,7 +140,10 @@ fn in_json(
         if !first {
             out.put(b",");
         }
-        write(&served, entry, form, view, out);
+        let short = drops_managed_fields
+            .then(|| entry.without_managed_fields())
+            .flatten();
+        write(&served, short.as_ref().unwrap_or(entry), form, view, out);
     })
 }
 

@@ -18,6 +18,7 @@ pub struct Framer {
     view: View,
     /// Whether a table's columns were sent.
     columns_sent: bool,
+    pub(crate) drops_managed_fields: bool,
 }
 
 impl Framer {
@@ -26,6 +27,7 @@ impl Framer {
             form,
             view,
             columns_sent: false,
+            drops_managed_fields: false,
         }
     }
 
@@ -57,6 +59,11 @@ impl Framer {
             (Encoding::Protobuf, Shape::Metadata) => Some(FrameKind::MetadataProtobuf),
             _ => None,
         };
+        let event = if self.drops_managed_fields {
+            event.twin()
+        } else {
+            event
+        };
         let mut make = || {
             let mut out = Rope::default();
             self.write(served, kind.as_str(), entry, &mut out)?;
@@ -76,6 +83,11 @@ impl Framer {
 
     fn write(&mut self, served: &Served, kind: &str, entry: &Entry, out: &mut Rope) -> Result<(), Status> {
         let (encoding, shape) = (self.form.encoding, self.form.shape);
+        let short = self
+            .drops_managed_fields
+            .then(|| entry.without_managed_fields())
+            .flatten();
+        let entry = short.as_ref().unwrap_or(entry);
         match (encoding, shape) {
             (Encoding::Json, Shape::Whole | Shape::Metadata) => {
                 open(kind, out);

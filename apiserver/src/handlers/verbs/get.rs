@@ -22,6 +22,9 @@ pub async fn serve(api: &Api, context: &Context, target: &Target) -> Result<Resp
     if super::pod_summary::applies(context, target) {
         entry = super::pod_summary::of(&entry);
     }
+    if target.form.drops_managed_fields(&context.parts.headers, false) {
+        entry = entry.without_managed_fields().map_or(entry, Arc::new);
+    }
     object::respond_cached(&target.served, &entry, target.form, target.view)
 }
 

@@ -42,7 +42,16 @@ pub async fn serve(api: &Api, context: &Context, target: &Target) -> Result<Resp
     if super::pod_summary::applies(context, target) {
         listing.entries = super::pod_summary::of_all(&listing.entries).await;
     }
-    list::respond(&target.served, listing.entries, &meta, target.form, target.view).await
+    let drops = target.form.drops_managed_fields(&context.parts.headers, false);
+    list::respond_dropping(
+        &target.served,
+        listing.entries,
+        &meta,
+        target.form,
+        target.view,
+        drops,
+    )
+    .await
 }
 
 /// Why a list failed.

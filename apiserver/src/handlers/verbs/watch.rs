@@ -55,7 +55,8 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
         let asked = from.unwrap_or(0);
         Status::expired(format!("too old resource version: {asked} ({})", beyond.floor))
     });
-    let framer = Framer::new(target.form, target.view);
+    let mut framer = Framer::new(target.form, target.view);
+    framer.drops_managed_fields = target.form.drops_managed_fields(&context.parts.headers, true);
     let stream = match subscription {
         Ok(mut subscription) => {
             subscription.initial.iter().try_for_each(|entry| entry.check())?;
