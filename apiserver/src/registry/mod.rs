@@ -335,20 +335,7 @@ impl Hub {
     /// # Errors
     /// The value is encrypted or is not an object of the kind.
     pub fn serve(&self, stored: &[u8], revision: i64) -> Result<codec::Served, codec::CodecError> {
-        let made;
-        // The schema of a custom resource may be another than when the object was written.
-        let own = match self.def.custom.is_none() && stored::is_own(stored, &self.head) {
-            true if stored::is_known_defaulted(stored) => stored,
-            true => {
-                made = stored::defaulted(stored, self)?;
-                &made[..]
-            }
-            false => {
-                made = stored::normal(stored, self)?;
-                &made[..]
-            }
-        };
-        codec::serve(own, revision)
+        stored::serve(stored, self, revision)
     }
 
     /// A cache entry of an object that is ready to be served.

@@ -1,10 +1,9 @@
 //! Brings stored values to the form that is served: JSON of the cached version, with this release's defaults.
 //!
-//! Keelson's own JSON starts with its kind's head and has no trailing newline; it needs only defaulting. Anything else
-//! (protobuf, another version, upstream's JSON) is converted and normalized too.
+//! Keelson's own JSON starts with its kind's head and has no trailing newline. It needs only defaulting, and not even that
+//! if it has this build's stamp. Anything else (protobuf, another version, upstream's JSON) is converted and normalized too.
 
-use std::hash::{DefaultHasher, Hasher};
-use std::sync::atomic::{AtomicU64, Ordering};
+mod stamp;
 
 use bytes::Bytes;
 use keelson_machinery::Value;
@@ -14,28 +13,32 @@ use crate::registry::Hub;
 use crate::registry::convert;
 use crate::storage::codec::{self, CodecError};
 
-/// Hashes of values that this process defaulted recently. It saves parsing them when they return through the watch.
-static DEFAULTED: [AtomicU64; 4_096] = [const { AtomicU64::new(0) }; 4_096];
-
-fn slot(value: &[u8]) -> (&'static AtomicU64, u64) {
-    let mut hasher = DefaultHasher::new();
-    hasher.write(value);
-    let hash = hasher.finish();
-    (&DEFAULTED[hash as usize % DEFAULTED.len()], hash)
+/// The value to store for an encoded object that has all defaults.
+pub(super) fn stamped(value: Bytes, hub: &Hub) -> Bytes {
+    match is_current_form(&value, hub) {
+        true => stamp::append(&value).into(),
+        false => value,
+    }
 }
 
-pub(super) fn remember_defaulted(value: &[u8]) {
-    let (slot, hash) = slot(value);
-    slot.store(hash, Ordering::Relaxed);
+/// The schema of a custom resource may be another than when the object was written.
+fn is_current_form(stored: &[u8], hub: &Hub) -> bool {
+    hub.def.custom.is_none() && is_own(stored, &hub.head)
 }
 
-pub(super) fn is_known_defaulted(value: &[u8]) -> bool {
-    let (slot, hash) = slot(value);
-    slot.load(Ordering::Relaxed) == hash
+/// A stored value as it is served.
+pub(super) fn serve(stored: &[u8], hub: &Hub, revision: i64) -> Result<codec::Served, CodecError> {
+    if !is_current_form(stored, hub) {
+        return codec::serve(&normal(stored, hub)?, revision);
+    }
+    match stamp::split(stored) {
+        (json, true) => codec::serve(json, revision),
+        (json, false) => codec::serve(&defaulted(json, hub)?, revision),
+    }
 }
 
 /// Adds the defaults that an earlier release may not have had. Types are not checked again: what was accepted stays readable.
-pub(super) fn defaulted(stored: &[u8], hub: &Hub) -> Result<Bytes, CodecError> {
+fn defaulted(stored: &[u8], hub: &Hub) -> Result<Bytes, CodecError> {
     // Usually no default is missing. Checking that does not need managedFields, which are half of the parsing.
     match codec::without_managed_fields(stored) {
         Some(short) if with_defaults(&short, hub)? == short => Ok(Bytes::copy_from_slice(stored)),
@@ -91,5 +94,43 @@ fn parse(stored: &[u8], hub: &Hub) -> Result<Value, CodecError> {
             protobuf::decode_as(raw, &hub.def).map_err(|error| shape(error.to_string()))
         }
         decoded => decoded.map_err(|error| shape(error.to_string())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cache::Progress;
+    use crate::registry::Registry;
+    use crate::storage::Etcd;
+
+    /// Lacks the default of `type`, which shows whether it was decoded.
+    const SECRET: &str = r#"{"kind":"Secret","apiVersion":"v1","metadata":{"name":"a"}}"#;
+
+    #[tokio::test]
+    async fn only_a_matching_stamp_skips_defaulting() {
+        let registry = Registry::new(&Progress::start(Etcd::nowhere(), "/progress"));
+        let hub = &registry.find("", "v1", "secrets").unwrap().hub;
+        let served = |stored: &str| {
+            let json = hub.serve(stored.as_bytes(), 7).unwrap().json;
+            assert!(json.ends_with(b"}"), "no stamp is served");
+            serde_json::from_slice::<Value>(&json).unwrap()
+        };
+        let own = String::from_utf8(stamped(SECRET.into(), hub).into()).unwrap();
+        assert_eq!(served(&own)["type"], Value::Null);
+        let (edited, other_build) = (own.replace(r#""a""#, r#""b""#), format!("{SECRET}{:32}", ""));
+        for stored in [
+            SECRET,
+            &format!("{SECRET}\n"),
+            &format!("{own}\n"),
+            &edited,
+            &other_build,
+        ] {
+            assert_eq!(served(stored)["type"], "Opaque", "{stored:?}");
+        }
+        assert!(
+            hub.serve(own.replace("}}", "}").as_bytes(), 7).is_err(),
+            "damage is still detected"
+        );
     }
 }

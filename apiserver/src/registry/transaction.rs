@@ -9,6 +9,7 @@ use futures::FutureExt;
 use keelson_encryption::Decrypted;
 use keelson_machinery::{Status, Value, meta};
 use keelson_proto::etcd::mvccpb::KeyValue;
+use keelson_schema::managed::packed;
 use keelson_schema::{decode, json};
 
 use crate::cache::Entry;
@@ -24,6 +25,7 @@ use crate::storage::{StoreError, Written, codec};
 /// The object as read.
 #[derive(Clone, Debug)]
 pub struct Current {
+    /// [Packed](packed), unless it is a custom resource.
     pub value: Arc<Value>,
     pub revision: i64,
     /// As served, in the cached version.
@@ -31,12 +33,23 @@ pub struct Current {
 }
 
 impl Current {
-    fn of(entry: &Entry) -> Self {
-        Self {
-            value: entry.value(),
-            revision: entry.revision,
-            json: entry.json(),
-        }
+    fn of(entry: &Entry, hub: &Hub) -> Option<Self> {
+        Self::parse(entry.json(), entry.revision, hub)
+    }
+
+    fn parse(json: Bytes, revision: i64, hub: &Hub) -> Option<Self> {
+        let value = match hub.def.custom {
+            Some(_) => serde_json::from_slice(&json).ok()?,
+            None => packed::parse(
+                &json,
+                &codec::owned_fields(&json, codec::member(&json, 0, "metadata")?),
+            )?,
+        };
+        Some(Self {
+            value: Arc::new(value),
+            revision,
+            json,
+        })
     }
 }
 
@@ -85,7 +98,7 @@ impl<'a> Transaction<'a> {
             backend,
             hub,
             key,
-            current: cached.map(|entry| Current::of(&entry)),
+            current: cached.and_then(|entry| Current::of(&entry, hub)),
             stored: None,
             fresh: false,
             attempts: 0,
@@ -170,26 +183,22 @@ impl<'a> Transaction<'a> {
 
     async fn read(&self, stored: &[u8], revision: i64) -> Result<Current, Status> {
         let internal = |error: &dyn std::error::Error| Status::internal(error.to_string());
+        let unreadable = || Status::internal("the stored object cannot be read");
         if self.hub.converted.is_some() {
             // Converting the cached entry lets other readers share the result.
             let cached = self.hub.cache.get(&self.key);
             let entry = cached
                 .filter(|entry| entry.revision == revision)
                 .or_else(|| self.hub.entry(&self.key, stored, revision).map(Arc::new))
-                .ok_or_else(|| Status::internal("the stored object cannot be read"))?;
+                .ok_or_else(unreadable)?;
             let shown = self.hub.shown(self.backend, entry).await?;
-            return Ok(Current::of(&shown));
+            return Current::of(&shown, self.hub).ok_or_else(unreadable);
         }
         let served = self
             .hub
             .serve(stored, revision)
             .map_err(|error| internal(&error))?;
-        let value = serde_json::from_slice(&served.json).map_err(|error| internal(&error))?;
-        Ok(Current {
-            value: Arc::new(value),
-            revision,
-            json: served.json,
-        })
+        Current::parse(served.json, revision, self.hub).ok_or_else(unreadable)
     }
 
     /// Carries the decision out. `None`: the object changed meanwhile; decide again. Any other result ends the transaction.
@@ -261,7 +270,7 @@ impl<'a> Transaction<'a> {
                 }));
             }
         }
-        // A parsed pod takes over 100 KB. Freed before the wait, that memory is reused while it is still in the CPU's cache.
+        // A parsed pod takes tens of kilobytes. Freed before the wait, that memory is reused while it is still in the CPU's cache.
         self.current = None;
         self.write(bytes, expected).await
     }
@@ -279,7 +288,7 @@ impl<'a> Transaction<'a> {
             None => stored_form(&bytes, self.hub),
         };
         let key = self.full_key();
-        stored::remember_defaulted(&stored);
+        let stored = stored::stamped(stored, self.hub);
         let encrypted =
             self.hub
                 .store()
@@ -360,7 +369,10 @@ pub fn encode_defaulted(value: &mut Value, hub: &Hub) -> Bytes {
 /// The object's bytes, in the form Go would give them.
 pub fn encoded(value: &mut Value, hub: &Hub) -> Bytes {
     decode::complete(value, &hub.def);
-    json::to_vec(value, &hub.def).into()
+    match hub.def.custom {
+        Some(_) => json::to_vec(value, &hub.def).into(),
+        None => packed::to_vec(value, &hub.def).into(),
+    }
 }
 
 /// Whether the bytes are as many as those of the current object without its revision: most changes need no closer look.

@@ -6,6 +6,7 @@ use futures::FutureExt;
 use keelson_admission::dynamic::{Form, Versions};
 use keelson_machinery::{GroupVersionKind, Status, Value};
 use keelson_schema::decode;
+use keelson_schema::managed::packed;
 use keelson_schema::types::{self, TypeDef};
 
 use crate::handlers::Api;
@@ -104,6 +105,7 @@ impl Versions for Shown {
             return views.get(object, &kind.api_version());
         }
         let mut object = object.clone();
+        packed::unpack(&mut object);
         if let Some(conversion) = self.served.get(form).and_then(|served| served.conversion) {
             (conversion.from_hub)(&mut object);
         }
@@ -132,6 +134,9 @@ impl Versions for Shown {
                 decode::normalize(&mut shown, &hub.def).map_err(Status::internal)?;
             }
             asked.kind.set_defaults(&mut shown);
+            if hub.def.custom.is_none() {
+                packed::pack(&mut shown);
+            }
         }
         Ok(shown)
     }

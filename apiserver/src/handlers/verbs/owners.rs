@@ -20,7 +20,7 @@ pub fn record(api: &Api, context: &Context, target: &Target, old: Option<&Value>
     let versions = TwoVersions::of(api, &target.served);
     let old = old.map(|old| in_request_version(target, old));
     let update = |new: &mut Value| {
-        managed::update(
+        managed::update_packed(
             old.as_deref(),
             new,
             known(target, versions.as_ref()),
@@ -36,6 +36,7 @@ pub fn record(api: &Api, context: &Context, target: &Target, old: Option<&Value>
             meta::set(new, "managedFields", sent["metadata"]["managedFields"].take());
         }
     }
+    unpack_custom(target, new);
 }
 
 /// Records an update in managedFields.
@@ -86,7 +87,7 @@ pub async fn applied(
     let Some(views) = Views::of(&target.served.hub) else {
         let versions = TwoVersions::of(api, &target.served);
         let live = live.map(|live| in_request_version(target, live));
-        let mut new = managed::apply(
+        let mut new = managed::apply_packed(
             live.as_deref(),
             config,
             known(target, versions.as_ref()),
@@ -98,6 +99,7 @@ pub async fn applied(
         if let Some(conversion) = target.served.conversion {
             (conversion.to_hub)(&mut new);
         }
+        unpack_custom(target, &mut new);
         return Ok(new);
     };
     loop {
@@ -109,6 +111,13 @@ pub async fn applied(
         if !views.complete(api).boxed().await? {
             return applied;
         }
+    }
+}
+
+/// Conversion webhooks and schemas read custom resources at many places, so those are never packed.
+fn unpack_custom(target: &Target, object: &mut Value) {
+    if target.served.def.custom.is_some() {
+        managed::packed::unpack(object);
     }
 }
 

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use keelson_machinery::{FieldErrors, GroupKind, Path, Status, Value, go, meta};
 use keelson_schema::decode::{self as schema_decode, Strictness};
+use keelson_schema::managed::packed;
 use keelson_schema::{json, patch, yaml};
 use serde_json::json;
 
@@ -188,7 +189,10 @@ async fn patched(
         served.kind.set_defaults(&mut new);
         return Ok(new);
     }
-    let original = owners::in_request_version(target, live);
+    let mut original = owners::in_request_version(target, live);
+    if patch.form == Form::Json && may_read_owners(&patch.body) {
+        packed::unpack(original.to_mut());
+    }
     let merge = || match patch.form {
         Form::Json => patch::json_patch(&original, &patch.body),
         Form::Merge => patch::merge_patch(&original, &patch.body),
@@ -205,6 +209,16 @@ async fn patched(
     Ok(new)
 }
 
+/// Whether an operation of a JSON patch names a place in or above `managedFields`.
+fn may_read_owners(operations: &Value) -> bool {
+    const OWNERS: &str = "/metadata/managedFields";
+    let operations = operations.as_array().into_iter().flatten();
+    let mut paths = operations
+        .flat_map(|one| [&one["path"], &one["from"]])
+        .filter_map(Value::as_str);
+    paths.any(|path| !path.starts_with('/') || path.starts_with(OWNERS) || OWNERS.starts_with(path))
+}
+
 /// Fits the patched object to its definition. What a strict decoder says against it, or against the patch, is refused
 /// or becomes warnings; `merge` makes the object once more where a refusal shows it.
 fn fit(
@@ -217,7 +231,10 @@ fn fit(
     let def = &*target.served.def;
     let shown = || match (patch.form, merge()) {
         (Form::Strategic, _) | (_, Err(_)) => go::plain(&patch.body),
-        (_, Ok(merged)) => String::from_utf8_lossy(&json::to_vec(&merged, def)).into_owned(),
+        (_, Ok(mut merged)) => {
+            packed::unpack(&mut merged);
+            String::from_utf8_lossy(&json::to_vec(&merged, def)).into_owned()
+        }
     };
     let unknown = schema_decode::fit_noting_unknown(new, def).map_err(|why| refuse(&shown(), &why))?;
     let only_patch = unknown.is_empty() && patch.form != Form::Strategic;
