@@ -70,6 +70,31 @@ async fn deployments_are_validated() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn policies_and_json_patches_see_field_sets_as_objects() {
+    let store = Store::start().await;
+    let server = Server::start(&store).await;
+    let client = server.client().await;
+    let is_tree =
+        "[object, oldObject].all(o, o == null || 'f:spec' in dyn(o.metadata).managedFields[0].fieldsV1)";
+    let spec = json!({"validations": [{"expression": is_tree}]});
+    enforce(&client, "validating", "p", spec, json!(["Deny"])).await;
+    let spec = json!({"reinvocationPolicy": "Never", "mutations": [{"patchType": "JSONPatch", "jsonPatch": {"expression":
+        "[JSONPatch{op: 'add', path: '/metadata/managedFields/0/fieldsV1/f:spec/f:paused', value: {}}]"}}]});
+    enforce(&client, "mutating", "p", spec, Value::Null).await;
+    let (code, made) = client.post(DEPLOYMENTS, &deployment("a", 1)).await;
+    assert_eq!(code, StatusCode::CREATED, "{made}");
+    let owned = &made["metadata"]["managedFields"][0]["fieldsV1"];
+    assert_eq!(owned["f:spec"]["f:paused"], json!({}), "{made}");
+
+    let test = json!([{"op": "test", "path": "/metadata/managedFields/0/fieldsV1", "value": owned}]);
+    let (code, patched) = client
+        .patch(&format!("{DEPLOYMENTS}/a"), "json-patch", &test)
+        .await;
+    assert_eq!((code, patched), (StatusCode::OK, made));
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn expressions_refer_to_variables() {
     let store = Store::start().await;
     let server = Server::start(&store).await;
