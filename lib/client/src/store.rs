@@ -91,12 +91,13 @@ pub type IndexFn<K> = fn(&K) -> Vec<String>;
 
 struct Index<K> {
     values: IndexFn<K>,
-    keys: HashMap<String, BTreeSet<Key>>,
+    keys: HashMap<String, BTreeSet<Arc<Key>>>,
 }
 
 /// Objects of one kind.
 pub(crate) struct Store<K> {
-    objects: BTreeMap<Key, Arc<K>>,
+    /// The indexes share these keys.
+    objects: BTreeMap<Arc<Key>, Arc<K>>,
     indexes: HashMap<&'static str, Index<K>>,
     /// Collects a running list; swapped in by `list_done`.
     listing: Option<BTreeMap<Key, Arc<K>>>,
@@ -122,7 +123,7 @@ impl<K: Resource> Store<K> {
             keys: HashMap::new(),
         };
         for (key, object) in &self.objects {
-            index.insert(key, object);
+            index.insert(key, values(object));
         }
         self.indexes.insert(name, index);
     }
@@ -141,7 +142,7 @@ impl<K: Resource> Store<K> {
 
     pub(crate) fn list_namespace(&self, namespace: &str) -> Vec<Arc<K>> {
         self.objects
-            .range(Key::new(namespace, "")..)
+            .range::<Key, _>(Key::new(namespace, "")..)
             .take_while(|(key, _)| key.namespace == namespace)
             .map(|(_, object)| object.clone())
             .collect()
@@ -159,12 +160,18 @@ impl<K: Resource> Store<K> {
     /// Adds or replaces; `None` when nothing changed (same uid and resourceVersion).
     pub(crate) fn apply(&mut self, object: Arc<K>) -> Option<Event<K>> {
         let key = Key::of(object.as_ref());
+        let key = match self.objects.get_key_value(&key) {
+            Some((known, _)) => known.clone(),
+            None => Arc::new(key),
+        };
         let before = self.objects.insert(key.clone(), object.clone());
         for index in self.indexes.values_mut() {
-            if let Some(old) = &before {
+            let old = before.as_deref().map(index.values).unwrap_or_default();
+            let new = (index.values)(&object);
+            if old != new {
                 index.remove(&key, old);
+                index.insert(&key, new);
             }
-            index.insert(&key, &object);
         }
         match before {
             None => Some(Event::Added(object)),
@@ -178,7 +185,7 @@ impl<K: Resource> Store<K> {
         let key = Key::of(object.as_ref());
         let old = self.objects.remove(&key)?;
         for index in self.indexes.values_mut() {
-            index.remove(&key, &old);
+            index.remove(&key, (index.values)(&old));
         }
         Some(Event::Deleted(object))
     }
@@ -205,7 +212,7 @@ impl<K: Resource> Store<K> {
         let gone: Vec<Arc<K>> = self
             .objects
             .iter()
-            .filter(|(key, _)| !fresh.contains_key(*key))
+            .filter(|(key, _)| !fresh.contains_key(key.as_ref()))
             .map(|(_, object)| object.clone())
             .collect();
         let mut events: Vec<Event<K>> = gone.into_iter().filter_map(|o| self.delete(o)).collect();
@@ -215,14 +222,14 @@ impl<K: Resource> Store<K> {
 }
 
 impl<K> Index<K> {
-    fn insert(&mut self, key: &Key, object: &K) {
-        for value in (self.values)(object) {
+    fn insert(&mut self, key: &Arc<Key>, values: Vec<String>) {
+        for value in values {
             self.keys.entry(value).or_default().insert(key.clone());
         }
     }
 
-    fn remove(&mut self, key: &Key, object: &K) {
-        for value in (self.values)(object) {
+    fn remove(&mut self, key: &Key, values: Vec<String>) {
+        for value in values {
             if let Some(keys) = self.keys.get_mut(&value) {
                 keys.remove(key);
                 if keys.is_empty() {
