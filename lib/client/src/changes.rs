@@ -36,7 +36,7 @@ pub struct Changes<K> {
 /// Watches one kind; `key` names an object for as long as it exists.
 pub fn changes<K: Object>(api: Api<K>, config: watcher::Config, key: fn(&K) -> String) -> Changes<K> {
     Changes {
-        events: Box::pin(crate::watching::watch(api, config)),
+        events: Box::pin(crate::watching::watch(api, config, |client| client)),
         key,
         known: HashSet::new(),
         listed: HashSet::new(),

@@ -1,14 +1,14 @@
 //! One shared cache per kind and process, fed by one watch.
 //!
 //! Handlers run in the informer's task, in order, after the cache shows the change; they must be short (enqueue a
-//! key). Those who want to work at their own pace take a [`Subscription`]. managedFields are dropped before storing:
-//! nobody here reads them, and they are often a third of an object. Watches resume after a lost connection; after
-//! "410 Gone" the list is compared with the cache, so that handlers see differences only.
+//! key). Those who want to work at their own pace take a [`Subscription`]. managedFields are neither requested nor
+//! stored: nobody here reads them, and they are often a third of an object. Watches resume after a lost connection;
+//! after "410 Gone" the list is compared with the cache, so that handlers see differences only.
 
 use std::any::{Any, TypeId};
 use std::collections::HashMap;
 use std::fmt::Debug;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures::StreamExt;
 use kube::runtime::watcher;
@@ -18,6 +18,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
 use crate::limits;
+use crate::managed_fields::without_managed_fields;
 use crate::projection::{Projected, Projection};
 use crate::store::{Event, IndexFn, Key, Store};
 use crate::subscription::{Shared as Queue, Subscription};
@@ -78,13 +79,14 @@ pub fn informer<K: Object>(api: Api<K>, config: watcher::Config) -> Informer<K> 
 
 /// As [`informer`]; `trim` drops from each object what its users never read.
 pub fn informer_trimmed<K: Object>(api: Api<K>, config: watcher::Config, trim: fn(&mut K)) -> Informer<K> {
-    start(api, config, |object| object, trim)
+    start(api, config, without_managed_fields, |object| object, trim)
 }
 
 /// Starts an informer whose objects are decoded as `W`.
 fn start<W: Object, K: Object>(
     api: Api<W>,
     config: watcher::Config,
+    adapt: fn(Client) -> Client,
     convert: fn(W) -> K,
     trim: fn(&mut K),
 ) -> Informer<K> {
@@ -93,7 +95,7 @@ fn start<W: Object, K: Object>(
         Some(_) => config,
         None => config.page_size(limits::LIST_PAGE_SIZE),
     };
-    tokio::spawn(feed(informer.clone(), api, config, convert));
+    tokio::spawn(feed(informer.clone(), api, config, adapt, convert));
     informer
 }
 
@@ -242,9 +244,10 @@ async fn feed<W: Object, K: Object>(
     informer: Informer<K>,
     api: Api<W>,
     config: watcher::Config,
+    adapt: fn(Client) -> Client,
     convert: fn(W) -> K,
 ) {
-    let mut stream = std::pin::pin!(watching::watch(api, config));
+    let mut stream = std::pin::pin!(watching::watch(api, config, adapt));
     let mut failures = WatchFailures::new(K::kind(&()));
     while let Some(next) = stream.next().await {
         match next {
@@ -297,6 +300,8 @@ struct Entry {
 #[derive(Clone)]
 pub struct Informers {
     client: Client,
+    /// `client` without managedFields. Made on first use, because `new` may be called outside a runtime.
+    lean_client: Arc<OnceLock<Client>>,
     entries: Arc<Mutex<HashMap<TypeId, Entry>>>,
 }
 
@@ -305,6 +310,7 @@ impl Informers {
     pub fn new(client: Client) -> Self {
         Self {
             client,
+            lean_client: Arc::default(),
             entries: Arc::default(),
         }
     }
@@ -335,8 +341,11 @@ impl Informers {
     fn get_or_start<W: Object, K: Object>(&self, convert: fn(W) -> K, trim: fn(&mut K)) -> Informer<K> {
         let mut entries = self.entries.lock();
         let entry = entries.entry(TypeId::of::<K>()).or_insert_with(|| {
-            let api = Api::all(self.client.clone());
-            let informer = start(api, watcher::Config::default(), convert, trim);
+            let client = self
+                .lean_client
+                .get_or_init(|| without_managed_fields(self.client.clone()));
+            let api = Api::all(client.clone());
+            let informer = start(api, watcher::Config::default(), |client| client, convert, trim);
             Entry {
                 informer: Box::new(informer.clone()),
                 cache: Arc::new(informer),

@@ -8,7 +8,7 @@ use futures::{Stream, TryStreamExt};
 use kube::api::ObjectMeta;
 use kube::core::DynamicResourceScope;
 use kube::runtime::watcher::{self, Event};
-use kube::{Api, Resource};
+use kube::{Api, Client, Resource};
 use serde::de::{Deserialize, Deserializer, Error};
 use serde_json::Value;
 
@@ -19,14 +19,15 @@ const UNVALIDATED_CONDITIONS: [&str; 2] = ["Service", "ServiceCIDR"];
 /// Go's zero time, which the API writes as null.
 const ZERO_TIME: &str = "0001-01-01T00:00:00Z";
 
-/// As kube's `watcher`.
+/// As kube's `watcher`, through the client that `adapt` makes of the API's.
 pub(crate) fn watch<K: Object>(
     api: Api<K>,
     config: watcher::Config,
+    adapt: fn(Client) -> Client,
 ) -> impl Stream<Item = watcher::Result<Event<K>>> + Send {
     let api: Api<Lenient<K>> = match api.namespace().map(str::to_owned) {
-        Some(namespace) => Api::namespaced_with(api.into_client(), &namespace, &()),
-        None => Api::all_with(api.into_client(), &()),
+        Some(namespace) => Api::namespaced_with(adapt(api.into_client()), &namespace, &()),
+        None => Api::all_with(adapt(api.into_client()), &()),
     };
     watcher::watcher(api, config).map_ok(|event| map_event(event, |object| object.0))
 }
