@@ -70,6 +70,13 @@ impl Entry {
         }
     }
 
+    /// Compresses what follows the metadata. Each reader then decompresses it.
+    pub(crate) fn compress(&mut self, interner: &Interner) {
+        let (namespace, name) = self.key.split_once('/').unwrap_or(("", &self.key));
+        self.text
+            .compress(wide(&self.metadata), namespace, name, interner);
+    }
+
     /// Stands in for an unreadable object, so that reads fail instead of reporting it absent.
     pub fn placeholder(key: &str, revision: i64, why: Unreadable) -> Self {
         let empty = codec::Served {

@@ -1,16 +1,21 @@
 //! An object's JSON with its `managedFields` field sets interned.
 //!
 //! Objects from one controller have identical field sets, which are often half of their size.
-//! For example, `A{..}B{..}C` is stored as `ABC` plus `(1, {..})` and `(2, {..})`.
+//! For example, `A{..}B{..}C` is stored as `ABC` plus `(1, {..})` and `(2, {..})`. What follows the metadata can be compressed.
+
+mod packed;
 
 use std::collections::HashSet;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::storage::codec;
 use crate::wire::Rope;
+use packed::{Dictionaries, Packed};
 
 /// Shorter stretches are not worth a reference.
 const SHARED_BYTES_MIN: usize = 64;
@@ -20,6 +25,8 @@ const SHARED_BYTES_MIN: usize = 64;
 pub struct Text {
     own: Bytes,
     shared: Box<[SharedRange]>,
+    /// The end of the text, after `own`.
+    tail: Option<Arc<Packed>>,
     length: usize,
 }
 
@@ -37,6 +44,7 @@ impl Text {
             length: bytes.len(),
             own: bytes,
             shared: Box::default(),
+            tail: None,
         }
     }
 
@@ -65,6 +73,7 @@ impl Text {
         Self {
             own: own.into(),
             shared: shared.into(),
+            tail: None,
             length: json.len(),
         }
     }
@@ -74,7 +83,31 @@ impl Text {
         // Every interned range is inside that member, whose brackets also match without them.
         let member = codec::whole_member(&self.own, metadata, "managedFields")?;
         let own = [&self.own[..member.start], &self.own[member.end..]].concat();
-        Some(Self::whole(own.into()))
+        Some(Self {
+            length: own.len() + self.tail.as_deref().map_or(0, Packed::len),
+            own: own.into(),
+            shared: Box::default(),
+            tail: self.tail.clone(),
+        })
+    }
+
+    /// Compresses what follows the metadata, like other objects of the namespace with the same `generateName`.
+    pub(super) fn compress(
+        &mut self,
+        metadata: Range<usize>,
+        namespace: &str,
+        name: &str,
+        interner: &Interner,
+    ) {
+        assert!(self.tail.is_none(), "the text is compressed already");
+        let (front, rest) = self.own.split_at(self.own.len() - (self.length - metadata.end));
+        let prefix = codec::member(front, metadata.start, "generateName").map(|range| &front[range]);
+        let hasher = BuildHasherDefault::<DefaultHasher>::default();
+        let (group, member) = (hasher.hash_one((namespace, prefix)), hasher.hash_one(name));
+        if let Some(packed) = interner.dictionaries.pack(rest, group, member) {
+            self.own = Bytes::copy_from_slice(front);
+            self.tail = Some(Arc::new(packed));
+        }
     }
 
     pub fn len(&self) -> usize {
@@ -85,7 +118,7 @@ impl Text {
         self.length == 0
     }
 
-    /// The text before the first interned part.
+    /// The text before the first interned or compressed part.
     pub fn front(&self) -> &[u8] {
         let end = self.shared.first().map_or(self.own.len(), |stretch| stretch.at);
         &self.own[..end]
@@ -106,12 +139,13 @@ impl Text {
             taken = stretch.at;
         }
         out.extend_from_slice(&self.own[taken..]);
+        self.unpack(0..self.length, |tail| out.extend_from_slice(tail));
         out
     }
 
     /// Everything as one.
     pub fn joined(&self) -> Bytes {
-        match self.shared.is_empty() {
+        match self.shared.is_empty() && self.tail.is_none() {
             true => self.own.clone(),
             false => self.part(0..self.length).into(),
         }
@@ -120,13 +154,17 @@ impl Text {
     /// A copy of a part.
     pub fn part(&self, range: Range<usize>) -> Vec<u8> {
         let mut out = Vec::with_capacity(range.len());
-        self.each_piece(range, |piece, within| out.extend_from_slice(&piece[within]));
+        self.each_piece(range.clone(), |piece, within| {
+            out.extend_from_slice(&piece[within])
+        });
+        self.unpack(range, |tail| out.extend_from_slice(tail));
         out
     }
 
     /// Appends a part.
     pub fn write(&self, range: Range<usize>, out: &mut Rope) {
-        self.each_piece(range, |piece, within| out.share(piece.slice(within)));
+        self.each_piece(range.clone(), |piece, within| out.share(piece.slice(within)));
+        self.unpack(range, |tail| out.put(tail));
     }
 
     /// Whether the bytes stand somewhere in one of the pieces; what spans two is not found.
@@ -135,10 +173,22 @@ impl Text {
         self.each_piece(0..self.length, |piece, within| {
             found |= memchr::memmem::find(&piece[within], wanted).is_some();
         });
+        self.unpack(0..self.length, |tail| {
+            found |= memchr::memmem::find(tail, wanted).is_some()
+        });
         found
     }
 
-    /// The pieces that a part of the text is made of.
+    /// Passes on the compressed bytes within a part of the text, if it has any.
+    fn unpack(&self, range: Range<usize>, take: impl FnOnce(&[u8])) {
+        let Some(tail) = &self.tail else { return };
+        let start = self.length - tail.len();
+        if range.end > start {
+            take(&tail.unpack()[range.start.saturating_sub(start)..range.end - start]);
+        }
+    }
+
+    /// The uncompressed pieces that a part of the text is made of.
     fn each_piece(&self, range: Range<usize>, mut take: impl FnMut(&Bytes, Range<usize>)) {
         // Where in the whole text the next piece starts.
         let mut place = 0;
@@ -164,6 +214,7 @@ impl Text {
 #[derive(Debug, Default)]
 pub struct Interner {
     known: Mutex<Known>,
+    dictionaries: Dictionaries,
 }
 
 #[derive(Debug, Default)]
@@ -321,6 +372,35 @@ mod tests {
                 let short = text.without_managed_fields(start).unwrap();
                 assert_eq!(short.joined(), object(expected));
                 assert!(short.without_managed_fields(start).is_none());
+            }
+        }
+    }
+
+    #[test]
+    fn compressed_text_reads_like_the_plain_one() {
+        let interner = Interner::default();
+        for owned in [&[][..], &[&*fields("a"), &*fields("b")]] {
+            let short = String::from_utf8(object("x", owned).into()).unwrap();
+            let json =
+                Bytes::from(short.replace(r#""a":"b""#, &format!(r#""a":"{}end""#, "long".repeat(500))));
+            let metadata = codec::member(&json, 0, "metadata").unwrap();
+            let (plain, mut packed) = (text(&json, &interner), text(&json, &interner));
+            packed.compress(metadata.clone(), "n", "x", &interner);
+            assert!(packed.own.len() <= metadata.end);
+            assert_eq!((packed.len(), packed.joined()), (json.len(), json.clone()));
+            assert_eq!(packed.with_stretches_as(b"0"), plain.with_stretches_as(b"0"));
+            assert!(packed.mentions(b"longend") && !packed.mentions(b"short"));
+            let [one, other] =
+                [&packed, &plain].map(|text| text.without_managed_fields(metadata.start).unwrap());
+            assert_eq!((one.len(), one.joined()), (other.len(), other.joined()));
+            let places = [0, 9, metadata.end - 1, metadata.end, metadata.end + 1, json.len()];
+            for (index, start) in places.into_iter().enumerate() {
+                for end in &places[index..] {
+                    let mut rope = Rope::default();
+                    packed.write(start..*end, &mut rope);
+                    assert_eq!(rope.join(), json[start..*end]);
+                    assert_eq!(packed.part(start..*end), json[start..*end]);
+                }
             }
         }
     }
