@@ -1,13 +1,14 @@
 //! Accepts connections: TLS, HTTP/1.1 or HTTP/2, upgrades, the idle timeout and draining at shutdown.
 
 mod limit;
+mod streams;
 
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use keelson_auth::authn::client_ca::not_after_s;
 use keelson_base::listener::{Connection, ConnectionLimiter};
@@ -31,7 +32,7 @@ use crate::server::routing::{handle, no_room};
 struct Listening {
     server: Arc<Server>,
     acceptor: TlsAcceptor,
-    builder: auto::Builder<TokioExecutor>,
+    http2_streams_max: u32,
     connections_max: usize,
     served: ConnectionLimiter,
     refused: ConnectionLimiter,
@@ -52,7 +53,7 @@ pub async fn serve(
     let listening = Arc::new(Listening {
         server,
         acceptor: TlsAcceptor::from(tls),
-        builder: builder(http2_streams_max),
+        http2_streams_max,
         connections_max: policy.connections_max,
         served: ConnectionLimiter::new(policy),
         refused: ConnectionLimiter::new(limit::refused()),
@@ -114,8 +115,8 @@ async fn accept(
     }
 }
 
-fn builder(http2_streams_max: u32) -> auto::Builder<TokioExecutor> {
-    let mut builder = auto::Builder::new(TokioExecutor::new());
+fn builder(executor: streams::Executor, http2_streams_max: u32) -> auto::Builder<streams::Executor> {
+    let mut builder = auto::Builder::new(executor);
     builder
         .http1()
         .timer(TokioTimer::new())
@@ -189,13 +190,12 @@ async fn serve_connection(listening: &Listening, stream: TcpStream, connection: 
         }
     });
     let stream = Coalesced::new(stream, None);
-    let serving = std::pin::pin!(
-        listening
-            .builder
-            .serve_connection_with_upgrades(TokioIo::new(stream.clone()), service)
-    );
+    let (executor, idle_streams) = streams::new();
+    let builder = builder(executor, listening.http2_streams_max);
+    let serving =
+        std::pin::pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream.clone()), service));
     let serving = connection.drive(serving, |serving| serving.graceful_shutdown());
-    if let Some(Err(error)) = coalesce_writes(serving, stream).await {
+    if let Some(Err(error)) = idle_streams.run_with(coalesce_writes(serving, stream)).await {
         tracing::debug!(%error, peer = %address, "connection ended");
     }
 }
