@@ -1,9 +1,11 @@
 //! Fills the caches with one list and one watch of the store.
 //!
 //! The list is taken some revisions in the past and the watch replays the rest, so clients can resume their watches on a
-//! server that has just started. A broken watch resumes; only compaction forces a relist.
+//! server that has just started. A broken watch resumes; only compaction forces a relist. Large caches are left out of the
+//! first list and loaded once the feed is ready.
 
 mod decode;
+mod deferred;
 mod load;
 mod upkeep;
 
@@ -47,6 +49,7 @@ pub struct Feed {
     routes: RwLock<Arc<Routes>>,
     progress: Progress,
     ready: watch::Sender<bool>,
+    loaded: watch::Sender<bool>,
     connected: AtomicBool,
     /// Wakes the upkeep when a cache has an unreadable object.
     unreadable: Notify,
@@ -60,6 +63,7 @@ impl Feed {
             routes: RwLock::new(Arc::new(routes)),
             progress,
             ready: watch::Sender::new(false),
+            loaded: watch::Sender::new(false),
             connected: AtomicBool::new(false),
             unreadable: Notify::new(),
         }
@@ -69,12 +73,22 @@ impl Feed {
         &self.store
     }
 
-    /// Whether everything was read once.
+    /// Whether the deferred caches are loaded too.
+    pub(crate) fn is_loaded(&self) -> bool {
+        *self.loaded.borrow()
+    }
+
+    pub(crate) async fn wait_loaded(&self) {
+        // The sender lives as long as `self`.
+        let _ = self.loaded.subscribe().wait_for(|loaded| *loaded).await;
+    }
+
+    /// Whether everything but the deferred caches was read once.
     pub fn is_ready(&self) -> bool {
         *self.ready.borrow()
     }
 
-    /// Returns once everything was read once, or after `timeout`; whether it was.
+    /// Returns once the feed is ready, or after `timeout`; whether it is.
     pub async fn wait_ready(&self, timeout: Duration) -> bool {
         if self.is_ready() {
             return true;
@@ -99,7 +113,7 @@ impl Feed {
                 let (from, now) = self.read_all().await?;
                 tokio::select! {
                     outcome = self.follow(from) => outcome,
-                    never = self.become_ready(now) => match never {},
+                    never = self.become_ready(from, now) => match never {},
                 }
             };
             let outcome: Result<(), StoreError> = tokio::select! {
@@ -117,11 +131,11 @@ impl Feed {
         }
     }
 
-    /// Reports readiness once the caches reach `revision`, then runs the upkeep.
-    async fn become_ready(&self, revision: i64) -> Infallible {
-        self.progress.wait_caught_up(revision).await;
+    /// Reports readiness once the caches reach `now`, then loads the deferred ones and runs the upkeep.
+    async fn become_ready(&self, from: i64, now: i64) -> Infallible {
+        self.progress.wait_caught_up(now).await;
         self.ready.send_replace(true);
-        self.upkeep().await
+        tokio::join!(self.load_deferred(from), self.upkeep()).1
     }
 
     /// Sends changes of a resource to further caches, which hold them back until they are filled, and fills those.
@@ -178,10 +192,13 @@ impl Feed {
 
     async fn read_at(&self, revision: i64) -> Result<(), StoreError> {
         let routes = self.routes();
-        let (mut found, _) = self.read(&self.root, revision, &routes).await?;
+        let mut found = self.read_undeferred(revision, &routes).await?;
         for (prefix, targets) in routes.iter() {
             for (route, entries) in targets.iter().zip(found.take(prefix, targets.len())) {
-                route.cache.replace(entries, revision);
+                match route.cache.is_loading() {
+                    true => route.cache.discard_held(),
+                    false => route.cache.replace(entries, revision),
+                }
             }
         }
         self.progress.restart(revision);

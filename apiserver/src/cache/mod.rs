@@ -5,6 +5,7 @@
 
 pub mod entry;
 pub mod feed;
+pub(crate) mod incomplete;
 pub mod message;
 pub mod progress;
 pub mod resource;

@@ -5,17 +5,18 @@
 //! up is dropped, never waited for.
 
 mod listing;
+mod loading;
 mod watchers;
 mod window;
 
 use std::borrow::Borrow;
 use std::collections::{BTreeSet, HashMap, VecDeque};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
 use keelson_machinery::Status;
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use super::entry::{Entry, Event};
 use super::progress::Progress;
@@ -33,6 +34,9 @@ pub struct ResourceCache {
     /// The list of all objects as its readers have it, and the generation it is of. Taken after `state`.
     whole: Mutex<(u64, Weak<Vec<Arc<Entry>>>)>,
     page_counts: Mutex<listing::PageCounts>,
+    loading: watch::Sender<bool>,
+    /// Set for a cache whose load is deferred.
+    store_prefix: OnceLock<String>,
 }
 
 #[derive(Debug, Default)]
@@ -70,6 +74,7 @@ pub struct Figures {
 #[derive(Debug, Default)]
 struct Held {
     changes: VecDeque<Change>,
+    bytes: usize,
     /// The newest change that found no room.
     lost: i64,
 }
@@ -229,6 +234,8 @@ impl ResourceCache {
             state: RwLock::default(),
             whole: Mutex::default(),
             page_counts: Mutex::default(),
+            loading: watch::Sender::new(false),
+            store_prefix: OnceLock::new(),
         }
     }
 
@@ -285,8 +292,9 @@ impl ResourceCache {
             .collect()
     }
 
-    /// Fails if a cluster-scoped object, or one in the namespace (`None`: any), is unreadable.
+    /// Fails if a cluster-scoped object, or one in the namespace (`None`: any), is unreadable, or if the cache is loading.
     pub fn check(&self, namespace: Option<&str>) -> Result<(), Status> {
+        self.require_loaded()?;
         let state = self.state.read();
         let all = state.unreadable.iter().map(|found| &found.0);
         all.filter(|entry| !self.namespaced || namespace.is_none_or(|name| name == entry.namespace()))
@@ -414,10 +422,18 @@ impl ResourceCache {
         let Some(held) = &mut state.held else {
             return take_in(&mut state, changes);
         };
+        let (changes_max, bytes_max) = match self.is_loading() {
+            true => loading::HELD_MAX,
+            false => (HELD_CHANGES_MAX, usize::MAX),
+        };
+        let size = |change: &Change| change.entry.as_ref().map_or(0, |entry| entry.text.len());
+        held.bytes += changes.iter().map(size).sum::<usize>();
         held.changes.extend(changes);
-        while held.changes.len() > HELD_CHANGES_MAX {
-            let lost = held.changes.pop_front();
-            held.lost = lost.map_or(held.lost, |change| change.revision);
+        while (held.changes.len() > changes_max || held.bytes > bytes_max)
+            && let Some(lost) = held.changes.pop_front()
+        {
+            held.bytes -= size(&lost);
+            held.lost = lost.revision;
         }
     }
 

@@ -4,6 +4,7 @@ use keelson_auth::Decision;
 use keelson_machinery::Status;
 
 use super::Filters;
+use crate::cache::incomplete;
 use crate::request::attributes;
 use crate::request::context::Context;
 
@@ -16,6 +17,7 @@ pub async fn apply(filters: &Filters, context: &mut Context) -> Result<(), Statu
     }
     let attributes = attributes(context);
     let verdict = filters.api.authorizers.decide(&attributes).await;
+    incomplete::check()?;
     if let Some(record) = &mut context.audit {
         record.authorized(verdict.decision == Decision::Allow, &verdict.reason);
     }

@@ -22,18 +22,26 @@ use std::sync::Arc;
 
 use keelson_kinds::{Kind, ratchet};
 use keelson_machinery::gvk::Name;
-use keelson_machinery::{FieldErrors, GroupResource, GroupVersionKind, Value};
+use keelson_machinery::{FieldErrors, GroupResource, GroupVersionKind, Status, Value};
 use keelson_schema::resources::{self, ResourceInfo};
 use keelson_schema::types::{self, TypeRef};
 use parking_lot::RwLock;
 
 use crate::cache::entry::Entry;
-use crate::cache::feed::{Decode, Route, Routes};
+use crate::cache::feed::{Decode, Route, Routes, read_entry};
 use crate::cache::text::Interner;
 use crate::cache::{Progress, ResourceCache};
 use crate::registry::crd::{Converted, CustomResources};
+use crate::storage::keys::Keys;
 use crate::storage::{Etcd, codec};
 pub use backend::Backend;
+
+/// The resources that are loaded while the server already serves, by storage prefix. They can be numerous, and none of the
+/// server's own controllers reads them.
+const DEFERRED: &[&str] = &["controllerrevisions", "events", "jobs", "pods", "replicasets"];
+
+/// The resources that are compressed in the cache, by storage prefix: numerous, large and similar to each other.
+const COMPRESSED: &[&str] = &["pods"];
 
 /// Between a served version and the cached one.
 #[derive(Clone, Copy)]
@@ -176,6 +184,17 @@ impl Registry {
         built_in
             .cloned()
             .or_else(|| self.custom_resources().find(group, version, resource))
+    }
+
+    /// Call this before the feeds start.
+    pub(crate) fn defer_large_caches(&self, keys: &Keys) {
+        for hub in self
+            .hubs
+            .iter()
+            .filter(|hub| DEFERRED.contains(&&*hub.storage_prefix))
+        {
+            hub.cache.defer(keys.resource(hub.kind.info()));
+        }
     }
 
     /// The custom resources currently served.
@@ -322,6 +341,21 @@ impl Hub {
         self.progress().store()
     }
 
+    /// An object from the cache, or from the store while the cache is loading.
+    pub(crate) async fn get(&self, key: &str) -> Result<Option<Arc<Entry>>, Status> {
+        let Some(prefix) = self.cache.loading_from() else {
+            return Ok(self.cache.get(key));
+        };
+        // Boxed to keep the futures of cached reads small.
+        Box::pin(async {
+            let Some(stored) = self.store().get(&format!("{prefix}{key}")).await? else {
+                return Ok(None);
+            };
+            Ok(Some(Arc::new(read_entry(self.store(), self, key, &stored).await)))
+        })
+        .await
+    }
+
     /// Where changes of its objects go.
     pub fn route(self: &Arc<Self>) -> Route {
         Route {
@@ -347,7 +381,11 @@ impl Hub {
             false => self.kind.selectable_fields(&codec::parts(&served, names)),
         };
         let keep = traits::is_kept_parsed(self.kind.info());
-        Entry::new(key, revision, served, &fields, keep, &self.stretches)
+        let mut entry = Entry::new(key, revision, served, &fields, keep, &self.stretches);
+        if COMPRESSED.contains(&&*self.storage_prefix) {
+            entry.compress(&self.stretches);
+        }
+        entry
     }
 }
 

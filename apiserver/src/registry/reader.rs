@@ -1,21 +1,31 @@
 //! Read access to the caches for authorizers, admission and handlers.
+//!
+//! While a cache is loading, a single object is read from the store, and any other read marks the request as incomplete.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use keelson_machinery::{GroupResource, ObjectReader, Status, Value};
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
 
 use crate::cache::entry::Entry;
+use crate::cache::incomplete;
 use crate::cache::resource::{Page, ResourceCache};
 use crate::cache::selection::Selection;
+use crate::limits::CACHE_WAIT;
 use crate::registry::Registry;
 use crate::storage::keys;
+
+/// Threads that may wait for the store in place of a loading cache. Further requests are told to retry.
+const STORE_READS_MAX: usize = 24;
 
 /// Reads the caches of all resources.
 pub struct CacheReader {
     built_in: HashMap<GroupResource, Arc<ResourceCache>>,
     /// Custom resources come and go.
     registry: Arc<Registry>,
+    store_reads: Semaphore,
 }
 
 impl CacheReader {
@@ -23,6 +33,7 @@ impl CacheReader {
         Self {
             built_in: registry.caches(),
             registry,
+            store_reads: Semaphore::new(STORE_READS_MAX),
         }
     }
 
@@ -30,6 +41,24 @@ impl CacheReader {
     pub fn check(&self, resource: &GroupResource, namespace: Option<&str>) -> Result<(), Status> {
         self.cache(resource)
             .map_or(Ok(()), |cache| cache.check(namespace))
+    }
+
+    /// The outer `None`: the store gave no answer.
+    fn get_stored(&self, resource: &GroupResource, key: &str) -> Option<Option<Arc<Entry>>> {
+        let hub = &self.registry.cached(resource)?.hub;
+        let _thread = self.store_reads.try_acquire().ok()?;
+        let read = tokio::time::timeout(CACHE_WAIT, hub.get(key));
+        super::aside(|| Handle::current().block_on(read)).ok()?.ok()
+    }
+
+    /// The cache for a read of many objects.
+    fn loaded(&self, resource: &GroupResource) -> Option<Arc<ResourceCache>> {
+        let cache = self.cache(resource)?;
+        if cache.is_loading() {
+            incomplete::mark();
+            return None;
+        }
+        Some(cache)
     }
 
     fn cache(&self, resource: &GroupResource) -> Option<Arc<ResourceCache>> {
@@ -46,14 +75,21 @@ fn readable(entries: &[Arc<Entry>]) -> Vec<Arc<Value>> {
 impl ObjectReader for CacheReader {
     fn get(&self, resource: &GroupResource, namespace: Option<&str>, name: &str) -> Option<Arc<Value>> {
         let key = keys::local(namespace.unwrap_or_default(), name);
-        self.cache(resource)?
-            .get(&key)
+        let cache = self.cache(resource)?;
+        let entry = match cache.is_loading() {
+            false => cache.get(&key),
+            true => self.get_stored(resource, &key).unwrap_or_else(|| {
+                incomplete::mark();
+                None
+            }),
+        };
+        entry
             .filter(|entry| entry.unreadable().is_none())
             .map(|entry| entry.value())
     }
 
     fn list(&self, resource: &GroupResource, namespace: Option<&str>) -> Vec<Arc<Value>> {
-        let Some(cache) = self.cache(resource) else {
+        let Some(cache) = self.loaded(resource) else {
             return Vec::new();
         };
         let selection = Selection::all(namespace.map(str::to_owned));
@@ -61,7 +97,7 @@ impl ObjectReader for CacheReader {
     }
 
     fn pods_on_node(&self, namespace: &str, node: &str, mention: &str) -> Vec<Arc<Value>> {
-        let Some(cache) = self.cache(&GroupResource::new("", "pods")) else {
+        let Some(cache) = self.loaded(&GroupResource::new("", "pods")) else {
             return Vec::new();
         };
         let mentions = |entry: &Arc<Entry>| entry.text.mentions(mention.as_bytes());

@@ -52,9 +52,7 @@ pub fn backend(options: &Options, shutdown: &Shutdown) -> anyhow::Result<Backend
             connect(&entry.servers, Identity::default()).context("--etcd-servers-overrides")?,
         );
     }
-    let mut registry = Registry::with_overrides(&progress, &overrides);
-    registry.runtime_config = RuntimeConfig::parse(&options.runtime_config)?;
-    let registry = Arc::new(registry);
+    let registry = registry(options, &keys, &progress, &overrides)?;
     let new_feed = |progress: &Progress, routes| {
         Arc::new(Feed::new(
             progress.store().clone(),
@@ -94,6 +92,18 @@ pub fn backend(options: &Options, shutdown: &Shutdown) -> anyhow::Result<Backend
         terminating: shutdown.clone(),
         shutdown: Shutdown::default(),
     })
+}
+
+fn registry(
+    options: &Options,
+    keys: &Keys,
+    progress: &Progress,
+    overrides: &BTreeMap<&str, Progress>,
+) -> anyhow::Result<Arc<Registry>> {
+    let mut registry = Registry::with_overrides(progress, overrides);
+    registry.runtime_config = RuntimeConfig::parse(&options.runtime_config)?;
+    registry.defer_large_caches(keys);
+    Ok(Arc::new(registry))
 }
 
 /// The file comes from the environment, so that upstream's binary can run with the same flags.

@@ -46,7 +46,7 @@ const BOOTSTRAP_HOOKS: &[&str] = &[
 
 pub fn checks(backend: &Backend, done: &bootstrap::Done, options: &StorageOptions) -> Checks {
     let (feed, followed, done) = (backend.feed.clone(), backend.followed.clone(), done.clone());
-    let cached = move || require(feed.is_ready(), "the watch cache is not synced");
+    let cached = move || require(feed.is_loaded(), "the watch cache is not synced");
     let crds = move || require(followed.has_started(), "CRDs are not served yet");
     let bootstrapped = move || require(done.is_done(), "the system objects are not created yet");
     let mut checks = Checks::default()
@@ -102,7 +102,7 @@ fn store(feed: &Arc<Feed>, timeout: Duration) -> impl Fn() -> Result<(), String>
 fn storage_readiness(backend: &Backend) -> impl Fn() -> Result<(), String> + use<> {
     let mut feeds = backend.override_feeds.clone();
     feeds.insert("the main store", backend.feed.clone());
-    move || match feeds.iter().find(|(_, feed)| !feed.is_ready()) {
+    move || match feeds.iter().find(|(_, feed)| !feed.is_loaded()) {
         Some((name, _)) => Err(format!("the watch cache of {name} is not synced")),
         None => Ok(()),
     }

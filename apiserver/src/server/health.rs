@@ -54,7 +54,7 @@ pub async fn serve(server: &Server, context: &Context) -> Option<Response> {
 async fn refresh_gauges(server: &Server) {
     let api = &server.api;
     api.metrics.set_in_flight(server.filters.in_flight.in_use());
-    for hub in api.registry.hubs() {
+    for hub in api.registry.hubs().iter().filter(|hub| !hub.cache.is_loading()) {
         api.metrics.observe_cache(hub.kind.info(), &hub.cache);
     }
     // An unresponsive store must not block the scrape: the last size stays.

@@ -11,6 +11,7 @@ use hyper::body::Incoming;
 use jiff::Timestamp;
 use keelson_machinery::Status;
 
+use crate::cache::incomplete;
 use crate::filters;
 use crate::handlers::aggregator;
 use crate::handlers::discovery;
@@ -34,7 +35,7 @@ pub async fn handle(
     request: http::Request<Incoming>,
 ) -> Result<http::Response<Sending>, Infallible> {
     let mut context = Context::new(request, peer, Timestamp::now());
-    let outcome = AssertUnwindSafe(pin!(answer(&server, &mut context)))
+    let outcome = AssertUnwindSafe(incomplete::guard(pin!(answer(&server, &mut context))))
         .catch_unwind()
         .await;
     let has_panicked = outcome.is_err();
@@ -106,7 +107,9 @@ pub fn no_room(request: &http::Request<Incoming>, most: usize, asked: Asked) -> 
 
 async fn answer(server: &Arc<Server>, context: &mut Context) -> Result<Response, Status> {
     wait_for_policy(server, context).await?;
+    wait_for_collection(server, context).await;
     filters::apply(&server.filters, context).await?;
+    incomplete::check()?;
     if let Some(record) = &mut context.audit
         && !Box::pin(record.received(&context.user)).await
     {
@@ -140,6 +143,20 @@ async fn wait_for_policy(server: &Server, context: &Context) -> Result<(), Statu
     Err(Status::service_unavailable(
         "this server is starting and has not yet read the store: retry, and check /readyz?verbose if this persists",
     ))
+}
+
+/// A request for a collection waits for its cache here, where it holds no seat that a Lease renewal could need.
+async fn wait_for_collection(server: &Server, context: &Context) {
+    let info = &context.info;
+    if matches!(&*info.verb, "list" | "watch" | "deletecollection")
+        && let Some(served) = server
+            .api
+            .registry
+            .find(&info.group, &info.version, &info.resource)
+    {
+        let left = START_WAIT.saturating_sub(context.received.elapsed());
+        served.hub.cache.wait_loaded(left).await;
+    }
 }
 
 async fn route(server: &Arc<Server>, context: &mut Context) -> Result<Response, Status> {

@@ -41,52 +41,114 @@ impl Found {
     }
 }
 
+/// The unread part of a range of keys.
+pub(super) struct Cursor {
+    next: Option<Bytes>,
+    end: Bytes,
+    /// 0 stands for the current revision, until the next page is read.
+    pub(super) revision: i64,
+}
+
+impl Cursor {
+    pub(super) fn below(prefix: &str, revision: i64) -> Self {
+        Self {
+            next: Some(Bytes::copy_from_slice(prefix.as_bytes())),
+            end: range_end(prefix.as_bytes()).into(),
+            revision,
+        }
+    }
+}
+
 impl Feed {
     /// Reads every key with a prefix at one revision, which it returns. Revision 0 means the current one.
     pub(super) async fn read(
         &self,
         prefix: &str,
-        mut revision: i64,
+        revision: i64,
         routes: &Arc<Routes>,
     ) -> Result<(Found, i64), StoreError> {
-        let (mut found, mut decoding) = (Found::default(), JoinSet::new());
-        let end: Bytes = range_end(prefix.as_bytes()).into();
-        let mut next = Some(Bytes::copy_from_slice(prefix.as_bytes()));
-        while let Some(key) = next {
-            let request = RangeRequest {
-                key,
-                range_end: end.clone(),
-                limit: STORE_PAGE,
+        let (mut cursor, mut found) = (Cursor::below(prefix, revision), Found::default());
+        self.read_rest(&mut cursor, routes, &mut found).await?;
+        Ok((found, cursor.revision))
+    }
+
+    /// Reads every key below the root, except those of caches that are loading.
+    pub(super) async fn read_undeferred(
+        &self,
+        revision: i64,
+        routes: &Arc<Routes>,
+    ) -> Result<Found, StoreError> {
+        let all = routes.values().flatten();
+        let mut skipped: Vec<&str> = all.filter_map(|route| route.cache.loading_from()).collect();
+        skipped.sort_unstable();
+        let (mut rest, mut found) = (Cursor::below(&self.root, revision), Found::default());
+        for prefix in skipped {
+            let mut before = Cursor {
+                next: rest.next.replace(range_end(prefix.as_bytes()).into()),
+                end: Bytes::copy_from_slice(prefix.as_bytes()),
                 revision,
-                ..Default::default()
             };
-            let page = self.store.range(request).await?;
-            if revision == 0 {
-                revision = page.header.as_ref().map_or(0, |header| header.revision);
-            }
-            let last = page.kvs.last().filter(|_| page.more);
-            next = last.map(|last| [&last.key[..], &[0]].concat().into());
+            self.read_rest(&mut before, routes, &mut found).await?;
+        }
+        self.read_rest(&mut rest, routes, &mut found).await?;
+        Ok(found)
+    }
+
+    /// Reads to the end of the range. After an error, `found` has everything before the cursor.
+    pub(super) async fn read_rest(
+        &self,
+        cursor: &mut Cursor,
+        routes: &Arc<Routes>,
+        found: &mut Found,
+    ) -> Result<(), StoreError> {
+        let mut decoding = JoinSet::new();
+        let outcome = loop {
+            let page = match self.next_page(cursor).await {
+                Ok(Some(page)) => page,
+                end => break end.map(drop),
+            };
             decoding.spawn(decode(
                 self.store.clone(),
                 self.root.clone(),
                 routes.clone(),
-                page.kvs,
+                page,
             ));
-            let allowed = if next.is_some() {
-                STORE_PAGES_DECODING - 1
-            } else {
-                0
-            };
-            while decoding.len() > allowed {
-                match decoding.join_next().await {
-                    Some(Ok(page)) => found.merge(page),
-                    Some(Err(error)) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-                    // Only the runtime's shutdown cancels a task. A partial result must not fill a cache.
-                    _ => std::future::pending().await,
-                }
-            }
+            collect(&mut decoding, STORE_PAGES_DECODING - 1, found).await;
+        };
+        collect(&mut decoding, 0, found).await;
+        outcome
+    }
+
+    async fn next_page(&self, cursor: &mut Cursor) -> Result<Option<Vec<KeyValue>>, StoreError> {
+        let Some(key) = cursor.next.clone() else {
+            return Ok(None);
+        };
+        let request = RangeRequest {
+            key,
+            range_end: cursor.end.clone(),
+            limit: STORE_PAGE,
+            revision: cursor.revision,
+            ..Default::default()
+        };
+        let page = self.store.range(request).await?;
+        if cursor.revision == 0 {
+            cursor.revision = page.header.as_ref().map_or(0, |header| header.revision);
         }
-        Ok((found, revision))
+        let last = page.kvs.last().filter(|_| page.more);
+        cursor.next = last.map(|last| [&last.key[..], &[0]].concat().into());
+        Ok(Some(page.kvs))
+    }
+}
+
+/// Waits until at most `allowed` pages are being decoded.
+async fn collect(decoding: &mut JoinSet<Found>, allowed: usize, found: &mut Found) {
+    while decoding.len() > allowed {
+        match decoding.join_next().await {
+            Some(Ok(page)) => found.merge(page),
+            Some(Err(error)) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+            // Only the runtime's shutdown cancels a task. A partial result must not fill a cache.
+            _ => std::future::pending().await,
+        }
     }
 }
 

@@ -64,7 +64,7 @@ pub async fn run(backend: Arc<Backend>, identity: Identity, done: Done) {
                     done.all.store(true, Ordering::Relaxed);
                     let id = uuid::Uuid::new_v4().to_string();
                     tokio::join!(
-                        kubernetes_service::keep(backend.clone(), identity.place),
+                        advertise(&backend, identity.place),
                         identity_lease::keep(backend.clone(), identity.hostname.clone(), id),
                         repair.keep(backend.clone()),
                     );
@@ -82,6 +82,15 @@ pub async fn run(backend: Arc<Backend>, identity: Identity, done: Done) {
         if backend.feed.is_ready() {
             pause = (pause * 2).min(Duration::from_secs(2));
         }
+    }
+}
+
+/// Clients of the `kubernetes` Service are sent here only once every resource can be listed.
+async fn advertise(backend: &Arc<Backend>, place: kubernetes_service::Place) {
+    tokio::select! {
+        biased;
+        () = backend.feed.wait_loaded() => kubernetes_service::keep(backend.clone(), place).await,
+        () = backend.terminating.wait() => {}
     }
 }
 

@@ -45,12 +45,8 @@ pub async fn create(api: &Api, context: &mut Context, target: &Target) -> Result
 /// Takes the eviction off the budget that covers the pod.
 async fn spend(api: &Api, context: &Context, target: &Target, dry_run: bool) -> Result<(), Status> {
     for _ in 0..ATTEMPTS {
-        let pod = target
-            .served
-            .hub
-            .cache
-            .get(&target.key())
-            .ok_or_else(|| target.not_found())?;
+        let pod = target.served.hub.get(&target.key()).await?;
+        let pod = pod.ok_or_else(|| target.not_found())?;
         pod.check()?;
         api.reader.check(&BUDGETS, Some(&target.namespace))?;
         let budgets = api.reader.list(&BUDGETS, Some(&target.namespace));

@@ -7,6 +7,7 @@ use keelson_auth::authz::rbac::escalation;
 use keelson_machinery::{GroupResource, GroupVersionKind, Status, Value};
 
 use super::{Target, rules};
+use crate::cache::incomplete;
 use crate::handlers::Api;
 use crate::handlers::admission;
 use crate::metrics::Step;
@@ -85,6 +86,7 @@ impl<'a> Write<'a> {
             let attributes = self.attributes(api, context);
             api.admission.early_effects(&attributes, object, &*api.reader)?
         };
+        incomplete::check()?;
         if !self.dry_run {
             for effect in early {
                 Box::pin(effects::execute(api, effect)).await?;
@@ -137,6 +139,7 @@ impl<'a> Write<'a> {
         admission::validate(api, context, self, object).await?;
         let attributes = self.attributes(api, context);
         let effects = api.admission.charge(&attributes, object, &*api.reader)?;
+        incomplete::check()?;
         if self.dry_run || effects.is_empty() {
             return Ok(());
         }

@@ -175,10 +175,8 @@ fn check(api: &Api, context: &mut Context, target: &Target, object: &mut Value) 
 async fn simulate(target: &Target, mut object: Value) -> Result<Done, Status> {
     let hub = &target.served.hub;
     hub.progress().wait_current().await?;
-    if let Some(existing) = hub
-        .cache
-        .get(&keys::local(meta::namespace(&object), meta::name(&object)))
-    {
+    let key = keys::local(meta::namespace(&object), meta::name(&object));
+    if let Some(existing) = hub.get(&key).await? {
         return Err(already_exists(
             target,
             meta::name(&object),

@@ -43,7 +43,7 @@ pub async fn fetch(api: &Api, context: &Context, target: &Target) -> Result<Arc<
         }
     }
     let hub = &target.served.hub;
-    match hub.cache.get(&target.key()) {
+    match hub.get(&target.key()).await? {
         Some(entry) => {
             entry.check()?;
             hub.shown(api, entry).await

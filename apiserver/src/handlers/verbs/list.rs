@@ -33,6 +33,7 @@ show up in the list.";
 
 pub async fn serve(api: &Api, context: &Context, target: &Target) -> Result<Response, Status> {
     let options = ListOptions::parse(&context.query, target, false)?;
+    target.served.hub.cache.require_loaded()?;
     let listing = match shown(api, target, &options).await {
         Ok(listing) => listing,
         Err(Refusal::Status(status)) => return Err(status),

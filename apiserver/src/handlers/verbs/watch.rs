@@ -23,9 +23,9 @@ use crate::limits::{FRAME_BYTES, FRAME_COPIED_BYTES};
 use crate::metrics::WatchEvents;
 use crate::registry::{Backend, Hub, Served};
 use crate::request::context::Context;
-use crate::wire::Rope;
 use crate::wire::body::{self, Body, Response};
 use crate::wire::negotiate::{Encoding, Shape};
+use crate::wire::{Rope, idle};
 
 /// Between bookmarks, as upstream.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
@@ -44,6 +44,7 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
         let least = u64::from(api.lifecycle.min_request_timeout);
         options.timeout_s = Some(rand::rng().random_range(least..=2 * least));
     }
+    target.served.hub.cache.require_loaded()?;
     let from = start(&target.served.hub, &options).await?;
     let hub = &target.served.hub;
     let converting = hub
@@ -231,6 +232,7 @@ impl Watch {
         if let Some(ready) = self.ready().await {
             return Some(ready);
         }
+        idle::announce();
         while !self.has_failed {
             tokio::select! {
                 biased;
