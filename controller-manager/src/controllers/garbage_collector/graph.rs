@@ -98,7 +98,8 @@ pub struct Work {
 /// All objects.
 #[derive(Default)]
 pub struct Graph {
-    nodes: HashMap<Uid, Node>,
+    /// Boxed, because up to half of the table is empty.
+    nodes: HashMap<Uid, Box<Node>>,
     /// For each deleted or missing owner, the location at which it is known to be absent.
     absent: HashMap<Uid, Place>,
     absent_order: VecDeque<Uid>,
@@ -106,7 +107,7 @@ pub struct Graph {
 
 impl Graph {
     pub fn get(&self, uid: &str) -> Option<&Node> {
-        self.nodes.get(uid)
+        self.nodes.get(uid).map(Box::as_ref)
     }
 
     /// The number of nodes, including virtual ones.
@@ -147,7 +148,12 @@ impl Graph {
     }
 
     /// Adds or updates an object.
-    pub fn apply(&mut self, seen: Seen) -> Work {
+    pub fn apply(&mut self, mut seen: Seen) -> Work {
+        for owner in &mut seen.owners {
+            if let Some((shared, _)) = self.nodes.get_key_value(&owner.uid) {
+                owner.uid = shared.clone();
+            }
+        }
         let mut work = Work::default();
         work.delete.extend(self.misdirected_dependents(&seen));
         let before = self.nodes.get(&seen.uid).map(|node| {
@@ -169,18 +175,24 @@ impl Graph {
                 Some(_) => {}
             }
         }
-        let node = self.nodes.entry(seen.uid.clone()).or_insert_with(|| Node {
-            place: seen.place.clone(),
-            owners: Vec::new(),
-            dependents: BTreeSet::new(),
-            deleting: false,
-            foreground: false,
-            virtual_: false,
-            orphaning: false,
+        let node = self.nodes.entry(seen.uid.clone()).or_insert_with(|| {
+            Box::new(Node {
+                place: seen.place.clone(),
+                owners: Vec::new(),
+                dependents: BTreeSet::new(),
+                deleting: false,
+                foreground: false,
+                virtual_: false,
+                orphaning: false,
+            })
         });
-        node.place = seen.place;
-        node.owners = seen.owners;
-        node.owners.shrink_to_fit();
+        // Most changes leave these alone, and keeping the old allocations avoids fragmentation.
+        if node.place != seen.place {
+            node.place = seen.place;
+        }
+        if node.owners != seen.owners {
+            node.owners = seen.owners.to_vec();
+        }
         node.virtual_ = false;
         node.deleting = seen.deleting;
         node.foreground = seen.deleting && seen.foreground;
@@ -249,14 +261,16 @@ impl Graph {
     }
 
     fn link(&mut self, owner: &Owner, dependent: &Seen, work: &mut Work) {
-        let node = self.nodes.entry(owner.uid.clone()).or_insert_with(|| Node {
-            place: owner.place(&dependent.place),
-            owners: Vec::new(),
-            dependents: BTreeSet::new(),
-            deleting: false,
-            foreground: false,
-            virtual_: true,
-            orphaning: false,
+        let node = self.nodes.entry(owner.uid.clone()).or_insert_with(|| {
+            Box::new(Node {
+                place: owner.place(&dependent.place),
+                owners: Vec::new(),
+                dependents: BTreeSet::new(),
+                deleting: false,
+                foreground: false,
+                virtual_: true,
+                orphaning: false,
+            })
         });
         node.dependents.insert(dependent.uid.clone());
         if node.virtual_ {

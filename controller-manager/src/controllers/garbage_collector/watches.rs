@@ -50,6 +50,7 @@ async fn watch_all(collector: Arc<Collector>, client: Client, ready: watch::Send
     let (changed, mut changes) = mpsc::channel::<()>(1);
     let mut watches: HashMap<Arc<Resource>, tokio::task::AbortHandle> = HashMap::new();
     let mut tasks = JoinSet::new();
+    let watch_client = keelson_client::without_managed_fields(client.clone());
     loop {
         match discovery::fetch(&client).await {
             Ok(found) => {
@@ -64,7 +65,7 @@ async fn watch_all(collector: Arc<Collector>, client: Client, ready: watch::Send
                     synced.push(wait);
                     let feed = feed(
                         collector.clone(),
-                        client.clone(),
+                        watch_client.clone(),
                         resource.clone(),
                         listed,
                         changed.clone(),
