@@ -1,21 +1,24 @@
 //! The claims pods use, those of their ephemeral volumes included.
 
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Volume};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use keelson_client::{Event, Informer, Key};
+
+use crate::pod_cache::{CachedPod, ClaimVolume};
 
 /// Index of pods by the claims they use.
 pub const INDEX: &str = "claim";
 
 /// See [`INDEX`].
-pub fn index(pod: &Pod) -> Vec<String> {
+pub fn index(pod: &CachedPod) -> Vec<String> {
     of_pod(pod).iter().map(ToString::to_string).collect()
 }
 
 /// Calls `notify` with each pod that used a deleted claim, which may have to be recreated.
 pub fn on_deleted(
     claims: &Informer<PersistentVolumeClaim>,
-    pods: &Informer<Pod>,
-    notify: impl Fn(&Pod) + Send + Sync + 'static,
+    pods: &Informer<CachedPod>,
+    notify: impl Fn(&CachedPod) + Send + Sync + 'static,
 ) {
     pods.add_index(INDEX, index);
     let pods = pods.clone();
@@ -28,28 +31,16 @@ pub fn on_deleted(
 }
 
 /// The claims a pod names.
-pub fn of_pod(pod: &Pod) -> Vec<Key> {
-    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    volumes
-        .filter_map(|volume| name(pod, volume))
-        .map(|claim| Key::new(namespace, &claim))
-        .collect()
+pub fn of_pod(pod: &CachedPod) -> Vec<Key> {
+    let namespace = pod.identity.namespace.as_deref().unwrap_or_default();
+    let key = |volume: &ClaimVolume| match volume {
+        ClaimVolume::Persistent { claim_name } => Key::new(namespace, claim_name),
+        ClaimVolume::Ephemeral { volume_name } => Key::new(namespace, &own_name(&pod.identity, volume_name)),
+    };
+    pod.spec.claims.iter().map(key).collect()
 }
 
-/// The claim that a volume refers to, or its ephemeral claim.
-pub fn name(pod: &Pod, volume: &Volume) -> Option<String> {
-    match &volume.persistent_volume_claim {
-        Some(claim) => Some(claim.claim_name.clone()),
-        None => volume.ephemeral.as_ref().map(|_| own_name(pod, volume)),
-    }
-}
-
-/// The name of an ephemeral volume's claim.
-pub fn own_name(pod: &Pod, volume: &Volume) -> String {
-    format!(
-        "{}-{}",
-        pod.metadata.name.as_deref().unwrap_or_default(),
-        volume.name
-    )
+/// The name of the claim of a pod's ephemeral volume.
+pub fn own_name(pod: &ObjectMeta, volume_name: &str) -> String {
+    format!("{}-{volume_name}", pod.name.as_deref().unwrap_or_default())
 }

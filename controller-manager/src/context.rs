@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 
 use crate::config::Config;
 use crate::limits;
-use crate::pod_cache::{self, CachedPod};
+use crate::pod_cache::{self, CachedPod, WithoutNodeFields};
 
 /// What a controller needs to run. Informers and metrics are shared. With service account credentials, each controller
 /// has its own client.
@@ -85,9 +85,14 @@ impl Context {
         informer
     }
 
-    /// The shared cache of pods, without the fields that only nodes need.
+    /// The cache of pods that the built-in controllers share.
+    pub(crate) fn cached_pods(&self) -> Informer<CachedPod> {
+        self.informer()
+    }
+
+    /// A shared cache of pods, without the fields that only nodes need. The built-in controllers use a smaller one.
     pub fn pods(&self) -> Informer<Pod> {
-        let informer = self.informers.get_projected::<CachedPod>(pod_cache::trim);
+        let informer = self.informers.get_projected::<WithoutNodeFields>(pod_cache::trim);
         self.needs.lock().push(informer.follow());
         informer
     }

@@ -5,19 +5,56 @@
 
 use std::sync::Arc;
 
+use k8s_openapi::api::apps::v1::{ControllerRevision, ReplicaSet};
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::resource::v1::ResourceClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use keelson_client::{Informer, Object};
 use keelson_controller::action::Kind;
 use keelson_controller::{Action, Verb};
+use keelson_rules::selector::Labels;
 use serde_json::json;
+
+use crate::pod_cache::CachedPod;
+
+/// An object that a controller can own. A cached pod keeps these values outside its `ObjectMeta`.
+pub trait Dependent: Kind {
+    fn labels(&self) -> Option<&Labels> {
+        self.metadata().labels.as_ref()
+    }
+
+    /// The owner that controls it.
+    fn controller(&self) -> Option<&OwnerReference> {
+        controller_of(self.metadata())
+    }
+}
+
+impl Dependent for ControllerRevision {}
+impl Dependent for EndpointSlice {}
+impl Dependent for Job {}
+impl Dependent for PersistentVolumeClaim {}
+impl Dependent for ReplicaSet {}
+impl Dependent for ResourceClaim {}
+
+impl Dependent for CachedPod {
+    fn labels(&self) -> Option<&Labels> {
+        CachedPod::labels(self)
+    }
+
+    fn controller(&self) -> Option<&OwnerReference> {
+        controller_among(self.owner_references())
+    }
+}
 
 /// Name of the index that maps objects to their controller's uid, or orphans to their namespace.
 pub const INDEX: &str = "controller";
 
 /// Index values for `INDEX`.
-pub fn index<K: Kind>(object: &K) -> Vec<String> {
+pub fn index<K: Dependent>(object: &K) -> Vec<String> {
     let meta = object.metadata();
-    vec![match controller_of(meta) {
+    vec![match object.controller() {
         Some(owner) => owner.uid.clone(),
         None => orphans(meta.namespace.as_deref().unwrap_or_default()),
     }]
@@ -37,10 +74,11 @@ pub fn candidates<K: Object>(objects: &Informer<K>, namespace: &str, uid: &str) 
 
 /// The owner that controls an object.
 pub fn controller_of(meta: &ObjectMeta) -> Option<&OwnerReference> {
-    meta.owner_references
-        .as_ref()?
-        .iter()
-        .find(|owner| owner.controller == Some(true))
+    controller_among(meta.owner_references.as_ref()?)
+}
+
+fn controller_among(owners: &[OwnerReference]) -> Option<&OwnerReference> {
+    owners.iter().find(|owner| owner.controller == Some(true))
 }
 
 /// A controller reference to `owner`, which blocks its foreground deletion.
@@ -70,7 +108,7 @@ pub struct Claimed<K> {
 }
 
 /// Sorts candidates: owned ones stay or are released, orphans that match are adopted.
-pub fn claim<O: Kind, K: Kind>(
+pub fn claim<O: Kind, K: Dependent>(
     owner: &O,
     candidates: Vec<Arc<K>>,
     selects: impl Fn(&K) -> bool,
@@ -86,7 +124,7 @@ pub fn claim<O: Kind, K: Kind>(
         if meta.namespace != owner_meta.namespace {
             continue;
         }
-        match controller_of(meta) {
+        match object.controller() {
             Some(owner) if Some(&owner.uid) != owner_meta.uid.as_ref() => {}
             Some(_) if selects(&object) => claimed.owned.push(object),
             Some(_) if owner_leaves => {}
@@ -119,10 +157,9 @@ fn release<K: Kind>(owner: &ObjectMeta, object: &K) -> Action {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use k8s_openapi::api::apps::v1::ReplicaSet;
     use k8s_openapi::api::core::v1::Pod;
 
-    fn pod(name: &str, owner: Option<&str>) -> Arc<Pod> {
+    fn pod(name: &str, owner: Option<&str>) -> Arc<CachedPod> {
         let mut pod = Pod::default();
         pod.metadata.name = Some(name.into());
         pod.metadata.namespace = Some("ns".into());
@@ -133,7 +170,7 @@ mod tests {
                 ..OwnerReference::default()
             }]
         });
-        Arc::new(pod)
+        Arc::new(pod.into())
     }
 
     #[test]
@@ -150,12 +187,12 @@ mod tests {
                 pod("match-other", Some("you")),
             ]
         };
-        let selects = |pod: &Pod| pod.metadata.name.as_ref().unwrap().starts_with("match");
+        let selects = |pod: &CachedPod| pod.identity.name.as_ref().unwrap().starts_with("match");
         let claimed = claim(&set, candidates(), selects);
         let owned: Vec<_> = claimed
             .owned
             .iter()
-            .map(|p| p.metadata.name.clone().unwrap())
+            .map(|p| p.identity.name.clone().unwrap())
             .collect();
         assert_eq!(owned, ["match-mine"]);
         let patched: Vec<_> = claimed

@@ -5,81 +5,73 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{ContainerState, ContainerStatus, Pod, PodCondition, PodTemplateSpec};
+use k8s_openapi::api::core::v1::{Pod, PodCondition, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use keelson_controller::{Action, Verb};
+
+use crate::pod_cache::{CachedPod, Condition, ContainerSummary};
 
 /// The annotation that ranks pods for scale-down: a lower cost is deleted first.
 pub const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 
 /// The phase, empty when none is set.
-pub fn phase(pod: &Pod) -> &str {
-    pod.status
-        .as_ref()
-        .and_then(|status| status.phase.as_deref())
-        .unwrap_or_default()
+pub fn phase(pod: &CachedPod) -> &str {
+    &pod.status.phase
 }
 
 /// Succeeded or Failed.
-pub fn is_finished(pod: &Pod) -> bool {
+pub fn is_finished(pod: &CachedPod) -> bool {
     matches!(phase(pod), "Succeeded" | "Failed")
 }
 
 /// Neither finished nor being deleted.
-pub fn is_active(pod: &Pod) -> bool {
-    !is_finished(pod) && pod.metadata.deletion_timestamp.is_none()
+pub fn is_active(pod: &CachedPod) -> bool {
+    !is_finished(pod) && pod.identity.deletion_timestamp.is_none()
 }
 
 /// Being deleted and not finished yet.
-pub fn is_terminating(pod: &Pod) -> bool {
-    !is_finished(pod) && pod.metadata.deletion_timestamp.is_some()
+pub fn is_terminating(pod: &CachedPod) -> bool {
+    !is_finished(pod) && pod.identity.deletion_timestamp.is_some()
 }
 
 /// The statuses of its containers, then of its init containers.
-pub fn container_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
-    pod.status.iter().flat_map(|status| {
-        status
-            .container_statuses
-            .iter()
-            .chain(&status.init_container_statuses)
-            .flatten()
-    })
+pub fn container_statuses(pod: &CachedPod) -> impl Iterator<Item = &ContainerSummary> {
+    pod.status.containers.iter().chain(&pod.status.init_containers)
 }
 
 /// Whether none of its containers runs or ever will, so that its volumes can be released.
-pub fn is_over(pod: &Pod) -> bool {
-    let status = pod.status.as_ref();
-    let containers = status.and_then(|status| status.container_statuses.as_ref());
-    let runs = |state: &ContainerState| state.terminated.is_none() && state.waiting.is_none();
-    let mut states = containers.into_iter().flatten().map(|container| &container.state);
-    is_finished(pod)
-        || (pod.metadata.deletion_timestamp.is_some() && !states.any(|state| state.as_ref().is_none_or(runs)))
+pub fn is_over(pod: &CachedPod) -> bool {
+    let may_run = pod
+        .status
+        .containers
+        .iter()
+        .any(|container| container.may_be_running);
+    is_finished(pod) || (pod.identity.deletion_timestamp.is_some() && !may_run)
 }
 
 /// One of its conditions.
-pub fn condition<'a>(pod: &'a Pod, type_: &str) -> Option<&'a PodCondition> {
-    let conditions = pod.status.as_ref()?.conditions.as_ref()?;
-    conditions.iter().find(|condition| condition.type_ == type_)
+pub fn condition<'a>(pod: &'a CachedPod, type_: &str) -> Option<&'a Condition> {
+    pod.conditions.iter().find(|condition| condition.type_ == type_)
 }
 
 /// Whether the Ready condition is True.
-pub fn is_ready(pod: &Pod) -> bool {
+pub fn is_ready(pod: &CachedPod) -> bool {
     condition(pod, "Ready").is_some_and(|ready| ready.status == "True")
 }
 
 /// Since when it is ready.
-fn ready_since(pod: &Pod) -> Option<Timestamp> {
+fn ready_since(pod: &CachedPod) -> Option<Timestamp> {
     let ready = condition(pod, "Ready").filter(|ready| ready.status == "True")?;
     Some(ready.last_transition_time.as_ref()?.0)
 }
 
 /// Ready for at least `min_ready_s` seconds.
-pub fn is_available(pod: &Pod, min_ready_s: i32, now: Timestamp) -> bool {
+pub fn is_available(pod: &CachedPod, min_ready_s: i32, now: Timestamp) -> bool {
     is_ready(pod) && available_in_s(pod, min_ready_s, now) == Some(0)
 }
 
 /// Seconds until a ready pod is available; `None` if it is not ready or has no transition time.
-pub fn available_in_s(pod: &Pod, min_ready_s: i32, now: Timestamp) -> Option<i64> {
+pub fn available_in_s(pod: &CachedPod, min_ready_s: i32, now: Timestamp) -> Option<i64> {
     if min_ready_s <= 0 {
         return is_ready(pod).then_some(0);
     }
@@ -89,37 +81,40 @@ pub fn available_in_s(pod: &Pod, min_ready_s: i32, now: Timestamp) -> Option<i64
 }
 
 /// The node it is bound to; empty when none.
-pub fn node_name(pod: &Pod) -> &str {
-    pod.spec
-        .as_ref()
-        .and_then(|spec| spec.node_name.as_deref())
-        .unwrap_or_default()
+pub fn node_name(pod: &CachedPod) -> &str {
+    &pod.node_name
+}
+
+/// Index function for the pods of a node.
+pub fn by_node(pod: &CachedPod) -> Vec<String> {
+    match node_name(pod) {
+        "" => Vec::new(),
+        node => vec![node.to_owned()],
+    }
 }
 
 /// The highest restart count of its containers.
-fn restarts(pod: &Pod) -> i32 {
-    let status = pod.status.as_ref();
-    let statuses = status.and_then(|s| s.container_statuses.as_ref());
-    statuses
-        .into_iter()
-        .flatten()
+fn restarts(pod: &CachedPod) -> i32 {
+    pod.status
+        .containers
+        .iter()
         .map(|c| c.restart_count)
         .max()
         .unwrap_or(0)
 }
 
-fn deletion_cost(pod: &Pod) -> i32 {
-    let annotations = pod.metadata.annotations.as_ref();
-    let value = annotations.and_then(|a| a.get(DELETION_COST));
-    value.and_then(|v| v.parse().ok()).unwrap_or(0)
+fn deletion_cost(pod: &CachedPod) -> i32 {
+    pod.annotation(DELETION_COST)
+        .and_then(|v| v.parse().ok())
+        .unwrap_or(0)
 }
 
 /// Orders pods so that those to be deleted first come first.
 ///
 /// `on_same_node` counts related pods by node: pods on crowded nodes go first. Ages are compared by their logarithm,
 /// and ties are broken by UID. Each pod has one sort key, because upstream's pairwise rules are not a total order.
-pub fn sort_for_deletion(pods: &mut [Arc<Pod>], on_same_node: &HashMap<String, usize>, now: Timestamp) {
-    let rank = |pod: &Pod| on_same_node.get(node_name(pod)).copied().unwrap_or(0);
+pub fn sort_for_deletion(pods: &mut [Arc<CachedPod>], on_same_node: &HashMap<String, usize>, now: Timestamp) {
+    let rank = |pod: &CachedPod| on_same_node.get(node_name(pod)).copied().unwrap_or(0);
     pods.sort_by_cached_key(|pod| {
         (
             !node_name(pod).is_empty(),
@@ -130,16 +125,16 @@ pub fn sort_for_deletion(pods: &mut [Arc<Pod>], on_same_node: &HashMap<String, u
             age_magnitude(ready_since(pod), now),
             Reverse(restarts(pod)),
             age_magnitude(created(pod), now),
-            pod.metadata.uid.clone(),
+            pod.identity.uid.clone(),
         )
     });
 }
 
-fn created(pod: &Pod) -> Option<Timestamp> {
-    pod.metadata.creation_timestamp.as_ref().map(|t| t.0)
+fn created(pod: &CachedPod) -> Option<Timestamp> {
+    pod.identity.creation_timestamp.as_ref().map(|t| t.0)
 }
 
-fn phase_order(pod: &Pod) -> u8 {
+fn phase_order(pod: &CachedPod) -> u8 {
     match phase(pod) {
         "Running" => 2,
         "Unknown" => 1,
@@ -171,11 +166,15 @@ pub fn from_template(template: &PodTemplateSpec, namespace: &str, owner: OwnerRe
     }
 }
 
-/// Stores the conditions of a changed copy of a cached pod, unless the stored pod has changed too.
-pub fn write_conditions(pod: &Pod) -> Action {
-    let conditions = pod.status.as_ref().map(|status| &status.conditions);
+/// A copy of a pod's conditions.
+pub fn conditions(pod: &CachedPod) -> Vec<PodCondition> {
+    pod.conditions.iter().map(Condition::to_condition).collect()
+}
+
+/// Replaces the conditions of a cached pod, unless the stored pod has changed.
+pub fn write_conditions(pod: &CachedPod, conditions: &[PodCondition]) -> Action {
     let patch = serde_json::json!({
-        "metadata": {"resourceVersion": pod.metadata.resource_version},
+        "metadata": {"resourceVersion": pod.identity.resource_version},
         "status": {"conditions": conditions},
     });
     Action::patch(Verb::MergePatch, pod, patch).to_subresource("status")
@@ -184,6 +183,7 @@ pub fn write_conditions(pod: &Pod) -> Action {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::cached;
     use k8s_openapi::api::core::v1::{PodSpec, PodStatus};
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
@@ -221,7 +221,7 @@ mod tests {
     fn deletion_order() {
         let mut costly = pod("costly", "n1", "Running", Some(0));
         costly.metadata.annotations = Some([(DELETION_COST.to_owned(), "10".to_owned())].into());
-        let mut pods: Vec<Arc<Pod>> = [
+        let mut pods: Vec<_> = [
             costly,
             pod("old", "n1", "Running", Some(0)),
             pod("young", "n1", "Running", Some(990)),
@@ -231,11 +231,11 @@ mod tests {
             pod("unassigned", "", "Pending", None),
         ]
         .into_iter()
-        .map(Arc::new)
+        .map(cached)
         .collect();
         let nodes = HashMap::from([("n1".to_owned(), 1), ("n2".to_owned(), 2)]);
         sort_for_deletion(&mut pods, &nodes, at(1000));
-        let names: Vec<_> = pods.iter().map(|p| p.metadata.name.clone().unwrap()).collect();
+        let names: Vec<_> = pods.iter().map(|p| p.identity.name.clone().unwrap()).collect();
         assert_eq!(
             names,
             [
@@ -254,25 +254,28 @@ mod tests {
     fn pods_of_about_one_age_have_an_order_too() {
         // Equal times in some pairs and different ones of one magnitude in others: no order if pairs are compared by
         // their times first and by uid only where these differ.
-        let mut pods: Vec<Arc<Pod>> = (0..64)
+        let mut pods: Vec<_> = (0..64)
             .map(|n| {
                 let mut pod = pod(&format!("p{}", n * 37 % 64), "n", "Running", Some(n % 3));
                 pod.metadata.creation_timestamp = Some(Time(at(n % 2)));
-                Arc::new(pod)
+                cached(pod)
             })
             .collect();
         sort_for_deletion(&mut pods, &HashMap::new(), at(1000));
-        let uids: Vec<_> = pods.iter().map(|pod| pod.metadata.uid.clone()).collect();
+        let uids: Vec<_> = pods.iter().map(|pod| pod.identity.uid.clone()).collect();
         assert!(uids.is_sorted(), "{uids:?}");
     }
 
     #[test]
     fn availability_needs_time() {
-        let ready = pod("a", "n", "Running", Some(100));
+        let ready = cached(pod("a", "n", "Running", Some(100)));
         assert!(is_available(&ready, 0, at(100)));
         assert!(!is_available(&ready, 10, at(109)));
         assert!(is_available(&ready, 10, at(110)));
         assert_eq!(available_in_s(&ready, 10, at(104)), Some(6));
-        assert_eq!(available_in_s(&pod("b", "n", "Running", None), 10, at(0)), None);
+        assert_eq!(
+            available_in_s(&cached(pod("b", "n", "Running", None)), 10, at(0)),
+            None
+        );
     }
 }

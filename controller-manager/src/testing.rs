@@ -1,5 +1,16 @@
 //! Objects and a fake API client for tests.
 
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Pod;
+
+use crate::pod_cache::CachedPod;
+
+/// A pod as the cache holds it after decoding.
+pub fn cached(pod: Pod) -> Arc<CachedPod> {
+    Arc::new(object(serde_json::json!(pod)))
+}
+
 /// Decodes a JSON literal. Missing fields take their default.
 pub fn object<T: serde::de::DeserializeOwned>(value: serde_json::Value) -> T {
     serde_json::from_value(value).expect("the literal has the shape of the type")

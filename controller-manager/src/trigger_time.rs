@@ -5,11 +5,12 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Pod, Service};
+use k8s_openapi::api::core::v1::Service;
 use keelson_client::Key;
 use keelson_controller::{Plan, Verb};
 use parking_lot::Mutex;
 
+use crate::pod_cache::CachedPod;
 use crate::pods;
 
 pub const ANNOTATION: &str = "endpoints.kubernetes.io/last-change-trigger-time";
@@ -20,10 +21,10 @@ pub struct TriggerTimes(Mutex<HashMap<Key, HashMap<String, Timestamp>>>);
 
 impl TriggerTimes {
     /// The earliest readiness change since the previous call, or the creation time of a Service not seen before.
-    pub fn next(&self, service: &Service, selected: &[Arc<Pod>]) -> Option<Timestamp> {
-        let transition = |pod: &Arc<Pod>| {
+    pub fn next(&self, service: &Service, selected: &[Arc<CachedPod>]) -> Option<Timestamp> {
+        let transition = |pod: &Arc<CachedPod>| {
             let time = pods::condition(pod, "Ready")?.last_transition_time.as_ref()?;
-            Some((pod.metadata.name.clone()?, time.0))
+            Some((pod.identity.name.clone()?, time.0))
         };
         let current: HashMap<_, _> = selected.iter().filter_map(transition).collect();
         let mut all = self.0.lock();

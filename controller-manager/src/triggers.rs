@@ -4,9 +4,8 @@ use std::sync::Arc;
 
 use keelson_client::{Event, Informer, Key, Object};
 use keelson_controller::Queue;
-use keelson_controller::action::Kind;
 
-use crate::owner;
+use crate::owner::Dependent;
 
 /// Each change of an object queues the object itself.
 pub fn on_self<K: Object>(informer: &Informer<K>, queue: &Queue<Key>) {
@@ -46,7 +45,7 @@ pub fn before_and_after<K>(event: &Event<K>) -> (Option<&Arc<K>>, Option<&Arc<K>
 }
 
 /// Each change of an object queues its controller, if that is of `kind`; a change of controller queues both.
-pub fn on_owned<K: Object + Kind>(informer: &Informer<K>, queue: &Queue<Key>, kind: &'static str) {
+pub fn on_owned<K: Object + Dependent>(informer: &Informer<K>, queue: &Queue<Key>, kind: &'static str) {
     let queue = queue.clone();
     informer.on(move |event| {
         let before = match event {
@@ -66,9 +65,9 @@ pub fn on_owned<K: Object + Kind>(informer: &Informer<K>, queue: &Queue<Key>, ki
 }
 
 /// The key of an object's controller of a kind.
-pub fn owner_key<K: Kind>(object: &K, kind: &str) -> Option<Key> {
+pub fn owner_key<K: Dependent>(object: &K, kind: &str) -> Option<Key> {
     let meta = object.metadata();
-    let owner = owner::controller_of(meta).filter(|owner| owner.kind == kind)?;
+    let owner = object.controller().filter(|owner| owner.kind == kind)?;
     Some(Key::new(
         meta.namespace.as_deref().unwrap_or_default(),
         &owner.name,
@@ -76,7 +75,7 @@ pub fn owner_key<K: Kind>(object: &K, kind: &str) -> Option<Key> {
 }
 
 /// Each new or relabelled object without a controller queues those who may adopt it.
-pub fn on_orphans<K: Object + Kind>(
+pub fn on_orphans<K: Object + Dependent>(
     informer: &Informer<K>,
     queue: &Queue<Key>,
     adopters: impl Fn(&K) -> Vec<Key> + Send + Sync + 'static,
@@ -88,7 +87,7 @@ pub fn on_orphans<K: Object + Kind>(
             Event::Modified { old, new } if adoptable_now(old.as_ref(), new.as_ref()) => new,
             _ => return,
         };
-        if owner::controller_of(object.metadata()).is_none() {
+        if object.controller().is_none() {
             adopters(object.as_ref())
                 .into_iter()
                 .for_each(|key| queue.add(key));
@@ -96,7 +95,6 @@ pub fn on_orphans<K: Object + Kind>(
     });
 }
 
-fn adoptable_now<K: Kind>(old: &K, new: &K) -> bool {
-    let (old, new) = (old.metadata(), new.metadata());
-    old.labels != new.labels || owner::controller_of(old) != owner::controller_of(new)
+fn adoptable_now<K: Dependent>(old: &K, new: &K) -> bool {
+    old.labels() != new.labels() || old.controller() != new.controller()
 }

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::resource::v1::{DeviceRequestAllocationResult, ResourceClaim, ResourceSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use keelson_client::Key;
@@ -16,6 +15,7 @@ use keelson_rules::taints;
 use serde_json::json;
 
 use crate::context::Context;
+use crate::pod_cache::CachedPod;
 use crate::{pods, triggers};
 
 const NAME: &str = "device-taint-eviction-controller";
@@ -36,7 +36,7 @@ pub fn start(context: &Context) {
         context.informer::<ResourceClaim>(),
         context.informer::<ResourceSlice>(),
     );
-    let (pods, queue) = (context.pods(), Queue::default());
+    let (pods, queue) = (context.cached_pods(), Queue::default());
     slices.add_index(BY_POOL, |slice| vec![pool_of_slice(slice)]);
     claims.add_index(BY_POOL, |claim| {
         devices::allocated(claim).iter().map(pool_of_device).collect()
@@ -59,7 +59,7 @@ pub fn start(context: &Context) {
         }
         let users = devices::reserving_pods(claim).filter_map(|user| {
             let pod = pods.get(&Key::of(claim).namespace, &user.name)?;
-            (pod.metadata.uid.as_ref() == Some(&user.uid) && pods::is_active(&pod)).then_some(pod)
+            (pod.identity.uid.as_ref() == Some(&user.uid) && pods::is_active(&pod)).then_some(pod)
         });
         Plan::of(users.flat_map(|pod| evict(&pod, now)).collect())
     });
@@ -100,7 +100,7 @@ fn deadline_s(allocated: &DeviceRequestAllocationResult, pool: &[Arc<ResourceSli
     deadlines.min()
 }
 
-fn evict(pod: &Pod, now: Timestamp) -> [Action; 2] {
+fn evict(pod: &CachedPod, now: Timestamp) -> [Action; 2] {
     let patch = json!({"status": {"conditions": [{
         "type": "DisruptionTarget", "status": "True", "reason": "DeletionByDeviceTaintManager",
         "message": "Device Taint manager: deleting due to NoExecute taint", "lastTransitionTime": Time(now),

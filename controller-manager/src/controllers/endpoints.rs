@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
-    EndpointAddress, EndpointPort, EndpointSubset, Endpoints, ObjectReference, Pod, Service,
+    EndpointAddress, EndpointPort, EndpointSubset, Endpoints, ObjectReference, Service,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use keelson_client::{Event, Informer, Key};
@@ -15,8 +15,9 @@ use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue};
 use parking_lot::Mutex;
 
 use crate::context::Context;
-use crate::controllers::endpointslice::{self, HEADLESS};
+use crate::controllers::endpointslice::{self, HEADLESS, backend};
 use crate::limits::ENDPOINTS_ADDRESSES_MAX;
+use crate::pod_cache::CachedPod;
 use crate::trigger_time::{self, TriggerTimes};
 use crate::{pods, triggers};
 
@@ -29,7 +30,7 @@ const MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
 /// Starts the controller.
 pub fn start(context: &Context) {
     let services = context.informer::<Service>();
-    let pods = context.pods();
+    let pods = context.cached_pods();
     let endpoints = context.informer::<Endpoints>();
     let queue = Queue::default();
     let gone = Arc::new(Mutex::new(HashSet::new()));
@@ -43,7 +44,7 @@ pub fn start(context: &Context) {
         };
     });
     triggers::on_self(&services, &queue);
-    endpointslice::on_pods(&services, &pods, &queue);
+    backend::on_pods(&services, &pods, &queue);
     triggers::on_self(&endpoints, &queue);
     let workers = context.config.concurrent.endpoint_syncs;
     let controller = EndpointsController {
@@ -58,7 +59,7 @@ pub fn start(context: &Context) {
 
 struct EndpointsController {
     services: Informer<Service>,
-    pods: Informer<Pod>,
+    pods: Informer<CachedPod>,
     endpoints: Informer<Endpoints>,
     /// Deleted Services whose Endpoints still exist.
     gone: Arc<Mutex<HashSet<Key>>>,
@@ -82,7 +83,7 @@ impl Controller for EndpointsController {
             return plan_without_service(current.as_deref(), deletion_observed);
         };
         let mut pods = self.pods.list_namespace(&key.namespace);
-        pods.retain(|pod| endpointslice::selects(&service, pod));
+        pods.retain(|pod| backend::selects(&service, pod));
         let plan = reconcile(&service, &pods, current.as_deref());
         if !endpointslice::has_selector(&service) {
             return plan;
@@ -103,7 +104,7 @@ fn is_ours(endpoints: &Endpoints) -> bool {
     labels.is_some_and(|labels| labels.contains_key(MANAGED_BY))
 }
 
-fn reconcile(service: &Service, selected: &[Arc<Pod>], current: Option<&Endpoints>) -> Plan {
+fn reconcile(service: &Service, selected: &[Arc<CachedPod>], current: Option<&Endpoints>) -> Plan {
     if !endpointslice::has_selector(service) {
         return Plan::nothing();
     }
@@ -156,7 +157,7 @@ fn wanted_meta(service: &Service, current: Option<&Endpoints>, truncated: bool) 
 }
 
 /// One subset for each group of ports that the same pods serve, in canonical order.
-fn subsets(service: &Service, selected: &[Arc<Pod>]) -> Vec<EndpointSubset> {
+fn subsets(service: &Service, selected: &[Arc<CachedPod>]) -> Vec<EndpointSubset> {
     let spec = service.spec.as_ref();
     let publish_unready = spec.and_then(|s| s.publish_not_ready_addresses) == Some(true);
     let family = spec
@@ -165,16 +166,17 @@ fn subsets(service: &Service, selected: &[Arc<Pod>]) -> Vec<EndpointSubset> {
     let has_ports = spec
         .and_then(|s| s.ports.as_ref())
         .is_some_and(|ports| !ports.is_empty());
-    let is_listed =
-        |pod: &Pod| !pods::is_finished(pod) && (publish_unready || pod.metadata.deletion_timestamp.is_none());
-    let with_ip = |pod| Some((endpointslice::address(pod, &family)?, pod));
-    let mut backends: Vec<(String, &Pod)> = selected
+    let is_listed = |pod: &CachedPod| {
+        !pods::is_finished(pod) && (publish_unready || pod.identity.deletion_timestamp.is_none())
+    };
+    let with_ip = |pod| Some((backend::address(pod, &family)?, pod));
+    let mut backends: Vec<(String, &CachedPod)> = selected
         .iter()
         .map(Arc::as_ref)
         .filter(|pod| is_listed(pod))
         .filter_map(with_ip)
         .collect();
-    backends.sort_by(|a, b| (&a.0, &a.1.metadata.uid).cmp(&(&b.0, &b.1.metadata.uid)));
+    backends.sort_by(|a, b| (&a.0, &a.1.identity.uid).cmp(&(&b.0, &b.1.identity.uid)));
     // Positions in `backends`, first by port and then with the ports that they share.
     let mut by_port: BTreeMap<_, (EndpointPort, Vec<usize>)> = BTreeMap::new();
     for (position, (_, pod)) in backends.iter().enumerate() {
@@ -217,7 +219,7 @@ fn subsets(service: &Service, selected: &[Arc<Pod>]) -> Vec<EndpointSubset> {
     groups.into_iter().map(subset).collect()
 }
 
-fn ports_of(service: &Service, pod: &Pod) -> Vec<EndpointPort> {
+fn ports_of(service: &Service, pod: &CachedPod) -> Vec<EndpointPort> {
     let ports = service.spec.as_ref().and_then(|spec| spec.ports.as_ref());
     let mut resolved: Vec<EndpointPort> = ports
         .into_iter()
@@ -225,7 +227,7 @@ fn ports_of(service: &Service, pod: &Pod) -> Vec<EndpointPort> {
         .filter_map(|port| {
             Some(EndpointPort {
                 name: port.name.clone().filter(|name| !name.is_empty()),
-                port: endpointslice::target_port(port, pod)?,
+                port: backend::target_port(port, pod)?,
                 protocol: Some(port.protocol.clone().unwrap_or_else(|| "TCP".to_owned())),
                 app_protocol: port.app_protocol.clone(),
             })
@@ -235,16 +237,16 @@ fn ports_of(service: &Service, pod: &Pod) -> Vec<EndpointPort> {
     resolved
 }
 
-fn address(service: &Service, pod: &Pod, ip: String) -> EndpointAddress {
+fn address(service: &Service, pod: &CachedPod, ip: String) -> EndpointAddress {
     EndpointAddress {
         ip,
-        hostname: endpointslice::hostname(service, pod),
+        hostname: backend::hostname(service, pod),
         node_name: Some(pods::node_name(pod).to_owned()).filter(|node| !node.is_empty()),
         target_ref: Some(ObjectReference {
             kind: Some("Pod".to_owned()),
-            namespace: pod.metadata.namespace.clone(),
-            name: pod.metadata.name.clone(),
-            uid: pod.metadata.uid.clone(),
+            namespace: pod.identity.namespace.clone(),
+            name: pod.identity.name.clone(),
+            uid: pod.identity.uid.clone(),
             ..ObjectReference::default()
         }),
     }
@@ -275,10 +277,11 @@ fn truncate(subsets: &mut Vec<EndpointSubset>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use k8s_openapi::api::core::v1::{PodCondition, PodIP, PodStatus, ServicePort, ServiceSpec};
+    use crate::testing::cached;
+    use k8s_openapi::api::core::v1::{Pod, PodCondition, PodIP, PodStatus, ServicePort, ServiceSpec};
 
-    fn pod(number: usize, ready: bool) -> Arc<Pod> {
-        Arc::new(Pod {
+    fn pod(number: usize, ready: bool) -> Arc<CachedPod> {
+        cached(Pod {
             metadata: ObjectMeta {
                 name: Some(format!("p{number}")),
                 ..ObjectMeta::default()
@@ -316,7 +319,7 @@ mod tests {
         }
     }
 
-    fn result(pods: &[Arc<Pod>]) -> Endpoints {
+    fn result(pods: &[Arc<CachedPod>]) -> Endpoints {
         serde_json::from_value(reconcile(&service(), pods, None).actions[0].body.clone()).unwrap()
     }
 
@@ -380,15 +383,14 @@ mod tests {
         let ports =
             serde_json::json!([{"name": "a", "port": 80}, {"name": "b", "port": 81, "targetPort": "admin"}]);
         service.spec.as_mut().unwrap().ports = crate::testing::object(ports);
-        let mut admin = pod(2, true);
+        let mut admin = pod(2, true).to_pod();
         let container = serde_json::json!({"ports": [{"name": "admin", "containerPort": 9000}]});
-        Arc::make_mut(&mut admin).spec =
-            crate::testing::object(serde_json::json!({"containers": [container]}));
+        admin.spec = crate::testing::object(serde_json::json!({"containers": [container]}));
         let shape = |subset: EndpointSubset| {
             let ports: Vec<i32> = subset.ports.unwrap().iter().map(|port| port.port).collect();
             (ports, subset.addresses.unwrap().len())
         };
-        let found: Vec<_> = subsets(&service, &[pod(1, true), admin])
+        let found: Vec<_> = subsets(&service, &[pod(1, true), cached(admin)])
             .into_iter()
             .map(shape)
             .collect();

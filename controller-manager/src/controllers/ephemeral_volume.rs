@@ -9,19 +9,25 @@ use keelson_client::{Informer, Key};
 use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue};
 
 use crate::context::Context;
+use crate::pod_cache::{CachedPod, ClaimVolume};
 use crate::{claims, owner};
 
 const NAME: &str = "ephemeral-volume-controller";
 
 /// Starts the controller.
 pub fn start(context: &Context) {
-    let pods = context.pods();
+    let pods = context.cached_pods();
     let claims = context.informer::<PersistentVolumeClaim>();
     let queue = Queue::default();
     let own = queue.clone();
     pods.on(move |event| {
         let pod = event.object();
-        if volumes(pod).next().is_some() {
+        if pod
+            .spec
+            .claims
+            .iter()
+            .any(|volume| matches!(volume, ClaimVolume::Ephemeral { .. }))
+        {
             own.add(Key::of(pod.as_ref()));
         }
     });
@@ -32,7 +38,7 @@ pub fn start(context: &Context) {
 }
 
 struct EphemeralVolumes {
-    pods: Informer<Pod>,
+    pods: Informer<CachedPod>,
     claims: Informer<PersistentVolumeClaim>,
 }
 
@@ -44,7 +50,7 @@ impl Controller for EphemeralVolumes {
     fn plan(&self, key: &Key, _: Timestamp, _: Option<&Failure>) -> Plan {
         let find = |name: &str| self.claims.get(&key.namespace, name);
         let pod = self.pods.get_key(key);
-        pod.map_or_else(Plan::nothing, |pod| reconcile(&pod, find))
+        pod.map_or_else(Plan::nothing, |pod| reconcile(&pod.to_pod(), find))
     }
 }
 
@@ -59,7 +65,7 @@ fn reconcile(pod: &Pod, find: impl Fn(&str) -> Option<Arc<PersistentVolumeClaim>
         return plan;
     }
     for volume in volumes(pod) {
-        let name = claims::own_name(pod, volume);
+        let name = claims::own_name(&pod.metadata, &volume.name);
         match find(&name) {
             None => plan.actions.extend(create(pod, volume, name)),
             Some(claim) if is_owned(&claim, pod) => {}

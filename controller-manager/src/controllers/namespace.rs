@@ -42,9 +42,9 @@ pub fn start(context: &Context) {
         }
     });
     let (emptier, all) = (queue.clone(), namespaces.clone());
-    context.pods().on(move |event| {
+    context.cached_pods().on(move |event| {
         if let Event::Deleted(pod) = event
-            && let Some(namespace) = all.get("", pod.metadata.namespace.as_deref().unwrap_or_default())
+            && let Some(namespace) = all.get("", pod.identity.namespace.as_deref().unwrap_or_default())
             && namespace.metadata.deletion_timestamp.is_some()
         {
             emptier.add_after(Key::of(namespace.as_ref()), RECHECK_MIN);

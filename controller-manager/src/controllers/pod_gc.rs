@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::Node;
 use keelson_client::{Event, Informer, Key};
 use keelson_rules::taints;
 
@@ -18,7 +18,8 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::context::Context;
-use crate::controllers::node_lifecycle::{BY_NODE, by_node, ready};
+use crate::controllers::node_lifecycle::{BY_NODE, ready};
+use crate::pod_cache::CachedPod;
 use crate::pods;
 
 const NAME: &str = "pod-garbage-collector-controller";
@@ -33,8 +34,8 @@ const SWEEP_DELAY: Duration = Duration::from_secs(5);
 /// Starts the controller.
 pub fn start(context: &Context) {
     let nodes = context.informer::<Node>();
-    let pods = context.pods();
-    pods.add_index(BY_NODE, by_node);
+    let pods = context.cached_pods();
+    pods.add_index(BY_NODE, pods::by_node);
     let queue: Queue<Key> = Queue::default();
     let changed = queue.clone();
     pods.on(move |event| {
@@ -73,7 +74,7 @@ pub fn start(context: &Context) {
 
 struct Collector {
     nodes: Informer<Node>,
-    pods: Informer<Pod>,
+    pods: Informer<CachedPod>,
     client: Client,
     /// Since when each node has been missing. An entry is removed with the node's last pod.
     missing: Mutex<HashMap<String, Timestamp>>,
@@ -114,7 +115,7 @@ fn is_out_of_service(node: &Node) -> bool {
 }
 
 /// Enforces --terminated-pod-gc-threshold, in one pass for all pods that finished during `SWEEP_DELAY`.
-fn start_sweep(context: &Context, all: &Informer<Pod>) {
+fn start_sweep(context: &Context, all: &Informer<CachedPod>) {
     let Ok(threshold @ 1..) = usize::try_from(context.config.terminated_pod_gc_threshold) else {
         return;
     };
@@ -139,18 +140,18 @@ fn start_sweep(context: &Context, all: &Informer<Pod>) {
 }
 
 /// Deletes the finished pods beyond the threshold: evicted ones first, then the oldest.
-fn sweep(mut finished: Vec<Arc<Pod>>, threshold: usize) -> Plan {
-    finished.retain(|pod| pod.metadata.deletion_timestamp.is_none());
+fn sweep(mut finished: Vec<Arc<CachedPod>>, threshold: usize) -> Plan {
+    finished.retain(|pod| pod.identity.deletion_timestamp.is_none());
     let surplus = finished.len().saturating_sub(threshold);
     finished.sort_by_cached_key(|pod| {
-        let reason = pod.status.as_ref().and_then(|status| status.reason.as_deref());
-        (reason != Some("Evicted"), pod.metadata.creation_timestamp.clone())
+        let reason = pod.status.reason.as_deref();
+        (reason != Some("Evicted"), pod.identity.creation_timestamp.clone())
     });
     Plan::of(finished[..surplus].iter().map(|pod| removed(pod)).collect())
 }
 
-fn reconcile(pod: &Pod, node_missing_s: Option<i64>, out_of_service: bool) -> Plan {
-    let leaving = pod.metadata.deletion_timestamp.is_some();
+fn reconcile(pod: &CachedPod, node_missing_s: Option<i64>, out_of_service: bool) -> Plan {
+    let leaving = pod.identity.deletion_timestamp.is_some();
     let unscheduled = pods::node_name(pod).is_empty();
     match node_missing_s {
         Some(missing_s) if missing_s < QUARANTINE_S => {
@@ -167,22 +168,22 @@ fn reconcile(pod: &Pod, node_missing_s: Option<i64>, out_of_service: bool) -> Pl
     Plan::nothing()
 }
 
-fn removed(pod: &Pod) -> Action {
+fn removed(pod: &CachedPod) -> Action {
     Action::delete(pod).option("gracePeriodSeconds", json!(0))
 }
 
 /// Marks a pod as failed, with the reason of any disruption, and force-deletes it.
-fn ended(pod: &Pod, disruption: &str) -> Vec<Action> {
+fn ended(pod: &CachedPod, disruption: &str) -> Vec<Action> {
     let mut actions = Vec::new();
     if !pods::is_finished(pod) {
-        let mut status = json!({ "phase": "Failed", "observedGeneration": pod.metadata.generation });
+        let mut status = json!({ "phase": "Failed", "observedGeneration": pod.identity.generation });
         if !disruption.is_empty() {
             status["conditions"] = json!([{
                 "type": "DisruptionTarget",
                 "status": "True",
                 "reason": "DeletionByPodGC",
                 "message": disruption,
-                "observedGeneration": pod.metadata.generation,
+                "observedGeneration": pod.identity.generation,
             }]);
         }
         let patch = Action::patch(Verb::StrategicPatch, pod, json!({ "status": status }));
@@ -195,7 +196,8 @@ fn ended(pod: &Pod, disruption: &str) -> Vec<Action> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use k8s_openapi::api::core::v1::{PodSpec, PodStatus};
+    use crate::testing::cached;
+    use k8s_openapi::api::core::v1::{Pod, PodSpec, PodStatus};
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
     fn pod(node: &str, phase: &str, leaving: bool) -> Pod {
@@ -243,7 +245,7 @@ mod tests {
             (pod("n", "Running", true), None, false, vec![]),
         ];
         for (pod, missing_s, out_of_service, expected) in table {
-            let verbs: Vec<Verb> = reconcile(&pod, missing_s, out_of_service)
+            let verbs: Vec<Verb> = reconcile(&cached(pod.clone()), missing_s, out_of_service)
                 .actions
                 .iter()
                 .map(|a| a.verb)
@@ -258,7 +260,7 @@ mod tests {
             let mut pod = pod("n", "Succeeded", false);
             pod.metadata.name = Some(format!("p{second}"));
             pod.metadata.creation_timestamp = Some(Time(Timestamp::from_second(second).unwrap()));
-            Arc::new(pod)
+            cached(pod)
         });
         let deleted: Vec<_> = sweep(finished.to_vec(), 2)
             .actions

@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use keelson_client::{Event, Informer, Key};
 
 use keelson_controller::{Plan, Queue};
@@ -14,6 +14,7 @@ use kube::api::ListParams;
 use kube::{Api, Client};
 
 use crate::context::Context;
+use crate::pod_cache::CachedPod;
 use crate::{claims, owner, protection, triggers};
 
 const NAME: &str = "persistentvolumeclaim-protection-controller";
@@ -25,7 +26,7 @@ const DELETING: &str = "deleting";
 /// Starts the controller.
 pub fn start(context: &Context) {
     let claims = context.informer::<PersistentVolumeClaim>();
-    let pods = context.pods();
+    let pods = context.cached_pods();
     pods.add_index(claims::INDEX, claims::index);
     claims.add_index(DELETING, |claim| {
         let meta = &claim.metadata;
@@ -62,7 +63,7 @@ pub fn start(context: &Context) {
 
 struct Protection {
     claims: Informer<PersistentVolumeClaim>,
-    pods: Informer<Pod>,
+    pods: Informer<CachedPod>,
     client: Client,
 }
 
@@ -86,7 +87,7 @@ impl Protection {
             .into_iter()
             .map(|claim| (Key::of(claim.as_ref()), claim))
             .collect();
-        let pods: Api<Pod> = Api::namespaced(self.client.clone(), &key.namespace);
+        let pods: Api<CachedPod> = Api::namespaced(self.client.clone(), &key.namespace);
         for pod in pods.list(&ListParams::default()).await? {
             for name in claims::of_pod(&pod) {
                 if unused.get(&name).is_some_and(|claim| uses(&pod, claim)) {
@@ -108,10 +109,10 @@ impl Protection {
 
 /// Whether a pod blocks a claim's deletion. An unscheduled pod does not, because kubelets start no pod on a deleted
 /// claim. A finished pod does, unless it owns the claim.
-fn uses(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
+fn uses(pod: &CachedPod, claim: &PersistentVolumeClaim) -> bool {
     let has_node = !crate::pods::node_name(pod).is_empty();
     let owner = owner::controller_of(&claim.metadata).filter(|owner| owner.kind == "Pod");
-    let own = owner.is_some_and(|owner| Some(&owner.uid) == pod.metadata.uid.as_ref());
+    let own = owner.is_some_and(|owner| Some(&owner.uid) == pod.identity.uid.as_ref());
     has_node && claims::of_pod(pod).contains(&Key::of(claim)) && !(own && crate::pods::is_finished(pod))
 }
 
@@ -120,7 +121,7 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    fn pod(spec: Value, phase: &str) -> Pod {
+    fn pod(spec: Value, phase: &str) -> CachedPod {
         let metadata = json!({"name": "p", "namespace": "ns", "uid": "u"});
         serde_json::from_value(json!({"metadata": metadata, "spec": spec, "status": {"phase": phase}}))
             .unwrap()

@@ -15,7 +15,9 @@ use keelson_client::{EventType, Informer, Key};
 use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue, Verb};
 use keelson_rules::selector;
 
+pub use crate::compat::reconcile;
 use crate::context::Context;
+use crate::pod_cache::CachedPod;
 use crate::{owner, pods, triggers};
 
 /// The most pods created or deleted per plan.
@@ -26,7 +28,7 @@ const NAME: &str = "replicaset-controller";
 /// Starts the controller.
 pub fn start(context: &Context) {
     let sets = context.informer::<ReplicaSet>();
-    let pods = context.pods();
+    let pods = context.cached_pods();
     sets.add_index(owner::INDEX, owner::index);
     pods.add_index(owner::INDEX, owner::index);
     let queue = Queue::default();
@@ -34,7 +36,7 @@ pub fn start(context: &Context) {
     triggers::on_owned(&pods, &queue, "ReplicaSet");
     let all = sets.clone();
     triggers::on_orphans(&pods, &queue, move |pod| {
-        all.list_namespace(pod.metadata.namespace.as_deref().unwrap_or_default())
+        all.list_namespace(pod.identity.namespace.as_deref().unwrap_or_default())
             .into_iter()
             .filter(|set| selects(set, pod))
             .map(|set| Key::of(set.as_ref()))
@@ -46,7 +48,7 @@ pub fn start(context: &Context) {
 
 struct Sets {
     sets: Informer<ReplicaSet>,
-    pods: Informer<Pod>,
+    pods: Informer<CachedPod>,
 }
 
 impl Controller for Sets {
@@ -67,14 +69,14 @@ impl Controller for Sets {
         if !claimed.actions.is_empty() {
             return Plan::of(claimed.actions);
         }
-        let siblings: Vec<Arc<Pod>> = owner::controller_of(&set.metadata)
+        let siblings: Vec<Arc<CachedPod>> = owner::controller_of(&set.metadata)
             .map(|parent| self.sets.by_index(owner::INDEX, &parent.uid))
             .unwrap_or_default()
             .iter()
             .filter_map(|sibling| sibling.metadata.uid.as_ref())
             .flat_map(|uid| self.pods.by_index(owner::INDEX, uid))
             .collect();
-        let plan = reconcile(
+        let plan = plan_set(
             &Observed {
                 set: &set,
                 owner: owner::reference(set.as_ref()),
@@ -99,13 +101,13 @@ impl Controller for Sets {
     }
 }
 
-fn selects(set: &ReplicaSet, pod: &Pod) -> bool {
+fn selects(set: &ReplicaSet, pod: &CachedPod) -> bool {
     let selector = set.spec.as_ref().map(|spec| &spec.selector);
-    selector.is_some_and(|s| !selector::is_empty(s) && selector::matches(s, pod.metadata.labels.as_ref()))
+    selector.is_some_and(|s| !selector::is_empty(s) && selector::matches(s, pod.labels()))
 }
 
 /// The input of a reconcile.
-pub struct Observed<'a> {
+pub struct Observed<'a, P = Pod> {
     /// The set, or a ReplicationController read as one.
     pub set: &'a ReplicaSet,
     /// The owner reference for its pods.
@@ -113,9 +115,9 @@ pub struct Observed<'a> {
     /// The subject of its events.
     pub about: k8s_openapi::api::core::v1::ObjectReference,
     /// The pods it owns, in any state.
-    pub pods: &'a [Arc<Pod>],
+    pub pods: &'a [Arc<P>],
     /// Pods of all sets with the same parent, itself included.
-    pub related: &'a [Arc<Pod>],
+    pub related: &'a [Arc<P>],
     /// The failure of the previous plan.
     pub last_failure: Option<&'a Failure>,
 }
@@ -132,10 +134,10 @@ pub struct SetPlan {
 }
 
 /// Decides on pods and status.
-pub fn reconcile(seen: &Observed, now: Timestamp) -> SetPlan {
+pub(crate) fn plan_set(seen: &Observed<CachedPod>, now: Timestamp) -> SetPlan {
     let default = ReplicaSetSpec::default();
     let spec = seen.set.spec.as_ref().unwrap_or(&default);
-    let active: Vec<Arc<Pod>> = seen
+    let active: Vec<Arc<CachedPod>> = seen
         .pods
         .iter()
         .filter(|pod| pods::is_active(pod))
@@ -154,9 +156,9 @@ pub fn reconcile(seen: &Observed, now: Timestamp) -> SetPlan {
 }
 
 fn replicas_actions(
-    seen: &Observed,
+    seen: &Observed<CachedPod>,
     spec: &ReplicaSetSpec,
-    active: &[Arc<Pod>],
+    active: &[Arc<CachedPod>],
     now: Timestamp,
 ) -> Vec<Action> {
     let wanted = usize::try_from(spec.replicas.unwrap_or(1)).unwrap_or(0);
@@ -211,7 +213,7 @@ fn replicas_actions(
         .collect()
 }
 
-fn note(seen: &Observed, type_: EventType, reason: &'static str, message: &str) -> Note {
+fn note(seen: &Observed<CachedPod>, type_: EventType, reason: &'static str, message: &str) -> Note {
     Note {
         object: seen.about.clone(),
         type_,
@@ -221,9 +223,9 @@ fn note(seen: &Observed, type_: EventType, reason: &'static str, message: &str) 
 }
 
 fn next_status(
-    seen: &Observed,
+    seen: &Observed<CachedPod>,
     spec: &ReplicaSetSpec,
-    active: &[Arc<Pod>],
+    active: &[Arc<CachedPod>],
     now: Timestamp,
 ) -> ReplicaSetStatus {
     let min_ready_s = spec.min_ready_seconds.unwrap_or(0);
@@ -232,9 +234,10 @@ fn next_status(
         .as_ref()
         .and_then(|template| template.metadata.as_ref()?.labels.clone())
         .unwrap_or_default();
-    let count = |test: &dyn Fn(&Pod) -> bool| active.iter().filter(|pod| test(pod)).count() as i32;
-    let labeled = count(&|pod| selector::matches_map(&template_labels, pod.metadata.labels.as_ref()));
-    let terminating = |pod: &&Arc<Pod>| pod.metadata.deletion_timestamp.is_some() && !pods::is_finished(pod);
+    let count = |test: &dyn Fn(&CachedPod) -> bool| active.iter().filter(|pod| test(pod)).count() as i32;
+    let labeled = count(&|pod| selector::matches_map(&template_labels, pod.labels()));
+    let terminating =
+        |pod: &&Arc<CachedPod>| pod.identity.deletion_timestamp.is_some() && !pods::is_finished(pod);
     let before = seen.set.status.clone().unwrap_or_default();
     ReplicaSetStatus {
         replicas: active.len() as i32,
@@ -284,7 +287,7 @@ fn failure_condition(
 fn availability_due(
     spec: &ReplicaSetSpec,
     status: &ReplicaSetStatus,
-    active: &[Arc<Pod>],
+    active: &[Arc<CachedPod>],
     now: Timestamp,
 ) -> Option<Duration> {
     let min_ready_s = spec.min_ready_seconds.unwrap_or(0);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetSpec, ReplicaSetStatus};
 use k8s_openapi::api::core::v1::{
-    Pod, ReplicationController, ReplicationControllerCondition, ReplicationControllerStatus,
+    ReplicationController, ReplicationControllerCondition, ReplicationControllerStatus,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use keelson_client::{Informer, Key};
@@ -14,6 +14,7 @@ use keelson_rules::selector;
 
 use crate::context::Context;
 use crate::controllers::replicaset::{self, Observed};
+use crate::pod_cache::CachedPod;
 use crate::{owner, pods, triggers};
 
 /// Upstream's event source; its controller name differs.
@@ -23,14 +24,14 @@ const NAME: &str = "replicationcontroller-controller";
 /// Starts the controller.
 pub fn start(context: &Context) {
     let controllers = context.informer::<ReplicationController>();
-    let pods = context.pods();
+    let pods = context.cached_pods();
     pods.add_index(owner::INDEX, owner::index);
     let queue = Queue::default();
     triggers::on_self(&controllers, &queue);
     triggers::on_owned(&pods, &queue, "ReplicationController");
     let all = controllers.clone();
     triggers::on_orphans(&pods, &queue, move |pod| {
-        all.list_namespace(pod.metadata.namespace.as_deref().unwrap_or_default())
+        all.list_namespace(pod.identity.namespace.as_deref().unwrap_or_default())
             .into_iter()
             .filter(|controller| selects(controller, pod))
             .map(|controller| Key::of(controller.as_ref()))
@@ -47,7 +48,7 @@ pub fn start(context: &Context) {
 
 struct Controllers {
     controllers: Informer<ReplicationController>,
-    pods: Informer<Pod>,
+    pods: Informer<CachedPod>,
 }
 
 impl Controller for Controllers {
@@ -77,7 +78,7 @@ impl Controller for Controllers {
             related: &claimed.owned,
             last_failure,
         };
-        let decided = replicaset::reconcile(&seen, now);
+        let decided = replicaset::plan_set(&seen, now);
         let wanted = decided.status.map(own_status);
         let status = wanted
             .filter(|s| controller.status.as_ref() != Some(s))
@@ -95,9 +96,9 @@ impl Controller for Controllers {
     }
 }
 
-fn selects(controller: &ReplicationController, pod: &Pod) -> bool {
+fn selects(controller: &ReplicationController, pod: &CachedPod) -> bool {
     let selector = controller.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-    selector.is_some_and(|s| !s.is_empty() && selector::matches_map(s, pod.metadata.labels.as_ref()))
+    selector.is_some_and(|s| !s.is_empty() && selector::matches_map(s, pod.labels()))
 }
 
 fn as_replica_set(controller: &ReplicationController) -> ReplicaSet {

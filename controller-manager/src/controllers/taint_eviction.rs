@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, Pod, PodCondition, Taint, Toleration};
+use k8s_openapi::api::core::v1::{Node, PodCondition, Taint, Toleration};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use keelson_client::{Event, Informer, Key};
 use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue};
@@ -16,7 +16,8 @@ use keelson_rules::taints::{self, NO_EXECUTE};
 use parking_lot::Mutex;
 
 use crate::context::Context;
-use crate::controllers::node_lifecycle::{BY_NODE, by_node};
+use crate::controllers::node_lifecycle::BY_NODE;
+use crate::pod_cache::CachedPod;
 use crate::pods;
 
 const NAME: &str = "taint-eviction-controller";
@@ -24,8 +25,8 @@ const NAME: &str = "taint-eviction-controller";
 /// Starts the controller.
 pub fn start(context: &Context) {
     let nodes = context.informer::<Node>();
-    let pods = context.pods();
-    pods.add_index(BY_NODE, by_node);
+    let pods = context.cached_pods();
+    pods.add_index(BY_NODE, pods::by_node);
     let queue = Queue::default();
     let first_seen: Arc<Mutex<HashMap<(String, String), Timestamp>>> = Arc::default();
     let changed = queue.clone();
@@ -33,8 +34,7 @@ pub fn start(context: &Context) {
         let is_relevant = match event {
             Event::Added(_) => true,
             Event::Modified { old, new } => {
-                let tolerations = |pod: &Pod| pod.spec.as_ref().and_then(|s| s.tolerations.clone());
-                pods::node_name(old) != pods::node_name(new) || tolerations(old) != tolerations(new)
+                pods::node_name(old) != pods::node_name(new) || old.spec.tolerations != new.spec.tolerations
             }
             Event::Deleted(_) => true,
         };
@@ -89,7 +89,7 @@ fn no_execute(node: &Node) -> Vec<Taint> {
 
 struct Evictions {
     nodes: Informer<Node>,
-    pods: Informer<Pod>,
+    pods: Informer<CachedPod>,
     /// When each taint (node, key) was first seen here; one entry per NoExecute taint that exists.
     first_seen: Arc<Mutex<HashMap<(String, String), Timestamp>>>,
     /// Pods whose toleration is running out.
@@ -140,29 +140,20 @@ impl Controller for Evictions {
     }
 }
 
-fn tolerates_all(pod: &Pod, taints: &[(Taint, Timestamp)]) -> bool {
-    let tolerations = pod
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.tolerations.as_deref())
-        .unwrap_or_default();
+fn tolerates_all(pod: &CachedPod, taints: &[(Taint, Timestamp)]) -> bool {
+    let tolerations = pod.spec.tolerations.as_slice();
     taints
         .iter()
         .all(|(taint, _)| taints::tolerated(tolerations, taint))
 }
 
 /// Taints with the time from which they count.
-fn reconcile(pod: &Pod, taints: &[(Taint, Timestamp)], now: Timestamp) -> Plan {
-    let tolerations = pod
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.tolerations.as_deref())
-        .unwrap_or_default();
+fn reconcile(pod: &CachedPod, taints: &[(Taint, Timestamp)], now: Timestamp) -> Plan {
+    let tolerations = pod.spec.tolerations.as_slice();
     let started = pod
-        .status
+        .start_time
         .as_ref()
-        .and_then(|s| s.start_time.as_ref())
-        .or(pod.metadata.creation_timestamp.as_ref());
+        .or(pod.identity.creation_timestamp.as_ref());
     let due = taints
         .iter()
         .filter_map(|(taint, since)| {
@@ -194,7 +185,7 @@ fn allowed_s(tolerations: &[Toleration], taint: &Taint) -> Option<i64> {
     }
 }
 
-fn eviction_event(pod: &Pod, action: &str) -> Note {
+fn eviction_event(pod: &CachedPod, action: &str) -> Note {
     Note::normal(
         pod,
         "TaintManagerEviction",
@@ -202,13 +193,8 @@ fn eviction_event(pod: &Pod, action: &str) -> Note {
     )
 }
 
-fn evict(pod: &Pod, now: Timestamp) -> Plan {
-    let mut marked = pod.clone();
-    let conditions = marked
-        .status
-        .get_or_insert_default()
-        .conditions
-        .get_or_insert_default();
+fn evict(pod: &CachedPod, now: Timestamp) -> Plan {
+    let mut conditions = pods::conditions(pod);
     conditions.retain(|c| c.type_ != "DisruptionTarget");
     conditions.push(PodCondition {
         type_: "DisruptionTarget".to_owned(),
@@ -216,7 +202,7 @@ fn evict(pod: &Pod, now: Timestamp) -> Plan {
         reason: Some("DeletionByTaintManager".to_owned()),
         message: Some("Taint manager: deleting due to NoExecute taint".to_owned()),
         last_transition_time: Some(Time(now)),
-        observed_generation: pod.metadata.generation,
+        observed_generation: pod.identity.generation,
         ..PodCondition::default()
     });
     let already = pods::condition(pod, "DisruptionTarget").is_some_and(|c| c.status == "True");
@@ -224,7 +210,7 @@ fn evict(pod: &Pod, now: Timestamp) -> Plan {
     if !already {
         plan.note(eviction_event(pod, "Marking for deletion"));
         plan.actions
-            .push(pods::write_conditions(&marked).tolerating(&[404]));
+            .push(pods::write_conditions(pod, &conditions).tolerating(&[404]));
     }
     plan.actions.push(Action::delete(pod));
     plan
@@ -233,6 +219,8 @@ fn evict(pod: &Pod, now: Timestamp) -> Plan {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::cached;
+    use k8s_openapi::api::core::v1::Pod;
     use k8s_openapi::api::core::v1::PodSpec;
     use keelson_controller::Verb;
 
@@ -279,7 +267,7 @@ mod tests {
                 }),
                 ..Pod::default()
             };
-            let plan = reconcile(&pod, &taints, at(200));
+            let plan = reconcile(&cached(pod), &taints, at(200));
             assert_eq!(
                 plan.retry_after.map(|d| d.as_secs() as i64),
                 wait_s,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{CSIPersistentVolumeSource, Node, PersistentVolume, Pod};
+use k8s_openapi::api::core::v1::{CSIPersistentVolumeSource, Node, PersistentVolume};
 use k8s_openapi::api::storage::v1::{
     VolumeAttachment, VolumeAttachmentSource, VolumeAttachmentSpec, VolumeAttachmentStatus,
 };
@@ -15,6 +15,7 @@ use serde_json::json;
 
 use super::names;
 use crate::controllers::node_lifecycle::ready;
+use crate::pod_cache::CachedPod;
 
 /// How long to wait for an unready node to unmount a volume before it is force-detached.
 const UNMOUNT_WAIT: Duration = Duration::from_secs(6 * 60);
@@ -22,7 +23,7 @@ const UNMOUNT_WAIT: Duration = Duration::from_secs(6 * 60);
 /// A node with pods that want the volume.
 pub struct Wanted {
     pub node: Arc<Node>,
-    pub pods: Vec<Arc<Pod>>,
+    pub pods: Vec<Arc<CachedPod>>,
 }
 
 /// An attachment of the volume.
@@ -99,7 +100,7 @@ pub fn refuse(volume: Option<&PersistentVolume>, wanted: &Wanted, plan: &mut Pla
              attached to another",
         volume.map_or("", |volume| volume.metadata.name.as_deref().unwrap_or_default())
     );
-    let note = |pod: &Arc<Pod>| Note::warning(pod.as_ref(), "FailedAttachVolume", text.clone());
+    let note = |pod: &Arc<CachedPod>| Note::warning(pod.as_ref(), "FailedAttachVolume", text.clone());
     plan.report.notes.extend(wanted.pods.iter().map(note));
 }
 
@@ -247,7 +248,7 @@ fn node_of(attachment: &Attachment) -> &str {
 }
 
 /// The events that pods get when an attachment succeeds or fails.
-pub fn attachment_events(attachment: &VolumeAttachment, pods: &[Arc<Pod>]) -> Vec<Note> {
+pub fn attachment_events(attachment: &VolumeAttachment, pods: &[Arc<CachedPod>]) -> Vec<Note> {
     let volume = attachment
         .spec
         .source
@@ -256,7 +257,7 @@ pub fn attachment_events(attachment: &VolumeAttachment, pods: &[Arc<Pod>]) -> Ve
         .unwrap_or_default();
     let status = attachment.status.clone().unwrap_or_default();
     let failure = status.attach_error.and_then(|error| error.message);
-    let note = |pod: &Arc<Pod>| match (status.attached, &failure) {
+    let note = |pod: &Arc<CachedPod>| match (status.attached, &failure) {
         (true, _) => {
             let text = format!("AttachVolume.Attach succeeded for volume \"{volume}\" ");
             Some(Note::normal(pod.as_ref(), "SuccessfulAttachVolume", text))

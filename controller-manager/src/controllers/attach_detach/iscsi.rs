@@ -6,11 +6,13 @@
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use keelson_controller::Plan;
 use keelson_rules::iscsi::{PREFIX, volume_name};
 
 use super::decide::{self, Wanted};
+
+use crate::pod_cache::CachedPod;
 
 /// The index of volumes, pods and nodes by iSCSI volume name, and the namespace of such names in the queue.
 pub const INDEX: &str = "iscsi";
@@ -23,10 +25,10 @@ pub fn of_volume(volume: &PersistentVolume) -> Vec<String> {
 }
 
 /// A pod's inline volumes.
-pub fn of_pod(pod: &Pod) -> Vec<String> {
-    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    volumes
-        .flat_map(|volume| &volume.iscsi)
+pub fn of_pod(pod: &CachedPod) -> Vec<String> {
+    pod.spec
+        .iscsi_volumes
+        .iter()
         .map(|disk| volume_name(&disk.target_portal, &disk.iqn, disk.lun))
         .collect()
 }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
 use keelson_client::{Event, Informer, Key};
 use keelson_controller::{Controller, Failure, Plan, Queue};
@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 use self::decide::{Attachment, Observed, Wanted};
 use super::persistentvolume_binder as binder;
 use crate::context::Context;
+use crate::pod_cache::CachedPod;
 use crate::{claims, pods, triggers};
 
 /// The source of events.
@@ -39,7 +40,7 @@ pub fn start(context: &Context) {
     let attacher = Attacher {
         volumes: context.informer(),
         claims: context.informer(),
-        pods: context.informer(),
+        pods: context.cached_pods(),
         nodes: context.informer(),
         attachments: context.informer(),
         drivers: context.informer(),
@@ -73,7 +74,7 @@ fn volume_of(attachment: &VolumeAttachment) -> Option<&str> {
 struct Attacher {
     volumes: Informer<PersistentVolume>,
     claims: Informer<PersistentVolumeClaim>,
-    pods: Informer<Pod>,
+    pods: Informer<CachedPod>,
     nodes: Informer<Node>,
     attachments: Informer<VolumeAttachment>,
     drivers: Informer<CSIDriver>,
@@ -247,8 +248,8 @@ impl Attacher {
         )
     }
 
-    fn by_node(&self, pods: Vec<Arc<Pod>>) -> Vec<Wanted> {
-        let mut by_node: BTreeMap<String, Vec<Arc<Pod>>> = BTreeMap::new();
+    fn by_node(&self, pods: Vec<Arc<CachedPod>>) -> Vec<Wanted> {
+        let mut by_node: BTreeMap<String, Vec<Arc<CachedPod>>> = BTreeMap::new();
         for pod in pods.into_iter().filter(|pod| !pods::is_over(pod)) {
             by_node
                 .entry(pods::node_name(&pod).to_owned())

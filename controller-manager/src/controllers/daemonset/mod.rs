@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, DaemonSetSpec, DaemonSetStatus};
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::Node;
 use keelson_client::{Event, Informer, Key};
 use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue};
 use keelson_rules::selector;
@@ -23,6 +23,7 @@ use parking_lot::Mutex;
 use self::backoff::Backoff;
 use crate::context::Context;
 use crate::history::{self, Current, HASH_LABEL};
+use crate::pod_cache::CachedPod;
 use crate::{owner, pods, triggers};
 
 const NAME: &str = "daemonset-controller";
@@ -32,7 +33,7 @@ const BURST: usize = 250;
 /// Starts the controller.
 pub fn start(context: &Context) {
     let sets = context.informer::<DaemonSet>();
-    let pods = context.pods();
+    let pods = context.cached_pods();
     let nodes = context.informer::<Node>();
     let revisions = context.informer::<ControllerRevision>();
     pods.add_index(owner::INDEX, owner::index);
@@ -43,9 +44,9 @@ pub fn start(context: &Context) {
     triggers::on_owned(&revisions, &queue, "DaemonSet");
     let all = sets.clone();
     triggers::on_orphans(&pods, &queue, move |pod| {
-        all.list_namespace(pod.metadata.namespace.as_deref().unwrap_or_default())
+        all.list_namespace(pod.identity.namespace.as_deref().unwrap_or_default())
             .into_iter()
-            .filter(|set| selects(set, pod.metadata.labels.as_ref()))
+            .filter(|set| selects(set, pod.labels()))
             .map(|set| Key::of(set.as_ref()))
             .collect()
     });
@@ -75,7 +76,7 @@ fn selects(set: &DaemonSet, labels: Option<&selector::Labels>) -> bool {
 
 struct Sets {
     sets: Informer<DaemonSet>,
-    pods: Informer<Pod>,
+    pods: Informer<CachedPod>,
     nodes: Informer<Node>,
     revisions: Informer<ControllerRevision>,
     backoff: Mutex<Backoff>,
@@ -94,9 +95,7 @@ impl Controller for Sets {
             return Plan::nothing();
         };
         let candidates = owner::candidates(&self.pods, &key.namespace, uid);
-        let pods = owner::claim(set.as_ref(), candidates, |pod| {
-            selects(&set, pod.metadata.labels.as_ref())
-        });
+        let pods = owner::claim(set.as_ref(), candidates, |pod| selects(&set, pod.labels()));
         let candidates = owner::candidates(&self.revisions, &key.namespace, uid);
         let revisions = owner::claim(set.as_ref(), candidates, |r| {
             selects(&set, r.metadata.labels.as_ref())
@@ -122,7 +121,7 @@ impl Controller for Sets {
 /// The input of a reconcile.
 struct Observed<'a> {
     set: &'a DaemonSet,
-    pods: &'a [Arc<Pod>],
+    pods: &'a [Arc<CachedPod>],
     nodes: &'a [Arc<Node>],
     revisions: &'a [Arc<ControllerRevision>],
     name_taken: &'a dyn Fn(&str) -> bool,
@@ -135,7 +134,7 @@ struct NodeState {
     should_run: bool,
     should_continue: bool,
     /// Oldest first.
-    pods: Vec<Arc<Pod>>,
+    pods: Vec<Arc<CachedPod>>,
 }
 
 fn reconcile(seen: &Observed, now: Timestamp) -> Plan {
@@ -212,21 +211,21 @@ fn surplus_revisions(seen: &Observed, spec: &DaemonSetSpec, current: &Controller
 }
 
 /// A pod's revision hash.
-fn hash_of(pod: &Pod) -> Option<&str> {
-    pod.metadata.labels.as_ref()?.get(HASH_LABEL).map(String::as_str)
+fn hash_of(pod: &CachedPod) -> Option<&str> {
+    pod.labels()?.get(HASH_LABEL).map(String::as_str)
 }
 
 fn node_states(seen: &Observed, spec: &DaemonSetSpec) -> Vec<NodeState> {
-    let mut by_node: BTreeMap<String, Vec<Arc<Pod>>> = BTreeMap::new();
-    let is_gone = |pod: &Pod| pods::is_finished(pod) && pod.metadata.deletion_timestamp.is_some();
+    let mut by_node: BTreeMap<String, Vec<Arc<CachedPod>>> = BTreeMap::new();
+    let is_gone = |pod: &CachedPod| pods::is_finished(pod) && pod.identity.deletion_timestamp.is_some();
     for pod in seen.pods.iter().filter(|pod| !is_gone(pod)) {
         by_node
             .entry(placement::target(pod))
             .or_default()
             .push(pod.clone());
     }
-    let order = |pod: &Arc<Pod>| {
-        let meta = &pod.metadata;
+    let order = |pod: &Arc<CachedPod>| {
+        let meta = &pod.identity;
         (
             pods::node_name(pod).is_empty(),
             meta.creation_timestamp.as_ref().map(|t| t.0),
@@ -258,7 +257,7 @@ fn manage(
     hash: &str,
     plan: &mut Plan,
     now: Timestamp,
-) -> (Vec<String>, Vec<Arc<Pod>>) {
+) -> (Vec<String>, Vec<Arc<CachedPod>>) {
     let (mut create, mut delete) = (Vec::new(), Vec::new());
     let surges = seen
         .set
@@ -273,14 +272,14 @@ fn manage(
                 state
                     .pods
                     .iter()
-                    .filter(|p| p.metadata.deletion_timestamp.is_none())
+                    .filter(|p| p.identity.deletion_timestamp.is_none())
                     .cloned(),
             );
         } else {
             let (finished, running): (Vec<_>, Vec<_>) = state
                 .pods
                 .iter()
-                .filter(|pod| pod.metadata.deletion_timestamp.is_none())
+                .filter(|pod| pod.identity.deletion_timestamp.is_none())
                 .cloned()
                 .partition(|pod| pods::is_finished(pod));
             for pod in finished {
@@ -291,7 +290,7 @@ fn manage(
                 create.push(state.node.clone());
             }
             // During a surge, the oldest pod of each revision stays, unless the old one is not ready.
-            let is_new = |pod: &Arc<Pod>| hash_of(pod) == Some(hash);
+            let is_new = |pod: &Arc<CachedPod>| hash_of(pod) == Some(hash);
             let (new, old): (Vec<_>, Vec<_>) = running.into_iter().partition(|pod| surges && is_new(pod));
             let is_replaced = !new.is_empty() && old.first().is_some_and(|pod| !pods::is_ready(pod));
             delete.extend(old.into_iter().skip(usize::from(!is_replaced)));
@@ -303,10 +302,10 @@ fn manage(
 
 fn replace_finished(
     seen: &Observed,
-    pod: &Arc<Pod>,
+    pod: &Arc<CachedPod>,
     node: &str,
     plan: &mut Plan,
-    delete: &mut Vec<Arc<Pod>>,
+    delete: &mut Vec<Arc<CachedPod>>,
     now: Timestamp,
 ) {
     let set = seen.set;

@@ -8,6 +8,7 @@ use keelson_rules::node_affinity;
 use keelson_rules::taints::{self, NO_EXECUTE, NO_SCHEDULE};
 
 use crate::history::HASH_LABEL;
+use crate::pod_cache::CachedPod;
 use crate::{owner, pods};
 
 /// Whether a daemon pod should start on a node, and whether one that runs there may stay.
@@ -108,24 +109,10 @@ fn pin_to_node(spec: &mut PodSpec, node: &str) {
 }
 
 /// The node a daemon pod runs on or is tied to; empty when neither.
-pub(super) fn target(pod: &Pod) -> String {
+pub(super) fn target(pod: &CachedPod) -> String {
     let bound = pods::node_name(pod);
     if !bound.is_empty() {
         return bound.to_owned();
     }
-    let pinned = || {
-        let affinity = pod.spec.as_ref()?.affinity.as_ref()?.node_affinity.as_ref()?;
-        let required = affinity
-            .required_during_scheduling_ignored_during_execution
-            .as_ref()?;
-        let fields = required.node_selector_terms.first()?.match_fields.as_ref()?;
-        fields
-            .iter()
-            .find(|f| f.key == "metadata.name")?
-            .values
-            .as_ref()?
-            .first()
-            .cloned()
-    };
-    pinned().unwrap_or_default()
+    pod.spec.pinned_node.clone().unwrap_or_default()
 }

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::DaemonSetSpec;
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::{NodeState, hash_of};
+use crate::pod_cache::CachedPod;
 use crate::pods;
 use crate::scaled::absolute;
 
@@ -38,7 +38,7 @@ pub(super) fn step(
     node_states: &[NodeState],
     hash: &str,
     now: Timestamp,
-) -> (Vec<String>, Vec<Arc<Pod>>) {
+) -> (Vec<String>, Vec<Arc<CachedPod>>) {
     let type_ = spec.update_strategy.as_ref().and_then(|s| s.type_.as_deref());
     if type_ == Some("OnDelete") {
         return (Vec::new(), Vec::new());
@@ -51,7 +51,7 @@ pub(super) fn step(
         true,
     );
     let min_ready_s = spec.min_ready_seconds.unwrap_or(0);
-    let available = |pod: &Pod| pods::is_available(pod, min_ready_s, now);
+    let available = |pod: &CachedPod| pods::is_available(pod, min_ready_s, now);
     if surge == 0 {
         (
             Vec::new(),
@@ -63,7 +63,10 @@ pub(super) fn step(
 }
 
 /// The node's pod of the current revision, and its pod of an older one.
-fn new_and_old_pod<'a>(state: &'a NodeState, hash: &str) -> (Option<&'a Arc<Pod>>, Option<&'a Arc<Pod>>) {
+fn new_and_old_pod<'a>(
+    state: &'a NodeState,
+    hash: &str,
+) -> (Option<&'a Arc<CachedPod>>, Option<&'a Arc<CachedPod>>) {
     let mut live = state.pods.iter().filter(|pod| pods::is_active(pod));
     let new = live.clone().find(|pod| hash_of(pod) == Some(hash));
     (new, live.find(|pod| hash_of(pod) != Some(hash)))
@@ -73,8 +76,8 @@ fn pods_to_replace(
     node_states: &[NodeState],
     hash: &str,
     limit: i32,
-    available: &dyn Fn(&Pod) -> bool,
-) -> Vec<Arc<Pod>> {
+    available: &dyn Fn(&CachedPod) -> bool,
+) -> Vec<Arc<CachedPod>> {
     let (mut unavailable, mut broken, mut candidates) = (0, Vec::new(), Vec::new());
     for state in node_states
         .iter()
@@ -100,8 +103,8 @@ fn plan_surge(
     node_states: &[NodeState],
     hash: &str,
     limit: i32,
-    available: &dyn Fn(&Pod) -> bool,
-) -> (Vec<String>, Vec<Arc<Pod>>) {
+    available: &dyn Fn(&CachedPod) -> bool,
+) -> (Vec<String>, Vec<Arc<CachedPod>>) {
     let (mut surging, mut create, mut candidates, mut delete) = (0, Vec::new(), Vec::new(), Vec::new());
     let (mut available_pods, mut misscheduled) = (0, Vec::new());
     for state in node_states {

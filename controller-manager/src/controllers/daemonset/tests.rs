@@ -1,8 +1,9 @@
 //! Table tests of the DaemonSet's decisions.
 
 use super::*;
+use crate::testing::cached;
 use k8s_openapi::api::apps::v1::{DaemonSetUpdateStrategy, RollingUpdateDaemonSet};
-use k8s_openapi::api::core::v1::{NodeSpec, PodCondition, PodSpec, PodStatus, PodTemplateSpec};
+use k8s_openapi::api::core::v1::{NodeSpec, Pod, PodCondition, PodSpec, PodStatus, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use keelson_controller::Verb;
@@ -55,8 +56,8 @@ fn node(name: &str, taints: &[(&str, &str)]) -> Arc<Node> {
     })
 }
 
-fn pod(name: &str, node: &str, hash: &str, phase: &str, ready: bool) -> Arc<Pod> {
-    Arc::new(Pod {
+fn pod(name: &str, node: &str, hash: &str, phase: &str, ready: bool) -> Arc<CachedPod> {
+    cached(Pod {
         metadata: ObjectMeta {
             name: Some(name.into()),
             labels: Some([(HASH_LABEL.to_owned(), hash.to_owned())].into()),
@@ -89,7 +90,7 @@ fn revision(set: &DaemonSet) -> Arc<ControllerRevision> {
 fn decide(
     set: &DaemonSet,
     nodes: &[Arc<Node>],
-    pods: &[Arc<Pod>],
+    pods: &[Arc<CachedPod>],
     revisions: &[Arc<ControllerRevision>],
 ) -> Plan {
     let seen = Observed {
@@ -108,7 +109,7 @@ fn writes(plan: &Plan) -> Vec<String> {
         .iter()
         .map(|action| match action.verb {
             Verb::Create => {
-                let pod: Pod = serde_json::from_value(action.body.clone()).unwrap();
+                let pod: CachedPod = serde_json::from_value(action.body.clone()).unwrap();
                 format!("+{}", placement::target(&pod))
             }
             _ => format!("-{}", action.target.name),
@@ -261,10 +262,10 @@ fn revisions_in_use_count_towards_the_history_limit() {
 
 #[test]
 fn only_a_surging_set_replaces_a_pod_that_is_still_terminating() {
-    let mut terminating = Pod::clone(&pod("a", "n1", "old", "Running", true));
+    let mut terminating = pod("a", "n1", "old", "Running", true).to_pod();
     terminating.metadata.deletion_timestamp =
         crate::testing::object(serde_json::json!("2026-01-01T00:00:00Z"));
-    let pods = [Arc::new(terminating)];
+    let pods = [cached(terminating)];
     for (surge, expected) in [(0, &[][..]), (1, &["+n1"])] {
         let set = set(surge);
         assert_eq!(

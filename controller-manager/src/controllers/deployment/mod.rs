@@ -17,12 +17,12 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, ReplicaSet};
-use k8s_openapi::api::core::v1::Pod;
 use keelson_client::{Event, Informer, Key};
 use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue};
 use keelson_rules::selector;
 
 use crate::context::Context;
+use crate::pod_cache::CachedPod;
 use crate::{owner, pods, triggers};
 
 const NAME: &str = "deployment-controller";
@@ -31,7 +31,7 @@ const NAME: &str = "deployment-controller";
 pub fn start(context: &Context) {
     let deployments = context.informer::<Deployment>();
     let sets = context.informer::<ReplicaSet>();
-    let pods = context.pods();
+    let pods = context.cached_pods();
     sets.add_index(owner::INDEX, owner::index);
     pods.add_index(owner::INDEX, owner::index);
     let queue = Queue::default();
@@ -59,7 +59,7 @@ pub fn start(context: &Context) {
 fn on_last_pod_gone(
     deployments: &Informer<Deployment>,
     sets: &Informer<ReplicaSet>,
-    pods: &Informer<Pod>,
+    pods: &Informer<CachedPod>,
     queue: &Queue<Key>,
 ) {
     let (deployments, sets, queue) = (deployments.clone(), sets.clone(), queue.clone());
@@ -86,7 +86,7 @@ fn on_last_pod_gone(
 struct Deployments {
     deployments: Informer<Deployment>,
     sets: Informer<ReplicaSet>,
-    pods: Informer<Pod>,
+    pods: Informer<CachedPod>,
 }
 
 impl Controller for Deployments {

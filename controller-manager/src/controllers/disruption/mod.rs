@@ -13,15 +13,17 @@ use std::time::Duration;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::autoscaling::v1::Scale;
-use k8s_openapi::api::core::v1::{Pod, ReplicationController};
+use k8s_openapi::api::core::v1::ReplicationController;
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec, PodDisruptionBudgetStatus};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta, OwnerReference, Time};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, OwnerReference, Time};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use keelson_client::{Event, Informer, Key};
 use keelson_controller::{Action, Note, Plan, Queue};
 use keelson_rules::selector;
 
 use crate::context::Context;
+use crate::owner::Dependent;
+use crate::pod_cache::CachedPod;
 use crate::scaled::absolute;
 use crate::selector_text::selector_text;
 use crate::{discovery, owner, pods, triggers};
@@ -37,7 +39,7 @@ const EVICTION_WAIT_S: i64 = 120;
 /// Starts the controller.
 pub fn start(context: &Context) {
     let budgets = context.informer::<PodDisruptionBudget>();
-    let pods = context.pods();
+    let pods = context.cached_pods();
     let queue = Queue::default();
     triggers::on_self(&budgets, &queue);
     let (all, changed) = (budgets.clone(), queue.clone());
@@ -46,7 +48,7 @@ pub fn start(context: &Context) {
             Event::Modified { old, new } => (Some(old), new),
             Event::Added(pod) | Event::Deleted(pod) => (None, pod),
         };
-        for budget in all.list_namespace(after.metadata.namespace.as_deref().unwrap_or_default()) {
+        for budget in all.list_namespace(after.identity.namespace.as_deref().unwrap_or_default()) {
             if selects(&budget, after) || before.is_some_and(|pod| selects(&budget, pod)) {
                 changed.add(Key::of(budget.as_ref()));
             }
@@ -106,16 +108,16 @@ fn on_workload_scaled(controller: &Budgets, queue: &Queue<Key>) {
     });
 }
 
-fn selects(budget: &PodDisruptionBudget, pod: &Pod) -> bool {
+fn selects(budget: &PodDisruptionBudget, pod: &CachedPod) -> bool {
     let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-    selector.is_some_and(|s| selector::matches(s, pod.metadata.labels.as_ref()))
+    selector.is_some_and(|s| selector::matches(s, pod.labels()))
 }
 
 struct Budgets {
     client: kube::Client,
     discovery: discovery::Cached,
     budgets: Informer<PodDisruptionBudget>,
-    pods: Informer<Pod>,
+    pods: Informer<CachedPod>,
     sets: Informer<ReplicaSet>,
     deployments: Informer<Deployment>,
     stateful: Informer<StatefulSet>,
@@ -124,10 +126,11 @@ struct Budgets {
 
 impl Budgets {
     /// The UID and replica count of the workload that controls a pod.
-    fn size_of(&self, meta: &ObjectMeta) -> Option<(String, i32)> {
-        let owner = owner::controller_of(meta)
+    fn size_of(&self, pod: &CachedPod) -> Option<(String, i32)> {
+        let owner = pod
+            .controller()
             .filter(|owner| matches!(owner.api_version.as_str(), "v1" | "apps/v1"))?;
-        let namespace = meta.namespace.as_deref().unwrap_or_default();
+        let namespace = pod.identity.namespace.as_deref().unwrap_or_default();
         let size = match owner.kind.as_str() {
             "ReplicaSet" => {
                 let set = self.sets.get(namespace, &owner.name)?;
@@ -182,9 +185,9 @@ impl Budgets {
         let mut fetched = HashMap::new();
         for pod in &selected {
             if needs_sizes
-                && let Some(owner) = owner::controller_of(&pod.metadata)
+                && let Some(owner) = pod.controller()
                 && !fetched.contains_key(&owner.uid)
-                && self.size_of(&pod.metadata).is_none()
+                && self.size_of(pod).is_none()
             {
                 let size = self.fetch_size(&key.namespace, owner).await;
                 let size = size.unwrap_or_else(|error| {
@@ -194,9 +197,9 @@ impl Budgets {
                 fetched.insert(owner.uid.clone(), size);
             }
         }
-        let size_of = |pod: &Pod| {
-            let uid = &owner::controller_of(&pod.metadata)?.uid;
-            self.size_of(&pod.metadata)
+        let size_of = |pod: &CachedPod| {
+            let uid = &pod.controller()?.uid;
+            self.size_of(pod)
                 .or_else(|| Some((uid.clone(), (*fetched.get(uid)?)?)))
         };
         let mut plan = reconcile(&budget, &selected, &size_of, Timestamp::now());
@@ -207,9 +210,14 @@ impl Budgets {
     }
 }
 
-type SizeOf<'a> = &'a dyn Fn(&Pod) -> Option<(String, i32)>;
+type SizeOf<'a> = &'a dyn Fn(&CachedPod) -> Option<(String, i32)>;
 
-fn reconcile(budget: &PodDisruptionBudget, selected: &[Arc<Pod>], size_of: SizeOf, now: Timestamp) -> Plan {
+fn reconcile(
+    budget: &PodDisruptionBudget,
+    selected: &[Arc<CachedPod>],
+    size_of: SizeOf,
+    now: Timestamp,
+) -> Plan {
     let Some(spec) = &budget.spec else {
         return Plan::nothing();
     };
@@ -248,13 +256,11 @@ fn reconcile(budget: &PodDisruptionBudget, selected: &[Arc<Pod>], size_of: SizeO
 fn unmanaged_pods(
     budget: &PodDisruptionBudget,
     spec: &PodDisruptionBudgetSpec,
-    selected: &[Arc<Pod>],
+    selected: &[Arc<CachedPod>],
 ) -> Option<Note> {
     let is_relative =
         spec.max_unavailable.is_some() || matches!(spec.min_available, Some(IntOrString::String(_)));
-    let has_unmanaged = selected
-        .iter()
-        .any(|pod| owner::controller_of(&pod.metadata).is_none());
+    let has_unmanaged = selected.iter().any(|pod| pod.controller().is_none());
     (is_relative && has_unmanaged).then(|| {
         let message = format!(
             "Pods selected by this PodDisruptionBudget (selector: {}) were found to be unmanaged. As a result, the \
@@ -269,7 +275,7 @@ fn unmanaged_pods(
 /// The expected number of pods, and how many must stay healthy.
 fn expected(
     spec: &PodDisruptionBudgetSpec,
-    selected: &[Arc<Pod>],
+    selected: &[Arc<CachedPod>],
     size_of: SizeOf,
 ) -> Result<(i32, i32), String> {
     if let Some(IntOrString::Int(least)) = &spec.min_available {
@@ -277,11 +283,11 @@ fn expected(
     }
     let mut sizes: HashMap<String, i32> = HashMap::new();
     for pod in selected {
-        if owner::controller_of(&pod.metadata).is_none() {
+        if pod.controller().is_none() {
             continue;
         }
         let (uid, size) = size_of(pod).ok_or_else(|| {
-            let name = pod.metadata.name.as_deref().unwrap_or_default();
+            let name = pod.identity.name.as_deref().unwrap_or_default();
             format!("found no controllers for pod {name:?}")
         })?;
         sizes.insert(uid, size);
@@ -296,7 +302,7 @@ fn expected(
 /// Admitted evictions whose pods are not terminating yet, and the seconds until the next one expires.
 fn still_disrupted(
     budget: &PodDisruptionBudget,
-    selected: &[Arc<Pod>],
+    selected: &[Arc<CachedPod>],
     now: Timestamp,
 ) -> (BTreeMap<String, Time>, Option<i64>) {
     let before = budget
@@ -309,7 +315,7 @@ fn still_disrupted(
         .into_iter()
         .filter(|(name, since)| {
             let here = selected.iter().any(|pod| {
-                pod.metadata.name.as_ref() == Some(name) && pod.metadata.deletion_timestamp.is_none()
+                pod.identity.name.as_ref() == Some(name) && pod.identity.deletion_timestamp.is_none()
             });
             let left = since.0.as_second() + EVICTION_WAIT_S - now.as_second();
             if here && left > 0 {
@@ -323,7 +329,7 @@ fn still_disrupted(
 
 fn counted(
     budget: &PodDisruptionBudget,
-    selected: &[Arc<Pod>],
+    selected: &[Arc<CachedPod>],
     expected: i32,
     desired: i32,
     disrupted: BTreeMap<String, Time>,
@@ -331,8 +337,8 @@ fn counted(
 ) -> PodDisruptionBudgetStatus {
     let healthy = selected
         .iter()
-        .filter(|pod| pod.metadata.deletion_timestamp.is_none() && pods::is_ready(pod))
-        .filter(|pod| !disrupted.contains_key(pod.metadata.name.as_deref().unwrap_or_default()))
+        .filter(|pod| pod.identity.deletion_timestamp.is_none() && pods::is_ready(pod))
+        .filter(|pod| !disrupted.contains_key(pod.identity.name.as_deref().unwrap_or_default()))
         .count() as i32;
     let allowed = if expected <= 0 {
         0
@@ -389,9 +395,10 @@ fn condition(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use k8s_openapi::api::core::v1::{PodCondition, PodStatus};
+    use crate::testing::cached;
+    use k8s_openapi::api::core::v1::{Pod, PodCondition, PodStatus};
 
-    fn pod(name: &str, ready: bool) -> Arc<Pod> {
+    fn pod(name: &str, ready: bool) -> Arc<CachedPod> {
         let mut pod = Pod::default();
         pod.metadata.name = Some(name.into());
         pod.metadata.owner_references = Some(vec![OwnerReference {
@@ -408,7 +415,7 @@ mod tests {
             }),
             ..PodStatus::default()
         });
-        Arc::new(pod)
+        cached(pod)
     }
 
     fn budget(min: Option<IntOrString>, max: Option<IntOrString>) -> PodDisruptionBudget {
@@ -424,10 +431,10 @@ mod tests {
 
     fn allowed(
         budget: &PodDisruptionBudget,
-        pods: &[Arc<Pod>],
+        pods: &[Arc<CachedPod>],
         size: Option<i32>,
     ) -> PodDisruptionBudgetStatus {
-        let size_of = |_: &Pod| size.map(|size| ("u".to_owned(), size));
+        let size_of = |_: &CachedPod| size.map(|size| ("u".to_owned(), size));
         let plan = reconcile(budget, pods, &size_of, Timestamp::from_second(1000).unwrap());
         serde_json::from_value(plan.status.unwrap().body["status"].clone()).unwrap()
     }
@@ -486,7 +493,12 @@ mod tests {
             (budget(None, one()), &["UnmanagedPods"][..]),
             (budget(one(), None), &[]),
         ] {
-            let plan = reconcile(&budget, &[Arc::default()], &|_| None, Timestamp::UNIX_EPOCH);
+            let plan = reconcile(
+                &budget,
+                &[cached(Pod::default())],
+                &|_| None,
+                Timestamp::UNIX_EPOCH,
+            );
             let reasons: Vec<_> = plan.report.notes.iter().map(|note| note.reason).collect();
             assert_eq!(reasons, expected);
         }

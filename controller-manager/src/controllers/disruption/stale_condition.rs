@@ -3,27 +3,27 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Pod, PodCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use keelson_controller::{Action, Plan, Queue, Verb};
 use serde_json::json;
 
 use super::EVICTION_WAIT_S;
 use crate::context::Context;
+use crate::pod_cache::{CachedPod, Condition};
 use crate::{pods, triggers};
 
 pub(super) fn start(context: &Context) {
-    let (pods, queue) = (context.pods(), Queue::default());
+    let (pods, queue) = (context.cached_pods(), Queue::default());
     triggers::on_self_if(&pods, &queue, |pod| announcement(pod).is_some());
     context.run_each("stale_pod_disruption", &pods, queue, 1, reconcile);
 }
 
-fn announcement(pod: &Pod) -> Option<&PodCondition> {
+fn announcement(pod: &CachedPod) -> Option<&Condition> {
     let condition = pods::condition(pod, "DisruptionTarget").filter(|_| pods::is_active(pod));
     condition.filter(|c| c.status == "True" && c.reason.as_deref() != Some("TerminationByKubelet"))
 }
 
-fn reconcile(pod: &Pod, now: Timestamp) -> Plan {
+fn reconcile(pod: &CachedPod, now: Timestamp) -> Plan {
     let Some(condition) = announcement(pod) else {
         return Plan::nothing();
     };
@@ -35,10 +35,10 @@ fn reconcile(pod: &Pod, now: Timestamp) -> Plan {
         return Plan::after(Duration::from_secs(left_s));
     }
     let patch = json!({
-        "metadata": {"resourceVersion": pod.metadata.resource_version},
+        "metadata": {"resourceVersion": pod.identity.resource_version},
         "status": {"conditions": [{
             "type": "DisruptionTarget", "status": "False", "reason": null, "message": null,
-            "lastTransitionTime": Time(now), "observedGeneration": pod.metadata.generation,
+            "lastTransitionTime": Time(now), "observedGeneration": pod.identity.generation,
         }]},
     });
     Plan::of(vec![

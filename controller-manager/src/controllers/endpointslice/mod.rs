@@ -4,24 +4,26 @@
 //! new fills slices that change anyway, then those with room, then new slices. An address family without endpoints
 //! keeps one empty slice.
 
+pub(crate) mod backend;
 mod topology;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, ObjectReference, Pod, Service, ServicePort};
+use k8s_openapi::api::core::v1::{Node, ObjectReference, Service};
 use k8s_openapi::api::discovery::v1::{
     Endpoint, EndpointConditions, EndpointHints, EndpointPort, EndpointSlice, ForNode, ForZone,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use keelson_client::{Event, Informer, Key};
 use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue};
 use keelson_rules::selector;
 
+pub use crate::compat::{address, hostname, on_pods, selects, target_port};
 use crate::context::Context;
 use crate::limits::ENDPOINTS_PER_SLICE_MAX;
+use crate::pod_cache::CachedPod;
 use crate::trigger_time::{self, TriggerTimes};
 use crate::{owner, pods, triggers};
 
@@ -43,13 +45,13 @@ const INDEX: &str = "service";
 /// Starts the controller.
 pub fn start(context: &Context) {
     let services = context.informer::<Service>();
-    let pods = context.pods();
+    let pods = context.cached_pods();
     let slices = context.informer::<EndpointSlice>();
     let nodes = context.informer::<Node>();
     slices.add_index(INDEX, by_service);
     let queue = Queue::default();
     triggers::on_self(&services, &queue);
-    on_pods(&services, &pods, &queue);
+    backend::on_pods(&services, &pods, &queue);
     let changed = queue.clone();
     slices.on(move |event| {
         if is_ours(event.object()) {
@@ -83,43 +85,6 @@ pub fn start(context: &Context) {
     context.run(Arc::new(controller), queue, NAME, workers);
 }
 
-/// Queues the Services that select a pod before or after a change that affects its endpoint.
-pub fn on_pods(services: &Informer<Service>, pods: &Informer<Pod>, queue: &Queue<Key>) {
-    let (services, queue) = (services.clone(), queue.clone());
-    pods.on(move |event| {
-        let (before, after) = match event {
-            Event::Modified { old, new } if has_same_endpoint(old, new) => return,
-            Event::Modified { old, new } => (Some(old), new),
-            Event::Added(new) | Event::Deleted(new) => (None, new),
-        };
-        let namespace = after.metadata.namespace.as_deref().unwrap_or_default();
-        for service in services.list_namespace(namespace) {
-            let selected = |pod: &Pod| selects(&service, pod);
-            if selected(after) || before.is_some_and(|pod| selected(pod)) {
-                queue.add(Key::of(service.as_ref()));
-            }
-        }
-    });
-}
-
-fn has_same_endpoint(old: &Pod, new: &Pod) -> bool {
-    let addresses = |pod: &Pod| pod.status.as_ref().and_then(|s| s.pod_ips.clone());
-    old.metadata.labels == new.metadata.labels
-        && old.metadata.deletion_timestamp.is_some() == new.metadata.deletion_timestamp.is_some()
-        && pods::is_ready(old) == pods::is_ready(new)
-        && pods::phase(old) == pods::phase(new)
-        && pods::node_name(old) == pods::node_name(new)
-        && addresses(old) == addresses(new)
-        && old.spec.as_ref().map(|s| (&s.hostname, &s.subdomain))
-            == new.spec.as_ref().map(|s| (&s.hostname, &s.subdomain))
-}
-
-/// Whether a service with a selector selects a pod.
-pub fn selects(service: &Service, pod: &Pod) -> bool {
-    let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-    selector.is_some_and(|s| !s.is_empty() && selector::matches_map(s, pod.metadata.labels.as_ref()))
-}
-
 fn by_service(slice: &EndpointSlice) -> Vec<String> {
     let labels = slice.metadata.labels.as_ref();
     let namespace = slice.metadata.namespace.as_deref().unwrap_or_default();
@@ -139,7 +104,7 @@ fn is_ours(slice: &EndpointSlice) -> bool {
 
 struct Slices {
     services: Informer<Service>,
-    pods: Informer<Pod>,
+    pods: Informer<CachedPod>,
     slices: Informer<EndpointSlice>,
     nodes: Informer<Node>,
     trigger_times: TriggerTimes,
@@ -161,7 +126,10 @@ impl Controller for Slices {
         let slices = self.slices.by_index(INDEX, &key.to_string());
         let seen = Observed {
             service: &service,
-            pods: pods.into_iter().filter(|pod| selects(&service, pod)).collect(),
+            pods: pods
+                .into_iter()
+                .filter(|pod| backend::selects(&service, pod))
+                .collect(),
             slices: slices.into_iter().filter(|slice| is_ours(slice)).collect(),
             capacity: topology::is_enabled(&service).then(|| topology::capacity(&self.nodes.list())),
             zone: &|node| {
@@ -178,7 +146,7 @@ impl Controller for Slices {
 struct Observed<'a> {
     service: &'a Service,
     /// The pods it selects.
-    pods: Vec<Arc<Pod>>,
+    pods: Vec<Arc<CachedPod>>,
     /// The slices that this controller manages for it.
     slices: Vec<Arc<EndpointSlice>>,
     /// Set if the Service uses topology-aware routing.
@@ -397,7 +365,7 @@ fn identity(endpoint: &Endpoint) -> String {
 fn wanted_endpoints(seen: &Observed, family: &str) -> ByPorts {
     let mut wanted = ByPorts::new();
     for pod in &seen.pods {
-        let Some(address) = address(pod, family).filter(|_| !pods::is_finished(pod)) else {
+        let Some(address) = backend::address(pod, family).filter(|_| !pods::is_finished(pod)) else {
             continue;
         };
         let ports = ports_of(seen.service, pod);
@@ -410,17 +378,7 @@ fn wanted_endpoints(seen: &Observed, family: &str) -> ByPorts {
     wanted
 }
 
-/// The pod's address of a family. A node reports it, and one that no endpoint may have would get the whole slice refused.
-pub fn address(pod: &Pod, family: &str) -> Option<String> {
-    let ips = pod.status.as_ref()?.pod_ips.as_ref()?;
-    let v6 = family == "IPv6";
-    ips.iter()
-        .filter_map(|ip| keelson_machinery::names::parse_ip_sloppy(&ip.ip))
-        .find(|ip| ip.is_ipv6() == v6 && keelson_hostnet::ranges::is_remote_host(*ip))
-        .map(|ip| ip.to_string())
-}
-
-fn ports_of(service: &Service, pod: &Pod) -> Vec<EndpointPort> {
+fn ports_of(service: &Service, pod: &CachedPod) -> Vec<EndpointPort> {
     let ports = service.spec.as_ref().and_then(|spec| spec.ports.as_ref());
     ports
         .into_iter()
@@ -428,7 +386,7 @@ fn ports_of(service: &Service, pod: &Pod) -> Vec<EndpointPort> {
         .filter_map(|port| {
             Some(EndpointPort {
                 name: Some(port.name.clone().unwrap_or_default()),
-                port: Some(target_port(port, pod)?),
+                port: Some(backend::target_port(port, pod)?),
                 protocol: Some(port.protocol.clone().unwrap_or_else(|| "TCP".to_owned())),
                 app_protocol: port.app_protocol.clone(),
             })
@@ -436,35 +394,10 @@ fn ports_of(service: &Service, pod: &Pod) -> Vec<EndpointPort> {
         .collect()
 }
 
-/// Resolves a Service port's target in a pod; `None` if the pod has no port of that name.
-pub fn target_port(port: &ServicePort, pod: &Pod) -> Option<i32> {
-    let name = match &port.target_port {
-        None => return Some(port.port),
-        Some(IntOrString::Int(0)) => return Some(port.port),
-        Some(IntOrString::Int(number)) => return Some(*number),
-        Some(IntOrString::String(name)) => name,
-    };
-    let protocol = port.protocol.as_deref().unwrap_or("TCP");
-    let spec = pod.spec.as_ref()?;
-    let sidecars = spec
-        .init_containers
-        .iter()
-        .flatten()
-        .filter(|c| c.restart_policy.as_deref() == Some("Always"));
-    let mut declared = spec
-        .containers
-        .iter()
-        .chain(sidecars)
-        .flat_map(|c| c.ports.iter().flatten());
-    declared
-        .find(|p| p.name.as_ref() == Some(name) && p.protocol.as_deref().unwrap_or("TCP") == protocol)
-        .map(|p| p.container_port)
-}
-
-fn endpoint(seen: &Observed, pod: &Pod, address: String) -> Endpoint {
+fn endpoint(seen: &Observed, pod: &CachedPod, address: String) -> Endpoint {
     let spec = seen.service.spec.as_ref();
     let serving = pods::is_ready(pod);
-    let terminating = pod.metadata.deletion_timestamp.is_some();
+    let terminating = pod.identity.deletion_timestamp.is_some();
     let publish_unready = spec.and_then(|s| s.publish_not_ready_addresses) == Some(true);
     let ready = publish_unready || (serving && !terminating);
     let node = Some(pods::node_name(pod)).filter(|node| !node.is_empty());
@@ -482,13 +415,13 @@ fn endpoint(seen: &Observed, pod: &Pod, address: String) -> Endpoint {
             zone.as_deref(),
             node,
         ),
-        hostname: hostname(seen.service, pod),
+        hostname: backend::hostname(seen.service, pod),
         node_name: node.map(str::to_owned),
         target_ref: Some(ObjectReference {
             kind: Some("Pod".to_owned()),
-            namespace: pod.metadata.namespace.clone(),
-            name: pod.metadata.name.clone(),
-            uid: pod.metadata.uid.clone(),
+            namespace: pod.identity.namespace.clone(),
+            name: pod.identity.name.clone(),
+            uid: pod.identity.uid.clone(),
             ..ObjectReference::default()
         }),
         zone,
@@ -517,16 +450,6 @@ fn hints(
             .filter(|_| distribution == Some("PreferSameNode"))
             .map(|node| vec![ForNode { name: name(node) }]),
     })
-}
-
-/// The pod's hostname, if its subdomain is the Service.
-pub fn hostname(service: &Service, pod: &Pod) -> Option<String> {
-    let spec = pod.spec.as_ref()?;
-    let same =
-        spec.subdomain == service.metadata.name && pod.metadata.namespace == service.metadata.namespace;
-    spec.hostname
-        .clone()
-        .filter(|hostname| same && !hostname.is_empty())
 }
 
 #[cfg(test)]

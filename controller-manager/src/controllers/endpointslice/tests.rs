@@ -1,11 +1,13 @@
 //! Distribution of endpoints over slices.
 
 use super::*;
-use k8s_openapi::api::core::v1::{PodCondition, PodIP, PodSpec, PodStatus, ServiceSpec};
+use crate::testing::cached;
+use k8s_openapi::api::core::v1::{Pod, PodCondition, PodIP, PodSpec, PodStatus, ServicePort, ServiceSpec};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use keelson_controller::Verb;
 
-fn pod(number: usize, ready: bool) -> Arc<Pod> {
-    Arc::new(Pod {
+fn pod(number: usize, ready: bool) -> Arc<CachedPod> {
+    cached(Pod {
         metadata: ObjectMeta {
             name: Some(format!("p{number}")),
             uid: Some(format!("u{number}")),
@@ -53,7 +55,7 @@ fn service() -> Service {
     }
 }
 
-fn decide(service: &Service, pods: Vec<Arc<Pod>>, slices: Vec<Arc<EndpointSlice>>) -> Plan {
+fn decide(service: &Service, pods: Vec<Arc<CachedPod>>, slices: Vec<Arc<EndpointSlice>>) -> Plan {
     reconcile(&Observed {
         service,
         pods,
@@ -105,11 +107,11 @@ fn updates_only_the_slices_that_change() {
 
 #[test]
 fn endpoint_conditions_follow_the_pod() {
-    let mut leaving = pod(1, true).as_ref().clone();
+    let mut leaving = pod(1, true).to_pod();
     leaving.metadata.deletion_timestamp = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(
         Timestamp::UNIX_EPOCH,
     ));
-    let plan = decide(&service(), vec![Arc::new(leaving)], vec![]);
+    let plan = decide(&service(), vec![cached(leaving)], vec![]);
     let conditions = &plan.actions[0].body["endpoints"][0]["conditions"];
     assert_eq!(
         *conditions,
@@ -140,7 +142,7 @@ fn lists_only_addresses_that_an_endpoint_may_have() {
         ("::1", "IPv6", None),
         ("fe80::1", "IPv6", None),
     ] {
-        let mut pod = Arc::unwrap_or_clone(pod(1, true));
+        let mut pod = pod(1, true).to_pod();
         pod.status.as_mut().unwrap().pod_ips = Some(vec![PodIP { ip: reported.into() }]);
         assert_eq!(address(&pod, family).as_deref(), expected, "{reported}");
     }

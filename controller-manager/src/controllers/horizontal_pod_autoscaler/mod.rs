@@ -20,7 +20,6 @@ use std::time::Duration;
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v1::Scale;
 use k8s_openapi::api::autoscaling::v2::{CrossVersionObjectReference, HorizontalPodAutoscaler};
-use k8s_openapi::api::core::v1::Pod;
 use keelson_client::{Event, Informer, Key};
 use keelson_controller::runtime::WorkError;
 use keelson_controller::{Action, Executor, Note, Plan, Queue};
@@ -34,6 +33,7 @@ use self::reading::Reading;
 use self::status::Outcome;
 use crate::context::Context;
 use crate::discovery;
+use crate::pod_cache::CachedPod;
 
 const NAME: &str = "horizontal-pod-autoscaler-controller";
 /// The source of events.
@@ -52,7 +52,7 @@ const SCALED: [(&str, &str, &str); 4] = [
 /// Starts the controller.
 pub fn start(context: &Context) {
     let scalers = context.informer::<HorizontalPodAutoscaler>();
-    let pods = context.pods();
+    let pods = context.cached_pods();
     let queue = Queue::default();
     let own = queue.clone();
     scalers.on(move |event| match event {
@@ -86,7 +86,7 @@ struct Autoscaler {
     downscale_stabilization: Duration,
     discovery: discovery::Cached,
     scalers: Informer<HorizontalPodAutoscaler>,
-    pods: Informer<Pod>,
+    pods: Informer<CachedPod>,
     client: Client,
     executor: Executor,
     /// An entry is removed with its autoscaler.
@@ -238,13 +238,13 @@ impl Autoscaler {
         set.map(|_| ()).map_err(|error| api_message(&error))
     }
 
-    fn selected(&self, namespace: &str, selector: &str) -> Vec<Arc<Pod>> {
+    fn selected(&self, namespace: &str, selector: &str) -> Vec<Arc<CachedPod>> {
         let Ok(selector) = Selector::parse(selector) else {
             return Vec::new();
         };
         let mut pods = self.pods.list_namespace(namespace);
         pods.retain(|pod| {
-            let labels = pod.metadata.labels.as_ref();
+            let labels = pod.labels();
             selector.matches_by(|name| labels?.get(name).map(String::as_str))
         });
         pods

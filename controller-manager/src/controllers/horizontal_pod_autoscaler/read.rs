@@ -6,13 +6,13 @@ use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{
     ExternalMetricSource, HorizontalPodAutoscalerSpec, MetricSpec, ObjectMetricSource,
 };
-use k8s_openapi::api::core::v1::Pod;
 use kube::Client;
 
 use super::metrics_api::{self, PodMetrics};
 use super::reading::{self, Reading};
 use super::totals;
 use super::usage::{Proposal, Subject, Tolerances, propose};
+use crate::pod_cache::CachedPod;
 use crate::pods;
 use crate::selector_text::selector_text;
 
@@ -20,7 +20,7 @@ use crate::selector_text::selector_text;
 pub struct ScaleTarget<'a> {
     pub namespace: &'a str,
     pub selector: &'a str,
-    pub pods: Vec<Arc<Pod>>,
+    pub pods: Vec<Arc<CachedPod>>,
     /// `spec.replicas` and `status.replicas`.
     pub replicas: (i32, i32),
     pub tolerances: Tolerances,
@@ -29,10 +29,7 @@ pub struct ScaleTarget<'a> {
 
 impl ScaleTarget<'_> {
     fn shared(&self) -> totals::Pods {
-        let is_ready = |pod: &&Arc<Pod>| {
-            let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
-            phase == Some("Running") && pods::is_ready(pod)
-        };
+        let is_ready = |pod: &&Arc<CachedPod>| pods::phase(pod) == "Running" && pods::is_ready(pod);
         totals::Pods {
             desired_by_spec: self.replicas.0,
             counted: self.replicas.1,

@@ -4,8 +4,9 @@ use serde_json::{Value, json};
 
 use super::usage::{Sample, Subject, propose};
 use super::*;
+use crate::testing::cached;
 
-fn pod(name: &str, phase: &str, ready: bool) -> Arc<Pod> {
+fn pod(name: &str, phase: &str, ready: bool) -> Arc<CachedPod> {
     let ready = json!({"type": "Ready", "status": if ready { "True" } else { "False" }, "lastTransitionTime": "2030-01-01T00:00:10Z"});
     let container = json!({"name": "c", "resources": {"requests": {"cpu": "200m"}}});
     let pod = json!({
@@ -20,7 +21,7 @@ fn pod(name: &str, phase: &str, ready: bool) -> Arc<Pod> {
 fn proposed(uses: &[Option<i64>], target: Value) -> Result<i32, String> {
     let now: Timestamp = "2030-01-01T01:00:00Z".parse().unwrap();
     let names = ["a", "b", "c", "d"];
-    let pods: Vec<Arc<Pod>> = names
+    let pods: Vec<Arc<CachedPod>> = names
         .iter()
         .take(uses.len())
         .map(|name| pod(name, "Running", true))
@@ -242,9 +243,9 @@ fn utilization_is_relative_to_pod_level_requests() {
     };
     let samples = [("a".to_owned(), sample)].into();
     let replicas = |resources: Value, resource, container| {
-        let mut pod = Pod::clone(&pod("a", "Running", true));
+        let mut pod = pod("a", "Running", true).to_pod();
         pod.spec.as_mut().unwrap().resources = serde_json::from_value(resources).unwrap();
-        let (subject, pods) = (Subject { resource, container }, [Arc::new(pod)]);
+        let (subject, pods) = (Subject { resource, container }, [cached(pod)]);
         propose(1, subject, &target, &pods, &samples, (0.1, 0.1), now).map(|proposal| proposal.replicas)
     };
     // The container requests 200m of CPU and no memory.

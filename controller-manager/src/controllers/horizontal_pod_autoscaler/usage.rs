@@ -8,10 +8,12 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{MetricTarget, MetricValueStatus};
-use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
+use k8s_openapi::api::core::v1::{Container, PodSpec};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use keelson_machinery::quantity::Quantity;
 use keelson_rules::resources::{PodResources, is_pod_level};
+
+use crate::pod_cache::CachedPod;
 
 /// For this long after a pod's start, its CPU samples count only if they were taken while it was ready.
 const CPU_INITIALIZATION_S: i64 = 300;
@@ -65,12 +67,12 @@ struct Groups<'a> {
     values: ValuesByPod<'a>,
 }
 
-fn name_of(pod: &Pod) -> &str {
-    pod.metadata.name.as_deref().unwrap_or_default()
+fn name_of(pod: &CachedPod) -> &str {
+    pod.identity.name.as_deref().unwrap_or_default()
 }
 
 fn group<'a>(
-    pods: &'a [Arc<Pod>],
+    pods: &'a [Arc<CachedPod>],
     samples: &'a BTreeMap<String, Sample>,
     resource: &str,
     now: Timestamp,
@@ -81,14 +83,14 @@ fn group<'a>(
         .values
         .extend(samples.iter().map(|(name, sample)| (name.as_str(), sample.milli)));
     for pod in pods {
-        let (name, status) = (name_of(pod), pod.status.as_ref());
+        let name = name_of(pod);
         groups.values.remove(name);
-        let phase = status.and_then(|status| status.phase.as_deref());
-        if pod.metadata.deletion_timestamp.is_some() || phase == Some("Failed") {
+        let phase = crate::pods::phase(pod);
+        if pod.identity.deletion_timestamp.is_some() || phase == "Failed" {
             continue;
         }
         match samples.get(name) {
-            _ if phase == Some("Pending") => groups.unready.push(name),
+            _ if phase == "Pending" => groups.unready.push(name),
             None => groups.missing.push(name),
             Some(sample) if resource == "cpu" && is_starting(pod, sample, now) => groups.unready.push(name),
             Some(sample) => {
@@ -101,12 +103,8 @@ fn group<'a>(
 }
 
 /// Whether a pod's CPU sample reflects its startup and must be ignored.
-fn is_starting(pod: &Pod, sample: &Sample, now: Timestamp) -> bool {
-    let status = pod.status.as_ref();
-    let started = status.and_then(|status| status.start_time.as_ref());
-    let conditions = status.and_then(|status| status.conditions.as_ref());
-    let ready = conditions.and_then(|all| all.iter().find(|condition| condition.type_ == "Ready"));
-    let (Some(started), Some(ready)) = (started, ready) else {
+fn is_starting(pod: &CachedPod, sample: &Sample, now: Timestamp) -> bool {
+    let (Some(started), Some(ready)) = (&pod.start_time, crate::pods::condition(pod, "Ready")) else {
         return true;
     };
     let (started_s, is_ready) = (started.0.as_second(), ready.status != "False");
@@ -122,7 +120,7 @@ fn is_starting(pod: &Pod, sample: &Sample, now: Timestamp) -> bool {
 }
 
 /// What a pod requests of the subject, in thousandths. Pod-level requests count unless the subject is one container.
-fn request(pod: &Pod, subject: Subject<'_>) -> Result<i64, String> {
+fn request(pod: &CachedPod, subject: Subject<'_>) -> Result<i64, String> {
     let has_pod_level_requests = |spec: &&PodSpec| {
         let requests = spec
             .resources
@@ -130,7 +128,7 @@ fn request(pod: &Pod, subject: Subject<'_>) -> Result<i64, String> {
             .and_then(|resources| resources.requests.as_ref());
         requests.is_some_and(|requests| requests.keys().any(|name| is_pod_level(name)))
     };
-    match pod.spec.as_ref().filter(has_pod_level_requests) {
+    match Some(pod.spec.decoded()).filter(has_pod_level_requests) {
         Some(spec) if subject.container.is_none() => PodResources::from_spec(spec)
             .requests()
             .get(subject.resource)
@@ -146,18 +144,14 @@ fn request(pod: &Pod, subject: Subject<'_>) -> Result<i64, String> {
     }
 }
 
-fn container_requests(pod: &Pod, subject: Subject<'_>) -> Result<i64, String> {
-    let spec = pod.spec.as_ref();
-    let sidecars = spec
-        .and_then(|spec| spec.init_containers.as_ref())
-        .into_iter()
-        .flatten();
+fn container_requests(pod: &CachedPod, subject: Subject<'_>) -> Result<i64, String> {
+    let spec = pod.spec.decoded();
+    let sidecars = spec.init_containers.iter().flatten();
     let sidecars = sidecars.filter(|container| container.restart_policy.as_deref() == Some("Always"));
-    let containers = spec.map(|spec| spec.containers.iter()).into_iter().flatten();
     let counted = |container: &&Container| subject.container.is_none_or(|only| only == container.name);
     let mut sum = 0;
     let mut found = false;
-    for container in containers.chain(sidecars).filter(counted) {
+    for container in spec.containers.iter().chain(sidecars).filter(counted) {
         let requests = container
             .resources
             .as_ref()
@@ -243,7 +237,7 @@ pub fn propose(
     current: i32,
     subject: Subject<'_>,
     target: &MetricTarget,
-    pods: &[Arc<Pod>],
+    pods: &[Arc<CachedPod>],
     samples: &BTreeMap<String, Sample>,
     tolerances: Tolerances,
     now: Timestamp,

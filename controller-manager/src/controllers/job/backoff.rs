@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::JobSpec;
-use k8s_openapi::api::core::v1::Pod;
 
 use super::pod::is_tracked;
 use super::policy;
+use crate::pod_cache::CachedPod;
 use crate::pods;
 
 /// The first delay. It doubles with each further failure.
@@ -16,12 +16,12 @@ const INITIAL_S: i64 = 10;
 const MAX_S: i64 = 600;
 
 /// The remaining delay of a whole Job, by its failures since the last success.
-pub(super) fn of_job(spec: &JobSpec, owned: &[Arc<Pod>], now: Timestamp) -> Option<Duration> {
+pub(super) fn of_job(spec: &JobSpec, owned: &[Arc<CachedPod>], now: Timestamp) -> Option<Duration> {
     let successes = owned.iter().filter(|pod| pods::phase(pod) == "Succeeded");
     let last_success_s = successes.map(|pod| finished_s(pod)).max();
     // Pods that the controller stopped itself are untracked and being deleted.
-    let counts = |pod: &Pod| {
-        policy::is_failed(spec, pod) && (is_tracked(pod) || pod.metadata.deletion_timestamp.is_none())
+    let counts = |pod: &CachedPod| {
+        policy::is_failed(spec, pod) && (is_tracked(pod) || pod.identity.deletion_timestamp.is_none())
     };
     let failures: Vec<_> = owned
         .iter()
@@ -32,16 +32,15 @@ pub(super) fn of_job(spec: &JobSpec, owned: &[Arc<Pod>], now: Timestamp) -> Opti
 }
 
 /// The remaining delay after `last`, the latest of `failures` failed pods.
-pub(super) fn after(last: &Pod, failures: i32, now: Timestamp) -> Option<Duration> {
+pub(super) fn after(last: &CachedPod, failures: i32, now: Timestamp) -> Option<Duration> {
     let delay_s = (INITIAL_S << (failures - 1).clamp(0, 10)).min(MAX_S);
     let left_s = finished_s(last) + delay_s - now.as_second();
     (left_s > 0).then(|| Duration::from_secs(left_s.unsigned_abs()))
 }
 
-fn finished_s(pod: &Pod) -> i64 {
-    let meta = &pod.metadata;
-    let exits = pods::container_statuses(pod)
-        .filter_map(|c| c.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref());
+fn finished_s(pod: &CachedPod) -> i64 {
+    let meta = &pod.identity;
+    let exits = pods::container_statuses(pod).filter_map(|c| c.finished_at.as_ref());
     let unready = pods::condition(pod, "Ready").filter(|ready| ready.status == "False");
     let stopped = exits.max().or_else(|| unready?.last_transition_time.as_ref());
     match (stopped, &meta.deletion_timestamp) {

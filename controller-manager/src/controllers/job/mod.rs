@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::{Namespace, Pod};
+use k8s_openapi::api::core::v1::Namespace;
 use keelson_client::{Informer, Key};
 use keelson_controller::{Action, Controller, Failure, Plan, Queue};
 use keelson_rules::selector;
@@ -27,6 +27,7 @@ use serde_json::json;
 
 use self::tally::Tally;
 use crate::context::Context;
+use crate::pod_cache::CachedPod;
 use crate::{owner, triggers};
 
 const NAME: &str = "job-controller";
@@ -38,14 +39,14 @@ const BURST: usize = 500;
 /// Starts the controller.
 pub fn start(context: &Context) {
     let jobs = context.informer::<Job>();
-    let pods = context.pods();
+    let pods = context.cached_pods();
     pods.add_index(owner::INDEX, owner::index);
     let queue = Queue::default();
     triggers::on_self(&jobs, &queue);
     triggers::on_owned(&pods, &queue, "Job");
     let all = jobs.clone();
     triggers::on_orphans(&pods, &queue, move |pod| {
-        all.list_namespace(pod.metadata.namespace.as_deref().unwrap_or_default())
+        all.list_namespace(pod.identity.namespace.as_deref().unwrap_or_default())
             .into_iter()
             .filter(|job| selects(job, pod))
             .map(|job| Key::of(job.as_ref()))
@@ -71,14 +72,14 @@ pub fn start(context: &Context) {
     );
 }
 
-fn selects(job: &Job, pod: &Pod) -> bool {
+fn selects(job: &Job, pod: &CachedPod) -> bool {
     let selector = job.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-    selector.is_some_and(|s| !selector::is_empty(s) && selector::matches(s, pod.metadata.labels.as_ref()))
+    selector.is_some_and(|s| !selector::is_empty(s) && selector::matches(s, pod.labels()))
 }
 
 struct Jobs {
     jobs: Informer<Job>,
-    pods: Informer<Pod>,
+    pods: Informer<CachedPod>,
     namespaces: Informer<Namespace>,
 }
 
@@ -116,12 +117,12 @@ fn is_managed_here(job: &Job) -> bool {
     managed_by.is_none_or(|name| name == "kubernetes.io/job-controller")
 }
 
-fn untrack_all(owned: &[Arc<Pod>]) -> Plan {
+fn untrack_all(owned: &[Arc<CachedPod>]) -> Plan {
     let tracked = owned.iter().filter(|pod| pod::is_tracked(pod));
     Plan::of(tracked.take(BURST).map(|pod| pod::untrack(pod)).collect())
 }
 
-fn reconcile(job: &Job, owned: &[Arc<Pod>], now: Timestamp) -> Plan {
+fn reconcile(job: &Job, owned: &[Arc<CachedPod>], now: Timestamp) -> Plan {
     let Some(spec) = job.spec.as_ref().filter(|_| finished(job).is_none()) else {
         return untrack_all(owned);
     };

@@ -2,16 +2,17 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::Pod;
 use keelson_client::{Informer, Key};
 use keelson_controller::{Plan, Queue};
 use serde_json::json;
 
 use super::pod::{is_tracked, untrack};
 use crate::context::Context;
-use crate::{owner, triggers};
+use crate::owner::{self, Dependent};
+use crate::pod_cache::CachedPod;
+use crate::triggers;
 
-pub(super) fn start(context: &Context, jobs: &Informer<Job>, pods: &Informer<Pod>) {
+pub(super) fn start(context: &Context, jobs: &Informer<Job>, pods: &Informer<CachedPod>) {
     let queue = Queue::default();
     triggers::on_self_if(pods, &queue, is_tracked);
     let all = pods.clone();
@@ -22,7 +23,7 @@ pub(super) fn start(context: &Context, jobs: &Informer<Job>, pods: &Informer<Pod
         uid.map_or_else(Vec::new, |uid| triggers::keys(&all.by_index(owner::INDEX, uid)))
     });
     let jobs = jobs.clone();
-    let plan = move |pod: &Pod, _: Timestamp| {
+    let plan = move |pod: &CachedPod, _: Timestamp| {
         let job = triggers::owner_key(pod, "Job").and_then(|key| jobs.get_key(&key));
         reconcile(pod, job.as_deref())
     };
@@ -36,14 +37,14 @@ pub(super) fn start(context: &Context, jobs: &Informer<Job>, pods: &Informer<Pod
 }
 
 /// `job` is the cached Job with the name of the pod's controller.
-pub(super) fn reconcile(pod: &Pod, job: Option<&Job>) -> Plan {
+pub(super) fn reconcile(pod: &CachedPod, job: Option<&Job>) -> Plan {
     if !is_tracked(pod) {
         return Plan::nothing();
     }
     let mut action = untrack(pod);
     // A Job may be adopting the pod right now.
-    action.body["metadata"]["resourceVersion"] = json!(pod.metadata.resource_version);
-    if let Some(owner) = owner::controller_of(&pod.metadata) {
+    action.body["metadata"]["resourceVersion"] = json!(pod.identity.resource_version);
+    if let Some(owner) = pod.controller() {
         let exists = job.is_some_and(|job| job.metadata.uid.as_ref() == Some(&owner.uid));
         if exists || owner.kind != "Job" || owner.api_version != "batch/v1" {
             return Plan::nothing();

@@ -7,6 +7,7 @@ use serde_json::json;
 
 use super::TRACKING;
 use super::policy::{self, OnFailure};
+use crate::pod_cache::CachedPod;
 use crate::{owner, pods};
 
 pub(super) const INDEX: &str = "batch.kubernetes.io/job-completion-index";
@@ -25,7 +26,7 @@ pub(super) struct Failures {
 
 impl Failures {
     /// Those recorded on a failed pod, plus its own.
-    pub(super) fn including(spec: &JobSpec, pod: &Pod) -> Self {
+    pub(super) fn including(spec: &JobSpec, pod: &CachedPod) -> Self {
         let is_ignored = policy::on_failure(spec, pod) == OnFailure::Ignore;
         let count = |name, own: bool| number(pod, name).unwrap_or(0).saturating_add(own.into());
         Self {
@@ -39,8 +40,8 @@ impl Failures {
     }
 }
 
-fn number(pod: &Pod, annotation: &str) -> Option<i32> {
-    let text = pod.metadata.annotations.as_ref()?.get(annotation)?;
+fn number(pod: &CachedPod, annotation: &str) -> Option<i32> {
+    let text = pod.annotation(annotation)?;
     text.parse().ok().filter(|number| *number >= 0)
 }
 
@@ -49,16 +50,16 @@ pub(super) fn is_indexed(spec: &JobSpec) -> bool {
 }
 
 /// The pod's completion index, if it is one of this Job's.
-pub(super) fn index_of(spec: &JobSpec, pod: &Pod) -> Option<i32> {
+pub(super) fn index_of(spec: &JobSpec, pod: &CachedPod) -> Option<i32> {
     number(pod, INDEX).filter(|index| is_indexed(spec) && Some(*index) < spec.completions)
 }
 
-pub(super) fn is_tracked(pod: &Pod) -> bool {
-    pod.metadata.finalizers.iter().flatten().any(|f| f == TRACKING)
+pub(super) fn is_tracked(pod: &CachedPod) -> bool {
+    pod.identity.finalizers.iter().flatten().any(|f| f == TRACKING)
 }
 
 /// Removes the tracking finalizer.
-pub(super) fn untrack(pod: &Pod) -> Action {
+pub(super) fn untrack(pod: &CachedPod) -> Action {
     let patch = json!({ "metadata": { "$deleteFromPrimitiveList/finalizers": [TRACKING] } });
     Action::patch(Verb::StrategicPatch, pod, patch).tolerating(&[404])
 }
@@ -66,11 +67,9 @@ pub(super) fn untrack(pod: &Pod) -> Action {
 pub(super) fn build(job: &Job, spec: &JobSpec) -> Pod {
     let namespace = job.metadata.namespace.as_deref().unwrap_or_default();
     let mut pod = pods::from_template(&spec.template, namespace, owner::reference(job));
-    if !is_tracked(&pod) {
-        pod.metadata
-            .finalizers
-            .get_or_insert_default()
-            .push(TRACKING.to_owned());
+    let finalizers = pod.metadata.finalizers.get_or_insert_default();
+    if !finalizers.iter().any(|finalizer| finalizer == TRACKING) {
+        finalizers.push(TRACKING.to_owned());
     }
     pod
 }

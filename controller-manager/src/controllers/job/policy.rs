@@ -1,10 +1,10 @@
 //! Evaluates `podFailurePolicy`, `successPolicy` and `podReplacementPolicy`.
 
 use k8s_openapi::api::batch::v1::{JobSpec, PodFailurePolicyRule};
-use k8s_openapi::api::core::v1::Pod;
 use keelson_client::Key;
 
 use super::indexes::Indexes;
+use crate::pod_cache::CachedPod;
 use crate::pods;
 
 /// What a pod's failure means for its Job.
@@ -23,12 +23,12 @@ pub(super) fn waits_for_termination(spec: &JobSpec) -> bool {
 }
 
 /// Whether the pod counts as failed.
-pub(super) fn is_failed(spec: &JobSpec, pod: &Pod) -> bool {
+pub(super) fn is_failed(spec: &JobSpec, pod: &CachedPod) -> bool {
     pods::phase(pod) == "Failed" || (pods::is_terminating(pod) && !waits_for_termination(spec))
 }
 
 /// The action of the first rule that matches a failed pod.
-pub(super) fn on_failure(spec: &JobSpec, pod: &Pod) -> OnFailure {
+pub(super) fn on_failure(spec: &JobSpec, pod: &CachedPod) -> OnFailure {
     let rules = spec.pod_failure_policy.iter().flat_map(|policy| &policy.rules);
     let matched = rules.enumerate().find_map(|(position, rule)| {
         let cause = matching_exit_code(rule, pod).or_else(|| matching_condition(rule, pod))?;
@@ -45,13 +45,10 @@ pub(super) fn on_failure(spec: &JobSpec, pod: &Pod) -> OnFailure {
     matched.unwrap_or(OnFailure::Count)
 }
 
-fn matching_exit_code(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
+fn matching_exit_code(rule: &PodFailurePolicyRule, pod: &CachedPod) -> Option<String> {
     let wanted = rule.on_exit_codes.as_ref()?;
     pods::container_statuses(pod).find_map(|container| {
-        let (name, code) = (
-            &container.name,
-            container.state.as_ref()?.terminated.as_ref()?.exit_code,
-        );
+        let (name, code) = (&container.name, container.exit_code?);
         let matches = code != 0
             && wanted.container_name.as_ref().is_none_or(|only| only == name)
             && wanted.values.contains(&code) == (wanted.operator == "In");
@@ -64,7 +61,7 @@ fn matching_exit_code(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> 
     })
 }
 
-fn matching_condition(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
+fn matching_condition(rule: &PodFailurePolicyRule, pod: &CachedPod) -> Option<String> {
     let pattern = rule.on_pod_conditions.iter().flatten().find(|pattern| {
         let wanted = pattern.status.as_deref().unwrap_or("True");
         pods::condition(pod, &pattern.type_).is_some_and(|condition| condition.status == wanted)

@@ -11,9 +11,16 @@ use keelson_controller::{Action, Note, Plan};
 use super::pod::{self, Failures, index_of, is_indexed, is_tracked};
 use super::tally::Tally;
 use super::{BURST, backoff, policy};
+use crate::pod_cache::CachedPod;
 use crate::pods;
 
-pub(super) fn step(job: &Job, spec: &JobSpec, tally: &Tally, owned: &[Arc<Pod>], now: Timestamp) -> Plan {
+pub(super) fn step(
+    job: &Job,
+    spec: &JobSpec,
+    tally: &Tally,
+    owned: &[Arc<CachedPod>],
+    now: Timestamp,
+) -> Plan {
     let wanted = wanted(spec, tally);
     let surplus = surplus(spec, &tally.active, wanted, now);
     if !surplus.is_empty() {
@@ -28,7 +35,7 @@ pub(super) fn step(job: &Job, spec: &JobSpec, tally: &Tally, owned: &[Arc<Pod>],
                 .collect(),
         );
     }
-    let mut occupying: Vec<&Pod> = tally.active.iter().map(Arc::as_ref).collect();
+    let mut occupying: Vec<&CachedPod> = tally.active.iter().map(Arc::as_ref).collect();
     if policy::waits_for_termination(spec) {
         occupying.extend(&tally.terminating);
     }
@@ -74,7 +81,7 @@ fn wanted(spec: &JobSpec, tally: &Tally) -> usize {
 }
 
 /// The active pods to stop: those with an invalid or duplicate index, and the least advanced beyond `wanted`.
-fn surplus(spec: &JobSpec, active: &[Arc<Pod>], wanted: usize, now: Timestamp) -> Vec<Arc<Pod>> {
+fn surplus(spec: &JobSpec, active: &[Arc<CachedPod>], wanted: usize, now: Timestamp) -> Vec<Arc<CachedPod>> {
     let mut ranked = active.to_vec();
     pods::sort_for_deletion(&mut ranked, &HashMap::new(), now);
     // Untracked pods go first: an interrupted plan had already chosen them.
@@ -90,7 +97,7 @@ fn surplus(spec: &JobSpec, active: &[Arc<Pod>], wanted: usize, now: Timestamp) -
 }
 
 /// The lowest indexes that are neither finished nor occupied by a pod.
-fn pending_indexes(spec: &JobSpec, tally: &Tally, occupying: &[&Pod], count: usize) -> Vec<i32> {
+fn pending_indexes(spec: &JobSpec, tally: &Tally, occupying: &[&CachedPod], count: usize) -> Vec<i32> {
     let occupied: HashSet<i32> = occupying.iter().filter_map(|pod| index_of(spec, pod)).collect();
     let (mut pending, mut index) = (Vec::new(), 0);
     while pending.len() < count && Some(index) < spec.completions {
@@ -111,7 +118,7 @@ fn create(job: &Job, pod: &Pod) -> Action {
         .on_failure(Note::warning(job, "FailedCreate", "Error creating: {error}"))
 }
 
-pub(super) fn delete(job: &Job, pod: &Pod) -> Action {
+pub(super) fn delete(job: &Job, pod: &CachedPod) -> Action {
     Action::delete(pod)
         .on_success(Note::normal(job, "SuccessfulDelete", "Deleted pod: {name}"))
         .on_failure(Note::warning(job, "FailedDelete", "Error deleting: {error}"))

@@ -7,12 +7,12 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::batch::v1::{JobSpec, JobStatus};
-use k8s_openapi::api::core::v1::Pod;
 
 use super::indexes::Indexes;
 use super::pod::{Failures, index_of, is_indexed, is_tracked};
 use super::policy::{self, OnFailure};
 use super::progress::Outcome;
+use crate::pod_cache::CachedPod;
 use crate::pods;
 
 /// The most uids in each list of `uncountedTerminatedPods`.
@@ -21,8 +21,8 @@ const UNCOUNTED_MAX: usize = 500;
 /// A Job's stored status combined with the current state of its pods.
 #[derive(Default)]
 pub(super) struct Tally<'a> {
-    pub active: Vec<Arc<Pod>>,
-    pub terminating: Vec<&'a Pod>,
+    pub active: Vec<Arc<CachedPod>>,
+    pub terminating: Vec<&'a CachedPod>,
     /// All successes and failures, whether or not the counters include them yet.
     pub succeeded: i32,
     pub failed: i32,
@@ -32,15 +32,15 @@ pub(super) struct Tally<'a> {
     pub fatal_failure: Option<String>,
     /// The last failed pod of each index that will be retried under `backoffLimitPerIndex`. It carries the index's failure
     /// count, so it keeps its finalizer until its replacement exists.
-    pub awaiting_retry: HashMap<i32, &'a Pod>,
+    pub awaiting_retry: HashMap<i32, &'a CachedPod>,
     /// Tracked pods that the stored status has accounted for.
-    recorded: Vec<&'a Pod>,
+    recorded: Vec<&'a CachedPod>,
     /// All other tracked pods.
-    unrecorded: Vec<&'a Pod>,
+    unrecorded: Vec<&'a CachedPod>,
 }
 
-fn uid(pod: &Pod) -> &str {
-    pod.metadata.uid.as_deref().unwrap_or_default()
+fn uid(pod: &CachedPod) -> &str {
+    pod.identity.uid.as_deref().unwrap_or_default()
 }
 
 fn non_zero(number: i32) -> Option<i32> {
@@ -48,7 +48,7 @@ fn non_zero(number: i32) -> Option<i32> {
 }
 
 impl<'a> Tally<'a> {
-    pub(super) fn new(spec: &JobSpec, stored: &JobStatus, owned: &'a [Arc<Pod>]) -> Self {
+    pub(super) fn new(spec: &JobSpec, stored: &JobStatus, owned: &'a [Arc<CachedPod>]) -> Self {
         let uncounted = stored.uncounted_terminated_pods.clone().unwrap_or_default();
         let (succeeded, failed) = (
             uncounted.succeeded.unwrap_or_default(),
@@ -141,7 +141,7 @@ impl<'a> Tally<'a> {
         spec: &JobSpec,
         outcome: Option<&Outcome>,
         status: &mut JobStatus,
-    ) -> Vec<&'a Pod> {
+    ) -> Vec<&'a CachedPod> {
         let uncounted = status.uncounted_terminated_pods.get_or_insert_default();
         let still_tracked: HashSet<&str> = self.recorded.iter().map(|pod| uid(pod)).collect();
         settle(&mut uncounted.succeeded, &mut status.succeeded, &still_tracked);
@@ -190,7 +190,7 @@ fn settle(list: &mut Option<Vec<String>>, counter: &mut Option<i32>, still_track
     *list = (!waiting.is_empty()).then_some(waiting);
 }
 
-fn enlist(list: &mut Option<Vec<String>>, pod: &Pod) {
+fn enlist(list: &mut Option<Vec<String>>, pod: &CachedPod) {
     let list = list.get_or_insert_default();
     if list.len() < UNCOUNTED_MAX {
         list.push(uid(pod).to_owned());

@@ -2,8 +2,9 @@
 
 use super::pod::{FAILURE_COUNT, INDEX};
 use super::*;
+use crate::testing::cached;
 use k8s_openapi::api::batch::v1::{JobSpec, JobStatus};
-use k8s_openapi::api::core::v1::{PodStatus, PodTemplateSpec};
+use k8s_openapi::api::core::v1::{Pod, PodStatus, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use keelson_controller::Verb;
 use serde_json::Value;
@@ -26,8 +27,8 @@ fn job(completions: i32, parallelism: i32, mode: &str) -> Job {
     }
 }
 
-fn pod(uid: &str, phase: &str, tracked: bool, index: Option<i32>) -> Arc<Pod> {
-    Arc::new(Pod {
+fn pod(uid: &str, phase: &str, tracked: bool, index: Option<i32>) -> Arc<CachedPod> {
+    cached(Pod {
         metadata: ObjectMeta {
             name: Some(uid.into()),
             uid: Some(uid.into()),
@@ -44,7 +45,7 @@ fn pod(uid: &str, phase: &str, tracked: bool, index: Option<i32>) -> Arc<Pod> {
 }
 
 /// Plans until the status settles for these pods; the last plan's actions.
-fn settle(job: &mut Job, pods: &[Arc<Pod>]) -> Vec<Action> {
+fn settle(job: &mut Job, pods: &[Arc<CachedPod>]) -> Vec<Action> {
     for _ in 0..5 {
         let plan = reconcile(job, pods, Timestamp::from_second(1000).unwrap());
         match plan.status {
@@ -218,7 +219,7 @@ impl Simulation {
 
     fn run(&mut self, exit: fn(i32, usize) -> Option<i32>) -> Value {
         for step in 0..100 {
-            let pods: Vec<_> = self.pods.iter().cloned().map(Arc::new).collect();
+            let pods: Vec<_> = self.pods.iter().cloned().map(cached).collect();
             let plan = reconcile(&self.job, &pods, Timestamp::from_second(1000 + step).unwrap());
             self.end_pods(exit);
             plan.actions.iter().for_each(|action| self.apply(action));
@@ -230,9 +231,12 @@ impl Simulation {
     }
 
     fn end_pods(&mut self, exit: fn(i32, usize) -> Option<i32>) {
-        let index_of = |pod: &Pod| pod::index_of(self.job.spec.as_ref().unwrap(), pod).unwrap_or(0);
+        let index_of =
+            |pod: &Pod| pod::index_of(self.job.spec.as_ref().unwrap(), &cached(pod.clone())).unwrap_or(0);
         self.pods.retain(|pod| {
-            pod.status.is_none() || pod.metadata.deletion_timestamp.is_none() || pod::is_tracked(pod)
+            pod.status.is_none()
+                || pod.metadata.deletion_timestamp.is_none()
+                || pod::is_tracked(&cached(pod.clone()))
         });
         for pod in self.pods.iter_mut().filter(|pod| pod.status.is_none()) {
             let attempt = self
@@ -382,11 +386,16 @@ fn container_restarts_count_against_the_backoff_limit() {
 
 #[test]
 fn pods_without_their_job_lose_the_finalizer() {
-    let mut pod = pod("a", "Running", true, None).as_ref().clone();
-    assert_eq!(orphans::reconcile(&pod, None).actions.len(), 1, "released");
+    let mut pod = pod("a", "Running", true, None).to_pod();
+    assert_eq!(
+        orphans::reconcile(&cached(pod.clone()), None).actions.len(),
+        1,
+        "released"
+    );
     let mut job = job(1, 1, "NonIndexed");
     job.metadata.uid = Some("first".into());
     pod.metadata.owner_references = Some(vec![owner::reference(&job)]);
+    let pod = cached(pod);
     assert_eq!(orphans::reconcile(&pod, Some(&job)), Plan::nothing());
     job.metadata.uid = Some("recreated".into());
     for job in [None, Some(&job)] {

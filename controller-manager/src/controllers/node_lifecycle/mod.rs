@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::{Node, ObjectReference, Pod};
+use k8s_openapi::api::core::v1::{Node, ObjectReference};
 use keelson_client::{Event, EventType, Informer, Key, Recorder};
 use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue};
 use keelson_rules::taints::{self, NO_EXECUTE, NO_SCHEDULE};
@@ -24,7 +24,9 @@ use parking_lot::Mutex;
 use self::health::Timeouts;
 pub(in crate::controllers) use self::health::ready;
 use self::zones::{Rates, Zones};
+pub use crate::compat::by_node;
 use crate::context::Context;
+use crate::pod_cache::CachedPod;
 use crate::{pods, triggers};
 
 const NAME: &str = "node-lifecycle-controller";
@@ -33,21 +35,11 @@ pub const SOURCE: &str = "node-controller";
 /// Index of pods by node.
 pub const BY_NODE: &str = "node";
 
-/// Index function for `BY_NODE`.
-pub fn by_node(pod: &Pod) -> Vec<String> {
-    let node = pods::node_name(pod);
-    if node.is_empty() {
-        Vec::new()
-    } else {
-        vec![node.to_owned()]
-    }
-}
-
 /// Starts the controller.
 pub fn start(context: &Context) {
     let nodes = context.informer::<Node>();
-    let pods = context.pods();
-    pods.add_index(BY_NODE, by_node);
+    let pods = context.cached_pods();
+    pods.add_index(BY_NODE, pods::by_node);
     let leases: Api<Lease> = Api::namespaced(context.watch_client(), "kube-node-lease");
     let leases = context.filtered(leases, watcher::Config::default());
     let heartbeats: Arc<Mutex<HashMap<String, Heartbeat>>> = Arc::default();
@@ -142,7 +134,7 @@ fn reference(node: &Node) -> ObjectReference {
 
 struct Nodes {
     nodes: Informer<Node>,
-    pods: Informer<Pod>,
+    pods: Informer<CachedPod>,
     /// The last heartbeat of each node.
     heartbeats: Arc<Mutex<HashMap<String, Heartbeat>>>,
     timeouts: Timeouts,
@@ -190,7 +182,7 @@ impl Controller for Nodes {
 struct Observed<'a> {
     node: &'a Node,
     /// Pods bound to it.
-    pods: &'a [Arc<Pod>],
+    pods: &'a [Arc<CachedPod>],
     heartbeat: Heartbeat,
     /// The node reports Ready=False and its pods have not been marked yet.
     turned_not_ready: bool,
@@ -302,18 +294,17 @@ fn wanted_taints(
 }
 
 /// Marks a pod of an unreachable node as not ready, so that Services drop it; `None` if it is not ready already.
-fn pod_not_ready(pod: &Pod, now: Timestamp) -> Option<Action> {
+fn pod_not_ready(pod: &CachedPod, now: Timestamp) -> Option<Action> {
     if !pods::is_ready(pod) {
         return None;
     }
-    let mut updated = pod.clone();
-    let conditions = updated.status.as_mut()?.conditions.as_mut()?;
+    let mut conditions = pods::conditions(pod);
     let ready = conditions.iter_mut().find(|c| c.type_ == "Ready")?;
     ready.status = "False".to_owned();
     ready.last_transition_time = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(now));
     let note = Note::warning(pod, "NodeNotReady", "Node is not ready");
     Some(
-        pods::write_conditions(&updated)
+        pods::write_conditions(pod, &conditions)
             .on_success(note)
             .tolerating(&[404]),
     )
@@ -322,7 +313,8 @@ fn pod_not_ready(pod: &Pod, now: Timestamp) -> Option<Action> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use k8s_openapi::api::core::v1::{NodeCondition, NodeSpec, NodeStatus, PodCondition, PodStatus};
+    use crate::testing::cached;
+    use k8s_openapi::api::core::v1::{NodeCondition, NodeSpec, NodeStatus, Pod, PodCondition, PodStatus};
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
     const TIMEOUTS: Timeouts = Timeouts {
@@ -449,8 +441,8 @@ mod tests {
         }
     }
 
-    fn pod(ready: &str) -> Arc<Pod> {
-        Arc::new(Pod {
+    fn pod(ready: &str) -> Arc<CachedPod> {
+        cached(Pod {
             status: Some(PodStatus {
                 conditions: Some(vec![PodCondition {
                     type_: "Ready".into(),

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimStatus, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimStatus};
 use k8s_openapi::api::storage::v1::StorageClass;
 use keelson_client::{Informer, Key};
 use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue};
@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 
 use self::available::Available;
 use crate::context::Context;
+use crate::pod_cache::CachedPod;
 use crate::{claims, pods, triggers};
 
 /// The source of events.
@@ -95,7 +96,7 @@ pub fn start(context: &Context) {
     let index = available.clone();
     volumes.on(move |event| index.lock().apply(event));
     add_triggers(&queue, &volumes, &claims, &classes);
-    let pods = context.pods();
+    let pods = context.cached_pods();
     pods.add_index(claims::INDEX, claims::index);
     triggers::on_change(&pods, &queue, |event| match event.object().as_ref() {
         pod if pods::node_name(pod).is_empty() => claims::of_pod(pod),
@@ -156,7 +157,7 @@ fn add_triggers(
 }
 
 struct Binder {
-    pods: Informer<Pod>,
+    pods: Informer<CachedPod>,
     available: Arc<Mutex<Available>>,
     queue: Queue<Key>,
     volumes: Informer<PersistentVolume>,
@@ -203,7 +204,7 @@ fn reconcile_claim(
     claim: &PersistentVolumeClaim,
     volumes: &[Arc<PersistentVolume>],
     class: Option<&StorageClass>,
-    consumers: &[Arc<Pod>],
+    consumers: &[Arc<CachedPod>],
 ) -> Plan {
     let completed = has(&claim.metadata.annotations, BIND_COMPLETED);
     match (completed, volume_of(claim)) {
@@ -266,7 +267,11 @@ fn bind_requested(claim: &PersistentVolumeClaim, name: &str, volume: Option<&Arc
 }
 
 /// Handles a claim that no volume matches.
-fn unmatched(claim: &PersistentVolumeClaim, class: Option<&StorageClass>, consumers: &[Arc<Pod>]) -> Plan {
+fn unmatched(
+    claim: &PersistentVolumeClaim,
+    class: Option<&StorageClass>,
+    consumers: &[Arc<CachedPod>],
+) -> Plan {
     let name = matching::claim_class(claim);
     let why = match class {
         Some(class) if waits_for_consumer(class) && !has(&claim.metadata.annotations, SELECTED_NODE) => {
@@ -291,12 +296,12 @@ fn unmatched(claim: &PersistentVolumeClaim, class: Option<&StorageClass>, consum
     pending(claim, Some(why))
 }
 
-fn waiting_for_consumer(claim: &PersistentVolumeClaim, consumers: &[Arc<Pod>]) -> Note {
+fn waiting_for_consumer(claim: &PersistentVolumeClaim, consumers: &[Arc<CachedPod>]) -> Note {
     let unscheduled = consumers
         .iter()
         .filter(|pod| pods::node_name(pod).is_empty() && !pods::is_finished(pod));
     let mut names: Vec<&str> = unscheduled
-        .filter_map(|pod| pod.metadata.name.as_deref())
+        .filter_map(|pod| pod.identity.name.as_deref())
         .collect();
     names.sort_unstable();
     if names.is_empty() {

@@ -13,6 +13,7 @@ use keelson_rules::devices::{self, ClaimName};
 use serde_json::json;
 
 use crate::context::Context;
+use crate::pod_cache::CachedPod;
 use crate::{owner, pods, triggers};
 
 /// On a generated claim: its name within the pod's spec.
@@ -22,11 +23,11 @@ const BY_SOURCE: &str = "resource-claim";
 
 /// Starts the controller.
 pub fn start(context: &Context) {
-    let (pods, claims) = (context.pods(), context.informer::<ResourceClaim>());
+    let (pods, claims) = (context.cached_pods(), context.informer::<ResourceClaim>());
     let (templates, queue) = (context.informer::<ResourceClaimTemplate>(), Queue::default());
     claims.add_index(owner::INDEX, owner::index);
     pods.add_index(BY_SOURCE, sources);
-    triggers::on_self_if(&pods, &queue, |pod| !devices::pod_claims(pod).is_empty());
+    triggers::on_self_if(&pods, &queue, |pod| !pod.spec.resource_claim_sources.is_empty());
     triggers::on_owned(&claims, &queue, "Pod");
     let all = pods.clone();
     let users = move |source: Key| triggers::keys(&all.by_index(BY_SOURCE, &source.to_string()));
@@ -43,11 +44,13 @@ pub fn start(context: &Context) {
         if !pods::is_active(pod) {
             return Plan::nothing();
         }
+        let is_bound = !pods::node_name(pod).is_empty();
+        let pod = &pod.to_pod();
         let namespace = Key::of(pod).namespace;
         let owned = claims.by_index(owner::INDEX, pod.metadata.uid.as_deref().unwrap_or_default());
         let mut plan = generate(pod, &owned, |name| templates.get(&namespace, name));
         // A pod created with a nodeName bypasses the scheduler, which normally reserves its claims.
-        if !pods::node_name(pod).is_empty() {
+        if is_bound {
             let named = devices::pod_claims(pod)
                 .iter()
                 .filter_map(|entry| claims.get(&namespace, entry.resource_claim_name.as_ref()?));
@@ -58,14 +61,10 @@ pub fn start(context: &Context) {
     });
 }
 
-fn sources(pod: &Pod) -> Vec<String> {
-    let names = devices::pod_claims(pod).iter().filter_map(|entry| {
-        entry
-            .resource_claim_name
-            .as_ref()
-            .or(entry.resource_claim_template_name.as_ref())
-    });
-    names
+fn sources(pod: &CachedPod) -> Vec<String> {
+    pod.spec
+        .resource_claim_sources
+        .iter()
         .map(|name| Key::new(&Key::of(pod).namespace, name).to_string())
         .collect()
 }

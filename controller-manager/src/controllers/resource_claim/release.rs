@@ -10,12 +10,13 @@ use keelson_rules::devices::{self, FINALIZER};
 
 use super::pod_claim_name;
 use crate::context::Context;
+use crate::pod_cache::CachedPod;
 use crate::{owner, pods, protection, triggers};
 
 /// Index of claims by the uids of the pods that have reserved them.
 const BY_CONSUMER: &str = "consumer";
 
-pub(super) fn start(context: &Context, pods: &Informer<Pod>, claims: &Informer<ResourceClaim>) {
+pub(super) fn start(context: &Context, pods: &Informer<CachedPod>, claims: &Informer<ResourceClaim>) {
     claims.add_index(BY_CONSUMER, |claim| {
         devices::reserving_pods(claim)
             .map(|pod| pod.uid.clone())
@@ -26,7 +27,7 @@ pub(super) fn start(context: &Context, pods: &Informer<Pod>, claims: &Informer<R
     triggers::on_change(pods, &queue, move |event| {
         let pod = event.object();
         let uid = pod
-            .metadata
+            .identity
             .uid
             .as_ref()
             .filter(|_| matches!(event, Event::Deleted(_)) || is_done(pod));
@@ -45,14 +46,14 @@ pub(super) fn start(context: &Context, pods: &Informer<Pod>, claims: &Informer<R
 }
 
 /// Whether none of the pod's containers runs or ever will.
-fn is_done(pod: &Pod) -> bool {
+fn is_done(pod: &CachedPod) -> bool {
     pods::is_finished(pod) || (pods::is_terminating(pod) && pods::node_name(pod).is_empty())
 }
 
-fn reconcile(claim: &ResourceClaim, cached_pod: impl Fn(&Key) -> Option<Arc<Pod>>) -> Plan {
+fn reconcile(claim: &ResourceClaim, cached_pod: impl Fn(&Key) -> Option<Arc<CachedPod>>) -> Plan {
     let key = |name: &str| Key::new(&Key::of(claim).namespace, name);
     let pod =
-        |name: &str, uid: &str| cached_pod(&key(name)).filter(|pod| pod.metadata.uid.as_deref() == Some(uid));
+        |name: &str, uid: &str| cached_pod(&key(name)).filter(|pod| pod.identity.uid.as_deref() == Some(uid));
     for consumer in devices::reserving_pods(claim) {
         match pod(&consumer.name, &consumer.uid) {
             Some(pod) if !is_done(&pod) => {}

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceQuota, ResourceQuotaStatus, Service};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, ResourceQuota, ResourceQuotaStatus, Service};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use keelson_client::{Event, Informer, Key};
 use keelson_rules::quota;
@@ -24,6 +24,7 @@ use serde_json::Value;
 use tokio::sync::Notify;
 
 use crate::context::Context;
+use crate::pod_cache::CachedPod;
 use crate::{discovery, pods};
 use watches::Recount;
 
@@ -59,7 +60,7 @@ pub fn start(context: &Context) {
     on_usage_decrease(context, &quotas, &queue, specs);
     let counter = Arc::new(Counter {
         quotas,
-        pods: context.informer(),
+        pods: context.cached_pods(),
         discovery: discovery::Cached::default(),
         client: context.client.clone(),
     });
@@ -73,7 +74,7 @@ pub fn start(context: &Context) {
                 return Ok(None);
             };
             let objects = counter.objects(&quota).await?;
-            let plan = reconcile(&quota, &objects, Timestamp::now());
+            let plan = reconcile(&quota, objects, Timestamp::now());
             let was_enforced = quota
                 .status
                 .as_ref()
@@ -97,7 +98,7 @@ fn on_usage_decrease(
     specs: Arc<Notify>,
 ) {
     let (counted, queue) = (quotas.clone(), queue.clone());
-    let all_pods = context.pods();
+    let all_pods = context.cached_pods();
     let recount: Recount = Arc::new(move |namespace: Option<&str>| {
         let quotas = match namespace {
             Some(namespace) => counted.list_namespace(namespace),
@@ -109,14 +110,14 @@ fn on_usage_decrease(
             .for_each(|quota| queue.add_after(Key::of(quota.as_ref()), batch));
     });
     let pods = recount.clone();
-    context.pods().on(move |event| {
+    context.cached_pods().on(move |event| {
         let less = match event {
             Event::Added(_) => false,
             Event::Modified { old, new } => may_use_less(old, new),
             Event::Deleted(_) => true,
         };
         if less {
-            pods(event.object().metadata.namespace.as_deref());
+            pods(event.object().identity.namespace.as_deref());
         }
     });
     let services = recount.clone();
@@ -147,42 +148,39 @@ fn on_usage_decrease(
 }
 
 /// Whether the pod finished, moved to another scope or was resized.
-fn may_use_less(old: &Pod, new: &Pod) -> bool {
-    let deadline = |pod: &Pod| pod.spec.as_ref()?.active_deadline_seconds;
+fn may_use_less(old: &CachedPod, new: &CachedPod) -> bool {
     let mut containers = pods::container_statuses(old).zip(pods::container_statuses(new));
     pods::is_finished(old) != pods::is_finished(new)
-        || deadline(old) != deadline(new)
-        || old.metadata.generation != new.metadata.generation
+        || old.spec.active_deadline_seconds != new.spec.active_deadline_seconds
+        || old.identity.generation != new.identity.generation
         || containers.any(|(old, new)| old.resources.is_some() && old.resources != new.resources)
 }
 
 struct Counter {
     quotas: Informer<ResourceQuota>,
     client: Client,
-    pods: Informer<Pod>,
+    pods: Informer<CachedPod>,
     discovery: discovery::Cached,
 }
 
-type Objects = Vec<(GroupResource, Value)>;
+/// Pods become JSON one at a time, because a namespace can have too many to hold in that form.
+type Objects = Box<dyn Iterator<Item = (GroupResource, Value)> + Send>;
 
 impl Counter {
     /// The objects in the quota's namespace that may count against it.
     async fn objects(&self, quota: &ResourceQuota) -> Result<Objects, kube::Error> {
         let namespace = quota.metadata.namespace.as_deref().unwrap_or_default();
-        let mut objects = Vec::new();
+        let mut objects: Vec<Objects> = Vec::new();
         for resource in counted(quota) {
-            let items = if resource == PODS {
-                self.pods
-                    .list_namespace(namespace)
-                    .iter()
-                    .map(|pod| serde_json::json!(**pod))
-                    .collect()
+            objects.push(if resource == PODS {
+                let pods = self.pods.list_namespace(namespace);
+                Box::new(pods.into_iter().map(|pod| (PODS, serde_json::json!(*pod))))
             } else {
-                self.list(&resource, namespace).await?
-            };
-            objects.extend(items.into_iter().map(|item| (resource.clone(), item)));
+                let items = self.list(&resource, namespace).await?;
+                Box::new(items.into_iter().map(move |item| (resource.clone(), item)))
+            });
         }
-        Ok(objects)
+        Ok(Box::new(objects.into_iter().flatten()))
     }
 
     /// A resource that is not served in namespaces has no objects.
@@ -256,7 +254,11 @@ fn counted(quota: &ResourceQuota) -> Vec<GroupResource> {
     all
 }
 
-fn reconcile(quota: &ResourceQuota, objects: &[(GroupResource, Value)], now: Timestamp) -> Plan {
+fn reconcile(
+    quota: &ResourceQuota,
+    objects: impl IntoIterator<Item = (GroupResource, Value)>,
+    now: Timestamp,
+) -> Plan {
     if quota.metadata.deletion_timestamp.is_some() {
         return Plan::nothing();
     }
@@ -269,10 +271,10 @@ fn reconcile(quota: &ResourceQuota, objects: &[(GroupResource, Value)], now: Tim
         .map(|name| (name.clone(), Quantity::from_i64(0)))
         .collect();
     let concerned = objects
-        .iter()
+        .into_iter()
         .filter(|(resource, object)| quota::in_scopes(resource, &value, object));
     for (resource, object) in concerned {
-        for (name, more) in quota::usage_at(resource, object, now) {
+        for (name, more) in quota::usage_at(&resource, &object, now) {
             if let Some(sum) = used.get_mut(&name) {
                 *sum = sum.add(&more);
             }
@@ -329,7 +331,7 @@ mod tests {
         ];
         let hard = json!({"pods": "5", "requests.cpu": "2", "count/deployments.apps": "1", "secrets": "3"});
         let mut quota = quota(hard.clone(), json!([]));
-        let plan = reconcile(&quota, &objects, Timestamp::UNIX_EPOCH);
+        let plan = reconcile(&quota, objects.clone(), Timestamp::UNIX_EPOCH);
         let status = plan.actions[0].body["status"].clone();
         assert_eq!(status["hard"], hard);
         let used =
@@ -337,7 +339,7 @@ mod tests {
         assert_eq!(status["used"], used);
         quota.status = serde_json::from_value(status).unwrap();
         assert_eq!(
-            reconcile(&quota, &objects, Timestamp::UNIX_EPOCH),
+            reconcile(&quota, objects.clone(), Timestamp::UNIX_EPOCH),
             Plan::nothing()
         );
     }
@@ -347,7 +349,7 @@ mod tests {
         let quota = quota(json!({"pods": "5"}), json!(["BestEffort"]));
         let plan = reconcile(
             &quota,
-            &[pod("Running", Some("1")), pod("Running", None)],
+            [pod("Running", Some("1")), pod("Running", None)],
             Timestamp::UNIX_EPOCH,
         );
         assert_eq!(plan.actions[0].body["status"]["used"], json!({"pods": "1"}));

@@ -26,7 +26,7 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// Starts the controller.
 pub fn start(context: &Context) {
     let (secrets, queue) = (token_secrets(context), Queue::default());
-    let (accounts, pods) = (context.informer::<ServiceAccount>(), context.pods());
+    let (accounts, pods) = (context.informer::<ServiceAccount>(), context.cached_pods());
     let selected = watcher::Config::default().fields(&format!("metadata.name={TRACKING}"));
     let tracking =
         context.filtered::<ConfigMap>(Api::namespaced(context.watch_client(), "kube-system"), selected);
@@ -57,7 +57,7 @@ pub fn start(context: &Context) {
         let is_mounted = || {
             pods.list_namespace(&key.namespace)
                 .iter()
-                .any(|pod| mentions(&json!(pod.spec), name))
+                .any(|pod| mentions(&json!(pod.to_pod().spec), name))
         };
         Plan {
             actions: action.into_iter().filter(|_| !is_mounted()).collect(),

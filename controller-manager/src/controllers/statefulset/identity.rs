@@ -6,14 +6,15 @@ use k8s_openapi::api::core::v1::{
 };
 
 use crate::history::HASH_LABEL;
+use crate::pod_cache::CachedPod;
 use crate::{owner, pods};
 
 const POD_NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
 const POD_INDEX_LABEL: &str = "apps.kubernetes.io/pod-index";
 
 /// The ordinal in a pod's name; `None` when the name is not of this set.
-pub(super) fn ordinal(set: &StatefulSet, pod: &Pod) -> Option<i32> {
-    let (parent, number) = pod.metadata.name.as_deref()?.rsplit_once('-')?;
+pub(super) fn ordinal(set: &StatefulSet, pod: &CachedPod) -> Option<i32> {
+    let (parent, number) = pod.identity.name.as_deref()?.rsplit_once('-')?;
     let digits = !number.is_empty() && number.bytes().all(|b| b.is_ascii_digit());
     (digits && Some(parent) == set.metadata.name.as_deref())
         .then(|| number.parse().ok())

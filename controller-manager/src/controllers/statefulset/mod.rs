@@ -13,13 +13,14 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet, StatefulSetSpec, StatefulSetStatus};
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodTemplateSpec};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PodTemplateSpec};
 use keelson_client::{Informer, Key};
 use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue};
 use keelson_rules::selector;
 
 use crate::context::Context;
 use crate::history::{self, Current, HASH_LABEL};
+use crate::pod_cache::CachedPod;
 use crate::{owner, pods, triggers};
 
 const NAME: &str = "statefulset-controller";
@@ -27,7 +28,7 @@ const NAME: &str = "statefulset-controller";
 /// Starts the controller.
 pub fn start(context: &Context) {
     let sets = context.informer::<StatefulSet>();
-    let pods = context.pods();
+    let pods = context.cached_pods();
     let revisions = context.informer::<ControllerRevision>();
     let claims = context.informer::<PersistentVolumeClaim>();
     pods.add_index(owner::INDEX, owner::index);
@@ -38,9 +39,9 @@ pub fn start(context: &Context) {
     triggers::on_owned(&revisions, &queue, "StatefulSet");
     let all = sets.clone();
     triggers::on_orphans(&pods, &queue, move |pod| {
-        all.list_namespace(pod.metadata.namespace.as_deref().unwrap_or_default())
+        all.list_namespace(pod.identity.namespace.as_deref().unwrap_or_default())
             .into_iter()
-            .filter(|set| selects(set, pod.metadata.labels.as_ref()))
+            .filter(|set| selects(set, pod.labels()))
             .map(|set| Key::of(set.as_ref()))
             .collect()
     });
@@ -81,7 +82,7 @@ fn selects(set: &StatefulSet, labels: Option<&selector::Labels>) -> bool {
 
 struct Sets {
     sets: Informer<StatefulSet>,
-    pods: Informer<Pod>,
+    pods: Informer<CachedPod>,
     revisions: Informer<ControllerRevision>,
     claims: Informer<PersistentVolumeClaim>,
 }
@@ -100,7 +101,7 @@ impl Controller for Sets {
         };
         let candidates = owner::candidates(&self.pods, &key.namespace, uid);
         let pods = owner::claim(set.as_ref(), candidates, |pod| {
-            selects(&set, pod.metadata.labels.as_ref()) && identity::ordinal(&set, pod).is_some()
+            selects(&set, pod.labels()) && identity::ordinal(&set, pod).is_some()
         });
         let candidates = owner::candidates(&self.revisions, &key.namespace, uid);
         let revisions = owner::claim(set.as_ref(), candidates, |r| {
@@ -127,7 +128,7 @@ impl Controller for Sets {
 /// The input of a reconcile.
 struct Observed<'a> {
     set: &'a StatefulSet,
-    pods: &'a [Arc<Pod>],
+    pods: &'a [Arc<CachedPod>],
     revisions: &'a [Arc<ControllerRevision>],
     name_taken: &'a dyn Fn(&str) -> bool,
     claim: &'a dyn Fn(&str) -> Option<Arc<PersistentVolumeClaim>>,
@@ -227,16 +228,16 @@ fn revisions(seen: &Observed, spec: &StatefulSetSpec, update: &ControllerRevisio
 }
 
 /// The name of a pod's revision.
-fn revision_of(pod: &Pod) -> Option<&str> {
-    pod.metadata.labels.as_ref()?.get(HASH_LABEL).map(String::as_str)
+fn revision_of(pod: &CachedPod) -> Option<&str> {
+    pod.labels()?.get(HASH_LABEL).map(String::as_str)
 }
 
-fn is_running_and_ready(pod: &Pod) -> bool {
+fn is_running_and_ready(pod: &CachedPod) -> bool {
     pods::phase(pod) == "Running" && pods::is_ready(pod)
 }
 
-fn is_terminating(pod: &Pod) -> bool {
-    pod.metadata.deletion_timestamp.is_some()
+fn is_terminating(pod: &CachedPod) -> bool {
+    pod.identity.deletion_timestamp.is_some()
 }
 
 fn wanted(spec: &StatefulSetSpec) -> i32 {
@@ -269,7 +270,7 @@ fn status(seen: &Observed, spec: &StatefulSetSpec, revisions: &Revisions, plan: 
         let live = seen.pods.iter().filter(|pod| !is_terminating(pod));
         live.filter(|pod| revision_of(pod) == Some(name)).count() as i32
     };
-    let ready: Vec<&Arc<Pod>> = seen.pods.iter().filter(|pod| is_running_and_ready(pod)).collect();
+    let ready: Vec<&Arc<CachedPod>> = seen.pods.iter().filter(|pod| is_running_and_ready(pod)).collect();
     let mut available = 0;
     for pod in &ready {
         match pods::available_in_s(pod, min_ready_s, now) {

@@ -1,15 +1,16 @@
 //! Implements `persistentVolumeClaimRetentionPolicy` with owner references; the garbage collector deletes the claims.
 
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use keelson_controller::Action;
 
 use super::{Observed, identity, ordinals, with_events};
 use crate::owner;
+use crate::pod_cache::CachedPod;
 
 /// Updates a pod's claims whose owners do not match the policy. This must precede the deletion of the pod.
-pub(super) fn updates(seen: &Observed, spec: &StatefulSetSpec, pod: &Pod) -> Vec<Action> {
+pub(super) fn updates(seen: &Observed, spec: &StatefulSetSpec, pod: &CachedPod) -> Vec<Action> {
     let Some(ordinal) = identity::ordinal(seen.set, pod) else {
         return Vec::new();
     };
@@ -38,7 +39,7 @@ pub(super) fn updates(seen: &Observed, spec: &StatefulSetSpec, pod: &Pod) -> Vec
 fn wanted_owner(
     set: &StatefulSet,
     spec: &StatefulSetSpec,
-    pod: &Pod,
+    pod: &CachedPod,
     ordinal: i32,
 ) -> Option<OwnerReference> {
     let policy = spec.persistent_volume_claim_retention_policy.as_ref()?;
@@ -54,11 +55,11 @@ fn with_owner(
     claim: &PersistentVolumeClaim,
     wanted: Option<OwnerReference>,
     set: &StatefulSet,
-    pod: &Pod,
+    pod: &CachedPod,
 ) -> Option<PersistentVolumeClaim> {
     let references = claim.metadata.owner_references.iter().flatten().cloned();
     let (ours, mut others): (Vec<_>, Vec<_>) = references
-        .partition(|r| [set.metadata.uid.as_ref(), pod.metadata.uid.as_ref()].contains(&Some(&r.uid)));
+        .partition(|r| [set.metadata.uid.as_ref(), pod.identity.uid.as_ref()].contains(&Some(&r.uid)));
     let wanted = wanted.filter(|_| others.iter().all(|other| other.controller != Some(true)));
     if ours == wanted.as_slice() {
         return None;

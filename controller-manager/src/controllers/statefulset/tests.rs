@@ -1,8 +1,8 @@
 //! Table tests of the StatefulSet's walk.
 
 use super::*;
-use crate::testing::object;
-use k8s_openapi::api::core::v1::{PodCondition, PodSpec, PodStatus};
+use crate::testing::{cached, object};
+use k8s_openapi::api::core::v1::{Pod, PodCondition, PodSpec, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use keelson_controller::Verb;
 use serde_json::json;
@@ -43,8 +43,8 @@ fn set(replicas: i32, policy: &str) -> StatefulSet {
     }
 }
 
-fn pod(ordinal: i32, revision: &str, phase: &str, ready: bool) -> Arc<Pod> {
-    Arc::new(Pod {
+fn pod(ordinal: i32, revision: &str, phase: &str, ready: bool) -> Arc<CachedPod> {
+    cached(Pod {
         metadata: ObjectMeta {
             name: Some(format!("db-{ordinal}")),
             uid: Some(format!("u{ordinal}")),
@@ -66,7 +66,7 @@ fn pod(ordinal: i32, revision: &str, phase: &str, ready: bool) -> Arc<Pod> {
     })
 }
 
-fn decide(set: &StatefulSet, pods: &[Arc<Pod>], revisions: &[Arc<ControllerRevision>]) -> Plan {
+fn decide(set: &StatefulSet, pods: &[Arc<CachedPod>], revisions: &[Arc<ControllerRevision>]) -> Plan {
     let seen = Observed {
         set,
         pods,
@@ -96,7 +96,7 @@ fn creates_and_deletes_pods_in_order() {
     let revision = revision(&two);
     let name = revision.metadata.name.clone().unwrap();
     let up = |n| pod(n, &name, "Running", true);
-    type Row = (i32, &'static str, Vec<Arc<Pod>>, &'static [&'static str]);
+    type Row = (i32, &'static str, Vec<Arc<CachedPod>>, &'static [&'static str]);
     let table: [Row; 8] = [
         (2, "OrderedReady", vec![], &["+data-db-0", "+db-0"]),
         (

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::StatefulSetSpec;
-use k8s_openapi::api::core::v1::Pod;
 use keelson_controller::{Action, Plan};
 
 use super::{
     Observed, Revisions, identity, is_on_delete, is_running_and_ready, is_terminating, ordinals, partition,
     retention, revision_of, wanted, with_events,
 };
+use crate::pod_cache::CachedPod;
 use crate::pods;
 
 /// A plan for parallel pod management ends after this many writes.
@@ -34,7 +34,7 @@ pub(super) fn step(seen: &Observed, spec: &StatefulSetSpec, revisions: &Revision
     };
     let range = ordinals(spec);
     let start = range.start;
-    let mut pods: BTreeMap<i32, Arc<Pod>> = BTreeMap::new();
+    let mut pods: BTreeMap<i32, Arc<CachedPod>> = BTreeMap::new();
     for pod in seen.pods {
         if let Some(ordinal) = identity::ordinal(seen.set, pod) {
             pods.insert(ordinal, pod.clone());
@@ -92,7 +92,7 @@ impl Walk<'_> {
     }
 
     /// Handles one wanted ordinal; whether later ones have to wait for it.
-    fn replica(&mut self, ordinal: i32, start: i32, pod: Option<&Arc<Pod>>) -> bool {
+    fn replica(&mut self, ordinal: i32, start: i32, pod: Option<&Arc<CachedPod>>) -> bool {
         let Some(pod) = pod else {
             if retention::has_stale_claim(self.seen, self.spec, ordinal) {
                 return self.wait(format!("a claim of ordinal {ordinal} is being deleted"));
@@ -100,7 +100,7 @@ impl Walk<'_> {
             self.create(ordinal, start);
             return true;
         };
-        let name = pod.metadata.name.clone().unwrap_or_default();
+        let name = pod.identity.name.clone().unwrap_or_default();
         if pods::is_finished(pod) {
             if !is_terminating(pod) {
                 self.delete(pod);
@@ -126,7 +126,7 @@ impl Walk<'_> {
         !is_available && self.wait(format!("pod {name} is not available"))
     }
 
-    fn apply_retention(&mut self, pod: &Pod) {
+    fn apply_retention(&mut self, pod: &CachedPod) {
         self.plan
             .actions
             .extend(retention::updates(self.seen, self.spec, pod));
@@ -185,12 +185,12 @@ impl Walk<'_> {
     }
 
     /// Deletes a surplus pod. Returns whether lower ordinals must wait for it.
-    fn condemned(&mut self, pod: &Arc<Pod>, first_unhealthy: Option<&Arc<Pod>>) -> bool {
-        let name = pod.metadata.name.clone().unwrap_or_default();
+    fn condemned(&mut self, pod: &Arc<CachedPod>, first_unhealthy: Option<&Arc<CachedPod>>) -> bool {
+        let name = pod.identity.name.clone().unwrap_or_default();
         if is_terminating(pod) {
             return self.wait(format!("pod {name} is terminating"));
         }
-        let is_first = first_unhealthy.is_some_and(|first| first.metadata.uid == pod.metadata.uid);
+        let is_first = first_unhealthy.is_some_and(|first| first.identity.uid == pod.identity.uid);
         if self.in_order && !self.is_available(pod) && !is_first {
             return self.wait(format!("pod {name} is not ready and others are unhealthy too"));
         }
@@ -198,8 +198,8 @@ impl Walk<'_> {
         true
     }
 
-    fn delete(&mut self, pod: &Arc<Pod>) {
-        let what = format!("Pod {}", pod.metadata.name.as_deref().unwrap_or_default());
+    fn delete(&mut self, pod: &Arc<CachedPod>) {
+        let what = format!("Pod {}", pod.identity.name.as_deref().unwrap_or_default());
         self.plan.actions.push(with_events(
             self.seen.set,
             Action::delete(pod.as_ref()),
@@ -208,14 +208,14 @@ impl Walk<'_> {
         ));
     }
 
-    fn is_available(&self, pod: &Pod) -> bool {
+    fn is_available(&self, pod: &CachedPod) -> bool {
         !is_terminating(pod)
             && is_running_and_ready(pod)
             && pods::is_available(pod, self.spec.min_ready_seconds.unwrap_or(0), self.now)
     }
 
     /// Deletes the highest outdated pods, at most `budget` of them.
-    fn update_several<'p>(&mut self, from_top: impl Iterator<Item = &'p Arc<Pod>>, budget: i32) {
+    fn update_several<'p>(&mut self, from_top: impl Iterator<Item = &'p Arc<CachedPod>>, budget: i32) {
         let update = self.revisions.update.as_str();
         let outdated = from_top.filter(|pod| revision_of(pod) != Some(update) && !is_terminating(pod));
         outdated
@@ -224,7 +224,7 @@ impl Walk<'_> {
     }
 
     /// Deletes the highest outdated pod, once those above it are available.
-    fn update<'p>(&mut self, from_top: impl Iterator<Item = &'p Arc<Pod>>) {
+    fn update<'p>(&mut self, from_top: impl Iterator<Item = &'p Arc<CachedPod>>) {
         for pod in from_top {
             if revision_of(pod) != Some(&self.revisions.update) && !is_terminating(pod) {
                 self.delete(pod);
@@ -233,7 +233,7 @@ impl Walk<'_> {
             if !self.is_available(pod) {
                 self.wait(format!(
                     "pod {} is not updated yet",
-                    pod.metadata.name.as_deref().unwrap_or_default()
+                    pod.identity.name.as_deref().unwrap_or_default()
                 ));
                 return;
             }

@@ -1,4 +1,4 @@
-//! What the controllers' cache keeps of a pod. Cached pods are incomplete, so controllers change pods only by patches.
+//! Removes the fields of a pod that only its node and the scheduler need.
 //!
 //! References to claims and Secrets must stay: both are protected from deletion while a pod uses them.
 
@@ -17,9 +17,9 @@ const UNREAD_SPEC_FIELDS: &[&str] = &[
 ];
 
 #[derive(Clone, Debug)]
-pub struct CachedPod;
+pub struct WithoutNodeFields;
 
-impl Projection for CachedPod {
+impl Projection for WithoutNodeFields {
     type Object = Pod;
 
     fn skipped(type_name: &str) -> &'static [&'static str] {
@@ -161,7 +161,7 @@ mod tests {
                 {"name": "dropped", "projected": {"sources": [{"configMap": {}}]}}, {"name": "dropped", "emptyDir": {}},
             ],
         }});
-        let Projected::<CachedPod>(mut pod) = serde_json::from_str(&pod.to_string()).unwrap();
+        let Projected::<WithoutNodeFields>(mut pod) = serde_json::from_str(&pod.to_string()).unwrap();
         trim(&mut pod);
         let text = json!(pod).to_string();
         assert_eq!(
