@@ -145,9 +145,12 @@ fn reconcile(job: &Job, owned: &[Arc<CachedPod>], now: Timestamp) -> Plan {
     };
     plan.actions
         .splice(0..0, releasable.into_iter().map(pod::untrack));
+    let is_suspended = spec.suspend == Some(true);
     let event = match &outcome {
         Some(outcome) => progress::record_outcome(job, &mut status, outcome, tally.is_settled(), now),
-        None => progress::record_suspension(job, &mut status, spec.suspend == Some(true), now),
+        // The Job completes as soon as its active pods are deleted.
+        None if is_suspended && progress::has_completions(spec, &tally) => None,
+        None => progress::record_suspension(job, &mut status, is_suspended, now),
     };
     if outcome.is_none()
         && let Some(left_s) = progress::deadline_in_s(spec, &status, now)

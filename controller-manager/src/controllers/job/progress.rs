@@ -106,11 +106,16 @@ fn exceeds_backoff_limit(spec: &JobSpec, tally: &Tally) -> bool {
         || (restart_policy == Some("OnFailure") && restarts.sum::<i64>() >= i64::from(limit.max(1)))
 }
 
+/// Whether enough pods have succeeded. A work queue needs one.
+pub(super) fn has_completions(spec: &JobSpec, tally: &Tally) -> bool {
+    tally.succeeded >= spec.completions.unwrap_or(1)
+}
+
 fn success(spec: &JobSpec, tally: &Tally) -> Option<(&'static str, String)> {
     if let Some(position) = policy::matching_success_rule(spec, &tally.completed_indexes) {
         return Some(("SuccessPolicy", format!("Matched rules at index {position}")));
     }
-    let is_complete = tally.active.is_empty() && tally.succeeded >= spec.completions.unwrap_or(1);
+    let is_complete = tally.active.is_empty() && has_completions(spec, tally);
     is_complete.then(|| {
         (
             "CompletionsReached",

@@ -184,6 +184,29 @@ fn job_can_complete_while_suspended() {
 }
 
 #[test]
+fn suspending_a_work_queue_with_a_success_completes_it() {
+    let mut job = job(1, 2, "NonIndexed");
+    job.spec.as_mut().unwrap().completions = None;
+    settle(
+        &mut job,
+        &[pod("a", "Succeeded", true, None), pod("b", "Running", true, None)],
+    );
+    job.spec.as_mut().unwrap().suspend = Some(true);
+    let actions = settle(
+        &mut job,
+        &[
+            pod("a", "Succeeded", false, None),
+            pod("b", "Running", true, None),
+        ],
+    );
+    assert_eq!(count(&actions, Verb::Delete), 1);
+    settle(&mut job, &[pod("a", "Succeeded", false, None)]);
+    let conditions = job.status.unwrap().conditions.unwrap();
+    let types: Vec<_> = conditions.iter().map(|condition| &condition.type_).collect();
+    assert_eq!(types, ["SuccessCriteriaMet", "Complete"]);
+}
+
+#[test]
 fn shrinking_drops_indexes_out_of_range() {
     let mut job = job(2, 2, "Indexed");
     job.status = Some(JobStatus {
