@@ -1,5 +1,6 @@
 //! The store's operations, as the gRPC services, the JSON gateway, locks and elections use them.
 
+pub(crate) mod compression;
 mod leases;
 
 use std::sync::Arc;
@@ -94,6 +95,10 @@ pub trait Leader: Send + Sync {
     async fn progress(&self, leader: u64) -> Result<Vec<(u64, u64, bool)>>;
     /// Whether another member answers now.
     async fn answers(&self, member: u64) -> bool;
+    /// Whether another member reads compressed data; an error if it does not answer.
+    async fn reads_compressed(&self, _member: u64) -> Result<bool> {
+        Err(ApiError::Unhealthy)
+    }
 }
 
 /// The operations; shared by all services.

@@ -11,7 +11,7 @@ use crate::config::Config;
 use crate::config::logging::Logging;
 use crate::flags::{AnyCommand, Command, CommandLine, FlagError, Flags, PassedOver, parse_command_line};
 use crate::service::maintenance::ETCD_VERSION;
-use crate::{admin, recover, restore, run, verify};
+use crate::{admin, decompress, recover, restore, run, verify};
 
 /// Threads that serve requests, beside the member's and the keeper's.
 const WORKERS: usize = 2;
@@ -58,6 +58,9 @@ fn dispatch(line: CommandLine, passed_over: &PassedOver) -> anyhow::Result<ExitC
             verify::verify(&run::data_dir(&dir), flags.wal_dir.as_deref())
         }
         AnyCommand::Basic(Command::Restore(asked)) => restore::restore(&Config::try_from(flags)?, &asked),
+        AnyCommand::Decompress { dir } => {
+            decompress::decompress(&run::data_dir(&dir), flags.wal_dir.as_deref())
+        }
         AnyCommand::Recover(asked) => recover::recover(&asked, flags.wal_dir.as_deref()),
     }?;
     Ok(ExitCode::SUCCESS)

@@ -3,14 +3,16 @@
 //!
 //! It runs on one thread and holds the state lock only briefly. The simulation calls `Work` directly.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
+use keelson_store_disk::bbolt::Writer;
 use keelson_store_disk::snapshot::{self, Seal};
 use keelson_store_disk::{Disk, DiskError};
 use keelson_store_mvcc::backend::{Backend, ReadError};
 use keelson_store_mvcc::check::Check;
+use keelson_store_mvcc::compression::Compression;
 use keelson_store_mvcc::image::Snapshot;
 use keelson_store_raft::SnapshotBase;
 
@@ -186,7 +188,7 @@ pub struct SnapshotJob {
     shared: Arc<Shared>,
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    /// What the file will have, about.
+    /// What the file will have without compression, about.
     bytes: u64,
 }
 
@@ -195,7 +197,13 @@ impl SnapshotJob {
     pub fn write(&self) -> Result<SnapshotBase, ReadError> {
         let meta = &self.snapshot.meta;
         let path = snapshot::path(&self.dir, meta.applied_term, meta.applied_index);
-        self.write_to(&path, Seal::Crc32)?;
+        let bytes = match self.snapshot.compression() {
+            Compression::On => self.bytes.min(self.engine.size_on_disk()),
+            _ => self.bytes,
+        };
+        self.write_file(&path, Seal::Crc32, bytes, |writer| {
+            self.snapshot.write_local(self.engine.as_ref(), writer)
+        })?;
         Ok(SnapshotBase {
             index: meta.applied_index,
             term: meta.applied_term,
@@ -204,17 +212,22 @@ impl SnapshotJob {
         })
     }
 
-    /// Writes the file elsewhere.
-    pub fn write_to(&self, path: &std::path::Path, seal: Seal) -> Result<u64, ReadError> {
-        // What cannot fit would fill the disk before that is noticed, and take the room of log and state meanwhile.
-        let free = self.disk.free_bytes(&self.dir);
-        if free.is_ok_and(|free| free < self.bytes + DISK_RESERVE_BYTES) {
-            let full = std::io::Error::from(std::io::ErrorKind::StorageFull);
-            return Err(DiskError::io("write", path)(full).into());
-        }
-        let written = snapshot::write(self.disk.as_ref(), path, seal, |writer| {
+    /// Writes the file elsewhere, in etcd's format.
+    pub fn write_to(&self, path: &Path, seal: Seal) -> Result<u64, ReadError> {
+        self.write_file(path, seal, self.bytes, |writer| {
             self.snapshot.write(self.engine.as_ref(), writer)
-        });
+        })
+    }
+
+    fn write_file(
+        &self,
+        path: &Path,
+        seal: Seal,
+        bytes: u64,
+        fill: impl FnOnce(&mut Writer) -> Result<(), DiskError>,
+    ) -> Result<u64, ReadError> {
+        require_room(self.disk.as_ref(), &self.dir, bytes).map_err(DiskError::io("write", path))?;
+        let written = snapshot::write(self.disk.as_ref(), path, seal, fill);
         if let Err(error @ DiskError::Engine { .. }) = &written
             && self.engine.is_writable()
             && Arc::ptr_eq(&self.engine, self.shared.state.read().engine())
@@ -222,6 +235,14 @@ impl SnapshotJob {
             self.shared.found_damage(error);
         }
         Ok(written?)
+    }
+}
+
+/// A file that cannot fit would fill the disk before that is noticed, and take the room of log and state meanwhile.
+pub(crate) fn require_room(disk: &dyn Disk, dir: &Path, bytes: u64) -> std::io::Result<()> {
+    match disk.free_bytes(dir) {
+        Ok(free) if free < bytes + DISK_RESERVE_BYTES => Err(std::io::ErrorKind::StorageFull.into()),
+        _ => Ok(()),
     }
 }
 
@@ -287,7 +308,10 @@ pub fn spawn(
                 Order::Export(answer) => {
                     let job = work.start_snapshot().inspect_err(|error| work.heed(error));
                     let keeper = Handle { orders: back.clone() };
-                    let export = job.map(|job| Export { job, keeper });
+                    let export = job.map(|mut job| {
+                        job.snapshot.unset_compression();
+                        Export { job, keeper }
+                    });
                     snapshots += u32::from(export.is_ok());
                     // Whoever asked may have gone, or go before it looks: then it is dropped.
                     let _ = answer.send(export.map_err(|error| error.to_string()));

@@ -6,6 +6,7 @@
 // The command line and the offline commands.
 pub mod cli;
 
+mod decompress;
 mod recover;
 
 pub mod restore;

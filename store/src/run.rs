@@ -412,10 +412,10 @@ async fn hand_over(shared: &Shared, inputs: &mpsc::Sender<Input>) {
     }
 }
 
-/// Removes what clients' snapshots left behind when the process was killed. A part of a peer's snapshot is continued.
+/// Removes outgoing copies of snapshots that a killed process left behind. A part of a peer's snapshot is continued.
 fn remove_unfinished(snapshots: &Path) {
     for name in RealDisk.list(snapshots).unwrap_or_default() {
-        if name.starts_with("client-") {
+        if name.starts_with("client-") || name.starts_with("peer-") {
             let _ = std::fs::remove_file(snapshots.join(name));
         }
     }

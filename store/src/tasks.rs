@@ -10,6 +10,7 @@ use keelson_proto::etcd::etcdserverpb as pb;
 use keelson_store_disk::Disk;
 use keelson_store_mvcc::auth::Caller;
 use keelson_store_mvcc::command::{ClusterVersion, MemberAttributes, Op};
+use keelson_store_mvcc::compression::Compression;
 
 use crate::api::Api;
 use crate::config::{Compaction, Config};
@@ -45,6 +46,7 @@ pub fn start(api: &Arc<Api>, config: &Config, layout: &Layout, disk: Arc<dyn Dis
     tokio::spawn(record_progress(api.clone(), disk.clone(), Progress::path(layout)));
     tokio::spawn(watch_space(api.clone(), disk, layout.clone()));
     tokio::spawn(expire_tokens(api.clone()));
+    tokio::spawn(stop_compression_for_outdated_peers(api.clone(), peers.clone()));
     if let Some(interval) = config.compare_interval {
         tokio::spawn(corruption::watch(api.clone(), peers, interval));
     }
@@ -86,6 +88,18 @@ async fn introduce_self(api: Arc<Api>, attributes: MemberAttributes) {
         };
         // Whoever comes first sets it; the others find it set.
         let _ = api.command(&Caller::default(), Op::ClusterVersion(version)).await;
+    }
+}
+
+/// A member of 0.2.0 that joins would otherwise start to compress during its upgrade, and could not be rolled back.
+async fn stop_compression_for_outdated_peers(api: Arc<Api>, peers: Peers) {
+    loop {
+        peers.outdated_peer().await;
+        tracing::warn!(
+            "turning compression off because a member cannot read it: upgrade that member, then run `kube-store compression on`"
+        );
+        // The next ping repeats a failed attempt.
+        let _ = api.set_compression(Compression::Off, CLUSTER_VERSION).await;
     }
 }
 

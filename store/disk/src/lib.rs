@@ -5,6 +5,7 @@
 //! snapshot I/O goes through `fs::Disk` so that it can be simulated. All payloads are opaque bytes.
 
 pub mod bbolt;
+pub mod compression;
 pub mod engine;
 pub mod error;
 pub mod fs;

@@ -11,6 +11,7 @@ use keelson_store_disk::{Batch, DiskError, Engine};
 
 use crate::block::Record;
 use crate::changes::{Changes, Sums, sum_of};
+use crate::compression::{Compression, VERSION_KEY};
 use crate::heads::{self, BlockHeads};
 use crate::history::BlockInfo;
 use crate::rows::{self, Dirty, Table};
@@ -157,7 +158,10 @@ impl Backend {
 
     /// Writes a job in one batch; gives the new blocks for `Mvcc::flushed`.
     pub fn flush(&mut self, job: &FlushJob) -> Result<Vec<(Revision, BlockInfo)>, ReadError> {
-        let mut changes = Changes::new(self.engine.as_ref(), self.meta.sums());
+        let mut changes = self.changes()?;
+        if let Some(version) = job.rows.get(Table::Cluster, VERSION_KEY) {
+            changes = changes.with_compression(Compression::of(version));
+        }
         let blocks = changes.add_blocks(&job.records)?;
         for (key, value) in job.rows.clone().into_rows() {
             changes.set_row(key, value)?;
@@ -174,7 +178,7 @@ impl Backend {
         job: &ReclaimJob,
         holds: &mut dyn FnMut(&[u8], Revision) -> bool,
     ) -> Result<Rewritten, ReadError> {
-        let mut changes = Changes::new(self.engine.as_ref(), self.meta.sums());
+        let mut changes = self.changes()?;
         let mut kept = Vec::new();
         let mut blocks = Vec::new();
         for (first, dead) in &job.dead {
@@ -215,6 +219,11 @@ impl Backend {
     /// Hands everything to the disk.
     pub fn sync(&self) -> Result<(), ReadError> {
         Ok(self.engine.flush()?)
+    }
+
+    fn changes(&self) -> Result<Changes<'_>, ReadError> {
+        let engine = self.engine.as_ref();
+        Ok(Changes::new(engine, self.meta.sums()).with_compression(Compression::stored(engine)?))
     }
 
     fn is_next_block(&self, first: Revision, next: Revision) -> bool {

@@ -3,15 +3,19 @@
 //! One engine write per record would cost more than everything else in a put; a block spreads it. Layout: number of
 //! records (4), per record main (8), sub with the deletion flag in its top bit (4), length (4), CRC-32 (4), then the
 //! records, each an encoded `mvccpb.KeyValue`. Little-endian. A record's CRC is over its bytes, main and sub.
+//!
+//! A compressed block starts with a count of zero, followed by the compressed form of the above.
 
 use bytes::Bytes;
 use keelson_proto::etcd::mvccpb::KeyValue;
+use keelson_store_disk::compression;
 use prost::Message;
 
 use crate::Revision;
 
 const ELEMENT_BYTES: usize = 20;
 const TOMBSTONE: u32 = 1 << 31;
+const COMPRESSED: [u8; 4] = [0; 4];
 
 /// A change as it is kept: the pair after it, or only the key if it was deleted.
 #[derive(Debug, Clone, PartialEq)]
@@ -51,6 +55,11 @@ pub fn encode(records: &[(Revision, Record)]) -> Bytes {
     bytes.into()
 }
 
+/// The compressed form of an encoded block, or the block itself if that is about as short.
+pub fn compress(encoded: Bytes) -> Bytes {
+    compression::compress(&COMPRESSED, &encoded).map_or(encoded, Bytes::from)
+}
+
 fn sum(record: &[u8], revision: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(record);
@@ -68,6 +77,10 @@ pub struct Block {
 impl Block {
     /// Takes a stored value; records are checked as they are read.
     pub fn new(bytes: Bytes) -> Result<Self, String> {
+        let bytes = match bytes.strip_prefix(&COMPRESSED) {
+            Some(compressed) => compression::decompress(compressed).map_err(|error| error.to_string())?,
+            None => bytes,
+        };
         let count = bytes
             .get(..4)
             .and_then(|word| word.try_into().ok())
@@ -108,6 +121,16 @@ impl Block {
     /// All records, in order.
     pub fn records(&self) -> impl Iterator<Item = Result<(Revision, Record), String>> + '_ {
         (0..self.count).map(|number| Ok((self.revision(number).0, self.record(number)?)))
+    }
+
+    /// All records as they are stored, in order: revision, whether it is a deletion, and the checked bytes.
+    pub(crate) fn stored_records(
+        &self,
+    ) -> impl Iterator<Item = Result<(Revision, bool, Bytes), String>> + '_ {
+        (0..self.count).map(|number| {
+            let (revision, tombstone) = self.revision(number);
+            Ok((revision, tombstone, self.bytes_of(number)?))
+        })
     }
 
     fn word(&self, at: usize) -> u32 {

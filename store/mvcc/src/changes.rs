@@ -8,9 +8,10 @@ use keelson_store_disk::{Batch, Engine};
 use crate::Revision;
 use crate::backend::ReadError;
 use crate::block::{self, Block, Record};
+use crate::compression::Compression;
 use crate::heads::{self, BlockHeads};
 use crate::history::BlockInfo;
-use crate::limits::BLOCK_BYTES;
+use crate::limits::{BLOCK_BYTES, COMPRESSED_BLOCK_BYTES, COMPRESSED_BLOCK_RECORDS};
 use crate::rows;
 
 /// Sums over everything stored: records apart from the rest, because a start does not read them all.
@@ -27,6 +28,7 @@ pub struct Changes<'a> {
     sums: Sums,
     /// Rows of heads that change, as they will be.
     heads: BTreeMap<Vec<u8>, Vec<BlockHeads>>,
+    compresses: bool,
 }
 
 impl<'a> Changes<'a> {
@@ -37,7 +39,14 @@ impl<'a> Changes<'a> {
             batch: Batch::default(),
             sums,
             heads: BTreeMap::new(),
+            compresses: false,
         }
+    }
+
+    /// Selects the form of new blocks.
+    pub fn with_compression(mut self, setting: Compression) -> Self {
+        self.compresses = setting == Compression::On;
+        self
     }
 
     /// Stores a row, or removes it.
@@ -66,7 +75,13 @@ impl<'a> Changes<'a> {
         for end in 1..=records.len() {
             bytes += records[end - 1].1.bytes();
             let next = records.get(end).map_or(BLOCK_BYTES, |(_, record)| record.bytes());
-            if end < records.len() && bytes + next <= BLOCK_BYTES {
+            let grows = self.compresses && end - start < COMPRESSED_BLOCK_RECORDS;
+            let bytes_max = if grows {
+                COMPRESSED_BLOCK_BYTES
+            } else {
+                BLOCK_BYTES
+            };
+            if end < records.len() && bytes + next <= bytes_max {
                 continue;
             }
             blocks.push(self.add_block(&records[start..end])?);
@@ -87,8 +102,13 @@ impl<'a> Changes<'a> {
         };
         self.heads(first)?.push(heads);
         let key = rows::block_key(first);
-        self.sums.blocks = self.sums.blocks.wrapping_add(sum_of(&key, &encoded));
-        self.batch.put(key, encoded);
+        let stored = if self.compresses {
+            block::compress(encoded)
+        } else {
+            encoded
+        };
+        self.sums.blocks = self.sums.blocks.wrapping_add(sum_of(&key, &stored));
+        self.batch.put(key, stored);
         Ok((first, info))
     }
 

@@ -65,7 +65,7 @@ impl Head {
 /// The heads of one block.
 #[derive(Clone, PartialEq, Message)]
 pub struct BlockHeads {
-    /// Length of the block as it is stored.
+    /// Length of the block before compression, so that the quota does not depend on the format.
     #[prost(uint32, tag = "1")]
     pub bytes: u32,
     /// In order of revisions; never empty.

@@ -18,7 +18,7 @@ use prost::Message;
 
 use crate::backend::{ReadError, ReclaimJob};
 use crate::block::{Block, Record};
-use crate::limits::{RECENT_BYTES_KEPT, RECLAIM_STEP_BLOCKS, RECLAIM_STEP_LISTS};
+use crate::limits::{BLOCK_BYTES, RECENT_BYTES_KEPT, RECLAIM_STEP_BLOCKS, RECLAIM_STEP_LISTS};
 use crate::{Revision, rows};
 
 /// A block that is in the engine.
@@ -199,7 +199,7 @@ impl History {
     /// Adds a block found in the engine with its stored list of dead records.
     pub fn restore_block(&mut self, first: Revision, info: BlockInfo, dead: Vec<Revision>) {
         self.add_block(first, info);
-        if info.live * 2 <= info.records {
+        if is_sparse(&info) {
             self.sparse.insert(first);
         }
         if !dead.is_empty() {
@@ -252,13 +252,19 @@ impl History {
         info.live -= 1;
         self.live_bytes += live_bytes(info);
         self.dead.entry(*first).or_default().push(revision);
-        if info.live * 2 <= info.records {
+        if is_sparse(info) {
             self.sparse.insert(*first);
             self.unlisted.remove(first);
         } else {
             self.unlisted.insert(*first);
         }
     }
+}
+
+/// Whether a block is worth rewriting. A large one is as soon as a record is dead: its records may differ much in size,
+/// and `live_bytes`, which the quota uses, takes them for equal.
+fn is_sparse(info: &BlockInfo) -> bool {
+    info.live * 2 <= info.records || (info.live < info.records && info.bytes as usize > 2 * BLOCK_BYTES)
 }
 
 fn live_bytes(info: &BlockInfo) -> u64 {

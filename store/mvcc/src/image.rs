@@ -2,6 +2,10 @@
 //!
 //! Our images hold Raft's metadata in the bucket `keelson`. etcd's have no such bucket; they provide keys, users and
 //! leases, without members, to start a new cluster from.
+//!
+//! A packed image, which only members read, has the engine's blocks in place of the records: see `packed`.
+
+mod packed;
 
 use std::collections::BTreeMap;
 
@@ -14,6 +18,7 @@ use prost::Message;
 use crate::backend::{Meta, ReadError};
 use crate::block::{Block, Record};
 use crate::changes::{Changes, Sums, sum_of};
+use crate::compression::{Compression, VERSION_KEY};
 use crate::hash::stored_form;
 use crate::limits::FLUSH_BYTES;
 use crate::rows::{self, Dirty, Table};
@@ -48,8 +53,41 @@ impl Snapshot {
         Ok(Self { meta, rows, dead })
     }
 
-    /// Writes the image's buckets.
+    /// The setting that the image holds.
+    pub fn compression(&self) -> Compression {
+        let mut rows = self.rows.get(&Table::Cluster).into_iter().flatten();
+        let version = rows.find(|(key, _)| key == VERSION_KEY);
+        version.map_or(Compression::Unset, |(_, version)| Compression::of(version))
+    }
+
+    /// Leaves the compression setting out, for an image that etcd may read.
+    pub fn unset_compression(&mut self) {
+        let suffix = self.compression().suffix();
+        let mut rows = self.rows.get_mut(&Table::Cluster).into_iter().flatten();
+        if let Some((_, version)) = rows.find(|(key, _)| key == VERSION_KEY) {
+            version.truncate(version.len() - suffix.len());
+        }
+    }
+
+    /// Writes the image's buckets in etcd's format.
     pub fn write(&self, engine: &dyn Engine, writer: &mut Writer) -> Result<(), DiskError> {
+        self.write_rows(writer)?;
+        self.scan_blocks(engine, |_, stored, dead| write_records(stored, dead, writer))
+    }
+
+    /// Writes a member's own image: packed if compression is on, which copies blocks without decoding them.
+    pub fn write_local(&self, engine: &dyn Engine, writer: &mut Writer) -> Result<(), DiskError> {
+        if self.compression() != Compression::On {
+            return self.write(engine, writer);
+        }
+        self.write_rows(writer)?;
+        let mut run = packed::Run::default();
+        self.scan_blocks(engine, |key, stored, dead| run.add(key, &stored, dead, writer))?;
+        run.finish(writer)
+    }
+
+    /// Writes all buckets but the last, and starts that one.
+    fn write_rows(&self, writer: &mut Writer) -> Result<(), DiskError> {
         for table in Table::ALL {
             writer.bucket(table.bucket().as_bytes())?;
             let mut rows: Vec<(&[u8], &[u8])> = Vec::new();
@@ -70,7 +108,15 @@ impl Snapshot {
             }
         }
         self.write_meta(writer)?;
-        writer.bucket(KEY_BUCKET.as_bytes())?;
+        writer.bucket(KEY_BUCKET.as_bytes())
+    }
+
+    /// Visits each block with its key and its dead records, and verifies the sum over all of them.
+    fn scan_blocks(
+        &self,
+        engine: &dyn Engine,
+        mut visit: impl FnMut(&[u8], Bytes, &[Revision]) -> Result<(), DiskError>,
+    ) -> Result<(), DiskError> {
         let mut failed = None;
         let mut sum = 0_u64;
         engine.scan(&[rows::BLOCK], &[rows::BLOCK + 1], &mut |key, stored| {
@@ -81,7 +127,7 @@ impl Snapshot {
             }
             sum = sum.wrapping_add(sum_of(key, &stored));
             let dead = self.dead.get(&first).map_or(&[][..], Vec::as_slice);
-            failed = self.write_block(stored, dead, writer).err();
+            failed = visit(key, stored, dead).err();
             failed.is_none()
         })?;
         // What is missing here would be missing for ever.
@@ -100,19 +146,22 @@ impl Snapshot {
         }
         writer.put(b"term", &self.meta.applied_term.to_be_bytes())
     }
+}
 
-    fn write_block(&self, stored: Bytes, dead: &[Revision], writer: &mut Writer) -> Result<(), DiskError> {
-        let block = Block::new(stored).map_err(damaged)?;
-        for record in block.records() {
-            let (revision, record) = record.map_err(damaged)?;
-            if dead.binary_search(&revision).is_ok() {
-                continue;
-            }
-            let value = stored_form(&record).encode_to_vec();
-            writer.put(&revision.to_etcd_bytes(record.tombstone), &value)?;
+/// Writes the live records of a block as etcd stores them. Only deletions differ from the form in the block.
+fn write_records(stored: Bytes, dead: &[Revision], writer: &mut Writer) -> Result<(), DiskError> {
+    for record in Block::new(stored).map_err(damaged)?.stored_records() {
+        let (revision, tombstone, mut value) = record.map_err(damaged)?;
+        if dead.binary_search(&revision).is_ok() {
+            continue;
         }
-        Ok(())
+        if tombstone {
+            let kv = KeyValue::decode(value).map_err(|error| damaged(error.to_string()))?;
+            value = stored_form(&Record { kv, tombstone }).encode_to_vec().into();
+        }
+        writer.put(&revision.to_etcd_bytes(tombstone), &value)?;
     }
+    Ok(())
 }
 
 fn damaged(what: String) -> DiskError {
@@ -145,6 +194,38 @@ impl Source<'_> {
         Meta::unseal(&bytes).map(Some)
     }
 
+    /// The setting that the image holds. It is packed only if that is on.
+    pub fn compression(&self) -> Result<Compression, DiskError> {
+        let mut setting = Compression::Unset;
+        self.reader
+            .scan(Table::Cluster.bucket().as_bytes(), &mut |key, value| {
+                if key == VERSION_KEY {
+                    setting = Compression::of(value);
+                }
+                Ok(())
+            })?;
+        Ok(setting)
+    }
+
+    /// Copies an image of ours into etcd's format, for a member of 0.2.0. Its checksum must have been verified. The
+    /// setting is left out, so that the member does not compress if it rebuilds its state during its upgrade.
+    pub fn unpack(&self, writer: &mut Writer) -> Result<(), DiskError> {
+        for bucket in self.reader.buckets()? {
+            writer.bucket(&bucket)?;
+            self.reader.scan(&bucket, &mut |key, value| {
+                if bucket == KEY_BUCKET.as_bytes() && packed::is_run(key) {
+                    return packed::scan(value, |stored, dead| write_records(stored, dead, writer));
+                }
+                if bucket == Table::Cluster.bucket().as_bytes() && key == VERSION_KEY {
+                    let suffix = Compression::of(value).suffix();
+                    return writer.put(key, &value[..value.len() - suffix.len()]);
+                }
+                writer.put(key, value)
+            })?;
+        }
+        Ok(())
+    }
+
     /// Fills an empty engine.
     pub(crate) fn load(&self, engine: &dyn Engine) -> Result<Meta, ReadError> {
         let own = self.own_meta()?;
@@ -154,6 +235,11 @@ impl Source<'_> {
             records: Vec::new(),
             bytes: 0,
             last: 1,
+            compression: if self.fresh {
+                Compression::Unset
+            } else {
+                self.compression()?
+            },
         };
         let mut rows = Dirty::default();
         for table in Table::ALL {
@@ -171,8 +257,12 @@ impl Source<'_> {
                 Ok(())
             })?;
         }
-        self.reader
-            .scan(KEY_BUCKET.as_bytes(), &mut |key, value| loader.record(key, value))?;
+        self.reader.scan(KEY_BUCKET.as_bytes(), &mut |key, value| {
+            if packed::is_run(key) {
+                return packed::scan(value, |stored, dead| loader.block(stored, dead));
+            }
+            loader.record(key, value)
+        })?;
         loader.flush()?;
         let mut meta = own.unwrap_or_default();
         // An etcd that started from an image of ours keeps our bucket while its key space moves on.
@@ -216,19 +306,36 @@ struct Loader<'a> {
     records: Vec<(Revision, Record)>,
     bytes: usize,
     last: i64,
+    compression: Compression,
+}
+
+fn damaged_image(what: impl ToString) -> DiskError {
+    DiskError::Engine {
+        step: "load",
+        path: "the image".into(),
+        what: what.to_string(),
+    }
 }
 
 impl Loader<'_> {
+    fn block(&mut self, stored: Bytes, dead: &[Revision]) -> Result<(), DiskError> {
+        for record in Block::new(stored).map_err(damaged_image)?.stored_records() {
+            let (revision, tombstone, value) = record.map_err(damaged_image)?;
+            if dead.binary_search(&revision).is_err() {
+                self.add(revision, tombstone, &value)?;
+            }
+        }
+        Ok(())
+    }
+
     fn record(&mut self, key: &[u8], value: &[u8]) -> Result<(), DiskError> {
-        let damaged = |what: &str| DiskError::Engine {
-            step: "load",
-            path: "the image".into(),
-            what: what.to_owned(),
-        };
         let (revision, tombstone) =
-            Revision::from_etcd_bytes(key).ok_or_else(|| damaged("malformed revision"))?;
-        let mut kv =
-            KeyValue::decode(Bytes::copy_from_slice(value)).map_err(|error| damaged(&error.to_string()))?;
+            Revision::from_etcd_bytes(key).ok_or_else(|| damaged_image("malformed revision"))?;
+        self.add(revision, tombstone, value)
+    }
+
+    fn add(&mut self, revision: Revision, tombstone: bool, value: &[u8]) -> Result<(), DiskError> {
+        let mut kv = KeyValue::decode(Bytes::copy_from_slice(value)).map_err(damaged_image)?;
         self.last = self.last.max(revision.main);
         // etcdutl marks a revision it has raised by a record of no key.
         if kv.key.is_empty() {
@@ -245,14 +352,14 @@ impl Loader<'_> {
         }
         self.flush().map_err(|error| match error {
             ReadError::Disk(error) => error,
-            ReadError::Damaged { what } => damaged(&what),
+            ReadError::Damaged { what } => damaged_image(what),
         })
     }
 
     fn flush(&mut self) -> Result<(), ReadError> {
         let records = std::mem::take(&mut self.records);
         self.bytes = 0;
-        let mut changes = Changes::new(self.engine, self.sums);
+        let mut changes = Changes::new(self.engine, self.sums).with_compression(self.compression);
         changes.add_blocks(&records)?;
         let (batch, sums) = changes.finish()?;
         self.engine.apply(batch)?;

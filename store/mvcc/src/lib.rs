@@ -15,6 +15,7 @@ mod changes;
 pub mod check;
 pub mod command;
 pub mod compact;
+pub mod compression;
 pub mod error;
 pub mod hash;
 pub mod heads;

@@ -2,6 +2,10 @@
 
 /// Bytes of a block of records: small, because reading one record reads the page its block is in.
 pub const BLOCK_BYTES: usize = 4 << 10;
+/// With compression, a block grows to this size while it has fewer than `COMPRESSED_BLOCK_RECORDS`: neighbouring objects
+/// have much in common, but reading one decompresses all.
+pub(crate) const COMPRESSED_BLOCK_BYTES: usize = 48 << 10;
+pub(crate) const COMPRESSED_BLOCK_RECORDS: usize = 4;
 /// Recent records are handed to the engine when they pass this size.
 pub const FLUSH_BYTES: usize = 1 << 20;
 /// Flushed records kept in memory for watchers that are slightly behind.

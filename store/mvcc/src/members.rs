@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ApiError;
 use crate::command::{MemberAttributes, MemberChange, MemberChangeKind};
+use crate::compression::{Compression, VERSION_KEY};
 use crate::limits::LEARNERS_MAX;
 use crate::rows::{Dirty, Table};
 
@@ -51,7 +52,12 @@ impl Members {
 
     /// The version all members can speak; empty until the leader has set it.
     pub fn version(&self) -> &str {
-        &self.version
+        &self.version[..self.version.len() - self.compression().suffix().len()]
+    }
+
+    /// Whether members compress their files.
+    pub fn compression(&self) -> Compression {
+        Compression::of(self.version.as_bytes())
     }
 
     /// Whether a change may be proposed.
@@ -158,8 +164,13 @@ impl Members {
     }
 
     pub(crate) fn set_version(&mut self, version: &str, dirty: &mut Dirty) {
-        version.clone_into(&mut self.version);
-        dirty.put(Table::Cluster, b"clusterVersion", version.as_bytes().to_vec());
+        // A member that lags at its first start proposes the version again, without the setting.
+        let kept = match Compression::of(version.as_bytes()) {
+            Compression::Unset => self.compression().suffix(),
+            _ => "",
+        };
+        self.version = format!("{version}{kept}");
+        dirty.put(Table::Cluster, VERSION_KEY, self.version.clone());
     }
 
     pub(crate) fn restore(&mut self, table: Table, key: &[u8], value: &[u8]) -> Result<(), String> {
@@ -183,7 +194,7 @@ impl Members {
                     .and_then(|hex| u64::from_str_radix(hex, 16).ok());
                 self.removed.insert(id.ok_or("malformed ID of a removed member")?);
             }
-            Table::Cluster if key == b"clusterVersion" => {
+            Table::Cluster if key == VERSION_KEY => {
                 self.version = String::from_utf8_lossy(value).into_owned()
             }
             _ => {}

@@ -125,6 +125,11 @@ impl Dirty {
         self.rows.insert(table.key(key), None);
     }
 
+    /// The new value of a row that was set.
+    pub(crate) fn get(&self, table: Table, key: &[u8]) -> Option<&Bytes> {
+        self.rows.get(&table.key(key))?.as_ref()
+    }
+
     /// Changed rows.
     pub fn len(&self) -> usize {
         self.rows.len()

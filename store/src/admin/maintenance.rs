@@ -1,8 +1,9 @@
-//! `kube-store compact`, `alarm`, `defragment` and `hash`. All work under the NOSPACE alarm.
+//! `kube-store compact`, `alarm`, `defragment`, `hash` and `compression`. All work under the NOSPACE alarm.
 
 use clap::Subcommand;
 use keelson_proto::etcd::etcdserverpb as pb;
 use keelson_proto::etcd::etcdserverpb::alarm_request::AlarmAction;
+use keelson_proto::etcd::etcdserverpb::downgrade_request::DowngradeAction;
 use keelson_proto::etcd::etcdserverpb::kv_client::KvClient;
 use keelson_proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
 use keelson_store_mvcc::ApiError;
@@ -12,6 +13,7 @@ use tonic::transport::Channel;
 
 use super::Error;
 use super::endpoints::{Endpoints, within};
+use crate::service::maintenance::COMPRESSION_TARGET;
 
 /// A maintenance subcommand.
 #[derive(Debug, Subcommand)]
@@ -42,6 +44,14 @@ pub(crate) enum Maintenance {
         #[command(flatten)]
         endpoints: Endpoints,
     },
+    /// Prints or changes whether all members compress the data they write. 0.2.0 cannot open compressed data.
+    Compression {
+        /// The new setting. Turn it on only when no member may be rolled back to 0.2.0.
+        #[arg(value_parser = ["on", "off"])]
+        setting: Option<String>,
+        #[command(flatten)]
+        endpoints: Endpoints,
+    },
 }
 
 /// An operation on alarms.
@@ -64,6 +74,16 @@ pub(crate) async fn run(command: &Maintenance) -> Result<Value, Error> {
         }
         Maintenance::Alarm { action, endpoints } => {
             let attempt = async |channel| within(endpoints.command_timeout, alarms(channel, action)).await;
+            endpoints.retry(attempt).await
+        }
+        Maintenance::Compression { setting, endpoints } => {
+            let attempt = async |channel| {
+                within(
+                    endpoints.command_timeout,
+                    compression(channel, setting.as_deref()),
+                )
+                .await
+            };
             endpoints.retry(attempt).await
         }
         Maintenance::Defragment(endpoints) => on_each(endpoints, defragment).await,
@@ -132,6 +152,24 @@ async fn alarms(channel: Channel, action: &Alarm) -> Result<Value, Status> {
     }
     let render = |alarm: &pb::AlarmMember| json!({"member": format!("{:x}", alarm.member_id), "alarm": alarm.alarm().as_str_name()});
     Ok(json!({"alarms": alarms.iter().map(render).collect::<Value>()}))
+}
+
+async fn compression(channel: Channel, setting: Option<&str>) -> Result<Value, Status> {
+    let (action, version) = match setting {
+        Some(setting) => (DowngradeAction::Enable, format!("{COMPRESSION_TARGET}={setting}")),
+        None => (DowngradeAction::Validate, COMPRESSION_TARGET.to_owned()),
+    };
+    let request = pb::DowngradeRequest {
+        action: action as i32,
+        version,
+    };
+    match MaintenanceClient::new(channel).downgrade(request).await {
+        Ok(response) => Ok(json!({"compression": response.into_inner().version})),
+        Err(error) if error.message() == ApiError::WrongDowngradeVersionFormat.text() => Err(
+            Status::unimplemented("this member has no compression: it is etcd, or kube-store 0.2.0 or older"),
+        ),
+        Err(error) => Err(error),
+    }
 }
 
 async fn defragment(channel: Channel) -> Result<Value, Status> {

@@ -63,6 +63,11 @@ pub(crate) enum AnyCommand {
     Basic(Command),
     /// Rebuilds a stopped member as a single-member cluster from what is intact in its data directory.
     Recover(Recover),
+    /// Rewrites a stopped member's data so that 0.2.0 can open it. Run `kube-store compression off` before you stop it.
+    Decompress {
+        /// The data directory.
+        dir: PathBuf,
+    },
     #[command(flatten)]
     Maintenance(crate::admin::maintenance::Maintenance),
 }

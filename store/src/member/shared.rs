@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use keelson_proto::etcd::etcdserverpb as pb;
 use keelson_store_disk::Engine;
 use keelson_store_mvcc::backend::ReadError;
+use keelson_store_mvcc::compression::Compression;
 use keelson_store_mvcc::error::Failure;
 use keelson_store_mvcc::hash::{HashPlan, KvHash};
 use keelson_store_mvcc::history::Place;
@@ -86,6 +87,7 @@ pub struct Shared {
     /// What every request asks of the state, without its lock: see `note`.
     auth_enabled: AtomicBool,
     bytes_in_use: AtomicU64,
+    compresses: AtomicBool,
 }
 
 /// A request that waits for the member's answer.
@@ -129,6 +131,7 @@ impl Shared {
             disk_free_bytes: AtomicU64::new(0),
             auth_enabled: AtomicBool::new(false),
             bytes_in_use: AtomicU64::new(0),
+            compresses: AtomicBool::new(false),
         };
         shared.set_conf(conf, member_id);
         shared.note(&shared.state.read());
@@ -163,6 +166,13 @@ impl Shared {
     pub fn note(&self, state: &Mvcc) {
         self.auth_enabled.store(state.auth().enabled(), Ordering::SeqCst);
         self.bytes_in_use.store(state.bytes_in_use(), Ordering::Relaxed);
+        let compresses = state.members().compression() == Compression::On;
+        self.compresses.store(compresses, Ordering::Relaxed);
+    }
+
+    /// Whether this member compresses what it writes.
+    pub(crate) fn compresses(&self) -> bool {
+        self.compresses.load(Ordering::Relaxed)
     }
 
     /// Whether requests must say whose they are.

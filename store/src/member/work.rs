@@ -314,6 +314,7 @@ impl Member {
         if ready.entries().is_empty() && !(ready.must_sync && ready.hard_state.is_some()) {
             return Ok(());
         }
+        self.node.log_mut().wal.set_compression(self.shared.compresses());
         let mut batch = std::mem::take(&mut self.records);
         batch.clear();
         for entry in ready.entries() {
@@ -496,8 +497,10 @@ impl Member {
         let (base, has_file) = (self.node.snapshot().index, self.node.snapshot().has_file);
         let wanted = self.node.take_snapshot_wanted();
         let worth = SNAPSHOT_LOG_BYTES.max(SNAPSHOT_LOG_SIZES * self.snapshot_bytes);
-        let grown =
-            self.node.log().wal.bytes() >= worth && self.applied >= base + self.settings.snapshot_count;
+        let wal = &self.node.log().wal;
+        // However well the log compresses, a start must not have more to read than the state holds.
+        let is_long = wal.bytes() >= worth || wal.plain_bytes() >= worth.max(self.shared.bytes_in_use());
+        let grown = is_long && self.applied >= base + self.settings.snapshot_count;
         if (wanted || grown) && (self.applied > base || !has_file) {
             self.snapshotting = true;
             self.keeper.snapshot();

@@ -143,6 +143,7 @@ pub struct Told {
     pub id: u64,
     #[prost(bool, tag = "2")]
     pub not_leader: bool,
+    /// Whether the lease exists. For a ping: whether the member reads compressed data, which 0.2.0 does not.
     #[prost(bool, tag = "3")]
     pub known: bool,
     #[prost(int64, tag = "4")]

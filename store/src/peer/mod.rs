@@ -21,7 +21,7 @@ use keelson_store_mvcc::ApiError;
 use keelson_store_mvcc::hash::KvHash;
 use keelson_store_raft::{Message, Node};
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::AbortHandle;
 
 use crate::api::{Leader, Result as ApiResult};
@@ -71,6 +71,8 @@ struct Inner {
     /// Guards the peers' queues; held for a look-up.
     links: Mutex<BTreeMap<u64, Link>>,
     next_ask: AtomicU64,
+    /// A peer that cannot read compressed data has answered while compression was on.
+    outdated_peer: Notify,
     runtime: tokio::runtime::Handle,
 }
 
@@ -105,6 +107,7 @@ impl Peers {
                 led: Mutex::default(),
                 links: Mutex::default(),
                 next_ask: AtomicU64::new(1),
+                outdated_peer: Notify::new(),
                 runtime: tokio::runtime::Handle::current(),
             }),
         };
@@ -173,18 +176,35 @@ impl Peers {
         hashes(&inner.dialer, inner.identity, &members, revision).await
     }
 
+    /// Waits until a peer that cannot read compressed data answers while compression is on.
+    pub(crate) async fn outdated_peer(&self) {
+        self.inner.outdated_peer.notified().await;
+    }
+
     async fn ask(&self, leader: u64, ask: frame::Ask) -> ApiResult<frame::Told> {
-        let queue = self
-            .inner
-            .links
-            .lock()
-            .get(&leader)
-            .map(|link| link.queue.clone());
-        self.inner.ask(&queue.ok_or(ApiError::NoLeader)?, ask).await
+        self.inner.ask_member(leader, ask).await
     }
 }
 
 impl Inner {
+    async fn ask_member(&self, id: u64, ask: frame::Ask) -> ApiResult<frame::Told> {
+        let queue = self.links.lock().get(&id).map(|link| link.queue.clone());
+        self.ask(&queue.ok_or(ApiError::NoLeader)?, ask).await
+    }
+
+    async fn reads_compressed(&self, id: u64) -> ApiResult<bool> {
+        let ping = frame::Ask::lease(frame::AskKind::Ping, 0);
+        Ok(self.note_format(&self.ask_member(id, ping).await?))
+    }
+
+    /// Whether the peer that answered a ping reads compressed data.
+    fn note_format(&self, reply: &frame::Told) -> bool {
+        if !reply.known && self.shared.compresses() {
+            self.outdated_peer.notify_waiters();
+        }
+        reply.known
+    }
+
     /// Whether this member believes a peer that says it was removed. Not while it has a leader, nor during an election: the
     /// peer may have been started with `--force-new-cluster` beside a majority that is well. One that has just started has
     /// nobody else to believe, and a learner would take its last leader for one for ever.
@@ -227,7 +247,8 @@ async fn probe(inner: Arc<Inner>, id: u64, queue: mpsc::WeakSender<Outgoing>) {
         let reply = inner
             .ask(&queue, frame::Ask::lease(frame::AskKind::Ping, 0))
             .await;
-        if reply.is_ok() {
+        if let Ok(reply) = reply {
+            inner.note_format(&reply);
             let times = round_trips.get_or_insert_with(|| inner.shared.metrics.round_trips_to(id));
             times.observe(began.elapsed().as_secs_f64());
         }
@@ -312,6 +333,10 @@ impl Leader for Peers {
     async fn answers(&self, member: u64) -> bool {
         let ping = frame::Ask::lease(frame::AskKind::Ping, 0);
         self.ask(member, ping).await.is_ok()
+    }
+
+    async fn reads_compressed(&self, member: u64) -> ApiResult<bool> {
+        self.inner.reads_compressed(member).await
     }
 }
 

@@ -222,6 +222,7 @@ async fn answer_request(peers: &Peers, ask: Ask) -> Told {
     };
     if ask.kind() == AskKind::Ping {
         reply.not_leader = false;
+        reply.known = true;
         return reply;
     }
     if ask.kind() == AskKind::Progress {

@@ -1,17 +1,24 @@
 //! Sends snapshots to peers in chunks on a separate stream, resuming interrupted transfers. `arrival` receives
-//! them.
+//! them. A peer that cannot read a packed snapshot gets a plain copy.
 
+use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use keelson_store_disk::{RealDisk, snapshot};
+use keelson_store_disk::bbolt::Reader;
+use keelson_store_disk::snapshot::Seal;
+use keelson_store_disk::{DiskError, RealDisk, snapshot};
+use keelson_store_mvcc::compression::Compression;
+use keelson_store_mvcc::image::Source;
 use keelson_store_raft::Message;
 use tokio::io::AsyncWriteExt;
 
 use super::Inner;
 use super::frame::{self, Hello, Purpose, Welcome};
+use crate::keeper::require_room;
 use crate::limits::{HELLO_BYTES_MAX, SNAPSHOT_PIECE_BYTES};
 use crate::member::Input;
 
@@ -59,8 +66,57 @@ async fn is_sound(path: PathBuf) -> bool {
     matches!(checked.await, Ok(Ok(true)))
 }
 
+/// Opens a snapshot in a form that the peer reads.
+async fn open_for(inner: &Inner, peer: u64, path: &Path) -> Result<File, Failure> {
+    let (file, path) = (File::open(path).map_err(Failure::File)?, path.to_owned());
+    let (reader, setting) = blocking({
+        let path = path.clone();
+        move || {
+            let reader = Reader::open(&RealDisk, &path)?;
+            let setting = source(&reader).compression()?;
+            Ok((reader, setting))
+        }
+    })
+    .await?;
+    if setting != Compression::On
+        || inner
+            .reads_compressed(peer)
+            .await
+            .map_err(std::io::Error::other)?
+    {
+        return Ok(file);
+    }
+    require_room(&RealDisk, &inner.snapshots, inner.shared.bytes_in_use())?;
+    let number = inner.next_ask.fetch_add(1, Ordering::Relaxed);
+    let copy = inner.snapshots.join(format!("peer-{number:016x}.db.tmp"));
+    blocking(move || {
+        snapshot::check_own(&RealDisk, &path)?;
+        snapshot::write(&RealDisk, &copy, Seal::Crc32, |writer| {
+            source(&reader).unpack(writer)
+        })?;
+        let opened = File::open(&copy).map_err(DiskError::io("open", &copy));
+        // The open file keeps its content, and a start removes a leftover.
+        let _ = std::fs::remove_file(&copy);
+        opened
+    })
+    .await
+}
+
+fn source(reader: &Reader) -> Source<'_> {
+    Source { reader, fresh: false }
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, DiskError> + Send + 'static,
+) -> Result<T, Failure> {
+    let outcome = tokio::task::spawn_blocking(work)
+        .await
+        .map_err(std::io::Error::other)?;
+    outcome.map_err(|error| Failure::File(std::io::Error::other(error)))
+}
+
 async fn deliver(inner: &Inner, urls: &[String], message: &Message, path: &Path) -> Result<(), Failure> {
-    let mut file = std::fs::File::open(path).map_err(Failure::File)?;
+    let mut file = open_for(inner, message.to, path).await?;
     let size = file.metadata()?.len();
     let hello = Hello {
         purpose: Purpose::Snapshot as i32,

@@ -11,18 +11,23 @@ use keelson_proto::etcd::etcdserverpb::alarm_request::AlarmAction;
 use keelson_proto::etcd::etcdserverpb::maintenance_server::Maintenance;
 use keelson_store_disk::snapshot::Seal;
 use keelson_store_mvcc::command::{Op, Response as Applied};
+use keelson_store_mvcc::compression::Compression;
 use keelson_store_mvcc::{ApiError, compact};
 use tokio::sync::{Semaphore, mpsc};
 use tonic::{Request, Response, Status};
 
 use super::{administrator, status, user};
 use crate::api::Api;
+use crate::api::compression::Refusal;
 use crate::member::Input;
 
 /// The etcd whose API this is; an API server decides by it what it may use.
 pub const ETCD_VERSION: &str = "3.6.5";
 /// The version of cluster and storage.
 pub const CLUSTER_VERSION: &str = "3.6.0";
+/// Starts the target of a downgrade request that is about compression: VALIDATE of `compression` reads the setting, and
+/// ENABLE of `compression=on` or `compression=off` changes it. etcd and 0.2.0 reject these as malformed versions.
+pub(crate) const COMPRESSION_TARGET: &str = "compression";
 /// Bytes of one piece of a snapshot stream.
 const PIECE_BYTES: usize = 64 << 10;
 /// Pieces read ahead of the client.
@@ -211,6 +216,18 @@ impl Maintenance for MaintenanceService {
         if request.action() == DowngradeAction::Cancel {
             return Err(status(ApiError::NoInflightDowngrade));
         }
+        if let Some(rest) = request.version.strip_prefix(COMPRESSION_TARGET) {
+            let setting = match (request.action(), rest) {
+                (DowngradeAction::Validate, "") => None,
+                (DowngradeAction::Enable, "=on") => Some(Compression::On),
+                (DowngradeAction::Enable, "=off") => Some(Compression::Off),
+                _ => return Err(status(ApiError::WrongDowngradeVersionFormat)),
+            };
+            return Ok(Response::new(pb::DowngradeResponse {
+                version: compression(&self.api, setting).await?.name().to_owned(),
+                header: self.api.header_now(),
+            }));
+        }
         let well_formed = request.version.split('.').all(|part| part.parse::<u32>().is_ok());
         // There is no older storage version to go back to.
         Err(status(if well_formed {
@@ -219,6 +236,20 @@ impl Maintenance for MaintenanceService {
             ApiError::WrongDowngradeVersionFormat
         }))
     }
+}
+
+/// Changes the setting if one is given, and returns the current one.
+async fn compression(api: &Api, setting: Option<Compression>) -> Result<Compression, Status> {
+    let outcome = match setting {
+        Some(setting) => api.set_compression(setting, CLUSTER_VERSION).await,
+        None => api.linearize().await.map(drop).map_err(Refusal::from),
+    };
+    outcome.map_err(|refusal| match refusal {
+        Refusal::Api(error) => status(error),
+        Refusal::Outdated(_) => Status::failed_precondition(refusal.to_string()),
+        Refusal::Unreachable(_) => Status::unavailable(refusal.to_string()),
+    })?;
+    Ok(api.shared.state.read().members().compression())
 }
 
 fn send_pieces(

@@ -3,6 +3,7 @@
 //! Frame: header, records, fill. Header: magic (4), length of the records (4), sequence number (8), CRC-32 of records and
 //! fill (4), number of the frame's sectors that are zeros (4), CRC-32 of the header up to here (4). Fill: at least one
 //! byte, up to a multiple of `UNIT_BYTES`. Record: kind (1), length (4), payload. All numbers little-endian.
+//! A compressed frame has a single record, whose payload is the compressed form of its records.
 //!
 //! A frame torn by a crash must be distinguished from a corrupt one, because only the former may be truncated. A disk
 //! writes a sector completely or not at all, over zeros. So a frame is torn if the file ends in it, or if a sector that
@@ -10,6 +11,8 @@
 //! with fill, and the header records how many of the sectors between are legitimately zeros.
 
 use bytes::Bytes;
+
+use crate::compression;
 
 const MAGIC: [u8; 4] = *b"KSF2";
 /// Magic of the form before this one, whose header had no checksum of its own.
@@ -25,6 +28,7 @@ const FILL: u8 = 0xff;
 const KIND_HEAD: u8 = 1;
 const KIND_STATE: u8 = 2;
 const KIND_ENTRY: u8 = 3;
+const KIND_COMPRESSED: u8 = 4;
 const RECORD_HEADER_BYTES: usize = 5;
 
 /// One record, as read.
@@ -49,6 +53,8 @@ pub struct Frame {
     pub records: Bytes,
     /// Whole length, header included.
     pub length: usize,
+    /// Bytes by which compression has shortened the records.
+    pub saved: usize,
 }
 
 pub fn put_head(records: &mut Vec<u8>, first_index: u64, last_index: u64, genesis: &[u8]) {
@@ -80,6 +86,24 @@ fn start(records: &mut Vec<u8>, kind: u8, length: usize) {
     records.push(kind);
     let length = u32::try_from(length).expect("records are bounded by the request size limit");
     records.extend_from_slice(&length.to_le_bytes());
+}
+
+/// The records as one compressed record, if that is shorter.
+pub fn compress(records: &[u8]) -> Option<Vec<u8>> {
+    let mut record = compression::compress(&[KIND_COMPRESSED, 0, 0, 0, 0], records)?;
+    let length = u32::try_from(record.len() - RECORD_HEADER_BYTES).ok()?;
+    record[1..RECORD_HEADER_BYTES].copy_from_slice(&length.to_le_bytes());
+    Some(record)
+}
+
+/// The plain records of a frame.
+fn decompress(stored: Bytes) -> Result<Bytes, Broken> {
+    match stored.split_first_chunk::<RECORD_HEADER_BYTES>() {
+        Some(([KIND_COMPRESSED, ..], payload)) => {
+            compression::decompress(payload).map_err(|_| Broken::Damaged("a frame cannot be decompressed"))
+        }
+        _ => Ok(stored),
+    }
 }
 
 /// Makes `buffer` a whole frame, to be written at `offset` of a file.
@@ -201,9 +225,11 @@ pub fn check(bytes: &Bytes, offset: u64) -> Result<Frame, Broken> {
         return Err(Broken::Torn(Some(header)));
     };
     if crc32fast::hash(&frame[HEADER_BYTES..]) == header.sum {
+        let records = decompress(bytes.slice(HEADER_BYTES..HEADER_BYTES + header.length as usize))?;
         return Ok(Frame {
             number: header.number,
-            records: bytes.slice(HEADER_BYTES..HEADER_BYTES + header.length as usize),
+            saved: records.len().saturating_sub(header.length as usize),
+            records,
             length,
         });
     }

@@ -9,6 +9,7 @@
 //! Payloads are opaque: the Raft layer encodes the genesis record, the hard state and entries. An entry whose index is
 //! not above the last one replaces the log from there, as Raft's conflict rule requires.
 
+mod decompress;
 mod frame;
 mod salvage;
 mod scan;
@@ -18,6 +19,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
+pub use decompress::decompress;
 pub use frame::Record;
 pub use salvage::{Salvaged, salvage};
 pub use scan::{Inspected, Recovered, Report, inspect, recover, verify};
@@ -25,7 +27,7 @@ pub use scan::{Inspected, Recovered, Report, inspect, recover, verify};
 use crate::fs::temporary;
 use crate::{Disk, DiskError, DiskFile};
 
-/// A segment is closed when it has passed this size.
+/// A segment is closed when it has passed this size, counted before compression.
 pub const SEGMENT_BYTES_MAX: u64 = 64 << 20;
 /// Longest frame that is written or believed; a longer length is damage. Whoever appends cuts before: see
 /// `WalBatch::bytes`.
@@ -52,6 +54,8 @@ struct Segment {
     /// Index of the first entry that was appended to this or a later segment.
     first_index: u64,
     bytes: u64,
+    /// Bytes that compression has saved.
+    saved: u64,
 }
 
 /// The open log. One writer; readers go through it.
@@ -72,6 +76,7 @@ pub struct Wal {
     buffer: Vec<u8>,
     /// A failed write leaves the tail in doubt; the next append starts by cutting it.
     dirty_tail: bool,
+    compresses: bool,
 }
 
 /// Records collected for one append.
@@ -146,6 +151,7 @@ impl Wal {
             state,
             buffer: Vec::new(),
             dirty_tail: false,
+            compresses: false,
         };
         wal.start_segment(1)?;
         Ok(wal)
@@ -176,9 +182,22 @@ impl Wal {
         self.segments.iter().map(|segment| segment.bytes).sum()
     }
 
+    /// Bytes that all segments would have without compression.
+    pub fn plain_bytes(&self) -> u64 {
+        self.segments
+            .iter()
+            .map(|segment| segment.bytes + segment.saved)
+            .sum()
+    }
+
+    /// Whether later appends are compressed. Both forms are always read, but 0.2.0 reads only plain frames.
+    pub fn set_compression(&mut self, compresses: bool) {
+        self.compresses = compresses;
+    }
+
     /// Writes a batch and makes it durable. After an error nothing of it counts, and the call may be repeated.
     pub fn append(&mut self, batch: &WalBatch) -> Result<(), DiskError> {
-        if self.tail().bytes >= self.segment_bytes_max {
+        if self.tail().bytes + self.tail().saved >= self.segment_bytes_max {
             let (number, bytes) = (self.tail().number + 1, self.tail().bytes);
             self.start_segment(number)?;
             self.give_back(number - 1, bytes);
@@ -321,6 +340,7 @@ impl Wal {
             number,
             first_index: self.last_index + 1,
             bytes: buffer.len() as u64,
+            saved: 0,
         });
         Ok(())
     }
@@ -346,7 +366,9 @@ impl Wal {
         let tail = self.tail();
         let (number, offset) = (tail.number, tail.bytes);
         let path = segment_path(&self.dir, number);
-        frame::seal(&mut self.buffer, offset, self.next_frame, records);
+        let compressed = self.compresses.then(|| frame::compress(records)).flatten();
+        let stored = compressed.as_deref().unwrap_or(records);
+        frame::seal(&mut self.buffer, offset, self.next_frame, stored);
         let end = offset + self.buffer.len() as u64;
         if end > self.reserved {
             self.reserve(end);
@@ -363,6 +385,7 @@ impl Wal {
         self.buffer.shrink_to(KEPT_BYTES_MAX);
         let tail = self.segments.back_mut().expect("a log has at least one segment");
         tail.bytes += length as u64;
+        tail.saved += (records.len() - stored.len()) as u64;
         Ok((
             offset,
             u32::try_from(length).expect("frames are bounded by FRAME_BYTES_MAX"),

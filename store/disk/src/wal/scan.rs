@@ -113,6 +113,7 @@ fn open(disk: Arc<dyn Disk>, dir: &Path, scan: Scan) -> Result<Recovered, DiskEr
         state: scan.state,
         buffer: Vec::new(),
         dirty_tail: false,
+        compresses: false,
     };
     Ok(Recovered { wal, cut_bytes: torn })
 }
@@ -161,11 +162,12 @@ impl Scan {
             number,
             first_index: self.last_index + 1,
             bytes: 0,
+            saved: 0,
         });
         if bytes.starts_with(&frame::MAGIC_BEFORE) {
             return Err(DiskError::OldLog { path });
         }
-        let mut offset = 0;
+        let (mut offset, mut saved) = (0, 0);
         // A segment has its name when its first frame is durable, so that one is there.
         while offset < bytes.len() || offset == 0 {
             let rest = bytes.slice(offset..);
@@ -188,8 +190,10 @@ impl Scan {
             self.frame(&found, place, offset == 0)
                 .map_err(|what| DiskError::corrupt(&path, offset as u64, what))?;
             offset += found.length;
+            saved += found.saved as u64;
         }
-        self.segments.back_mut().expect("pushed above").bytes = offset as u64;
+        let segment = self.segments.back_mut().expect("pushed above");
+        (segment.bytes, segment.saved) = (offset as u64, saved);
         Ok(())
     }
 
@@ -266,7 +270,7 @@ impl Scan {
 }
 
 /// Whether there is nothing but room that was reserved. A byte of it may have been damaged: of a frame there would be more.
-fn is_room(rest: &[u8]) -> bool {
+pub(super) fn is_room(rest: &[u8]) -> bool {
     const ZEROS: [u8; 4_096] = [0; 4_096];
     let written = rest
         .chunks(ZEROS.len())

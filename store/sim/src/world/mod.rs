@@ -5,6 +5,7 @@
 //! `KEELSON_TRACE` to print a trace.
 
 mod clients;
+mod compression;
 mod faults;
 mod judgement;
 mod leases;
@@ -110,9 +111,18 @@ struct World {
 
 /// Runs one seed; the error says which guarantee did not hold.
 pub fn run(seed: u64, mutation: Option<Mutation>) -> Result<Summary, String> {
-    let mut world = World::new(seed, mutation)?;
+    run_with(World::new(seed, mutation)?, |_| Ok(()))
+}
+
+/// Runs one seed with long values, while compression is turned on and off.
+pub fn run_with_compression(seed: u64) -> Result<Summary, String> {
+    run_with(World::new(seed, None)?, World::exercise_compression)
+}
+
+fn run_with(mut world: World, extra: fn(&mut World) -> Result<(), String>) -> Result<Summary, String> {
     while world.now < TROUBLE_MS {
         world.trouble();
+        extra(&mut world)?;
         world.step()?;
     }
     world.heal();

@@ -4,7 +4,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use keelson_store_sim::world::{Mutation, Summary, run};
+use keelson_store_sim::world::{Mutation, Summary, run, run_with_compression};
 
 /// Seeds that must hold: those that showed bugs, and some neighbours.
 const FIXED_SEEDS: std::ops::Range<u64> = 1..41;
@@ -69,6 +69,17 @@ fn fresh_seeds_hold() {
     for seed in first..first + number("KEELSON_SEEDS").unwrap_or(FRESH_SEEDS) {
         hold(seed);
     }
+}
+
+#[test]
+fn seeds_hold_while_compression_is_switched() {
+    let hold = |seed| run_with_compression(seed).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+    let summaries: Vec<Summary> = (1..=number("KEELSON_SEEDS").unwrap_or(12)).map(hold).collect();
+    let sum = |count: fn(&Summary) -> u32| summaries.iter().map(count).sum::<u32>();
+    assert!(sum(|summary| summary.crashes) > 10);
+    assert!(sum(|summary| summary.installed) > 3);
+    assert!(sum(|summary| summary.compactions) > 10);
+    assert_eq!(hold(2), hold(2), "one seed gives one run");
 }
 
 #[test]

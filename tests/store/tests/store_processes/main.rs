@@ -1,6 +1,7 @@
 //! Tests of the store that need code: real member processes, and its decoders.
 
 mod admin;
+mod compression;
 mod decoders;
 mod faults;
 mod flags;

@@ -130,6 +130,11 @@ fn acknowledged_writes_survive_power_loss() -> anyhow::Result<()> {
             .map(|(client, count)| runtime.spawn(write(url.clone(), client.clone(), count.clone())))
             .collect();
         let enough = chance.between(150, 500);
+        // Among the writes, so that the files of every later cut have both forms.
+        let setting = if cut % 3 == 2 { "off" } else { "on" };
+        if cut > 0 {
+            crate::compression::compression(&url, &[setting])?;
+        }
         let counts = || clients.iter().map(|(_, count)| count.load(Ordering::Relaxed));
         eventually(TIMEOUT, || {
             let answers: u64 = counts().sum();

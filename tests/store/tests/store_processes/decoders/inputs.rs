@@ -9,6 +9,7 @@ use keelson_store_disk::RealDisk;
 use keelson_store_disk::bbolt::Writer;
 use keelson_store_disk::snapshot::{self, Seal};
 use keelson_store_mvcc::command::{Command, Op};
+use keelson_store_mvcc::compression::Compression;
 use prost::Message;
 
 /// One request of each kind, and a command.
@@ -118,6 +119,7 @@ pub fn life() -> Vec<Op> {
     let mut ops = vec![
         Op::LeaseGrant(pb::LeaseGrantRequest { ttl: 5, id: 7 }),
         Op::Put(put("a", 7)),
+        Compression::On.command("3.6.0"),
         Op::Txn(txn),
         Op::DeleteRange(pb::DeleteRangeRequest {
             key: "b".into(),
@@ -207,5 +209,12 @@ pub fn database(path: &Path) -> Vec<u8> {
         writer.put(b"2b", b"removed")
     })
     .expect("a temporary directory can be written");
+    std::fs::read(path).expect("it was just written")
+}
+
+/// A member's own snapshot with compression on.
+pub fn packed_database(path: &Path) -> Vec<u8> {
+    let state = crate::compression::state(Compression::On, 12);
+    crate::compression::write_local(&state, path).expect("a temporary directory can be written");
     std::fs::read(path).expect("it was just written")
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use inputs::{database, life, pair, requests};
+use inputs::{database, life, packed_database, pair, requests};
 use keelson_store_disk::wal::{Wal, WalBatch};
 use keelson_store_disk::{Disk, RealDisk};
 use keelson_store_mvcc::Revision;
@@ -288,7 +288,9 @@ fn blocks_are_read() {
             (revision, record)
         })
         .collect();
-    let inputs = [block::encode(&records).to_vec()];
+    let plain = block::encode(&records);
+    let inputs = [plain.to_vec(), block::compress(plain).to_vec()];
+    assert!(inputs[1].len() < inputs[0].len());
     feed("blocks_are_read", &inputs, 10 * ROUNDS, &mut decode::block);
 }
 
@@ -297,10 +299,12 @@ fn logs_are_recovered_or_refused() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("wal");
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    let entry = |index: u64| vec![index as u8; if index.is_multiple_of(3) { 600 } else { 30 }];
     let mut wal = Wal::create(disk, &path, "genesis".into(), "state".into(), 1).unwrap();
     for index in 2..12u64 {
         let mut batch = WalBatch::default();
-        batch.entry(index, 30, |out| out.extend([index as u8; 30]));
+        batch.entry(index, entry(index).len(), |out| out.extend(entry(index)));
+        wal.set_compression(index > 4);
         wal.append(&batch).unwrap();
     }
     let written = usize::try_from(wal.bytes()).unwrap();
@@ -313,7 +317,7 @@ fn logs_are_recovered_or_refused() {
     feed("logs_are_recovered_or_refused", &inputs, ROUNDS, &mut |bytes| {
         // Whatever is taken for good was written.
         decode::log(&path, &segment, bytes, &|index, data| {
-            assert_eq!(data, [index as u8; 30], "a wrong entry was believed");
+            assert_eq!(data, entry(index), "a wrong entry was believed");
         });
     });
 }
@@ -322,7 +326,7 @@ fn logs_are_recovered_or_refused() {
 fn snapshots_are_loaded_or_refused() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("db");
-    let inputs = [database(&path)];
+    let inputs = [database(&path), packed_database(&path)];
     feed("snapshots_are_loaded_or_refused", &inputs, ROUNDS, &mut |bytes| {
         decode::snapshot_file(&path, bytes);
     });
