@@ -4,6 +4,7 @@ pub mod addons;
 pub mod api;
 pub mod backup;
 pub mod cluster;
+pub(crate) mod compression;
 pub(crate) mod diagnose;
 pub mod discovery;
 pub mod encryption;

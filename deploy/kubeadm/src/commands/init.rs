@@ -65,6 +65,9 @@ pub async fn run(run: &mut Run, selected: &[&'static Phase], whole: bool) -> any
     }
     run.record(Some("init"))?;
     run.execute(steps).await?;
+    if steps.iter().any(|phase| phase.name == "etcd/local") {
+        crate::operations::compression::enable(&run.settings);
+    }
     run.record(None)
 }
 

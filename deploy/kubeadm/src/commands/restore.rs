@@ -69,6 +69,7 @@ pub async fn run(run: &mut Run, manifest: &Manifest, snapshot: &Path, command: &
         );
     }
     run.record(None)?;
+    crate::operations::compression::enable(&run.settings);
     let endpoint = run.settings.endpoint();
     say(
         "restore",

@@ -24,7 +24,7 @@ use crate::model::servers::Servers;
 use crate::model::settings::Settings;
 use crate::model::store::Store;
 use crate::operations::addons::{credentials, manifest};
-use crate::operations::{api, backup, cluster, encryption, legacy};
+use crate::operations::{api, backup, cluster, compression, encryption, legacy};
 use crate::phases::services::{files_of, install};
 use crate::phases::{self, Run};
 use crate::render::units::{self, Unit};
@@ -166,6 +166,7 @@ impl Plan {
         self.finish(limit)
             .await
             .context("the components are upgraded, but the last steps failed; run the command again")?;
+        compression::enable_after_upgrade(&self.new).await;
         say(
             "upgrade",
             format!(

@@ -83,6 +83,15 @@ impl Store {
         Ok(self.call::<List>(&["member", "list"])?.members)
     }
 
+    /// Turns compression on unless it was set before, either way. Returns whether it did.
+    pub(crate) fn compress_unless_chosen(&self) -> anyhow::Result<bool> {
+        let is_unset = self.call::<serde_json::Value>(&["compression"])?["compression"] == "unset";
+        if is_unset {
+            self.call::<IgnoredAny>(&["compression", "on"])?;
+        }
+        Ok(is_unset)
+    }
+
     /// Adds a learner, or returns the member that already has this address.
     pub fn add_learner(&self, name: &str, address: IpAddr) -> anyhow::Result<Added> {
         self.call(&[
