@@ -15,7 +15,7 @@ use keelson_client::projection::{Projected, Projection};
 use keelson_rules::selector::Labels;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use self::shared::Table;
+use self::shared::{Table, hash};
 pub use self::spec::{ClaimVolume, Spec};
 pub use self::status::{Condition, ContainerSummary, Status};
 pub use self::trim::{WithoutNodeFields, trim};
@@ -87,9 +87,9 @@ impl From<Pod> for CachedPod {
         let (mut spec, mut status) = (pod.spec.unwrap_or_default(), pod.status.unwrap_or_default());
         let conditions = status.conditions.take().unwrap_or_default();
         Self {
-            labels: identity.labels.take().map(|labels| STRING_MAPS.share(labels)),
-            annotations: identity.annotations.take().map(|map| STRING_MAPS.share(map)),
-            owner_references: identity.owner_references.take().map(|all| OWNERS.share(all)),
+            labels: identity.labels.take().map(share_map),
+            annotations: identity.annotations.take().map(share_map),
+            owner_references: identity.owner_references.take().map(share_owners),
             identity,
             node_name: spec.node_name.take().unwrap_or_default().into(),
             hostname: spec.hostname.take(),
@@ -101,6 +101,15 @@ impl From<Pod> for CachedPod {
             status: Status::shared(status),
         }
     }
+}
+
+fn share_map(map: Labels) -> Arc<Labels> {
+    STRING_MAPS.share(hash(&map), map)
+}
+
+fn share_owners(owners: Vec<OwnerReference>) -> Arc<Vec<OwnerReference>> {
+    let uids: Vec<_> = owners.iter().map(|owner| &owner.uid).collect();
+    OWNERS.share(hash(uids), owners)
 }
 
 /// Also skips fields that no controller reads and that would keep the statuses of replicas from being equal.

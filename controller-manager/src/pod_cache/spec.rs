@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use k8s_openapi::api::core::v1::{Affinity, ISCSIVolumeSource, PodSpec, Toleration};
 
-use super::shared::{Table, to_json};
+use super::shared::{Table, hash, to_json};
 
 static SPECS: Table<Spec> = Table::new();
 static TOLERATIONS: Table<Vec<Toleration>> = Table::new();
@@ -44,9 +44,10 @@ pub enum ClaimVolume {
 impl Spec {
     pub(super) fn shared(spec: PodSpec) -> Arc<Self> {
         let json = to_json(&spec);
+        let key = hash(&json);
         SPECS
-            .find(&json, |known| *known.json == *json)
-            .unwrap_or_else(|| SPECS.insert(&json, Self::new(&json, spec)))
+            .find(key, |known| *known.json == *json)
+            .unwrap_or_else(|| SPECS.insert(key, Self::new(&json, spec)))
     }
 
     fn new(json: &str, spec: PodSpec) -> Self {
@@ -73,7 +74,10 @@ impl Spec {
             pinned_node: spec.affinity.as_ref().and_then(pinned_node),
             active_deadline_seconds: spec.active_deadline_seconds,
             subdomain: spec.subdomain,
-            tolerations: TOLERATIONS.share(spec.tolerations.unwrap_or_default()),
+            tolerations: TOLERATIONS.share(
+                hash(to_json(&spec.tolerations)),
+                spec.tolerations.unwrap_or_default(),
+            ),
         }
     }
 

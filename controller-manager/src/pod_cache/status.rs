@@ -6,7 +6,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{ContainerStatus, PodCondition, PodStatus, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-use super::shared::{Table, to_json};
+use super::shared::{Table, hash, to_json};
 
 static STATUSES: Table<Status> = Table::new();
 static CONDITIONS: Table<PodCondition> = Table::new();
@@ -40,9 +40,10 @@ pub struct ContainerSummary {
 impl Status {
     pub(super) fn shared(status: PodStatus) -> Arc<Self> {
         let json = to_json(&status);
+        let key = hash(&json);
         STATUSES
-            .find(&json, |known| *known.json == *json)
-            .unwrap_or_else(|| STATUSES.insert(&json, Self::new(&json, status)))
+            .find(key, |known| *known.json == *json)
+            .unwrap_or_else(|| STATUSES.insert(key, Self::new(&json, status)))
     }
 
     fn new(json: &str, status: PodStatus) -> Self {
@@ -74,7 +75,7 @@ impl ContainerSummary {
             resources: status
                 .resources
                 .clone()
-                .map(|resources| RESOURCES.share(resources)),
+                .map(|resources| RESOURCES.share(hash(to_json(&resources)), resources)),
         }
     }
 }
@@ -92,7 +93,7 @@ impl Condition {
         for mut condition in conditions {
             all.push(Self {
                 last_transition_time: condition.last_transition_time.take(),
-                shared: CONDITIONS.share(condition),
+                shared: CONDITIONS.share(hash_condition(&condition), condition),
             });
         }
         all.into()
@@ -104,6 +105,17 @@ impl Condition {
             ..PodCondition::clone(&self.shared)
         }
     }
+}
+
+fn hash_condition(condition: &PodCondition) -> u64 {
+    let text = (
+        &condition.type_,
+        &condition.status,
+        &condition.reason,
+        &condition.message,
+    );
+    let probed = condition.last_probe_time.as_ref().map(|time| time.0);
+    hash((text, probed, condition.observed_generation))
 }
 
 impl Deref for Condition {
