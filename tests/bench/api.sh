@@ -66,6 +66,11 @@ start() {
         --peer-trusted-ca-file="$pki/etcd/ca.crt" --peer-client-cert-auth=true \
         --listen-metrics-urls="http://127.0.0.1:$metrics"
     start_server
+    # As kubeadm init does. Older releases have no such command.
+    if [[ $("$bin/kube-store" --help) == *$'\n  compression '* ]]; then
+        "$bin/kube-store" compression on --endpoints="https://127.0.0.1:$client" --cacert="$pki/etcd/ca.crt" \
+            --cert="$pki/apiserver-etcd-client.crt" --key="$pki/apiserver-etcd-client.key" > /dev/null
+    fi
     echo "kubeconfig $dir/admin.conf, API server $(cat "$dir/kube-apiserver.pid"), store $(cat "$dir/kube-store.pid")"
 }
 

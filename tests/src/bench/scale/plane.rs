@@ -98,7 +98,7 @@ impl Plane {
     pub async fn start(programs: &Programs) -> anyhow::Result<Self> {
         let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0"));
         let [api, client, peer] = listeners.map(|listener| anyhow::Ok(listener?.local_addr()?.port()));
-        let (api, dir) = (api?, tempfile::tempdir()?);
+        let (api, client, dir) = (api?, client?, tempfile::tempdir()?);
         for phase in ["certs", "kubeconfig"] {
             let line = format!(
                 "init phase {phase} --node-name=bench --service-manager=supervisor \
@@ -119,7 +119,7 @@ impl Plane {
             processes: Vec::new(),
             dir,
         };
-        for (index, flags) in flags(api, client?, peer?).iter().enumerate() {
+        for (index, flags) in flags(api, client, peer?).iter().enumerate() {
             let mut command = Command::new(&programs.servers[index]);
             command
                 .args(flags.split_whitespace())
@@ -133,7 +133,31 @@ impl Plane {
                 plane.wait_ready().await?;
             }
         }
+        plane.compress(programs, client)?;
         Ok(plane)
+    }
+
+    /// Turns the store's compression on, as `kubeadm init` does. etcd and older releases have no such command.
+    fn compress(&self, programs: &Programs, port: u16) -> anyhow::Result<()> {
+        let store = &programs.servers[STORE];
+        let help = Command::new(store).arg("--help").output()?;
+        if !String::from_utf8_lossy(&help.stdout).contains("\n  compression ") {
+            return Ok(());
+        }
+        let line = format!(
+            "compression on --endpoints=https://127.0.0.1:{port} --cacert=pki/etcd/ca.crt \
+             --cert=pki/apiserver-etcd-client.crt --key=pki/apiserver-etcd-client.key"
+        );
+        let output = Command::new(store)
+            .args(line.split_whitespace())
+            .current_dir(self.dir.path())
+            .output()?;
+        ensure!(
+            output.status.success(),
+            "{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        Ok(())
     }
 
     fn log(&self, index: usize) -> PathBuf {
