@@ -32,12 +32,19 @@ pub(super) struct Stopper {
 impl Worker {
     /// Starts a grace period.
     pub(super) fn stopper(&self, grace_s: i64) -> Stopper {
+        // As upstream, a hook is not sent to the address of a sandbox that has died.
+        let has_address = pod::host_network(&self.pod) || self.seen.runtime.ready_sandbox().is_some();
         Stopper {
             cri: self.host.cri.clone(),
             recorder: self.host.recorder.clone(),
             mailbox: self.mailbox.clone(),
             pod: self.pod.clone(),
-            ip: self.pod_ips().first().cloned().unwrap_or_default(),
+            ip: self
+                .pod_ips()
+                .first()
+                .filter(|_| has_address)
+                .cloned()
+                .unwrap_or_default(),
             grace_s,
             started: Instant::now(),
         }

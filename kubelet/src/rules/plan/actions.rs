@@ -280,8 +280,8 @@ fn sandbox_needed(pod: &Pod, seen: &Seen) -> Option<u32> {
 
 fn plan_new_sandbox(pod: &Pod, seen: &Seen, attempt: u32, out: &mut Builder<'_>) {
     let restarts = |c: &Container| match seen.current(&c.name) {
-        // The sandbox died under it: it ends as if it had failed.
-        Some(s) if s.state == ContainerState::Running => restart::policy(pod, c) != "Never",
+        // The sandbox died under it. As upstream, only the pod's policy can keep it from running again.
+        Some(s) if s.state == ContainerState::Running => true,
         _ => is_due(pod, seen, c),
     };
     let wanted = pod::containers(pod).iter().any(restarts);
