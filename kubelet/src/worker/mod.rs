@@ -80,8 +80,8 @@ pub struct Worker {
     pruned: HashSet<String>,
     /// The stop signals that the runtime reports, by container id.
     stop_signals: HashMap<String, &'static str>,
-    /// When the current resize began.
-    resize_began: Instant,
+    /// When the current resize began, if it affects a running container.
+    resize_began: Option<Instant>,
     /// The time spent on images so far. `None` once the start latency is recorded, and for an adopted pod.
     pull_time: Option<Duration>,
     cgroup_removal_attempts: u32,
@@ -145,7 +145,7 @@ impl Worker {
             resize_announced: false,
             pruned: HashSet::new(),
             stop_signals: HashMap::new(),
-            resize_began: Instant::now(),
+            resize_began: None,
             pull_time: fresh.then_some(Duration::ZERO),
             cgroup_removal_attempts: 0,
             created: Instant::now(),

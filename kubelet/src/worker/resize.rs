@@ -161,20 +161,23 @@ impl Worker {
     }
 
     fn time_resize(&self, success: bool) {
+        let Some(began) = self.resize_began else { return };
         let labels = activity::labels(&[("success", &success.to_string())]);
         ACTIVITY
             .resizes
             .get_or_create(&labels)
-            .observe(self.resize_began.elapsed().as_secs_f64() * 1e3);
+            .observe(began.elapsed().as_secs_f64() * 1e3);
     }
 
     /// Emits the events for the start and the end of a resize.
     pub(super) fn note_resize_progress(&mut self) {
         if plan::is_resizing(&self.pod, &self.seen) {
             self.begin_resize();
+            self.resize_began.get_or_insert_with(std::time::Instant::now);
         } else if std::mem::take(&mut self.resize_announced) {
             self.known.resize_failed = None;
             self.time_resize(true);
+            self.resize_began = None;
             self.resize_event(EventType::Normal, "ResizeCompleted", "completed", None);
         }
     }
@@ -183,7 +186,6 @@ impl Worker {
         // It holds the pod's totals.
         self.sandbox_config = None;
         if !std::mem::replace(&mut self.resize_announced, true) {
-            self.resize_began = std::time::Instant::now();
             self.resize_event(EventType::Normal, "ResizeStarted", "started", None);
         }
     }
