@@ -26,6 +26,8 @@ pub(super) enum Error {
     Mount(#[from] container_mounts::Error),
     #[error("{0}")]
     ObjectUnavailable(String),
+    #[error("unable to find target container {0}")]
+    NoTarget(String),
     #[error("cannot create {}: {}", .0.display(), .1)]
     LogDirectory(std::path::PathBuf, std::io::Error),
     #[error(transparent)]
@@ -58,7 +60,7 @@ impl Worker {
             image.clone(),
         );
         let (kind, restart_count, hosts) = (start.kind, start.restart_count, self.hosts_text());
-        let (target_id, features) = (self.target_id(kind, &start.name), self.handler_features());
+        let (target_id, features) = (self.target_id(kind, &start.name)?, self.handler_features());
         // File access can hang on a network volume, and must then block only this pod.
         let build = move || -> Result<ContainerConfig, Error> {
             let (settings, root) = (&host.settings, &host.settings.root_dir);
@@ -198,17 +200,14 @@ impl Worker {
     }
 
     /// The running container an ephemeral one looks into.
-    fn target_id(&self, kind: Kind, name: &str) -> Option<String> {
-        if kind != Kind::Ephemeral {
-            return None;
-        }
-        let ephemeral = pod::ephemeral_containers(&self.pod)
-            .iter()
-            .find(|e| e.name == name)?;
-        let target = ephemeral
-            .target_container_name
-            .as_deref()
-            .filter(|t| !t.is_empty())?;
-        self.seen.runtime.latest(target).map(|c| c.id.clone())
+    fn target_id(&self, kind: Kind, name: &str) -> Result<Option<String>, Error> {
+        let mut ephemeral = pod::ephemeral_containers(&self.pod).iter();
+        let own = ephemeral.find(|one| kind == Kind::Ephemeral && one.name == name);
+        let target = own.and_then(|one| one.target_container_name.as_deref());
+        let id = |target: &str| match self.seen.runtime.latest(target) {
+            Some(instance) => Ok(instance.id.clone()),
+            None => Err(Error::NoTarget(target.into())),
+        };
+        target.filter(|name| !name.is_empty()).map(id).transpose()
     }
 }

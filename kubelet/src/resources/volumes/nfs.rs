@@ -4,9 +4,9 @@
 
 use super::mount;
 use k8s_openapi::api::core::v1::NFSVolumeSource;
+use std::io;
 use std::path::Path;
 use std::time::Duration;
-use std::io;
 
 /// The plugin's directory among a pod's volumes.
 pub const DIRECTORY: &str = "kubernetes.io~nfs";

@@ -195,10 +195,15 @@ impl Model {
                 .is_some_and(|w| w.reason.unwrap() == "PodInitializing");
             state.terminated.is_some() || never_reached
         };
+        // As upstream, an ephemeral container that was never created stays waiting.
+        let mut ephemeral = status.ephemeral_container_statuses;
+        ephemeral
+            .iter_mut()
+            .for_each(|all| all.retain(|c| c.container_id.is_some()));
         let lists = [
             status.init_container_statuses,
             status.container_statuses,
-            status.ephemeral_container_statuses,
+            ephemeral,
         ];
         assert!(lists.into_iter().flatten().flatten().all(is_final), "{context}");
     }

@@ -86,7 +86,13 @@ fn terminate_unfinished(pod: &Pod, seen: &Seen, status: &mut PodStatus) {
         .iter_mut()
         .take(reached)
         .chain(regular.iter_mut().filter(|_| initialized))
-        .chain(status.ephemeral_container_statuses.iter_mut().flatten());
+        .chain(
+            status
+                .ephemeral_container_statuses
+                .iter_mut()
+                .flatten()
+                .filter(|c| was_created(c)),
+        );
     for container in due.filter(|c| exit_code(c).is_none()) {
         container.state = Some(lost(None));
     }

@@ -57,6 +57,23 @@ fn seen(containers: Vec<ContainerSeen>) -> Seen {
 }
 
 #[test]
+fn ephemeral_container_that_never_ran_stays_waiting_in_an_ended_pod() {
+    let pod = pod(json!({"containers": [{"name": "c"}], "ephemeralContainers": [{"name": "debug"}]}));
+    let known = Known {
+        stopped: true,
+        ..Known::default()
+    };
+    let seen = seen(vec![container("c", 0, ContainerState::Exited, 0)]);
+    let status = json!(generate(&pod, &seen, &known, at(9)));
+    assert!(
+        status["ephemeralContainerStatuses"][0]["state"]
+            .get("waiting")
+            .is_some(),
+        "{status}"
+    );
+}
+
+#[test]
 fn clean_exit_during_a_sandbox_change_is_not_final() {
     let pod = pod(json!({"restartPolicy": "OnFailure", "containers": [{"name": "c"}]}));
     let mut seen = seen(vec![container("c", 0, ContainerState::Running, 0)]);
