@@ -45,7 +45,7 @@
   life: '; restart.*; (Succeeded|Failed)$'
 - kind: bug
   why: "After an edit or its restart upstream reports the containers of a rejected pod as killed."
-  at: '^status/(condition|(initC|c)ontainerStatuses|hostIP|podIP)'
+  at: '^status/(condition|(initC|ephemeralC|c)ontainerStatuses|hostIP|podIP)'
   keelson: ^(<absent>|example.test/gate)$
   life: 'rejected.*(; restart|"do":"(edit|patch)").*; Failed$'
 - kind: bug
@@ -82,7 +82,7 @@
 - {kind: bug, why: "Upstream skips a broken log record, unless it is the first that it reads.", at: ^logs/, upstream: '^200 failed to get parse function', keelson: '^200 '}
 - kind: bug
   why: "In a pod with an image volume, upstream gives the subPaths of other volumes as image subPaths too."
-  at: '^calls/.*/mounts//(etc/one|part|expr|data)/image_sub_path$'
+  at: '^calls/.*/mounts//(etc/one|part|expr|data|disk)/image_sub_path$'
   keelson: ^<absent>$
   life: image-volume
 - kind: bug
@@ -108,13 +108,25 @@
   upstream: '^(<absent>|\d|keelson.local/web:1)$'
   life: 'cannot-mount.*"do":"patch"'
 - kind: bug
-  why: "That includes a shortened deadline."
+  why: "Meanwhile it does not refresh the pod's other volumes."
+  at: '^host/pod/volumes/kubernetes.io~(configmap|secret|projected|downward-api)/\w+/.'
+  life: 'cannot-mount.*"do":"(edit|patch)"'
+- kind: bug
+  why: "It also misses a shortened deadline."
   at: '^(stuck$|phases$|status/|host/|events/Normal DeadlineExceeded$)'
   life: '^stuck, .*cannot-mount.*"activeDeadlineSeconds":1.*; (Failed|gone)$'
 - kind: bug
   why: "A pod that never restarts gets no new sandbox. If a container's own policy restarts it, upstream leaves the pod Running forever."
   at: '^(stuck$|phases$|status/(phase$|observedGeneration$|conditions/|podIP)|host/|calls/NodeUn|order/(claim|inline)$)'
   life: '^stuck, .*(restarts-always|restart-rules).*policy Never.*killSandbox.*; (Succeeded|Failed|gone)$'
+- kind: bug
+  why: "In a new sandbox upstream starts a container again that had ended for good under its own restart policy."
+  at: '^(stuck$|phases$|status/|events/|logs/|host/(log|pod/containers)|handlers/|(calls/\w+ |order/)(app|second)/)'
+  life: 'restart-rules.*"do":"(exit|toggle)".*killSandbox'
+- kind: bug
+  why: "If a probe kills the last container and only a restart rule starts it again, upstream also replaces the sandbox."
+  at: '^(calls/(Run|Stop)PodSandbox |calls/CreateContainer \w+/\d+/(pod_sandbox_id|sandbox_config/metadata/attempt)$|order/sandbox/|events/Normal (SandboxChanged|Killing)|status/podIP|host/pod/etc-hosts$)'
+  life: 'restart-rules.*policy (Always|OnFailure).*"probe":"Liveness"'
 
 # Wording
 - {kind: wording, why: "An option that is not a number.", at: '^logs/.*=many$', upstream: '^400 ', keelson: '^400 unable to decode'}

@@ -31,7 +31,11 @@ pub fn generate(script: &mut Script) {
             0..=1 => patch(json!({"finalizers": null})),
             2..=3 => patch(json!({"ownerReferences": owners(&kinds[..index], random)})),
             _ => {
-                let policy = random.pick(&["Background", "Foreground", "Foreground", "Orphan"]);
+                let policy = match random.pick(&["Background", "Foreground", "Foreground", "Orphan"]) {
+                    // If a finalizer holds the leaf, upstream later takes its owners for part of a cycle.
+                    "Foreground" if index >= 2 * LEVEL => "Background",
+                    policy => policy,
+                };
                 Operation::delete(kinds[index], &name(index), policy)
             }
         }]

@@ -76,6 +76,8 @@ fn failure_policy(random: &mut Random, fatal: &str) -> Value {
 
 fn run(script: &mut Script, spec: Value, parallelisms: &[i64]) {
     let mut suspended = spec["suspend"] == true;
+    let is_per_index = !spec["backoffLimitPerIndex"].is_null();
+    let mut parallelism = spec["parallelism"].as_i64().unwrap_or(1);
     script.step(vec![Operation::create(
         "Job",
         json!({"metadata": {"name": "web"}, "spec": spec}),
@@ -111,7 +113,10 @@ fn run(script: &mut Script, spec: Value, parallelisms: &[i64]) {
             ]
         }
         14..=16 => one_pod(random, PodState::Terminating, PodAction::FinishDeletion),
-        17 => patch_spec("Job", json!({"parallelism": random.pick(parallelisms)})),
+        17 => {
+            parallelism = random.pick(parallelisms);
+            patch_spec("Job", json!({"parallelism": parallelism}))
+        }
         _ => {
             suspended = !suspended;
             patch_spec("Job", json!({"suspend": suspended}))
@@ -121,7 +126,10 @@ fn run(script: &mut Script, spec: Value, parallelisms: &[i64]) {
     let last = match random.below(4) {
         0 => delete_workload("Job", random),
         1 => patch_spec("Job", json!({"activeDeadlineSeconds": 1})),
-        2 => one_pod(random, PodState::Active, PodAction::RecentlyFailed),
+        // While one index backs off, upstream counts none of the other pods as active.
+        2 if !is_per_index || parallelism == 1 => {
+            one_pod(random, PodState::Active, PodAction::RecentlyFailed)
+        }
         _ => one_pod(
             random,
             PodState::Active,

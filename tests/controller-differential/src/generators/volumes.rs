@@ -106,6 +106,10 @@ fn varied_volume(case: &str, index: usize, random: &mut Random) -> Value {
     spec["volumeMode"] = random.maybe(10, json!("Block"));
     spec["persistentVolumeReclaimPolicy"] = random.pick(&["Retain", "Delete"]).into();
     spec["claimRef"] = random.maybe(20, json!({"namespace": case, "name": format!("claim-{index}")}));
+    if !spec["claimRef"].is_null() {
+        // Upstream prefers any volume with fewer access modes to the one that is reserved for the claim.
+        spec["accessModes"] = json!(["ReadWriteOnce"]);
+    }
     volume
 }
 
