@@ -130,6 +130,9 @@ export PATH=$target/path:$PATH
 stage "store transcripts, on kube-store and etcd" "${nextest[@]}" 'package(keelson-tests) & binary(store)'
 stage "store processes under faults" "${nextest[@]}" 'package(keelson-store-tests)'
 stage "fault campaign" "$KEELSON_BIN/keelson-campaign" --seed 48 --faults 10 --bin-dir "$KEELSON_BIN"
+stage "kubelet against upstream's" "$KEELSON_BIN/keelson-node-differential" run --lives 16 &
+stage "controllers and scheduler against upstream's" "$KEELSON_BIN/keelson-controller-differential"
+wait
 
 # The other stages mostly wait, and each has its own namespaces, so two groups run side by side.
 {
