@@ -28,6 +28,7 @@ const OURS_WITH_ADDRESS: &str = "!service.kubernetes.io/service-proxy-name,!serv
 
 /// Starts the watches.
 pub fn watch(client: &Client, node: &str, sender: &mpsc::Sender<Message>) {
+    let client = &keelson_client::without_managed_fields(client.clone());
     let config = watcher::Config::default;
     let parse = |key: &str| {
         let (namespace, name) = key.split_once('/').unwrap_or(("", key));

@@ -182,6 +182,7 @@ impl Watched {
     }
 
     fn start(&self, client: &Client, own_slice: &str) {
+        let client = &keelson_client::without_managed_fields(client.clone());
         let config = watcher::Config::default;
         let own_service = format!("{NAMESPACE}/{SERVICE}");
         let services = changes::<Service>(Api::all(client.clone()), config(), namespaced_key);
