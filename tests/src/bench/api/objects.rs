@@ -3,6 +3,8 @@
 //! Pods have much that managedFields must name (env, ports, probes), so that stored and served ones are about three
 //! times as long as sent ones, as is common of real pods.
 
+use std::hash::{DefaultHasher, Hash, Hasher};
+
 use bytes::Bytes;
 use serde_json::{Value, json};
 
@@ -74,6 +76,44 @@ pub fn pod(name: &str) -> Value {
             "tolerations": [{"key": "dedicated", "operator": "Equal", "value": "bench", "effect": "NoSchedule"}],
         },
     })
+}
+
+/// Whether pods are alike.
+#[derive(clap::Args, Clone, Copy, Debug)]
+pub(crate) struct Variety {
+    /// Give each pod, or each Deployment, its own variables, images, labels and requests
+    #[arg(long)]
+    distinct: bool,
+}
+
+impl Variety {
+    /// Distinct pods share neither their specs nor their field sets.
+    pub(crate) fn pod(self, name: &str, number: usize) -> Value {
+        let mut pod = pod(name);
+        if !self.distinct {
+            return pod;
+        }
+        let tag = |index: usize| {
+            let mut hasher = DefaultHasher::new();
+            (number, index).hash(&mut hasher);
+            format!("{:08x}", hasher.finish() as u32)
+        };
+        pod["metadata"]["labels"][format!("team-{}", tag(0))] = tag(1).into();
+        for (place, container) in pod["spec"]["containers"]
+            .as_array_mut()
+            .into_iter()
+            .flatten()
+            .enumerate()
+        {
+            container["image"] = format!("registry.example/team/{}:v1", tag(2 + place)).into();
+            container["resources"]["requests"]["memory"] = format!("{}Ki", 32_768 + number % 32_768).into();
+            for (index, variable) in container["env"].as_array_mut().into_iter().flatten().enumerate() {
+                let index = 100 * (place + 1) + 2 * index;
+                *variable = json!({"name": format!("V_{}", tag(index)), "value": tag(index + 1)});
+            }
+        }
+        pod
+    }
 }
 
 /// A ConfigMap of about 1 KiB.

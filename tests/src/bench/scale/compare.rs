@@ -23,8 +23,8 @@ pub struct Options {
     /// Compare with the Keelson programs in this directory instead of upstream
     #[arg(long)]
     baseline: Option<PathBuf>,
-    /// Runs of each side; the figures are their means
-    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..))]
+    /// Runs of each side; the figures are their medians
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
     /// Simulated nodes
     #[arg(long, default_value_t = 1_000)]
@@ -32,6 +32,8 @@ pub struct Options {
     /// Pods in all: half are created and applied, the others created and scheduled
     #[arg(long, default_value_t = 10_000)]
     pods: usize,
+    #[command(flatten)]
+    variety: objects::Variety,
     #[command(flatten)]
     fan_out: watchers::Options,
 }
@@ -52,10 +54,11 @@ pub async fn run(ours: &Programs, options: &Options) -> anyhow::Result<()> {
     for (row, (work, values)) in runs[0][0].iter().enumerate() {
         let print = |name: &str, processes: Range<usize>| {
             let [other, ours] = runs.each_ref().map(|side| {
-                side.iter()
-                    .flat_map(|run| &run[row].1[processes.clone()])
-                    .sum::<f64>()
-                    / f64::from(options.rounds)
+                median(
+                    side.iter()
+                        .map(|run| run[row].1[processes.clone()].iter().sum())
+                        .collect(),
+                )
             });
             println!("{name:36}{other:>12.2}{ours:>12.2}{:>8.3}", ours / other);
         };
@@ -67,15 +70,21 @@ pub async fn run(ours: &Programs, options: &Options) -> anyhow::Result<()> {
     Ok(())
 }
 
+fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values[(values.len() - 1) / 2].midpoint(values[values.len() / 2])
+}
+
 async fn measure(programs: &Programs, options: &Options) -> anyhow::Result<Figures> {
     let mut plane = Plane::start(programs).await?;
     let (bench, half) = (plane.connect().await?, options.pods / 2);
+    let variety = options.variety;
     fill::make_namespaces(&bench).await?;
     let nodes = Nodes::start(&mut plane, options.nodes, Goal::Bound).await?;
-    let (created, _) = cost(&plane, half, create(&bench, 0..half, NO_SCHEDULER)).await?;
-    let (applied, _) = cost(&plane, half, apply(&bench, 0..half)).await?;
+    let (created, _) = cost(&plane, half, create(&bench, variety, 0..half, NO_SCHEDULER)).await?;
+    let (applied, _) = cost(&plane, half, apply(&bench, variety, 0..half)).await?;
     let (scheduled, elapsed) = cost(&plane, half, async {
-        create(&bench, half..half * 2, "default-scheduler").await?;
+        create(&bench, variety, half..half * 2, "default-scheduler").await?;
         until("all pods are bound", async || Ok(nodes.pods() == half)).await
     })
     .await?;
@@ -113,9 +122,14 @@ async fn cost(
     ))
 }
 
-async fn create(bench: &Bench, numbers: Range<usize>, scheduler: &str) -> anyhow::Result<()> {
+async fn create(
+    bench: &Bench,
+    variety: objects::Variety,
+    numbers: Range<usize>,
+    scheduler: &str,
+) -> anyhow::Result<()> {
     let created = load::run(bench, numbers, CLIENTS, |connection, number| async move {
-        let mut pod = objects::pod(&format!("pod-{number}"));
+        let mut pod = variety.pod(&format!("pod-{number}"), number);
         pod["spec"]["schedulerName"] = scheduler.into();
         connection
             .ensure(&objects::pods(&objects::namespace(number)), objects::bytes(&pod))
@@ -124,9 +138,9 @@ async fn create(bench: &Bench, numbers: Range<usize>, scheduler: &str) -> anyhow
     created.await.map(drop)
 }
 
-async fn apply(bench: &Bench, numbers: Range<usize>) -> anyhow::Result<()> {
+async fn apply(bench: &Bench, variety: objects::Variety, numbers: Range<usize>) -> anyhow::Result<()> {
     let applied = load::run(bench, numbers, CLIENTS, |connection, number| async move {
-        let mut pod = objects::pod(&format!("pod-{number}"));
+        let mut pod = variety.pod(&format!("pod-{number}"), number);
         pod["metadata"]["labels"]["applied"] = "yes".into();
         let path = format!(
             "{}/pod-{number}?fieldManager=apply&force=true",

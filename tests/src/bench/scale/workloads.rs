@@ -29,6 +29,8 @@ pub struct Capacity {
     /// Running pods, rounded up to hundreds
     #[arg(long, default_value_t = 150_000)]
     pods: usize,
+    #[command(flatten)]
+    variety: objects::Variety,
 }
 
 #[derive(Args, Debug)]
@@ -39,6 +41,8 @@ pub struct Churn {
     /// Deployments of 100 pods; each is rolled once a minute
     #[arg(long, default_value_t = 10)]
     deployments: usize,
+    #[command(flatten)]
+    variety: objects::Variety,
 }
 
 fn collection(number: usize) -> String {
@@ -52,6 +56,7 @@ async fn populate(
     plane: &mut Plane,
     nodes: usize,
     deployments: usize,
+    variety: objects::Variety,
 ) -> anyhow::Result<(Nodes, Connection)> {
     let bench = plane.connect().await?;
     fill::make_namespaces(&bench).await?;
@@ -59,7 +64,7 @@ async fn populate(
     let began = Instant::now();
     for number in 0..deployments {
         let name = format!("app-{number}");
-        let pod = objects::pod(&name);
+        let pod = variety.pod(&name, number);
         let deployment = json!({"metadata": {"name": name}, "spec": {
             "replicas": REPLICAS, "revisionHistoryLimit": 1, "selector": {"matchLabels": pod["metadata"]["labels"]},
             "template": {"metadata": pod["metadata"], "spec": pod["spec"]},
@@ -108,7 +113,7 @@ async fn roll(connection: &Connection, number: usize, revision: u32) -> anyhow::
 pub async fn capacity(programs: &Programs, options: &Capacity) -> anyhow::Result<()> {
     let mut plane = Plane::start(programs).await?;
     let deployments = options.pods.div_ceil(REPLICAS);
-    let (nodes, connection) = populate(&mut plane, options.nodes, deployments).await?;
+    let (nodes, connection) = populate(&mut plane, options.nodes, deployments, options.variety).await?;
     nodes.take_latencies();
     let (rolled, began) = (deployments.min(ROLLED), Instant::now());
     futures::future::try_join_all((0..rolled).map(|number| roll(&connection, number, 1))).await?;
@@ -147,7 +152,13 @@ pub async fn capacity(programs: &Programs, options: &Capacity) -> anyhow::Result
 
 pub async fn churn(programs: &Programs, options: &Churn) -> anyhow::Result<()> {
     let mut plane = Plane::start(programs).await?;
-    let (nodes, connection) = populate(&mut plane, options.deployments * 5, options.deployments).await?;
+    let (nodes, connection) = populate(
+        &mut plane,
+        options.deployments * 5,
+        options.deployments,
+        options.variety,
+    )
+    .await?;
     for minute in 1..=options.minutes {
         let end = tokio::time::sleep(Duration::from_secs(60));
         for number in 0..options.deployments {
