@@ -122,7 +122,10 @@ secret_is_readable() { equals "$(printf plain-marker | base64)" k "$@" get secre
 key_is_rotated() {
     local file=etc/kubernetes/pki/encryption.yaml old number
     quietly k create secret generic marker --from-literal value=plain-marker
-    equals "" grep -rlE "plain-marker|$(printf plain-marker | base64)" "$work"/c?/var/lib/etcd || return
+    # The store's own files are compressed, but a backup holds the values as the API server wrote them.
+    quietly machine c1 kubeadm backup /root/marker.tar
+    quietly grep -a /secrets/default/marker "$work/c1/root/marker.tar"
+    equals "" grep -lE "plain-marker|$(printf plain-marker | base64)" "$work/c1/root/marker.tar" || return
     old=$(grep 'secret:' "$work/c1/$file")
     timed "key rotation" machine c2 kubeadm encryption rotate
     equals "" grep -lF -e "$old" "$work"/c?/$file || return
