@@ -81,16 +81,25 @@ impl Feed {
         let all = routes.values().flatten();
         let mut skipped: Vec<&str> = all.filter_map(|route| route.cache.loading_from()).collect();
         skipped.sort_unstable();
-        let (mut rest, mut found) = (Cursor::below(&self.root, revision), Found::default());
-        for prefix in skipped {
-            let mut before = Cursor {
-                next: rest.next.replace(range_end(prefix.as_bytes()).into()),
-                end: Bytes::copy_from_slice(prefix.as_bytes()),
-                revision,
-            };
-            self.read_rest(&mut before, routes, &mut found).await?;
+        let mut rest = Cursor::below(&self.root, revision);
+        let before = |prefix: &str| Cursor {
+            next: rest.next.replace(range_end(prefix.as_bytes()).into()),
+            end: Bytes::copy_from_slice(prefix.as_bytes()),
+            revision,
+        };
+        let mut ranges: Vec<Cursor> = skipped.into_iter().map(before).collect();
+        ranges.push(rest);
+        // Side by side, so that a compaction has little time to take the revision away.
+        let reads = ranges.into_iter().map(|mut cursor| async move {
+            let mut found = Found::default();
+            self.read_rest(&mut cursor, routes, &mut found)
+                .await
+                .map(|()| found)
+        });
+        let mut found = Found::default();
+        for part in futures::future::try_join_all(reads).await? {
+            found.merge(part);
         }
-        self.read_rest(&mut rest, routes, &mut found).await?;
         Ok(found)
     }
 
