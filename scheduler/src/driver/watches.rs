@@ -51,8 +51,10 @@ impl Projection for SchedulingFields {
 
     fn skipped(type_name: &str) -> &'static [&'static str] {
         match type_name {
-            "ObjectMeta" => &["managedFields"],
+            "ObjectMeta" => &["annotations", "generateName", "managedFields"],
             "Container" => CONTAINER_RUNTIME_FIELDS,
+            "PodStatus" => &["hostIP", "hostIPs", "podIP", "podIPs"],
+            "ContainerState" => &["running", "terminated", "waiting"],
             "ContainerStatus" => CONTAINER_STATUS_RUNTIME_FIELDS,
             "EnvVar" => &["name", "value", "valueFrom"],
             "Volume" => &["configMap", "downwardAPI", "projected", "secret"],
@@ -63,6 +65,7 @@ impl Projection for SchedulingFields {
 
 /// Starts all watches.
 pub fn start(client: &Client, sender: &mpsc::Sender<Message>) {
+    let client = &keelson_client::without_managed_fields(client.clone());
     let pods = Api::all(client.clone());
     let unfinished = watcher::Config::default().fields("status.phase!=Succeeded,status.phase!=Failed");
     let uid = |pod: &Projected<SchedulingFields>| pod.uid().unwrap_or_default();
