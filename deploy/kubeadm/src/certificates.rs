@@ -1,4 +1,5 @@
 //! Certificates, keys and the kubeconfigs that carry them.
 
+pub(crate) mod chain;
 pub mod kubeconfig;
 pub mod pki;

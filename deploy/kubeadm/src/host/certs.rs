@@ -9,8 +9,9 @@ use anyhow::{Context, bail};
 use jiff::{SignedDuration, Timestamp};
 use keelson_base::kubeconfig::Kubeconfig;
 use x509_parser::extensions::GeneralName;
-use x509_parser::prelude::{FromDer, X509Certificate, X509Error};
+use x509_parser::prelude::{FromDer, X509Certificate};
 
+use crate::certificates::chain;
 use crate::certificates::kubeconfig;
 use crate::certificates::pki::{self, CAS, Leaf, Policy, Subject, Validity};
 use crate::io::files::{read, write_public};
@@ -257,30 +258,9 @@ pub(crate) fn from_another_ca(layout: &Layout) -> Vec<std::path::PathBuf> {
         pki::read_key(&layout.pki(), entry.ca).ok()?;
         let bundle = read(&layout.pki_file(&format!("{}.crt", entry.ca))).ok()?;
         let chain = present(layout, entry).ok()??;
-        (!is_signed_by(&chain, &bundle)?).then(|| path_of(layout, entry))
+        (!chain::is_signed_by(&chain, &bundle)?).then(|| path_of(layout, entry))
     };
     ENTRIES.iter().filter_map(is_foreign).collect()
-}
-
-/// Whether a CA of the bundle signed a certificate of the chain; `None` if either cannot be parsed.
-fn is_signed_by(chain: &str, bundle: &str) -> Option<bool> {
-    fn parse(blocks: &[pem::Pem]) -> Option<Vec<X509Certificate<'_>>> {
-        let blocks = blocks.iter().filter(|block| block.tag() == "CERTIFICATE");
-        let parsed = blocks.map(|block| Some(X509Certificate::from_der(block.contents()).ok()?.1));
-        parsed.collect::<Option<Vec<_>>>().filter(|all| !all.is_empty())
-    }
-    let (chain, bundle) = (pem::parse_many(chain).ok()?, pem::parse_many(bundle).ok()?);
-    let (chain, bundle) = (parse(&chain)?, parse(&bundle)?);
-    // An algorithm that cannot be checked is no proof of another signer.
-    let may_have_signed = |ca: &X509Certificate<'_>, cert: &X509Certificate<'_>| {
-        cert.issuer().as_raw() == ca.subject().as_raw()
-            && cert.verify_signature(Some(ca.public_key())) != Err(X509Error::SignatureVerificationError)
-    };
-    Some(
-        chain
-            .iter()
-            .any(|cert| bundle.iter().any(|ca| may_have_signed(ca, cert))),
-    )
 }
 
 /// The files of this node's certificates, whether or not they exist.
