@@ -10,7 +10,7 @@ mod watchers;
 mod window;
 
 use std::borrow::Borrow;
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
@@ -22,6 +22,7 @@ use super::entry::{Entry, Event};
 use super::progress::Progress;
 use super::selection::Selection;
 use crate::limits::{HELD_CHANGES_MAX, WATCHER_EVENTS_MAX};
+use crate::wire::idle;
 use watchers::{Trigger, Watchers};
 use window::Window;
 
@@ -194,7 +195,7 @@ pub struct Subscription {
     pub revision: i64,
     /// Later changes, unselected.
     pub events: mpsc::Receiver<Arc<Event>>,
-    id: u64,
+    id: watchers::Id,
     trigger: Option<Trigger>,
     cache: Arc<ResourceCache>,
 }
@@ -348,7 +349,7 @@ impl ResourceCache {
     /// Number of watchers.
     pub fn watchers(&self) -> usize {
         let state = self.state.read();
-        state.watchers.all.len() + state.watchers.indexed.values().map(HashMap::len).sum::<usize>()
+        state.watchers.all.len() + state.watchers.indexed.values().map(BTreeMap::len).sum::<usize>()
     }
 
     /// Returns the counters and resets them.
@@ -397,7 +398,7 @@ impl ResourceCache {
             }
         };
         state.watchers.next_id += 1;
-        let id = state.watchers.next_id;
+        let id = (idle::connection(), state.watchers.next_id);
         if !state.watchers.is_over {
             let senders = match &trigger {
                 None => &mut state.watchers.all,

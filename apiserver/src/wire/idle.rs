@@ -6,6 +6,12 @@ use std::task::Poll;
 
 tokio::task_local! {
     static IS_IDLE: Cell<bool>;
+    static CONNECTION: u64;
+}
+
+/// The number of the current stream's connection; 0 outside [`run_until_idle`].
+pub(crate) fn connection() -> u64 {
+    CONNECTION.try_with(|number| *number).unwrap_or(0)
 }
 
 /// Has no effect outside [`run_until_idle`].
@@ -14,11 +20,12 @@ pub(crate) fn announce() {
 }
 
 /// Runs a stream until it ends, or returns it when it waits after [`announce`].
-pub(crate) async fn run_until_idle<F: Future + Unpin>(mut stream: F) -> Option<F> {
+pub(crate) async fn run_until_idle<F: Future + Unpin>(mut stream: F, connection: u64) -> Option<F> {
     let running = std::future::poll_fn(|cx| match Pin::new(&mut stream).poll(cx) {
         Poll::Ready(_) => Poll::Ready(false),
         Poll::Pending if IS_IDLE.with(Cell::get) => Poll::Ready(true),
         Poll::Pending => Poll::Pending,
     });
+    let running = CONNECTION.scope(connection, running);
     IS_IDLE.scope(Cell::new(false), running).await.then_some(stream)
 }

@@ -1,7 +1,7 @@
 //! The watchers of a resource, indexed by key, node or namespace so that a change wakes only those it may concern.
 
 use std::cell::LazyCell;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use tokio::sync::mpsc;
@@ -17,7 +17,10 @@ pub enum Trigger {
     Namespace(String),
 }
 
-type Senders = HashMap<u64, mpsc::Sender<Arc<Event>>>;
+/// A watcher's connection and number. In this order, a connection has a change for all its watchers by the time it runs.
+pub type Id = (u64, u64);
+
+type Senders = BTreeMap<Id, mpsc::Sender<Arc<Event>>>;
 
 /// The running watches, by trigger and ID.
 #[derive(Debug, Default)]

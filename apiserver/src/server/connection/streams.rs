@@ -5,6 +5,7 @@
 
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::task::Poll;
 
 use futures::future::BoxFuture;
@@ -16,24 +17,29 @@ use crate::wire::idle;
 
 type Stream = BoxFuture<'static, ()>;
 
-/// The queue holds at most the connection's open streams.
 #[derive(Clone)]
-pub(super) struct Executor(mpsc::UnboundedSender<Stream>);
+pub(super) struct Executor {
+    /// Holds at most the connection's open streams.
+    idle: mpsc::UnboundedSender<Stream>,
+    connection: u64,
+}
 
 pub(super) struct IdleStreams(mpsc::UnboundedReceiver<Stream>);
 
 pub(super) fn new() -> (Executor, IdleStreams) {
-    let (sender, receiver) = mpsc::unbounded_channel();
-    (Executor(sender), IdleStreams(receiver))
+    static NEXT: AtomicU64 = AtomicU64::new(1);
+    let (idle, receiver) = mpsc::unbounded_channel();
+    let connection = NEXT.fetch_add(1, Ordering::Relaxed);
+    (Executor { idle, connection }, IdleStreams(receiver))
 }
 
 impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Executor {
     fn execute(&self, stream: F) {
-        let (stream, connection) = (stream.boxed(), self.0.clone());
+        let (stream, executor) = (stream.boxed(), self.clone());
         tokio::spawn(async move {
-            if let Some(stream) = idle::run_until_idle(stream).await {
+            if let Some(stream) = idle::run_until_idle(stream, executor.connection).await {
                 // If the connection has ended, so has the stream.
-                let _ = connection.send(stream);
+                let _ = executor.idle.send(stream);
             }
         });
     }
@@ -42,13 +48,26 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Executo
 impl IdleStreams {
     /// Runs the connection, and before each of its turns the streams that have something to send.
     pub(super) async fn run_with<F: Future>(mut self, connection: F) -> F::Output {
+        let polls = &AtomicUsize::new(0);
         let mut streams = FuturesUnordered::new();
         let forward = std::future::poll_fn(|cx| {
             while let Poll::Ready(Some(stream)) = self.0.poll_recv(cx) {
                 // A panic ends only its stream, as it would in a task.
-                streams.push(AssertUnwindSafe(stream).catch_unwind());
+                let mut stream = AssertUnwindSafe(stream).catch_unwind();
+                streams.push(std::future::poll_fn(move |cx| {
+                    polls.fetch_add(1, Ordering::Relaxed);
+                    stream.poll_unpin(cx)
+                }));
             }
-            while let Poll::Ready(Some(_)) = streams.poll_next_unpin(cx) {}
+            // A stream that sends wakes itself, and `FuturesUnordered` yields after two of those. Each gets a turn anyway.
+            let mut turns_left = 2 * streams.len();
+            loop {
+                while let Poll::Ready(Some(_)) = streams.poll_next_unpin(cx) {}
+                match polls.swap(0, Ordering::Relaxed) {
+                    turns @ 1.. if turns < turns_left => turns_left -= turns,
+                    _ => break,
+                }
+            }
             Poll::<()>::Pending
         });
         // The streams must not use up the task's budget, which the connection needs for its socket. Their queues and
@@ -69,6 +88,23 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
+
+    #[tokio::test]
+    async fn every_ready_stream_runs_before_the_connection() {
+        let (executor, streams) = new();
+        let sent = std::sync::Arc::new(AtomicUsize::new(0));
+        for _ in 0..10 {
+            let sent = sent.clone();
+            let endless = std::future::poll_fn(move |cx| {
+                sent.fetch_add(1, Ordering::Relaxed);
+                cx.waker().wake_by_ref();
+                Poll::Pending
+            });
+            executor.idle.send(endless.boxed()).unwrap();
+        }
+        let turns = streams.run_with(async { sent.load(Ordering::Relaxed) }).await;
+        assert!((10..=30).contains(&turns), "{turns}");
+    }
 
     #[tokio::test]
     async fn only_idle_streams_move_to_the_connection_and_end_with_it() {
