@@ -46,6 +46,11 @@ impl Compression {
             .unwrap_or(Self::Unset)
     }
 
+    /// The length of a stored cluster version without its setting.
+    pub(crate) fn version_len(version: &[u8]) -> usize {
+        version.len() - Self::of(version).suffix().len()
+    }
+
     /// The setting as of an engine's last batch.
     pub(crate) fn stored(engine: &dyn Engine) -> Result<Self, ReadError> {
         let version = engine.get(&Table::Cluster.key(VERSION_KEY))?;

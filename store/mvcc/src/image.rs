@@ -62,10 +62,9 @@ impl Snapshot {
 
     /// Leaves the compression setting out, for an image that etcd may read.
     pub fn unset_compression(&mut self) {
-        let suffix = self.compression().suffix();
         let mut rows = self.rows.get_mut(&Table::Cluster).into_iter().flatten();
         if let Some((_, version)) = rows.find(|(key, _)| key == VERSION_KEY) {
-            version.truncate(version.len() - suffix.len());
+            version.truncate(Compression::version_len(version));
         }
     }
 
@@ -217,8 +216,7 @@ impl Source<'_> {
                     return packed::scan(value, |stored, dead| write_records(stored, dead, writer));
                 }
                 if bucket == Table::Cluster.bucket().as_bytes() && key == VERSION_KEY {
-                    let suffix = Compression::of(value).suffix();
-                    return writer.put(key, &value[..value.len() - suffix.len()]);
+                    return writer.put(key, &value[..Compression::version_len(value)]);
                 }
                 writer.put(key, value)
             })?;

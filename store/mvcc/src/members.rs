@@ -52,7 +52,7 @@ impl Members {
 
     /// The version all members can speak; empty until the leader has set it.
     pub fn version(&self) -> &str {
-        &self.version[..self.version.len() - self.compression().suffix().len()]
+        &self.version[..Compression::version_len(self.version.as_bytes())]
     }
 
     /// Whether members compress their files.
