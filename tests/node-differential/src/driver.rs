@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use crate::api::{self, Api, MERGE, STRATEGIC};
 use crate::host::{self, Host};
 use crate::journal::{Entry, Instance, Journal, SANDBOX, Shared};
-use crate::life::{Action, Life, Runtime, items, padded, text};
+use crate::life::{Action, Life, Runtime, is_plain_init, items, padded, text};
 use crate::mocks::{cri::Proxy, csi, pod_ports};
 use crate::observe::{Observer, Recording};
 use crate::{process, settle};
@@ -105,7 +105,7 @@ async fn end_short_lived(journal: Shared, proxy: Arc<Proxy>) {
                 let Some(behaviour) = entry.life.behaviours.get(&instance.name) else {
                     continue;
                 };
-                let always = matches!(instance.name.as_str(), "init" | "setup").then_some(&0);
+                let always = is_plain_init(&instance.name).then_some(&0);
                 let age = first_seen
                     .entry(instance.id.clone())
                     .or_insert_with(Instant::now)

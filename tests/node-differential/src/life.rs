@@ -79,6 +79,11 @@ pub const HANDLERS: [Handler; 5] = [
 /// The names that containers can have. The position determines their ports.
 pub const CONTAINERS: [&str; 6] = ["app", "second", "sidecar", "proxy", "init", "setup"];
 
+/// Whether this is an init container that must exit before the next one starts.
+pub(crate) fn is_plain_init(name: &str) -> bool {
+    matches!(name, "init" | "setup")
+}
+
 pub fn port(container: usize, handler: Handler) -> u16 {
     8000 + 10 * container as u16 + handler as u16
 }

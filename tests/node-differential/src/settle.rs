@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::journal::Entry;
-use crate::life::{items, text};
+use crate::life::{is_plain_init, items, text};
 
 pub fn is_pending(entry: &Entry) -> bool {
     let (pod, status) = (&entry.pod, &entry.pod["status"]);
@@ -21,11 +21,7 @@ pub fn is_pending(entry: &Entry) -> bool {
         return true;
     }
     // The driver has yet to end these.
-    if entry
-        .running_containers()
-        .iter()
-        .any(|name| name == "init" || name == "setup")
-    {
+    if entry.running_containers().iter().any(|name| is_plain_init(name)) {
         return true;
     }
     let lists = [
