@@ -182,7 +182,6 @@ impl<'a> Transaction<'a> {
     }
 
     async fn read(&self, stored: &[u8], revision: i64) -> Result<Current, Status> {
-        let internal = |error: &dyn std::error::Error| Status::internal(error.to_string());
         let unreadable = || Status::internal("the stored object cannot be read");
         if self.hub.converted.is_some() {
             // Converting the cached entry lets other readers share the result.
@@ -197,7 +196,7 @@ impl<'a> Transaction<'a> {
         let served = self
             .hub
             .serve(stored, revision)
-            .map_err(|error| internal(&error))?;
+            .map_err(|error| Status::internal(error.to_string()))?;
         Current::parse(served.json, revision, self.hub).ok_or_else(unreadable)
     }
 
