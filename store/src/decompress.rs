@@ -46,7 +46,7 @@ pub fn decompress(dir: &Path, wal_dir: Option<&Path>) -> anyhow::Result<()> {
 }
 
 /// Replaces the snapshots by one that is later than every compressed write, so that a replay of the log does not turn
-/// compression on again. Returns false if the member has never compressed anything.
+/// compression on again. Returns false if the member has applied nothing.
 fn write_plain_snapshot(disk: &Arc<dyn Disk>, layout: &Layout) -> anyhow::Result<bool> {
     let opened = open::open(disk, &SledEngines, layout)?;
     let (state, (index, term)) = (&opened.state, opened.state.applied());

@@ -16,7 +16,7 @@ impl Worker {
         for (id, _) in surplus.iter().filter(|(_, at)| *at <= now) {
             match removal::remove_instance(&self.host.cri, id).await {
                 Ok(()) => drop(self.pruned.insert(id.clone())),
-                // The next sync tries again.
+                // The next sync tries again, or garbage collection once the pod has ended.
                 Err(status) => {
                     tracing::debug!(id, error = %cri::describe(&status), "failed to remove a container")
                 }
