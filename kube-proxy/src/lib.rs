@@ -20,9 +20,12 @@ pub mod conntrack;
 pub mod flags;
 mod metrics;
 mod precedence;
-pub mod render;
 pub mod server;
 pub mod service_rules;
+
+mod slots;
+
+pub mod render;
 
 pub mod endpoints;
 pub mod frame;

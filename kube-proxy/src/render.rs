@@ -29,7 +29,7 @@ impl Dialect {
         }
     }
 
-    fn address_type(self) -> &'static str {
+    pub(crate) fn address_type(self) -> &'static str {
         match self.family {
             Family::V4 => "ipv4_addr",
             Family::V6 => "ipv6_addr",
@@ -135,32 +135,49 @@ impl Transaction {
                 ),
             }
             for rule in rules {
-                let text = rule_text(d, rule);
-                line(
-                    &mut self.rules,
-                    format_args!("add rule {ip} {TABLE} {chain} {text}"),
-                );
+                self.add_rule(d, chain, &rule_text(d, rule));
             }
         }
         for ((map, key), verdict) in &old.elements {
             if new.elements.get(&(*map, key.clone())) != Some(verdict) {
-                let (name, key) = (map.name(), key_text(key));
-                line(
-                    &mut self.elements_gone,
-                    format_args!("delete element {ip} {TABLE} {name} {{ {key} }}"),
-                );
+                self.delete_element(d, map.name(), &key_text(key));
             }
         }
         for ((map, key), verdict) in &new.elements {
             if old.elements.get(&(*map, key.clone())) != Some(verdict) {
-                let (name, element) = (map.name(), element_text(key, verdict));
-                line(
-                    &mut self.elements,
-                    format_args!("add element {ip} {TABLE} {name} {{ {element} }}"),
-                );
+                self.add_element(d, map.name(), &element_text(key, verdict));
             }
         }
         self.take_away(d, old, new);
+    }
+
+    /// Adds a command that creates a set or a chain.
+    pub(crate) fn declare(&mut self, command: std::fmt::Arguments) {
+        line(&mut self.sets, command);
+    }
+
+    pub(crate) fn add_rule(&mut self, d: Dialect, chain: &str, rule: &str) {
+        let ip = d.ip();
+        line(
+            &mut self.rules,
+            format_args!("add rule {ip} {TABLE} {chain} {rule}"),
+        );
+    }
+
+    pub(crate) fn add_element(&mut self, d: Dialect, set: &str, element: &str) {
+        let ip = d.ip();
+        line(
+            &mut self.elements,
+            format_args!("add element {ip} {TABLE} {set} {{ {element} }}"),
+        );
+    }
+
+    pub(crate) fn delete_element(&mut self, d: Dialect, set: &str, key: &str) {
+        let ip = d.ip();
+        line(
+            &mut self.elements_gone,
+            format_args!("delete element {ip} {TABLE} {set} {{ {key} }}"),
+        );
     }
 
     fn take_away(&mut self, d: Dialect, old: &Piece, new: &Piece) {
@@ -199,7 +216,7 @@ fn line(section: &mut String, text: std::fmt::Arguments) {
     _ = writeln!(section, "{text}");
 }
 
-fn key_text(key: &Key) -> String {
+pub(crate) fn key_text(key: &Key) -> String {
     match key {
         Key::Ip(ip) => ip.to_string(),
         Key::Service(ip, protocol, port) => format!("{ip} . {} . {port}", protocol.as_str()),

@@ -9,6 +9,7 @@ use crate::endpoints::{Chosen, choose};
 use crate::frame::{MARK, REJECT};
 use crate::model::{Endpoint, Entry, Family, NodeInfo, Port, ServiceInfo};
 use crate::rules::{Action, Key, Map, Match, Piece, Rule, Verdict, commented, rule};
+use crate::slots::{PICK, SLOTS, Slots};
 
 /// What rules depend on besides the service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,13 +29,57 @@ impl Context {
             .copied()
             .collect()
     }
+
+    /// The rule that masquerades traffic to a cluster IP, among the packets that `matches` selects.
+    fn masquerading(&self, family: Family, mut matches: Vec<Match>) -> Option<Rule> {
+        let (pods, mark) = (self.pods(family), Action::Jump(MARK.to_owned()));
+        if self.masquerade_all {
+            return Some(rule(matches, mark));
+        }
+        (!pods.is_empty()).then(|| {
+            matches.push(Match::SaddrOutside(pods));
+            commented(matches, mark, "masquerade off-cluster traffic")
+        })
+    }
+
+    /// The rules of `SHARED_CHAIN`.
+    pub(crate) fn shared_rules(&self, family: Family) -> Vec<Rule> {
+        let pick = rule([], Action::Goto(PICK.to_owned()));
+        self.masquerading(family, Vec::new())
+            .into_iter()
+            .chain([pick])
+            .collect()
+    }
+
+    /// Whether connections from the endpoint pass this node's rules.
+    fn is_on_node(&self, endpoint: &Endpoint) -> bool {
+        endpoint.local
+            || self
+                .node
+                .pod_cidrs
+                .iter()
+                .any(|range| range.contains(&endpoint.ip))
+    }
 }
+
+/// The chain of all ports whose endpoints are in `Slots`.
+pub(crate) const SHARED_CHAIN: &str = "cluster-ip";
 
 /// Longest name nftables takes.
 const NAME_MAX: usize = 255;
 
-/// The piece of one service in one family's table.
+/// The piece of one service in one family's table, with chains for every port.
 pub fn service_rules(entry: &Entry, context: &Context, family: Family) -> Piece {
+    service_rules_with(entry, context, family, None)
+}
+
+/// The same, but puts the endpoints of the ports that need no chain into `slots`.
+pub(crate) fn service_rules_with(
+    entry: &Entry,
+    context: &Context,
+    family: Family,
+    mut slots: Option<&mut Slots>,
+) -> Piece {
     let mut piece = Piece::default();
     let Some(info) = &entry.info else { return piece };
     let Some(cluster_ip) = info
@@ -50,7 +95,7 @@ pub fn service_rules(entry: &Entry, context: &Context, family: Family) -> Piece 
         .insert((Map::ClusterIps, Key::Ip(cluster_ip)), Verdict::Member);
     for port in &info.ports {
         let chosen = choose(&entry.endpoints(port, family), &context.node);
-        PortRules {
+        let mut rules = PortRules {
             info,
             port,
             chosen,
@@ -58,8 +103,11 @@ pub fn service_rules(entry: &Entry, context: &Context, family: Family) -> Piece 
             family,
             context,
             piece: &mut piece,
+        };
+        match slots.as_deref_mut().filter(|_| rules.fits_slots()) {
+            Some(slots) => rules.fill(slots),
+            None => rules.build(),
         }
-        .build();
     }
     piece
 }
@@ -75,6 +123,38 @@ struct PortRules<'a> {
 }
 
 impl PortRules<'_> {
+    fn internal_endpoints(&self) -> &[Endpoint] {
+        if self.info.internal_local {
+            &self.chosen.local
+        } else {
+            &self.chosen.cluster
+        }
+    }
+
+    /// The maps are keyed by cluster IP, and remember no clients.
+    fn fits_slots(&self) -> bool {
+        !self.has_external()
+            && self.info.affinity_s.is_none()
+            && (1..=SLOTS).contains(&self.internal_endpoints().len())
+    }
+
+    fn fill(&mut self, slots: &mut Slots) {
+        let key = Key::Service(self.cluster_ip, self.port.protocol, self.port.port);
+        let endpoints = self.internal_endpoints();
+        let on_node = endpoints
+            .iter()
+            .filter(|endpoint| self.context.is_on_node(endpoint));
+        slots
+            .hairpins
+            .extend(on_node.map(|endpoint| (endpoint.ip, self.cluster_ip)));
+        slots
+            .endpoints
+            .insert(key.clone(), endpoints.iter().map(|e| (e.ip, e.port)).collect());
+        self.piece
+            .elements
+            .insert((Map::ServiceIps, key), Verdict::Goto(SHARED_CHAIN.to_owned()));
+    }
+
     fn build(&mut self) {
         let cluster_chain = self.name("service", None);
         let local_chain = self.name("local", None);
@@ -125,10 +205,7 @@ impl PortRules<'_> {
 
     /// Only affinity and hairpin traffic need a chain per endpoint. Every chain slows down each later run of `nft`.
     fn needs_chain(&self, endpoint: &Endpoint) -> bool {
-        let mut own_ranges = self.context.node.pod_cidrs.iter();
-        self.info.affinity_s.is_some()
-            || endpoint.local
-            || own_ranges.any(|range| range.contains(&endpoint.ip))
+        self.info.affinity_s.is_some() || self.context.is_on_node(endpoint)
     }
 
     /// Hairpin, affinity, DNAT.
@@ -190,19 +267,11 @@ impl PortRules<'_> {
                 .insert((Map::NoEndpointServices, key), verdict);
             return;
         };
-        let to_it = [
+        let to_it = vec![
             Match::Daddr(self.cluster_ip),
             Match::DestinationPort(self.port.protocol, self.port.port),
         ];
-        let pods = self.context.pods(self.family);
-        if self.context.masquerade_all {
-            rules.insert(0, rule(to_it, Action::Jump(MARK.to_owned())));
-        } else if !pods.is_empty() {
-            let mut matches = to_it.to_vec();
-            matches.push(Match::SaddrOutside(pods));
-            let comment = "masquerade off-cluster traffic";
-            rules.insert(0, commented(matches, Action::Jump(MARK.to_owned()), comment));
-        }
+        rules.splice(0..0, self.context.masquerading(self.family, to_it));
         self.piece
             .elements
             .insert((Map::ServiceIps, key), Verdict::Goto(chain.to_owned()));

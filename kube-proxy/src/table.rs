@@ -10,7 +10,8 @@ use crate::model::{Entry, Family, ServiceName};
 use crate::precedence::Denied;
 use crate::render::{Dialect, Transaction};
 use crate::rules::{Key, Map, Piece};
-use crate::service_rules::{Context, service_rules};
+use crate::service_rules::{Context, SHARED_CHAIN, service_rules_with};
+use crate::slots::{self, Slots};
 
 /// One family's table.
 #[derive(Debug)]
@@ -18,7 +19,7 @@ pub struct Table {
     dialect: Dialect,
     context: Context,
     frame: Piece,
-    services: BTreeMap<ServiceName, Piece>,
+    services: BTreeMap<ServiceName, (Piece, Slots)>,
     owners: HashMap<(Map, Key), ServiceName>,
     denied: Denied,
     /// Refused for now because another service owns one of its keys.
@@ -59,6 +60,7 @@ impl Table {
         let everything = !self.known || self.context != *context;
         if !self.known {
             transaction.reset(self.dialect);
+            slots::render_frame(self.dialect, &mut transaction);
             self.frame = Piece::default();
             self.services.clear();
             self.owners.clear();
@@ -71,7 +73,10 @@ impl Table {
             .copied()
             .filter(|ip| Family::of(*ip) == family)
             .collect::<Vec<_>>();
-        let frame = frame(&ips);
+        let mut frame = frame(&ips);
+        frame
+            .chains
+            .insert(SHARED_CHAIN.to_owned(), context.shared_rules(family));
         transaction.change(self.dialect, &self.frame, &frame);
         self.frame = frame;
         let mut names: BTreeSet<ServiceName> = if everything {
@@ -86,23 +91,25 @@ impl Table {
         names.append(&mut self.waiting);
         let piece = |name: ServiceName| {
             let entry = model.get(&name).map(|entry| self.denied.apply(&name, entry));
-            let wanted = entry.map(|entry| service_rules(&entry, &self.context, family));
-            (name, wanted.unwrap_or_default())
+            let mut slots = Slots::default();
+            let wanted =
+                entry.map(|entry| service_rules_with(&entry, &self.context, family, Some(&mut slots)));
+            (name, wanted.unwrap_or_default(), slots)
         };
         let pieces: Vec<_> = names.into_iter().map(piece).collect();
         // All keys are given up before any is taken, so that the order of the names does not matter.
-        for (name, wanted) in &pieces {
+        for (name, wanted, _) in &pieces {
             let old = self
                 .services
                 .get(name)
                 .into_iter()
-                .flat_map(|old| old.elements.keys());
+                .flat_map(|(old, _)| old.elements.keys());
             for key in old.filter(|key| !wanted.elements.contains_key(key)) {
                 self.owners.remove(key);
             }
         }
-        for (name, wanted) in pieces {
-            self.change(&mut transaction, name, wanted);
+        for (name, wanted, slots) in pieces {
+            self.change(&mut transaction, name, wanted, slots);
         }
         self.known = true;
         transaction.text()
@@ -118,26 +125,39 @@ impl Table {
         self.known = false;
     }
 
-    fn change(&mut self, transaction: &mut Transaction, name: ServiceName, mut wanted: Piece) {
+    fn change(
+        &mut self,
+        transaction: &mut Transaction,
+        name: ServiceName,
+        mut wanted: Piece,
+        mut slots: Slots,
+    ) {
         let taken = |owners: &HashMap<(Map, Key), ServiceName>, key: &(Map, Key)| {
             owners.get(key).is_some_and(|owner| *owner != name)
         };
         if wanted.elements.keys().any(|key| taken(&self.owners, key)) {
             wanted.elements.retain(|key, _| !taken(&self.owners, key));
+            slots.restrict_to(&wanted);
             self.waiting.insert(name.clone());
         }
-        let old = self.services.remove(&name).unwrap_or_default();
+        let (old, old_slots) = self.services.remove(&name).unwrap_or_default();
         transaction.change(self.dialect, &old, &wanted);
+        old_slots.render_change(&slots, &name, self.dialect, transaction);
         for key in wanted.elements.keys() {
             self.owners.insert(key.clone(), name.clone());
         }
         if wanted != Piece::default() {
-            self.services.insert(name, wanted);
+            self.services.insert(name, (wanted, slots));
         }
     }
 
     /// Every piece, for tracing.
     pub fn pieces(&self) -> impl Iterator<Item = &Piece> {
-        std::iter::once(&self.frame).chain(self.services.values())
+        std::iter::once(&self.frame).chain(self.services.values().map(|(piece, _)| piece))
+    }
+
+    #[cfg(test)]
+    pub(crate) fn slots(&self) -> impl Iterator<Item = &Slots> {
+        self.services.values().map(|(_, slots)| slots)
     }
 }

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use crate::model::Protocol;
-use crate::rules::{Action, Key, Map, Match, Piece, Rule, Verdict};
+use crate::rules::{Action, Key, Map, Match, Rule, Verdict};
+use crate::slots::{PICK, Slots};
+use crate::table::Table;
 
 /// A new connection's first packet.
 #[derive(Clone, Debug)]
@@ -41,6 +43,7 @@ enum Flow {
 pub struct Tracer {
     chains: BTreeMap<String, Vec<Rule>>,
     elements: BTreeMap<(Map, Key), Verdict>,
+    slots: Slots,
     host: Vec<IpAddr>,
     /// Which endpoint of a spread is taken.
     pub choice: usize,
@@ -52,8 +55,8 @@ pub struct Tracer {
 }
 
 impl Tracer {
-    /// A tracer of these pieces.
-    pub fn new<'a>(pieces: impl Iterator<Item = &'a Piece>, host: &[IpAddr]) -> Self {
+    /// A tracer of this table.
+    pub fn new(table: &Table, host: &[IpAddr]) -> Self {
         let nowhere = Packet {
             saddr: host[0],
             daddr: host[0],
@@ -64,6 +67,7 @@ impl Tracer {
         let mut tracer = Self {
             chains: BTreeMap::new(),
             elements: BTreeMap::new(),
+            slots: Slots::default(),
             host: host.to_vec(),
             choice: 0,
             remembered: BTreeMap::new(),
@@ -71,7 +75,11 @@ impl Tracer {
             marked: false,
             masqueraded: false,
         };
-        for piece in pieces {
+        for slots in table.slots() {
+            tracer.slots.endpoints.extend(slots.endpoints.clone());
+            tracer.slots.hairpins.extend(&slots.hairpins);
+        }
+        for piece in table.pieces() {
             tracer.chains.extend(piece.chains.clone());
             tracer.elements.extend(piece.elements.clone());
         }
@@ -116,7 +124,20 @@ impl Tracer {
         }
     }
 
+    /// The maps of `slots`, and the hairpin rule that follows them.
+    fn pick(&mut self) -> Flow {
+        let packet = &mut self.packet;
+        let endpoints = &self.slots.endpoints[&Key::Service(packet.daddr, packet.protocol, packet.port)];
+        let (ip, port) = endpoints[self.choice % endpoints.len()];
+        self.marked |= packet.saddr == ip && self.slots.hairpins.contains(&(ip, packet.daddr));
+        (packet.daddr, packet.port) = (ip, port);
+        Flow::Accept
+    }
+
     fn chain(&mut self, name: &str) -> Flow {
+        if name == PICK {
+            return self.pick();
+        }
         let rules = self
             .chains
             .get(name)

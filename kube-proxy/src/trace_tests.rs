@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::model::{Entry, Family, NodeInfo, ServiceInfo, ServiceName, Slice};
 use crate::render::{Dialect, MASQUERADE_BIT};
+use crate::rules::Piece;
 use crate::service_rules::Context;
 use crate::table::Table;
 
@@ -88,7 +89,7 @@ fn fate(tracer: &mut Tracer, from: &str, to: &str) -> String {
 
 fn check(info: ServiceInfo, endpoints: &[(&str, &str, bool)], cases: &[(&str, &str, &str)]) {
     let table = table(info, endpoints);
-    let mut tracer = Tracer::new(table.pieces(), &[HOST.parse().unwrap()]);
+    let mut tracer = Tracer::new(&table, &[HOST.parse().unwrap()]);
     for (from, to, expected) in cases {
         assert_eq!(fate(&mut tracer, from, to), *expected, "{from} -> {to}");
     }
@@ -117,7 +118,7 @@ fn cluster_ips_lead_to_ready_endpoints() {
 #[test]
 fn connections_spread_over_all_endpoints() {
     let table = table(service(json!({}), json!({})), BOTH);
-    let mut tracer = Tracer::new(table.pieces(), &[HOST.parse().unwrap()]);
+    let mut tracer = Tracer::new(&table, &[HOST.parse().unwrap()]);
     let mut seen = BTreeSet::new();
     for choice in 0..2 {
         tracer.choice = choice;
@@ -209,7 +210,7 @@ fn source_ranges_guard_load_balancers() {
 #[test]
 fn clients_stay_with_their_endpoint() {
     let table = table(service(json!({"sessionAffinity": "ClientIP"}), json!({})), BOTH);
-    let mut tracer = Tracer::new(table.pieces(), &[HOST.parse().unwrap()]);
+    let mut tracer = Tracer::new(&table, &[HOST.parse().unwrap()]);
     tracer.choice = 1;
     let first = fate(&mut tracer, POD, "10.96.0.5:80");
     tracer.choice = 0;
@@ -246,7 +247,7 @@ fn the_first_of_two_services_keeps_a_shared_address() {
     });
     table.update(&model, &BTreeSet::new(), &Context::default(), &[]);
     let to = "198.51.100.1:80";
-    let mut tracer = Tracer::new(table.pieces(), &[HOST.parse().unwrap()]);
+    let mut tracer = Tracer::new(&table, &[HOST.parse().unwrap()]);
     assert_eq!(fate(&mut tracer, OUTSIDE, to), "10.244.0.2:8080 masq");
     model.remove(&names[0]);
     let text = table.update(&model, &[names[0].clone()].into(), &Context::default(), &[]);
@@ -254,7 +255,7 @@ fn the_first_of_two_services_keeps_a_shared_address() {
         text.contains("add element ip kube-proxy service-ips { 198.51.100.1 . tcp . 80 :"),
         "{text}"
     );
-    let mut tracer = Tracer::new(table.pieces(), &[HOST.parse().unwrap()]);
+    let mut tracer = Tracer::new(&table, &[HOST.parse().unwrap()]);
     assert_eq!(fate(&mut tracer, OUTSIDE, to), "10.244.0.3:8080 masq");
 }
 
@@ -283,4 +284,57 @@ fn remote_endpoints_get_equal_shares_without_chains_of_their_own() {
         ]
     );
     assert!(!text.contains(" endpoint-"), "{text}");
+}
+
+fn plain(spec: Value) -> ServiceInfo {
+    let mut info = service(spec, json!({}));
+    info.ports[0].node_port = 0;
+    info
+}
+
+#[test]
+fn ports_in_the_endpoint_maps_masquerade_like_those_with_chains() {
+    check(
+        plain(json!({})),
+        BOTH,
+        &[
+            (POD, "10.96.0.5:80", "10.244.0.2:8080"),
+            (OUTSIDE, "10.96.0.5:80", "10.244.0.2:8080 masq"),
+            ("10.244.0.2", "10.96.0.5:80", "10.244.0.2:8080 masq"),
+            (POD, "10.96.0.5:81", "reject"),
+        ],
+    );
+    let local = plain(json!({"internalTrafficPolicy": "Local"}));
+    check(local.clone(), BOTH, &[(POD, "10.96.0.5:80", "10.244.0.2:8080")]);
+    check(local, THERE, &[(POD, "10.96.0.5:80", "drop")]);
+}
+
+#[test]
+fn reused_cluster_ip_passes_to_the_new_service_when_the_old_one_goes() {
+    let named = |name: &str, endpoint| {
+        let mut info = plain(json!({}));
+        info.name.name = name.into();
+        let slices = [("s".to_owned(), slice(&[(endpoint, "here", true)]))].into();
+        (
+            info.name.clone(),
+            Entry {
+                info: Some(info),
+                slices,
+            },
+        )
+    };
+    let mut model: BTreeMap<_, _> = [named("a", "10.244.0.2"), named("b", "10.244.0.3")].into();
+    let mut table = Table::new(Dialect {
+        family: Family::V4,
+        masquerade_bit: MASQUERADE_BIT,
+    });
+    let text = table.update(&model, &BTreeSet::new(), &Context::default(), &[]);
+    assert!(!text.contains("10.244.0.3"), "{text}");
+    let (old, _) = model.pop_first().unwrap();
+    table.update(&model, &[old].into(), &Context::default(), &[]);
+    let mut tracer = Tracer::new(&table, &[HOST.parse().unwrap()]);
+    assert_eq!(
+        fate(&mut tracer, "10.244.0.3", "10.96.0.5:80"),
+        "10.244.0.3:8080 masq"
+    );
 }

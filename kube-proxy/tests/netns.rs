@@ -236,6 +236,35 @@ fn connections_reach_ready_endpoints_from_everywhere() {
 }
 
 #[test]
+fn endpoint_changes_of_a_plain_service_touch_no_rule() {
+    let mut world = World::new("plain");
+    world.serve("a");
+    world.serve("b");
+    let plain = |endpoints| Some(entry(json!({"ports": [{"name": "http", "port": 80}]}), endpoints));
+    let mut table = table();
+    sync(&world, &mut table, plain(&BOTH[1..]));
+    assert!(world.listed().contains("ns/web"), "{}", world.listed());
+    for (endpoints, pods) in [(BOTH, &["a", "b"][..]), (&BOTH[..1], &["a"])] {
+        let text = sync(&world, &mut table, plain(endpoints));
+        assert!(text.lines().all(|line| line.contains(" element ")), "{text}");
+        for from in ["a", "b", "host"] {
+            let answers: BTreeSet<String> = (0..40).map(|_| world.connect(from, "10.96.0.5", "80")).collect();
+            assert_eq!(Vec::from_iter(answers), pods, "from {from}");
+        }
+    }
+
+    // More endpoints than there are maps need a chain, and fewer give it up again.
+    let many: Vec<String> = (1..=33).map(|host| format!("10.12.0.{host}")).collect();
+    let many: Vec<&str> = many.iter().map(String::as_str).collect();
+    sync(&world, &mut table, plain(&many));
+    assert!(world.listed().contains("chain service-"), "{}", world.listed());
+    sync(&world, &mut table, plain(&many[1..]));
+    assert_eq!(world.listed().matches(" : 10.12.0.").count(), 32);
+    sync(&world, &mut table, None);
+    assert!(!world.listed().contains("10.96.0.5"), "{}", world.listed());
+}
+
+#[test]
 fn clients_stay_with_their_endpoint() {
     let mut world = World::new("stay");
     world.serve("a");
