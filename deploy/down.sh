@@ -16,6 +16,7 @@ while [ $# -gt 0 ]; do
     shift
 done
 as_root
+dir=$(realpath -ms "$dir")
 bin=$(binaries)
 socket=$dir/run/containerd/containerd.sock
 [ -d "$dir" ] || { say "nothing at $dir"; exit 0; }
@@ -57,5 +58,10 @@ end_shims
 wait_for 10 "the cluster's processes end" all_ended
 remove_mounts
 rm -rf "$dir/run" "$dir/cni" "$dir/kubelet" "$dir/units" "$dir/log/pods"
-[ $keep = yes ] || rm -rf "$dir"
+[ "$(readlink $current_link)" != "$dir" ] || rm $current_link
+if [ $keep = no ]; then
+    "$repo/deploy/kubectl/link.sh" remove "$dir/bin/kubectl"
+    [ "$(readlink /usr/local/bin/kubeadm)" != "$dir/bin/kubeadm" ] || rm /usr/local/bin/kubeadm
+    rm -rf "$dir"
+fi
 say "the cluster is gone"

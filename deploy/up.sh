@@ -30,6 +30,7 @@ while [ $# -gt 0 ]; do
 done
 case $runtime in crun | runc) ;; *) fail "unknown runtime $runtime: crun or runc" ;; esac
 as_root
+dir=$(realpath -ms "$dir")
 bin=$(binaries)
 socket=$dir/run/containerd/containerd.sock
 
@@ -44,12 +45,41 @@ apt_install() {
 install_missing() {
     local missing=() pair
     for pair in gcc:build-essential protoc:protobuf-compiler containerd:containerd runc:runc nft:nftables ip:iproute2 \
-        conntrack:conntrack busybox:busybox-static kubectl:kubernetes-client; do
+        conntrack:conntrack busybox:busybox-static; do
         command -v "${pair%%:*}" > /dev/null || missing+=("${pair##*:}")
     done
     [ $build = no ] || [ -e /usr/include/google/protobuf/descriptor.proto ] || missing+=(libprotobuf-dev)
     [ -x /usr/lib/cni/bridge ] || missing+=(containernetworking-plugins)
     [ ${#missing[@]} = 0 ] || apt_install "${missing[@]}" || fail "apt could not install ${missing[*]}"
+}
+
+# Installs the pinned kubectl, unless the host has one as new.
+provide_kubectl() {
+    local arch version program missing=() link=$repo/deploy/kubectl/link.sh
+    arch=$(uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/')
+    version=$(awk -v arch="$arch" '$1 == arch {print $2}' "$repo/deploy/kubectl/pins")
+    if "$link" wanted "$version"; then
+        for program in curl unzip zstd; do command -v $program > /dev/null || missing+=($program); done
+        [ ${#missing[@]} = 0 ] || apt_install ca-certificates "${missing[@]}" || true
+        say "installing kubectl $version"
+        if program=$("$repo/deploy/kubectl/fetch.sh" "$arch"); then
+            install -D "$program" "$dir/bin/kubectl"
+            PATH=$dir/bin:$PATH
+        else
+            command -v kubectl > /dev/null || fail "kubectl could not be downloaded: install it and run this again"
+            echo "warning: using the host's old kubectl, which may lack commands that the manual uses" >&2
+        fi
+    fi
+    [ ! -x "$dir/bin/kubectl" ] || PATH=${PATH#"$dir/bin:"} "$link" add "$dir/bin/kubectl"
+}
+
+# Lets kubeadm find this cluster. A cluster in the default directory also puts kubeadm on the PATH, if there is none.
+provide_kubeadm() {
+    mkdir -p "$dir/bin"
+    ln -sfn "$dir" $current_link
+    ln -sfn "$(realpath "$bin")/kubeadm" "$dir/bin/kubeadm"
+    [ "$dir" != $default_dir ] || PATH=${PATH#"$dir/bin:"} command -v kubeadm > /dev/null ||
+        ln -sfn "$dir/bin/kubeadm" /usr/local/bin/kubeadm || echo "warning: kubeadm is not on the PATH; it is $dir/bin/kubeadm" >&2
 }
 
 # crun starts pods faster than runc (docs/decisions/0007-crun-on-the-local-cluster.md), but nothing
@@ -209,6 +239,8 @@ install_missing
 choose_runtime
 [ $build = no ] || build
 [ -x "$bin/kubeadm" ] || fail "$bin/kubeadm is missing: run without --no-build"
+provide_kubectl
+provide_kubeadm
 export KUBECONFIG=$dir/admin.conf
 write_containerd_config
 start_cluster

@@ -1,7 +1,10 @@
 # What up.sh and down.sh share; sourced, not run.
 set -euo pipefail
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
-dir=/var/lib/keelson/local
+default_dir=/var/lib/keelson/local
+dir=$default_dir
+# Points to the cluster that started last. kubeadm follows it.
+current_link=/run/keelson-local
 
 say() { printf '[%3ds] %s\n' "$SECONDS" "$*"; }
 fail() { printf 'error: %s\n' "$*" >&2; exit 1; }

@@ -6,6 +6,7 @@
 #     --out DIR              output directory (default: target/packages)
 #     --format deb|tar|all   what to build (default: all)
 #     --no-compress          faster, for tests
+#     --no-kubectl           leave out kubectl, which is otherwise downloaded once
 set -euo pipefail
 umask 022
 here=$(cd "$(dirname "$0")" && pwd)
@@ -17,7 +18,7 @@ export CARGO_TARGET_DIR=$target
 fail() { echo "error: $*" >&2; exit 1; }
 
 host=$(dpkg --print-architecture)
-arch=$host bin='' out=$target/packages format=all compression=xz tar_suffix=.gz
+arch=$host bin='' out=$target/packages format=all compression=xz tar_suffix=.gz kubectl=yes
 while [ $# -gt 0 ]; do
     case $1 in
         --*=*) set -- "${1%%=*}" "${1#*=}" "${@:2}"; continue ;;
@@ -26,7 +27,8 @@ while [ $# -gt 0 ]; do
         --out) out=${2:?--out needs a directory}; shift ;;
         --format) format=${2:?--format needs a value}; shift ;;
         --no-compress) compression=none tar_suffix='' ;;
-        -h | --help) sed -n '2,8s/^# //p' "$0"; exit 0 ;;
+        --no-kubectl) kubectl=no ;;
+        -h | --help) sed -n '2,9s/^# //p' "$0"; exit 0 ;;
         *) fail "unknown option $1 (see --help)" ;;
     esac
     shift
@@ -92,6 +94,14 @@ stage_programs() {
     install -D -m 644 "$here/modules.conf" "$root/usr/lib/modules-load.d/keelson.conf"
 }
 
+# A build without network access still succeeds, as the other programs do not need kubectl.
+stage_kubectl() {
+    local program
+    program=$("$repo/deploy/kubectl/fetch.sh" "$arch") || { echo "warning: packaging without kubectl" >&2; return 0; }
+    install -m 755 "$program" "$lib/bin/kubectl"
+    install -m 755 "$repo/deploy/kubectl/link.sh" "$lib/link-kubectl"
+}
+
 stage_documentation() {
     local share=$root/usr/share name
     mkdir -p "$share"/{man/man1,man/man8,bash-completion/completions,zsh/vendor-completions,fish/vendor_completions.d}
@@ -126,6 +136,7 @@ build_deb() {
     local file=$out/keelson_${version}_$arch.deb glibc
     glibc=$("$tools-objdump" -p "$lib"/bin/* | sed -n 's/.* GLIBC_\([0-9.]*\)$/\1/p' | sort -V | tail -n 1)
     install -D -m 755 -t "$root/DEBIAN" "$here"/{postinst,prerm}
+    install -m 644 "$here/triggers" "$root/DEBIAN/"
     sed "s/@VERSION@/$version/; s/@ARCH@/$arch/; s/@GLIBC@/$glibc/; s/@SIZE@/$(du -sk "$root/usr" | cut -f1)/" \
         "$here/control" > "$root/DEBIAN/control"
     dpkg-deb --root-owner-group "-Z$compression" --build "$root" "$file" > /dev/null
@@ -138,6 +149,7 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 root=$work/root lib=$work/root/usr/lib/keelson
 stage_programs
+[ $kubectl = no ] || stage_kubectl
 stage_documentation
 [ "$format" = deb ] || build_tarball
 [ "$format" = tar ] || build_deb
