@@ -5,6 +5,8 @@
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 suite=footprint bin=${1:-${CARGO_TARGET_DIR:-$here/../../target}/release} idle_seconds=${2:-90}
+# As on a real host. Programs in a memory file system cannot release the code that they no longer run.
+on_disk=yes
 # shellcheck source=tests/machines/cluster.sh
 . "$here/cluster.sh"
 
@@ -12,22 +14,25 @@ install_cluster() {
     prepare deb
     new_machine idle 1
     install_deb idle
+    sync --file-system "$work"
     quietly machine idle kubeadm init
     healthy idle
 }
 
-# Prints "UNIT KIB" for each of the cluster's services.
+# Prints "UNIT TOTAL_KIB ANONYMOUS_KIB" for each of the cluster's services, with all processes in its cgroup.
 proportional_sizes() {
     # shellcheck disable=SC2016 # The machine's shell expands these.
     machine idle sh -c 'for unit in $(systemctl list-units --plain --no-legend --state running \
         "kube*" "keelson-*" "cluster-dns*" "cloud-controller-manager*" "containerd*" | cut -d" " -f1); do
-        echo "${unit%.service} $(grep "^Pss:" "/proc/$(systemctl show --value --property MainPID "$unit")/smaps_rollup" | tr -dc 0-9)"
+        grep -l "/$unit\$" /proc/[0-9]*/cgroup | sed s/cgroup/smaps_rollup/ | xargs awk -v unit="${unit%.service}" \
+            "/^Pss:/ { total += \$2 } /^Pss_Anon:/ { anonymous += \$2 } END { print unit, total, anonymous }"
     done'
 }
 
 measure() {
     sleep "$idle_seconds"
-    proportional_sizes | awk '{ printf "%-26s %6.1f MiB\n", $1, $2 / 1024; sum += $2 } END { printf "%-26s %6.1f MiB\n", "total", sum / 1024 }'
+    proportional_sizes | awk 'function row(name, all, own) { printf "%-26s %6.1f MiB, %5.1f anonymous\n", name, all / 1024, own / 1024 }
+        { row($1, $2, $3); total += $2; anonymous += $3 } END { row("total", total, anonymous) }'
     healthy idle
 }
 

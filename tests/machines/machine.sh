@@ -1,6 +1,6 @@
 # shellcheck shell=bash disable=SC2154
 # Test machines in systemd-nspawn; sourced, not run. Expects: work (a directory), base (see base.sh), programs (a
-# directory, which every machine has as /usr/local/bin). Optional: overlay_options.
+# directory, which every machine has as /usr/local/bin). Optional: overlay_options, on_disk.
 # Nothing of the host's is shared: the machines' bridge lies in a network namespace of its own, where the host's end is
 # 10.98.7.254 and machine N is 10.98.7.N; their files are memory over the base; each has its own cgroups.
 machines_netns=keelson-${work##*/} machines_bridge=machines0
@@ -11,7 +11,11 @@ outside() { nsenter --net="/run/netns/$machines_netns" "$@"; }
 machines_up() {
     machines_down
     mkdir -p "$work"
-    mount -t tmpfs -o mode=755,size=8g keelson-machines "$work"
+    if [ -n "${on_disk:-}" ]; then
+        mount --bind "$work" "$work"
+    else
+        mount -t tmpfs -o mode=755,size=8g keelson-machines "$work"
+    fi
     ip netns add "$machines_netns"
     outside ip link set lo up
     outside ip link add $machines_bridge type bridge
