@@ -2,6 +2,7 @@
 //! the components' own numbers say where the time of a round goes.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -9,15 +10,20 @@ use anyhow::{Context, bail};
 use clap::Args;
 use futures::{StreamExt, TryStreamExt};
 use k8s_openapi::api::apps::v1::ReplicaSet;
-use k8s_openapi::api::core::v1::{Namespace, Pod};
+use k8s_openapi::api::core::v1::{Namespace, Pod, Service};
 use kube::Client;
 use kube::api::{Api, DeleteParams, PostParams};
 use kube::runtime::watcher;
+use tokio::net::TcpStream;
 
 use super::{median, seconds, steps};
 
 /// How long one round may take.
 const ROUND_LIMIT: Duration = Duration::from_secs(180);
+/// The time between attempts to connect to the Service.
+const CONNECT_PAUSE: Duration = Duration::from_millis(5);
+/// Lets the previous round's cleanup end, and kube-proxy's minimum sync period pass.
+const REST: Duration = Duration::from_secs(2);
 
 /// Options of the chain benchmark.
 #[derive(Args, Clone, Debug)]
@@ -40,6 +46,9 @@ pub struct Options {
     /// Directory of NAME.pid files of the cluster's processes on this machine, to show their CPU
     #[arg(long)]
     run_dir: Option<PathBuf>,
+    /// Also time the first connection to port 80 of a Service for the pods; run this on a node
+    #[arg(long)]
+    service: bool,
 }
 
 /// When things were seen, counted from the start of kubectl.
@@ -52,7 +61,17 @@ struct Seen {
     bound_last: Duration,
     running_first: Duration,
     running_last: Duration,
+    ready_last: Duration,
+    answered: Duration,
     gone: Duration,
+}
+
+/// What has been seen of one pod.
+#[derive(Clone, Debug, Default)]
+struct Progress {
+    bound: bool,
+    running: bool,
+    ready: bool,
 }
 
 /// A row of the table: a name, and what it reads of a round.
@@ -65,7 +84,9 @@ const ROWS: &[Row] = &[
     ("last Pod seen", |seen| seen.pod_last),
     ("last Pod bound", |seen| seen.bound_last),
     ("first Pod Running", |seen| seen.running_first),
+    ("Service answers", |seen| seen.answered),
     ("all Running", |seen| seen.running_last),
+    ("all Ready", |seen| seen.ready_last),
     ("deleted to gone", |seen| seen.gone),
 ];
 
@@ -73,12 +94,17 @@ const ROWS: &[Row] = &[
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     let client = keelson_client::connect(Some(options.kubeconfig.as_path()), "keelson-bench").await?;
     make_namespace(&client, &options.namespace).await?;
+    let service = match options.service {
+        true => Some(make_service(&client, &options.namespace).await?),
+        false => None,
+    };
     let mut columns = Vec::new();
     for &replicas in &options.replicas {
         let mut rounds = Vec::new();
         let before = steps::read(&client, options.run_dir.as_deref()).await?;
         for round in 0..options.rounds {
-            let seen = tokio::time::timeout(ROUND_LIMIT, one_round(options, &client, replicas))
+            tokio::time::sleep(REST).await;
+            let seen = tokio::time::timeout(ROUND_LIMIT, one_round(options, &client, replicas, service))
                 .await
                 .with_context(|| {
                     format!("{replicas} replicas: not done within {} s", ROUND_LIMIT.as_secs())
@@ -114,7 +140,8 @@ fn print_medians(options: &Options, columns: &[Vec<Seen>]) {
         .iter()
         .for_each(|replicas| print!("{replicas:>10}"));
     println!();
-    for (name, read) in ROWS {
+    let is_measured = |(_, read): &&Row| columns.iter().flatten().any(|seen| !read(seen).is_zero());
+    for (name, read) in ROWS.iter().filter(is_measured) {
         print!("{name:20}");
         for rounds in columns {
             print!("{:>10}", seconds(median(rounds.iter().map(read).collect())));
@@ -140,6 +167,32 @@ async fn make_namespace(client: &Client, name: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
+async fn make_service(client: &Client, namespace: &str) -> anyhow::Result<SocketAddr> {
+    let service = serde_json::json!({"metadata": {"name": "bench"},
+        "spec": {"selector": {"app": "bench"}, "ports": [{"port": 80}]}});
+    let services: Api<Service> = Api::namespaced(client.clone(), namespace);
+    let service = services
+        .create(&PostParams::default(), &serde_json::from_value(service)?)
+        .await?;
+    let ip = service
+        .spec
+        .and_then(|spec| spec.cluster_ip)
+        .context("the Service has no cluster IP")?;
+    Ok(SocketAddr::new(ip.parse()?, 80))
+}
+
+/// Returns once a connection succeeds. Attempts are cut short, as the kernel limits the rate of its refusals.
+async fn until_answered(service: Option<SocketAddr>) {
+    let Some(address) = service else { return };
+    loop {
+        let next = tokio::time::Instant::now() + CONNECT_PAUSE;
+        if let Ok(Ok(_)) = tokio::time::timeout_at(next, TcpStream::connect(address)).await {
+            return;
+        }
+        tokio::time::sleep_until(next).await;
+    }
+}
+
 async fn kubectl(options: &Options, arguments: &[String]) -> anyhow::Result<()> {
     let output = tokio::process::Command::new("kubectl")
         .arg("--kubeconfig")
@@ -159,7 +212,12 @@ async fn kubectl(options: &Options, arguments: &[String]) -> anyhow::Result<()> 
     Ok(())
 }
 
-async fn one_round(options: &Options, client: &Client, replicas: usize) -> anyhow::Result<Seen> {
+async fn one_round(
+    options: &Options,
+    client: &Client,
+    replicas: usize,
+    service: Option<SocketAddr>,
+) -> anyhow::Result<Seen> {
     let pods: Api<Pod> = Api::namespaced(client.clone(), &options.namespace);
     let sets: Api<ReplicaSet> = Api::namespaced(client.clone(), &options.namespace);
     let mut pods = watcher(pods, watcher::Config::default()).boxed();
@@ -176,9 +234,12 @@ async fn one_round(options: &Options, client: &Client, replicas: usize) -> anyho
     let arguments: Vec<String> = arguments.chain(more).collect();
     let mut created = Box::pin(kubectl(options, &arguments));
     let mut returned = false;
-    let mut state: BTreeMap<String, (bool, bool)> = BTreeMap::new();
-    loop {
+    let mut state: BTreeMap<String, Progress> = BTreeMap::new();
+    let mut answered = Box::pin(until_answered(service));
+    let awaits_answer = |seen: &Seen| service.is_some() && seen.answered.is_zero();
+    while state.len() < replicas || state.values().any(|pod| !pod.ready) || awaits_answer(&seen) {
         tokio::select! {
+            () = &mut answered, if awaits_answer(&seen) => seen.answered = began.elapsed(),
             outcome = &mut created, if !returned => {
                 outcome?;
                 returned = true;
@@ -192,9 +253,6 @@ async fn one_round(options: &Options, client: &Client, replicas: usize) -> anyho
             event = pods.try_next() => {
                 let Some(watcher::Event::Apply(pod)) = event? else { continue };
                 note(&mut seen, &mut state, &pod, began.elapsed());
-                if state.len() == replicas && state.values().all(|(_, running)| *running) {
-                    break;
-                }
             }
         }
     }
@@ -205,7 +263,7 @@ async fn one_round(options: &Options, client: &Client, replicas: usize) -> anyho
     Ok(seen)
 }
 
-fn note(seen: &mut Seen, state: &mut BTreeMap<String, (bool, bool)>, pod: &Pod, at: Duration) {
+fn note(seen: &mut Seen, state: &mut BTreeMap<String, Progress>, pod: &Pod, at: Duration) {
     let name = pod.metadata.name.clone().unwrap_or_default();
     if !state.contains_key(&name) {
         if state.is_empty() {
@@ -213,7 +271,11 @@ fn note(seen: &mut Seen, state: &mut BTreeMap<String, (bool, bool)>, pod: &Pod, 
         }
         seen.pod_last = at;
     }
-    let (bound, running) = state.entry(name).or_default();
+    let Progress {
+        bound,
+        running,
+        ready,
+    } = state.entry(name).or_default();
     if !*bound && pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some()) {
         *bound = true;
         seen.bound_last = at;
@@ -225,6 +287,14 @@ fn note(seen: &mut Seen, state: &mut BTreeMap<String, (bool, bool)>, pod: &Pod, 
             seen.running_first = at;
         }
         seen.running_last = at;
+    }
+    let mut conditions = pod
+        .status
+        .iter()
+        .flat_map(|status| status.conditions.iter().flatten());
+    if !*ready && conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True") {
+        *ready = true;
+        seen.ready_last = at;
     }
 }
 
@@ -242,7 +312,7 @@ async fn until_listed<K>(events: &mut Events<K>) -> anyhow::Result<()> {
 async fn delete(
     options: &Options,
     pods: &mut Events<Pod>,
-    state: &mut BTreeMap<String, (bool, bool)>,
+    state: &mut BTreeMap<String, Progress>,
 ) -> anyhow::Result<Duration> {
     let began = Instant::now();
     let arguments = ["delete", "deployment", "bench"].map(str::to_owned);
