@@ -3,11 +3,13 @@
 use std::net::IpAddr;
 
 use bytes::Bytes;
-use http::header::{ACCEPT, ACCEPT_ENCODING, AUTHORIZATION, CONTENT_ENCODING, CONTENT_TYPE, USER_AGENT};
+use http::header::{
+    ACCEPT, ACCEPT_ENCODING, AUTHORIZATION, CONTENT_ENCODING, CONTENT_TYPE, USER_AGENT, WARNING,
+};
 use http::uri::Authority;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response};
-use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
-use hyper::body::Incoming;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
+use http_body_util::{BodyExt, Either, Full, LengthLimitError, Limited};
+use hyper::body::{Body, Incoming};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -15,21 +17,32 @@ use hyper_util::rt::{TokioExecutor, TokioTimer};
 use keelson_machinery::Status;
 use rustls::ClientConfig;
 
-use crate::limits;
+use crate::{limits, terminal};
 
 /// The API server's paths appear below this one.
 pub const PREFIX: &str = "/kubernetes/";
 
 /// The first path segments that are forwarded.
 const ROOTS: [&str; 4] = ["api", "apis", "readyz", "version"];
-const METHODS: [Method; 3] = [Method::GET, Method::POST, Method::PATCH];
-/// All other headers are dropped, including cookies, impersonation, upgrades and redirects.
+const METHODS: [Method; 5] = [
+    Method::GET,
+    Method::POST,
+    Method::PUT,
+    Method::PATCH,
+    Method::DELETE,
+];
+/// All other headers are dropped, including cookies, impersonation and redirects.
 const REQUEST_HEADERS: [HeaderName; 3] = [ACCEPT, ACCEPT_ENCODING, CONTENT_TYPE];
-const RESPONSE_HEADERS: [HeaderName; 2] = [CONTENT_TYPE, CONTENT_ENCODING];
+const RESPONSE_HEADERS: [HeaderName; 3] = [CONTENT_TYPE, CONTENT_ENCODING, WARNING];
 
-/// The API client of one browser connection. Sharing it would let one user's watches use up the streams of all.
+type Outgoing = Either<Full<Bytes>, Incoming>;
+type ApiClient = Client<HttpsConnector<HttpConnector>, Outgoing>;
+
+/// The API clients of one browser connection. Sharing them would let one user's watches use up the streams of all.
 pub struct Forwarder {
-    client: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
+    client: ApiClient,
+    /// Speaks only HTTP/1.1, which can be upgraded.
+    terminal_client: ApiClient,
     server: Authority,
     peer: IpAddr,
 }
@@ -41,27 +54,49 @@ impl Forwarder {
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
         tcp.set_connect_timeout(Some(limits::CONNECT_TIMEOUT));
-        let https = HttpsConnectorBuilder::new().with_tls_config(tls).https_only();
-        let client = Client::builder(TokioExecutor::new())
+        tcp.set_keepalive(Some(limits::PING_INTERVAL));
+        let https = || {
+            HttpsConnectorBuilder::new()
+                .with_tls_config(tls.clone())
+                .https_only()
+        };
+        let mut builder = Client::builder(TokioExecutor::new());
+        builder
             .timer(TokioTimer::new())
             .http2_keep_alive_interval(limits::PING_INTERVAL)
             .http2_initial_stream_window_size(limits::STREAM_BUFFER_BYTES)
-            .build(https.enable_all_versions().wrap_connector(tcp));
-        Self { client, server, peer }
+            .http2_max_send_buf_size(limits::BUFFERED_BODY_BYTES_MAX);
+        Self {
+            client: builder.build(https().enable_all_versions().wrap_connector(tcp.clone())),
+            terminal_client: builder.build(https().enable_http1().wrap_connector(tcp)),
+            server,
+            peer,
+        }
     }
 
-    pub async fn forward(&self, request: Request<Incoming>) -> Result<Response<Incoming>, Status> {
+    pub async fn forward(&self, mut request: Request<Incoming>) -> Result<Response<Incoming>, Status> {
+        let browser = terminal::is_websocket(request.headers()).then(|| hyper::upgrade::on(&mut request));
         let response = tokio::time::timeout(limits::RESPONSE_TIMEOUT, self.send(request)).await;
         let mut response = response.map_err(|_| Status::timeout("the API server did not respond", 1))??;
-        *response.headers_mut() = select(response.headers(), &RESPONSE_HEADERS);
+        let kept = match browser.filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS) {
+            Some(browser) => {
+                tokio::spawn(terminal::relay(browser, hyper::upgrade::on(&mut response)));
+                &terminal::RESPONSE_HEADERS[..]
+            }
+            None => &RESPONSE_HEADERS[..],
+        };
+        *response.headers_mut() = select(response.headers(), kept);
         Ok(response)
     }
 
     async fn send(&self, request: Request<Incoming>) -> Result<Response<Incoming>, Status> {
         let outgoing = plan_request(&request, &self.server, self.peer)?;
-        let body = read_body(request.into_body()).await?;
-        let response = self.client.request(outgoing.map(|()| Full::new(body))).await;
-        response.map_err(|error| {
+        let client = match terminal::is_websocket(request.headers()) {
+            true => &self.terminal_client,
+            false => &self.client,
+        };
+        let body = limit_body(request.into_body()).await?;
+        client.request(outgoing.map(|()| body)).await.map_err(|error| {
             tracing::warn!(
                 error = keelson_base::error::chain(&error),
                 "cannot reach the API server"
@@ -73,28 +108,32 @@ impl Forwarder {
 
 /// Builds the request to the API server, or refuses it.
 fn plan_request<B>(request: &Request<B>, server: &Authority, peer: IpAddr) -> Result<Request<()>, Status> {
-    let token = bearer_token(request.headers()).ok_or_else(Status::unauthorized)?;
-    let method = request.method();
+    let (method, headers) = (request.method(), request.headers());
+    let target = request.uri().path_and_query();
+    let target = target.and_then(|target| target.as_str().strip_prefix(PREFIX));
+    let target = target.ok_or_else(Status::no_such_path)?;
+    let kept = if terminal::is_websocket(headers) {
+        terminal::check(request, target)?;
+        select(headers, &terminal::REQUEST_HEADERS)
+    } else {
+        let mut kept = select(headers, &REQUEST_HEADERS);
+        kept.insert(
+            AUTHORIZATION,
+            bearer_token(headers).ok_or_else(Status::unauthorized)?,
+        );
+        kept
+    };
     if !METHODS.contains(method) {
         return Err(Status::method_not_allowed(format!(
             "the dashboard does not forward {method} requests"
         )));
     }
-    let target = request
-        .uri()
-        .path_and_query()
-        .and_then(|target| target.as_str().strip_prefix(PREFIX))
-        .filter(|target| {
-            target
-                .split(['/', '?'])
-                .next()
-                .is_some_and(|root| ROOTS.contains(&root))
-        })
-        .ok_or_else(Status::no_such_path)?;
+    if !ROOTS.contains(&target.split(['/', '?']).next().unwrap_or_default()) {
+        return Err(Status::no_such_path());
+    }
     let mut outgoing = Request::builder()
         .method(method)
         .uri(format!("https://{server}/{target}"))
-        .header(AUTHORIZATION, token)
         .header(
             USER_AGENT,
             concat!("keelson-dashboard/", env!("CARGO_PKG_VERSION")),
@@ -102,9 +141,7 @@ fn plan_request<B>(request: &Request<B>, server: &Authority, peer: IpAddr) -> Re
         .header("x-forwarded-for", peer.to_canonical().to_string())
         .body(())
         .map_err(|error| Status::bad_request(error.to_string()))?;
-    outgoing
-        .headers_mut()
-        .extend(select(request.headers(), &REQUEST_HEADERS));
+    outgoing.headers_mut().extend(kept);
     Ok(outgoing)
 }
 
@@ -119,15 +156,31 @@ fn bearer_token(headers: &HeaderMap) -> Option<HeaderValue> {
 fn select(headers: &HeaderMap, names: &[HeaderName]) -> HeaderMap {
     names
         .iter()
-        .filter_map(|name| Some((name.clone(), headers.get(name)?.clone())))
+        .flat_map(|name| {
+            headers
+                .get_all(name)
+                .iter()
+                .map(|value| (name.clone(), value.clone()))
+        })
         .collect()
 }
 
-async fn read_body(body: Incoming) -> Result<Bytes, Status> {
-    match Limited::new(body, limits::BODY_BYTES_MAX).collect().await {
-        Ok(body) => Ok(body.to_bytes()),
+/// A large body that states its length is streamed, so that it takes no memory before the API server has checked the token.
+async fn limit_body(body: Incoming) -> Result<Outgoing, Status> {
+    match body.size_hint().exact() {
+        Some(length) if length > limits::BODY_BYTES_MAX as u64 => {
+            return Err(Status::request_entity_too_large(limits::BODY_BYTES_MAX));
+        }
+        Some(length) if length > limits::BUFFERED_BODY_BYTES_MAX as u64 => return Ok(Either::Right(body)),
+        _ => {}
+    }
+    match Limited::new(body, limits::BUFFERED_BODY_BYTES_MAX)
+        .collect()
+        .await
+    {
+        Ok(body) => Ok(Either::Left(Full::new(body.to_bytes()))),
         Err(error) if error.is::<LengthLimitError>() => {
-            Err(Status::request_entity_too_large(limits::BODY_BYTES_MAX))
+            Err(Status::request_entity_too_large(limits::BUFFERED_BODY_BYTES_MAX))
         }
         Err(error) => Err(Status::bad_request(format!(
             "cannot read the request body: {error}"
@@ -145,7 +198,7 @@ mod tests {
             ("GET", "/kubernetes/api", "Bearer ", 401),
             ("GET", "/kubernetes/api", "Bearer  token", 401),
             ("GET", "/kubernetes/api", "Basic YTpi", 401),
-            ("DELETE", "/kubernetes/api/v1/nodes/a", "Bearer token", 405),
+            ("TRACE", "/kubernetes/api/v1/nodes/a", "Bearer token", 405),
             ("GET", "/kubernetes/metrics", "Bearer token", 404),
             ("GET", "/kubernetes//api", "Bearer token", 404),
         ] {

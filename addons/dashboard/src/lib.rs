@@ -9,7 +9,9 @@ mod routes;
 mod assets;
 mod flags;
 mod forward;
+
 mod limits;
+mod terminal;
 
 pub use flags::Flags;
 pub use server::Server;

@@ -89,7 +89,8 @@ async fn serve_connection(stream: TcpStream, connection: Connection, shared: Arc
             let is_forwarded = request.uri().path().starts_with(forward::PREFIX);
             let response = shared.routes.respond(request, &api).await;
             // Only requests with a token are forwarded, and the API server has accepted this one.
-            if is_forwarded && response.status().is_success() {
+            let status = response.status();
+            if is_forwarded && (status.is_success() || status == http::StatusCode::SWITCHING_PROTOCOLS) {
                 connection.set_authenticated();
             }
             response
@@ -100,6 +101,7 @@ async fn serve_connection(stream: TcpStream, connection: Connection, shared: Arc
     builder
         .http2()
         .max_concurrent_streams(limits::STREAMS_MAX)
+        .initial_connection_window_size(limits::STREAM_BUFFER_BYTES)
         .max_header_list_size(limits::HEADER_BYTES_MAX)
         .max_send_buf_size(limits::STREAM_BUFFER_BYTES as usize);
     connection.serve_http_with(stream, &builder, handler).await;

@@ -14,16 +14,40 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
 use keelson_base::{Shutdown, accept, tls};
 use keelson_dashboard::{Flags, Server};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
 const TOKEN: (&str, &str) = ("authorization", "Bearer token");
+const EXEC: &str = "/kubernetes/api/v1/namespaces/a/pods/b/exec?command=sh";
+const PROTOCOLS: &str = "v5.channel.k8s.io, base64url.bearer.authorization.k8s.io.dG9rZW4";
 
 fn certificate(dir: &Path, name: &str) -> (PathBuf, PathBuf) {
     tls::certificate_in(dir, name, vec!["127.0.0.1".to_owned()]).unwrap()
 }
 
+/// Accepts an upgrade, then sends the request's header names and echoes all bytes.
+fn upgrade(request: Request<Incoming>) -> http::Result<Response<String>> {
+    let mut names: Vec<_> = request.headers().keys().map(ToString::to_string).collect();
+    names.sort();
+    tokio::spawn(async move {
+        let stream = TokioIo::new(hyper::upgrade::on(request).await.unwrap());
+        let (mut reader, mut writer) = tokio::io::split(stream);
+        writer.write_all(names.join(" ").as_bytes()).await.unwrap();
+        tokio::io::copy(&mut reader, &mut writer).await.ok();
+    });
+    Response::builder()
+        .status(101)
+        .header("connection", "upgrade")
+        .header("upgrade", "websocket")
+        .header("set-cookie", "a=b")
+        .body(String::new())
+}
+
 async fn echo(request: Request<Incoming>) -> http::Result<Response<String>> {
+    if request.headers().contains_key("upgrade") {
+        return upgrade(request);
+    }
     let (head, body) = request.into_parts();
     let headers = head.headers.iter();
     let mut lines: Vec<_> = headers
@@ -53,7 +77,7 @@ async fn start_api_server(dir: &Path) -> String {
             key,
             client_ca: None,
         }
-        .config(&["h2"])
+        .config(&["h2", "http/1.1"])
         .unwrap(),
     );
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -64,7 +88,7 @@ async fn start_api_server(dir: &Path) -> String {
             let Ok(stream) = handshake.await else { return };
             let builder = Builder::new(TokioExecutor::new());
             builder
-                .serve_connection(TokioIo::new(stream), service_fn(echo))
+                .serve_connection_with_upgrades(TokioIo::new(stream), service_fn(echo))
                 .await
                 .ok();
         }
@@ -100,11 +124,27 @@ impl Dashboard {
     }
 
     async fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Response<String> {
+        let (head, body) = self.request(method, path, headers, body).await.into_parts();
+        Response::from_parts(head, text(body).await)
+    }
+
+    /// Uses HTTP/1.1 for upgrades and HTTP/2 otherwise, as browsers do.
+    async fn request(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: &str,
+    ) -> Response<Incoming> {
         let tls = tls::client_config(&self.dir.path().join("dashboard.crt"), None).unwrap();
         let https = hyper_rustls::HttpsConnectorBuilder::new()
             .with_tls_config(tls)
             .https_only();
-        let client = Client::builder(TokioExecutor::new()).build(https.enable_http2().build());
+        let https = match headers.iter().any(|(name, _)| *name == "upgrade") {
+            true => https.enable_http1().build(),
+            false => https.enable_http2().build(),
+        };
+        let client = Client::builder(TokioExecutor::new()).build(https);
         let mut request = Request::builder()
             .method(method)
             .uri(format!("{}{path}", self.url));
@@ -112,8 +152,23 @@ impl Dashboard {
             request = request.header(*name, *value);
         }
         let response = client.request(request.body(body.to_owned()).unwrap()).await;
-        let (head, body) = response.unwrap().into_parts();
-        Response::from_parts(head, text(body).await)
+        response.unwrap()
+    }
+
+    async fn open_terminal(&self, path: &str, origin: &str, protocols: &str) -> Response<Incoming> {
+        let headers = [
+            ("connection", "Upgrade"),
+            ("upgrade", "websocket"),
+            ("origin", origin),
+            ("sec-websocket-protocol", protocols),
+            ("cookie", "session=1"),
+            ("impersonate-user", "admin"),
+        ];
+        let present: Vec<_> = headers
+            .into_iter()
+            .filter(|(_, value)| !value.is_empty())
+            .collect();
+        self.request("GET", path, &present, "").await
     }
 }
 
@@ -170,11 +225,48 @@ async fn refuses_and_counts_requests_without_a_token() {
 #[tokio::test]
 async fn limits_request_bodies() {
     let dashboard = Dashboard::start("api").await;
-    for (size, code) in [(16 * 1024, 201), (16 * 1024 + 1, 413)] {
-        let response = dashboard
-            .send("POST", "/kubernetes/api", &[TOKEN], &"x".repeat(size))
-            .await;
+    for (size, code) in [(16 * 1024, 201), (3 << 20, 201), ((3 << 20) + 1, 413)] {
+        let body = "x".repeat(size);
+        let response = dashboard.send("PUT", "/kubernetes/api", &[TOKEN], &body).await;
         assert_eq!(response.status(), code);
+        assert_eq!(response.body().ends_with(&body), code == 201);
+    }
+}
+
+#[tokio::test]
+async fn relays_a_terminal_with_no_identity_but_the_token() {
+    let dashboard = Dashboard::start("api").await;
+    let response = dashboard.open_terminal(EXEC, &dashboard.url, PROTOCOLS).await;
+    assert_eq!(response.status(), 101);
+    assert!(!response.headers().contains_key("set-cookie"));
+    let mut stream = TokioIo::new(hyper::upgrade::on(response).await.unwrap());
+    stream.write_all(b": typed").await.unwrap();
+    let expected = "connection host sec-websocket-protocol upgrade user-agent x-forwarded-for: typed";
+    let mut received = vec![0; expected.len()];
+    stream.read_exact(&mut received).await.unwrap();
+    assert_eq!(String::from_utf8(received).unwrap(), expected);
+}
+
+#[tokio::test]
+async fn refuses_websockets_of_other_origins_without_a_token_or_to_other_paths() {
+    let dashboard = Dashboard::start("api").await;
+    let (own, plain) = (dashboard.url.as_str(), dashboard.url.replace("https", "http"));
+    for (path, origin, protocols, code) in [
+        (EXEC, "", PROTOCOLS, 403),
+        (EXEC, "null", PROTOCOLS, 403),
+        (EXEC, "https://127.0.0.1", PROTOCOLS, 403),
+        (EXEC, &plain, PROTOCOLS, 403),
+        (EXEC, own, "v5.channel.k8s.io", 401),
+        (EXEC, own, "base64url.bearer.authorization.k8s.io.", 401),
+        (
+            "/kubernetes/api/v1/namespaces/a/pods/b/proxy/exec",
+            own,
+            PROTOCOLS,
+            404,
+        ),
+    ] {
+        let response = dashboard.open_terminal(path, origin, protocols).await;
+        assert_eq!(response.status(), code, "{path} {origin} {protocols}");
     }
 }
 
