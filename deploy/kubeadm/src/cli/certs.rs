@@ -142,12 +142,16 @@ pub enum KubeconfigCommand {
 
 pub fn user(command: KubeconfigCommand) -> anyhow::Result<()> {
     let KubeconfigCommand::User {
-        source,
+        mut source,
         client_name,
         org,
         token,
         validity_period,
     } = command;
+    if source.config.is_none() {
+        let found = source.node.paths.searching().layout();
+        source.node.paths.state_dir = found.state_dir().map(PathBuf::from);
+    }
     let settings = source.settings()?;
     let mut policy = Policy::of(&settings.cluster);
     policy.leaf = validity_period.unwrap_or(policy.leaf);

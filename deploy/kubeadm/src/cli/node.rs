@@ -1,7 +1,7 @@
 //! Flags that several commands share. They are merged into the configuration file's values, and win over them.
 
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
@@ -10,7 +10,7 @@ use crate::host::{release, services};
 use crate::io::output::warn;
 use crate::model::cluster::Cluster;
 use crate::model::configuration::{self, Configuration, InitConfiguration};
-use crate::model::layout::Layout;
+use crate::model::layout::{LOCAL_CLUSTERS, Layout};
 use crate::model::patches;
 use crate::model::service_manager::ServiceManager;
 use crate::model::settings::{Node, Settings, default_address, default_node_name};
@@ -25,8 +25,10 @@ pub fn set<T: Clone>(setting: &mut Option<T>, given: &Option<T>) {
     }
 }
 
+// With `SEARCH`, a machine that is not a node stands for its local cluster. Commands that create or remove a node do
+// not search.
 #[derive(Args, Clone, Debug)]
-pub struct LayoutArgs {
+pub struct LayoutArgs<const SEARCH: bool = true> {
     /// The directory for certificates and keys.
     #[arg(long, global = true)]
     pub cert_dir: Option<PathBuf>,
@@ -35,13 +37,24 @@ pub struct LayoutArgs {
     pub state_dir: Option<PathBuf>,
 }
 
-impl LayoutArgs {
+impl<const SEARCH: bool> LayoutArgs<SEARCH> {
     /// The recorded layout, unless flags say otherwise.
     pub fn layout(&self) -> Layout {
-        let given = Layout::new(self.state_dir.clone(), self.cert_dir.clone());
+        let mut given = Layout::new(self.state_dir.clone(), self.cert_dir.clone());
+        if SEARCH && self.state_dir.is_none() && self.cert_dir.is_none() {
+            given = given.or_local_cluster(&LOCAL_CLUSTERS.map(Path::new));
+        }
         match Settings::load(&given) {
             Ok(Some(recorded)) if self.cert_dir.is_none() => recorded.layout,
             _ => given,
+        }
+    }
+
+    /// The same flags, for a command that also applies to the local cluster.
+    pub fn searching(&self) -> LayoutArgs {
+        LayoutArgs {
+            cert_dir: self.cert_dir.clone(),
+            state_dir: self.state_dir.clone(),
         }
     }
 
@@ -60,8 +73,12 @@ impl LayoutArgs {
              cluster.json | jq .settings'. On a worker, run 'kubeadm reset' and join again",
             layout.record().display()
         );
-        self.existing()?
-            .context("this machine is not a node: run 'kubeadm init' or 'kubeadm join' first")
+        self.existing()?.with_context(|| match layout.state_dir() {
+            Some(dir) => format!("{} holds no node: check --state-dir", dir.display()),
+            None => "this machine is not a node: run 'kubeadm init' or 'kubeadm join' first, \
+                     or start a local cluster with deploy/up.sh"
+                .to_owned(),
+        })
     }
 
     pub fn control_node(&self) -> anyhow::Result<Settings> {
@@ -85,7 +102,7 @@ impl LayoutArgs {
 #[derive(Args, Clone, Debug)]
 pub struct NodeArgs {
     #[command(flatten)]
-    pub paths: LayoutArgs,
+    pub paths: LayoutArgs<false>,
     /// The node's name [default: the host name]
     #[arg(long, global = true)]
     pub node_name: Option<String>,

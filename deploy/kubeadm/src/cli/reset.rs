@@ -80,7 +80,7 @@ impl ResetArgs {
 }
 
 /// The node's layout and settings: its record, or what an earlier `--keep-data` has kept.
-fn find_node(paths: &LayoutArgs) -> (Layout, Option<Settings>) {
+fn find_node(paths: &LayoutArgs<false>) -> (Layout, Option<Settings>) {
     let layout = paths.layout();
     let found = Settings::load(&layout).and_then(|found| match found {
         None => reset::kept::load(&layout),

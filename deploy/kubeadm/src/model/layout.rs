@@ -2,6 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+/// Where `deploy/up.sh` may have put a cluster: its link to the one that started last, and its default directory.
+pub(crate) const LOCAL_CLUSTERS: [&str; 2] = ["/run/keelson-local", "/var/lib/keelson/local"];
+
 /// The paths of one node.
 #[derive(Clone, Debug, Default, serde::Deserialize, serde::Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -18,6 +21,16 @@ impl Layout {
             state_dir: state_dir.map(absolute),
             cert_dir: cert_dir.map(absolute),
         }
+    }
+
+    /// The first of `dirs` that holds a node, if this layout has no trace of one.
+    pub(crate) fn or_local_cluster(self, dirs: &[&Path]) -> Self {
+        let traces = [self.record(), self.conf("kubelet"), self.pki_file("ca.crt")];
+        if traces.iter().any(|file| file.exists()) {
+            return self;
+        }
+        let mut local = dirs.iter().map(|dir| Self::new(Some(dir.into()), None));
+        local.find(|layout| layout.record().exists()).unwrap_or(self)
     }
 
     fn pick(&self, local: &str, system: &str) -> PathBuf {
@@ -100,6 +113,21 @@ impl Layout {
         self.pick("", "/var/lib/keelson").join(name)
     }
 
+    /// Image archives that the agent imports.
+    pub(crate) fn image_archives(&self) -> PathBuf {
+        self.addon_data("image-archives")
+    }
+
+    /// The images of those archives, one per line. The kubelet keeps them from garbage collection.
+    pub(crate) fn kept_images(&self) -> PathBuf {
+        self.kubelet().join("keelson-kept-images")
+    }
+
+    /// The private files that give the runtime the cluster's registry setting.
+    pub(crate) fn registries(&self) -> PathBuf {
+        self.conf_dir().join("registries")
+    }
+
     /// The default directory for backups.
     pub fn backups(&self) -> PathBuf {
         self.pick("backups", "/var/backups/keelson")
@@ -172,6 +200,18 @@ pub fn bin_dir() -> std::io::Result<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn local_cluster_is_found_only_on_a_machine_that_is_no_node() {
+        let [system, stale, local] = [(); 3].map(|()| tempfile::tempdir().unwrap());
+        let layout = |dir: &tempfile::TempDir| Layout::new(Some(dir.path().into()), None);
+        let found = || layout(&system).or_local_cluster(&[stale.path(), local.path()]);
+        assert_eq!(found().state_dir(), Some(system.path()));
+        std::fs::write(layout(&local).record(), "{}").unwrap();
+        assert_eq!(found().state_dir(), Some(local.path()));
+        std::fs::write(layout(&system).conf("kubelet"), "").unwrap();
+        assert_eq!(found().state_dir(), Some(system.path()));
+    }
 
     #[test]
     fn state_directory_replaces_system_paths() {
