@@ -1,6 +1,6 @@
 //! Image garbage collection: removes unused images, least recently used first, when the disk fills or they grow too old.
 //!
-//! Pinned images and the sandbox image are never removed.
+//! Pinned images, the sandbox image and those named in [`KEPT_FILE`] are never removed.
 
 use crate::pods::ListPods;
 use crate::resources::cri::Cri;
@@ -14,12 +14,17 @@ use keelson_client::Recorder;
 use keelson_proto::cri::v1::{ContainerFilter, Image};
 use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
-use std::path::PathBuf;
+use std::io::{ErrorKind, Read};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How often upstream looks.
 const INTERVAL: Duration = Duration::from_secs(300);
+
+/// Below the root directory: the full names of images to keep, one per line. containerd 1.6 cannot pin images.
+pub(crate) const KEPT_FILE: &str = "keelson-kept-images";
+const KEPT_BYTES_MAX: u64 = 4 << 20;
 
 /// What image garbage collection uses.
 pub(crate) struct Inputs {
@@ -30,6 +35,7 @@ pub(crate) struct Inputs {
     pub ages: Ages,
     pub access: Arc<Access>,
     pub last_used: Arc<Mutex<HashMap<String, Instant>>>,
+    pub kept_file: PathBuf,
 }
 
 /// Collects images periodically.
@@ -115,7 +121,23 @@ async fn in_use(inputs: &Inputs, pods: &dyn ListPods) -> Result<HashSet<String>,
     for name in names {
         used.extend(inputs.cri.image_status(&name).await?.map(|image| image.id));
     }
+    let kept = read_kept(&inputs.kept_file)
+        .map_err(|error| tonic::Status::internal(format!("read {}: {error}", inputs.kept_file.display())))?;
+    used.extend(kept);
     Ok(used)
+}
+
+/// The names in the file; none if it is missing.
+fn read_kept(path: &Path) -> std::io::Result<Vec<String>> {
+    let mut text = Vec::new();
+    match std::fs::File::open(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => {}
+        file => _ = file?.take(KEPT_BYTES_MAX).read_to_end(&mut text)?,
+    }
+    Ok(String::from_utf8_lossy(&text)
+        .lines()
+        .map(str::to_owned)
+        .collect())
 }
 
 /// Updates `last_used` and returns for how long each candidate has been unused.
@@ -206,6 +228,22 @@ mod tests {
             &HashSet::from(["a".to_owned()]),
         );
         assert_eq!(left.iter().map(|i| i.id.as_str()).collect::<Vec<_>>(), ["b"]);
+    }
+
+    #[test]
+    fn images_in_the_kept_file_are_no_candidates() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(KEPT_FILE);
+        let candidates = || {
+            let images = ["a.example/kept:1", "a.example/other:1"].map(|name| Image {
+                repo_tags: vec![name.into()],
+                ..Image::default()
+            });
+            unused(images.into(), &read_kept(&path).unwrap().into_iter().collect()).len()
+        };
+        assert_eq!(candidates(), 2);
+        std::fs::write(&path, "a.example/kept:1\n").unwrap();
+        assert_eq!(candidates(), 1);
     }
 
     #[test]
