@@ -239,14 +239,27 @@ fn read_units(dir: &Path) -> anyhow::Result<Vec<Service>> {
         else {
             continue;
         };
-        let text = match std::fs::read_to_string(&path) {
+        let mut text = match std::fs::read_to_string(&path) {
             // kubeadm removed it during this reload.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
             read => read.with_context(|| format!("read {}", path.display()))?,
         };
+        text.extend(drop_ins(&dir.join(format!("{name}.service.d"))));
         services.push(parse(name, &text).map_err(anyhow::Error::msg)?);
     }
     Ok(ordered(services))
+}
+
+/// The texts of a unit's drop-ins, in the order in which they apply.
+fn drop_ins(dir: &Path) -> impl Iterator<Item = String> {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    let mut files: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
+    files.retain(|file| file.extension().is_some_and(|end| end == "conf"));
+    files.sort();
+    let texts = files
+        .into_iter()
+        .filter_map(|file| std::fs::read_to_string(file).ok());
+    texts.map(|text| format!("\n{text}"))
 }
 
 fn spawn(service: &Service, options: &Start, socket: &Path) -> anyhow::Result<Child> {
