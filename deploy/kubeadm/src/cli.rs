@@ -5,11 +5,14 @@ mod addon;
 mod backup;
 mod certs;
 mod config;
+mod dashboard;
 mod diagnose;
+mod image;
 mod init;
 mod join;
 mod node;
 mod recovery;
+mod registry;
 mod reset;
 mod status;
 mod token;
@@ -82,6 +85,14 @@ enum Command {
     /// List, enable and disable optional add-ons
     #[command(subcommand, alias = "addons")]
     Addon(addon::AddonCommand),
+    /// Print the dashboard's address and a short-lived token for it
+    Dashboard(dashboard::DashboardArgs),
+    /// Import and list container images
+    #[command(subcommand, alias = "images")]
+    Image(image::ImageCommand),
+    /// Set the cluster's registry mirrors, private CAs, logins and HTTP proxy
+    #[command(subcommand, alias = "registries")]
+    Registry(registry::RegistryCommand),
     /// Upgrade or reconfigure this node
     #[command(subcommand)]
     Upgrade(upgrade::UpgradeCommand),
@@ -152,6 +163,9 @@ async fn dispatch(command: Command) -> anyhow::Result<()> {
         Command::Reset(args) => reset::run(args).await,
         Command::Version(args) => version::run(&args),
         Command::Addon(command) => addon::run(command).await,
+        Command::Dashboard(args) => dashboard::run(args).await,
+        Command::Image(command) => image::run(command).await,
+        Command::Registry(command) => registry::run(command).await,
         Command::Status(args) => status::run(args).await,
         Command::Diagnose(args) => diagnose::run(args).await,
         Command::Upgrade(command) => upgrade::run(&command).await,

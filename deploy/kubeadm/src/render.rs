@@ -2,4 +2,5 @@
 
 pub mod objects;
 pub mod rbac;
+pub(crate) mod registries;
 pub mod units;

@@ -113,7 +113,7 @@ async fn connect(paths: &LayoutArgs) -> anyhow::Result<(Settings, Client)> {
 fn next_step(settings: &Settings, addon: &Optional) -> String {
     match *addon {
         optional::DASHBOARD => format!(
-            ": open https://{} and sign in with a token (docs/dashboard.md)",
+            " at https://{}: run 'kubeadm dashboard' for a sign-in",
             units::optional::dashboard_address(settings)
         ),
         optional::LOAD_BALANCER => ": it needs an address pool (docs/load-balancer.md)".to_owned(),

@@ -104,6 +104,11 @@ pub async fn run(reset: &Reset<'_>) -> anyhow::Result<()> {
         note(clean_up_after(unit, reset.bin_dir, layout));
     }
     note(plugin_link::remove(layout).map_err(Into::into));
+    note(crate::host::registries::remove(
+        reset.manager,
+        layout,
+        reset.cri_socket,
+    ));
     if reset.manager == ServiceManager::Systemd && !layout.is_local() {
         // Fails if the kubelet did not use the systemd cgroup driver.
         _ = services::systemctl(&["stop", "kubepods.slice"]);
@@ -115,14 +120,7 @@ pub async fn run(reset: &Reset<'_>) -> anyhow::Result<()> {
     }
     note(remove_cgroups(reset.cgroup_root, &our_pods));
     note(remove_files(reset));
-    let volumes = layout.addon_data(optional::LOCAL_STORAGE.name);
-    remove_if_empty(&volumes);
-    if volumes.exists() {
-        say(
-            "reset",
-            format!("Keeping the persistent volumes in {}", volumes.display()),
-        );
-    }
+    report_kept_data(layout);
     if failed > 0 {
         bail!("{failed} steps failed, see above");
     }
@@ -131,6 +129,22 @@ pub async fn run(reset: &Reset<'_>) -> anyhow::Result<()> {
          Please, check the contents of the $HOME/.kube/config file."
     );
     Ok(())
+}
+
+/// Names the directories with users' data, and removes those that are empty.
+fn report_kept_data(layout: &Layout) {
+    for (what, dir) in [
+        (
+            "persistent volumes",
+            layout.addon_data(optional::LOCAL_STORAGE.name),
+        ),
+        ("image archives", layout.image_archives()),
+    ] {
+        remove_if_empty(&dir);
+        if dir.exists() {
+            say("reset", format!("Keeping the {what} in {}", dir.display()));
+        }
+    }
 }
 
 /// Returns the removed pods' UIDs.

@@ -1,9 +1,13 @@
 //! The node agent: kubeadm's recurring work. The cluster keeps running without it.
 //!
-//! On every node it renews certificates, tracks the control nodes, runs the enabled add-ons and reports status. On
+//! On every node it renews certificates, tracks the control nodes, runs the enabled add-ons, imports images,
+//! applies the registry setting and reports status. On
 //! control nodes it also signs add-on certificates, installs encryption keys, takes backups and may hold the virtual IP.
 
 mod addon_units;
+mod findings;
+mod images;
+mod registries;
 mod signer;
 mod virtual_ip;
 
@@ -21,6 +25,7 @@ use kube::runtime::watcher::watch_object;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
+use self::findings::Findings;
 use crate::certificates::pki::Policy;
 use crate::host::{certs, damage, kubelet_certificate};
 use crate::io::text::describe;
@@ -85,7 +90,7 @@ pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
     )
     .await?;
     let problems = &watch::Sender::new(Problems::new());
-    let failures = &Failures::default();
+    let (failures, findings) = (&Failures::default(), &Findings::default());
     let mut tasks = vec![
         repeat("apply the add-ons", RETRY_DELAY * 3, async || {
             track_addons(client, settings, problems).await
@@ -96,9 +101,10 @@ pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
         })
         .boxed_local(),
         repeat("report status", RETRY_DELAY, async || {
-            report(client, settings, problems.subscribe(), failures).await
+            report(client, settings, problems.subscribe(), failures, findings).await
         })
         .boxed_local(),
+        image_tasks(client, settings, findings).boxed_local(),
     ];
     if !keelson.certificate_renewal.disabled {
         let interval = (Policy::of(&settings.cluster).leaf / 20).min(Duration::from_secs(600));
@@ -136,6 +142,25 @@ async fn withdraw_report(client: &Client, settings: &Settings) -> anyhow::Result
         }
     };
     tokio::time::timeout(WITHDRAW_TIMEOUT, withdraw).await?
+}
+
+async fn image_tasks(client: &Client, settings: &Settings, findings: &Findings) {
+    let (handled, refused) = (&RefCell::default(), &RefCell::default());
+    let accept = async |found: Option<ConfigMap>| {
+        images::accept_offers(settings, found.unwrap_or_default(), handled).await;
+        Ok(())
+    };
+    tokio::join!(
+        repeat("import the archive directory", RETRY_DELAY * 5, async || {
+            images::follow_directory(settings, findings).await
+        }),
+        repeat("follow offers of images", RETRY_DELAY * 5, async || {
+            on_change(client, crate::model::images::CONFIG_MAP, &accept).await
+        }),
+        repeat("apply the registry setting", RETRY_DELAY * 5, async || {
+            registries::follow(client, settings, findings, refused).await
+        }),
+    );
 }
 
 async fn control_node_tasks(client: &Client, settings: &Arc<Settings>, failures: &Failures) {
@@ -266,7 +291,9 @@ async fn report(
     settings: &Arc<Settings>,
     mut problems: watch::Receiver<Problems>,
     failures: &Failures,
+    findings: &Findings,
 ) -> anyhow::Result<()> {
+    let mut found = findings.subscribe();
     let nodes = kube::Api::<Node>::all(client.clone());
     let mut versions = std::pin::pin!(watch_object(nodes.clone(), &settings.node.name));
     let (mut node, mut interval) = (None, REPORT_INTERVAL);
@@ -277,11 +304,13 @@ async fn report(
                 None => return Ok(()),
             },
             _ = tokio::time::timeout(interval, problems.changed()) => {}
+            _ = found.changed() => {}
         }
         let Some(node) = &node else { continue };
         let mut current = status::local::measure(settings).await?;
         current.report.problems.extend(problems.borrow().clone());
         current.report.problems.extend(failures.lasting());
+        findings.add_to(&mut current);
         let current = current.sanitized();
         let down = current
             .report

@@ -1,4 +1,4 @@
-//! Calls to the container runtime: reading its configuration, and removing all pods.
+//! Calls to the container runtime: reading its configuration and images, and removing all pods.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use hyper_util::rt::TokioIo;
 use keelson_proto::cri::v1 as pb;
+use keelson_proto::cri::v1::image_service_client::ImageServiceClient;
 use keelson_proto::cri::v1::runtime_service_client::RuntimeServiceClient;
 use tokio::net::UnixStream;
 use tonic::transport::{Channel, Endpoint};
@@ -102,16 +103,65 @@ async fn answers(path: PathBuf) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// The runtime's images.
+pub(crate) async fn images(socket: &str) -> anyhow::Result<Vec<pb::Image>> {
+    let listed = image_service(socket)
+        .await?
+        .list_images(pb::ListImagesRequest::default())
+        .await;
+    Ok(listed.context("list the runtime's images")?.into_inner().images)
+}
+
+pub(crate) async fn has_image(socket: &str, name: &str) -> anyhow::Result<bool> {
+    let request = pb::ImageStatusRequest {
+        image: Some(pb::ImageSpec {
+            image: name.to_owned(),
+            ..Default::default()
+        }),
+        verbose: false,
+    };
+    let status = image_service(socket).await?.image_status(request).await;
+    Ok(status
+        .with_context(|| format!("look up {name}"))?
+        .into_inner()
+        .image
+        .is_some())
+}
+
+/// A directory on the file system that holds the runtime's images.
+pub(crate) async fn image_root(socket: &str) -> anyhow::Result<PathBuf> {
+    let info = image_service(socket)
+        .await?
+        .image_fs_info(pb::ImageFsInfoRequest {})
+        .await;
+    let all = info
+        .context("locate the runtime's images")?
+        .into_inner()
+        .image_filesystems;
+    let reported = all.into_iter().find_map(|usage| usage.fs_id);
+    Ok(reported.map_or("/".into(), |id| id.mountpoint.into()))
+}
+
+async fn image_service(socket: &str) -> anyhow::Result<ImageServiceClient<Channel>> {
+    let endpoint = Endpoint::from_static("http://localhost").timeout(START_LIMIT);
+    let channel = channel(endpoint, socket.trim_start_matches("unix://").into()).await?;
+    Ok(ImageServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX))
+}
+
 async fn connect(path: PathBuf) -> anyhow::Result<RuntimeServiceClient<Channel>> {
+    let channel = channel(Endpoint::from_static("http://localhost"), path).await?;
+    Ok(RuntimeServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX))
+}
+
+async fn channel(endpoint: Endpoint, path: PathBuf) -> anyhow::Result<Channel> {
     // The URI is never resolved: the connector goes to the socket.
-    let channel = Endpoint::from_static("http://localhost")
+    endpoint
         .connect_with_connector(tower::service_fn(move |_| {
             let path = path.clone();
             async move { UnixStream::connect(path).await.map(TokioIo::new) }
         }))
         .await
-        .context("connect to the container runtime")?;
-    Ok(RuntimeServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX))
+        .context("connect to the container runtime")
 }
 
 async fn remove_pod(runtime: &mut RuntimeServiceClient<Channel>, id: &str) -> anyhow::Result<()> {

@@ -281,6 +281,18 @@ fn wait_for_ends(layout: &Layout, names: &[&str]) -> anyhow::Result<()> {
     }
 }
 
+/// Waits until the supervisor has reaped a process.
+pub(crate) fn wait_for_exit(pid: Pid) -> anyhow::Result<()> {
+    let began = Instant::now();
+    while kill(pid, None).is_ok() {
+        if began.elapsed() > END_LIMIT {
+            bail!("process {pid} did not stop within {} s", END_LIMIT.as_secs());
+        }
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    Ok(())
+}
+
 pub fn systemctl(arguments: &[&str]) -> anyhow::Result<()> {
     process::output(Command::new("systemctl").args(arguments)).map(drop)
 }

@@ -1,7 +1,7 @@
 //! Atomic, durable file updates.
 
 use std::fs::{self, File, Permissions};
-use std::io::{ErrorKind, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -12,6 +12,20 @@ use tempfile::NamedTempFile;
 /// Reads a text file; the error names it.
 pub fn read(path: &Path) -> anyhow::Result<String> {
     fs::read_to_string(path).with_context(|| format!("read {}", path.display()))
+}
+
+/// Reads a file or pipe of limited size; the error names it.
+pub(crate) fn read_at_most(path: &Path, bytes_max: u64) -> anyhow::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(bytes_max + 1).read_to_end(&mut bytes))
+        .with_context(|| format!("read {}", path.display()))?;
+    ensure!(
+        bytes.len() as u64 <= bytes_max,
+        "{} is larger than {bytes_max} bytes",
+        path.display()
+    );
+    Ok(bytes)
 }
 
 /// Writes a file that only its owner can read.

@@ -1,9 +1,36 @@
-//! Makes errors and untrusted text fit for a terminal.
+//! Decodes text files, and makes errors and untrusted text fit for a terminal.
 
 /// The longest error or warning that is printed.
 const MESSAGE_BYTES_MAX: usize = 16 << 10;
 /// The longest name or version that is printed.
 const WORD_BYTES_MAX: usize = 64;
+
+/// A file that is neither UTF-8 nor UTF-16 with a byte order mark.
+#[derive(Debug, thiserror::Error)]
+#[error("the text is not UTF-8: save it in that encoding")]
+pub(crate) struct NotUnicode {
+    pub line: usize,
+}
+
+/// The text of a file as editors save it, without its byte order mark.
+pub(crate) fn decode(bytes: &[u8]) -> Result<String, NotUnicode> {
+    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
+        let (pairs, odd) = rest.as_chunks();
+        let text = String::from_utf16(&Vec::from_iter(pairs.iter().copied().map(unit)));
+        text.ok().filter(|_| odd.is_empty()).ok_or(NotUnicode { line: 1 })
+    };
+    match bytes {
+        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
+        [0xef, 0xbb, 0xbf, rest @ ..] | rest => {
+            str::from_utf8(rest)
+                .map(str::to_owned)
+                .map_err(|error| NotUnicode {
+                    line: rest[..error.valid_up_to()].split(|byte| *byte == b'\n').count(),
+                })
+        }
+    }
+}
 
 /// Escapes the characters that `keep` rejects and cuts the result to `bytes_max`. A second call changes nothing.
 fn escape(text: &str, bytes_max: usize, keep: impl Fn(char) -> bool) -> String {

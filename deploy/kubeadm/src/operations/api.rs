@@ -140,11 +140,20 @@ pub async fn wait_registered(client: &Client, settings: &Settings) -> anyhow::Re
 
 /// Whether a node's Ready condition is true.
 pub fn is_ready(node: &Node) -> bool {
+    ready_is(node, "True")
+}
+
+/// Whether a node has missed its heartbeat.
+pub(crate) fn is_silent(node: &Node) -> bool {
+    ready_is(node, "Unknown")
+}
+
+fn ready_is(node: &Node, status: &str) -> bool {
     let mut conditions = node
         .status
         .iter()
         .flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
+    conditions.any(|condition| condition.type_ == "Ready" && condition.status == status)
 }
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -123,6 +123,9 @@ impl Report {
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Facts {
     pub settings_hash: Option<String>,
+    /// The version of the registry setting that the node has applied or failed to apply.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub registries_version: Option<String>,
     pub node_disk: Option<Disk>,
     pub store_disk: Option<Disk>,
     /// What deserves attention in a healthy unit.
@@ -169,6 +172,7 @@ impl Published {
             },
             facts: Facts {
                 settings_hash: facts.settings_hash.as_deref().map(word),
+                registries_version: facts.registries_version.as_deref().map(word),
                 notices: lines(facts.notices),
                 ..facts
             },
@@ -217,12 +221,7 @@ impl NodeStatus {
             .into(),
             ..Report::default()
         });
-        let mut conditions = node
-            .status
-            .iter()
-            .flat_map(|status| status.conditions.iter().flatten());
-        let is_silent =
-            conditions.any(|condition| condition.type_ == "Ready" && condition.status == "Unknown");
+        let is_silent = api::is_silent(node);
         let is_expired = report
             .valid_until
             .take()

@@ -101,8 +101,19 @@ pub fn configuration_rules() -> Vec<Value> {
             crate::model::cluster::CONTROL_NODES,
             &["get", "list", "watch"],
         ),
+        image_rules(),
     ]
     .concat()
+}
+
+/// Lets nodes follow the registry setting and the offers of image archives. A bootstrap token cannot read the logins.
+pub(crate) fn image_rules() -> [Value; 2] {
+    let read = ["get", "list", "watch"];
+    let rules = [
+        named("configmaps", crate::model::images::CONFIG_MAP, &read),
+        named("secrets", crate::model::registries::SECRET, &read),
+    ];
+    grant(SYSTEM, "keelson:images", &rules, &[NODES])
 }
 
 /// Lets joining control nodes read the encrypted keys.

@@ -415,6 +415,7 @@ fn apply_details(node: &mut NodeStatus, details: &mut Details, seen: &Observatio
         node_disk,
         store_disk,
         settings_hash,
+        ..
     } = &mut details.facts;
     for (unit, disk) in [("kubelet", *node_disk), (STORE, *store_disk)] {
         match disk {

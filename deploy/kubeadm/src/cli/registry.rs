@@ -1,0 +1,126 @@
+//! `kubeadm registry`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use clap::{Args, Subcommand};
+
+use super::node::LayoutArgs;
+use crate::io::output::{say, warn};
+use crate::model::registries::{Registries, SECRET};
+use crate::operations::registries::login::{self, Failure};
+use crate::operations::{api, registries};
+
+#[derive(Debug, Subcommand)]
+pub enum RegistryCommand {
+    /// Replace the cluster's mirrors, private CAs, logins and proxy with those in a file
+    Apply {
+        /// A file with a RegistryConfiguration; '-' is standard input
+        file: PathBuf,
+        /// Do not try the CAs and logins from this machine first.
+        #[arg(long)]
+        no_check: bool,
+        /// Check the file and print it without passwords, but do not store it.
+        #[arg(long)]
+        dry_run: bool,
+        #[command(flatten)]
+        change: ChangeArgs,
+    },
+    /// Print the setting without its passwords
+    Show(LayoutArgs),
+    /// Remove the setting from the cluster and its nodes
+    Clear(ChangeArgs),
+    /// Copy containerd's configuration again; its unit runs this before each start
+    #[command(hide = true)]
+    Refresh(LayoutArgs<false>),
+}
+
+#[derive(Args, Debug)]
+pub struct ChangeArgs {
+    /// How long to wait for the nodes; 0 does not wait.
+    #[arg(long, default_value = "2m", value_parser = keelson_machinery::time::parse_std_duration)]
+    timeout: Duration,
+    #[command(flatten)]
+    paths: LayoutArgs,
+}
+
+pub async fn run(command: RegistryCommand) -> anyhow::Result<()> {
+    match command {
+        RegistryCommand::Apply {
+            file,
+            no_check,
+            dry_run,
+            change,
+        } => {
+            let setting = Registries::read(if file == *"-" {
+                "/dev/stdin".as_ref()
+            } else {
+                &file
+            })?;
+            if !no_check {
+                check(&setting).await?;
+            }
+            if dry_run {
+                print!("{}", setting.render_public());
+                return Ok(());
+            }
+            store(&change, Some(&setting)).await
+        }
+        RegistryCommand::Show(paths) => {
+            let client = api::any_admin(&paths.control_node()?).await?;
+            let found = registries::secrets(&client).get_opt(SECRET).await;
+            match found.context("read the registry setting")? {
+                Some(secret) => print!("{}", registries::parse(&secret)?.render_public()),
+                None => eprintln!("The cluster has no registry setting."),
+            }
+            Ok(())
+        }
+        RegistryCommand::Clear(change) => store(&change, None).await,
+        RegistryCommand::Refresh(paths) => crate::host::registries::refresh(&paths.node()?),
+    }
+}
+
+async fn check(setting: &Registries) -> anyhow::Result<()> {
+    let mut errors = Vec::new();
+    for (host, outcome) in login::check(setting).await? {
+        match outcome {
+            Ok(()) => {}
+            Err(Failure::Unchecked(error)) => {
+                warn(format!("cannot check {host} from this machine: {error:#}"))
+            }
+            Err(failure) => errors.push(format!("registry {host}: {failure}")),
+        }
+    }
+    ensure!(
+        errors.is_empty(),
+        "{}\nNothing was changed. To store it anyway, pass --no-check",
+        errors.join("\n")
+    );
+    Ok(())
+}
+
+async fn store(args: &ChangeArgs, setting: Option<&Registries>) -> anyhow::Result<()> {
+    let client = api::any_admin(&args.paths.control_node()?).await?;
+    let version = registries::store(&client, setting).await?;
+    let done = if setting.is_some() { "Stored" } else { "Removed" };
+    say(
+        "registry",
+        format!("{done} the setting; nodes that are down or join later follow by themselves"),
+    );
+    if args.timeout.is_zero() {
+        return Ok(());
+    }
+    let nodes = registries::wait(&client, version.as_deref(), args.timeout).await?;
+    for (node, error) in &nodes {
+        match error {
+            Some(error) => eprintln!("[registry] Failed on {node}: {error}"),
+            None => say("registry", format!("Applied on {node}")),
+        }
+    }
+    ensure!(
+        nodes.iter().all(|(_, error)| error.is_none()),
+        "some nodes could not apply the setting"
+    );
+    Ok(())
+}

@@ -1,0 +1,139 @@
+//! Imports the archives in the node's archive directory, and those that a control node offers.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::ensure;
+use k8s_openapi::api::core::v1::ConfigMap;
+use serde::{Deserialize, Serialize};
+
+use super::findings::Findings;
+use crate::host::cri;
+use crate::host::images::{self, archive::Archive};
+use crate::io::files;
+use crate::io::progress::Progress;
+use crate::io::text::describe;
+use crate::io::watch::Listing;
+use crate::model::images::Offer;
+use crate::model::settings::Settings;
+use crate::operations::image_transfer;
+
+const TASK: &str = "images";
+const EXTENSIONS: [&str; 9] = ["tar", "oci", "gz", "tgz", "zst", "tzst", "xz", "txz", "bz2"];
+/// CRI does not announce the removal of an image, and upstream's kubelet does not read the list of kept ones.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(300);
+
+/// An archive that was imported.
+#[derive(Clone, PartialEq, Deserialize, Serialize)]
+struct Imported {
+    /// Size and time of the last change. Unlike the modification time, no copying program preserves it.
+    stamp: (u64, i64, i64),
+    images: Vec<String>,
+}
+
+type Record = BTreeMap<String, Imported>;
+
+/// Imports each archive that is new or changed, or one of whose images has gone. Needs no API server.
+pub(super) async fn follow_directory(settings: &Settings, findings: &Findings) -> anyhow::Result<()> {
+    let dir = settings.layout.image_archives();
+    loop {
+        let listing = Listing::of(&dir).inspect_err(|error| findings.fail(TASK, error))?;
+        let archives = Vec::from_iter(listing.files.iter().filter(|path| is_archive(path)));
+        let problems = import_all(settings, &archives).await;
+        findings.replace(TASK, problems.inspect_err(|error| findings.fail(TASK, error))?);
+        let limit = if archives.is_empty() {
+            Duration::MAX
+        } else {
+            RECHECK_INTERVAL
+        };
+        listing.changes_within(limit).await?;
+    }
+}
+
+fn is_archive(path: &Path) -> bool {
+    path.extension()
+        .is_some_and(|end| EXTENSIONS.iter().any(|known| end.eq_ignore_ascii_case(known)))
+}
+
+/// Returns the cause of each failure, by file.
+async fn import_all(settings: &Settings, archives: &[&PathBuf]) -> anyhow::Result<Vec<(String, String)>> {
+    let record_file = settings.layout.kubelet().join("keelson-imported-archives.json");
+    // A lost or damaged record only repeats the imports.
+    let text = files::read(&record_file).unwrap_or_default();
+    let before: Record = serde_json::from_str(&text).unwrap_or_default();
+    let (mut after, mut problems, mut present) = (Record::new(), Vec::new(), BTreeSet::new());
+    if !archives.is_empty() {
+        cri::wait_for(&settings.node.cri_socket).await?;
+        present = images::names(settings).await?;
+    }
+    for path in archives {
+        let key = path.display().to_string();
+        let known = before.get(&key);
+        let intact = known.filter(|known| known.images.iter().all(|name| present.contains(name)));
+        match import_if_changed(settings, path, intact).await {
+            Ok(imported) => _ = after.insert(key, imported),
+            Err(error) => {
+                problems.push((
+                    files::name(path).to_owned(),
+                    format!("{key}: {}", describe(&error)),
+                ));
+                // The images of the previous version stay protected.
+                after.extend(known.map(|known| (key, known.clone())));
+            }
+        }
+    }
+    images::set_kept(
+        settings,
+        &after.values().flat_map(|one| one.images.clone()).collect(),
+    )?;
+    if after != before {
+        files::write_public(&record_file, &serde_json::to_string(&after)?)?;
+    }
+    Ok(problems)
+}
+
+async fn import_if_changed(
+    settings: &Settings,
+    path: &Path,
+    known: Option<&Imported>,
+) -> anyhow::Result<Imported> {
+    let found = path.metadata()?;
+    ensure!(found.is_file(), "it is not a regular file");
+    let stamp = (found.len(), found.ctime(), found.ctime_nsec());
+    if let Some(known) = known.filter(|known| known.stamp == stamp) {
+        return Ok(known.clone());
+    }
+    let file = std::fs::File::open(path)?;
+    let verify = move || Archive::verify(file, None, &Progress::default());
+    let archive = Arc::new(tokio::task::spawn_blocking(verify).await??);
+    let names = archive.images.clone();
+    // Protected before they exist, or garbage collection could take them while later archives are imported.
+    images::set_kept(
+        settings,
+        &images::kept(settings).into_iter().chain(names.clone()).collect(),
+    )?;
+    images::import(settings, archive, false, &Progress::default()).await?;
+    tracing::info!(archive = %path.display(), images = ?names, "imported an archive");
+    Ok(Imported { stamp, images: names })
+}
+
+/// Accepts each offer to this node once. `handled` holds the IDs of the previous version of the ConfigMap.
+pub(super) async fn accept_offers(settings: &Settings, found: ConfigMap, handled: &RefCell<Vec<u32>>) {
+    let entries = found.data.unwrap_or_default().into_values();
+    let offers: Vec<Offer> = entries
+        .filter_map(|text| serde_json::from_str(&text).ok())
+        .collect();
+    let earlier = handled.replace(offers.iter().map(|offer| offer.id).collect());
+    for offer in offers {
+        if offer.nodes.contains(&settings.node.name)
+            && !earlier.contains(&offer.id)
+            && let Err(error) = image_transfer::accept(settings, &offer).await
+        {
+            tracing::warn!(error = describe(&error), "failed to import an offered archive");
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! Brings an image archive from a control node to other nodes.
+//!
+//! The control node serves the archive over HTTPS and announces it in a ConfigMap. Each named node's agent downloads it,
+//! imports it and posts the result. Servers prove themselves with the API server's certificate, nodes with the kubelet's.
+
+pub(crate) mod server;
+
+use std::io::Write;
+use std::sync::Arc;
+
+use anyhow::{Context, ensure};
+use http_body_util::BodyExt;
+use kube::Client;
+
+use crate::host::images::{self, archive::Archive};
+use crate::io::progress::{Progress, mebibytes};
+use crate::io::text::{describe, printable};
+use crate::model::images::Offer;
+use crate::model::settings::Settings;
+
+/// The longest error that a node reports.
+const RESULT_BYTES_MAX: usize = 2048;
+
+fn path(id: u32) -> String {
+    format!("/archives/{id}")
+}
+
+/// Downloads and imports an offered archive, and tells the control node how that went.
+pub(crate) async fn accept(settings: &Settings, offer: &Offer) -> anyhow::Result<()> {
+    let (kubeconfig, server) = (
+        settings.layout.conf("kubelet"),
+        format!("https://{}", offer.server),
+    );
+    let mut config = keelson_client::load_config_at(Some(&kubeconfig), Some(&server)).await?;
+    config.tls_server_name = Some("kubernetes".to_owned());
+    let client = keelson_client::connect_config(config, "kubeadm")?;
+    let response = client
+        .send(http::Request::get(path(offer.id)).body(Vec::new().into())?)
+        .await
+        .with_context(|| format!("connect to {server}"))?;
+    ensure!(
+        response.status().is_success(),
+        "{server} answered {}",
+        response.status()
+    );
+    let outcome = import(settings, offer, response.into_body()).await;
+    report(&client, offer, &outcome).await.and(outcome)
+}
+
+async fn import(settings: &Settings, offer: &Offer, mut body: kube::client::Body) -> anyhow::Result<()> {
+    let (mut file, room) = images::spool(settings)?;
+    ensure!(
+        offer.bytes <= room,
+        "{} has no room for {}",
+        settings.layout.image_archives().display(),
+        mebibytes(offer.bytes)
+    );
+    let mut left = offer.bytes;
+    while let Some(frame) = body.frame().await {
+        let data = frame
+            .context("download the archive")?
+            .into_data()
+            .unwrap_or_default();
+        left = left
+            .checked_sub(data.len() as u64)
+            .context("the archive is larger than announced")?;
+        file.write_all(&data).context("store the archive")?;
+    }
+    let name = offer.import.name.clone();
+    let verify = move || Archive::verify(file, name.as_deref(), &Progress::default());
+    let archive = Arc::new(tokio::task::spawn_blocking(verify).await??);
+    images::import(settings, archive, offer.import.keep, &Progress::default()).await
+}
+
+/// Posts the error, or nothing after a success.
+async fn report(client: &Client, offer: &Offer, outcome: &anyhow::Result<()>) -> anyhow::Result<()> {
+    let error = outcome.as_ref().err().map(describe).unwrap_or_default();
+    let body = printable(&error, RESULT_BYTES_MAX).into_bytes();
+    let request = http::Request::post(path(offer.id)).body(body.into())?;
+    client.send(request).await.map(drop).context("report the result")
+}
