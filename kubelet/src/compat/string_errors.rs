@@ -209,7 +209,7 @@ impl Csi {
 
 impl Driver {
     pub async fn connect(endpoint: &Path) -> Result<(Self, pb::NodeGetInfoResponse), String> {
-        Self::open(endpoint).await.map_err(text)
+        Self::open("", endpoint).await.map_err(text)
     }
 
     pub async fn stage(&self, request: pb::NodeStageVolumeRequest) -> Result<(), String> {

@@ -16,6 +16,7 @@ impl From<&Host> for image_gc::Inputs {
             ages: host.config.images.ages,
             access: host.images.access.clone(),
             last_used: host.images.last_used.clone(),
+            kept_file: host.settings.root_dir.join(image_gc::KEPT_FILE),
         }
     }
 }
@@ -134,6 +135,7 @@ impl From<&Host> for server::Inputs {
             node: host.node.clone(),
             cri: host.cri.clone(),
             cgroups: host.cgroups.clone(),
+            csi_drivers: host.volumes.csi.drivers.clone(),
             metrics: host.metrics.clone(),
             sender: host.sender.clone(),
         }

@@ -23,6 +23,7 @@ use crate::resources::cgroups::Cgroups;
 use crate::resources::cri::Cri;
 use crate::resources::metrics::Metrics;
 use crate::resources::node_settings::Settings;
+use crate::resources::volumes::csi::Drivers;
 use crate::settings::{Config, ServerConfig, limits};
 use crate::worker::status_sender::StatusSender;
 use access::Access;
@@ -54,6 +55,7 @@ pub(crate) struct Inputs {
     pub node: Informer<Node>,
     pub cri: Cri,
     pub cgroups: Cgroups,
+    pub csi_drivers: Arc<Drivers>,
     pub metrics: Metrics,
     pub sender: StatusSender,
 }
@@ -88,7 +90,7 @@ pub(crate) async fn listen(
     tracing::info!(address = %settings.address, port = settings.port, "serving");
     let server = Arc::new(Server {
         checks,
-        volumes: Default::default(),
+        volumes: stats::volumes::Cache::with_drivers(inputs.csi_drivers.clone()),
         summary: Default::default(),
         inputs,
         pods,

@@ -1,10 +1,11 @@
-//! Cached space and inode usage of pod volumes.
+//! Cached space and inode usage of pod volumes, from their CSI driver or their file system.
 //!
 //! Each volume has at most one measurement in flight, so a hung mount costs one thread and delays one request briefly.
 
 use crate::loops::eviction::usage;
 use crate::resources::activity::{self, ACTIVITY};
 use crate::resources::volumes;
+use crate::resources::volumes::csi::{self, Drivers, usage::Reported};
 use crate::rules::pod;
 use crate::system::machine::{self, FsFigures};
 use jiff::{SignedDuration, Timestamp};
@@ -50,6 +51,21 @@ impl DiskUsage {
             ..Self::of_filesystem(path)
         }
     }
+
+    fn of_report(Reported { bytes, inodes }: Reported) -> Self {
+        let amount = |number: i64| number.max(0).cast_unsigned();
+        DiskUsage {
+            time: Timestamp::now(),
+            fs: FsFigures {
+                bytes: amount(bytes.total),
+                bytes_available: amount(bytes.available),
+                inodes: amount(inodes.total),
+                inodes_free: amount(inodes.available),
+            },
+            bytes: amount(bytes.used),
+            inodes: amount(inodes.used),
+        }
+    }
 }
 
 /// A measured volume.
@@ -65,14 +81,27 @@ pub struct VolumeStats {
 #[derive(Default)]
 struct Entry {
     measuring: bool,
+    /// When the driver last failed. It is not asked again at every request.
+    failed_at: Option<Timestamp>,
     usage: Option<DiskUsage>,
 }
 
 /// The latest measurements, by path.
 #[derive(Default)]
-pub struct Cache(Mutex<HashMap<PathBuf, Arc<Mutex<Entry>>>>);
+pub struct Cache {
+    entries: Mutex<HashMap<PathBuf, Arc<Mutex<Entry>>>>,
+    drivers: Option<Arc<Drivers>>,
+}
 
 impl Cache {
+    /// A cache that asks the CSI drivers that report usage.
+    pub(crate) fn with_drivers(drivers: Arc<Drivers>) -> Self {
+        Cache {
+            entries: Mutex::default(),
+            drivers: Some(drivers),
+        }
+    }
+
     /// The volumes of `pods` that have been measured. Starts the measurements that are due.
     pub async fn get(&self, root: &Path, pods: &[Arc<Pod>]) -> Vec<VolumeStats> {
         let (mut wanted, mut started) = (Vec::new(), Vec::new());
@@ -87,13 +116,15 @@ impl Cache {
                     continue;
                 };
                 let is_local = usage::is_on_disk(volume) || volume.config_map.is_some();
-                let entry = self.0.lock().entry(path.clone()).or_default().clone();
-                started.extend(refresh(entry.clone(), path, is_local));
+                let entry = self.entries.lock().entry(path.clone()).or_default().clone();
+                started.extend(refresh(entry.clone(), path, is_local, self.drivers.clone()));
                 wanted.push((pod, volume, is_local, entry));
             }
         }
         // Entries that neither a request nor a measurement holds belong to pods that are gone.
-        self.0.lock().retain(|_, entry| Arc::strong_count(entry) > 1);
+        self.entries
+            .lock()
+            .retain(|_, entry| Arc::strong_count(entry) > 1);
         let _ = tokio::time::timeout(TIMEOUT, futures::future::join_all(started)).await;
         wanted
             .into_iter()
@@ -111,31 +142,52 @@ impl Cache {
     }
 }
 
-fn refresh(entry: Arc<Mutex<Entry>>, path: PathBuf, is_local: bool) -> Option<tokio::task::JoinHandle<()>> {
-    let is_fresh = entry
-        .lock()
-        .usage
-        .is_some_and(|usage| usage.time + LIFETIME > Timestamp::now());
-    if is_fresh || std::mem::replace(&mut entry.lock().measuring, true) {
-        return None;
+fn refresh(
+    entry: Arc<Mutex<Entry>>,
+    path: PathBuf,
+    is_local: bool,
+    drivers: Option<Arc<Drivers>>,
+) -> Option<tokio::task::JoinHandle<()>> {
+    {
+        let mut entry = entry.lock();
+        let measured = entry.usage.map(|usage| usage.time).or(entry.failed_at);
+        let is_fresh = measured.is_some_and(|time| time + LIFETIME > Timestamp::now());
+        if is_fresh || std::mem::replace(&mut entry.measuring, true) {
+            return None;
+        }
     }
-    let measure = if is_local {
-        DiskUsage::of_directory
-    } else {
-        DiskUsage::of_filesystem
-    };
-    Some(tokio::task::spawn_blocking(move || {
+    Some(tokio::spawn(async move {
         let started = std::time::Instant::now();
-        let usage = path.is_dir().then(|| measure(&path));
-        let source = if is_local { "du" } else { "statfs" };
+        let report = match &drivers {
+            Some(drivers) => csi::usage::ask(drivers, &path).await,
+            None => None,
+        };
+        let mut next = Entry::default();
+        let source = match report {
+            Some(Ok(report)) => {
+                next.usage = Some(DiskUsage::of_report(report));
+                "csi"
+            }
+            Some(Err(error)) => {
+                tracing::warn!(path = %path.display(), %error, "cannot get a volume's usage from its CSI driver");
+                next.failed_at = Some(Timestamp::now());
+                "csi"
+            }
+            None => {
+                let (source, measure): (_, fn(&Path) -> DiskUsage) = match is_local {
+                    true => ("du", DiskUsage::of_directory),
+                    false => ("statfs", DiskUsage::of_filesystem),
+                };
+                let usage = tokio::task::spawn_blocking(move || path.is_dir().then(|| measure(&path)));
+                next.usage = usage.await.ok().flatten();
+                source
+            }
+        };
         activity::time(
             &ACTIVITY.volume_measurements,
             &[("metric_source", source)],
             started,
         );
-        *entry.lock() = Entry {
-            measuring: false,
-            usage,
-        };
+        *entry.lock() = next;
     }))
 }

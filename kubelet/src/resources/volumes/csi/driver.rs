@@ -1,6 +1,7 @@
 //! The capabilities and Node service of one CSI driver. Requests contain secrets and are never logged.
 
 use super::Error;
+use super::usage::{StatsRequest, StatsResponse};
 use crate::resources::activity::{self, ACTIVITY};
 use crate::system::socket;
 use keelson_proto::csi::v1::{
@@ -30,14 +31,14 @@ pub struct Capabilities {
     pub expands: bool,
 }
 
+fn has_capability(answer: &NodeGetCapabilitiesResponse, wanted: rpc::Type) -> bool {
+    let mut capabilities = answer.capabilities.iter();
+    capabilities.any(|c| matches!(&c.r#type, Some(Type::Rpc(rpc)) if rpc.r#type() == wanted))
+}
+
 impl Capabilities {
     fn new(answer: &NodeGetCapabilitiesResponse) -> Self {
-        let has = |wanted: rpc::Type| {
-            answer
-                .capabilities
-                .iter()
-                .any(|c| matches!(&c.r#type, Some(Type::Rpc(rpc)) if rpc.r#type() == wanted))
-        };
+        let has = |wanted| has_capability(answer, wanted);
         Capabilities {
             stages: has(rpc::Type::StageUnstageVolume),
             single_node_multi_writer: has(rpc::Type::SingleNodeMultiWriter),
@@ -51,33 +52,50 @@ impl Capabilities {
 #[derive(Clone)]
 pub struct Driver {
     node: NodeClient<Channel>,
-    /// For metrics. Empty until the driver is registered.
-    pub(super) name: String,
+    channel: Channel,
+    /// For metrics.
+    name: String,
+    /// Whether it implements `NodeGetVolumeStats`.
+    pub(super) reports_usage: bool,
     pub capabilities: Capabilities,
 }
 
 impl Driver {
     /// Reads the node info and capabilities of the driver at `endpoint`.
-    pub(crate) async fn open(endpoint: &Path) -> Result<(Self, NodeGetInfoResponse), Error> {
+    pub(crate) async fn open(name: &str, endpoint: &Path) -> Result<(Self, NodeGetInfoResponse), Error> {
+        let channel = socket::channel(PathBuf::from(endpoint));
         let mut driver = Driver {
-            node: NodeClient::new(socket::channel(PathBuf::from(endpoint))),
-            name: String::new(),
+            node: NodeClient::new(channel.clone()),
+            channel,
+            name: name.into(),
+            reports_usage: false,
             capabilities: Capabilities::default(),
         };
         let mut node = driver.node.clone();
         let info = driver.node_get_info().await?;
         let can = node.node_get_capabilities(limited(NodeGetCapabilitiesRequest {}));
-        driver.capabilities = Capabilities::new(&unwrap_response(can.await)?);
+        let answer = unwrap_response(driver.timed("NodeGetCapabilities", can).await)?;
+        driver.capabilities = Capabilities::new(&answer);
+        driver.reports_usage = has_capability(&answer, rpc::Type::GetVolumeStats);
         Ok((driver, info))
     }
 
     pub(crate) async fn node_get_info(&self) -> Result<NodeGetInfoResponse, Error> {
-        unwrap_response(
-            self.node
-                .clone()
-                .node_get_info(limited(NodeGetInfoRequest {}))
-                .await,
-        )
+        let mut node = self.node.clone();
+        let call = node.node_get_info(limited(NodeGetInfoRequest {}));
+        unwrap_response(self.timed("NodeGetInfo", call).await)
+    }
+
+    pub(super) async fn node_get_volume_stats(&self, request: StatsRequest) -> Result<StatsResponse, Error> {
+        let call = async {
+            let mut client = tonic::client::Grpc::new(self.channel.clone());
+            let ready = client.ready().await;
+            ready.map_err(|error| Status::unavailable(error.to_string()))?;
+            let path = http::uri::PathAndQuery::from_static("/csi.v1.Node/NodeGetVolumeStats");
+            let codec = tonic_prost::ProstCodec::default();
+            client.unary(limited(request), path, codec).await
+        };
+        unwrap_response(self.timed("NodeGetVolumeStats", call).await)
     }
 
     async fn timed<T>(

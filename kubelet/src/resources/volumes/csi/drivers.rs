@@ -58,8 +58,7 @@ impl Drivers {
             endpoint: endpoint.into(),
             source: Box::new(error),
         })?;
-        let (mut driver, info) = Driver::open(endpoint).await?;
-        driver.name = name.into();
+        let (driver, info) = Driver::open(name, endpoint).await?;
         let info = NodeInfo::from_response(name, info)?;
         let record = self.record.lock().await;
         let is_newer = |entry: &Entry| entry.registration > registration;

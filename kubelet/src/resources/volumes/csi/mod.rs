@@ -11,6 +11,7 @@ pub mod names;
 pub mod node_info;
 pub mod saved;
 pub mod source;
+pub(crate) mod usage;
 
 pub use drivers::Drivers;
 pub(crate) use error::Error;
