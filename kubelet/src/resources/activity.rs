@@ -110,6 +110,8 @@ metrics! {
         "CPUs that are assigned exclusively";
     shared_millicores: Level = Level::default(), "kubelet_cpu_manager_shared_pool_size_millicores",
         "Size of the shared CPU pool under the static policy";
+    outdated_runtime: Levels = Levels::default(), "kubelet_cri_losing_support",
+        "The version of upstream's kubelet that will refuse this container runtime";
     last_listing: Level = Level::default(), "kubelet_pleg_last_seen_seconds",
         "When the runtime's containers were last listed";
     shutdown_start: Level = Level::default(), "kubelet_graceful_shutdown_start_time_seconds",

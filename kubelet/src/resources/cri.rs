@@ -17,6 +17,8 @@ use tonic::{Code, Request, Status};
 
 /// Added to a call's own time limit, for the runtime's bookkeeping around it.
 const GRACE: Duration = Duration::from_secs(10);
+/// The release from which upstream refuses runtimes without `RuntimeConfig`.
+const RUNTIME_CONFIG_REQUIRED: &str = "1.38.0";
 
 /// A connection to the runtime; clones share it.
 #[derive(Clone)]
@@ -139,7 +141,11 @@ impl Cri {
             pb::RuntimeConfigRequest {},
             self.timeout
         ) {
-            Err(status) if status.code() == Code::Unimplemented => Ok(None),
+            Err(status) if status.code() == Code::Unimplemented => {
+                let labels = activity::labels(&[("version", RUNTIME_CONFIG_REQUIRED)]);
+                ACTIVITY.outdated_runtime.get_or_create(&labels).set(1);
+                Ok(None)
+            }
             answer => Ok(answer?.linux.map(|linux| linux.cgroup_driver())),
         }
     }

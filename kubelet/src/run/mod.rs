@@ -56,6 +56,7 @@ const PLUGINS_REGISTRY: &str = "plugins_registry";
 pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     let metrics = Metrics::new(Registry::default());
     keelson_client::metrics::register(&metrics.registry());
+    crate::server::stats::inactive::register(&metrics.registry());
     kernel::prepare(&config.kernel)?;
     // The boot waits for this, so it must not depend on the runtime or the API server.
     keelson_base::notify::ready();

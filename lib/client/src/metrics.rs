@@ -46,7 +46,7 @@ static METRICS: LazyLock<Metrics> = LazyLock::new(|| Metrics {
     leads: Family::default(),
 });
 
-fn build_info() -> Family<[(&'static str, &'static str); 5], Gauge> {
+fn build_info() -> Family<[(&'static str, &'static str); 9], Gauge> {
     let mut numbers = version::KUBERNETES.trim_start_matches('v').split('.');
     let platform = if cfg!(target_arch = "aarch64") {
         "linux/arm64"
@@ -57,6 +57,19 @@ fn build_info() -> Family<[(&'static str, &'static str); 5], Gauge> {
         ("major", numbers.next().unwrap_or_default()),
         ("minor", numbers.next().unwrap_or_default()),
         ("git_version", version::FULL),
+        (
+            "git_commit",
+            option_env!("KEELSON_GIT_COMMIT").unwrap_or_default(),
+        ),
+        (
+            "git_tree_state",
+            option_env!("KEELSON_GIT_TREE_STATE").unwrap_or_default(),
+        ),
+        (
+            "build_date",
+            option_env!("KEELSON_BUILD_DATE").unwrap_or("1970-01-01T00:00:00Z"),
+        ),
+        ("go_version", ""),
         ("compiler", "rustc"),
         ("platform", platform),
     ];

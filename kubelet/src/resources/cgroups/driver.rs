@@ -8,11 +8,13 @@ use serde_json::Value;
 impl Driver {
     /// The runtime's driver. `configured` applies only if the runtime does not tell.
     pub async fn detect(cri: &Cri, configured: Option<Self>) -> Result<Self, tonic::Status> {
+        // Always asked, because a metric reports runtimes that lack the call.
+        let answer = cri.cgroup_driver().await;
         // containerd's configuration comes first. Before 2.0 it has no RuntimeConfig call, and since then that call
         // guesses systemd for a handler without options, although runc then uses cgroupfs.
         let reported = match Self::of_containerd(&cri.verbose_config().await?) {
             Some(driver) => Some(driver),
-            None => cri.cgroup_driver().await?.map(|driver| match driver {
+            None => answer?.map(|driver| match driver {
                 CgroupDriver::Systemd => Self::Systemd,
                 CgroupDriver::Cgroupfs => Self::Cgroupfs,
             }),

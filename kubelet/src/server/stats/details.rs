@@ -2,7 +2,7 @@
 
 use super::exposition::{Exposition, cadvisor_labels};
 use super::volumes::DiskUsage;
-use super::{PodStats, procfs};
+use super::{PodStats, inactive, procfs};
 use crate::resources::cgroups::Cgroups;
 use crate::rules::pod;
 use crate::system::machine;
@@ -55,6 +55,7 @@ pub(crate) fn add_to_cadvisor(out: &mut Exposition, cgroups: &Cgroups, pods: &[P
 }
 
 fn add_cgroup(out: &mut Exposition, labels: &[(&str, &str)], cgroups: &Cgroups, path: &str) {
+    inactive::add_load(out, labels);
     let mut add = |name: &str, more: &[(&str, &str)], value: f64| {
         out.add(
             &format!("container_{name}"),
@@ -133,6 +134,15 @@ fn add_machine(out: &mut Exposition) {
     out.add("machine_cpu_cores", &labels, facts.cpus as f64, None);
     out.add("machine_memory_bytes", &labels, facts.memory_bytes as f64, None);
     out.add("machine_swap_bytes", &labels, facts.swap_bytes as f64, None);
+    inactive::add_persistent_memory(out, &labels);
+    let versions = [
+        ("cadvisorRevision", ""),
+        ("cadvisorVersion", ""),
+        ("dockerVersion", ""),
+        ("kernelVersion", &*facts.kernel),
+        ("osVersion", &facts.os_image),
+    ];
+    out.add("cadvisor_version_info", &versions, 1.0, None);
     if let Ok(topology) = Topology::read(sysfs) {
         let socket = |cpu| std::fs::read(sysfs.join(format!("cpu{cpu}/topology/physical_package_id"))).ok();
         let sockets = BTreeSet::from_iter(topology.all().into_iter().filter_map(socket));

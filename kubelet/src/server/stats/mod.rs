@@ -4,6 +4,7 @@ pub(crate) mod contention;
 pub(crate) mod details;
 pub mod exposition;
 pub(crate) mod gauges;
+pub(crate) mod inactive;
 pub mod procfs;
 pub mod summary;
 pub mod volumes;
