@@ -5,42 +5,60 @@ use k8s_openapi::api::core::v1::HTTPGetAction;
 pub(crate) const HOOK_AGENT: &str = "kube-lifecycle/1.36";
 /// What Go encodes in a path that is not yet validly encoded.
 const PATH_RESERVED: &[u8] = b"!\"#%'()*<>?[\\]^`{|}";
+/// What Go encodes in a fragment that is not yet validly encoded.
+const FRAGMENT_RESERVED: &[u8] = b"\"#%'<>[\\]^`{|}";
 
-/// The request target. `path` is read as a URL, of which only the path and the query count.
-pub(crate) fn target(path: &str) -> String {
-    let url = path.split('#').next().unwrap_or_default();
+/// The parts of a probe's `path` that count. The query keeps its `?`.
+struct Parts<'a> {
+    path: &'a str,
+    query: &'a str,
+    fragment: &'a str,
+}
+
+/// Reads `text` as a URL. `None` if it is none, in which case all of it is the path.
+fn parse(text: &str) -> Option<Parts<'_>> {
+    let (url, fragment) = text.split_once('#').unwrap_or((text, ""));
     let (location, query) = url.split_at(url.find('?').unwrap_or(url.len()));
     let is_escape = |rest: &str| {
         rest.get(..2)
             .is_some_and(|hex| hex.bytes().all(|byte| byte.is_ascii_hexdigit()))
     };
-    let target = if location.split('%').skip(1).all(is_escape) {
-        let path = without_authority(location);
-        let is_encoded = path
-            .bytes()
-            .all(|byte| byte.is_ascii_graphic() && !b"\"<>\\^`{|}".contains(&byte));
-        let path = if is_encoded {
-            path.to_owned()
-        } else {
-            escape(&unescape(path), PATH_RESERVED)
-        };
-        path + &escape(query.as_bytes(), b"\"<>")
-    } else {
-        // Not a URL: all of it is the path.
-        escape(path.as_bytes(), PATH_RESERVED)
+    let is_valid = |part: &str| part.split('%').skip(1).all(is_escape);
+    let has_control = url.bytes().any(|byte| byte.is_ascii_control());
+    (is_valid(location) && is_valid(fragment) && !has_control).then(|| Parts {
+        path: without_authority(location),
+        query,
+        fragment,
+    })
+}
+
+/// The request target. `path` is read as a URL, of which only the path and the query count.
+pub(crate) fn target(path: &str) -> String {
+    let target = match parse(path) {
+        Some(parts) => encoded(parts.path, PATH_RESERVED) + &escape(parts.query.as_bytes(), b"\"<>"),
+        None => escape(path.as_bytes(), PATH_RESERVED),
     };
     format!("/{}", target.strip_prefix('/').unwrap_or(&target))
 }
 
 /// The target as it appears in the URL's text, where an empty path stays empty and the fragment follows.
 pub(crate) fn shown_target(path: &str) -> String {
-    let location = path.split(['?', '#']).next().unwrap_or_default();
-    let shown = target(path).split_off(without_authority(location).is_empty().into());
-    match path.split_once('#') {
-        Some((_, fragment)) if !fragment.is_empty() && !shown.contains("%23") => {
-            format!("{shown}#{}", escape(fragment.as_bytes(), b"\"#<>`"))
-        }
-        _ => shown,
+    let Some(parts) = parse(path) else {
+        return target(path);
+    };
+    let shown = target(path).split_off(parts.path.is_empty().into());
+    match parts.fragment {
+        "" => shown,
+        fragment => format!("{shown}#{}", encoded(fragment, FRAGMENT_RESERVED)),
+    }
+}
+
+/// `part` if it is validly encoded, or else all of it encoded anew.
+fn encoded(part: &str, reserved: &[u8]) -> String {
+    let is_allowed = |byte: u8| byte.is_ascii_graphic() && !b"\"#<>\\^`{|}".contains(&byte);
+    match part.bytes().all(is_allowed) {
+        true => part.to_owned(),
+        false => escape(&unescape(part), reserved),
     }
 }
 
@@ -151,6 +169,10 @@ mod tests {
             ("/x/../y#part", "/x/../y#part"),
             ("/a#", "/a"),
             ("/100%#b", "/100%25%23b"),
+            ("/a%23b#c", "/a%23b#c"),
+            ("/a#[b] %41!", "/a#%5Bb%5D%20A!"),
+            ("/a#100%", "/a%23100%25"),
+            ("/a\tb#c", "/a%09b%23c"),
         ] {
             assert_eq!(shown_target(path), shown);
         }
