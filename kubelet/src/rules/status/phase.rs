@@ -21,8 +21,10 @@ pub(super) fn of(pod: &Pod, status: &PodStatus, known: &Known) -> String {
     }
     let phase = from_containers(pod, status);
     if pod::is_terminal_phase(phase) && !known.stopped {
-        // Sidecars and the sandbox still have to go; until then the pod shows the phase it had.
-        return if pod::phase(pod) == "Pending" {
+        // Sidecars and the sandbox still have to go. The pod runs as long as a sidecar does, and otherwise keeps its phase.
+        let mut inits = status.init_container_statuses.iter().flatten();
+        let has_sidecar = inits.any(|s| s.state.as_ref().is_some_and(|state| state.running.is_some()));
+        return if pod::phase(pod) == "Pending" && !(has_sidecar && started_regular(status)) {
             "Pending"
         } else {
             "Running"
@@ -144,6 +146,26 @@ mod tests {
     use serde_json::{from_value, json};
 
     use super::*;
+
+    #[test]
+    fn pod_is_running_while_a_sidecar_outlives_containers_that_ended_at_once() {
+        let ended = json!({"terminated": {"exitCode": 0}});
+        for (sidecar, expected) in [(json!({"running": {}}), "Running"), (ended.clone(), "Pending")] {
+            let spec = json!({
+                "restartPolicy": "Never",
+                "initContainers": [{"name": "s", "restartPolicy": "Always"}], "containers": [{"name": "c"}],
+            });
+            let pod = from_value(json!({"spec": spec, "status": {"phase": "Pending"}})).unwrap();
+            let status = json!({
+                "initContainerStatuses": [{"state": sidecar}],
+                "containerStatuses": [{"state": ended, "containerID": "c"}],
+            });
+            assert_eq!(
+                of(&pod, &from_value(status).unwrap(), &Known::default()),
+                expected
+            );
+        }
+    }
 
     #[test]
     fn pod_is_running_while_its_container_awaits_a_restart() {
