@@ -119,6 +119,7 @@ impl Worker {
         if node.is_some_and(|node| pod_range::is_outdated(&sandbox, &node)) {
             sandbox.ips.clear();
         }
+        sandbox.ips = pod_range::pod_ips(&sandbox.ips, &self.host.settings.host_ips);
         sandbox
     }
 

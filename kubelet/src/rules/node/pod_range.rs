@@ -1,4 +1,4 @@
-//! Finds sandboxes whose addresses are from an earlier pod range of the node. Pure.
+//! Chooses a pod's addresses, and finds sandboxes whose addresses are from an earlier pod range of the node. Pure.
 
 use crate::rules::runtime::state::{self, SandboxSeen};
 use ipnet::IpNet;
@@ -11,6 +11,19 @@ pub(crate) fn ranges(node: &Node) -> &[String] {
         .as_ref()
         .and_then(|spec| spec.pod_cidrs.as_deref())
         .unwrap_or_default()
+}
+
+/// The first address of each family, starting with the node's primary one. The API server accepts no more.
+pub(crate) fn pod_ips(of_sandbox: &[String], of_node: &[String]) -> Vec<String> {
+    let is_ipv6_first = of_node.first().is_some_and(|ip| ip.contains(':'));
+    let first = |is_ipv6| {
+        let mut valid = of_sandbox.iter().filter_map(|ip| ip.parse::<IpAddr>().ok());
+        valid.find(|ip| ip.is_ipv6() == is_ipv6).map(|ip| ip.to_string())
+    };
+    [is_ipv6_first, !is_ipv6_first]
+        .into_iter()
+        .filter_map(first)
+        .collect()
 }
 
 /// Whether a sandbox is older than the Node object and has an address outside its ranges.
@@ -43,6 +56,17 @@ pub(crate) fn is_outdated(sandbox: &SandboxSeen, node: &Node) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pod_has_one_address_per_family_in_the_order_of_the_node() {
+        let sandbox = ["10.0.0.1", "10.0.0.2", "", "FD00:0::1", "fd00::2"].map(String::from);
+        assert_eq!(pod_ips(&sandbox, &["192.0.2.1".into()]), ["10.0.0.1", "fd00::1"]);
+        assert_eq!(
+            pod_ips(&sandbox, &["2001:db8::1".into()]),
+            ["fd00::1", "10.0.0.1"]
+        );
+        assert_eq!(pod_ips(&sandbox[..2], &["2001:db8::1".into()]), ["10.0.0.1"]);
+    }
 
     #[test]
     fn only_older_sandboxes_outside_the_range_are_outdated() {
