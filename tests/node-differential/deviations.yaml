@@ -25,8 +25,9 @@
 # Bugs
 - kind: bug
   why: "Upstream maps no ports of sidecars, although the scheduler reserves their host ports."
-  at: '^calls/.*/port_mappings/'
+  at: '^calls/.*/port_mappings/\d+/container_port$'
   upstream: ^<absent>$
+  keelson: ^(90|8020)$
   life: '(sidecar-port|http-readiness) sidecar'
 - kind: bug
   why: "Upstream asks for an OOM score that cannot be set without CAP_SYS_RESOURCE; Keelson asks for its own."
@@ -40,7 +41,7 @@
 - {kind: bug, why: "Upstream sends a space in a query as it is, which breaks the request line.", at: ^handlers/, upstream: '\?q=a b', ignore: 'q=a( |%20)b'}
 - kind: bug
   why: "After its restart upstream removes the address from the status of a pod that has ended."
-  at: ^status/podIP
+  at: '^status/podIP(s/0/ip)?$'
   upstream: ^<absent>$
   life: '; restart.*; (Succeeded|Failed)$'
 - kind: bug
@@ -55,11 +56,12 @@
   keelson: '^(PodFailed|<absent>)$'
   life: '; deletion; Failed$'
 - {kind: bug, why: "Upstream's pod directory is open to others if a volume is set up before it.", at: '^host/pod/(\.|volumes|plugins)$', upstream: '^40755 0:0$', keelson: '^40750 0:0$'}
-- {kind: bug, why: "Upstream's source records a hook's fallback to HTTP, but no event arrives.", at: ^events/Warning LifecycleHTTPFallback$, upstream: ^<absent>$}
+- {kind: bug, why: "Upstream's source records a hook's fallback to HTTP, but no event arrives.", at: ^events/Warning LifecycleHTTPFallback$, upstream: ^<absent>$, keelson: 'retry with HTTP succeeded$'}
 - {kind: bug, why: "Upstream sends a quotation mark in a query as it is, which no URI may contain.", at: ^handlers/, ignore: 'a=(\\+"b\\+"|%22b%22)'}
 - kind: bug
   why: "Upstream ignores a probe's own grace period when it kills the last container of a pod that does not restart."
   at: '^calls/StopContainer (app|second)/\d+/timeout$'
+  upstream: ^(20|30|60)$
   keelson: ^2$
   life: '(policy Never|restart-rules).*"probe":"Liveness"'
 - kind: bug
@@ -110,23 +112,69 @@
 - kind: bug
   why: "Meanwhile it does not refresh the pod's other volumes."
   at: '^host/pod/volumes/kubernetes.io~(configmap|secret|projected|downward-api)/\w+/.'
+  keelson: '(?s) (rotated|changed|key|\d+|-> \.\.data/new)$|app="changed"|added="1"|nudge="second"'
   life: 'cannot-mount.*"do":"(edit|patch)"'
 - kind: bug
+  why: "Nor does it resize the pod."
+  at: '^(events/Normal ResizeCompleted|host/cgroup/cpu\.(shares|cfs_quota_us))$'
+  keelson: '^(Pod resize completed: .*|burstable \d+)$'
+  life: 'cannot-mount.*"subresource":"/resize"'
+- kind: bug
   why: "It also misses a shortened deadline."
-  at: '^(stuck$|phases$|status/|host/|events/Normal DeadlineExceeded$)'
-  life: '^stuck, .*cannot-mount.*"activeDeadlineSeconds":1.*; (Failed|gone)$'
+  after: &missed-deadline {at: ^status/reason$, upstream: ^<absent>$, keelson: ^DeadlineExceeded$}
+  life: &waits-for-volume '^stuck, .*cannot-mount.*"activeDeadlineSeconds":1.*; (Failed|gone)$'
+  at: '^(stuck|phases|status/(phase|reason|message|conditions/(Containers)?Ready/(reason|message)|\w+Statuses/\w+/state/.*)|events/Normal DeadlineExceeded)$'
+  upstream: '^(true|Pending( Failed)?|<absent>|ContainersNotReady|containers with unready status: .*|ContainerCreating|PodInitializing)$'
+- {kind: bug, why: "The pod then keeps its files and volumes.", after: *missed-deadline, life: *waits-for-volume, at: ^host/, keelson: ^<absent>$}
 - kind: bug
   why: "A pod that never restarts gets no new sandbox. If a container's own policy restarts it, upstream leaves the pod Running forever."
-  at: '^(stuck$|phases$|status/(phase$|observedGeneration$|conditions/|podIP)|host/|calls/NodeUn|order/(claim|inline)$)'
-  life: '^stuck, .*(restarts-always|restart-rules).*policy Never.*killSandbox.*; (Succeeded|Failed|gone)$'
+  after: &left-running {at: ^status/phase$, upstream: ^Running$, keelson: ^(Succeeded|Failed)$}
+  life: &lost-sandbox '^stuck, .*(restarts-always|restart-rules).*policy Never.*killSandbox.*; (Succeeded|Failed|gone)$'
+  at: '^(stuck|phases|status/(phase|conditions/((Containers)?Ready|Initialized)/(reason|message)))$'
+  upstream: '^(true|(Pending )?Running|<absent>|ContainersNotReady|containers with unready status: .*)$'
+- {kind: bug, why: "That pod keeps its files and mounts.", after: *left-running, life: *lost-sandbox, at: ^host/, keelson: ^<absent>$}
+- kind: bug
+  why: "Its CSI volumes are unpublished only when it is deleted."
+  after: *left-running
+  life: *lost-sandbox
+  at: '^(calls/NodeUn(publish|stage)Volume |order/(claim|inline)$)'
 - kind: bug
   why: "In a new sandbox upstream starts a container again that had ended for good under its own restart policy."
-  at: '^(stuck$|phases$|status/|events/|logs/|host/(log|pod/containers)|handlers/|(calls/\w+ |order/)(app|second)/)'
-  life: 'restart-rules.*"do":"(exit|toggle)".*killSandbox'
+  after: &started-again {at: '^order/(app|second)/[1-9]$', upstream: ^CreateContainer, keelson: ^<absent>$}
+  life: &ended-before-sandbox 'restart-rules.*"do":"(exit|toggle)".*killSandbox'
+  at: '^((calls/\w+ |order/|host/logs/)(app|second)/[1-9]|host/logLinks/.*-<(app|second)/[1-9]>|events/Normal Killing spec.containers)'
+  keelson: ^<absent>$
+- kind: bug
+  why: "That container runs, and so changes the pod's readiness and result."
+  after: *started-again
+  life: *ended-before-sandbox
+  at: '^(phases$|status/(phase$|conditions/(Containers)?Ready/|containerStatuses/\w+/(containerID$|restartCount$|ready$|started$|(state|lastState)(/|$)))|(logs|host/logs)/(app|second)/|host/logLinks/.*-<(app|second)/)'
+- kind: bug
+  why: "If a sandbox dies again during an init container's back-off, upstream skips that container in the next sandbox."
+  after: {at: '^events/Warning BackOff spec.initContainers', upstream: ^Back-off, keelson: ^<absent>$}
+  life: 'killSandbox.*killSandbox'
+  at: '^((calls/\w+ |order/|logs/|host/logs/)(init|setup)/|host/logLinks/.*-<(init|setup)/|status/initContainerStatuses/(init|setup)/(containerID|restartCount|(state|lastState)/.*)$|events/Warning BackOff spec.initContainers)'
 - kind: bug
   why: "If a probe kills the last container and only a restart rule starts it again, upstream also replaces the sandbox."
-  at: '^(calls/(Run|Stop)PodSandbox |calls/CreateContainer \w+/\d+/(pod_sandbox_id|sandbox_config/metadata/attempt)$|order/sandbox/|events/Normal (SandboxChanged|Killing)|status/podIP|host/pod/etc-hosts$)'
-  life: 'restart-rules.*policy (Always|OnFailure).*"probe":"Liveness"'
+  after: &killed-the-pod {at: '^events/Normal Killing spec.containers', upstream: '^Stopping container \w+$', keelson: '^Container \w+ failed (liveness|startup) probe$'}
+  life: &restart-rule 'restart-rules.*policy (Always|OnFailure)'
+  at: '^(calls/(Run|Stop)PodSandbox |calls/CreateContainer \w+/[1-9]/sandbox_config/metadata/attempt$|order/sandbox/[1-9]$|events/(Normal SandboxChanged|Warning BackOff spec.containers))'
+  keelson: ^<absent>$
+- {kind: bug, why: "The first sandbox is then stopped early.", after: *killed-the-pod, life: *restart-rule, at: ^order/sandbox/0$, ignore: ', StopPodSandbox$'}
+- {kind: bug, why: "It is not stopped again at the deletion.", after: *killed-the-pod, life: *restart-rule, at: ^calls/StopPodSandbox sandbox/0/, upstream: ^<absent>$}
+- kind: bug
+  why: "The new sandbox has another id and address."
+  after: *killed-the-pod
+  life: *restart-rule
+  at: '^(calls/CreateContainer |status/podIP|host/pod/etc-hosts$|handlers/|events/Warning Unhealthy)'
+  ignore: '<sandbox/\d>|10\.8\d\.'
+- kind: bug
+  why: "Upstream's events do not name the probes that killed the container."
+  after: *killed-the-pod
+  life: *restart-rule
+  at: '^events/Normal Killing spec.containers'
+  upstream: '^Stopping container \w+$'
+  keelson: '^(Container \w+ failed (liveness|startup) probe( \| )?)+(Stopping container \w+)?$'
 
 # Wording
 - {kind: wording, why: "An option that is not a number.", at: '^logs/.*=many$', upstream: '^400 ', keelson: '^400 unable to decode'}
@@ -160,43 +208,31 @@
 - {kind: wording, why: "A gRPC probe fails.", at: ^events/Warning Unhealthy, life: grpc-readiness, ignore: 'probe failed: (error: |service unhealthy|this server does not)[^|]*'}
 - {kind: wording, why: "The place of the second Connection header.", at: ^handlers/, upstream: 'Connection: keep-alive', ignore: 'Connection: close\\+r\\+n'}
 
-# Decisions. These describe how a kubelet is built; no pod can see them.
+# Decisions. These describe how a kubelet is built, or keep what a release wrote or exported.
 - kind: decision
   why: "Keelson keeps allocations in the pod's status and directory, so it has none of upstream's checkpoints."
   at: '^files/((actuated|allocated)_pods_state|checkpoints|(cpu|dra|memory)_manager_state)$'
   keelson: ^<absent>$
-- {kind: decision, why: "Keelson records which credentials pulled an image in one file.", at: ^files/image_pulls.json$, upstream: ^<absent>$}
+- {kind: decision, why: "Released kubelets record in one file which credentials pulled an image.", at: ^files/image_pulls.json$, upstream: ^<absent>$, keelson: '^100600 0:0$'}
 - kind: decision
-  why: "Links to a pod's claims, which upstream keeps in memory. Running pods of earlier releases have them."
+  why: "Links to a pod's claims, which upstream keeps in memory. Released kubelets need them after a rollback."
   at: ^host/pod/claims(/\w+)?$
   upstream: ^<absent>$
+  keelson: '^(40750 0:0$|120777 0:0 -> /var/lib/kubelet/pods/<uid>/volumes/)'
 - kind: decision
   why: "A local volume keeps its nested mounts, as in earlier releases. As a slave it can be unmounted without unmounting those."
   at: '^(host|inside/\w+)/mounts/.*(-disk(/|$)|/disk$)'
   ignore: ', "master"'
 - {kind: decision, why: "There is no Go runtime.", at: ^metrics/go_, keelson: ^<absent>$}
 - kind: decision
-  why: "Builds record no date or commit, and there is no Go version."
-  at: ^metrics/kubernetes_build_info$
-  ignore: '(build_date|git_commit|git_tree_state|go_version),'
-- kind: decision
   why: "Metrics of Go libraries: API server code, the metrics registry, feature gates, work queues and client-go's transport."
-  at: '^metrics/((aggregator_discovery|apiserver|cardinality_enforcement|workqueue)_\w+|(disabled|hidden|registered)_metrics_total|kubernetes_feature_enabled|rest_client_(exec_plugin|rate_limiter|transport|request_size|response_size)_\w+|cadvisor/cadvisor_version_info)$'
+  at: '^metrics/((aggregator_discovery|apiserver|cardinality_enforcement|workqueue)_\w+|(disabled|hidden|registered)_metrics_total|kubernetes_feature_enabled|rest_client_(exec_plugin|rate_limiter|transport|request_size|response_size)_\w+)$'
   keelson: ^<absent>$
 - kind: decision
-  why: "There is no memory manager, topology manager, queue of PLEG events or reconstruction of volumes."
-  at: '^metrics/(kubelet_(memory_manager|topology_manager|evented_pleg)_\w+|kubelet_pleg_discard_events|(reconstruct|force_cleaned_failed)_volume_operation\w+)$'
-  keelson: ^<absent>$
-- kind: decision
-  why: "Series that upstream's kubelet does not measure and exports as zero."
-  at: '^metrics/cadvisor/(container_cpu_load_(d_)?average_10s|container_tasks_state|machine_nvm_\w+)$'
-  keelson: ^<absent>$
-- kind: decision
-  why: "Keelson's own series for the steps of a pod's start, and evictions and errors from zero, so that a rate sees the first."
-  at: '^metrics/kubelet_(evictions|runtime_operations_errors_total|pod_start_step_duration_seconds_\w+)$'
+  why: "Released series that upstream lacks, or exports only after the first eviction or error, or where the kernel accounts I/O for it."
+  at: '^metrics/(kubelet_(evictions|runtime_operations_errors_total|pod_start_step_duration_seconds_(bucket|count|sum))|cadvisor/container_fs_(reads|writes)_bytes_total)$'
   upstream: ^<absent>$
 - kind: decision
-  why: "Keelson measures the node's disks and CSI volumes itself; upstream needs I/O accounting and the driver's support."
-  at: '^metrics/(cadvisor/container_fs_(reads|writes)_bytes_total|kubelet_volume_stats_\w+)$'
+  why: "As in earlier releases, Keelson measures a claim's file system if its driver reports no usage, and does so on request instead of on a timer."
+  at: '^metrics/kubelet_volume_stats_((available|capacity|used)_bytes|inodes(_free|_used)?)$'
   upstream: ^<absent>$
-- {kind: decision, why: "Keelson goes on supporting runtimes without RuntimeConfig.", at: ^metrics/kubelet_cri_losing_support$, keelson: ^<absent>$}

@@ -454,7 +454,7 @@
           host: $HOST
           port: {$any: [$ReadinessPort, ready-$C]}
           scheme: {$any: [HTTP, HTTP, HTTPS]}
-          path: &path {$any: [null, /healthz, healthz, "/a b/\u00e9?q=a b&r=%2F", "/100%", "//double", "/x/../y#part", "http://other/path?x", "?only", "/a%2Fb[1]|^", "/semi;colon?a=\"b\""]}
+          path: &path {$any: [null, /healthz, healthz, "/a b/\u00e9?q=a b&r=%2F", "/100%", "//double", "/x/../y#part", "/a%23b#[c] %41!", "/a#100%", "/a\tb?c", "http://other/path?x", "?only", "/a%2Fb[1]|^", "/semi;colon?a=\"b\""]}
           httpHeaders: &headers
             $any:
               - null

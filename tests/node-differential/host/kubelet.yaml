@@ -16,6 +16,7 @@ allowedUnsafeSysctls: [net.core.somaxconn]
 crashLoopBackOff: {maxContainerRestartPeriod: 10s}
 evictionHard: {memory.available: 1Mi}
 imageGCHighThresholdPercent: 100
+volumeStatsAggPeriod: 10s
 # With watches, upstream takes an object for missing if the API server needs more than a second.
 configMapAndSecretChangeDetectionStrategy: Get
 # Rate limits would only slow the test down.

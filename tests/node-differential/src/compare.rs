@@ -48,13 +48,42 @@ struct Deviation {
     life: Option<Pattern>,
     /// Removed from both values, which must then be equal.
     ignore: Option<Pattern>,
+    /// The entry applies only once the life has shown this difference.
+    after: Option<Cause>,
+}
+
+/// A difference that has further ones as its effects.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Cause {
+    at: Pattern,
+    upstream: Pattern,
+    keelson: Pattern,
+}
+
+impl Cause {
+    fn is_in(&self, sides: [&Snapshot; 2]) -> bool {
+        let paths = sides.iter().flat_map(|side| side.keys());
+        paths.filter(|path| self.at.0.is_match(path)).any(|path| {
+            let [upstream, keelson] = sides.map(|side| side.get(path).map_or(ABSENT, String::as_str));
+            upstream != keelson && self.upstream.0.is_match(upstream) && self.keelson.0.is_match(keelson)
+        })
+    }
+}
+
+/// What is known about a life in one round.
+#[derive(Default)]
+struct History {
+    description: String,
+    /// The entries whose cause has been seen.
+    caused: BTreeSet<usize>,
 }
 
 struct Difference<'a> {
     path: &'a str,
     upstream: &'a str,
     keelson: &'a str,
-    life: &'a str,
+    life: &'a History,
 }
 
 pub struct Report {
@@ -96,7 +125,7 @@ impl Report {
         self.compare(
             None,
             "end",
-            "",
+            &History::default(),
             [&first.node, &keelson.node],
             &mut BTreeSet::new(),
         );
@@ -132,7 +161,7 @@ impl Report {
         {
             history += &format!(", reply {reply:?}");
         }
-        let mut reported = BTreeSet::new();
+        let (mut reported, mut known) = (BTreeSet::new(), History::default());
         for ((round, theirs), (_, ours)) in upstream.rounds.iter().zip(&keelson.rounds) {
             match round.starts_with("step").then(|| steps.next()).flatten() {
                 Some(step) => history += &format!("; {}", serde_json::json!(step)),
@@ -141,8 +170,13 @@ impl Report {
             let sides = [&theirs[&life.number], &ours[&life.number]];
             let phase = sides[1].get("status/phase").map_or("gone", String::as_str);
             let is_stuck = sides[0].get("stuck").is_some_and(|stuck| stuck == "true");
-            let description = format!("{}{history}; {phase}", if is_stuck { "stuck, " } else { "" });
-            self.compare(Some(life.number), round, &description, sides, &mut reported);
+            known.description = format!("{}{history}; {phase}", if is_stuck { "stuck, " } else { "" });
+            for (index, entry) in self.deviations.iter().enumerate() {
+                if entry.after.as_ref().is_some_and(|cause| cause.is_in(sides)) {
+                    known.caused.insert(index);
+                }
+            }
+            self.compare(Some(life.number), round, &known, sides, &mut reported);
         }
     }
 
@@ -150,7 +184,7 @@ impl Report {
         &mut self,
         number: Option<u16>,
         round: &str,
-        life: &str,
+        life: &History,
         sides: [&Snapshot; 2],
         reported: &mut BTreeSet<String>,
     ) {
@@ -233,7 +267,7 @@ fn is_same_json(upstream: &str, keelson: &str) -> bool {
 }
 
 /// Whether one side lacks some of the other's events after it has reached the limit on their number.
-fn is_dropped_event(deviations: &[Deviation], life: &str, path: &str, sides: [&Snapshot; 2]) -> bool {
+fn is_dropped_event(deviations: &[Deviation], life: &History, path: &str, sides: [&Snapshot; 2]) -> bool {
     let Some((kind, reason)) = path
         .strip_prefix("events/")
         .and_then(|event| event.split_once(' '))
@@ -272,7 +306,8 @@ fn explain(deviations: &[Deviation], difference: &Difference) -> Option<Vec<usiz
         if !entry.at.0.is_match(difference.path)
             || !allows(&entry.upstream, difference.upstream)
             || !allows(&entry.keelson, difference.keelson)
-            || !allows(&entry.life, difference.life)
+            || !allows(&entry.life, &difference.life.description)
+            || (entry.after.is_some() && !difference.life.caused.contains(&index))
         {
             continue;
         }
@@ -321,13 +356,31 @@ mod tests {
                 path,
                 upstream: "GET / probe/1.34",
                 keelson,
-                life: "",
+                life: &History::default(),
             };
             explain(&entries, &difference).is_some()
         };
         assert!(explained("handlers/app", "GET / probe/1.36"));
         assert!(!explained("handlers/app", "GET /other probe/1.36"));
         assert!(!explained("events/app", "GET / probe/1.36"));
+    }
+
+    #[test]
+    fn an_effect_is_explained_only_after_its_cause() {
+        let entry = "[{kind: bug, why: '', at: '', after: {at: ^order/, upstream: Start, keelson: absent}}]";
+        let entries: Vec<Deviation> = serde_yaml::from_str(entry).unwrap();
+        let life = Life::default();
+        let recording = |paths: &[&str], value: &str| {
+            let snapshot = paths.iter().map(|path| ((*path).to_owned(), value.to_owned()));
+            Recording {
+                rounds: vec![("start".into(), [(life.number, snapshot.collect())].into())],
+                ..Recording::default()
+            }
+        };
+        let (report, keelson) = (Report::with(entries.into()), recording(&[], ""));
+        assert!(report.matches(&life, &recording(&["order/app", "phases"], "Start"), &keelson));
+        assert!(!report.matches(&life, &recording(&["order/app", "phases"], "Stop"), &keelson));
+        assert!(!report.matches(&life, &recording(&["phases"], "Start"), &keelson));
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Two recording CSI drivers whose volumes are tmpfs mounts: one stages its volumes, the other applies `fsGroup` itself.
+//! Two recording CSI drivers whose volumes are tmpfs mounts: one stages its volumes, the other applies `fsGroup` itself
+//! and reports usage.
 
 use std::sync::Arc;
 
@@ -53,6 +54,48 @@ pub fn objects() -> [Value; 2] {
     ]
 }
 
+#[derive(prost::Message)]
+struct StatsRequest {
+    #[prost(string, tag = "1")]
+    volume_id: String,
+    #[prost(string, tag = "2")]
+    volume_path: String,
+}
+
+#[derive(prost::Message)]
+struct StatsResponse {
+    #[prost(message, repeated, tag = "1")]
+    usage: Vec<Usage>,
+}
+
+#[derive(prost::Message)]
+struct Usage {
+    #[prost(int64, tag = "1")]
+    available: i64,
+    #[prost(int64, tag = "2")]
+    total: i64,
+    #[prost(int64, tag = "3")]
+    used: i64,
+    #[prost(int32, tag = "4")]
+    unit: i32,
+}
+
+/// Figures that no file system has, if the request names a volume and the place where it is published.
+fn usage(request: &StatsRequest) -> Answer {
+    let saved = std::fs::read_to_string(format!("{}/../vol_data.json", request.volume_path))?;
+    let is_published = std::fs::exists(format!("{}/stored", request.volume_path))?;
+    if !is_published || !saved.contains(&format!("{:?}", request.volume_id)) {
+        return Err(Status::not_found("no such volume"));
+    }
+    let usage = [(1, 900), (2, 70)].map(|(unit, total)| Usage {
+        available: total - 20,
+        total,
+        used: 10 + i64::from(unit),
+        unit,
+    });
+    encode(StatsResponse { usage: usage.into() })
+}
+
 impl Driver {
     fn answer(&self, call: &Call) -> Answer {
         use capability::rpc::Type;
@@ -68,7 +111,11 @@ impl Driver {
             "NodeGetCapabilities" => {
                 let types = match self.name == DRIVERS[0] {
                     true => vec![Type::StageUnstageVolume],
-                    false => vec![Type::VolumeMountGroup, Type::SingleNodeMultiWriter],
+                    false => vec![
+                        Type::VolumeMountGroup,
+                        Type::SingleNodeMultiWriter,
+                        Type::GetVolumeStats,
+                    ],
                 };
                 let capability = |kind: Type| csi::NodeServiceCapability {
                     r#type: Some(capability::Type::Rpc(capability::Rpc { r#type: kind.into() })),
@@ -77,6 +124,7 @@ impl Driver {
                     capabilities: types.into_iter().map(capability).collect(),
                 })
             }
+            "NodeGetVolumeStats" => usage(&call.decode()?),
             method => {
                 let request = self
                     .definitions

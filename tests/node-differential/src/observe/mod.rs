@@ -11,10 +11,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::api::{self, Api};
-use crate::host::KUBELET_ROOT;
+use crate::host::{self, KUBELET_ROOT};
 use crate::journal::{Entry, SANDBOX, Shared};
 use crate::life::{CONTAINERS, items, text};
 use crate::mocks::cri::{Backend, Proxy};
+use crate::mocks::csi;
 use crate::process;
 use normalize::Names;
 
@@ -113,6 +114,7 @@ impl Observer<'_> {
     /// The node's files, and the names and labels of its metrics.
     pub async fn node(&self) -> Result<Snapshot> {
         let mut seen = json!({"files": files::tree(Path::new(KUBELET_ROOT), 1, false)});
+        seen["volumeUsage"] = json!(self.volume_usage().await?);
         for endpoint in [
             "metrics",
             "metrics/cadvisor",
@@ -123,6 +125,29 @@ impl Observer<'_> {
             seen[endpoint] = json!(metric_labels(&body));
         }
         Ok(Names::default().flatten(&seen))
+    }
+
+    /// The usage of one claim whose driver reports it. Upstream measures on a timer, so this waits.
+    async fn volume_usage(&self) -> Result<BTreeMap<String, String>> {
+        let is_reported = |object: &Value| object["spec"]["csi"]["driver"] == csi::DRIVERS[1];
+        let namespace = self.journal.lock().lives.values().find_map(|entry| {
+            let is_running = entry.pod["status"]["phase"] == "Running";
+            (is_running && entry.life.objects.iter().any(is_reported)).then(|| entry.life.namespace())
+        });
+        let mut usage = BTreeMap::new();
+        let Some(namespace) = namespace else {
+            return Ok(usage);
+        };
+        let labels = format!(r#"{{namespace="{namespace}",persistentvolumeclaim="data"}} "#);
+        host::wait_for("the usage of a claim", async || {
+            let response = self.api.get(&format!("{}/metrics", api::KUBELET)).await;
+            let (_, body) = response.unwrap_or_default();
+            let samples = body.lines().filter_map(|line| line.split_once(&labels));
+            usage.extend(samples.map(|(name, value)| (name.to_owned(), value.to_owned())));
+            !usage.is_empty()
+        })
+        .await?;
+        Ok(usage)
     }
 }
 
