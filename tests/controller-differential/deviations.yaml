@@ -32,3 +32,20 @@
   at: ^/metadata/annotations/endpoints.kubernetes.io/last-change-trigger-time$
   upstream: ^(TIME)?$
   keelson: ^(TIME)?$
+
+- cause: upstream-bug
+  why: >
+    At a history limit of 0, upstream deletes a finished Job before its cache has the CronJob's new status. It then sometimes
+    reports that Job as missing.
+  object: ^CronJob/
+  at: ^event MissingJob$
+  upstream: '^Normal MissingJob cronjob-controller: Active job went missing: \S+$'
+  keelson: ^$
+
+- cause: upstream-bug
+  why: >
+    Upstream's API server, which both sides use, can check a new Service before its cache has the Service's IPAddress. It then
+    announces a repair.
+  object: ^Service/
+  at: ^event ClusterIPNotAllocated$
+  except: '^Warning ClusterIPNotAllocated ipallocator-repair-controller: Cluster IP \[IPv[46]\]: \S+ is not allocated; repairing$'

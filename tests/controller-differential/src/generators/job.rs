@@ -155,9 +155,8 @@ pub fn cron_job(script: &mut Script) {
         "timeZone": random.one_of(json!([null, "Etc/UTC", "Asia/Tokyo", "America/New_York"])),
         "concurrencyPolicy": random.pick(&["Allow", "Forbid", "Replace"]),
         "startingDeadlineSeconds": random.one_of(json!([null, null, null, 400 * 86_400, 10])),
-        // With a limit of 0, upstream sometimes reports the Job that it has just deleted as missing.
-        "successfulJobsHistoryLimit": random.one_of(json!([null, 1, 1])),
-        "failedJobsHistoryLimit": random.one_of(json!([null, 1, 2])),
+        "successfulJobsHistoryLimit": random.one_of(json!([null, 0, 1])),
+        "failedJobsHistoryLimit": random.one_of(json!([null, 0, 2])),
         "jobTemplate": {
             "metadata": {"labels": {"tier": "batch"}, "annotations": random.maybe(50, json!({"team": "a"}))},
             "spec": {"backoffLimit": 0, "template": template},
