@@ -133,6 +133,14 @@ pub fn check(settings: &Settings) -> anyhow::Result<()> {
     crate::render::objects::node_kubelet_configuration(settings).map(drop)
 }
 
+/// For programs that use mimalloc. It takes huge pages before `main` can refuse them, and they stay resident.
+fn no_huge_pages() -> Arg {
+    Arg {
+        name: "MIMALLOC_ALLOW_THP".to_owned(),
+        value: "0".to_owned(),
+    }
+}
+
 fn text(path: &Path) -> String {
     path.display().to_string()
 }

@@ -124,7 +124,7 @@ fn kube_apiserver(settings: &Settings) -> Unit {
     Unit {
         after: vec!["kube-store"],
         environment: [
-            vec![crate::model::addons::pod_summary_groups()],
+            vec![super::no_huge_pages(), crate::model::addons::pod_summary_groups()],
             with_id_file(settings, &extra.extra_envs),
         ]
         .concat(),
@@ -169,7 +169,11 @@ fn kube_store(settings: &Settings) -> Unit {
         pki("etcd/peer.key"),
     ];
     Unit {
-        environment: with_id_file(settings, &extra.extra_envs),
+        environment: [
+            vec![super::no_huge_pages()],
+            with_id_file(settings, &extra.extra_envs),
+        ]
+        .concat(),
         sandbox: Some(records_id(settings, Sandbox::user("keelson-store", owns))),
         ..unit(
             settings,

@@ -64,6 +64,7 @@ pub fn unit(settings: &Settings, addon: &Optional) -> Unit {
     hide_backups(settings, addon, &flags, &mut sandbox);
     Unit {
         after: vec![super::BALANCER],
+        environment: Vec::from_iter((*addon == optional::INGRESS).then(super::no_huge_pages)),
         // Killed after ordinary pods, but before the components that the node needs.
         oom_score: -500,
         sandbox: (!layout.is_local()).then_some(sandbox),
