@@ -1,6 +1,7 @@
 //! The flags of `kubeadm status`.
 
 use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use clap::Args;
@@ -12,6 +13,8 @@ use crate::operations::api;
 use crate::operations::status::observe;
 use crate::operations::status::verdict::Verdict;
 
+const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
+
 #[derive(Args, Debug)]
 pub struct StatusArgs {
     #[command(flatten)]
@@ -19,15 +22,25 @@ pub struct StatusArgs {
     /// Read the nodes' reports with this kubeconfig, from any machine.
     #[arg(long)]
     kubeconfig: Option<PathBuf>,
+    /// How long to wait for a healthy cluster first.
+    #[arg(long, default_value = "0s", value_parser = keelson_machinery::time::parse_std_duration)]
+    wait: Duration,
     /// Output format.
     #[arg(short, long, value_enum, default_value = "text")]
     output: Output,
 }
 
 pub async fn run(args: StatusArgs) -> anyhow::Result<()> {
-    let seen = match &args.kubeconfig {
-        Some(path) => observe::through_api(&api::connect(path, None).await?).await?,
-        None => observe::from_node(&args.paths.node()?).await?,
+    let began = Instant::now();
+    let seen = loop {
+        let seen = match &args.kubeconfig {
+            Some(path) => observe::through_api(&api::connect(path, None).await?).await,
+            None => observe::from_node(&args.paths.node()?).await,
+        };
+        if began.elapsed() >= args.wait || seen.as_ref().is_ok_and(|seen| Verdict::of(seen).is_healthy()) {
+            break seen?;
+        }
+        tokio::time::sleep(RECHECK_INTERVAL).await;
     };
     let verdict = Verdict::of(&seen);
     match args.output {
