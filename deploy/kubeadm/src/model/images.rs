@@ -93,7 +93,7 @@ mod tests {
             "a/../b",
             "a.example/",
             "app:",
-            "app:1/x",
+            "a.b/c:1/x",
             "-x.y/z",
             "a\nb",
         ] {

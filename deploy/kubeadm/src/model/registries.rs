@@ -322,7 +322,7 @@ fn only_document(bytes: &[u8]) -> anyhow::Result<Value> {
             // YAML reads 0123 as 83, and no as false.
             ensure!(
                 registry.get(field).is_none_or(Value::is_string),
-                "registry {host:?}: put the {field} in quotes"
+                "registry {host:?}: the {field} must be text: put it in quotes"
             );
         }
     }
@@ -364,7 +364,7 @@ pub(crate) mod tests {
             ),
             (
                 "registries: {a.example: {username: u, password: 0123}}",
-                "password in quotes",
+                "put it in quotes",
             ),
             (
                 "registries: {a.example: {username: u, pasword: hunter2}}",

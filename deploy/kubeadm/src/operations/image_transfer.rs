@@ -5,12 +5,12 @@
 
 pub(crate) mod server;
 
-use std::io::Write;
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
 use http_body_util::BodyExt;
 use kube::Client;
+use tokio::io::AsyncWriteExt;
 
 use crate::host::images::{self, archive::Archive};
 use crate::io::progress::{Progress, mebibytes};
@@ -48,14 +48,14 @@ pub(crate) async fn accept(settings: &Settings, offer: &Offer) -> anyhow::Result
 }
 
 async fn import(settings: &Settings, offer: &Offer, mut body: kube::client::Body) -> anyhow::Result<()> {
-    let (mut file, room) = images::spool(settings)?;
+    let (file, room) = images::spool(settings)?;
     ensure!(
         offer.bytes <= room,
         "{} has no room for {}",
         settings.layout.image_archives().display(),
         mebibytes(offer.bytes)
     );
-    let mut left = offer.bytes;
+    let (mut file, mut left) = (tokio::fs::File::from_std(file), offer.bytes);
     while let Some(frame) = body.frame().await {
         let data = frame
             .context("download the archive")?
@@ -64,9 +64,10 @@ async fn import(settings: &Settings, offer: &Offer, mut body: kube::client::Body
         left = left
             .checked_sub(data.len() as u64)
             .context("the archive is larger than announced")?;
-        file.write_all(&data).context("store the archive")?;
+        file.write_all(&data).await.context("store the archive")?;
     }
-    let name = offer.import.name.clone();
+    file.flush().await.context("store the archive")?;
+    let (file, name) = (file.into_std().await, offer.import.name.clone());
     let verify = move || Archive::verify(file, name.as_deref(), &Progress::default());
     let archive = Arc::new(tokio::task::spawn_blocking(verify).await??);
     images::import(settings, archive, offer.import.keep, &Progress::default()).await
