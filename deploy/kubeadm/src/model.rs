@@ -7,6 +7,7 @@ pub mod encryption;
 pub(crate) mod hardening;
 pub(crate) mod images;
 pub mod layout;
+pub(crate) mod manifests;
 pub mod patches;
 pub(crate) mod registries;
 pub mod sealing;

@@ -119,8 +119,8 @@ pub async fn run(reset: &Reset<'_>) -> anyhow::Result<()> {
         }
     }
     note(remove_cgroups(reset.cgroup_root, &our_pods));
-    note(remove_files(reset));
     report_kept_data(layout);
+    note(remove_files(reset));
     if failed > 0 {
         bail!("{failed} steps failed, see above");
     }
@@ -139,6 +139,7 @@ fn report_kept_data(layout: &Layout) {
             layout.addon_data(optional::LOCAL_STORAGE.name),
         ),
         ("image archives", layout.image_archives()),
+        ("manifests", layout.cluster_manifests()),
     ] {
         remove_if_empty(&dir);
         if dir.exists() {

@@ -2,11 +2,12 @@
 //!
 //! On every node it renews certificates, tracks the control nodes, runs the enabled add-ons, imports images,
 //! applies the registry setting and reports status. On
-//! control nodes it also signs add-on certificates, installs encryption keys, takes backups and may hold the virtual IP.
+//! control nodes it also signs add-on certificates, installs encryption keys, applies the manifests directory, takes backups and may hold the virtual IP.
 
 mod addon_units;
 mod findings;
 mod images;
+mod manifests;
 mod registries;
 mod signer;
 mod virtual_ip;
@@ -117,6 +118,7 @@ pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
     }
     if control_plane {
         tasks.push(control_node_tasks(client, settings, failures).boxed_local());
+        tasks.push(manifests_task(client, settings, findings).boxed_local());
     }
     keelson_base::notify::ready();
     let ended = tokio::select! {
@@ -161,6 +163,13 @@ async fn image_tasks(client: &Client, settings: &Settings, findings: &Findings) 
             registries::follow(client, settings, findings, refused).await
         }),
     );
+}
+
+async fn manifests_task(client: &Client, settings: &Settings, findings: &Findings) {
+    repeat("apply the manifests directory", RETRY_DELAY * 3, async || {
+        manifests::follow(client, settings, findings).await
+    })
+    .await;
 }
 
 async fn control_node_tasks(client: &Client, settings: &Arc<Settings>, failures: &Failures) {

@@ -155,6 +155,11 @@ impl Layout {
         self.pick("manifests", "/etc/kubernetes/manifests")
     }
 
+    /// Manifests that a control node's agent applies to the cluster.
+    pub(crate) fn cluster_manifests(&self) -> PathBuf {
+        self.conf_dir().join("cluster-manifests")
+    }
+
     /// Unit files.
     pub fn units(&self) -> PathBuf {
         self.pick("units", "/etc/systemd/system")

@@ -1,0 +1,157 @@
+//! Applies and deletes the objects of the manifests directory, and stores the record of them.
+//!
+//! The record is in the cluster, so that it is backed up, restored and reset with the objects that it describes.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, ensure};
+use k8s_openapi::ByteString;
+use kube::api::{DeleteParams, DynamicObject, Patch, PatchParams, Preconditions};
+use kube::core::{ApiResource, GroupVersionKind};
+use kube::discovery::{Scope, pinned_kind};
+use kube::{Api, Client, ResourceExt};
+use serde_json::json;
+
+use crate::model::manifests::{Applied, Key, Object, Record};
+use crate::operations::{api, registries::secrets};
+
+const FIELD_MANAGER: &str = "keelson-manifests";
+const RECORD_KEY: &str = "record.json.zst";
+const RECORD_BYTES_MAX: usize = 64 << 20;
+/// How long the API server may take to serve the kind of a new CustomResourceDefinition.
+const DEFINITION_LIMIT: Duration = Duration::from_secs(30);
+const REQUEST_LIMIT: Duration = Duration::from_secs(90);
+
+fn record_name(node: &str) -> String {
+    format!("keelson-manifests-{node}")
+}
+
+pub(crate) async fn load_record(client: &Client, node: &str) -> anyhow::Result<Record> {
+    let name = record_name(node);
+    let found = secrets(client)
+        .get_opt(&name)
+        .await
+        .context("read the record of applied manifests")?;
+    let Some(ByteString(bytes)) = found.and_then(|secret| secret.data?.remove(RECORD_KEY)) else {
+        return Ok(Record::default());
+    };
+    let parse = || {
+        let text = std::io::Read::take(zstd::Decoder::new(&*bytes)?, RECORD_BYTES_MAX as u64);
+        anyhow::Ok(serde_json::from_reader(std::io::BufReader::new(text))?)
+    };
+    parse().with_context(|| {
+        format!("the Secret kube-system/{name} is damaged: delete it to apply every file again")
+    })
+}
+
+/// A Secret, because it has the hashes of files that may hold passwords.
+pub(crate) async fn save_record(client: &Client, node: &str, record: &Record) -> anyhow::Result<()> {
+    let secret = json!({
+        "apiVersion": "v1", "kind": "Secret",
+        "metadata": {"name": record_name(node), "namespace": "kube-system"},
+        "data": {RECORD_KEY: ByteString(zstd::bulk::compress(&serde_json::to_vec(record)?, 1)?)},
+    });
+    api::ensure(client, &secret).await
+}
+
+/// Writes objects of any kind. It remembers discovery, so each pass over the directory uses a new one.
+pub(crate) struct Writer<'a> {
+    client: &'a Client,
+    /// By API version and kind; `None` if it is not served.
+    kinds: BTreeMap<(String, String), Option<(ApiResource, Scope)>>,
+    /// The kinds whose definitions this writer has applied.
+    defined: Vec<String>,
+}
+
+impl<'a> Writer<'a> {
+    pub(crate) fn new(client: &'a Client) -> Self {
+        Self {
+            client,
+            kinds: BTreeMap::new(),
+            defined: Vec::new(),
+        }
+    }
+
+    async fn discover(&self, key: &Key) -> anyhow::Result<Option<(ApiResource, Scope)>> {
+        let (group, version) = key.group_version();
+        match pinned_kind(self.client, &GroupVersionKind::gvk(group, version, &key.kind)).await {
+            Ok((resource, capabilities)) => Ok(Some((resource, capabilities.scope))),
+            Err(kube::Error::Discovery(_)) => Ok(None),
+            Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
+            Err(error) => Err(error).with_context(|| format!("discover {}", key.api_version)),
+        }
+    }
+
+    /// The API of an object, and its key with the namespace that applies; `None` if its kind is not served.
+    async fn locate(&mut self, key: &Key) -> anyhow::Result<Option<(Api<DynamicObject>, Key)>> {
+        let id = (key.api_version.clone(), key.kind.clone());
+        if !self.kinds.contains_key(&id) {
+            let found = match self.defined.contains(&key.kind) {
+                true => api::retry(DEFINITION_LIMIT, async || {
+                    self.discover(key).await?.context("not served")
+                })
+                .await
+                .ok(),
+                false => self.discover(key).await?,
+            };
+            self.kinds.insert(id.clone(), found);
+        }
+        let (client, mut key) = (self.client.clone(), key.clone());
+        Ok(self.kinds[&id].as_ref().map(|(resource, scope)| {
+            if *scope == Scope::Cluster {
+                key.namespace.clear();
+                return (Api::all_with(client, resource), key);
+            }
+            if key.namespace.is_empty() {
+                "default".clone_into(&mut key.namespace);
+            }
+            (Api::namespaced_with(client, &key.namespace, resource), key)
+        }))
+    }
+
+    /// Server-side apply. The file wins over other owners of its fields, and an unknown field is an error.
+    pub(crate) async fn apply(&mut self, object: &Object) -> anyhow::Result<Applied> {
+        let Key {
+            api_version, kind, ..
+        } = &object.key;
+        let (api, key) = self.locate(&object.key).await?.ok_or_else(|| {
+            anyhow!("the cluster has no kind {kind} in {api_version}: check the spelling, or add its CustomResourceDefinition")
+        })?;
+        let (params, patch) = (
+            PatchParams::apply(FIELD_MANAGER).force().validation_strict(),
+            Patch::Apply(&object.body),
+        );
+        let stored = tokio::time::timeout(REQUEST_LIMIT, api.patch(&key.name, &params, &patch))
+            .await
+            .context("no response")??;
+        ensure!(
+            stored.metadata.deletion_timestamp.is_none(),
+            "it is being deleted, and will be created again afterwards"
+        );
+        if key.is_definition() {
+            self.defined
+                .extend(object.body["spec"]["names"]["kind"].as_str().map(str::to_owned));
+        }
+        let uid = stored.uid().context("the API server has given it no UID")?;
+        Ok(Applied { key, uid })
+    }
+
+    /// Deletes an object, unless it is gone or another one has taken its name. Returns whether it did.
+    pub(crate) async fn delete(&mut self, object: &Applied) -> anyhow::Result<bool> {
+        let Some((api, key)) = self.locate(&object.key).await? else {
+            return Ok(false);
+        };
+        let params = DeleteParams::background().preconditions(Preconditions {
+            uid: Some(object.uid.clone()),
+            resource_version: None,
+        });
+        match tokio::time::timeout(REQUEST_LIMIT, api.delete(&key.name, &params))
+            .await
+            .context("no response")?
+        {
+            Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(false),
+            outcome => Ok(outcome.map(|_| true)?),
+        }
+    }
+}
