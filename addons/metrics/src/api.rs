@@ -1,5 +1,7 @@
 //! The request handler: joins cached nodes and pods with their readings.
 
+use std::collections::HashMap;
+
 use http::request::Parts;
 use http::{Method, header};
 use jiff::Timestamp;
@@ -7,15 +9,20 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use keelson_client::{Informer, Key};
 use keelson_machinery::Status;
 use keelson_serving::{Attributes, Reply, Routes, ok_response};
+use parking_lot::RwLock;
 
+use crate::history::History;
 use crate::render::{self, Measured};
 use crate::route::{Resource, Route};
+use crate::samples::PerNode;
 use crate::scrape::Readings;
+use crate::usage::Reading;
 
 pub struct MetricsApi {
     pub nodes: Informer<Node>,
     pub pods: Informer<Pod>,
     pub readings: Readings,
+    pub history: RwLock<History>,
 }
 
 impl Routes for MetricsApi {
@@ -49,34 +56,60 @@ impl MetricsApi {
         if !self.has_synced() {
             return Err(Status::service_unavailable("nodes and pods are not loaded yet"));
         }
-        let (selects, readings) = (route.filter()?, self.readings.read());
+        let selection = route.selection()?;
+        if route.parameter("history") == "true" {
+            let history = self.history.read();
+            return Ok(history
+                .render(route.resource, route.namespace, &selection)
+                .to_string());
+        }
+        let readings = self.readings.read();
         match route.resource {
             Resource::Nodes => {
                 let nodes = self.nodes.list();
                 let selected = nodes
                     .iter()
-                    .map(|node| &node.metadata)
-                    .filter(|meta| selects(meta));
-                let measured = selected
-                    .filter_map(|meta| Measured::node(meta, &readings.get(meta.name.as_ref()?)?.node));
+                    .filter(|node| selection.matches_object(&node.metadata));
+                let measured = selected.filter_map(|node| measure_node(node, &readings));
                 body(route, request, measured.collect())
             }
             Resource::Pods => {
                 let pods = route
                     .namespace
                     .map_or_else(|| self.pods.list(), |name| self.pods.list_namespace(name));
-                let measured = pods
-                    .iter()
-                    .filter(|pod| selects(&pod.metadata))
-                    .filter_map(|pod| {
-                        // Only the pod's own node may report its usage.
-                        let node = readings.get(pod.spec.as_ref()?.node_name.as_ref()?)?;
-                        Measured::pod(&pod.metadata, node.pods.get(&Key::of(&**pod))?)
-                    });
+                let selected = pods.iter().filter(|pod| selection.matches_object(&pod.metadata));
+                let measured = selected.filter_map(|pod| measure_pod(pod, &readings));
                 body(route, request, measured.collect())
             }
         }
     }
+
+    /// Adds the current usage of all nodes and pods to the history.
+    pub fn record_history(&self) {
+        let (nodes, pods, readings) = (self.nodes.list(), self.pods.list(), self.readings.read());
+        let nodes = nodes
+            .iter()
+            .map(|node| (&node.metadata, measure_node(node, &readings)));
+        let pods = pods
+            .iter()
+            .map(|pod| (&pod.metadata, measure_pod(pod, &readings)));
+        let usages = nodes
+            .chain(pods)
+            .map(|(meta, measured)| (meta, measured.map(|one| one.total())));
+        self.history.write().record(Timestamp::now(), usages);
+    }
+}
+
+type ByNode = HashMap<String, PerNode<Reading>>;
+
+fn measure_node<'a>(node: &'a Node, readings: &ByNode) -> Option<Measured<'a>> {
+    Measured::node(&node.metadata, &readings.get(node.metadata.name.as_ref()?)?.node)
+}
+
+/// Only the pod's own node may report its usage.
+fn measure_pod<'a>(pod: &'a Pod, readings: &'a ByNode) -> Option<Measured<'a>> {
+    let node = readings.get(pod.spec.as_ref()?.node_name.as_ref()?)?;
+    Measured::pod(&pod.metadata, node.pods.get(&Key::of(pod))?)
 }
 
 fn body(route: &Route, request: &Parts, found: Vec<Measured>) -> Result<String, Status> {

@@ -15,6 +15,14 @@ pub const SCRAPE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time between a node's first two scrapes, which yield its first CPU rate.
 pub const FIRST_WINDOW: Duration = Duration::from_secs(1);
 
+/// Time between the points of the usage history, and their number: one hour.
+pub const HISTORY_STEP: Duration = Duration::from_secs(30);
+pub const HISTORY_POINTS: usize = 120;
+/// Memory of the whole history. A node or pod takes about 1.3 KiB.
+pub const HISTORY_BYTES_MAX: usize = 16 << 20;
+/// An object with longer labels has no history.
+pub const HISTORY_LABEL_BYTES_MAX: usize = 8 << 10;
+
 /// Time between health probes of the other instances.
 pub const PROBE_PERIOD: Duration = Duration::from_secs(1);
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(3);

@@ -51,6 +51,10 @@ impl<'a> Measured<'a> {
         })
     }
 
+    pub fn total(&self) -> Usage {
+        self.total
+    }
+
     /// The NodeMetrics or PodMetrics.
     pub fn object(&self, resource: Resource, now: Timestamp) -> Value {
         let mut object = json!({

@@ -86,8 +86,7 @@ impl<'a> Route<'a> {
         }
     }
 
-    /// The request's name, label selector and field selector as one predicate.
-    pub fn filter(&self) -> Result<impl Fn(&ObjectMeta) -> bool, Status> {
+    pub fn selection(&self) -> Result<Selection<'a>, Status> {
         let labels =
             labels::Selector::parse(&self.parameter("labelSelector")).map_err(Status::bad_request)?;
         let fields =
@@ -101,13 +100,31 @@ impl<'a> Route<'a> {
                 r#"{field:?} is not a known field selector: only "metadata.name", "metadata.namespace""#
             )));
         }
-        Ok(move |meta: &ObjectMeta| {
-            (self.name.is_none() || self.name == meta.name.as_deref())
-                && labels.matches_by(|key| meta.labels.as_ref()?.get(key).map(String::as_str))
-                && fields.matches(|field| match field {
-                    "metadata.name" => meta.name.as_deref(),
-                    _ => meta.namespace.as_deref(),
-                })
+        let name = self.name;
+        Ok(Selection { name, labels, fields })
+    }
+}
+
+/// A request's name, label selector and field selector.
+pub struct Selection<'a> {
+    name: Option<&'a str>,
+    labels: labels::Selector,
+    fields: fields::Selector,
+}
+
+impl Selection<'_> {
+    pub fn matches<'a>(&self, namespace: &str, name: &str, label: impl Fn(&str) -> Option<&'a str>) -> bool {
+        self.name.is_none_or(|wanted| wanted == name)
+            && self.labels.matches_by(label)
+            && self
+                .fields
+                .matches(|field| Some(if field == "metadata.name" { name } else { namespace }))
+    }
+
+    pub fn matches_object(&self, meta: &ObjectMeta) -> bool {
+        let (namespace, name) = (meta.namespace.as_deref(), meta.name.as_deref());
+        self.matches(namespace.unwrap_or_default(), name.unwrap_or_default(), |key| {
+            meta.labels.as_ref()?.get(key).map(String::as_str)
         })
     }
 }

@@ -16,7 +16,7 @@ use kube::runtime::watcher;
 use crate::api::MetricsApi;
 use crate::endpoints::Endpoints;
 use crate::flags::Flags;
-use crate::limits::{DRAIN, FIRST_WINDOW};
+use crate::limits::{DRAIN, FIRST_WINDOW, HISTORY_STEP};
 use crate::scrape::Scraper;
 use crate::user_agent::USER_AGENT;
 
@@ -41,6 +41,7 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
         nodes: informer_trimmed(Api::all(client.clone()), watcher::Config::default(), trim_node),
         pods: informer_trimmed(Api::all(client.clone()), running, trim_pod),
         readings: scraper.readings.clone(),
+        history: Default::default(),
     });
     tokio::spawn(scraper.run(api.nodes.clone()));
     serve(&flags, api.clone(), registry).await?;
@@ -54,7 +55,7 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
     let publish = async {
         tokio::join!(api.nodes.synced(), api.pods.synced());
         tokio::time::sleep(FIRST_WINDOW * 3 / 2).await;
-        endpoints.maintain().await;
+        tokio::join!(endpoints.maintain(), record_history(&api));
     };
     tokio::select! {
         () = publish => {}
@@ -65,6 +66,13 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
         Err(error) => tracing::warn!("cannot delete this node's EndpointSlice: {error:#}"),
     }
     Ok(())
+}
+
+async fn record_history(api: &MetricsApi) {
+    loop {
+        api.record_history();
+        tokio::time::sleep(HISTORY_STEP).await;
+    }
 }
 
 /// Serves until the process exits, which is after the endpoint is withdrawn.
