@@ -3,6 +3,8 @@
 #   deploy/down.sh [--dir DIR] [--keep-data]
 # --keep-data leaves certificates, the store and images, so that the next up.sh finds the same cluster.
 . "$(dirname "$0")/lib/local.sh"
+. "$repo/deploy/lib/workers.sh"
+. "$repo/deploy/lib/autostart.sh"
 
 keep=no
 while [ $# -gt 0 ]; do
@@ -31,16 +33,6 @@ end_shims() {
     done
 }
 
-# Whether no component has a path of this cluster on its command line (one that ended and waits to be reaped has none).
-# A user's kubectl or pager may have one too.
-all_ended() {
-    local proc
-    for proc in /proc/[0-9]*; do
-        grep -qsE '^(containerd|runc|crun|keelson-|kube-|kubelet|kubeadm|cluster-dns|cloud-control)' "$proc/comm" || continue
-        ! { tr '\0' ' ' < "$proc/cmdline"; } 2> /dev/null | grep -qF "$dir/" || return 1
-    done
-}
-
 remove_mounts() {
     local at
     awk -v dir="$(realpath "$dir")/" 'index($2, dir) == 1 {print $2}' /proc/self/mounts | sort -r | while read -r at; do
@@ -48,8 +40,10 @@ remove_mounts() {
     done
 }
 
+[ -x "$bin/kubeadm" ] || bin=$(dirname "$(readlink "$dir/bin/kubeadm" || echo "$bin/kubeadm")")
 [ -x "$bin/kubeadm" ] || fail "$bin/kubeadm is missing: it is needed to take the cluster apart"
 say "stopping the components and removing pods, rules, network and mounts"
+for name in $(workers); do stop_worker "$name"; done
 keep_data=()
 [ $keep = no ] || keep_data=(--keep-data)
 "$bin/kubeadm" reset --force --state-dir "$dir" --service-manager supervisor "${keep_data[@]}" > /dev/null ||
@@ -57,6 +51,9 @@ keep_data=()
 end_shims
 wait_for 10 "the cluster's processes end" all_ended
 remove_mounts
+! has_lan || lan_down
+# up.sh moves the cluster to another address through this script, also while that unit runs it.
+! can_autostart || [ -n "${KEELSON_MOVING:-}" ] || disable_autostart --now
 rm -rf "$dir/run" "$dir/cni" "$dir/kubelet" "$dir/units" "$dir/log/pods"
 [ "$(readlink $current_link)" != "$dir" ] || rm $current_link
 if [ $keep = no ]; then

@@ -4,43 +4,8 @@
 # Several clusters can run side by side this way. All processes, mounts, rules and cgroups end with the command.
 set -euo pipefail
 
-# One line per cgroup hierarchy: mount point, file system type, options.
-hierarchies() { findmnt -rn -t cgroup,cgroup2 -o TARGET,FSTYPE,FS-OPTIONS | grep '^/sys/fs/cgroup'; }
-
-enter_cgroups() {
-    local at _ file
-    while read -r at _; do
-        mkdir "$at/$group"
-        for file in cpuset.cpus cpuset.mems; do
-            [ ! -e "$at/$file" ] || cat "$at/$file" > "$at/$group/$file"
-        done
-        echo "$BASHPID" > "$at/$group/cgroup.procs"
-    done <<< "$(hierarchies)"
-}
-
-remove_cgroups() {
-    local at _
-    while read -r at _; do
-        find "$at/$group" -depth -type d -exec rmdir {} + || true
-    done <<< "$(hierarchies)"
-}
-
-mount_cgroups() {
-    local known at type options
-    known=$(hierarchies)
-    umount -l /sys
-    mount -t sysfs sysfs /sys
-    mount -t tmpfs tmpfs /sys/fs/cgroup
-    while read -r at type options; do
-        mkdir -p "$at"
-        mount -t "$type" -o "$options" cgroup "$at"
-    done <<< "$known"
-    [ -e /sys/fs/cgroup/cgroup.controllers ] || return 0
-    # A cgroup v2 group can delegate controllers only while it has no processes of its own.
-    mkdir /sys/fs/cgroup/init
-    echo $$ > /sys/fs/cgroup/init/cgroup.procs
-    sed 's/[^ ]\+/+&/g' /sys/fs/cgroup/cgroup.controllers > /sys/fs/cgroup/cgroup.subtree_control
-}
+# shellcheck source=deploy/lib/cgroups.sh
+. "$(dirname "$0")/../deploy/lib/cgroups.sh"
 
 # shadow FILE TEXT: replaces a file on this test host only.
 shadow() {
@@ -81,8 +46,7 @@ create_network() {
 
 case ${1:?usage: isolated.sh COMMAND...} in
     --enter)
-        group=$2
-        enter_cgroups
+        enter_cgroups "$2"
         exec unshare --cgroup "$0" --init "${@:3}"
         ;;
     --init)
@@ -94,7 +58,7 @@ case ${1:?usage: isolated.sh COMMAND...} in
         ;;
     *)
         group=keelson-test-$$
-        trap remove_cgroups EXIT
+        trap 'remove_cgroups "$group" || true' EXIT
         unshare --net --mount --pid --kill-child --mount-proc "$0" --enter "$group" "$@"
         ;;
 esac

@@ -31,4 +31,17 @@ wait_for() {
     done
 }
 
+# Whether the cluster's supervisor runs. After a reboot, its number may be another process's.
+supervisor_runs() { [ -s "$dir/run/supervisor.pid" ] && grep -qsF "$dir/run" "/proc/$(cat "$dir/run/supervisor.pid")/cmdline"; }
+
+# Whether no component has a path of this cluster on its command line (one that ended and waits to be reaped has none).
+# A user's kubectl or pager may have one too.
+all_ended() {
+    local proc
+    for proc in /proc/[0-9]*; do
+        grep -qsE '^(containerd|runc|crun|keelson-|kube-|kubelet|kubeadm|cluster-dns|cloud-control)' "$proc/comm" || continue
+        ! { tr '\0' ' ' < "$proc/cmdline"; } 2> /dev/null | grep -qF "$dir/" || return 1
+    done
+}
+
 as_root() { [ "$(id -u)" = 0 ] || fail "run as root: containers, mounts and nftables need it"; }
