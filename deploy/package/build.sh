@@ -120,6 +120,7 @@ stage_documentation() {
     for name in decisions howto reference; do install -D -m 644 -t "$share/doc/keelson/$name" "$repo/docs/$name"/*.md; done
     install -D -m 644 -t "$share/doc/keelson/systemd" "$repo"/deploy/systemd/*.service
     install -m 644 "$repo/LICENSE" "$share/doc/keelson/copyright"
+    install -m 644 "$repo/addons/dashboard/web/vendor/licenses.txt" "$share/doc/keelson/dashboard-licenses.txt"
 }
 
 build_tarball() {
