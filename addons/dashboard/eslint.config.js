@@ -4,6 +4,7 @@ import js from "@eslint/js";
 import globals from "globals";
 
 export default [
+  { ignores: ["web/vendor"] },
   js.configs.recommended,
   {
     rules: {
@@ -14,8 +15,12 @@ export default [
       "max-lines-per-function": ["error", 70],
     },
   },
-  { files: ["web/**/*.js"], ignores: ["web/model/**"], languageOptions: { globals: globals.browser } },
+  {
+    files: ["web/**/*.js", "vendor/style-element.js"],
+    ignores: ["web/model/**"],
+    languageOptions: { globals: globals.browser },
+  },
   // The model is pure: it may not use the document, the network or timers.
   { files: ["web/model/**"], languageOptions: { globals: { URLSearchParams: "readonly" } } },
-  { files: ["tests/**/*.js"], languageOptions: { globals: globals.node } },
+  { files: ["tests/**/*.js", "vendor/build.js"], languageOptions: { globals: globals.node } },
 ];
