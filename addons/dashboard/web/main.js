@@ -1,9 +1,10 @@
-// Entry point: signs the user in, then redraws the page when its address or data changes.
+// Signs the user in, then redraws the page when its address or data changes.
 
 import { ApiError, Client } from "./api/client.js";
 import { Cluster } from "./api/cluster.js";
 import { Subscriptions } from "./api/subscriptions.js";
 import { href, parseRoute } from "./model/route.js";
+import { drawDialogs } from "./ui/dialog.js";
 import { render } from "./ui/dom.js";
 import { handleKey } from "./ui/keyboard.js";
 import { applyTheme } from "./ui/theme.js";
@@ -34,12 +35,21 @@ async function signIn(token) {
     ]);
     sessionStorage.setItem(TOKEN_KEY, token);
     client.onUnauthorized = () => signOut("Your token has expired or was revoked.");
-    run(client, user, clusterWide ? "" : (/^system:serviceaccount:([^:]+)/.exec(user)?.[1] ?? "default"));
+    run(client, user, clusterWide ? "" : homeOf(user));
   } catch (cause) {
     const { code, message } = ApiError.from(cause);
     if (code === 401) sessionStorage.removeItem(TOKEN_KEY);
     showSignIn(code === 401 ? "The cluster did not accept this token." : `Could not sign in: ${message}.`);
   }
+}
+
+/**
+ * A service account's namespace. `kubeadm dashboard` puts the namespace that it grants at the end of the account's name.
+ * @param {string} user
+ */
+function homeOf(user) {
+  const match = /^system:serviceaccount:(?:kube-system:dashboard-[^.]+\.(.+)|([^:]+))/.exec(user);
+  return match?.[1] ?? match?.[2] ?? "default";
 }
 
 /** Reloading discards everything that was read with the token. */
@@ -82,10 +92,9 @@ function run(client, user, home) {
       replaceQuery(changes);
       draw();
     };
-    render(
-      document.body,
-      shell({ cluster, route, namespace, now: client.now(), setQuery }, { user, home, signOut }),
-    );
+    const context = { cluster, route, namespace, now: client.now(), setQuery, redraw: draw };
+    render(document.body, shell(context, { user, home, signOut }));
+    drawDialogs(context);
     subscriptions.sweep();
     document.title = [document.querySelector("h1")?.textContent ?? [], "Keelson"].flat().join(" · ");
     drawMs = performance.now() - start;
@@ -101,8 +110,10 @@ function run(client, user, home) {
   draw();
 }
 
-applyTheme();
-const storedToken = sessionStorage.getItem(TOKEN_KEY);
-if (storedToken) signIn(storedToken);
-else showSignIn(sessionStorage.getItem(NOTICE_KEY) ?? "");
-sessionStorage.removeItem(NOTICE_KEY);
+export function start() {
+  applyTheme();
+  const storedToken = sessionStorage.getItem(TOKEN_KEY);
+  if (storedToken) signIn(storedToken);
+  else showSignIn(sessionStorage.getItem(NOTICE_KEY) ?? "");
+  sessionStorage.removeItem(NOTICE_KEY);
+}

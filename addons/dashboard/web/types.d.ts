@@ -21,6 +21,7 @@ declare global {
 
   /** The object type of each resource that the page reads. */
   interface Objects {
+    controllerrevisions: Stored<apps.ControllerRevision>;
     cronjobs: Stored<batch.CronJob>;
     daemonsets: Stored<apps.DaemonSet>;
     deployments: Stored<apps.Deployment>;
@@ -41,8 +42,31 @@ declare global {
     storageclasses: Stored<storage.StorageClass>;
   }
   type Resource = keyof Objects;
-  /** The resources that have a list and a detail page. */
-  type Listed = Exclude<Resource, "endpointslices" | "leases" | "namespaces">;
+  /** The resources that have pages of their own. All others share generic ones. */
+  type Listed = Exclude<Resource, "controllerrevisions" | "endpointslices" | "leases" | "namespaces">;
+  /** A kind of object. `id` names it in the page's address. The last three fields come from discovery. */
+  interface Kind {
+    id: string;
+    resource: string;
+    apiVersion: string;
+    kind: string;
+    title: string;
+    clusterScoped?: boolean;
+    verbs?: string[];
+    shortNames?: string[];
+    subresources?: string[];
+  }
+  /** An object of unknown shape. */
+  type Json = Record<string, any>;
+  /** An object with its row of the API server's table. */
+  interface Row extends KubeObject {
+    printed?: { columns: { name: string; priority?: number }[]; cells: unknown[] };
+  }
+  interface Named {
+    name: string;
+    namespace?: string;
+    labels?: Record<string, string>;
+  }
   type Pod = Objects["pods"];
   type KubeEvent = Objects["events"];
   type Workload = Objects["deployments" | "statefulsets" | "daemonsets" | "replicasets"];
@@ -76,7 +100,10 @@ declare global {
     text: string;
     tone: Tone;
   }
-  /** A table cell. `order` replaces the text in sorting; `time` is shown as an age and `share` as a bar. */
+  /**
+   * A table cell. `order` replaces the text in sorting; `time` is shown as an age and `share` as a bar. `target` is
+   * an object to link to if discovery knows its kind, and `content` is shown instead of the text.
+   */
   interface Cell {
     text: string;
     tone?: Tone;
@@ -84,6 +111,8 @@ declare global {
     order?: number;
     time?: number;
     share?: number;
+    target?: Named & { apiVersion?: string; kind?: string };
+    content?: Content;
   }
   type Columns<T> = Record<string, (object: T) => Cell | string | number | undefined>;
 
@@ -111,9 +140,34 @@ declare global {
     namespace: string;
     now: number;
     setQuery(changes: Record<string, string>): void;
+    redraw(): void;
   }
 
-  type Attributes = Record<string, string | number | boolean | undefined | ((event: Event) => void)>;
+  /** The bundles in `vendor/`. */
+  interface Libraries {
+    ansi: typeof import("../vendor/ansi.js");
+    editor: typeof import("../vendor/editor.js");
+    terminal: typeof import("../vendor/terminal.js");
+  }
+  /** What the editor's text is for: an edit of one object, or a manifest to apply. */
+  interface Draft {
+    load(): Promise<string>;
+    review(text: string): Promise<Review>;
+  }
+  /** The outcome of a dry run: changes to apply, or conflicts and the ways to resolve them. */
+  interface Review {
+    changes: { title: string; note?: string; hunks: string[][] }[];
+    warnings: string[];
+    conflicts?: Record<string, string>[];
+    choices?: Record<string, () => Promise<Review>>;
+    /** Returns another review if this one is out of date. */
+    apply?: () => Promise<Review | undefined>;
+  }
+
+  type Attributes = Record<
+    string,
+    string | number | boolean | undefined | Element | ((event: Event) => void)
+  >;
   interface VirtualElement {
     tag: string;
     attributes: Attributes;

@@ -2,26 +2,13 @@
 
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
+import { checkViewerIsRefused, testChanges, testChangesAtLength } from "./changes.js";
 import { eventAbout, MARKUP, pendingPod, SHOP } from "./fixtures.js";
-import { create, Harness, kubectl, screenshot } from "./harness.js";
+import { button, confirm, create, Harness, kubectl, region, screenshot, see, visit } from "./harness.js";
+import { testNetworkChanges, testTools } from "./tools.js";
 
 const FLEET_PODS = Number(process.env.FLEET_PODS);
 const harness = new Harness();
-
-/** Waits for an element that contains the text. */
-const see = (page, hasText, selector = "main") => page.locator(selector, { hasText }).first().waitFor();
-const button = (scope, name) => scope.getByRole("button", { name, exact: true });
-const region = (name) => `[aria-label="${name}"]`;
-
-async function visit(page, path, text, selector) {
-  await page.goto(`/#/${path}`);
-  await see(page, text, selector);
-}
-
-async function confirm(page, label) {
-  await button(page.locator("dialog"), label).click();
-  await page.locator("dialog").waitFor({ state: "detached" });
-}
 
 before(async () => {
   await kubectl("create namespace shop");
@@ -137,6 +124,10 @@ test("scales, restarts and cordons only after confirmation", async (t) => {
   }
 });
 
+testChanges(harness);
+testTools(harness);
+if (process.env.LONG) testChangesAtLength(harness);
+
 test("limits a user to their namespace and role", async (t) => {
   const page = await harness.signIn(t, "viewer", "");
   assert.equal(await page.locator("input#namespace").inputValue(), "shop");
@@ -145,7 +136,7 @@ test("limits a user to their namespace and role", async (t) => {
   await see(page, "shop/migrate");
   await screenshot(page, "limited");
   await visit(page, "nodes", /You do not have access.*shop:viewer/);
-  await visit(page, "deployments/shop/web", "Scale", "button:disabled");
+  await checkViewerIsRefused(page);
   await page.locator("#namespace").fill("kube-system");
   await page.keyboard.press("Enter");
   await see(page, /You do not have access.*kube-system/);
@@ -185,7 +176,15 @@ test("graphs usage, and says when there are no metrics", async (t) => {
   await screenshot(page, "overview");
   await visit(page, "nodes", "iB", "[data-column=Memory]");
   await visit(page, "deployments/shop/web", /iB.*peak/, region("Memory"));
-  await screenshot(page, "deployment");
+  // The history was recorded before the page asked for it.
+  const recorded = page.waitForResponse(/v1beta1\/nodes\?.*history=true/);
+  await page.goto(`/#/nodes/${await kubectl("get nodes -o jsonpath={.items[0].metadata.name}")}`);
+  assert((await (await recorded).json()).samples.length > 0);
+  await page
+    .locator(`${region("Memory")} .point`)
+    .nth(1)
+    .waitFor({ state: "attached" });
+  await screenshot(page, "node");
   for (const [status, path, text] of [
     [404, "", "No metrics"],
     [503, "pods/shop/database-0", "Metrics are unavailable"],
@@ -241,3 +240,5 @@ test(`lists ${FLEET_PODS} pods`, async (t) => {
     });
   }
 });
+
+testNetworkChanges(harness);

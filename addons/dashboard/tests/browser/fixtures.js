@@ -19,11 +19,11 @@ function podSpec(script, container) {
   };
 }
 
-function object(apiVersion, kind, name, fields, metadata) {
+export function object(apiVersion, kind, name, fields, metadata) {
   return { apiVersion, kind, metadata: { name, namespace: "shop", ...metadata }, ...fields };
 }
 
-function workload(kind, app, fields, container) {
+export function workload(kind, app, fields, container) {
   const labels = { app };
   const template = {
     metadata: { labels },
@@ -60,7 +60,46 @@ const job = { template: { spec: { ...podSpec("echo 'no database'; exit 3"), rest
 const storage = { storageClassName: "manual", accessModes: ["ReadWriteOnce"] };
 const backend = { service: { name: "web", port: { number: 80 } } };
 
+const open = { type: "object", "x-kubernetes-preserve-unknown-fields": true };
+
+export function definition(kind, version = {}) {
+  const plural = `${kind.toLowerCase()}s`;
+  return object("apiextensions.k8s.io/v1", "CustomResourceDefinition", `${plural}.shop.test`, {
+    spec: {
+      group: "shop.test",
+      scope: "Namespaced",
+      names: { kind, plural },
+      versions: [{ name: "v1", served: true, storage: true, schema: { openAPIV3Schema: open }, ...version }],
+    },
+  });
+}
+
+export const WIDGETS = definition("Widget", {
+  subresources: { status: {} },
+  additionalPrinterColumns: [
+    { name: "Colour", type: "string", jsonPath: ".spec.colour" },
+    { name: "Size", type: "integer", jsonPath: ".spec.size", priority: 1 },
+  ],
+  schema: {
+    openAPIV3Schema: {
+      type: "object",
+      properties: { spec: { ...open, properties: { size: { type: "integer", maximum: 10 } } }, status: open },
+    },
+  },
+});
+
 export const SHOP = [
+  WIDGETS,
+  object("v1", "ConfigMap", "settings", { data: { banner: MARKUP } }),
+  object(
+    "v1",
+    "Secret",
+    "login",
+    { stringData: { password: "swordfish" } },
+    {
+      annotations: { "kubectl.kubernetes.io/last-applied-configuration": "swordfish" },
+    },
+  ),
   ...account("admin", "cluster-admin", "ClusterRoleBinding"),
   ...account("developer", "edit"),
   ...account("viewer", "view"),

@@ -10,20 +10,42 @@ import { pipeline } from "node:stream";
 import { promisify } from "node:util";
 import { chromium } from "playwright-core";
 
-const TIMEOUT_MS = 90_000;
-const { CHROMIUM, KEELSON_BIN, KEELSON_DIR, SCREENSHOTS } = process.env;
+const TIMEOUT_MS = Number(process.env.TIMEOUT_MS ?? 90_000);
+const DESKTOP = { width: 1280, height: 800 };
+const { CHROMIUM, KEELSON_BIN, KEELSON_DIR, PAGE_FROM_DISK, SCREENSHOTS } = process.env;
 assert(KEELSON_DIR, "run these tests with tests/browser.sh");
 
-/** Runs kubectl in the namespace `shop`. The command is split at spaces. */
+/** Runs kubectl in the namespace `shop`. A command that is not a list is split at spaces. */
 export async function kubectl(command, input) {
   const running = promisify(execFile)("kubectl", [
     `--kubeconfig=${KEELSON_DIR}/admin.conf`,
     `--cache-dir=${KEELSON_DIR}/cache`,
     "--namespace=shop",
-    ...command.split(" "),
+    ...(Array.isArray(command) ? command : command.split(" ")),
   ]);
   running.child.stdin.end(input);
   return (await running).stdout.trim();
+}
+
+export async function kubeadm(command) {
+  const words = [...command.split(" "), `--state-dir=${KEELSON_DIR}`];
+  return (await promisify(execFile)(`${KEELSON_BIN}/kubeadm`, words)).stdout;
+}
+
+/** Waits for an element that contains the text. */
+export const see = (page, hasText, selector = "main") =>
+  page.locator(selector, { hasText }).first().waitFor();
+export const button = (scope, name) => scope.getByRole("button", { name, exact: true });
+export const region = (name) => `[aria-label="${name}"]`;
+
+export async function visit(page, path, text, selector) {
+  await page.goto(`/#/${path}`);
+  await see(page, text, selector);
+}
+
+export async function confirm(page, label) {
+  await button(page.locator("dialog"), label).click();
+  await page.locator("dialog").waitFor({ state: "detached" });
 }
 
 export function create(items) {
@@ -32,6 +54,16 @@ export function create(items) {
 
 export async function screenshot(page, name) {
   if (SCREENSHOTS) await page.screenshot({ path: `${SCREENSHOTS}/${name}.png`, caret: "initial" });
+}
+
+/** Answers the page's requests for its files from `web/`, under the server's policy. */
+async function serveFromDisk(context, url) {
+  const policy = (await context.request.get(url)).headers()["content-security-policy"];
+  await context.route(new RegExp(`^${url}/(?!kubernetes/)`), (route) => {
+    const { pathname } = new URL(route.request().url());
+    const file = new URL(`../../web${pathname === "/" ? "/index.html" : pathname}`, import.meta.url);
+    return route.fulfill({ path: file.pathname, headers: { "content-security-policy": policy } });
+  });
 }
 
 export class Harness {
@@ -66,6 +98,7 @@ export class Harness {
     this.browser = await chromium.launch({
       executablePath: CHROMIUM,
       args: [
+        "--disable-background-networking",
         "--disable-gpu",
         "--no-proxy-server",
         "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
@@ -74,13 +107,14 @@ export class Harness {
     this.page = await this.browser.newPage({
       ignoreHTTPSErrors: true,
       baseURL: this.url,
-      viewport: { width: 1280, height: 800 },
+      viewport: DESKTOP,
     });
+    if (PAGE_FROM_DISK) await serveFromDisk(this.page.context(), this.url);
     this.page.setDefaultTimeout(TIMEOUT_MS);
     this.page.on("pageerror", (error) => this.#errors.push(error.stack));
     this.page.on("console", (message) => {
       if (message.type() === "error" && !message.text().startsWith("Failed to load resource"))
-        this.#errors.push(message.text());
+        this.#errors.push(`${message.location().url}: ${message.text()}`);
     });
   }
 
@@ -103,25 +137,28 @@ export class Harness {
   }
 
   /**
-   * Opens a link as a service account of `shop`, and fails the test on any script error or policy violation.
+   * Opens a link with a token, or as a service account of `shop`, and fails the test on any script error or policy violation.
    * Tests share one tab, which is reloaded only for another user.
    */
-  async signIn(t, account, path) {
+  async signIn(t, account, path, token) {
     const { page } = this;
     t.after(async () => {
       if (!t.passed) {
         this.#account = undefined;
+        await screenshot(page, `failed-${t.name.replace(/\W+/g, "-")}`);
         t.diagnostic([...this.#errors, await page.locator("body").innerText()].join("\n").slice(0, 3000));
       }
       this.setConnected(true);
       await page.unrouteAll({ behavior: "ignoreErrors" });
       assert.deepEqual(this.#errors.splice(0), []);
     });
+    await page.evaluate(() => globalThis.document.querySelector("dialog")?.close());
+    await page.setViewportSize(DESKTOP);
     await page.goto(`/#/${path}`);
     const signedIn = await page.getByText("Sign out").isVisible();
     if (signedIn && account === this.#account) return page;
     if (signedIn) await page.getByText("Sign out").dispatchEvent("click");
-    await page.getByLabel("Bearer token").fill(await kubectl(`create token ${account}`));
+    await page.getByLabel("Bearer token").fill(token ?? (await kubectl(`create token ${account}`)));
     await page.keyboard.press("Enter");
     await page.getByText("Sign out").waitFor();
     this.#account = account;

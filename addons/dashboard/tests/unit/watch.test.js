@@ -31,6 +31,7 @@ async function play(t, responses, start = (client, feed) => mirror(client, "/pod
     );
     if (responses.length === 0) abort.abort();
     abort.signal.throwIfAborted();
+    if (responses[0] instanceof Error) throw responses.shift();
     return responses.shift();
   });
   await start(new Client("token"), {
@@ -84,6 +85,20 @@ test("keeps the objects and backs off during an outage", async (t) => {
   assert.deepEqual([seen.requests.at(-1), seen.value], ["watch 5", ["a"]]);
 });
 
+test("reports interruptions only when they go on", async (t) => {
+  const lost = (times) => Array(times).fill(new TypeError("network error"));
+  const broken = () => new Response(new ReadableStream({ pull: (out) => out.error(lost(1)[0]) }));
+  const start = () => list({ resourceVersion: "5" }, ["a"]);
+  assert.deepEqual((await play(t, [...lost(1), start(), ...Array.from({ length: 20 }, broken)])).errors, []);
+  assert.deepEqual((await play(t, [start(), ...lost(9)])).errors, [0]);
+});
+
+test("does not repeat an interrupted creation", async (t) => {
+  const fetch = t.mock.method(globalThis, "fetch", () => Promise.reject(new TypeError("network error")));
+  await assert.rejects(new Client("token").request("POST", "/jobs", { body: {}, once: true }));
+  assert.equal(fetch.mock.callCount(), 1);
+});
+
 test("never publishes part of a list", async (t) => {
   const seen = await play(t, [
     list({ continue: "next" }, ["a"]),
@@ -95,11 +110,11 @@ test("never publishes part of a list", async (t) => {
 
 const follow = (client, feed) => tail(client, "/log", true, feed);
 
-test("joins log lines across chunks and drops colour codes", async (t) => {
+test("joins log lines across chunks and separates their colour codes", async (t) => {
   const bytes = [...Buffer.from("2026-01-01T00:00:00Z \x1b[31mgrün\x1b[0m\nend")].map((byte) => [byte]);
   const { value } = await play(t, [stream(...bytes)], follow);
   assert.deepEqual(value, [
-    { number: 1, time: "2026-01-01T00:00:00Z ", text: "grün" },
+    { number: 1, time: "2026-01-01T00:00:00Z ", text: "grün", coloured: "\x1b[31mgrün\x1b[0m" },
     { number: 2, time: "", text: "end" },
   ]);
 });

@@ -1,9 +1,12 @@
 // Building blocks of long-running requests: retries, polling and line splitting.
 
-import { ApiError } from "./client.js";
+import { ApiError, isInterruption } from "./client.js";
 
 const RETRY_MIN_MS = 500;
 const RETRY_MAX_MS = 8000;
+/** This many interruptions in a row are retried at once and not reported. */
+const QUIET_RETRIES = 8;
+const QUIET_RETRY_MS = 200;
 /** Refusals are retried too, because permissions and add-ons change. */
 const REFUSED_RETRY_MS = 30_000;
 
@@ -12,17 +15,23 @@ const REFUSED_RETRY_MS = 30_000;
  * @template T
  * @param {Feed<T>} feed
  * @param {number} intervalMs The pause after a success.
- * @param {() => Promise<"done" | void>} step
+ * @param {(connected: () => void) => Promise<"done" | void>} step A stream calls `connected` once it is open.
  */
 export async function repeat(feed, intervalMs, step) {
   let failures = 0;
+  let interruptions = 0;
+  const connected = () => void (interruptions = 0);
   while (!feed.signal.aborted) {
     try {
-      if ((await step()) === "done") return;
-      failures = 0;
+      if ((await step(connected)) === "done") return;
+      failures = interruptions = 0;
       await feed.sleep(intervalMs);
     } catch (cause) {
       if (feed.signal.aborted) return;
+      if (isInterruption(cause) && interruptions++ < QUIET_RETRIES) {
+        await feed.sleep(QUIET_RETRY_MS);
+        continue;
+      }
       const error = ApiError.from(cause);
       feed.fail(error);
       await feed.sleep(

@@ -37,6 +37,14 @@ export class Subscriptions {
   }
 
   /**
+   * Keeps the subscriptions whose key starts with `prefix`, without starting one.
+   * @param {string} prefix
+   */
+  retain(prefix) {
+    for (const [key, entry] of this.#active) entry.used ||= key.startsWith(prefix);
+  }
+
+  /**
    * The errors of the subscriptions in use whose key starts with `prefix`.
    * @param {string} prefix
    */

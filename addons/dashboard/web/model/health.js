@@ -25,6 +25,15 @@ export function containerStatuses({ status }) {
 }
 
 /**
+ * The container that kubectl chooses if none is named.
+ * @param {Pod} pod
+ */
+export function defaultContainer({ metadata, spec: { containers } }) {
+  const annotated = metadata.annotations?.["kubectl.kubernetes.io/default-container"];
+  return (containers.find(({ name }) => name === annotated) ?? containers[0]).name;
+}
+
+/**
  * @param {ContainerStatus | undefined} container
  * @returns {Health}
  */

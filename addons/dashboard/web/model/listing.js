@@ -1,6 +1,7 @@
 // Filters, sorts and pages the rows of a table.
 
 import { pairs } from "./resources.js";
+import { wordsOf } from "./search.js";
 import { qualifiedName } from "./usage.js";
 
 const PAGE_SIZE = 50;
@@ -26,10 +27,7 @@ export function toCell(value) {
  * @param {string} text
  */
 export function filter(objects, columns, text) {
-  const words = text
-    .toLowerCase()
-    .split(/\s+/)
-    .filter((word) => word && word !== "!");
+  const words = wordsOf(text);
   if (words.length === 0) return objects;
   return objects.filter((object) => {
     const cells = Object.values(columns).map((column) => toCell(column(object)).text.toLowerCase());

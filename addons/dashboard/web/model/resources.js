@@ -58,7 +58,8 @@ export const RESOURCES = {
     section: "Storage",
     clusterScoped: true,
   },
-  endpointslices: { apiVersion: "discovery.k8s.io/v1", kind: "EndpointSlice", title: "Endpoints" },
+  controllerrevisions: { apiVersion: "apps/v1", kind: "ControllerRevision", title: "ControllerRevisions" },
+  endpointslices: { apiVersion: "discovery.k8s.io/v1", kind: "EndpointSlice", title: "EndpointSlices" },
   leases: { apiVersion: "coordination.k8s.io/v1", kind: "Lease", title: "Leases" },
   namespaces: { apiVersion: "v1", kind: "Namespace", title: "Namespaces", clusterScoped: true },
 };
@@ -68,44 +69,77 @@ export const LISTED = /** @type {Listed[]} */ (
 );
 
 /**
- * @param {Resource} resource
- * @param {Scope} scope
+ * @param {Resource | Kind} target
+ * @returns {Kind}
  */
-export function collectionPath(
-  resource,
-  { namespace, ...selectors },
-  apiVersion = RESOURCES[resource].apiVersion,
-) {
-  const root = apiVersion === "v1" ? "api" : "apis";
-  const scope =
-    namespace && !RESOURCES[resource].clusterScoped ? `/namespaces/${encodeURIComponent(namespace)}` : "";
-  return withQuery(`/${root}/${apiVersion}${scope}/${resource}`, selectors);
+export function kindOf(target) {
+  return typeof target === "string" ? { ...RESOURCES[target], id: target, resource: target } : target;
 }
 
 /**
- * @param {Resource} resource
+ * The kind's name among those with pages of their own, if it is one.
+ * @param {Kind} kind
+ */
+export function listed({ id }) {
+  return LISTED.find((resource) => resource === id);
+}
+
+/** @param {string} apiVersion */
+export function groupOf(apiVersion) {
+  return apiVersion.split("/").at(-2) ?? "";
+}
+
+/** @param {Kind} kind */
+export function isSecret({ id }) {
+  return id === "secrets";
+}
+
+/**
+ * @param {Resource | Kind} target
+ * @param {Scope} scope
+ */
+export function collectionPath(target, { namespace, ...selectors }, apiVersion = kindOf(target).apiVersion) {
+  const { resource, clusterScoped } = kindOf(target);
+  const root = apiVersion === "v1" ? "api" : "apis";
+  const scope = namespace && !clusterScoped ? `/namespaces/${encodeURIComponent(namespace)}` : "";
+  return withQuery(`/${root}/${apiVersion}${scope}/${encodeURIComponent(resource)}`, selectors);
+}
+
+/**
+ * @param {Resource | Kind} target
  * @param {KubeObject} object
  * @param {string} [subresource]
  */
-export function objectPath(resource, { metadata: { namespace, name } }, subresource) {
-  return [collectionPath(resource, { namespace }), encodeURIComponent(name), subresource ?? []]
+export function objectPath(target, { metadata: { namespace, name } }, subresource) {
+  return [collectionPath(target, { namespace }), encodeURIComponent(name), subresource ?? []]
     .flat()
     .join("/");
 }
 
 /**
- * An object's name, linked to its page if its kind has one.
+ * The address of an object's page.
+ * @param {Kind} kind
+ * @param {Named} object
+ */
+export function pageOf({ id, clusterScoped }, { name, namespace = "" }) {
+  return href(clusterScoped ? [id, name] : [id, namespace, name]);
+}
+
+/**
+ * An object's name, linked to its page.
  * @param {string | undefined} kind
- * @param {{ name?: string, namespace?: string }} object
+ * @param {{ name?: string, namespace?: string, apiVersion?: string }} object
  * @returns {Cell}
  */
-export function reference(kind, { name = "", namespace = "" }, text = name) {
-  const resource = LISTED.find((resource) => RESOURCES[resource].kind === kind);
-  if (!resource || !name) return { text };
-  return {
-    text,
-    href: href(RESOURCES[resource].clusterScoped ? [resource, name] : [resource, namespace, name]),
-  };
+export function reference(kind, { name = "", namespace = "", apiVersion }, text = name) {
+  if (!name) return { text };
+  const known = LISTED.find(
+    (resource) =>
+      RESOURCES[resource].kind === kind &&
+      (!apiVersion || groupOf(apiVersion) === groupOf(RESOURCES[resource].apiVersion)),
+  );
+  if (!known) return { text, target: { apiVersion, kind, name, namespace } };
+  return { text, href: pageOf(kindOf(known), { name, namespace }) };
 }
 
 /**

@@ -1,6 +1,6 @@
 // CPU and memory usage: quantities, totals and recent history.
 
-export const HISTORY_MS = 30 * 60_000;
+export const HISTORY_MS = 60 * 60_000;
 const SERIES_MAX = 100;
 /** Samples further apart than this are not joined by a line. Browsers poll once a minute in hidden tabs. */
 const GAP_MS = 90_000;
@@ -60,7 +60,17 @@ export function segments(samples) {
   return runs;
 }
 
-/** The samples of the most recently viewed graphs. The metrics API has only current values. */
+/**
+ * The metrics add-on's history, continued with the page's own samples.
+ * @param {Sample[]} recorded
+ * @param {Sample[]} own
+ */
+export function continued(recorded, own) {
+  const end = recorded.at(-1)?.time ?? -Infinity;
+  return [...recorded, ...own.filter(({ time }) => time > end)];
+}
+
+/** The samples of the most recently viewed graphs. Other metrics servers have only current values. */
 export class History {
   /** @type {Map<string, Sample[]>} */
   #series = new Map();

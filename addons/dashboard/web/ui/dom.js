@@ -2,17 +2,22 @@
 //
 // Invariant: strings become text nodes or attribute values. Nothing is parsed as HTML.
 
-const SVG = "http://www.w3.org/2000/svg";
-/** Form state, which the user changes without changing the attribute. */
-const PROPERTIES = ["value", "checked"];
+import { toText } from "../model/json.js";
 
-/** @type {WeakMap<Node, Attributes>} */
+const SVG = "http://www.w3.org/2000/svg";
+/** Form state, which the user changes without changing the attribute, and styles, whose attribute the policy forbids. */
+const PROPERTIES = ["value", "checked", "style"];
+
+/** What `h` has made. Data from the API can have the same shape, and must not become an element. */
+const described = new WeakSet();
+/** @type {WeakMap<Node, VirtualElement>} */
 const applied = new WeakMap();
 /** @type {WeakMap<Element, Map<string, Element | Text>>} */
 const childrenByKey = new WeakMap();
 
 /**
- * Describes an element. The attribute `key` identifies it among siblings that come and go.
+ * Describes an element. The attribute `key` identifies it among siblings that come and go. `adopt` is an element
+ * that other code fills, which becomes the only child.
  * @param {string} selector A tag with optional classes, such as `div.card`.
  * @param {Attributes} attributes
  * @param {Content[]} children
@@ -20,11 +25,13 @@ const childrenByKey = new WeakMap();
  */
 export function h(selector, attributes = {}, ...children) {
   const [tag, ...classes] = selector.split(".");
-  return {
+  const description = {
     tag,
     attributes: { class: classes.join(" ") || undefined, ...attributes },
     children: flatten(children),
   };
+  described.add(description);
+  return description;
 }
 
 /**
@@ -33,7 +40,8 @@ export function h(selector, attributes = {}, ...children) {
  */
 function flatten(content) {
   if (Array.isArray(content)) return content.flatMap(flatten);
-  return content ? [content] : [];
+  if (!content) return [];
+  return [typeof content === "string" || described.has(content) ? content : toText(content)];
 }
 
 /**
@@ -99,17 +107,22 @@ function create(parent, child) {
  * @param {Element} element
  * @param {VirtualElement} description
  */
-function update(element, { attributes, children }) {
+function update(element, description) {
+  if (applied.get(element) === description) return;
+  const { attributes, children } = description;
   render(element, children);
-  const previous = applied.get(element) ?? {};
+  const previous = applied.get(element)?.attributes ?? {};
   for (const name of Object.keys({ ...previous, ...attributes })) {
     const value = attributes[name];
     if (name === "key" || value === previous[name]) continue;
-    if (name.startsWith("on") || PROPERTIES.includes(name)) Reflect.set(element, name, value);
+    if (name === "adopt") element.replaceChildren(...(value instanceof Element ? [value] : []));
+    // A handler that returned false would cancel the event.
+    else if (typeof value === "function") Reflect.set(element, name, (/** @type {Event} */ event) => void value(event));
+    else if (name.startsWith("on") || PROPERTIES.includes(name)) Reflect.set(element, name, value);
     else if (value === undefined || value === false) element.removeAttribute(name);
     else element.setAttribute(name, String(value));
   }
-  applied.set(element, attributes);
+  applied.set(element, description);
 }
 
 /**

@@ -10,6 +10,12 @@ const SHORTCUTS = {
   n: { title: "Choose a namespace", run: () => document.getElementById("namespace")?.focus() },
   j: { title: "Next row", run: () => moveFocus(1) },
   k: { title: "Previous row", run: () => moveFocus(-1) },
+  ":": { title: "Search all kinds (also Ctrl+K)", run: () => press(":") },
+  a: { title: "Apply YAML", run: () => press("a") },
+  e: { title: "Edit the open object", run: () => press("e") },
+  y: { title: "Show its YAML", run: () => press("y") },
+  l: { title: "Show its logs", run: () => press("l") },
+  s: { title: "Open a terminal in it", run: () => press("s") },
   "?": { title: "This help", run: showShortcuts },
 };
 
@@ -17,8 +23,13 @@ let previousKey = "";
 
 /** @param {KeyboardEvent} event */
 export function handleKey(event) {
-  if (event.ctrlKey || event.metaKey || event.altKey || document.querySelector("dialog[open]")) return;
   const target = /** @type {HTMLElement} */ (event.target);
+  if (document.querySelector("dialog[open]") || target.closest(".screen")) return;
+  if ((event.ctrlKey || event.metaKey) && event.key === "k") {
+    event.preventDefault();
+    press(":");
+  }
+  if (event.ctrlKey || event.metaKey || event.altKey) return;
   if (target.matches("input:not([type=checkbox]), select")) {
     if (event.key === "Escape") target.blur();
     if (target.id === "filter" && ["Enter", "ArrowDown"].includes(event.key)) {
@@ -36,6 +47,11 @@ export function handleKey(event) {
   previousKey = event.key;
 }
 
+/** @param {string} key */
+function press(key) {
+  /** @type {HTMLElement | null} */ (document.querySelector(`[data-shortcut="${key}"]`))?.click();
+}
+
 /** @param {number} step */
 function moveFocus(step) {
   const rows = [...document.querySelectorAll("main tbody tr:has(a)")];
@@ -43,7 +59,11 @@ function moveFocus(step) {
 }
 
 export function showShortcuts() {
-  const pages = [{ key: "o", title: "Overview" }, ...LISTED.map((resource) => RESOURCES[resource])];
+  const pages = [
+    { key: "o", title: "Overview" },
+    { key: "a", title: "All kinds" },
+    ...LISTED.map((resource) => RESOURCES[resource]),
+  ];
   const rows = [
     ...Object.entries(SHORTCUTS).map(([key, { title }]) => [key, title]),
     ...pages.flatMap(({ key, title }) => (key ? [[`g ${key}`, title]] : [])),

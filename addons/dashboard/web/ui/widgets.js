@@ -1,8 +1,11 @@
 // Small elements that many views share.
 
 import { duration } from "../model/format.js";
+import { kindFor } from "../model/kinds.js";
 import { toCell } from "../model/listing.js";
+import { pageOf } from "../model/resources.js";
 import { withQuery } from "../model/route.js";
+import { notify } from "./dialog.js";
 import { h, valueOf } from "./dom.js";
 
 /**
@@ -40,6 +43,40 @@ export function loaded({ value, error }, view) {
   return placeholder(error.code === 403 ? "You do not have access" : "Could not load", error.message);
 }
 
+/** @param {string} action */
+export function forbidden(action) {
+  return placeholder("You do not have access", `Your role does not allow you to ${action}.`);
+}
+
+/**
+ * @param {string} label
+ * @param {() => string} text
+ */
+export function copyButton(label, text) {
+  const onclick = () =>
+    navigator.clipboard.writeText(text()).then(
+      () => notify("Copied"),
+      () => notify("The browser did not allow copying"),
+    );
+  return h("button", { onclick }, label);
+}
+
+/**
+ * @param {string[][]} hunks Lines that start with `+`, `-` or a space.
+ */
+export function diffView(hunks) {
+  /** @type {Record<string, string>} */
+  const tags = { "+": "ins", "-": "del" };
+  const groups = hunks.map((lines) =>
+    h(
+      "pre",
+      {},
+      lines.map((line) => h(tags[line[0]] ?? "span", {}, line)),
+    ),
+  );
+  return h("div.diff", {}, groups);
+}
+
 /** @param {Health} health */
 export function badge({ text, tone }) {
   return h(`span.badge.${tone}`, {}, text);
@@ -50,8 +87,11 @@ export function badge({ text, tone }) {
  * @param {Cell | string | number | undefined} value
  * @returns {Content}
  */
-export function cell({ now, namespace }, value) {
-  const { text, tone, href, time, share } = toCell(value);
+export function cell({ cluster, now, namespace }, value) {
+  const { text, tone, time, share, target, content, ...rest } = toCell(value);
+  const kind = target && kindFor(cluster.kinds().value ?? [], target);
+  const href = kind ? pageOf(kind, target) : rest.href;
+  if (content) return content;
   if (time) return h("time", { title: new Date(time).toLocaleString() }, duration(now - time));
   if (tone) return badge({ text, tone });
   if (href) return h("a", { href: withQuery(href, { namespace }) }, text);

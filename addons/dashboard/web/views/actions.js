@@ -1,11 +1,17 @@
-// Scale, restart and cordon. Each sends the same change as kubectl, after a confirmation.
+// The buttons of an object's page. Each appears only if the user may use it, and asks before it changes anything.
 
-import { objectPath, RESOURCES } from "../model/resources.js";
+import { WRITE_OPTIONS } from "../api/client.js";
+import { collectionPath, listed, objectPath } from "../model/resources.js";
+import { withQuery } from "../model/route.js";
 import { qualifiedName } from "../model/usage.js";
 import { confirmAction } from "../ui/dialog.js";
 import { h } from "../ui/dom.js";
+import { confirmDeletion } from "./delete.js";
+import { openDrain } from "./drain.js";
+import { openEdit } from "./editor.js";
 
 /**
+ * A change to an object's spec, which is the same as kubectl's.
  * @typedef {object} Action
  * @property {string} label
  * @property {Content} body The dialog's explanation and fields.
@@ -14,40 +20,123 @@ import { h } from "../ui/dom.js";
  * @property {string | false} [obstacle] Why the action is not possible now.
  */
 
-/** @type {{ [R in Listed]?: ((object: Objects[R], context: Context, kind: string) => Action)[] }} */
+/**
+ * @template T
+ * @typedef {((object: T, context: Context, kind: string) => Action)[]} Actions
+ */
+
+/** @type {{ [R in Listed]?: Actions<Objects[R]> }} */
 const ACTIONS = {
-  deployments: [scale, restart],
+  deployments: [scale, restart, pause],
   statefulsets: [scale, restart],
   daemonsets: [restart],
   replicasets: [scale],
+  cronjobs: [suspend],
   nodes: [cordon],
 };
 
 /**
- * @template {Listed} R
  * @param {Context} context
- * @param {R} resource
- * @param {Objects[R]} object
+ * @param {Kind} kind
+ * @param {KubeObject} object
  */
-export function actionButtons(context, resource, object) {
+export function actionButtons(context, kind, object) {
   const { cluster } = context;
-  const { kind } = RESOURCES[resource];
-  return ACTIONS[resource]?.map((action) => {
-    const { label, body, spec, subresource, obstacle } = action(object, context, kind);
-    const denied = cluster.mayPatch(resource, object, subresource).value === false;
-    const reason = denied ? `You are not allowed to ${label.toLowerCase()} this ${kind}` : obstacle;
-    // The UID makes the patch fail if the object was replaced while the dialog was open.
-    const metadata = { uid: object.metadata.uid };
-    /** @param {FormData} fields */
-    const run = (fields) =>
-      cluster.client.send("PATCH", objectPath(resource, object, subresource), {
-        metadata,
-        spec: spec(fields),
-      });
-    const onclick = () =>
-      confirmAction({ title: `${label} ${kind} ${qualifiedName(object)}`, label, body, run });
-    return h("button", { disabled: Boolean(reason), title: reason, onclick }, label);
-  });
+  const { metadata } = object;
+  const resource = listed(kind);
+  const actions = /** @type {Actions<KubeObject>} */ ((resource && ACTIONS[resource]) ?? []);
+  /** @param {string} verb */
+  const may = (verb) => cluster.may(verb, kind, metadata);
+  const mayDrain = () =>
+    may("patch") && cluster.may("list", "pods", {}) && cluster.may("create", "pods", {}, "eviction");
+  return [
+    actions.map((action) => patchButton(context, kind, object, action(object, context, kind.kind))),
+    resource === "cronjobs" && runButton(context, /** @type {Objects["cronjobs"]} */ (object)),
+    resource === "nodes" &&
+      mayDrain() &&
+      h("button", { key: "Drain", onclick: () => openDrain(context, object) }, "Drain"),
+    may("get") &&
+      may("update") &&
+      h(
+        "button",
+        { key: "Edit", "data-shortcut": "e", onclick: () => openEdit(context, kind, object) },
+        "Edit",
+      ),
+    may("delete") && h("button.delete", { onclick: () => confirmDeletion(context, kind, object) }, "Delete"),
+  ];
+}
+
+/**
+ * @param {Context} context
+ * @param {Kind} kind
+ * @param {KubeObject} object
+ * @param {Action} action
+ */
+function patchButton({ cluster }, kind, object, { label, body, spec, subresource, obstacle }) {
+  if (!cluster.may("patch", kind, object.metadata, subresource)) return undefined;
+  // The UID makes the patch fail if the object was replaced while the dialog was open.
+  const metadata = { uid: object.metadata.uid };
+  /** @param {FormData} fields */
+  const run = (fields) =>
+    cluster.client.send("PATCH", objectPath(kind, object, subresource), { metadata, spec: spec(fields) });
+  const onclick = () =>
+    confirmAction({ title: `${label} ${kind.kind} ${qualifiedName(object)}`, label, body, run });
+  return h("button", { key: label, disabled: Boolean(obstacle), title: obstacle, onclick }, label);
+}
+
+/**
+ * @param {Context} context
+ * @param {Objects["cronjobs"]} cronJob
+ */
+function runButton({ cluster }, cronJob) {
+  const { name, namespace, uid } = cronJob.metadata;
+  const { metadata, spec } = cronJob.spec.jobTemplate;
+  const job = {
+    apiVersion: "batch/v1",
+    kind: "Job",
+    metadata: {
+      generateName: `${name}-manual-`,
+      labels: metadata?.labels,
+      annotations: { "cronjob.kubernetes.io/instantiate": "manual", ...metadata?.annotations },
+      ownerReferences: [{ apiVersion: "batch/v1", kind: "CronJob", name, uid, controller: true }],
+    },
+    spec,
+  };
+  const path = withQuery(collectionPath("jobs", { namespace }), WRITE_OPTIONS);
+  const onclick = () =>
+    confirmAction({
+      title: `Run CronJob ${qualifiedName(cronJob)}`,
+      label: "Run now",
+      body: h("p", {}, "One Job is created from its template, outside the schedule."),
+      run: () => cluster.client.request("POST", path, { body: job, once: true }),
+    });
+  return cluster.may("create", "jobs", { namespace }) && h("button", { key: "Run", onclick }, "Run now");
+}
+
+/**
+ * @param {Objects["deployments"]} deployment
+ * @returns {Action}
+ */
+function pause({ spec: { paused } }) {
+  const effect = paused
+    ? "Changes to its pod template roll out again."
+    : "Changes to its pod template do not roll out until you resume it.";
+  return { label: paused ? "Resume" : "Pause", body: h("p", {}, effect), spec: () => ({ paused: !paused }) };
+}
+
+/**
+ * @param {Objects["cronjobs"]} cronJob
+ * @returns {Action}
+ */
+function suspend({ spec }) {
+  const effect = spec.suspend
+    ? "Jobs start on schedule again."
+    : "No new Jobs start. Those that run continue.";
+  return {
+    label: spec.suspend ? "Resume" : "Suspend",
+    body: h("p", {}, effect),
+    spec: () => ({ suspend: !spec.suspend }),
+  };
 }
 
 /**

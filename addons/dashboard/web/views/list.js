@@ -2,23 +2,29 @@
 
 import { age, COLUMNS } from "../model/columns.js";
 import { count } from "../model/format.js";
+import { printedColumns } from "../model/kinds.js";
 import { filter } from "../model/listing.js";
-import { reference, RESOURCES } from "../model/resources.js";
+import { kindOf, listed, pageOf } from "../model/resources.js";
 import { h } from "../ui/dom.js";
 import { sortableTable } from "../ui/table.js";
-import { filterBox, loaded, placeholder } from "../ui/widgets.js";
+import { filterBox, loaded, placeholder, toggle } from "../ui/widgets.js";
 import { usageColumns } from "./usage.js";
 
 /**
- * @template {Listed} R
+ * A kind with a page of its own has the page's columns, and any other the server's. The wide view has all of the server's.
  * @param {Context} context
- * @param {R} resource
+ * @param {Kind} kind
  */
-export function listPage(context, resource) {
+export function listPage(context, kind) {
   const { cluster, namespace, route } = context;
-  const { title, clusterScoped } = RESOURCES[resource];
-  const remote = cluster.watch(resource, { namespace });
-  const columns = columnsOf(context, resource, { namespace });
+  const { title, clusterScoped } = kind;
+  const wide = Boolean(route.query.wide);
+  const resource = !wide && listed(kind);
+  /** @type {Remote<Row[]>} */
+  const remote = resource ? cluster.watch(resource, { namespace }) : cluster.table(kind, { namespace });
+  const columns = resource
+    ? /** @type {Columns<Row>} */ (columnsOf(context, resource, { namespace }))
+    : framed(kind, { namespace }, printedColumns(remote.value?.[0], wide));
   const shown = filter(remote.value ?? [], columns, route.query.filter ?? "");
   const total =
     remote.value && `${route.query.filter ? `${count(shown.length)} of ` : ""}${count(remote.value.length)}`;
@@ -35,7 +41,8 @@ export function listPage(context, resource) {
       {},
       h("h1", {}, title),
       h("span.total", {}, total),
-      h("span.push", {}, filterBox(context, "Filter by text or label=value")),
+      h("span.push", {}, toggle(context, "wide", "Wide")),
+      filterBox(context, "Filter by text or label=value"),
     ),
     h("div.card", {}, content),
   ];
@@ -49,16 +56,28 @@ export function listPage(context, resource) {
  * @returns {Columns<Objects[R]>}
  */
 export function columnsOf(context, resource, scope) {
-  const { kind, clusterScoped } = RESOURCES[resource];
+  /** @type {Columns<Objects[R]>} */
+  const own = { ...COLUMNS[resource], ...usageColumns(context, resource, scope) };
+  if (resource !== "events") return framed(kindOf(resource), scope, own);
+  return scope.namespace ? own : { ...own, Namespace: ({ metadata }) => metadata.namespace };
+}
+
+/**
+ * Puts the name, the namespace and the age around a kind's columns.
+ * @template {KubeObject} T
+ * @param {Kind} kind
+ * @param {Scope} scope
+ * @param {Columns<T>} columns
+ * @returns {Columns<T>}
+ */
+function framed(kind, scope, columns) {
   /** @type {Columns<KubeObject>} */
   const namespace =
-    scope.namespace || clusterScoped ? {} : { Namespace: ({ metadata }) => metadata.namespace };
-  if (resource === "events") return { ...COLUMNS[resource], ...namespace };
+    scope.namespace || kind.clusterScoped ? {} : { Namespace: ({ metadata }) => metadata.namespace };
   return {
-    Name: ({ metadata }) => reference(kind, metadata),
+    Name: ({ metadata }) => ({ text: metadata.name, href: pageOf(kind, metadata) }),
     ...namespace,
-    ...COLUMNS[resource],
-    ...usageColumns(context, resource, scope),
+    ...columns,
     Age: ({ metadata }) => age(metadata.creationTimestamp),
   };
 }

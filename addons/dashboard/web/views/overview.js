@@ -11,6 +11,7 @@ import { parseUsage, qualifiedName, sum } from "../model/usage.js";
 import { h } from "../ui/dom.js";
 import { table } from "../ui/table.js";
 import { badge, card, loaded, placeholder } from "../ui/widgets.js";
+import { columnsOf } from "./list.js";
 import { usageCard } from "./usage.js";
 
 const ROWS_MAX = 6;
@@ -45,6 +46,7 @@ export function overviewPage(context) {
       tile(context, "persistentvolumeclaims", storageHealth),
     ),
     h("div.split", {}, controlPlane(context), usage),
+    !namespace && !nodes.error && nodes.value && card("Nodes", nodeExcerpt(context, nodes.value)),
     card(
       "Pods that need attention",
       loaded(cluster.watch("pods", { namespace }), (pods) =>
@@ -118,6 +120,16 @@ function controlPlane(context) {
     elected("Controller manager", "kube-controller-manager"),
   ];
   return card("Control plane", h("ul.components", {}, rows));
+}
+
+/**
+ * @param {Context} context
+ * @param {Objects["nodes"][]} nodes
+ */
+function nodeExcerpt(context, nodes) {
+  const columns = columnsOf(context, "nodes", {});
+  delete columns.Version;
+  return excerpt(context, columns, sort(nodes, nodeHealth), href(["nodes"], { sort: "Status" }));
 }
 
 /**

@@ -1,42 +1,73 @@
 // The frame around every page: navigation, namespace, connection state and user.
 
-import { LISTED, RESOURCES } from "../model/resources.js";
+import { findKind } from "../model/kinds.js";
+import { kindOf, LISTED } from "../model/resources.js";
 import { href, isNamespaceName } from "../model/route.js";
 import { h, valueOf } from "../ui/dom.js";
-import { showShortcuts } from "../ui/keyboard.js";
-import { themePicker } from "../ui/theme.js";
-import { badge, placeholder, select } from "../ui/widgets.js";
+import { badge, loaded, placeholder, select } from "../ui/widgets.js";
 import { detailPage } from "./detail.js";
+import { openApply } from "./editor.js";
 import { listPage } from "./list.js";
+import { kindsPage, sidebar } from "./navigation.js";
 import { overviewPage } from "./overview.js";
+import { openSearch } from "./search.js";
 
 /**
  * @param {Context} context
  * @param {{ user: string, home: string, signOut: () => void }} session
  */
 export function shell(context, { user, home, signOut }) {
-  const main = h("main", { key: context.route.path.join("/"), tabindex: -1 }, pageOrError(context));
+  const { cluster, route, namespace } = context;
+  const main = h("main", { key: route.path.join("/"), tabindex: -1 }, pageOrError(context));
   const picker = namespacePicker(context, !home);
-  const outage = context.cluster.outage();
+  const outage = cluster.outage();
+  const menu = cluster.state("menu", () => ({ open: false }));
+  /** @param {boolean} open */
+  const setMenu = (open) => {
+    menu.open = open;
+    context.redraw();
+  };
+  const account = [
+    h("span.user", { title: user }, user.replace(/^system:serviceaccount:/, "")),
+    h("button", { onclick: () => signOut() }, "Sign out"),
+  ];
   const header = h(
     "header",
     {},
+    h(
+      "button.menu",
+      { "aria-label": "Menu", "aria-expanded": String(menu.open), onclick: () => setMenu(true) },
+      "☰",
+    ),
     picker,
     h(
-      "span.push",
+      "button.find",
+      { "data-shortcut": ":", "aria-label": "Search", onclick: () => openSearch(context) },
+      "Search",
+      h("kbd", {}, "Ctrl K"),
+    ),
+    cluster.mayWrite(namespace || "default") &&
+      h(
+        "button",
+        { "data-shortcut": "a", "aria-label": "Apply YAML", onclick: () => openApply(context) },
+        "Apply",
+        h("span.optional", {}, " YAML"),
+      ),
+    h(
+      "span.push.connection",
       { role: "status", "aria-label": "Connection" },
       badge(outage ? { text: "Disconnected", tone: "bad" } : { text: "Live", tone: "good" }),
     ),
-    h("span.user", { title: user }, user.replace(/^system:serviceaccount:/, "")),
-    h("button", { onclick: () => signOut() }, "Sign out"),
+    h("div.account", {}, account),
   );
   const banner =
     outage &&
     h("p.callout.bad", { role: "alert" }, `This page may be out of date: ${outage.message}. Reconnecting…`);
   return h(
     "div.shell",
-    { "data-stale": Boolean(outage) },
-    navigation(context),
+    { "data-stale": Boolean(outage), "data-menu": menu.open },
+    sidebar(context, menu.open && h("div.account", {}, account), () => menu.open && setMenu(false)),
+    menu.open && h("div.backdrop", { onclick: () => setMenu(false) }),
     h("div.workspace", {}, header, banner, main),
   );
 }
@@ -57,55 +88,19 @@ function pageOrError(context) {
 /** @param {Context} context */
 function page(context) {
   const [first, ...names] = context.route.path;
-  const resource = LISTED.find((resource) => resource === first);
   const namespace = names.length > 1 ? names[0] : undefined;
   const invalid = [context.namespace, namespace].find((name) => name && !isNamespaceName(name));
   if (invalid) return placeholder("Invalid namespace", `"${invalid}" is not a namespace name.`);
   if (!first) return overviewPage(context);
-  if (resource && names.length === 0) return listPage(context, resource);
-  if (resource && names.length === (RESOURCES[resource].clusterScoped ? 1 : 2))
-    return detailPage(context, resource, { namespace, name: names[names.length - 1] });
-  return placeholder("Page not found", h("a", { href: href([]) }, "Go to the overview"));
-}
-
-/** @param {Context} context */
-function navigation({ route, namespace }) {
-  /**
-   * @param {string[]} path
-   * @param {{ title: string, key?: string }} page
-   */
-  const link = (path, { title, key }) =>
-    h(
-      "a",
-      {
-        href: href(path, { namespace }),
-        "data-key": key,
-        "aria-current": route.path[0] === path[0] && "page",
-      },
-      title,
-    );
-  const links = LISTED.map((resource, index) => {
-    const { section } = RESOURCES[resource];
-    const opensSection = index > 0 && RESOURCES[LISTED[index - 1]].section !== section;
-    return [opensSection && h("span.section", {}, section), link([resource], RESOURCES[resource])];
-  });
-  return h(
-    "nav.sidebar",
-    { "aria-label": "Main" },
-    h("div.brand", {}, h("img", { src: "icon.svg", alt: "" }), "Keelson"),
-    link([], { title: "Overview", key: "o" }),
-    links,
-    h(
-      "footer",
-      {},
-      themePicker(),
-      h(
-        "button",
-        { onclick: showShortcuts, title: "Keyboard shortcuts", "aria-label": "Keyboard shortcuts" },
-        "?",
-      ),
-    ),
-  );
+  if (first === "kinds") return kindsPage(context);
+  const kinds = context.cluster.kinds();
+  // The built-in pages need not wait for discovery.
+  const kind = findKind(kinds.value ?? LISTED.map(kindOf), first);
+  if (kind && names.length === 0) return listPage(context, kind);
+  if (kind && names.length === (kind.clusterScoped ? 1 : 2))
+    return detailPage(context, kind, { namespace, name: names[names.length - 1] });
+  context.cluster.refreshKinds(first);
+  return loaded(kinds, () => placeholder("Page not found", h("a", { href: href([]) }, "Go to the overview")));
 }
 
 /**

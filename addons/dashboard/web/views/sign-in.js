@@ -23,9 +23,9 @@ export function signInPage(error, signIn) {
       h(
         "p.muted",
         {},
-        "The dashboard can do only what your token allows. To create one for a service account:",
+        "The dashboard can do only what your token allows. To get one, run this on a control node:",
       ),
-      h("code", {}, "kubectl -n NAMESPACE create token NAME"),
+      h("code", {}, "kubeadm dashboard --role cluster-admin"),
     );
   return h(
     "main.sign-in.card",

@@ -1,7 +1,7 @@
 // CPU and memory usage, as graphs and as table columns.
 
 import { amount, duration } from "../model/format.js";
-import { parseUsage, qualifiedName, segments } from "../model/usage.js";
+import { continued, parseUsage, qualifiedName, segments } from "../model/usage.js";
 import { h } from "../ui/dom.js";
 import { card, loaded, placeholder } from "../ui/widgets.js";
 
@@ -17,6 +17,7 @@ const SCALE_MIN = { cpu: 0.01, memory: 1024 * 1024 };
  */
 export function usageCard({ cluster }, resource, scope, allocatable) {
   const remote = cluster.usage(resource, scope);
+  const history = cluster.usageHistory(resource, scope).value;
   if (remote.error?.code === 404)
     return card(
       "Usage",
@@ -27,17 +28,20 @@ export function usageCard({ cluster }, resource, scope, allocatable) {
     );
   if (remote.error?.transient)
     return card("Usage", placeholder("Metrics are unavailable", remote.error.message));
-  const graphs = loaded(remote, ({ samples }) =>
-    samples.length === 0
+  const graphs = loaded(remote, ({ samples: own }) => {
+    // A partial total would show a step that never happened.
+    const samples = continued(history?.complete ? history.samples : [], own);
+    return own.length === 0
       ? placeholder("No measurements yet", `Only running ${resource} are measured.`)
       : h(
           "div.columns.padded",
           {},
           graph("cpu", samples, allocatable),
           graph("memory", samples, allocatable),
-        ),
-  );
-  return card("Usage", graphs);
+        );
+  });
+  const note = "The metrics add-on's history has no room for all of these, so the graphs start now.";
+  return card("Usage", graphs, history?.complete === false && h("p.padded.muted", {}, note));
 }
 
 /**
@@ -87,13 +91,7 @@ function graph(metric, samples, allocatable) {
       lines,
       points,
     ),
-    h(
-      "div.axis",
-      {},
-      h("span", {}, `${duration(span)} ago`),
-      samples.length === 1 && "Fills while this page is open",
-      h("span", {}, "now"),
-    ),
+    h("div.axis", {}, h("span", {}, `${duration(span)} ago`), h("span", {}, "now")),
   );
 }
 
