@@ -69,7 +69,7 @@ impl ControlPlane {
         let (port, clients, peers) = (port?, clients?, peers?);
         let mut this = Self {
             api: Api::new(port, identity.cert.der())?,
-            metrics: MetricsServer::start(&identity).await?,
+            metrics: MetricsServer::start(&identity)?,
             processes: Vec::new(),
             directory: tempfile::tempdir()?,
         };

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
-use tokio::task::JoinSet;
+use tokio::sync::oneshot;
 
 pub const GROUP_VERSIONS: &[&str] = &[
     "metrics.k8s.io/v1beta1",
@@ -25,27 +25,37 @@ type Responses = Arc<Mutex<HashMap<String, Bytes>>>;
 pub struct MetricsServer {
     pub port: u16,
     responses: Responses,
-    /// Aborted on drop.
-    _listener: JoinSet<()>,
+    /// Dropping it ends the server's thread.
+    _stop: oneshot::Sender<()>,
 }
 
 impl MetricsServer {
-    pub async fn start(identity: &rcgen::CertifiedKey<rcgen::KeyPair>) -> Result<Self> {
+    pub fn start(identity: &rcgen::CertifiedKey<rcgen::KeyPair>) -> Result<Self> {
         let key = PrivatePkcs8KeyDer::from(identity.signing_key.serialize_der());
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let tls = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
             .with_no_client_auth()
             .with_single_cert(vec![identity.cert.der().clone()], key.into())?;
-        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
+        listener.set_nonblocking(true)?;
         let port = listener.local_addr()?.port();
         let responses = Responses::default();
-        let mut task = JoinSet::new();
-        task.spawn(serve(listener, Arc::new(tls).into(), responses.clone()));
+        // Comparisons can occupy the main thread for so long that the API server would mark these APIs as unavailable.
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        let listener = {
+            let _context = runtime.enter();
+            TcpListener::from_std(listener)?
+        };
+        runtime.spawn(serve(listener, Arc::new(tls).into(), responses.clone()));
+        let (stop, stopped) = oneshot::channel();
+        std::thread::spawn(move || runtime.block_on(stopped));
         let this = Self {
             port,
             responses,
-            _listener: task,
+            _stop: stop,
         };
         for group_version in GROUP_VERSIONS {
             let discovery = json!({

@@ -87,9 +87,25 @@ impl Api {
 
     /// Passes the type and object of each change to `receive`. Returns only with an error.
     pub async fn watch(&self, resource: &str, mut receive: impl FnMut(&str, Value)) -> Result<()> {
-        let url = format!("{SERVER}/api/v1/{resource}?watch=1&timeoutSeconds=86400");
-        let mut body = self.open("GET", &url, JSON, &Value::Null).await?.into_body();
-        let mut buffer = Vec::new();
+        let mut version = String::new();
+        // The API server ends a watch whose reader falls behind.
+        loop {
+            let url =
+                format!("{SERVER}/api/v1/{resource}?watch=1&timeoutSeconds=86400&resourceVersion={version}");
+            self.read_changes(&url, |change, object| {
+                version = text(&object["metadata"]["resourceVersion"]).to_owned();
+                receive(change, object);
+            })
+            .await?;
+        }
+    }
+
+    async fn read_changes(&self, url: &str, mut receive: impl FnMut(&str, Value)) -> Result<()> {
+        let response = self.open("GET", url, JSON, &Value::Null).await?;
+        if !response.status().is_success() {
+            bail!("{url}: {}", response.status());
+        }
+        let (mut body, mut buffer) = (response.into_body(), Vec::new());
         while let Some(frame) = body.frame().await {
             buffer.extend_from_slice(&frame?.into_data().unwrap_or_default());
             let complete = buffer
@@ -99,11 +115,14 @@ impl Api {
             for change in serde_json::Deserializer::from_slice(&buffer[..complete]).into_iter::<Value>() {
                 let mut change = change?;
                 let object = change["object"].take();
+                if change["type"] == "ERROR" {
+                    bail!("{url}: {object}");
+                }
                 receive(text(&change["type"]), object);
             }
             buffer.drain(..complete);
         }
-        bail!("the watch of {resource} ended")
+        Ok(())
     }
 }
 
