@@ -58,6 +58,8 @@ pub(crate) async fn import(
     keep: bool,
     progress: &Progress,
 ) -> anyhow::Result<()> {
+    // It may be restarting for a new registry setting.
+    cri::wait_for(&settings.node.cri_socket).await?;
     let root = cri::image_root(&settings.node.cri_socket).await?;
     let (own, source, bar) = (settings.clone(), archive.clone(), progress.clone());
     spawn_blocking(move || {

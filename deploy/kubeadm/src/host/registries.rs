@@ -124,7 +124,13 @@ pub(crate) fn refresh(settings: &Settings) -> anyhow::Result<()> {
 fn inspect_containerd(settings: &Settings) -> anyhow::Result<Containerd> {
     let unit = match settings.manager {
         ServiceManager::Systemd => {
-            process::output(Command::new("systemctl").args(["cat", "containerd.service"]))?
+            let show = [
+                "show",
+                "--value",
+                "--property=FragmentPath,DropInPaths",
+                "containerd.service",
+            ];
+            own_unit(&process::output(Command::new("systemctl").args(show))?)
         }
         _ if services::supervises_runtime(&settings.layout) => {
             files::read(&services::unit_file(&settings.layout, "containerd"))?
@@ -142,15 +148,18 @@ fn unquote(word: &str) -> &str {
     word.trim_matches(['"', '\''])
 }
 
-/// The last `ExecStart` of a unit and its drop-ins other than ours, split into the configuration file and the rest.
+/// The text of a unit and its drop-ins other than ours. systemd may still list a file that has been deleted.
+fn own_unit(paths: &str) -> String {
+    let mut paths = Vec::from_iter(paths.split_whitespace().map(Path::new));
+    paths.retain(|path| !path.ends_with(render::DROP_IN));
+    paths.sort_by_key(|path| path.extension().is_some_and(|end| end == "conf"));
+    let texts = paths.into_iter().filter_map(|path| files::read(path).ok());
+    Vec::from_iter(texts).join("\n")
+}
+
+/// The last `ExecStart` of a unit, split into the configuration file and the rest.
 fn own_command(unit: &str) -> Option<(Vec<String>, Option<String>)> {
-    let theirs = unit.split("\n# /").filter(|file| {
-        !file
-            .lines()
-            .next()
-            .is_some_and(|path| path.ends_with(render::DROP_IN))
-    });
-    let text = Vec::from_iter(theirs).join("\n").replace("\\\n", " ");
+    let text = unit.replace("\\\n", " ");
     let line = text.lines().rev().find_map(|line| {
         line.trim()
             .strip_prefix("ExecStart")?
@@ -272,13 +281,23 @@ mod tests {
 
     #[test]
     fn administrators_command_is_found_behind_our_drop_in() {
-        let unit = format!(
-            "# /lib/containerd.service\n[Service]\nExecStartPre=-modprobe overlay\nExecStart=/usr/bin/containerd\n\n\
-             # /etc/d/override.conf\nExecStart=\nExecStart=/opt/containerd -c \"/a b.toml\" \\\n  --log-level=debug\n\n\
-             # /etc/d/{}\nExecStart=\nExecStart=/opt/containerd --config /ours\n",
-            render::DROP_IN
-        );
-        let (command, config) = own_command(&unit).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let mut paths = format!("{}/deleted.conf", dir.path().display());
+        for (name, text) in [
+            (
+                "own.conf",
+                "ExecStart=\nExecStart=/opt/containerd -c \"/a b.toml\" \\\n  --log-level=debug\nExecStartPre=x",
+            ),
+            (
+                render::DROP_IN,
+                "ExecStart=\nExecStart=/opt/containerd --config /ours",
+            ),
+            ("containerd.service", "ExecStart=/usr/bin/containerd"),
+        ] {
+            std::fs::write(dir.path().join(name), text).unwrap();
+            paths += &format!(" {}", dir.path().join(name).display());
+        }
+        let (command, config) = own_command(&own_unit(&paths)).unwrap();
         assert_eq!(command, ["/opt/containerd", "--log-level=debug"]);
         assert_eq!(config.as_deref().map(unquote), Some("/a b.toml"));
         assert_eq!(

@@ -235,9 +235,7 @@ mod tests {
             (&A.replace("name: a", "name: ../a"), 5, "metadata.name is invalid"),
             ("just text\n", 5, "not a Kubernetes object"),
         ] {
-            let mistake = objects(format!("{A}---\n{second}").as_bytes())
-                .err()
-                .expect(second);
+            let mistake = objects(format!("{A}---\n{second}").as_bytes()).expect_err(second);
             assert!(
                 mistake.line == line && mistake.problem.contains(expected),
                 "{second}: {mistake:?}"
