@@ -4,8 +4,8 @@
 #     --previous DIR    the programs of the last release, for the upgrade test (default: build them)
 #     --bin-dir DIR     package these programs instead of building a release
 #     --out DIR         output directory (default: target/dist)
-#     --only TEST,...   run only these tests: swaps, upgrade, restore, stock-host, or none
-# SHA256SUMS is written last, and only if all four tests have passed.
+#     --only TEST,...   run only these tests: swaps, upgrade, restore, stock-host, first-steps, or none
+# SHA256SUMS is written last, and only if all five tests have passed.
 set -euo pipefail
 repo=$(cd "$(dirname "$0")/.." && pwd)
 target=$(realpath -m "${CARGO_TARGET_DIR:-$repo/target}")
@@ -13,7 +13,7 @@ target=$(realpath -m "${CARGO_TARGET_DIR:-$repo/target}")
 . "$repo/deploy/lib/build.sh"
 fail() { echo "error: $*" >&2; exit 1; }
 
-all_tests=(swaps upgrade restore stock-host)
+all_tests=(swaps upgrade restore stock-host first-steps)
 tests=("${all_tests[@]}") previous='' bin=() out=$target/dist
 while [ $# -gt 0 ]; do
     case $1 in
@@ -65,6 +65,7 @@ run_test() {
         upgrade) { [ -n "$previous" ] || build_previous_release; } && tests/machines/upgrade.sh "$previous" "$shipped" ;;
         restore) tests/machines/ha.sh "$shipped" ;;
         stock-host) tests/vm/run.sh "$shipped" ;;
+        first-steps) tests/vm/run.sh --blank "$shipped" ;;
     esac
 }
 

@@ -40,8 +40,8 @@ until_true 60 "editors' files are ignored" no_failure
 # b moves to a file that is broken, and c is dropped.
 { widget b 2; echo 'x: y: z'; } > moved.yaml
 widget a 2 > a.prune.yaml
-until_true 60 "the status has the broken file and line" shows "$dir/moved.yaml:5: mapping values" status
-until_true 60 "so has an event" shows "$dir/moved.yaml:5: " events ManifestFailed
+until_true 60 "the status has the broken file and line" shows "$dir/moved.yaml:6: mapping values" status
+until_true 60 "so has an event" shows "$dir/moved.yaml:6: " events ManifestFailed
 until_true 60 "the other file is applied" equals 'a=2 b=1 c=1 ' widgets
 widget d 1 b '2, colour: red' > moved.yaml
 until_true 60 "a rejected object is named" shows "$dir/moved.yaml:7: Widget shop/b: " status

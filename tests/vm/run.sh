@@ -2,12 +2,18 @@
 # Installs the Debian package on stock Debian 12 with its own kernel and cgroup v2, and runs a script there as root.
 # qemu emulates the machine in software, without a network card. The exit status is the script's.
 #   run.sh [BIN_DIR [SCRIPT]]      defaults: target/release and stock-host.sh
+#   run.sh --blank [BIN_DIR]       first-steps.sh, on a machine without kubectl and the extra packages
 # Use release binaries: emulated debug builds miss their timeouts.
 # Needs debootstrap, qemu-system-x86 and kubectl. The root file system is cached in $KEELSON_VM.
 # KEELSON_VM_PACKAGES replaces the extra Debian packages (docker.io and two mkfs). The files in KEELSON_VM_FILES appear in /test.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 repo=$here/../..
+blank=no
+if [ "${1:-}" = --blank ]; then
+    blank=yes KEELSON_VM_PACKAGES='' KEELSON_VM=${KEELSON_VM:-/var/lib/keelson/vm-blank}
+    set -- "${2:-}" "$here/first-steps.sh"
+fi
 bin=${1:-${CARGO_TARGET_DIR:-$repo/target}/release} script=${2:-$here/stock-host.sh}
 base=${KEELSON_VM:-/var/lib/keelson/vm}
 for program in qemu-system-x86_64 kubectl; do
@@ -22,7 +28,14 @@ root=$work/root
 cp -al "$base" "$root"
 "$repo/deploy/package/build.sh" --bin-dir "$bin" --out "$root/test" --format deb --no-compress > /dev/null
 "$repo/deploy/images/build.sh" "$root/test"
-install "$(command -v kubectl)" "$root/usr/local/bin/kubectl"
+if [ $blank = yes ]; then
+    # shellcheck source=tests/machines/manual.sh
+    . "$here/../machines/manual.sh"
+    own_image "$root/test/web.tar" app:1 > "$root/test/app.tar"
+    install -m 644 "$here/../machines/manual.sh" "$repo/README.md" "$root/test/"
+else
+    install "$(command -v kubectl)" "$root/usr/local/bin/kubectl"
+fi
 install "$script" "$root/test/script"
 install -m 644 "$here/../machines/assert.sh" "$here/init.yaml" "$root/test/"
 install -m 644 "$here/test.service" "$root/etc/systemd/system/"

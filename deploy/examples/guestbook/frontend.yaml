@@ -37,7 +37,7 @@ spec:
           env: [{name: TITLE, value: Guestbook}]
           ports: [{name: http, containerPort: 8080}]
           resources:
-            requests: {cpu: 20m, memory: 16Mi}
+            requests: {cpu: 10m, memory: 16Mi}
           readinessProbe:
             tcpSocket: {port: http}
             periodSeconds: 2
