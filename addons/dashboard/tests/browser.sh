@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tests the dashboard in Chromium against a throwaway cluster on an isolated test host. Needs root.
 #   browser.sh [--long] [OPTIONS OF tests/cluster.sh]     --long uses 5,000 pods instead of 60, and adds the tests of applying,
-#                                                          deleting, draining, kubeadm and the phone layout
+#                                                          deleting, draining, kubeadm, interrupted loading and the phone layout
 # CHROMIUM names the browser. SCREENSHOTS names a directory for pictures of the pages. With PAGE_FROM_DISK=1, the page's
 # files come from web/ instead of the binary.
 set -euo pipefail

@@ -160,6 +160,30 @@ async function drainNode(t, harness) {
   await kubectl("delete node spare");
 }
 
+async function useOtherActions(t, harness) {
+  const page = await harness.signIn(t, "admin", "pods?namespace=shop&wide=1");
+  await see(page, "Nominated Node", "th");
+  await visit(page, "cs", "scheduler", "td");
+  for (const [path, label, field, value] of [
+    ["deployments/shop/worker", "Pause", "deployment/worker -o jsonpath={.spec.paused}", "true"],
+    ["cronjobs/shop/backup", "Resume", "cronjob/backup -o jsonpath={.spec.suspend}", "false"],
+    ["cronjobs/shop/backup", "Run now", "jobs -o jsonpath={..ownerReferences[0].name}", "backup"],
+  ]) {
+    await visit(page, path, path.split("/")[2], "h1");
+    await button(page, label).click();
+    await confirm(page, label);
+    assert.equal(await kubectl(`get ${field}`), value);
+  }
+  await button(page, "Apply YAML").click();
+  const buffer = Buffer.from("\ufeffapiVersion: v1\r\nkind: ConfigMap\r\nmetadata: {name: a}\r\ndta: {}\r\n");
+  await page.getByLabel("Open a file").setInputFiles({ name: "a.yaml", mimeType: "text/yaml", buffer });
+  await see(page, "dta", ".cm-line");
+  await button(page, "Review changes").click();
+  await see(page, /ConfigMap default\/a:.*dta/, "dialog [role=alert]");
+  await button(page, "Cancel").click();
+  await confirm(page, "Discard");
+}
+
 async function signInFromKubeadm(t, harness) {
   const { url, token, expires } = JSON.parse(
     await kubeadm("dashboard --role edit -n shop --duration 10m -o json"),
@@ -172,6 +196,7 @@ async function signInFromKubeadm(t, harness) {
   await visit(page, "deployments?namespace=default", "You do not have access");
   await assert.rejects(kubeadm("dashboard --role absent"), /there is no ClusterRole "absent"/);
   await kubeadm("dashboard --revoke");
+  await see(page, "Your token has expired or was revoked");
   assert.equal(await kubectl("get serviceaccounts,rolebindings -A -l keelson.io/dashboard-sign-in"), "");
 }
 
@@ -183,6 +208,7 @@ export function testChanges(harness) {
 export function testChangesAtLength(harness) {
   test("applies a manifest after a dry run, and deletes objects", (t) => applyAndDelete(t, harness));
   test("drains a node as disruption budgets allow", (t) => drainNode(t, harness));
+  test("pauses, resumes and runs workloads, and opens a file", (t) => useOtherActions(t, harness));
   test("accepts a sign-in from kubeadm", (t) => signInFromKubeadm(t, harness));
 }
 

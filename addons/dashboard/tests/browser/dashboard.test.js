@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
+import { setTimeout } from "node:timers/promises";
 import { checkViewerIsRefused, testChanges, testChangesAtLength } from "./changes.js";
 import { eventAbout, MARKUP, pendingPod, SHOP } from "./fixtures.js";
 import { button, confirm, create, Harness, kubectl, region, screenshot, see, visit } from "./harness.js";
@@ -176,7 +177,10 @@ test("graphs usage, and says when there are no metrics", async (t) => {
   await screenshot(page, "overview");
   await visit(page, "nodes", "iB", "[data-column=Memory]");
   await visit(page, "deployments/shop/web", /iB.*peak/, region("Memory"));
-  // The history was recorded before the page asked for it.
+  // The page gets the history that was recorded before it asked.
+  const history = async () =>
+    JSON.parse(await kubectl("get --raw /apis/metrics.k8s.io/v1beta1/nodes?history=true"));
+  for (let tries = 0; tries < 120 && (await history()).samples.length === 0; tries++) await setTimeout(1000);
   const recorded = page.waitForResponse(/v1beta1\/nodes\?.*history=true/);
   await page.goto(`/#/nodes/${await kubectl("get nodes -o jsonpath={.items[0].metadata.name}")}`);
   assert((await (await recorded).json()).samples.length > 0);

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { writeFile } from "node:fs/promises";
+import { readFile, writeFile } from "node:fs/promises";
 import { test } from "node:test";
 import { MARKUP, object, workload } from "./fixtures.js";
 import { button, confirm, create, kubectl, region, screenshot, see, visit } from "./harness.js";
@@ -21,8 +21,10 @@ async function useTerminal(t, harness) {
     await page.keyboard.insertText(command);
     await page.keyboard.press("Enter");
   };
-  await run(`X=$((6*7)); printf '\\033[38;2;250;160;10msum %s\\033[0m <b id=markup>%s\\n' $X $X; stty size`);
+  await run(`X=$((6*7)); printf '\\033[38;2;250;160;10msum %s\\033[0m <b id=markup>%s\\n' $X $X`);
   await see(page, "sum 42 <b id=markup>42", ".xterm-rows > div");
+  // The runtime applies the window's size some time after the shell starts.
+  await run(`until stty size | grep ' 1..$'; do sleep 1; done`);
   await see(page, /^\d\d 1\d\d\s*$/, ".xterm-rows > div");
   assert.equal(await colourOf(page.locator(".xterm-rows span", { hasText: "sum 42" })), "rgb(250, 160, 10)");
   await screenshot(page, "terminal");
@@ -57,6 +59,12 @@ async function readWorkloadLogs(t, harness) {
     `${pods[1]} shipped order 1`,
   ]);
   assert.deepEqual(await page.locator(".log mark").allTextContents(), ["order", "order"]);
+  const download = page.waitForEvent("download");
+  await button(page, "Download").click();
+  assert.match(
+    await readFile(await (await download).path(), "utf8"),
+    /^\S+ \S+ ERROR order 2\n.*shipped order 1\n$/,
+  );
   await page.getByLabel("Search lines").fill("order");
   await screenshot(page, "workload-logs");
 }
@@ -114,11 +122,23 @@ async function usePhone(t, harness) {
   await confirm(page, "Cancel");
 }
 
+async function loadAfterFailures(t, harness) {
+  const page = await harness.signIn(t, "admin", "pods/shop/database-0?tab=terminal");
+  for (const file of ["views/list.js", "styles/base.css", "vendor/terminal.js"]) {
+    await page.route(`**/${file}`, (route) => route.abort(), { times: 1 });
+    await page.reload({ waitUntil: "commit" });
+    await see(page, "Connected", region("Session"));
+    assert.equal(await colourOf(page.locator("h1")), "rgb(26, 35, 48)");
+  }
+}
+
 export function testTools(harness) {
   test("runs commands in a terminal", (t) => useTerminal(t, harness));
   test("merges, colours and searches the logs of a workload", (t) => readWorkloadLogs(t, harness));
   test("searches all kinds, and hides a Secret's values until asked", (t) => findSecret(t, harness));
-  if (process.env.LONG) test("fits a phone", (t) => usePhone(t, harness));
+  if (!process.env.LONG) return;
+  test("fits a phone", (t) => usePhone(t, harness));
+  test("loads although requests for its files are aborted", (t) => loadAfterFailures(t, harness));
 }
 
 /** It leaves IPv6 on, so it must run last. */

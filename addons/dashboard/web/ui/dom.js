@@ -117,7 +117,8 @@ function update(element, description) {
     if (name === "key" || value === previous[name]) continue;
     if (name === "adopt") element.replaceChildren(...(value instanceof Element ? [value] : []));
     // A handler that returned false would cancel the event.
-    else if (typeof value === "function") Reflect.set(element, name, (/** @type {Event} */ event) => void value(event));
+    else if (typeof value === "function")
+      Reflect.set(element, name, (/** @type {Event} */ event) => void value(event));
     else if (name.startsWith("on") || PROPERTIES.includes(name)) Reflect.set(element, name, value);
     else if (value === undefined || value === false) element.removeAttribute(name);
     else element.setAttribute(name, String(value));

@@ -13,7 +13,7 @@ import { card, copyButton, forbidden, loaded, placeholder } from "../ui/widgets.
  */
 export function concealed(context, kind, secret, view) {
   const { cluster, route } = context;
-  const state = cluster.state(`reveal ${secret.metadata.uid} ${route.query.tab}`, () => ({
+  const state = cluster.state(`reveal ${secret.metadata.uid} ${route.query.tab === "yaml"}`, () => ({
     revealed: false,
   }));
   if (cluster.may("get", kind, secret.metadata) === false) return forbidden("read this Secret");

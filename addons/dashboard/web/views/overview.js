@@ -27,6 +27,13 @@ export function overviewPage(context) {
     namespace || nodes.error?.code === 403
       ? usageCard(context, "pods", { namespace })
       : usageCard(context, "nodes", {}, allocatable);
+  const pods = cluster.watch("pods", { namespace });
+  const attention = card(
+    "Pods that need attention",
+    loaded(pods, (pods) => troubledPods(context, pods, warnings.value ?? [])),
+  );
+  const nodeCard =
+    !namespace && !nodes.error && nodes.value && card("Nodes", nodeExcerpt(context, nodes.value));
   return [
     h(
       "div.title",
@@ -46,13 +53,7 @@ export function overviewPage(context) {
       tile(context, "persistentvolumeclaims", storageHealth),
     ),
     h("div.split", {}, controlPlane(context), usage),
-    !namespace && !nodes.error && nodes.value && card("Nodes", nodeExcerpt(context, nodes.value)),
-    card(
-      "Pods that need attention",
-      loaded(cluster.watch("pods", { namespace }), (pods) =>
-        troubledPods(context, pods, warnings.value ?? []),
-      ),
-    ),
+    pods.value?.some(isTroubled) ? [attention, nodeCard] : [nodeCard, attention],
     card(
       "Recent warnings",
       loaded(warnings, (events) => recentWarnings(context, events)),
@@ -132,13 +133,18 @@ function nodeExcerpt(context, nodes) {
   return excerpt(context, columns, sort(nodes, nodeHealth), href(["nodes"], { sort: "Status" }));
 }
 
+/** @param {Pod} pod */
+function isTroubled(pod) {
+  return ["bad", "busy"].includes(podHealth(pod).tone);
+}
+
 /**
  * @param {Context} context
  * @param {Pod[]} pods
  * @param {KubeEvent[]} warnings
  */
 function troubledPods(context, pods, warnings) {
-  const troubled = pods.filter((pod) => ["bad", "busy"].includes(podHealth(pod).tone));
+  const troubled = pods.filter(isTroubled);
   if (troubled.length === 0)
     return placeholder(pods.length > 0 ? "Every pod is ready or has completed" : "There are no pods");
   /** @type {Columns<Pod>} */

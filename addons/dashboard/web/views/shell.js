@@ -28,7 +28,7 @@ export function shell(context, { user, home, signOut }) {
     context.redraw();
   };
   const account = [
-    h("span.user", { title: user }, user.replace(/^system:serviceaccount:/, "")),
+    h("span.user", { title: user }, shortName(user)),
     h("button", { onclick: () => signOut() }, "Sign out"),
   ];
   const header = h(
@@ -70,6 +70,15 @@ export function shell(context, { user, home, signOut }) {
     menu.open && h("div.backdrop", { onclick: () => setMenu(false) }),
     h("div.workspace", {}, header, banner, main),
   );
+}
+
+/**
+ * The account of a sign-in from `kubeadm dashboard` is shown as its role.
+ * @param {string} user
+ */
+function shortName(user) {
+  const account = user.replace(/^system:serviceaccount:/, "");
+  return /^kube-system:dashboard-([^.]+)-[0-9a-f]{8}(?:\.|$)/.exec(account)?.[1] ?? account;
 }
 
 /**
