@@ -28,6 +28,8 @@ command -v debootstrap > /dev/null || missing+=(debootstrap)
 command -v systemd-nspawn > /dev/null || missing+=(systemd-container)
 command -v openssl > /dev/null || missing+=(openssl)
 command -v iptables > /dev/null || missing+=(iptables)
+command -v unzip > /dev/null || missing+=(unzip)
+command -v zstd > /dev/null || missing+=(zstd)
 command -v jq > /dev/null || missing+=(jq)
 compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' > /dev/null || missing+=(libfaketime)
 command -v shellcheck > /dev/null || missing+=(shellcheck)
@@ -49,6 +51,7 @@ prepare() {
     [ $cluster = yes ] || return 0
     for reference in etcd-old kubectl-old docker-registry prometheus rsyslog; do tests/reference/fetch.sh $reference; done
     tests/clients/install.sh
+    deploy/kubectl/fetch.sh "$(dpkg --print-architecture)"
     tests/machines/base.sh "${KEELSON_MACHINES:-/var/lib/keelson/machines}/base"
 }
 target=${CARGO_TARGET_DIR:-$PWD/target}
@@ -109,6 +112,7 @@ lint_rust() { nice -n 19 cargo clippy --workspace --all-targets --locked --targe
 
 stage "rustfmt" cargo fmt --all --check
 stage "shellcheck" lint_scripts
+stage "choice of kubectl" deploy/kubectl/test.sh
 stage "dashboard lints and unit tests" addons/dashboard/tests/check.sh
 stage "build" cargo build --workspace --all-targets --locked
 stop_on_failure
@@ -140,9 +144,11 @@ wait
     stage "cleanup by down.sh" tests/isolated.sh tests/down.sh
     stage "add-ons" tests/addons/run.sh load-balancer local-storage metrics worker-writes
     stage "dashboard in Chromium" addons/dashboard/tests/browser.sh
+    stage "README and tutorial" tests/manual.sh
     stage "upstream's API server among our components" tests/swaps.sh upstream:kube-apiserver
 } &
 stage "scenarios and faults" tests/cluster.sh "${nextest[@]}" 'binary(scenarios)' -j 6
+stage "README's installation" tests/machines/first-steps.sh "$KEELSON_BIN"
 stage "our API server among upstream's components" tests/swaps.sh ours:kube-apiserver
 stage "watches and lists on etcd 3.4" tests/cluster.sh --upstream etcd-old \
     "${nextest[@]}" 'binary(scenarios) & test(/::(apply|chain|clients|custom-resources)$/)' -j 6
