@@ -135,7 +135,9 @@ build_tarball() {
 
 build_deb() {
     local file=$out/keelson_${version}_$arch.deb glibc
-    glibc=$("$tools-objdump" -p "$lib"/bin/* | sed -n 's/.* GLIBC_\([0-9.]*\)$/\1/p' | sort -V | tail -n 1)
+    # kubectl needs an older C library than ours, and objdump warns about its section headers.
+    glibc=$(find "$lib/bin" -type f ! -name kubectl -exec "$tools-objdump" -p {} + |
+        sed -n 's/.* GLIBC_\([0-9.]*\)$/\1/p' | sort -V | tail -n 1)
     install -D -m 755 -t "$root/DEBIAN" "$here"/{postinst,prerm}
     install -m 644 "$here/triggers" "$root/DEBIAN/"
     sed "s/@VERSION@/$version/; s/@ARCH@/$arch/; s/@GLIBC@/$glibc/; s/@SIZE@/$(du -sk "$root/usr" | cut -f1)/" \
