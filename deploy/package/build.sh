@@ -135,7 +135,7 @@ build_tarball() {
 
 build_deb() {
     local file=$out/keelson_${version}_$arch.deb glibc
-    # kubectl needs an older C library than ours, and objdump warns about its section headers.
+    # objdump finds no library versions in kubectl, and warns about its section headers.
     glibc=$(find "$lib/bin" -type f ! -name kubectl -exec "$tools-objdump" -p {} + |
         sed -n 's/.* GLIBC_\([0-9.]*\)$/\1/p' | sort -V | tail -n 1)
     install -D -m 755 -t "$root/DEBIAN" "$here"/{postinst,prerm}
