@@ -38,6 +38,8 @@ pub struct Shared {
     table: RwLock<Arc<Table>>,
     /// By the key of the original Secret.
     pub certificates: RwLock<HashMap<Key, Arc<CertifiedKey>>>,
+    /// The answers to our own pending ACME challenges, by host and token.
+    pub challenges: RwLock<HashMap<(String, String), bytes::Bytes>>,
     self_signed: Arc<dyn ResolvesServerCert>,
     metrics: Metrics,
     rate_limiter: rate::RateLimiter,
@@ -55,6 +57,7 @@ impl Shared {
         Ok(Self {
             table: RwLock::default(),
             certificates: RwLock::default(),
+            challenges: RwLock::default(),
             self_signed: self_signed::certificate(vec!["ingress.local".to_owned()])?,
             metrics: Metrics::new(registry),
             rate_limiter: rate::RateLimiter::default(),

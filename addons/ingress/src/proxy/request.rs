@@ -26,6 +26,7 @@ use crate::routing::hosts::namespace;
 use crate::routing::{ACME_CHALLENGES, Miss, Route, Table, path};
 
 enum Decision {
+    Challenge(bytes::Bytes),
     Redirect(StatusCode, HeaderValue),
     Forward(Destination),
 }
@@ -56,6 +57,9 @@ pub async fn handle(
     drop(table);
     let outcome = match decision {
         Ok(Decision::Forward(destination)) => forward(&connection, destination, head, body).await,
+        Ok(Decision::Challenge(answer)) => {
+            Ok(local_response(&connection, StatusCode::OK, Body::Text(answer)))
+        }
         Ok(Decision::Redirect(status, location)) => {
             let mut response = local_response(&connection, status, Body::Empty);
             response.headers_mut().insert(LOCATION, location);
@@ -121,6 +125,15 @@ fn decide(
         .ok_or(Error::BadRequest)?;
     let (host, port) = headers::split_authority(&authority).ok_or(Error::BadRequest)?;
     let path = path::normalize(head.uri.path()).ok_or(Error::BadRequest)?;
+    if let Some(token) = head.uri.path().strip_prefix(ACME_CHALLENGES)
+        && let Some(answer) = connection
+            .shared
+            .challenges
+            .read()
+            .get(&(host.to_string(), token.to_owned()))
+    {
+        return Ok(Decision::Challenge(answer.clone()));
+    }
     let route = table.route(&host, &path).map_err(|miss| match miss {
         Miss::NoRoute => Error::NoRoute,
         Miss::TooCostly => Error::PathTooLong,

@@ -32,6 +32,7 @@ const ALLOWLIST: &str = "allowlist-source-range";
 const DENYLIST: &str = "denylist-source-range";
 /// The options whose default is safe to use in place of an invalid value.
 const UNPROTECTIVE: &[&str] = &[
+    "acme",
     "proxy-read-timeout",
     "limit-allowlist",
     "permanent-redirect-code",
@@ -47,6 +48,8 @@ pub struct Options {
     pub read_timeout: Duration,
     pub body_bytes_max: u64,
     pub use_regex: bool,
+    /// The TLS Secrets are to be issued by the cluster's ACME directory.
+    pub acme: bool,
     pub rewrite: Option<Arc<Rewrite>>,
     /// The temporary one, which takes precedence, and the permanent one.
     pub redirects: [Redirect; 2],
@@ -83,6 +86,7 @@ impl Default for Options {
             read_timeout: READ_TIMEOUT_DEFAULT,
             body_bytes_max: u64::MAX,
             use_regex: false,
+            acme: false,
             rewrite: None,
             redirects: [StatusCode::FOUND, StatusCode::MOVED_PERMANENTLY].map(Redirect::unset),
             rate: RateLimits {
@@ -189,6 +193,7 @@ impl Options {
         match canonical(name) {
             "ssl-redirect" => self.ssl_redirect = boolean(value)?,
             "force-ssl-redirect" => self.force_ssl_redirect = boolean(value)?,
+            "acme" => self.acme = boolean(value)?,
             "use-regex" => self.use_regex = boolean(value)?,
             ALLOWLIST => self.allowed = networks(value)?,
             DENYLIST if value.is_empty() => {}
