@@ -92,6 +92,13 @@
   at: '^(host/cgroup/|calls/UpdatePodSandboxResources .*/)(cpu.cfs_quota_us|memory.limit_in_bytes|cpu_quota)$'
   keelson: '(-1|9223372036854771712)$'
   life: &after-limited-sidecar 'sidecar, (proxy|setup).*resources (sidecar|proxy)'
+- kind: bug
+  why: "A container's resize changes that limit, which upstream announces."
+  after: {at: '^host/cgroup/(cpu.cfs_quota_us|memory.limit_in_bytes)$', upstream: ' \d{1,12}$', keelson: '(-1|9223372036854771712)$'}
+  life: 'sidecar, (proxy|setup).*resources (sidecar|proxy).*"subresource":"/resize"'
+  at: '^(calls/UpdatePodSandboxResources|order/sandbox/)'
+  upstream: '^([^R]|.*UpdatePodSandboxResources)'
+  keelson: '^(<absent>|RunPodSandbox(, StopPodSandbox)?)$'
 - {kind: bug, why: "That limit also bounds the pod's tmpfs volumes.", at: '^(host|inside/\w+)/mounts/', life: *after-limited-sidecar, ignore: 'size=\d+k'}
 - kind: bug
   why: "Having taken up a rejected pod again, upstream answers as if its containers had existed."
@@ -149,6 +156,18 @@
   after: *started-again
   life: *ended-before-sandbox
   at: '^(phases$|status/(phase$|conditions/(Containers)?Ready/|containerStatuses/\w+/(containerID$|restartCount$|ready$|started$|(state|lastState)(/|$)))|(logs|host/logs)/(app|second)/|host/logLinks/.*-<(app|second)/)'
+- kind: bug
+  why: "That container is probed at the new sandbox's address."
+  after: *started-again
+  life: *ended-before-sandbox
+  at: '^handlers/(app|second) '
+  ignore: ',"GET [^"]*Host: 10\.81\.[^"]*"|kube-probe/1\.3\d'
+- kind: bug
+  why: "In a pod that always restarts, the API server refuses that container's status, so the pod's status stays outdated."
+  after: *started-again
+  life: '^stuck, .*restart-rules.*policy Always.*"do":"(exit|toggle)".*killSandbox'
+  at: '^(stuck|status/(podIP|podIPs/0/ip|conditions/(PodReadyToStartContainers/status|Initialized/reason)))$'
+  upstream: '^(true|10\.80\.[\d.]+|False|<absent>)$'
 - kind: bug
   why: "If a sandbox dies again during an init container's back-off, upstream skips that container in the next sandbox."
   after: {at: '^events/Warning BackOff spec.initContainers', upstream: ^Back-off, keelson: ^<absent>$}
