@@ -52,8 +52,14 @@ pub fn trim(secret: &mut Secret) {
     }
 }
 
+/// Whether an entry of a trimmed Secret belongs to its certificate.
+pub fn is_own_key(key: &str) -> bool {
+    ["tls.crt", "tls.key", OVERSIZED].contains(&key)
+}
+
 pub fn size(secret: &Secret) -> usize {
-    secret.data.iter().flatten().map(|(_, value)| value.0.len()).sum()
+    let own = secret.data.iter().flatten().filter(|(key, _)| is_own_key(key));
+    own.map(|(_, value)| value.0.len()).sum()
 }
 
 /// The Secret that `copy` was made from.

@@ -16,6 +16,8 @@ mod proxy;
 
 mod cache;
 
+mod credentials;
+
 mod certificate;
 
 mod routing;

@@ -44,6 +44,24 @@ pub const RATE_SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 pub const GUESTS_MAX: usize = 256;
 /// The certificate chain and key of one Secret.
 pub const CERTIFICATE_BYTES_MAX: usize = 64 * 1024;
+/// A password file, CA bundle or revocation list.
+pub const CREDENTIAL_BYTES_MAX: usize = 256 * 1024;
+/// A password, or its hash.
+pub const PASSWORD_BYTES_MAX: usize = 256;
+/// Each step doubles the time of a check, which is about a second at this cost.
+pub const BCRYPT_COST_MAX: u32 = 14;
+/// An authenticator's response body is discarded. Beyond these limits its connection is closed instead.
+pub const AUTH_BODY_BYTES_MAX: usize = 64 * 1024;
+pub const AUTH_BODY_TIMEOUT: Duration = Duration::from_millis(100);
+/// The hosts that are tried to find out whether a path of a Service is public.
+pub const PUBLIC_HOSTS_MAX: usize = 4;
+/// The addresses of authenticators outside the cluster.
+pub const RESOLVED_HOSTS_MAX: usize = 1024;
+pub const RESOLVED_HOST_TTL: Duration = Duration::from_secs(30);
+/// The PROXY protocol header, or the TLS ClientHello.
+pub const PREFACE_BYTES_MAX: usize = 64 * 1024;
+/// Responses that are being compressed. Further ones are sent as they are.
+pub const COMPRESSIONS_MAX: usize = 128;
 pub const LIMIT_FACTOR_MAX: usize = 100;
 pub const HOST_HOLD_DEFAULT: Duration = Duration::from_secs(300);
 pub const HOST_HOLD_MAX: Duration = Duration::from_secs(720 * 3600);
@@ -88,6 +106,7 @@ pub const REFILL_TIMEOUT: Duration = Duration::from_secs(300);
 pub const REFILL_CHANGES_MAX: usize = 10_000;
 /// Used only if the API server does not stream lists.
 pub const LIST_PAGE_OBJECTS: u32 = 16;
+pub const CHECK_PAGE_OBJECTS: u32 = 500;
 pub const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// Events expire after an hour, so lasting problems are reported again.
 pub const EVENT_REPEAT_INTERVAL: Duration = Duration::from_secs(1800);

@@ -10,7 +10,7 @@ use keelson_client::Object;
 use keelson_client::projection::Projection;
 use kube::Resource;
 
-use crate::certificate;
+use crate::credentials;
 use crate::limits::namespace::{INGRESS_BYTES, SECRET_BYTES, SERVICE_BYTES, SLICE_BYTES};
 use crate::routing::backend::SERVICE_LABEL;
 use crate::routing::protection::{is_controller_annotation, restricts_access};
@@ -205,7 +205,7 @@ impl Kind for Secret {
 
     fn trim(&mut self) {
         self.type_ = None;
-        certificate::trim(self);
+        credentials::trim(self);
         self.data.take_if(|data| data.is_empty());
     }
 

@@ -1,6 +1,7 @@
 //! The elected instance's work: recording host owners, copying certificates, and writing status and events.
 
 mod addresses;
+mod credentials;
 mod owners;
 mod pacing;
 mod plans;

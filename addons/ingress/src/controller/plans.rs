@@ -16,6 +16,7 @@ use rustls::sign::CertifiedKey;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
+use super::credentials::{CheckedCredentials, plan_credentials};
 use super::pacing::Round;
 use crate::certificate::{self, CertificateError, SOURCE_ANNOTATION};
 use crate::limits::namespace::CERTIFICATE_BYTES;
@@ -41,12 +42,19 @@ pub fn plan_backends(table: &Table) -> Plan {
             warnings.add(ingress, "BackendUnavailable", message);
         }
     }
+    for (ingress, error) in table.authenticator_errors() {
+        warnings.add(ingress, "BackendUnavailable", error.message());
+    }
     let mut plan = Plan::nothing();
     plan.report.notes = warnings.notes;
     plan
 }
 
 pub fn secrets_in_use(table: &Table) -> impl Iterator<Item = &Key> {
+    certificates_in_use(table).chain(table.references().map(|(_, reference)| &reference.secret))
+}
+
+fn certificates_in_use(table: &Table) -> impl Iterator<Item = &Key> {
     table
         .certificate_uses
         .iter()
@@ -58,7 +66,7 @@ type Loaded = Result<Arc<CertifiedKey>, CertificateError>;
 
 /// The result of loading each Secret in use. Loading an RSA key takes milliseconds, so it is done once per version.
 #[derive(Default)]
-pub struct LoadedSecrets(BTreeMap<Key, (Arc<Secret>, Loaded)>);
+pub struct LoadedSecrets(BTreeMap<Key, (Arc<Secret>, Loaded)>, CheckedCredentials);
 
 /// Copies the Secrets in use for the proxies. A Secret that becomes unusable keeps its last working copy.
 pub fn plan_certificates(
@@ -69,7 +77,7 @@ pub fn plan_certificates(
     cache: &mut LoadedSecrets,
     now: Timestamp,
 ) -> Plan {
-    let mut plan = Plan::nothing();
+    let mut plan = plan_credentials(table, &secret, copies, &mut cache.1);
     let mut unused: BTreeMap<_, _> = copies
         .iter()
         .filter_map(|copy| Some((certificate::source_of(copy)?, copy.as_ref())))
@@ -77,7 +85,7 @@ pub fn plan_certificates(
     let (mut round, mut previous) = (Round::default(), std::mem::take(&mut cache.0));
     let mut bytes: BTreeMap<&str, usize> = BTreeMap::new();
     let mut loaded: BTreeMap<&Key, Loaded> = BTreeMap::new();
-    for key in secrets_in_use(table) {
+    for key in certificates_in_use(table) {
         loaded.entry(key).or_insert_with(|| {
             let source = secret(key)?.ok_or(CertificateError::Missing)?;
             let bytes = bytes.entry(&key.namespace).or_default();
@@ -113,7 +121,7 @@ pub fn plan_certificates(
             warnings.add(&used.ingress, "InvalidCertificate", message);
         }
     }
-    plan.report.notes = warnings.notes;
+    plan.report.notes.extend(warnings.notes);
     let default = table.settings.default_certificate.as_ref();
     if let Some(message) = default.and_then(|key| problem(key, "")) {
         plan.note(Note::warning(settings, "InvalidCertificate", message));
@@ -122,10 +130,12 @@ pub fn plan_certificates(
 }
 
 fn write_copy(source: &Secret, copy: Option<&Secret>) -> Option<Action> {
-    if copy.is_some_and(|copy| copy.data == source.data) {
+    let mut data = source.data.clone();
+    data.iter_mut()
+        .for_each(|data| data.retain(|key, _| certificate::is_own_key(key)));
+    if copy.is_some_and(|copy| copy.data == data) {
         return None;
     }
-    let data = source.data.clone();
     if let Some(copy) = copy {
         return Some(Action::update(&Secret { data, ..copy.clone() }));
     }
@@ -146,8 +156,7 @@ pub fn plan_status(table: &Table, ingresses: &[Arc<Ingress>], addresses: &[Addre
         // The only proxy is restarting. Clearing the status would make tools delete DNS records.
         return Plan::nothing();
     }
-    let admitted = table.tenants.values().flat_map(|tenant| &tenant.admitted);
-    let ours: BTreeSet<_> = admitted.map(|one| &one.ingress.metadata.uid).collect();
+    let ours: BTreeSet<_> = table.admitted().map(|one| &one.ingress.metadata.uid).collect();
     let mut round = Round::default();
     let outdated = ingresses.iter().map(Arc::as_ref).filter(|ingress| {
         let current = ingress

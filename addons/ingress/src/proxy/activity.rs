@@ -73,8 +73,10 @@ impl Activity {
         let mut exchange = Exchange {
             activity: self.clone(),
             timeout,
+            upload_timeout: Mutex::default(),
             progressed: Mutex::new(now),
             too_large: AtomicBool::new(false),
+            stalled: AtomicBool::new(false),
             _permit: requester.permit,
             _open: self.admitted.request(),
             slot: None,
@@ -105,28 +107,42 @@ pub struct Requester<'a> {
 pub struct Exchange {
     activity: Arc<Activity>,
     timeout: Duration,
+    upload_timeout: Mutex<Option<Duration>>,
     progressed: Mutex<Instant>,
     /// Set when the request body exceeds its limit, which HTTP/2 reports only as a reset stream.
     pub too_large: AtomicBool,
+    /// Set when a body times out, which the backend's connection reports as its own failure.
+    pub stalled: AtomicBool,
     _permit: Option<Permit>,
     _open: OpenRequest,
     slot: Option<Slot>,
 }
 
 impl Exchange {
+    fn current_timeout(&self) -> Duration {
+        self.upload_timeout.lock().unwrap_or(self.timeout)
+    }
+
+    pub fn set_upload_timeout(&self, timeout: Option<Duration>) {
+        *self.upload_timeout.lock() = timeout;
+        self.progress();
+    }
+
     pub fn progress(&self) {
         let now = Instant::now();
         *self.progressed.lock() = now;
-        self.activity.extend(now + self.timeout);
+        self.activity.extend(now + self.current_timeout());
     }
 
     pub async fn timed_out(&self) {
         loop {
-            let progressed = *self.progressed.lock();
-            sleep_until(progressed + self.timeout).await;
-            if *self.progressed.lock() == progressed {
+            let (progressed, now) = (*self.progressed.lock(), Instant::now());
+            let deadline = progressed + self.current_timeout();
+            if deadline <= now {
                 return;
             }
+            // The end of the upload can bring the deadline forward.
+            sleep_until(deadline.min(now + self.timeout)).await;
         }
     }
 }

@@ -4,6 +4,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http_body::{Body as _, Frame, SizeHint};
@@ -11,12 +12,14 @@ use hyper::body::Incoming;
 
 use super::Error;
 use super::activity::Exchange;
+use super::gzip::Gzip;
 use super::pool::Lease;
 
 pub enum Body {
     Empty,
     Text(Bytes),
     Relay(Relay),
+    Gzip(Box<Gzip<Body>>),
 }
 
 pub struct Relay {
@@ -25,17 +28,40 @@ pub struct Relay {
     bytes_left: u64,
     /// Created when the source first has to be waited for, which small bodies never need.
     timeout: Option<Pin<Box<dyn Future<Output = ()> + Send + Sync>>>,
+    is_timed_upload: bool,
     _connection: Option<Lease>,
 }
 
+impl Drop for Relay {
+    fn drop(&mut self) {
+        if self.is_timed_upload {
+            self.exchange.set_upload_timeout(None);
+        }
+    }
+}
+
 impl Body {
-    /// `connection` returns to its pool when the body is dropped.
-    pub fn relay(
+    /// `timeout` replaces that of the exchange until the body has been sent.
+    pub fn upload(
         source: Incoming,
         exchange: &Arc<Exchange>,
         bytes_max: u64,
-        connection: Option<Lease>,
+        timeout: Option<Duration>,
     ) -> Self {
+        let mut body = Self::relay(source, exchange, bytes_max, None);
+        if let (Self::Relay(relay), Some(_)) = (&mut body, timeout) {
+            relay.is_timed_upload = true;
+            exchange.set_upload_timeout(timeout);
+        }
+        body
+    }
+
+    /// `connection` returns to its pool when the body is dropped.
+    pub fn download(source: Incoming, exchange: &Arc<Exchange>, connection: Option<Lease>) -> Self {
+        Self::relay(source, exchange, u64::MAX, connection)
+    }
+
+    fn relay(source: Incoming, exchange: &Arc<Exchange>, bytes_max: u64, connection: Option<Lease>) -> Self {
         if source.is_end_stream() {
             return Self::Empty;
         }
@@ -44,6 +70,7 @@ impl Body {
             exchange: exchange.clone(),
             bytes_left: bytes_max,
             timeout: None,
+            is_timed_upload: false,
             _connection: connection,
         })
     }
@@ -59,6 +86,7 @@ impl Relay {
             Box::pin(async move { exchange.timed_out().await })
         });
         if timeout.as_mut().poll(context).is_ready() {
+            self.exchange.stalled.store(true, Ordering::Relaxed);
             return Poll::Ready(Some(Err(Error::Timeout)));
         }
         self.timeout = Some(timeout);
@@ -91,6 +119,7 @@ impl http_body::Body for Body {
             Self::Text(text) if !text.is_empty() => Poll::Ready(Some(Ok(Frame::data(std::mem::take(text))))),
             Self::Empty | Self::Text(_) => Poll::Ready(None),
             Self::Relay(relay) => relay.poll(context),
+            Self::Gzip(gzip) => gzip.poll(context),
         }
     }
 
@@ -99,6 +128,7 @@ impl http_body::Body for Body {
             Self::Empty => true,
             Self::Text(text) => text.is_empty(),
             Self::Relay(relay) => relay.source.is_end_stream(),
+            Self::Gzip(_) => false,
         }
     }
 
@@ -107,6 +137,7 @@ impl http_body::Body for Body {
             Self::Empty => SizeHint::with_exact(0),
             Self::Text(text) => SizeHint::with_exact(text.len() as u64),
             Self::Relay(relay) => relay.source.size_hint(),
+            Self::Gzip(_) => SizeHint::default(),
         }
     }
 }

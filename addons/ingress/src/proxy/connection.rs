@@ -1,4 +1,4 @@
-//! Serves one client connection: TLS, HTTP/1.1 or HTTP/2, and the tunnel after a protocol upgrade.
+//! Serves one client connection: TLS, HTTP/1.1 or HTTP/2, and the tunnel of a protocol upgrade or of TLS passthrough.
 
 use std::sync::Arc;
 
@@ -11,23 +11,44 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
 use tokio_util::io::InspectReader;
 
-use super::activity::{Activity, Exchange};
+use super::activity::{Activity, Exchange, Requester};
+use super::client_certificate::ClientCertificate;
 use super::escape::Escaping;
 use super::headers::Origin;
 use super::pool::Pool;
-use super::{Shared, request};
-use crate::limits::{HEAD_BYTES_MAX, STREAMS_PER_CONNECTION_MAX};
+use super::preface::Buffered;
+use super::upstream::Upstream;
+use super::{Error, Shared, request};
+use crate::limits::{HEAD_BYTES_MAX, STREAMS_PER_CONNECTION_MAX, TUNNEL_IDLE_TIMEOUT};
+use crate::routing::Route;
+use crate::routing::hosts::namespace;
 
 /// hyper-util's error type. These errors are only logged.
 type Failure = Box<dyn std::error::Error + Send + Sync>;
+
+#[derive(Clone)]
+pub struct Acceptors {
+    pub usual: TlsAcceptor,
+    /// Browsers show a dialog when they are asked for a certificate, so only some hosts do.
+    pub asking: TlsAcceptor,
+}
+
+enum Opened {
+    Plain(Buffered),
+    Tls(Box<TlsStream<Buffered>>),
+    Passthrough(Buffered, Arc<Route>),
+}
 
 pub struct Connection {
     pub shared: Arc<Shared>,
     pub pool: Arc<Pool>,
     pub peer: Origin,
     pub activity: Arc<Activity>,
+    pub asked_for_certificate: bool,
+    pub certificate: Option<Box<ClientCertificate>>,
     /// Set by the request that upgrades the connection. It runs in this task, so it counts as an open connection.
     pub tunnel: Mutex<Option<Tunnel>>,
 }
@@ -35,26 +56,86 @@ pub struct Connection {
 impl Connection {
     /// Once `close` fires, open requests finish and no new ones are read.
     pub async fn serve(
-        self,
+        mut self,
         stream: std::net::TcpStream,
-        tls: Option<TlsAcceptor>,
+        tls: Option<Acceptors>,
         close: oneshot::Receiver<()>,
     ) -> Result<(), Failure> {
-        let stream = TcpStream::from_std(stream)?;
+        let (stream, activity) = (Buffered::new(TcpStream::from_std(stream)?), self.activity.clone());
+        let Some(opened) = activity.admitted.handshake(self.open(stream, tls)).await else {
+            return Ok(());
+        };
         let connection = Arc::new(self);
-        match tls {
-            Some(tls) => {
-                let Some(stream) = connection.activity.admitted.handshake(tls.accept(stream)).await else {
-                    return Ok(());
-                };
-                connection.clone().serve_http(stream, close).await?;
-            }
-            None => connection.clone().serve_http(stream, close).await?,
+        match opened {
+            Opened::Plain(stream) => connection.clone().serve_http(stream, close).await?,
+            Opened::Tls(stream) => connection.clone().serve_http(stream, close).await?,
+            Opened::Passthrough(stream, route) => return connection.pass_through(stream, route).await,
         }
         let Some(tunnel) = connection.tunnel.lock().take() else {
             return Ok(());
         };
-        tunnel.relay().await
+        let (client, backend) = tokio::try_join!(tunnel.client, tunnel.backend)?;
+        relay(TokioIo::new(client), TokioIo::new(backend), &tunnel.exchange).await
+    }
+
+    /// Reads the PROXY protocol header and completes the TLS handshake, as far as they apply.
+    async fn open(&mut self, mut stream: Buffered, tls: Option<Acceptors>) -> std::io::Result<Opened> {
+        // A slow client must not keep an outdated table in memory.
+        let settings = self.shared.table().settings.clone();
+        if settings.proxy_protocol
+            && settings
+                .trusted_proxies
+                .iter()
+                .any(|network| network.contains(&self.peer.ip))
+            && let Some(client) = stream.proxy_header().await?
+        {
+            self.peer = Origin::new(client, self.peer.https);
+        }
+        let Some(tls) = tls else {
+            return Ok(Opened::Plain(stream));
+        };
+        let has_tls_options = self.shared.table().has_tls_options;
+        if has_tls_options
+            && let Some(name) = stream.server_name().await?
+            && let Some(site) = self.shared.table().site(&name)
+        {
+            if let Some(route) = &site.passthrough {
+                return Ok(Opened::Passthrough(stream, route.clone()));
+            }
+            self.asked_for_certificate = site.asks_for_certificate;
+        }
+        let acceptor = if self.asked_for_certificate {
+            tls.asking
+        } else {
+            tls.usual
+        };
+        let stream = acceptor.accept(stream).await?;
+        self.certificate = stream
+            .get_ref()
+            .1
+            .peer_certificates()
+            .and_then(ClientCertificate::new);
+        Ok(Opened::Tls(Box::new(stream)))
+    }
+
+    async fn pass_through(&self, client: Buffered, route: Arc<Route>) -> Result<(), Failure> {
+        if route.blocked || !route.options.admits(self.peer.ip) {
+            return Err(Error::Forbidden.into());
+        }
+        let requester = Requester {
+            client: self.peer.ip,
+            namespace: namespace(&route.ingress),
+            permit: self.shared.limit_rate(&route, self.peer.ip)?,
+        };
+        let exchange = self
+            .activity
+            .begin(route.options.read_timeout.max(TUNNEL_IDLE_TIMEOUT), requester)?;
+        let upstream = Upstream::next(
+            &self.shared,
+            route.backend.as_ref().ok_or(Error::NoEndpoint)?,
+            &route.options,
+        )?;
+        relay(client, self.pool.open(&upstream).await?, &exchange).await
     }
 
     async fn serve_http(
@@ -91,17 +172,19 @@ pub struct Tunnel {
     pub exchange: Arc<Exchange>,
 }
 
-impl Tunnel {
-    async fn relay(self) -> Result<(), Failure> {
-        let exchange = self.exchange;
-        let progress = |_: &[u8]| exchange.progress();
-        let (client, backend) = tokio::try_join!(self.client, self.backend)?;
-        let mut client = InspectReader::new(TokioIo::new(client), progress);
-        let mut backend = InspectReader::new(TokioIo::new(backend), progress);
-        tokio::select! {
-            copied = tokio::io::copy_bidirectional(&mut client, &mut backend) => { copied?; }
-            () = exchange.timed_out() => {}
-        }
-        Ok(())
+async fn relay(
+    client: impl AsyncRead + AsyncWrite + Unpin,
+    backend: impl AsyncRead + AsyncWrite + Unpin,
+    exchange: &Exchange,
+) -> Result<(), Failure> {
+    let progress = |_: &[u8]| exchange.progress();
+    let (mut client, mut backend) = (
+        InspectReader::new(client, progress),
+        InspectReader::new(backend, progress),
+    );
+    tokio::select! {
+        copied = tokio::io::copy_bidirectional(&mut client, &mut backend) => { copied?; }
+        () = exchange.timed_out() => {}
     }
+    Ok(())
 }

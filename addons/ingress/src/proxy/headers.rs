@@ -148,6 +148,15 @@ pub fn remove_hop_by_hop(headers: &mut HeaderMap, also: impl Fn(&str) -> bool) {
     }
 }
 
+/// Also removes the spellings with `_` for `-`, which CGI does not tell apart.
+pub fn remove_every_spelling(headers: &mut HeaderMap, name: &str) {
+    let fold = |byte| if byte == b'_' { b'-' } else { byte };
+    let is_same = |other: &&HeaderName| other.as_str().bytes().map(fold).eq(name.bytes().map(fold));
+    for name in Vec::from_iter(headers.keys().filter(is_same).cloned()) {
+        headers.remove(name);
+    }
+}
+
 pub fn change(headers: &mut HeaderMap, changes: &[HeaderChange]) {
     for change in changes {
         match change {

@@ -6,30 +6,44 @@
 
 mod activity;
 mod body;
+mod client_certificate;
 mod connection;
+mod decision;
 mod escape;
+mod gzip;
 mod headers;
+mod login;
 mod metrics;
+mod offload;
 mod pool;
+mod preface;
 mod rate;
+mod remote;
 mod request;
 mod reserve;
 mod server;
+mod upstream;
 
 use std::collections::HashMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 
-use http::StatusCode;
+use http::{HeaderValue, StatusCode};
 use keelson_base::listener::Policy;
 use keelson_base::metrics::Registry;
-use keelson_base::self_signed::{self, SelfSignedError};
+use keelson_base::self_signed;
 use keelson_client::Key;
 use parking_lot::RwLock;
+use rustls::ClientConfig;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
+use tokio::sync::Semaphore;
 
+use crate::credentials::Credentials;
 use crate::flags::Flags;
-use crate::routing::Table;
+use crate::limits::COMPRESSIONS_MAX;
+use crate::routing::options::secrets::Reference;
+use crate::routing::{Route, Table};
 use metrics::Metrics;
 pub use server::Server;
 
@@ -41,6 +55,12 @@ pub struct Shared {
     /// The answers to our own pending ACME challenges, by host and token.
     pub challenges: RwLock<HashMap<(String, String), bytes::Bytes>>,
     self_signed: Arc<dyn ResolvesServerCert>,
+    credentials: RwLock<HashMap<Reference, Arc<Credentials>>>,
+    /// For backends whose certificates are not verified.
+    any_server: Arc<ClientConfig>,
+    remotes: Arc<remote::Remotes>,
+    offload: offload::Offload,
+    compressions: Arc<Semaphore>,
     metrics: Metrics,
     rate_limiter: rate::RateLimiter,
     policy: Policy,
@@ -49,7 +69,7 @@ pub struct Shared {
 }
 
 impl Shared {
-    pub fn new(flags: &Flags, registry: &Registry) -> Result<Self, SelfSignedError> {
+    pub fn new(flags: &Flags, registry: &Registry) -> anyhow::Result<Self> {
         let mut policy = Policy::new(flags.max_connections.get() as usize);
         // All clients may come from one load balancer, and a 401 is part of many sites' login.
         (policy.per_source_max, policy.close_after_401) = (policy.connections_max, false);
@@ -59,6 +79,11 @@ impl Shared {
             certificates: RwLock::default(),
             challenges: RwLock::default(),
             self_signed: self_signed::certificate(vec!["ingress.local".to_owned()])?,
+            credentials: RwLock::default(),
+            any_server: Arc::new(keelson_base::any_server_config(None)?),
+            remotes: Arc::default(),
+            offload: offload::Offload::default(),
+            compressions: Arc::new(Semaphore::new(COMPRESSIONS_MAX)),
             metrics: Metrics::new(registry),
             rate_limiter: rate::RateLimiter::default(),
             policy,
@@ -69,6 +94,37 @@ impl Shared {
 
     pub fn table(&self) -> Arc<Table> {
         self.table.read().clone()
+    }
+
+    pub fn set_credentials(&self, reference: Reference, credentials: Option<Credentials>) {
+        let _previous = match credentials {
+            Some(credentials) => self.credentials.write().insert(reference, Arc::new(credentials)),
+            None => self.credentials.write().remove(&reference),
+        };
+    }
+
+    fn credentials(&self, reference: &Reference) -> Result<Arc<Credentials>, Error> {
+        self.credentials
+            .read()
+            .get(reference)
+            .cloned()
+            .ok_or(Error::NoCredentials)
+    }
+
+    fn limit_rate(&self, route: &Route, client: IpAddr) -> Result<Option<rate::Permit>, Error> {
+        let limits = &route.options.rate;
+        let admit = || {
+            self.rate_limiter.admit(
+                &route.ingress,
+                client,
+                limits,
+                tokio::time::Instant::now().into_std(),
+            )
+        };
+        limits
+            .apply_to(client)
+            .then(|| admit().ok_or(Error::RateLimited))
+            .transpose()
     }
 
     pub fn set_table(&self, table: Table) {
@@ -99,6 +155,19 @@ impl std::fmt::Debug for Shared {
 pub enum Error {
     #[error("invalid host or path")]
     BadRequest,
+    #[error("see the Location header")]
+    Redirect(StatusCode, HeaderValue),
+    /// With the value of `WWW-Authenticate`.
+    #[error("authentication is required")]
+    Unauthorized(Option<HeaderValue>),
+    #[error("a valid client certificate is required")]
+    ClientCertificate,
+    #[error("this host needs a TLS connection for its own name")]
+    Misdirected,
+    #[error("a Secret of the Ingress is missing or unusable")]
+    NoCredentials,
+    #[error("the authenticator failed")]
+    Authenticator(#[source] Box<dyn std::error::Error + Send + Sync>),
     #[error("access denied")]
     Forbidden,
     #[error("no Ingress matches this host and path")]
@@ -126,12 +195,18 @@ pub enum Error {
 impl Error {
     fn status(&self) -> StatusCode {
         match self {
-            Self::BadRequest => StatusCode::BAD_REQUEST,
+            Self::Redirect(status, _) => *status,
+            Self::BadRequest | Self::ClientCertificate => StatusCode::BAD_REQUEST,
+            Self::Unauthorized(_) => StatusCode::UNAUTHORIZED,
+            Self::Misdirected => StatusCode::MISDIRECTED_REQUEST,
+            Self::Authenticator(_) => StatusCode::INTERNAL_SERVER_ERROR,
             Self::Forbidden => StatusCode::FORBIDDEN,
             Self::NoRoute => StatusCode::NOT_FOUND,
             Self::PathTooLong => StatusCode::URI_TOO_LONG,
             Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
-            Self::NoEndpoint | Self::Overloaded | Self::RateLimited => StatusCode::SERVICE_UNAVAILABLE,
+            Self::NoEndpoint | Self::NoCredentials | Self::Overloaded | Self::RateLimited => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
             Self::Connect(_) | Self::Http(_) | Self::UnexpectedUpgrade => StatusCode::BAD_GATEWAY,
             Self::Timeout => StatusCode::GATEWAY_TIMEOUT,
         }

@@ -19,6 +19,7 @@ use tokio_rustls::TlsConnector;
 
 use super::Error;
 use super::body::Body;
+use super::upstream::Upstream;
 use crate::limits::{
     ATTEMPTS_MAX, CONNECT_TIMEOUT, ENDPOINT_PENALTY, HEAD_BYTES_MAX, IDLE_CONNECTIONS_MAX, POOL_IDLE_TIMEOUT,
 };
@@ -29,6 +30,7 @@ use crate::routing::backend::Protocol;
 struct Target {
     address: SocketAddr,
     protocol: Protocol,
+    tls_id: Option<u128>,
     /// The connection fails as soon as data goes unacknowledged, so a dead node is noticed within seconds. The kernel
     /// applies that limit to a slow reader too, so uploads and tunnels use other connections.
     fail_fast: bool,
@@ -80,7 +82,6 @@ impl Drop for Lease {
 
 impl Pool {
     pub fn new(retries: Counter) -> Result<Self, TlsError> {
-        // The Ingress API has no way to name a backend's CA.
         let connector = |alpn: &str| {
             let mut config = keelson_base::any_server_config(None)?;
             config.alpn_protocols = vec![alpn.into()];
@@ -101,17 +102,16 @@ impl Pool {
     pub async fn send(
         self: &Arc<Self>,
         mut request: Request<Body>,
-        addresses: &[SocketAddr],
-        turn: usize,
-        protocol: Protocol,
+        upstream: &Upstream,
     ) -> Result<(Response<Incoming>, Option<Lease>), Error> {
         let repeatable = request.method().is_idempotent() && matches!(request.body(), Body::Empty);
         let fail_fast = repeatable && !request.headers().contains_key(http::header::UPGRADE);
         let mut failure = Error::NoEndpoint;
         for attempt in 0..ATTEMPTS_MAX {
             let target = Target {
-                address: self.choose(addresses, turn.wrapping_add(attempt)),
-                protocol,
+                address: self.choose(upstream, attempt),
+                protocol: upstream.protocol,
+                tls_id: upstream.tls.as_ref().map(|tls| tls.id),
                 fail_fast,
             };
             // After a failure, other idle connections are likely to be broken too.
@@ -124,10 +124,9 @@ impl Pool {
             let sender = match idle {
                 Some(sender) => sender,
                 // Boxed to keep the future small in the common case.
-                None => match Box::pin(self.connect(target)).await {
+                None => match Box::pin(self.connect(target, upstream)).await {
                     Ok(sender) => sender,
                     Err(error) => {
-                        self.penalize(target.address, &error);
                         failure = error;
                         continue;
                     }
@@ -163,7 +162,28 @@ impl Pool {
         Err(failure)
     }
 
-    fn choose(&self, addresses: &[SocketAddr], turn: usize) -> SocketAddr {
+    /// Opens a connection that carries no HTTP of ours.
+    pub async fn open(&self, upstream: &Upstream) -> Result<TcpStream, Error> {
+        let mut outcome = Err(Error::NoEndpoint);
+        for attempt in 0..ATTEMPTS_MAX {
+            outcome = self.dial(self.choose(upstream, attempt), upstream).await;
+            if outcome.is_ok() {
+                break;
+            }
+        }
+        outcome.inspect(keelson_base::socket::long_lived)
+    }
+
+    async fn dial(&self, address: SocketAddr, upstream: &Upstream) -> Result<TcpStream, Error> {
+        let connected = tokio::time::timeout(upstream.connect_timeout, TcpStream::connect(address)).await;
+        let connected = connected
+            .unwrap_or_else(|elapsed| Err(elapsed.into()))
+            .map_err(Error::from);
+        connected.inspect_err(|error| self.penalize(address, error))
+    }
+
+    fn choose(&self, upstream: &Upstream, attempt: usize) -> SocketAddr {
+        let (addresses, turn) = (&upstream.endpoints.addresses, upstream.turn.wrapping_add(attempt));
         let unreachable = self.unreachable.lock();
         let (before, from) = addresses.split_at(turn % addresses.len());
         let usable = |address: &&SocketAddr| {
@@ -214,9 +234,17 @@ impl Pool {
         }
     }
 
-    async fn connect(&self, target: Target) -> Result<Sender, Error> {
-        let connected = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(target.address)).await;
-        let stream = connected.map_err(std::io::Error::from)??;
+    async fn connect(&self, target: Target, upstream: &Upstream) -> Result<Sender, Error> {
+        let stream = self.dial(target.address, upstream).await?;
+        let sender = self.set_up(target, stream, upstream).await;
+        // A failure under one Ingress's own TLS settings says nothing about the endpoint.
+        sender.inspect_err(|error| match upstream.tls {
+            Some(_) => tracing::debug!(address = %target.address, error = keelson_base::error::chain(error), "TLS failed"),
+            None => self.penalize(target.address, error),
+        })
+    }
+
+    async fn set_up(&self, target: Target, stream: TcpStream, upstream: &Upstream) -> Result<Sender, Error> {
         if target.fail_fast {
             stream.set_nodelay(true)?;
             socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(CONNECT_TIMEOUT))?;
@@ -226,13 +254,19 @@ impl Pool {
         if !target.protocol.tls {
             return self.handshake(target, stream).await;
         }
-        let tls = if target.protocol.http2 {
-            &self.tls_http2
-        } else {
-            &self.tls_http1
+        let (alpn, usual) = match target.protocol.http2 {
+            true => ("h2", &self.tls_http2),
+            false => ("http/1.1", &self.tls_http1),
         };
-        self.handshake(target, tls.connect(target.address.ip().into(), stream).await?)
-            .await
+        let connecting = match &upstream.tls {
+            None => usual.connect(target.address.ip().into(), stream),
+            Some(tls) => {
+                let mut config = rustls::ClientConfig::clone(&tls.config);
+                (config.alpn_protocols, config.enable_sni) = (vec![alpn.into()], tls.sends_name);
+                TlsConnector::from(Arc::new(config)).connect(tls.name.clone(), stream)
+            }
+        };
+        self.handshake(target, connecting.await?).await
     }
 
     async fn handshake(

@@ -1,16 +1,13 @@
-//! Handles one request: routing, access checks, redirects and forwarding.
+//! Handles one request: carries out its decision and completes the response.
 
 use std::convert::Infallible;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use http::header::{CONNECTION, CONTENT_TYPE, LOCATION, SERVER, UPGRADE};
+use http::header::{CONTENT_TYPE, LOCATION, SERVER, SET_COOKIE, VARY, WWW_AUTHENTICATE};
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
-use http_body::Body as _;
 use hyper::body::Incoming;
-use hyper::upgrade::OnUpgrade;
 use keelson_base::error::chain;
 use tokio::time::Instant;
 
@@ -18,28 +15,12 @@ use super::Error;
 use super::activity::Requester;
 use super::body::Body;
 use super::connection::{Connection, Tunnel};
-use super::headers::{self, Origin};
-use super::rate::Permit;
+use super::decision::{Additions, Decision, Destination, decide};
+use super::gzip::Gzip;
+use super::headers;
 use crate::limits::TUNNEL_IDLE_TIMEOUT;
-use crate::routing::backend::{Endpoints, Protocol};
+use crate::routing::Table;
 use crate::routing::hosts::namespace;
-use crate::routing::{ACME_CHALLENGES, Miss, Route, Table, path};
-
-enum Decision {
-    Challenge(bytes::Bytes),
-    Redirect(StatusCode, HeaderValue),
-    Forward(Destination),
-}
-
-struct Destination {
-    route: Arc<Route>,
-    endpoints: Arc<Endpoints>,
-    turn: usize,
-    protocol: Protocol,
-    upgrade: Option<OnUpgrade>,
-    client: IpAddr,
-    permit: Option<Permit>,
-}
 
 pub async fn handle(
     connection: Arc<Connection>,
@@ -52,40 +33,65 @@ pub async fn handle(
         .settings
         .access_log
         .then(|| (describe(&connection, &table, &head), Instant::now()));
-    let decision = decide(&connection, &table, &mut head, &body);
+    let mut additions = Additions::default();
+    let decision = decide(&connection, &table, &mut head, &body, &mut additions);
     // A slow request must not keep an outdated table in memory.
     drop(table);
     let outcome = match decision {
-        Ok(Decision::Forward(destination)) => forward(&connection, destination, head, body).await,
+        Ok(Decision::Forward(to)) => forward(&connection, to, head, body, &mut additions.login_cookies).await,
         Ok(Decision::Challenge(answer)) => {
             Ok(local_response(&connection, StatusCode::OK, Body::Text(answer)))
         }
-        Ok(Decision::Redirect(status, location)) => {
-            let mut response = local_response(&connection, status, Body::Empty);
-            response.headers_mut().insert(LOCATION, location);
-            Ok(response)
-        }
+        Ok(Decision::Preflight) => Ok(local_response(&connection, StatusCode::NO_CONTENT, Body::Empty)),
         Err(error) => Err(error),
     };
     let status = outcome.as_ref().map_or_else(Error::status, Response::status);
     connection.shared.metrics.count(status);
     if let Some((request, start)) = log {
-        let error = outcome.as_ref().err().map(|error| chain(error));
+        let error = outcome
+            .as_ref()
+            .err()
+            .filter(|_| !status.is_redirection())
+            .map(|error| chain(error));
         tracing::info!(request, status = status.as_u16(), elapsed = ?start.elapsed(), error, "access");
     }
-    let mut response = outcome.unwrap_or_else(|error| {
-        let body = if is_head {
-            Body::Empty
-        } else {
-            Body::Text(format!("{status}: {error}\n").into())
-        };
-        local_response(&connection, status, body)
-    });
+    let mut response = outcome.unwrap_or_else(|error| refusal(&connection, error, is_head));
+    complete(&mut response, additions);
+    Ok(response)
+}
+
+fn refusal(connection: &Connection, error: Error, is_head: bool) -> Response<Body> {
+    let status = error.status();
+    let body = match is_head || status.is_redirection() {
+        true => Body::Empty,
+        false => Body::Text(format!("{status}: {error}\n").into()),
+    };
+    let mut response = local_response(connection, status, body);
+    match error {
+        Error::Redirect(_, location) => _ = response.headers_mut().insert(LOCATION, location),
+        Error::Unauthorized(Some(challenge)) => {
+            _ = response.headers_mut().insert(WWW_AUTHENTICATE, challenge)
+        }
+        _ => {}
+    }
     response
-        .headers_mut()
+}
+
+fn complete(response: &mut Response<Body>, additions: Additions) {
+    let sets_cookies = additions.login_cookies_on_errors || response.status() < StatusCode::BAD_REQUEST;
+    let headers = response.headers_mut();
+    headers
         .entry(SERVER)
         .or_insert(HeaderValue::from_static("keelson"));
-    Ok(response)
+    if let Some(cors) = additions.cors {
+        headers.extend(*cors);
+    }
+    if additions.varies_by_origin {
+        headers.append(VARY, HeaderValue::from_static("Origin"));
+    }
+    for cookie in additions.login_cookies.into_iter().filter(|_| sets_cookies) {
+        headers.append(SET_COOKIE, cookie);
+    }
 }
 
 /// The request for the access log, without its query, which often carries credentials.
@@ -113,119 +119,14 @@ fn local_response(connection: &Connection, status: StatusCode, body: Body) -> Re
     response
 }
 
-/// Finds the route and checks access. If the request is to be forwarded, rewrites `head` for the backend.
-fn decide(
-    connection: &Connection,
-    table: &Table,
-    head: &mut Parts,
-    body: &Incoming,
-) -> Result<Decision, Error> {
-    let authority = headers::authority(head)
-        .filter(|_| head.method != Method::CONNECT)
-        .ok_or(Error::BadRequest)?;
-    let (host, port) = headers::split_authority(&authority).ok_or(Error::BadRequest)?;
-    let path = path::normalize(head.uri.path()).ok_or(Error::BadRequest)?;
-    if let Some(token) = head.uri.path().strip_prefix(ACME_CHALLENGES)
-        && let Some(answer) = connection
-            .shared
-            .challenges
-            .read()
-            .get(&(host.to_string(), token.to_owned()))
-    {
-        return Ok(Decision::Challenge(answer.clone()));
-    }
-    let route = table.route(&host, &path).map_err(|miss| match miss {
-        Miss::NoRoute => Error::NoRoute,
-        Miss::TooCostly => Error::PathTooLong,
-    })?;
-    let options = &route.options;
-    let origin = connection
-        .peer
-        .resolve(&head.headers, &table.settings.trusted_proxies);
-    let origin = origin
-        .filter(|origin| !route.blocked && options.admits(origin.ip))
-        .ok_or(Error::Forbidden)?;
-    if let Some(redirect) = redirect(route, &origin, &host, &path, head)? {
-        return Ok(redirect);
-    }
-    let limiter = &connection.shared.rate_limiter;
-    let admit = || {
-        limiter.admit(
-            &route.ingress,
-            origin.ip,
-            &options.rate,
-            Instant::now().into_std(),
-        )
-    };
-    let permit = options
-        .rate
-        .apply_to(origin.ip)
-        .then(|| admit().ok_or(Error::RateLimited))
-        .transpose()?;
-    if body.size_hint().lower() > options.body_bytes_max {
-        return Err(Error::TooLarge);
-    }
-    let backend = route.backend.as_ref().ok_or(Error::NoEndpoint)?;
-    let endpoints = backend.endpoints().map_err(|_| Error::NoEndpoint)?;
-    if let Some(rewrite) = &route.rewrite {
-        let target = rewrite.apply(&path, &route.matcher.groups(&path), head.uri.query());
-        head.uri = target
-            .and_then(|target| target.parse().ok())
-            .ok_or(Error::BadRequest)?;
-    }
-
-    let mut protocol = options.protocol.unwrap_or(endpoints.protocol);
-    let upgrade = headers::requested_upgrade(head);
-    headers::set_forwarded(&mut head.headers, &origin, &authority, port);
-    let upgrade = upgrade.and_then(|name| {
-        protocol.http2 = false;
-        head.headers
-            .insert(CONNECTION, HeaderValue::from_static("Upgrade"));
-        head.headers.insert(UPGRADE, name);
-        head.extensions.remove()
-    });
-    headers::convert(head, &authority, protocol, !body.is_end_stream()).ok_or(Error::BadRequest)?;
-    Ok(Decision::Forward(Destination {
-        route: route.clone(),
-        endpoints,
-        turn: backend.next_turn(),
-        protocol,
-        upgrade,
-        client: origin.ip,
-        permit,
-    }))
-}
-
-fn redirect(
-    route: &Route,
-    origin: &Origin,
-    host: &str,
-    path: &[u8],
-    head: &Parts,
-) -> Result<Option<Decision>, Error> {
-    let target = head.uri.path_and_query().map_or("/", |target| target.as_str());
-    // Challenges are exempt, so that a host's first certificate can be issued.
-    if route.redirect_to_https && !origin.https && !path.starts_with(ACME_CHALLENGES.as_bytes()) {
-        let location = format!("https://{host}{target}")
-            .try_into()
-            .map_err(|_| Error::BadRequest)?;
-        return Ok(Some(Decision::Redirect(StatusCode::PERMANENT_REDIRECT, location)));
-    }
-    let configured = route
-        .options
-        .redirects
-        .iter()
-        .find_map(|redirect| redirect.apply(target));
-    Ok(configured.map(|(status, location)| Decision::Redirect(status, location)))
-}
-
 async fn forward(
     connection: &Connection,
     to: Destination,
-    head: Parts,
+    mut head: Parts,
     body: Incoming,
+    login_cookies: &mut Vec<HeaderValue>,
 ) -> Result<Response<Body>, Error> {
-    let options = &to.route.options;
+    let (options, shared) = (&to.route.options, &connection.shared);
     let requester = Requester {
         client: to.client,
         namespace: namespace(&to.route.ingress),
@@ -234,18 +135,31 @@ async fn forward(
     let exchange = connection
         .activity
         .begin(options.read_timeout, requester.clone())?;
-    let request = Request::from_parts(head, Body::relay(body, &exchange, options.body_bytes_max, None));
+    if let Some(login) = to.login {
+        // Boxed to keep the future small in the common case.
+        tokio::select! {
+            passed = Box::pin(login.pass(shared, &connection.pool, &to.route, &mut head.headers, login_cookies)) => passed?,
+            () = exchange.timed_out() => return Err(Error::Timeout),
+        }
+        exchange.progress();
+    }
+    let upstream = to.upstream?;
+    let body = Body::upload(body, &exchange, options.body_bytes_max, options.send_timeout);
     let sent = tokio::select! {
         biased;
-        sent = connection.pool.send(request, &to.endpoints.addresses, to.turn, to.protocol) => sent,
+        sent = connection.pool.send(Request::from_parts(head, body), &upstream) => sent,
         () = exchange.timed_out() => Err(Error::Timeout),
     };
     if exchange.too_large.load(Ordering::Relaxed) {
         return Err(Error::TooLarge);
     }
-    let (mut response, lease) = sent?;
+    let is_stalled = exchange.stalled.load(Ordering::Relaxed);
+    let (mut response, lease) = sent.map_err(|error| if is_stalled { Error::Timeout } else { error })?;
     exchange.progress();
     *response.version_mut() = Version::HTTP_11;
+    if let Some(cookie) = to.affinity_cookie {
+        response.headers_mut().append(SET_COOKIE, cookie);
+    }
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         drop(exchange);
         *connection.tunnel.lock() = Some(Tunnel {
@@ -259,5 +173,17 @@ async fn forward(
     }
     headers::remove_hop_by_hop(response.headers_mut(), |_| false);
     headers::change(response.headers_mut(), &options.response_headers);
-    Ok(response.map(|body| Body::relay(body, &exchange, u64::MAX, lease)))
+    let (mut head, body) = response.into_parts();
+    let mut body = Body::download(body, &exchange, lease);
+    if options.compression.applies_to(head.status, &head.headers) {
+        head.headers
+            .append(VARY, HeaderValue::from_static("Accept-Encoding"));
+        if to.accepts_gzip
+            && let Ok(permit) = shared.compressions.clone().try_acquire_owned()
+        {
+            let level = options.compression.level;
+            body = Body::Gzip(Box::new(Gzip::new(body, &mut head.headers, level, permit)));
+        }
+    }
+    Ok(Response::from_parts(head, body))
 }

@@ -10,19 +10,19 @@ use keelson_base::tls::{self, Offer};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
-use tokio_rustls::TlsAcceptor;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use super::Shared;
 use super::activity::Activity;
-use super::connection::Connection;
+use super::client_certificate::AnyClient;
+use super::connection::{Acceptors, Connection};
 use super::headers::Origin;
 use super::pool::Pool;
 use crate::limits::{DEFAULT_WORKERS_MAX, DRAIN_TIMEOUT};
 
 pub struct Server {
     shared: Arc<Shared>,
-    tls: TlsAcceptor,
+    tls: Acceptors,
     workers: Vec<Worker>,
     turn: AtomicUsize,
     connections: TaskTracker,
@@ -55,15 +55,16 @@ impl Server {
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
         let workers = workers.map_or(cpus.min(DEFAULT_WORKERS_MAX), usize::from);
         let alpn = ["h2", "http/1.1", "http/1.0"];
+        let config = |verifier| tls::server_config(shared.clone(), verifier, &alpn, &Offer::default());
         Ok(Arc::new(Self {
             shared: shared.clone(),
-            tls: tls::server_config(
-                shared.clone(),
-                tls::client_verifier(None)?,
-                &alpn,
-                &Offer::default(),
-            )?
-            .into(),
+            tls: Acceptors {
+                usual: config(tls::client_verifier(None)?)?.into(),
+                asking: config(Arc::new(AnyClient(
+                    tls::provider().signature_verification_algorithms,
+                )))?
+                .into(),
+            },
             workers: (0..workers)
                 .map(|_| Worker::start(shared))
                 .collect::<Result<_, _>>()?,
@@ -108,6 +109,8 @@ impl Server {
             pool: worker.pool.clone(),
             peer: Origin::new(peer.ip(), https),
             activity: activity.clone(),
+            asked_for_certificate: false,
+            certificate: None,
             tunnel: None.into(),
         };
         let (close, closing) = oneshot::channel();

@@ -2,14 +2,15 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use keelson_client::Key;
 use kube::ResourceExt;
 use parking_lot::RwLock;
+use sha2::{Digest, Sha256};
 
 use super::quota::{self, Exceeded, Held};
 use crate::limits::namespace::ENDPOINTS;
@@ -61,6 +62,42 @@ pub struct Endpoints {
     /// Never empty.
     pub addresses: Vec<SocketAddr>,
     pub protocol: Protocol,
+    service_port: i32,
+    ids: OnceLock<Vec<u64>>,
+}
+
+impl Endpoints {
+    pub fn new(addresses: Vec<SocketAddr>, service_port: i32, protocol: Protocol) -> Option<Self> {
+        (!addresses.is_empty()).then(|| Self {
+            addresses,
+            protocol,
+            service_port,
+            ids: OnceLock::new(),
+        })
+    }
+
+    /// One for each address. They are the same on every node and in every release, because cookies hold them.
+    pub fn ids(&self) -> &[u64] {
+        let id = |address: &SocketAddr| hash(address.to_string().as_bytes());
+        self.ids.get_or_init(|| self.addresses.iter().map(id).collect())
+    }
+
+    /// Rendezvous hashing: a key moves only to a new endpoint, or away from a removed one.
+    pub fn position_for(&self, key: &[u8]) -> usize {
+        let key = hash(key);
+        let score = |id: u64| {
+            let product = u128::from(id ^ key) * 0x9e37_79b9_7f4a_7c15;
+            ((product >> 64) as u64 ^ product as u64).wrapping_mul(0xbf58_476d_1ce4_e5b9)
+        };
+        let best = self.ids().iter().enumerate().max_by_key(|(_, id)| score(**id));
+        best.map_or(0, |(position, _)| position)
+    }
+}
+
+fn hash(bytes: &[u8]) -> u64 {
+    Sha256::digest(bytes)
+        .iter()
+        .fold(0, |hash, byte| hash << 8 | u64::from(*byte))
 }
 
 pub struct Backend {
@@ -82,6 +119,17 @@ impl Backend {
 
     pub fn endpoints(&self) -> Result<Arc<Endpoints>, BackendError> {
         self.endpoints.read().clone()
+    }
+
+    /// Whether it is this port of the Service. Without endpoints, a named port may be any.
+    pub fn may_be_port(&self, number: u16) -> bool {
+        match self.port {
+            Port::Number(own) => own == i32::from(number),
+            Port::Name(_) => self
+                .endpoints()
+                .ok()
+                .is_none_or(|found| found.service_port == i32::from(number)),
+        }
     }
 
     /// Advances the round-robin counter.
@@ -130,14 +178,13 @@ impl Backend {
             .into_iter()
             .map(|family| addresses(slices, family, port.name.as_deref().unwrap_or_default()))
             .find(|addresses| !addresses.is_empty());
-        Ok(Endpoints {
-            addresses: addresses.ok_or(BackendError::NoEndpoints)?,
-            protocol: port
-                .app_protocol
-                .as_deref()
-                .and_then(Protocol::named)
-                .unwrap_or_default(),
-        })
+        let protocol = port.app_protocol.as_deref().and_then(Protocol::named);
+        Endpoints::new(
+            addresses.unwrap_or_default(),
+            port.port,
+            protocol.unwrap_or_default(),
+        )
+        .ok_or(BackendError::NoEndpoints)
     }
 }
 

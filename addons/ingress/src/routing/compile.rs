@@ -86,6 +86,11 @@ fn add_ingresses<'a>(builder: &mut Builder<'a>, mut ingresses: Vec<&'a Admitted>
         .for_each(|one| builder.add_hosts(&one.ingress, &one.options));
     builder.inherit_certificates();
     // Of two equal rules the first wins: a dedicated default backend, and a primary Ingress over its canary.
-    ingresses.sort_by_cached_key(|one| (one.is_canary, rule_hosts(&one.ingress).next().is_some()));
+    ingresses.sort_by_cached_key(|one| {
+        (
+            one.options.canary.enabled,
+            rule_hosts(&one.ingress).next().is_some(),
+        )
+    });
     ingresses.into_iter().for_each(|one| builder.add_rules(one));
 }

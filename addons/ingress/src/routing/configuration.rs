@@ -20,6 +20,7 @@ pub struct Configuration {
     classes: BTreeSet<String>,
     our_classes: BTreeSet<String>,
     is_default: bool,
+    selects_all: bool,
 }
 
 impl Configuration {
@@ -43,9 +44,20 @@ impl Configuration {
         read
     }
 
+    /// The default settings, applied to Ingresses of any class.
+    pub fn for_every_class() -> Self {
+        Self {
+            selects_all: true,
+            ..Self::read(&ConfigMap::default(), &[])
+        }
+    }
+
     /// Returns the Ingresses of our classes, oldest first.
     pub fn select(&self, mut ingresses: Vec<Arc<Ingress>>, warnings: &mut Vec<Note>) -> Vec<Arc<Ingress>> {
         ingresses.retain(|ingress| {
+            if self.selects_all {
+                return true;
+            }
             let field = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_ref());
             if let Some(name) = field.filter(|name| !self.classes.contains(*name)) {
                 let message = format!(
@@ -61,7 +73,7 @@ impl Configuration {
     }
 }
 
-pub fn is_true(object: &impl ResourceExt, annotation: &str) -> bool {
+fn is_true(object: &impl ResourceExt, annotation: &str) -> bool {
     object
         .annotations()
         .get(annotation)

@@ -1,5 +1,6 @@
 //! The routing table, and how it is derived from API objects. No I/O.
 
+pub mod authenticators;
 pub mod backend;
 pub mod compile;
 pub mod configuration;
@@ -16,6 +17,7 @@ mod rewrite;
 mod rules;
 pub mod settings;
 pub mod snippet;
+pub mod template;
 pub mod tenant;
 mod unlisted;
 mod values;
@@ -24,6 +26,7 @@ pub mod warnings;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use http::{HeaderValue, Uri};
 use jiff::Timestamp;
 use k8s_openapi::api::networking::v1::Ingress;
 use keelson_client::Key;
@@ -34,10 +37,14 @@ use backend::Backend;
 use compile::Tenants;
 use hosts::{namespace, wildcard_for};
 use options::Options;
+use options::canary::Canary;
+use options::secrets::Reference;
+use options::tls::ClientAuth;
 use path::Matcher;
 use record::Record;
 use rewrite::Rewrite;
 use settings::Settings;
+use tenant::Admitted;
 use unlisted::Unlisted;
 use warnings::Warnings;
 
@@ -55,6 +62,8 @@ pub struct Table {
     challenges: HashMap<String, Vec<Arc<Route>>>,
     /// The TLS Secret of every owned host pattern. The empty pattern has that of unlisted hosts.
     certificates: HashMap<String, Option<Key>>,
+    /// Whether any site asks for client certificates or passes TLS through.
+    pub has_tls_options: bool,
     pub unlisted: Unlisted,
     pub backend_uses: Vec<(Arc<Ingress>, Arc<Backend>)>,
     pub tenants: Tenants,
@@ -68,10 +77,17 @@ pub struct Table {
 }
 
 #[derive(Default)]
-struct Site {
+pub struct Site {
     routes: Vec<Arc<Route>>,
     /// The namespace whose rules without a host apply if no route matches.
     fallback: Option<String>,
+    /// Where `/` redirects to.
+    pub app_root: Option<HeaderValue>,
+    /// Applies to all routes, besides their own.
+    pub client_auth: Option<Arc<ClientAuth>>,
+    pub asks_for_certificate: bool,
+    /// The route whose backend gets the host's TLS connections as they are.
+    pub passthrough: Option<Arc<Route>>,
 }
 
 pub struct Owner {
@@ -95,7 +111,31 @@ pub struct Route {
     pub redirect_to_https: bool,
     /// A protection cannot be enforced, so every request is denied.
     pub blocked: bool,
+    pub canary: Option<Arc<Alternative>>,
 }
+
+/// The backend of a canary Ingress, and which requests it takes.
+pub struct Alternative {
+    pub backend: Arc<Backend>,
+    pub rule: Arc<Canary>,
+}
+
+impl Route {
+    /// The target for the backend, if the route rewrites it.
+    pub fn rewritten(&self, path: &[u8], query: Option<&str>) -> Result<Option<Uri>, InvalidTarget> {
+        let Some(rewrite) = &self.rewrite else {
+            return Ok(None);
+        };
+        let target = rewrite.apply(path, &self.matcher.groups(path), query);
+        target
+            .and_then(|target| target.parse().ok())
+            .map(Some)
+            .ok_or(InvalidTarget)
+    }
+}
+
+/// A rewritten path has a dot segment, or is too long.
+pub struct InvalidTarget;
 
 /// An accepted host of `spec.tls`.
 pub struct CertificateUse {
@@ -117,6 +157,20 @@ impl Table {
         self.warnings.notes.iter().chain(of_tenants)
     }
 
+    pub fn site(&self, host: &str) -> Option<&Site> {
+        self.by_host(&self.sites, host)
+    }
+
+    pub fn admitted(&self) -> impl Iterator<Item = &Admitted> {
+        self.tenants.values().flat_map(|tenant| &tenant.admitted)
+    }
+
+    /// The Secrets that annotations name.
+    pub fn references(&self) -> impl Iterator<Item = (&Admitted, &Reference)> {
+        self.admitted()
+            .flat_map(|one| one.options.references().map(move |reference| (one, reference)))
+    }
+
     /// `host` is in lower case without a port, and `path` is normalized.
     pub fn route(&self, host: &str, path: &[u8]) -> Result<&Arc<Route>, Miss> {
         let mut search = Search {
@@ -128,7 +182,7 @@ impl Table {
         {
             return Ok(route);
         }
-        let found = match self.by_host(&self.sites, host) {
+        let found = match self.site(host) {
             Some(site) => {
                 let is_own =
                     |route: &&Arc<Route>| site.fallback.as_deref() == Some(namespace(&route.ingress));

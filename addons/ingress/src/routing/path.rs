@@ -70,6 +70,14 @@ impl Matcher {
         }
     }
 
+    /// The path of the rule. It is empty for the root and for an expression.
+    pub fn literal(&self) -> &[u8] {
+        match self {
+            Self::Exact(text) | Self::Prefix(text) => text,
+            Self::Regex(_) | Self::Any => &[],
+        }
+    }
+
     /// What the groups of an expression capture from `path`.
     pub fn groups<'a>(&self, path: &'a [u8]) -> Vec<&'a [u8]> {
         match self {

@@ -80,6 +80,9 @@ const HARMLESS: &[&str] = &[
     "cors",
     "ssl-policy",
     "affinity",
+    "auth-cache-",
+    "auth-keepalive",
+    "auth-realm",
     "limit-whitelist",
     "limit-allowlist",
     "ignored-cidrs",
@@ -115,11 +118,16 @@ pub fn is_controller_annotation(key: &str) -> bool {
     key.starts_with("kubernetes.io/ingress.") || CONTROLLERS.iter().any(|part| prefix.contains(part))
 }
 
-/// Whether an annotation of `ingress` may keep some clients out.
+/// The annotations of `ingress` that may keep some clients out.
+pub fn restrictions(ingress: &Ingress) -> impl Iterator<Item = (&String, &String)> {
+    let annotations = ingress.annotations().iter();
+    annotations.filter(|(key, value)| {
+        is_controller_annotation(key) && restriction(&name(key), value.trim()).is_some()
+    })
+}
+
 pub fn restricts_access(ingress: &Ingress) -> bool {
-    let mut annotations = ingress.annotations().iter();
-    annotations
-        .any(|(key, value)| is_controller_annotation(key) && restriction(&name(key), value.trim()).is_some())
+    restrictions(ingress).next().is_some()
 }
 
 /// What must be closed when this annotation or setting is not supported.

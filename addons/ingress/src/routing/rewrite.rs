@@ -4,6 +4,7 @@ use http::{HeaderValue, StatusCode};
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode, utf8_percent_encode};
 
 use super::path::is_unambiguous;
+use super::template::split_variable;
 use super::values::OptionError;
 use crate::limits::{HEAD_BYTES_MAX, TARGET_BYTES_MAX};
 
@@ -100,15 +101,7 @@ fn parts(text: &str) -> Option<Vec<Part>> {
     let mut pieces = text.split('$');
     let mut parts = vec![Part::Text(pieces.next()?.to_owned())];
     for piece in pieces {
-        let (name, rest) = match piece.as_bytes() {
-            [b'{', ..] => piece[1..].split_once('}')?,
-            [b'1'..=b'9', ..] => piece.split_at(1),
-            _ => piece.split_at(
-                piece
-                    .find(|c: char| !c.is_ascii_alphanumeric() && c != '_')
-                    .unwrap_or(piece.len()),
-            ),
-        };
+        let (name, rest) = split_variable(piece)?;
         parts.push(match name.as_bytes() {
             [digit @ b'1'..=b'9'] => Part::Group(usize::from(digit - b'1')),
             b"uri" => Part::Path,

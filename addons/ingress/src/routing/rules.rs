@@ -6,16 +6,18 @@ use std::sync::Arc;
 
 use k8s_openapi::api::networking::v1::Ingress;
 use keelson_client::Key;
+use kube::ResourceExt;
 
 use super::backend::Backend;
 use super::compile::Tenants;
 use super::hosts::{namespace, rule_hosts, tls_hosts, wildcard_for};
 use super::options::Options;
+use super::options::tls::Verify;
 use super::ownership::{Conflict, NOBODY, Ownership};
 use super::path::Matcher;
-use super::protection::Block;
+use super::protection::{Block, restrictions};
 use super::tenant::{Admitted, Path};
-use super::{CertificateUse, Owner, Route, Table};
+use super::{Alternative, CertificateUse, Owner, Route, Table};
 
 pub struct Builder<'a> {
     table: Table,
@@ -178,6 +180,7 @@ impl<'a> Builder<'a> {
                 "Unlisted hosts are not served: this namespace is not in the setting hostless-namespaces";
             self.warn(ingress, "HostConflict", message);
         }
+        self.report_host_options(admitted);
         let mut hosts = BTreeSet::from([""]);
         for (rule, paths) in spec.rules.iter().flatten().zip(&admitted.rules) {
             let host = rule.host.as_deref().unwrap_or_default();
@@ -185,7 +188,7 @@ impl<'a> Builder<'a> {
                 continue;
             }
             if hosts.insert(host) {
-                self.table.sites.entry(host.to_owned()).or_default();
+                self.add_site(admitted, host);
             }
             let template = self.route(admitted, host);
             let texts = rule.http.iter().flat_map(|http| &http.paths);
@@ -197,7 +200,9 @@ impl<'a> Builder<'a> {
                     .rewrite
                     .clone()
                     .filter(|rewrite| rewrite.text != text);
-                self.insert(host, format_args!("Path {text}"), route);
+                if !self.attach_canary(host, Some(text), &route) {
+                    self.insert(host, format_args!("Path {text}"), route);
+                }
             }
         }
         if spec.default_backend.is_some() {
@@ -207,9 +212,110 @@ impl<'a> Builder<'a> {
                     backend: admitted.default_backend.clone(),
                     ..self.route(admitted, host)
                 };
-                self.insert(host, "The default backend", route);
+                if !self.attach_canary(host, None, &route) {
+                    self.insert(host, "The default backend", route);
+                }
             }
         }
+    }
+
+    /// Applies the options that concern a whole host. Only its owner can set them, and the first Ingress wins.
+    fn add_site(&mut self, admitted: &Admitted, host: &str) {
+        let (options, is_owner) = (&admitted.options, self.owns(&admitted.ingress, host));
+        let site = self.table.sites.entry(host.to_owned()).or_default();
+        if options.block.is_some() {
+            return;
+        }
+        self.table.has_tls_options |= options.client_auth.is_set() || options.passthrough;
+        site.asks_for_certificate |= options.client_auth.verify() != Verify::Off;
+        if is_owner && site.app_root.is_none() {
+            site.app_root.clone_from(&options.app_root);
+        }
+        if is_owner && options.client_auth.verify() != Verify::Off {
+            site.client_auth
+                .get_or_insert_with(|| options.client_auth.clone());
+        }
+    }
+
+    fn report_host_options(&mut self, admitted: &Admitted) {
+        let Admitted { ingress, options, .. } = admitted;
+        let is_affected = options.passthrough || options.client_auth.is_set() || options.app_root.is_some();
+        if !is_affected || options.block.is_some() {
+            return;
+        }
+        let is_guest = rule_hosts(ingress).any(|host| !self.owns(ingress, host));
+        let has_no_host = rule_hosts(ingress).next().is_none() || rule_hosts(ingress).any(str::is_empty);
+        if options.passthrough && (is_guest || has_no_host) {
+            self.warn(
+                ingress,
+                "AccessBlocked",
+                "ssl-passthrough needs a host that this namespace owns",
+            );
+        } else if options.client_auth.is_set() && has_no_host {
+            self.warn(
+                ingress,
+                "AccessBlocked",
+                "Clients are asked for a certificate only by rules with a host",
+            );
+        } else if options.app_root.is_some() && (is_guest || has_no_host) {
+            self.warn(
+                ingress,
+                "AnnotationIgnored",
+                "app-root needs a host that this namespace owns",
+            );
+        }
+    }
+
+    /// Makes a canary's backend the alternative of its namespace's equal rule. Returns false if there is no such rule.
+    fn attach_canary(&mut self, host: &str, text: Option<&str>, canary: &Route) -> bool {
+        if !canary.options.canary.enabled {
+            return false;
+        }
+        let routes = match self.table.sites.get_mut(host) {
+            Some(site) if !host.is_empty() => &mut site.routes,
+            _ => &mut self.table.hostless,
+        };
+        // A canary need not repeat the annotation that makes its primary's path an expression.
+        let is_prefix = matches!(canary.matcher, Matcher::Prefix(_));
+        let as_expression = text
+            .filter(|_| is_prefix)
+            .map(|text| (1, text.len(), text.as_bytes()));
+        let position = [Some(canary.matcher.precedence()), as_expression]
+            .into_iter()
+            .flatten()
+            .find_map(|wanted| {
+                let start = routes.partition_point(|other| other.matcher.precedence() > wanted);
+                let mut equal = routes[start..]
+                    .iter()
+                    .take_while(|other| other.matcher.precedence() == wanted);
+                let offset = equal.position(|other| namespace(&other.ingress) == namespace(&canary.ingress));
+                Some(start + offset?)
+            });
+        let Some(primary) = position.map(|position| &mut routes[position]) else {
+            return false;
+        };
+        // The primary's options apply, so the canary's own restrictions would not.
+        let is_shared = |(key, value)| primary.ingress.annotations().get::<String>(key) == Some(value);
+        let problem = match &canary.backend {
+            _ if primary.options.canary.enabled || primary.canary.is_some() => {
+                "the rule already has a canary"
+            }
+            _ if canary.options.block.is_some() || !restrictions(&canary.ingress).all(is_shared) => {
+                "it restricts access in another way than the primary Ingress"
+            }
+            Some(backend) => {
+                let (backend, rule) = (backend.clone(), canary.options.canary.clone());
+                Arc::make_mut(primary).canary = Some(Arc::new(Alternative { backend, rule }));
+                return true;
+            }
+            None => return true,
+        };
+        let message = format_args!(
+            "The canary for {host}{} is ignored: {problem}",
+            text.unwrap_or_default()
+        );
+        self.table.warnings.add(&canary.ingress, "PathConflict", message);
+        true
     }
 
     /// Serves the paths of an ACME solver, whoever owns their hosts.
@@ -244,7 +350,10 @@ impl<'a> Builder<'a> {
             rewrite: None,
             redirect_to_https: options.force_ssl_redirect
                 || options.ssl_redirect && self.secure_hosts.contains(host),
-            blocked: options.block.is_some() || self.blocked_hosts.contains(&(host, owner)),
+            blocked: options.block.is_some()
+                || self.blocked_hosts.contains(&(host, owner))
+                || options.passthrough && !self.owns(ingress, host),
+            canary: None,
         }
     }
 
@@ -295,6 +404,14 @@ impl<'a> Builder<'a> {
             }
             if let Some(site) = self.table.sites.get_mut(host) {
                 site.fallback = (!is_blocked).then(|| owner.to_owned());
+                // The last has the shortest path.
+                let passes =
+                    |route: &&Arc<Route>| route.options.passthrough && namespace(&route.ingress) == owner;
+                site.passthrough = self
+                    .table
+                    .has_tls_options
+                    .then(|| site.routes.iter().rfind(passes).cloned())
+                    .flatten();
             }
             if owner != NOBODY {
                 let is_named = self.ownership.named_by(host, owner).is_some();

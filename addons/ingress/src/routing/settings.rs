@@ -18,6 +18,7 @@ use crate::limits::{HOST_HOLD_DEFAULT, HOST_HOLD_MAX, LIMIT_FACTOR_MAX};
 
 const RESERVED_DOMAINS: &str = "reserved-domains";
 const TRUSTED_PROXIES: &str = "trusted-proxies";
+const PROXY_PROTOCOL: &str = "use-proxy-protocol";
 const HOSTLESS_NAMESPACES: &str = "hostless-namespaces";
 
 #[derive(Clone, Debug, Default)]
@@ -26,6 +27,8 @@ pub struct Settings {
     pub defaults: Options,
     /// Peers whose `X-Forwarded-*` headers are believed.
     pub trusted_proxies: Arc<[IpNet]>,
+    /// Those peers start each connection with a PROXY protocol header.
+    pub proxy_protocol: bool,
     pub default_certificate: Option<Key>,
     pub access_log: bool,
     pub reservations: Reservations,
@@ -79,6 +82,13 @@ impl Settings {
                 format!("{key} {error}; {effect}"),
             ));
         }
+        if settings.proxy_protocol && settings.trusted_proxies.is_empty() {
+            let message = format!(
+                "{PROXY_PROTOCOL} {}; it is ignored",
+                OptionError::Needs(TRUSTED_PROXIES)
+            );
+            warnings.push(Note::warning(map, "InvalidSetting", message));
+        }
         settings
     }
 
@@ -91,6 +101,7 @@ impl Settings {
     fn set(&mut self, key: &str, value: &str) -> Result<(), OptionError> {
         match key {
             TRUSTED_PROXIES => self.trusted_proxies = networks(value)?,
+            PROXY_PROTOCOL => self.proxy_protocol = boolean(value)?,
             "access-log" => self.access_log = boolean(value)?,
             "default-ssl-certificate" => {
                 let (namespace, name) = value

@@ -12,17 +12,18 @@ use kube::ResourceExt;
 
 use super::ACME_CHALLENGES;
 use super::backend::{self, Backend, Port};
-use super::configuration::{Configuration, is_true};
+use super::configuration::Configuration;
 use super::expression::{Expression, ExpressionError, Expressions, literal_prefix};
 use super::hosts::{has_hostless_part, named_hosts, namespace, rule_hosts};
 use super::options::Options;
+use super::options::login::Authenticator;
 use super::ownership::SHARE_ANNOTATION;
 use super::path::Matcher;
 use super::protection::restricts_access;
 use super::quota::{self, Exceeded, Held, Overflow};
 use super::settings::Settings;
 use super::warnings::Warnings;
-use crate::limits::GUESTS_MAX;
+use crate::limits::{GUESTS_MAX, PUBLIC_HOSTS_MAX};
 
 /// The compiled Ingresses of one namespace.
 #[derive(Default)]
@@ -31,6 +32,8 @@ pub struct Tenant {
     pub admitted: Vec<Admitted>,
     /// By Service name.
     pub backends: BTreeMap<(String, Port), Arc<Backend>>,
+    /// By Service: some hosts under which it is open to every client.
+    pub public_hosts: HashMap<String, Vec<String>>,
     pub warnings: Warnings,
     /// The hosts that refused Ingresses name, each with the oldest of them.
     refused_hosts: HashMap<String, Arc<Ingress>>,
@@ -49,7 +52,6 @@ pub struct Admitted {
     pub guests: Option<HashSet<String>>,
     /// It only answers ACME challenges, in a namespace that may do so for any host.
     pub is_solver: bool,
-    pub is_canary: bool,
 }
 
 pub struct Path {
@@ -177,10 +179,9 @@ struct Builder<'a> {
 
 impl Builder<'_> {
     fn add(&mut self, ingress: Arc<Ingress>) {
-        let options = self.settings.defaults.clone();
-        let options = Arc::new(options.annotated(&ingress, &mut self.tenant.warnings.notes));
+        let options = Arc::new(self.options(&ingress));
         let (is_solver, spec) = (is_solver(&ingress, self.settings), ingress.spec.as_ref());
-        let mut rules = Vec::new();
+        let mut rules: Vec<Vec<Path>> = Vec::new();
         for rule in spec.iter().flat_map(|spec| spec.rules.iter().flatten()) {
             let paths = rule.http.iter().flat_map(|http| &http.paths);
             rules.push(
@@ -190,6 +191,9 @@ impl Builder<'_> {
             );
         }
         let default_backend = spec.and_then(|spec| self.backend(&ingress, spec.default_backend.as_ref()?));
+        if options.is_public() {
+            self.record_public_hosts(&ingress, &rules);
+        }
         let guests = ingress.annotations().get(SHARE_ANNOTATION);
         self.tenant.admitted.push(Admitted {
             guests: guests.map(|list| {
@@ -198,13 +202,47 @@ impl Builder<'_> {
                     .map(|name| name.trim().to_owned())
                     .collect()
             }),
-            is_canary: is_true(ingress.as_ref(), "nginx.ingress.kubernetes.io/canary"),
             ingress,
             options,
             rules,
             default_backend,
             is_solver,
         });
+    }
+
+    fn record_public_hosts(&mut self, ingress: &Ingress, rules: &[Vec<Path>]) {
+        for (host, paths) in rule_hosts(ingress).zip(rules) {
+            for backend in paths.iter().filter_map(|path| path.backend.as_ref()) {
+                let hosts = self
+                    .tenant
+                    .public_hosts
+                    .entry(backend.service.name.clone())
+                    .or_default();
+                if hosts.len() < PUBLIC_HOSTS_MAX && !hosts.iter().any(|known| known == host) {
+                    hosts.push(host.to_owned());
+                }
+            }
+        }
+    }
+
+    fn options(&mut self, ingress: &Ingress) -> Options {
+        let mut options = self
+            .settings
+            .defaults
+            .clone()
+            .annotated(ingress, &mut self.tenant.warnings.notes);
+        let own = namespace(ingress);
+        if let Err(error) = options.compile_patterns(self.expressions, self.settings.limit_factor(own)) {
+            let message = format_args!("The expression in an annotation matches nothing: {error}");
+            self.tenant.warnings.add(ingress, "AnnotationIgnored", message);
+        }
+        if let Some(url) = &options.login.url
+            && let Authenticator::Service(service) = &url.server
+            && service.namespace == own
+        {
+            self.service_backend(ingress, &service.name, Port::Number(url.port.into()));
+        }
+        options
     }
 
     fn path(
@@ -260,7 +298,6 @@ impl Builder<'_> {
         Matcher::Regex(Expression::literal(rank, literal))
     }
 
-    /// A backend outlives a version, so that the table in use gets its new endpoints too.
     fn backend(&mut self, ingress: &Ingress, backend: &IngressBackend) -> Option<Arc<Backend>> {
         let Some(service) = &backend.service else {
             let message = "Resource backends are not supported";
@@ -272,13 +309,18 @@ impl Builder<'_> {
             Some(name) => Port::Name(name),
             None => Port::Number(port.number.unwrap_or_default()),
         };
-        let entry = self.tenant.backends.entry((service.name.clone(), port));
+        Some(self.service_backend(ingress, &service.name, port))
+    }
+
+    /// A backend outlives a version, so that the table in use gets its new endpoints too.
+    fn service_backend(&mut self, ingress: &Ingress, service: &str, port: Port) -> Arc<Backend> {
+        let entry = self.tenant.backends.entry((service.to_owned(), port));
         let backend = entry.or_insert_with_key(|key| {
             let service = keelson_client::Key::new(namespace(ingress), &key.0);
             let kept = self.previous.backends.get(key).cloned();
             kept.unwrap_or_else(|| Arc::new(Backend::new(service, key.1.clone())))
         });
-        Some(backend.clone())
+        backend.clone()
     }
 }
 

@@ -64,6 +64,12 @@ pub fn annotated(mut ingress: Value, name: &str, value: &str) -> Value {
     ingress
 }
 
+pub fn with_annotations(ingress: Value, annotations: &[(&str, &str)]) -> Value {
+    annotations
+        .iter()
+        .fold(ingress, |ingress, (name, value)| annotated(ingress, name, value))
+}
+
 pub fn tls_secret(host: &str) -> Secret {
     let made = rcgen::generate_simple_self_signed([host.to_owned()]).unwrap();
     let [cert, key] = [made.cert.pem(), made.signing_key.serialize_pem()].map(|pem| ByteString(pem.into()));
@@ -300,10 +306,26 @@ fn unsupported_or_invalid_protections_fail_closed() {
     ] {
         check(name, "x", ["n /", "403"], "a AccessBlocked");
     }
-    check("auth-tls-secret", "x", ["403", "403"], "a AccessBlocked");
+    for (name, value) in [
+        ("auth-tls-secret", "other/ca"),
+        ("auth-tls-verify-client", "on"),
+        ("auth-tls-match-cn", "CN=a"),
+        ("ssl-passthrough", "yes"),
+    ] {
+        check(name, value, ["403", "403"], "a AccessBlocked");
+    }
     for (name, value) in [
         ("rewrite-target", "/public/$host"),
         ("rewrite-target", "https://b.test/"),
+        ("auth-type", "basic"),
+        ("auth-type", "digest"),
+        ("auth-secret", "users"),
+        ("auth-signin", "https://login.test"),
+        ("auth-url", "https://$http_x_server/check"),
+        ("auth-url", "https://a.test$request_uri"),
+        ("auth-snippet", "return 200;"),
+        ("auth-response-headers", "Content-Length"),
+        ("proxy-ssl-secret", "other/ca"),
         ("proxy-ssl-verify", "on"),
         ("proxy-ssl-protocols", "TLSv1.3"),
         ("limit-rps", "-1"),
@@ -358,11 +380,13 @@ fn contradicting_allowlists_fail_closed() {
 #[test]
 fn harmless_annotations_block_nothing() {
     for (name, value) in [
-        ("cors-allow-origin", "*"),
-        ("cors-allow-methods", "GET"),
+        ("cors-allow-origin", "a.test"),
+        ("canary-weight", "half"),
+        ("affinity", "ip"),
+        ("auth-cache-key", "$remote_user"),
+        ("auth-url", ""),
         ("enable-global-auth", "False"),
         ("enable-rewrite-log", "true"),
-        ("proxy-ssl-verify", "off"),
         ("proxy-ssl-protocols", "TLSv1.2 TLSv1.3"),
         ("proxy-redirect-from", "default"),
         ("proxy-body-size", ""),
@@ -378,6 +402,7 @@ fn harmless_annotations_block_nothing() {
         check(name, value, ["n /", "n /a"], "a AnnotationIgnored");
     }
     check("limit-whitelist", "10.0.0.0/8", ["n /", "n /a"], "");
+    check("proxy-ssl-verify", "off", ["n /", "n /a"], "");
     check("backend-protocol", "AUTO_HTTP", ["n /", "n /a"], "");
     check("cert-manager.io/private-key-size", "1", ["n /", "n /a"], "");
 }

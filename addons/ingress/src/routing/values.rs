@@ -1,11 +1,14 @@
 //! Parses the values of annotations and settings, in the forms that ingress-nginx accepts.
 
 use std::net::IpAddr;
+use std::num::NonZeroU32;
 use std::sync::Arc;
+use std::time::Duration;
 
+use http::{HeaderName, HeaderValue};
 use ipnet::IpNet;
 
-use crate::limits::GUESTS_MAX;
+use crate::limits::{GUESTS_MAX, TARGET_BYTES_MAX};
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OptionError {
@@ -15,6 +18,8 @@ pub enum OptionError {
     Invalid(&'static str),
     #[error("contradicts another annotation")]
     Contradiction,
+    #[error("needs {0}")]
+    Needs(&'static str),
     #[error("counts only up to namespace number {GUESTS_MAX}")]
     TooManyGuests,
     #[error("sets headers from variables, which are left out")]
@@ -31,6 +36,40 @@ pub fn boolean(value: &str) -> Result<bool, OptionError> {
 
 pub fn number(value: &str) -> Result<u32, OptionError> {
     value.parse().map_err(|_| OptionError::Invalid("a whole number"))
+}
+
+/// nginx's form of a boolean.
+pub fn switch(value: &str) -> Result<bool, OptionError> {
+    match value {
+        "on" => Ok(true),
+        "off" => Ok(false),
+        _ => boolean(value).map_err(|_| OptionError::Invalid("on or off")),
+    }
+}
+
+pub fn seconds(value: &str) -> Result<Duration, OptionError> {
+    let seconds = value.trim_end_matches('s').parse::<NonZeroU32>();
+    let seconds = seconds.map_err(|_| OptionError::Invalid("a positive number of seconds"))?;
+    Ok(Duration::from_secs(seconds.get().into()))
+}
+
+pub fn header_name(value: &str) -> Result<HeaderName, OptionError> {
+    value
+        .parse()
+        .map_err(|_| OptionError::Invalid("a name without spaces or separators"))
+}
+
+/// Text that could name a header, in its original case.
+pub fn token(value: &str) -> Result<String, OptionError> {
+    header_name(value).map(|_| value.to_owned())
+}
+
+pub fn header_value(value: &str) -> Result<HeaderValue, OptionError> {
+    let parsed = value
+        .parse()
+        .ok()
+        .filter(|_| (1..=TARGET_BYTES_MAX).contains(&value.len()));
+    parsed.ok_or(OptionError::Invalid("one line of text"))
 }
 
 /// At least one address or CIDR, unless `value` is empty.

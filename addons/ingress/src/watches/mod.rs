@@ -15,6 +15,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::cache::{Cache, Changes};
 use crate::certificate;
+use crate::credentials;
 use crate::limits::UPDATE_INTERVAL_MIN;
 use crate::program::COMPONENT;
 use crate::proxy::Shared;
@@ -163,9 +164,26 @@ fn notify_on<K: Object>(informer: &Informer<K>, notify: &Arc<Notify>) {
     informer.on(move |_| notify.notify_one());
 }
 
+fn update_credentials(shared: &Shared, event: &Event<Secret>) {
+    let Some(reference) = credentials::reference_of(event.object()) else {
+        return;
+    };
+    let data = event
+        .object()
+        .data
+        .as_ref()
+        .filter(|_| !matches!(event, Event::Deleted(_)));
+    let loaded = data
+        .map(|data| credentials::load(reference.purpose, data))
+        .transpose();
+    let loaded =
+        loaded.inspect_err(|error| tracing::warn!("the copy of Secret {} {error}", reference.secret));
+    shared.set_credentials(reference, loaded.ok().flatten());
+}
+
 fn update_certificate(shared: &Shared, event: &Event<Secret>) {
     let Some(source) = certificate::source_of(event.object()) else {
-        return;
+        return update_credentials(shared, event);
     };
     if let Event::Deleted(_) = event {
         shared.certificates.write().remove(&source);

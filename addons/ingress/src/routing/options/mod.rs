@@ -2,25 +2,43 @@
 //!
 //! Invariant: a protection is either enforced or blocks the Ingress.
 
+pub mod affinity;
+pub mod canary;
+mod compression;
+mod cors;
+pub mod login;
+mod pattern;
+pub mod secrets;
+pub mod tls;
+
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::StatusCode;
+use http::{HeaderValue, StatusCode};
 use ipnet::IpNet;
 use k8s_openapi::api::networking::v1::Ingress;
 use keelson_controller::Note;
 use kube::ResourceExt;
 
 use super::backend::Protocol;
+use super::expression::{ExpressionError, Expressions};
+use super::hosts::namespace;
 use super::ownership::SHARE_ANNOTATION;
 use super::protection::{Block, block_for, is_controller_annotation};
 use super::rewrite::{Redirect, Rewrite};
 use super::snippet::{HeaderChange, Snippet};
-use super::values::{OptionError, boolean, networks, number, size};
-use crate::limits::{BURST_MULTIPLIER_DEFAULT, GUESTS_MAX, READ_TIMEOUT_DEFAULT};
+use super::template::Template;
+use super::values::{OptionError, boolean, header_value, networks, number, seconds, size};
+use crate::limits::{BURST_MULTIPLIER_DEFAULT, CONNECT_TIMEOUT, GUESTS_MAX, READ_TIMEOUT_DEFAULT};
+use affinity::Affinity;
+use canary::Canary;
+use compression::Compression;
+use cors::Cors;
+use login::Login;
+use secrets::Reference;
+use tls::{BackendTls, ClientAuth};
 
 /// The prefixes under which options are read.
 const OWN_PREFIXES: [&str; 3] = [
@@ -30,13 +48,28 @@ const OWN_PREFIXES: [&str; 3] = [
 ];
 const ALLOWLIST: &str = "allowlist-source-range";
 const DENYLIST: &str = "denylist-source-range";
-/// The options whose default is safe to use in place of an invalid value.
+/// The starts of the options whose default is safe to use in place of an invalid value.
 const UNPROTECTIVE: &[&str] = &[
     "acme",
-    "proxy-read-timeout",
+    "affinity",
+    "app-root",
+    "auth-realm",
+    "canary",
+    "cors-",
+    "enable-cors",
+    "gzip-",
     "limit-allowlist",
     "permanent-redirect-code",
+    "proxy-connect-timeout",
+    "proxy-read-timeout",
+    "proxy-send-timeout",
+    "proxy-ssl-name",
+    "proxy-ssl-server-name",
+    "session-cookie-",
     "temporal-redirect-code",
+    "upstream-",
+    "use-gzip",
+    "x-forwarded-prefix",
 ];
 
 #[derive(Clone, Debug)]
@@ -46,6 +79,9 @@ pub struct Options {
     /// Overrides the Service port's `appProtocol`.
     pub protocol: Option<Protocol>,
     pub read_timeout: Duration,
+    /// Replaces `read_timeout` while the request body is sent.
+    pub send_timeout: Option<Duration>,
+    pub connect_timeout: Duration,
     pub body_bytes_max: u64,
     pub use_regex: bool,
     /// The TLS Secrets are to be issued by the cluster's ACME directory.
@@ -55,6 +91,18 @@ pub struct Options {
     pub redirects: [Redirect; 2],
     pub rate: RateLimits,
     pub response_headers: Arc<[HeaderChange]>,
+    pub app_root: Option<HeaderValue>,
+    pub upstream_host: Option<Template>,
+    pub forwarded_prefix: Option<HeaderValue>,
+    pub passthrough: bool,
+    // Ingresses share these groups with the defaults until they change them.
+    pub affinity: Arc<Affinity>,
+    pub backend_tls: Arc<BackendTls>,
+    pub canary: Arc<Canary>,
+    pub client_auth: Arc<ClientAuth>,
+    pub compression: Arc<Compression>,
+    pub cors: Arc<Cors>,
+    pub login: Arc<Login>,
     pub block: Option<Block>,
     allowed: Arc<[IpNet]>,
     denied: Arc<[IpNet]>,
@@ -94,6 +142,19 @@ impl Default for Options {
                 ..RateLimits::default()
             },
             response_headers: Arc::default(),
+            send_timeout: None,
+            connect_timeout: CONNECT_TIMEOUT,
+            app_root: None,
+            upstream_host: None,
+            forwarded_prefix: None,
+            passthrough: false,
+            affinity: Arc::default(),
+            backend_tls: Arc::default(),
+            canary: Arc::default(),
+            client_auth: Arc::default(),
+            compression: Arc::default(),
+            cors: Arc::default(),
+            login: Arc::default(),
             block: None,
             allowed: Arc::default(),
             denied: Arc::default(),
@@ -138,6 +199,10 @@ impl Options {
             }
         }
         self.force_ssl_redirect |= requires_https;
+        if let Err((name, error)) = self.complete(namespace(ingress)) {
+            self.fail(name, "on", &error);
+            blocking.push(format!("{name} {error}"));
+        }
         if !ignored.is_empty() {
             warnings.push(Note::warning(ingress, "AnnotationIgnored", ignored.join("; ")));
         }
@@ -151,6 +216,58 @@ impl Options {
         self
     }
 
+    /// Checks the options against each other, and binds their references to `namespace`. The error names the one at fault.
+    fn complete(&mut self, namespace: &str) -> Result<(), (&'static str, OptionError)> {
+        if self.client_auth.is_set() {
+            let ca = Arc::make_mut(&mut self.client_auth).ca.as_mut();
+            let ca = ca.ok_or(("auth-tls-verify-client", OptionError::Needs("auth-tls-secret")))?;
+            ca.bind(namespace).map_err(|error| ("auth-tls-secret", error))?;
+        }
+        if self.passthrough && (self.client_auth.is_set() || self.login.is_set()) {
+            return Err(("ssl-passthrough", OptionError::Contradiction));
+        }
+        if self.backend_tls.verify || self.backend_tls.secret.is_some() {
+            let secret = Arc::make_mut(&mut self.backend_tls).secret.as_mut();
+            let secret = secret.ok_or(("proxy-ssl-verify", OptionError::Needs("proxy-ssl-secret")))?;
+            secret
+                .bind(namespace)
+                .map_err(|error| ("proxy-ssl-secret", error))?;
+        }
+        match self.login.is_set() {
+            true => Arc::make_mut(&mut self.login).complete(namespace),
+            false => Ok(()),
+        }
+    }
+
+    pub fn compile_patterns(
+        &mut self,
+        expressions: &mut Expressions,
+        limit_factor: usize,
+    ) -> Result<(), ExpressionError> {
+        let subject = self
+            .client_auth
+            .subject
+            .is_some()
+            .then(|| &mut Arc::make_mut(&mut self.client_auth).subject);
+        let header = self
+            .canary
+            .header_pattern
+            .is_some()
+            .then(|| &mut Arc::make_mut(&mut self.canary).header_pattern);
+        let mut patterns = [subject, header].into_iter().flatten().flatten();
+        patterns.try_for_each(|pattern| pattern.compile(expressions, limit_factor))
+    }
+
+    /// The Secrets that the options need. Those of blocked options may be in another namespace, and are left out.
+    pub fn references(&self) -> impl Iterator<Item = &Reference> {
+        let all = [
+            self.login.passwords(),
+            self.client_auth.ca.as_ref(),
+            self.backend_tls.secret.as_ref(),
+        ];
+        all.into_iter().flatten().filter(|_| self.block.is_none())
+    }
+
     /// Takes the consequence of an annotation or setting that cannot be applied. Returns whether it blocks requests.
     pub fn fail(&mut self, key: &str, value: &str, error: &OptionError) -> bool {
         let name = canonical(key.rsplit('/').next().unwrap_or(key));
@@ -158,8 +275,9 @@ impl Options {
             OptionError::Unsupported => block_for(key, value),
             OptionError::TooManyGuests | OptionError::HeaderVariables => None,
             // Templates leave empty what is unset.
-            _ if UNPROTECTIVE.contains(&name) || value.is_empty() && name != ALLOWLIST => None,
-            _ => Some(Block::Paths),
+            _ if value.is_empty() && name != ALLOWLIST => None,
+            _ if UNPROTECTIVE.iter().any(|start| name.starts_with(start)) => None,
+            _ => block_for(key, value).max(Some(Block::Paths)),
         };
         // The block must cover the requests that the paths were meant to match.
         self.use_regex |= block.is_some() && (name.contains("regex") || name == "rewrite-target");
@@ -209,11 +327,19 @@ impl Options {
             "limit-burst-multiplier" => self.rate.burst_multiplier = number(value)?,
             "limit-connections" => self.rate.in_progress = number(value)?,
             "limit-allowlist" => self.rate.exempt = networks(value)?,
-            "proxy-read-timeout" => {
-                let seconds = value.trim_end_matches('s').parse::<NonZeroU32>();
-                let seconds = seconds.map_err(|_| OptionError::Invalid("a positive number of seconds"))?;
-                self.read_timeout = Duration::from_secs(seconds.get().into());
+            "proxy-read-timeout" => self.read_timeout = seconds(value)?,
+            "proxy-send-timeout" => self.send_timeout = Some(seconds(value)?),
+            "proxy-connect-timeout" => self.connect_timeout = seconds(value)?,
+            "app-root" if value.starts_with('/') && value != "/" => {
+                self.app_root = Some(header_value(value)?)
             }
+            "app-root" => return Err(OptionError::Invalid("a path below /")),
+            "upstream-vhost" => self.upstream_host = Some(Template::parse(value)?),
+            "x-forwarded-prefix" if value.contains('$') => {
+                return Err(OptionError::Invalid("free of variables"));
+            }
+            "x-forwarded-prefix" => self.forwarded_prefix = Some(header_value(value)?),
+            "ssl-passthrough" => self.passthrough = boolean(value)?,
             "backend-protocol" if value.eq_ignore_ascii_case("auto_http") => self.protocol = None,
             "backend-protocol" => {
                 let protocol = Protocol::named(value)
@@ -228,9 +354,33 @@ impl Options {
                     return Err(OptionError::HeaderVariables);
                 }
             }
-            _ => return Err(OptionError::Unsupported),
+            name => return self.set_in_group(name, value),
         }
         Ok(())
+    }
+
+    fn set_in_group(&mut self, name: &str, value: &str) -> Result<(), OptionError> {
+        let starts = |starts: &[&str]| starts.iter().any(|start| name.starts_with(start));
+        match name {
+            _ if starts(&["auth-tls-"]) => Arc::make_mut(&mut self.client_auth).set(name, value),
+            _ if starts(&["auth-"]) => Arc::make_mut(&mut self.login).set(name, value),
+            _ if starts(&["proxy-ssl-"]) => Arc::make_mut(&mut self.backend_tls).set(name, value),
+            _ if starts(&["canary"]) => Arc::make_mut(&mut self.canary).set(name, value),
+            _ if starts(&["cors-", "enable-cors"]) => Arc::make_mut(&mut self.cors).set(name, value),
+            _ if starts(&["gzip-", "use-gzip"]) => Arc::make_mut(&mut self.compression).set(name, value),
+            _ if starts(&["affinity", "session-cookie-", "upstream-hash-by"]) => {
+                Arc::make_mut(&mut self.affinity).set(name, value)
+            }
+            _ => Err(OptionError::Unsupported),
+        }
+    }
+
+    /// Whether every client may use the Ingress.
+    pub fn is_public(&self) -> bool {
+        self.allowed.is_empty()
+            && self.denied.is_empty()
+            && !self.login.is_set()
+            && !self.client_auth.is_set()
     }
 
     pub fn admits(&self, client: IpAddr) -> bool {

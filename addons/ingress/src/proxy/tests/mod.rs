@@ -1,5 +1,10 @@
 //! Sends real traffic through the proxy to backends on loopback.
 
+mod balancing;
+mod login;
+mod responses;
+mod tls;
+
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,12 +17,13 @@ use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use k8s_openapi::ByteString;
 use serde_json::{Value, from_value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use super::*;
-use crate::routing::tests::{annotated, ingress, table, tls_secret, with_tls};
+use crate::routing::tests::{annotated, ingress, table, tls_secret, with_annotations, with_tls};
 
 struct Proxy {
     shared: Arc<Shared>,
@@ -38,21 +44,26 @@ fn web() -> Value {
 
 impl Proxy {
     async fn start(flags: &str, ingress: Value, endpoints: &[SocketAddr]) -> Self {
+        Self::with_table(flags, table(&[ingress]), |_| endpoints.to_vec()).await
+    }
+
+    /// `endpoints` has the addresses of each Service.
+    async fn with_table(flags: &str, table: Table, endpoints: impl Fn(&Key) -> Vec<SocketAddr>) -> Self {
         let flags = Flags::parse_from(format!("test --workers=1 {flags}").split_whitespace());
         let shared = Arc::new(Shared::new(&flags, &Registry::default()).unwrap());
         let server = Server::start(&shared, flags.workers).unwrap();
         let ((plain, http), (secure, https)) = (listener().await, listener().await);
         server.listen(plain, false);
         server.listen(secure, true);
-        let table = table(&[ingress]);
         let service = from_value(json!({"spec": {"ports": [{"port": 80}]}})).unwrap();
-        let slices = Vec::from_iter(endpoints.iter().map(|to| {
+        let slice = |to: SocketAddr| {
             let endpoints = json!([{"addresses": [to.ip()]}]);
             let slice =
                 json!({"addressType": "IPv4", "ports": [{"port": to.port()}], "endpoints": endpoints});
             Arc::new(from_value(slice).unwrap())
-        }));
-        for (_, backend) in &table.backend_uses {
+        };
+        for backend in table.tenants.values().flat_map(|tenant| tenant.backends.values()) {
+            let slices = Vec::from_iter(endpoints(&backend.service).into_iter().map(slice));
             backend.update(Some(&service), &slices);
         }
         shared.set_table(table);
@@ -61,6 +72,18 @@ impl Proxy {
             server,
             http,
             https,
+        }
+    }
+
+    /// Gives the proxy this data for every Secret that an annotation names.
+    fn provide(&self, entries: &[(&str, &str)]) {
+        let data = entries
+            .iter()
+            .map(|(key, value)| ((*key).to_owned(), ByteString(value.as_bytes().into())));
+        let data = data.collect();
+        for (_, reference) in self.shared.table().references() {
+            let credentials = crate::credentials::load(reference.purpose, &data).unwrap();
+            self.shared.set_credentials(reference.clone(), Some(credentials));
         }
     }
 
@@ -130,6 +153,31 @@ async fn echo() -> SocketAddr {
         },
     ));
     address
+}
+
+/// A backend that answers every request with `respond` applied to its head.
+async fn scripted(respond: impl Fn(&str) -> String + Send + Sync + 'static) -> SocketAddr {
+    let (listener, address) = listener().await;
+    tokio::spawn(async move {
+        loop {
+            answer(listener.accept().await.unwrap().0, &respond).await;
+        }
+    });
+    address
+}
+
+/// `respond` returns the status and what follows the status line.
+async fn answer(mut stream: impl AsyncReadExt + AsyncWriteExt + Unpin, respond: impl Fn(&str) -> String) {
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") {
+        let Ok(byte) = stream.read_u8().await else { return };
+        head.push(byte);
+    }
+    let response = respond(&String::from_utf8(head).unwrap()).replacen('\n', "\nConnection: close\n", 1);
+    _ = stream
+        .write_all(format!("HTTP/1.1 {response}").replace('\n', "\r\n").as_bytes())
+        .await;
+    _ = stream.shutdown().await;
 }
 
 #[track_caller]

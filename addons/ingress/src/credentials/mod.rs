@@ -1,0 +1,201 @@
+//! The passwords, CAs and client keys that annotations refer to.
+//!
+//! The controller extracts from a Secret only what a reference needs, and copies that for the proxies.
+
+mod passwords;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Secret;
+use keelson_base::tls::provider;
+use keelson_client::Key;
+use kube::ResourceExt;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
+use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::sign::SingleCertAndKey;
+use rustls::{ClientConfig, RootCertStore};
+use sha2::{Digest, Sha256};
+
+use crate::certificate::{self, CertificateError};
+use crate::limits::CREDENTIAL_BYTES_MAX;
+use crate::routing::options::secrets::{Purpose, Reference};
+pub use passwords::Passwords;
+
+/// On a copy in the add-on's namespace: `PURPOSE/NAMESPACE/NAME`.
+pub const REFERENCE_ANNOTATION: &str = "ingress.keelson.io/reference";
+const PASSWORD_FILE: &str = "auth";
+const CA: &str = "ca.crt";
+const REVOCATIONS: &str = "ca.crl";
+const PURPOSES: [Purpose; 4] = [
+    Purpose::PasswordFile,
+    Purpose::PasswordMap,
+    Purpose::ClientCa,
+    Purpose::BackendTls,
+];
+
+pub type Data = BTreeMap<String, ByteString>;
+
+/// The messages continue "Secret NAME ...".
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CredentialsError {
+    #[error("needs the key {0}, with at most {CREDENTIAL_BYTES_MAX} bytes")]
+    Key(&'static str),
+    #[error("has no valid PEM certificate in {CA}")]
+    Ca,
+    #[error("has no valid PEM revocation list of at most {CREDENTIAL_BYTES_MAX} bytes in {REVOCATIONS}")]
+    Revocations,
+    #[error(transparent)]
+    Certificate(#[from] CertificateError),
+}
+
+/// `version` changes with the contents.
+pub enum Credentials {
+    Passwords(Arc<Passwords>),
+    ClientCa {
+        verifier: Arc<dyn ClientCertVerifier>,
+        version: u128,
+    },
+    Backend {
+        verifying: Option<Arc<ClientConfig>>,
+        trusting: Arc<ClientConfig>,
+        version: u128,
+    },
+}
+
+/// Drops from a cached Secret what neither a certificate nor credentials can need. An oversized entry becomes empty.
+pub fn trim(secret: &mut Secret) {
+    let mut data = secret.data.clone().unwrap_or_default();
+    certificate::trim(secret);
+    data.retain(|key, value| {
+        [PASSWORD_FILE, CA, REVOCATIONS].contains(&key.as_str()) || passwords::is_hash(&value.0)
+    });
+    for value in data
+        .values_mut()
+        .filter(|value| value.0.len() > CREDENTIAL_BYTES_MAX)
+    {
+        *value = ByteString::default();
+    }
+    secret.data.get_or_insert_default().extend(data);
+}
+
+fn purpose_name(purpose: Purpose) -> &'static str {
+    match purpose {
+        Purpose::PasswordFile => "auth-file",
+        Purpose::PasswordMap => "auth-map",
+        Purpose::ClientCa => "client-ca",
+        Purpose::BackendTls => "backend-tls",
+    }
+}
+
+/// The value of `REFERENCE_ANNOTATION`.
+pub fn describe(reference: &Reference) -> String {
+    format!("{}/{}", purpose_name(reference.purpose), reference.secret)
+}
+
+/// The reference that `copy` was made for.
+pub fn reference_of(copy: &Secret) -> Option<Reference> {
+    let (purpose, secret) = copy.annotations().get(REFERENCE_ANNOTATION)?.split_once('/')?;
+    let (namespace, name) = secret.split_once('/')?;
+    Some(Reference {
+        purpose: PURPOSES
+            .into_iter()
+            .find(|known| purpose_name(*known) == purpose)?,
+        secret: Key::new(namespace, name),
+    })
+}
+
+/// The data of the copy. The key of a client CA is never part of it.
+pub fn extract(purpose: Purpose, secret: &Secret) -> Data {
+    let mut data = secret.data.clone().unwrap_or_default();
+    match purpose {
+        Purpose::PasswordFile => data.retain(|key, _| key == PASSWORD_FILE),
+        Purpose::ClientCa => data.retain(|key, _| key == CA || key == REVOCATIONS),
+        Purpose::BackendTls => data.retain(|key, _| key == CA || certificate::is_own_key(key)),
+        Purpose::PasswordMap => {
+            data.retain(|_, value| passwords::is_hash(&value.0));
+            let lines = data.iter().map(|(user, hash)| {
+                let hash = hash.0.split(|byte| *byte == b'\n').next().unwrap_or_default();
+                [user.as_bytes(), b":", hash, b"\n"].concat()
+            });
+            data = Data::from([(PASSWORD_FILE.to_owned(), ByteString(lines.flatten().collect()))]);
+        }
+    }
+    data
+}
+
+/// Reads what `extract` returned.
+pub fn load(purpose: Purpose, data: &Data) -> Result<Credentials, CredentialsError> {
+    let required = |key| {
+        let bytes = data
+            .get(key)
+            .map(|value| value.0.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&value.0));
+        bytes
+            .filter(|bytes| (1..=CREDENTIAL_BYTES_MAX).contains(&bytes.len()))
+            .ok_or(CredentialsError::Key(key))
+    };
+    let digest = data.values().fold(Sha256::new(), |sum, value| {
+        sum.chain_update(&value.0).chain_update([0])
+    });
+    let version = digest
+        .finalize()
+        .iter()
+        .fold(0, |version: u128, byte| version << 8 | u128::from(*byte));
+    match purpose {
+        Purpose::PasswordFile | Purpose::PasswordMap => Ok(Credentials::Passwords(Arc::new(
+            Passwords::parse(required(PASSWORD_FILE)?),
+        ))),
+        Purpose::ClientCa => {
+            let verifier = client_verifier(roots(required(CA)?)?, data.get(REVOCATIONS))?;
+            Ok(Credentials::ClientCa { verifier, version })
+        }
+        Purpose::BackendTls => {
+            let has_key = data.keys().any(|key| key != CA);
+            let own = Secret {
+                data: Some(data.clone()),
+                ..Secret::default()
+            };
+            let own = has_key.then(|| certificate::load(&own)).transpose()?;
+            let own = own.map(|key| Arc::new(SingleCertAndKey::from(key)));
+            let roots = (!has_key || data.contains_key(CA))
+                .then(|| roots(required(CA)?))
+                .transpose()?;
+            let finish = |config: Result<ClientConfig, _>| {
+                let mut config = config.map_err(|_: keelson_base::tls::TlsError| CredentialsError::Ca)?;
+                if let Some(own) = &own {
+                    config.client_auth_cert_resolver = own.clone();
+                }
+                Ok::<_, CredentialsError>(Arc::new(config))
+            };
+            Ok(Credentials::Backend {
+                verifying: roots
+                    .map(|roots| finish(keelson_base::tls::client_config_trusting(roots, None)))
+                    .transpose()?,
+                trusting: finish(keelson_base::any_server_config(None))?,
+                version,
+            })
+        }
+    }
+}
+
+fn roots(pem: &[u8]) -> Result<RootCertStore, CredentialsError> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem).map_while(Result::ok));
+    (!roots.is_empty()).then_some(roots).ok_or(CredentialsError::Ca)
+}
+
+fn client_verifier(
+    roots: RootCertStore,
+    revocations: Option<&ByteString>,
+) -> Result<Arc<dyn ClientCertVerifier>, CredentialsError> {
+    let mut builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider());
+    if let Some(pem) = revocations {
+        let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(&pem.0).collect();
+        let lists = lists.ok().filter(|lists| !lists.is_empty());
+        builder = builder.with_crls(lists.ok_or(CredentialsError::Revocations)?);
+    }
+    builder.build().map_err(|_| CredentialsError::Revocations)
+}

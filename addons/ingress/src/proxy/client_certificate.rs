@@ -1,0 +1,214 @@
+//! Clients' certificates. The handshake only proves that the client has the key; each request is checked against its own CA.
+
+use std::fmt::Write;
+use std::sync::Arc;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use http::{HeaderMap, HeaderValue, StatusCode};
+use parking_lot::Mutex;
+use percent_encoding::percent_encode;
+use rustls::client::danger::HandshakeSignatureValid;
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
+use x509_parser::objects::{oid_registry, oid2abbrev};
+use x509_parser::prelude::{FromDer, X509Certificate, X509Name};
+
+use super::{Error, Shared, headers};
+use crate::credentials::Credentials;
+use crate::routing::options::tls::{ClientAuth, Verify};
+use crate::routing::template::{Facts, RESERVED};
+
+const HEADERS: [&str; 4] = [
+    "ssl-client-verify",
+    "ssl-client-subject-dn",
+    "ssl-client-issuer-dn",
+    "ssl-client-cert",
+];
+
+/// Asks for a certificate, and accepts any or none.
+#[derive(Debug)]
+pub struct AnyClient(pub WebPkiSupportedAlgorithms);
+
+impl ClientCertVerifier for AnyClient {
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        _: &CertificateDer,
+        _: &[CertificateDer],
+        _: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        Ok(ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls12_signature(message, certificate, signature, &self.0)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls13_signature(message, certificate, signature, &self.0)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_schemes()
+    }
+}
+
+/// What the client of one connection has shown.
+pub struct ClientCertificate {
+    leaf: CertificateDer<'static>,
+    intermediates: Vec<CertificateDer<'static>>,
+    subject: HeaderValue,
+    issuer: HeaderValue,
+    /// The last result of the verification.
+    verdict: Mutex<Option<(Question, bool)>>,
+}
+
+/// The CA's version, the depth, and the minute.
+type Question = (u128, usize, u64);
+
+impl ClientCertificate {
+    pub fn new(chain: &[CertificateDer<'static>]) -> Option<Box<Self>> {
+        let (leaf, intermediates) = chain.split_first()?;
+        let (_, parsed) = X509Certificate::from_der(leaf).ok()?;
+        Some(Box::new(Self {
+            subject: distinguished_name(parsed.subject())?,
+            issuer: distinguished_name(parsed.issuer())?,
+            leaf: leaf.clone(),
+            intermediates: intermediates.to_vec(),
+            verdict: Mutex::default(),
+        }))
+    }
+
+    fn is_valid(&self, verifier: &Arc<dyn ClientCertVerifier>, version: u128, depth: usize) -> bool {
+        let now = UnixTime::now();
+        let (question, mut verdict) = ((version, depth, now.as_secs() / 60), self.verdict.lock());
+        verdict.take_if(|(asked, _)| *asked != question);
+        let intermediates = &self.intermediates[..depth.min(self.intermediates.len())];
+        verdict
+            .get_or_insert_with(|| {
+                (
+                    question,
+                    verifier
+                        .verify_client_cert(&self.leaf, intermediates, now)
+                        .is_ok(),
+                )
+            })
+            .1
+    }
+
+    fn escaped_pem(&self) -> HeaderValue {
+        let text = STANDARD.encode(&self.leaf);
+        let lines = Vec::from_iter(text.as_bytes().chunks(64)).join(&b'\n');
+        let pem = [
+            b"-----BEGIN CERTIFICATE-----\n",
+            &lines[..],
+            b"\n-----END CERTIFICATE-----\n",
+        ]
+        .concat();
+        percent_encode(&pem, RESERVED)
+            .to_string()
+            .try_into()
+            .expect("percent-encoded text is printable")
+    }
+}
+
+/// Checks the client. Returns the headers that describe it to the backend.
+pub fn check(
+    shared: &Shared,
+    options: &ClientAuth,
+    shown: Option<&ClientCertificate>,
+    facts: &Facts,
+) -> Result<HeaderMap, Error> {
+    let credentials = shared.credentials(options.ca.as_ref().ok_or(Error::Forbidden)?)?;
+    let Credentials::ClientCa { verifier, version } = &*credentials else {
+        return Err(Error::NoCredentials);
+    };
+    let shown = shown.filter(|_| options.verify() != Verify::Off);
+    let is_valid = shown.map(|shown| shown.is_valid(verifier, *version, options.intermediates_max()));
+    let verdict = match (is_valid, options.verify()) {
+        (Some(true), _) => "SUCCESS",
+        (Some(false), Verify::OptionalWithoutCa) => "FAILED:certificate verify failed",
+        (Some(false), _) | (None, Verify::Required) => {
+            let page = options.error_page.as_ref().and_then(|page| page.header(facts));
+            return Err(page.map_or(Error::ClientCertificate, |page| {
+                Error::Redirect(StatusCode::FOUND, page)
+            }));
+        }
+        (None, _) => "NONE",
+    };
+    if let Some(pattern) = &options.subject
+        && !shown.is_some_and(|shown| is_valid == Some(true) && pattern.matches(shown.subject.as_bytes()))
+    {
+        return Err(Error::Forbidden);
+    }
+    let values = [
+        Some(HeaderValue::from_static(verdict)),
+        shown.map(|shown| shown.subject.clone()),
+        shown.map(|shown| shown.issuer.clone()),
+        shown
+            .filter(|_| options.passes_certificate)
+            .map(ClientCertificate::escaped_pem),
+    ];
+    let named = HEADERS.map(http::HeaderName::from_static).into_iter().zip(values);
+    Ok(named.filter_map(|(name, value)| Some((name, value?))).collect())
+}
+
+/// Replaces the client's own statements about its certificate.
+pub fn describe(request: &mut HeaderMap, description: HeaderMap) {
+    for name in HEADERS {
+        headers::remove_every_spelling(request, name);
+    }
+    request.extend(description);
+}
+
+/// In the form of RFC 2253.
+fn distinguished_name(name: &X509Name) -> Option<HeaderValue> {
+    let mut components = Vec::new();
+    for component in name.iter() {
+        let attributes = component.iter().map(|attribute| {
+            let kind = attribute.attr_type();
+            let kind = match oid2abbrev(kind, oid_registry()) {
+                Ok("Email") => "emailAddress".to_owned(),
+                Ok(short) => short.to_owned(),
+                Err(_) => kind.to_id_string(),
+            };
+            format!("{kind}={}", escape(attribute.as_slice()))
+        });
+        components.push(Vec::from_iter(attributes).join("+"));
+    }
+    components.reverse();
+    components.join(",").try_into().ok()
+}
+
+fn escape(value: &[u8]) -> String {
+    let mut text = String::new();
+    for (index, &byte) in value.iter().enumerate() {
+        let is_edge = index == 0 && b" #".contains(&byte) || index + 1 == value.len() && byte == b' ';
+        match byte {
+            _ if is_edge || b",+\"\\<>;".contains(&byte) => text.extend(['\\', byte.into()]),
+            b' '..=b'~' => text.push(byte.into()),
+            _ => _ = write!(text, "\\{byte:02X}"),
+        }
+    }
+    text
+}

@@ -1,0 +1,82 @@
+//! Finds authenticators outside the cluster. They must have a certificate that the node trusts.
+
+use std::collections::HashMap;
+use std::net::ToSocketAddrs;
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use rustls::{ClientConfig, RootCertStore};
+
+use super::offload::Offload;
+use super::upstream::{Tls, Upstream};
+use crate::limits::{CONNECT_TIMEOUT, RESOLVED_HOST_TTL, RESOLVED_HOSTS_MAX};
+use crate::routing::backend::{Endpoints, Protocol};
+
+const HTTPS: Protocol = Protocol {
+    http2: false,
+    tls: true,
+};
+
+#[derive(Default)]
+pub struct Remotes {
+    /// With the node's CAs, which are read at the first use.
+    pub config: OnceLock<Option<Arc<ClientConfig>>>,
+    resolved: Mutex<HashMap<(String, u16), Resolved>>,
+}
+
+type Resolved = (Instant, Arc<Endpoints>);
+
+impl Remotes {
+    pub async fn upstream(
+        self: &Arc<Self>,
+        offload: &Offload,
+        namespace: &str,
+        server: (String, u16),
+    ) -> Option<Upstream> {
+        let name = server.0.clone().try_into().ok()?;
+        let endpoints = match self.recall(&server) {
+            Some(endpoints) => endpoints,
+            None => {
+                let remotes = self.clone();
+                offload
+                    .run(namespace, move || {
+                        remotes.recall(&server).or_else(|| remotes.resolve(server))
+                    })
+                    .await??
+            }
+        };
+        Some(Upstream {
+            endpoints,
+            turn: 0,
+            protocol: HTTPS,
+            connect_timeout: CONNECT_TIMEOUT,
+            tls: Some(Tls::new(self.config.get()?.clone()?, (0, true), name, true)),
+        })
+    }
+
+    fn recall(&self, server: &(String, u16)) -> Option<Arc<Endpoints>> {
+        let resolved = self.resolved.lock();
+        let (at, endpoints) = resolved.get(server)?;
+        (at.elapsed() < RESOLVED_HOST_TTL).then(|| endpoints.clone())
+    }
+
+    /// Blocks.
+    fn resolve(&self, server: (String, u16)) -> Option<Arc<Endpoints>> {
+        self.config.get_or_init(|| {
+            let mut roots = RootCertStore::empty();
+            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+            keelson_base::tls::client_config_trusting(roots, None)
+                .ok()
+                .map(Arc::new)
+        });
+        let addresses = Vec::from_iter(server.to_socket_addrs().ok()?);
+        let endpoints = Arc::new(Endpoints::new(addresses, server.1.into(), HTTPS)?);
+        let mut resolved = self.resolved.lock();
+        if resolved.len() >= RESOLVED_HOSTS_MAX {
+            resolved.clear();
+        }
+        resolved.insert(server, (Instant::now(), endpoints.clone()));
+        Some(endpoints)
+    }
+}

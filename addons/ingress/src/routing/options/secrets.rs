@@ -1,0 +1,42 @@
+//! References from annotations to Secrets.
+
+use keelson_client::Key;
+use keelson_machinery::names::is_dns1123_subdomain;
+
+use crate::routing::values::OptionError;
+
+/// Decides which part of a Secret the proxies get.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Purpose {
+    PasswordFile,
+    PasswordMap,
+    ClientCa,
+    BackendTls,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Reference {
+    pub purpose: Purpose,
+    pub secret: Key,
+}
+
+impl Reference {
+    /// Without a namespace in `value`, the reference is incomplete until `bind`.
+    pub fn parse(purpose: Purpose, value: &str) -> Result<Self, OptionError> {
+        let (namespace, name) = value.split_once('/').unwrap_or(("", value));
+        if !is_dns1123_subdomain(name).is_empty() {
+            return Err(OptionError::Invalid("SECRET or NAMESPACE/SECRET"));
+        }
+        let secret = Key::new(namespace, name);
+        Ok(Self { purpose, secret })
+    }
+
+    /// An Ingress may use only the Secrets of its own namespace.
+    pub fn bind(&mut self, namespace: &str) -> Result<(), OptionError> {
+        if !self.secret.namespace.is_empty() && self.secret.namespace != namespace {
+            return Err(OptionError::Invalid("a Secret in the namespace of the Ingress"));
+        }
+        self.secret = Key::new(namespace, &self.secret.name);
+        Ok(())
+    }
+}
