@@ -4,6 +4,9 @@
 //! One elected instance runs `controller`, which writes status and events and copies the certificates in use into the
 //! add-on's namespace. The other instances can read no Secret outside that namespace.
 
+mod cli;
+
+mod check;
 mod run;
 
 mod controller;
@@ -27,6 +30,7 @@ mod flags;
 mod limits;
 mod program;
 
+pub use cli::run_command_line;
 pub use flags::Flags;
 pub use program::COMPONENT;
 pub use run::{main, run};

@@ -1,0 +1,36 @@
+//! The command line: the proxy's flags, or a subcommand.
+
+use std::process::ExitCode;
+
+use clap::{Parser, Subcommand};
+
+use crate::check::Check;
+use crate::flags::Flags;
+
+/// Routes HTTP and HTTPS requests to Services, as described by Ingresses.
+#[derive(Parser)]
+#[command(name = crate::program::COMPONENT, version = keelson_base::version::FULL, args_conflicts_with_subcommands = true)]
+struct Arguments {
+    #[command(subcommand)]
+    command: Option<Command>,
+    #[command(flatten)]
+    flags: Flags,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Reports what would be ignored or blocked in the Ingresses of any cluster. Exits with 1 if a rule would not work.
+    Check(Check),
+}
+
+/// The whole program, with the arguments of the process.
+pub fn run_command_line() -> ExitCode {
+    let arguments = Arguments::parse();
+    match arguments.command {
+        Some(Command::Check(check)) => check.run(),
+        None => {
+            keelson_base::logging::init(&arguments.flags.logging);
+            crate::run::main(arguments.flags)
+        }
+    }
+}
