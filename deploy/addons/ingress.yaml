@@ -48,6 +48,8 @@ kind: ClusterRole
 metadata: {name: "keelson:ingress-controller"}
 rules:
   - {apiGroups: [""], resources: [secrets, nodes, namespaces], verbs: [list, watch]}
+  # For ACME, and confined by the policy keelson-ingress-secrets.
+  - {apiGroups: [""], resources: [secrets], verbs: [create, patch]}
   - {apiGroups: [networking.k8s.io], resources: [ingresses/status], verbs: [patch]}
   - {apiGroups: [""], resources: [events], verbs: [create, patch]}
 ---
@@ -135,3 +137,28 @@ spec:
   policyName: keelson-ingress-address
   paramRef: {selector: {}, parameterNotFoundAction: Deny}
   validationActions: [Deny]
+---
+# Outside its namespace, the controller writes only its ACME account and the TLS Secrets that it has marked.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata: {name: keelson-ingress-secrets}
+spec:
+  matchConstraints:
+    resourceRules:
+      - {apiGroups: [""], apiVersions: [v1], resources: [secrets], operations: [CREATE, UPDATE]}
+  matchConditions:
+    - {name: controller, expression: "request.userInfo.username == 'keelson:ingress' && request.namespace != 'keelson-ingress'"}
+  variables: [{name: mark, expression: "'ingress.keelson.io/acme-sha256'"}]
+  validations:
+    - message: keelson-ingress may only create its ACME account and marked TLS Secrets
+      expression: >-
+        object.type == 'kubernetes.io/tls' && has(object.metadata.annotations) && variables.mark in object.metadata.annotations ||
+        object.type == 'Opaque' && request.namespace == 'kube-system' && object.metadata.name == 'keelson-ingress-acme'
+    - message: keelson-ingress may only change Secrets that it made
+      expression: >-
+        request.operation == 'CREATE' || has(oldObject.metadata.annotations) && variables.mark in oldObject.metadata.annotations
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata: {name: keelson-ingress-secrets}
+spec: {policyName: keelson-ingress-secrets, validationActions: [Deny]}
