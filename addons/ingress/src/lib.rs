@@ -2,7 +2,8 @@
 //!
 //! `routing` compiles Ingresses into a table (pure), `watches` keeps it current from `cache`, and `proxy` serves requests from it.
 //! One elected instance runs `controller`, which writes status and events and copies the certificates in use into the
-//! add-on's namespace. The other instances can read no Secret outside that namespace.
+//! add-on's namespace. The other instances can read no Secret outside that namespace. The controller also runs `acme`,
+//! which orders certificates.
 
 mod cli;
 
@@ -11,6 +12,7 @@ mod run;
 
 mod controller;
 
+mod acme;
 mod publish;
 
 mod watches;

@@ -14,6 +14,7 @@ use crate::credentials;
 use crate::limits::namespace::{INGRESS_BYTES, SECRET_BYTES, SERVICE_BYTES, SLICE_BYTES};
 use crate::routing::backend::SERVICE_LABEL;
 use crate::routing::protection::{is_controller_annotation, restricts_access};
+use crate::routing::settings::acme::{CERT_MANAGER_ANNOTATIONS, DIGEST_ANNOTATION, DIRECTORY_ANNOTATION};
 
 /// What the allocator adds to a block.
 const BLOCK_OVERHEAD: usize = 16;
@@ -115,7 +116,9 @@ impl Kind for Ingress {
     fn trim(&mut self) {
         self.metadata.labels = None;
         let annotations = self.metadata.annotations.take().into_iter().flatten();
-        let annotations = annotations.filter(|(key, _)| is_controller_annotation(key));
+        let annotations = annotations.filter(|(key, _)| {
+            is_controller_annotation(key) || CERT_MANAGER_ANNOTATIONS.contains(&key.as_str())
+        });
         self.metadata.annotations = Some(annotations.collect());
         self.metadata.annotations.take_if(|map| map.is_empty());
         let Some(spec) = &mut self.spec else { return };
@@ -205,7 +208,15 @@ impl Kind for Secret {
 
     fn trim(&mut self) {
         self.type_ = None;
+        let mut marks = self.metadata.annotations.take().unwrap_or_default();
+        marks.retain(|key, _| key == DIRECTORY_ANNOTATION || key == DIGEST_ANNOTATION);
         credentials::trim(self);
+        if !marks.is_empty() {
+            self.metadata
+                .annotations
+                .get_or_insert_default()
+                .append(&mut marks);
+        }
         self.data.take_if(|data| data.is_empty());
     }
 

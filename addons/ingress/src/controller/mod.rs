@@ -1,4 +1,4 @@
-//! The elected instance's work: recording host owners, copying certificates, and writing status and events.
+//! The elected instance's work: recording host owners, ordering and copying certificates, and writing status and events.
 
 mod addresses;
 mod credentials;
@@ -22,6 +22,7 @@ use kube::Api;
 use kube::runtime::watcher;
 use parking_lot::Mutex;
 
+use crate::acme::Acme;
 use crate::cache::{Cache, Changes};
 use crate::limits::{EVENT_REPEAT_INTERVAL, EVENT_ROUND, PAUSE_FACTOR, PAUSE_MAX};
 use crate::program::COMPONENT;
@@ -48,6 +49,7 @@ struct Controller {
     secret_changes: Arc<Changes>,
     nodes: Informer<Node>,
     namespaces: Informer<Namespace>,
+    acme: Arc<Acme>,
     executor: Executor,
     recorder: Recorder,
     reports: Mutex<HashMap<Task, Reports>>,
@@ -61,8 +63,11 @@ pub async fn run(watches: Arc<Watches>, shared: Arc<Shared>, registry: &Registry
     // Some charts keep certificates in Opaque Secrets, so only Helm's large release records are left out.
     let selection = Some("type!=helm.sh/release.v1");
     let (secret_changes, settings) = (Arc::default(), watches.configuration.borrow().settings.clone());
+    let secrets = Cache::start(&client, selection, &settings, &secret_changes);
+    let acme = Acme::new(watches.clone(), shared.clone(), secrets.clone(), recorder.clone());
     let controller = Arc::new(Controller {
-        secrets: Cache::start(&client, selection, &settings, &secret_changes),
+        acme: Arc::new(acme),
+        secrets,
         secret_changes,
         nodes: informer_trimmed(
             Api::all(client.clone()),
@@ -92,9 +97,11 @@ pub async fn run(watches: Arc<Watches>, shared: Arc<Shared>, registry: &Registry
     let lead = || async {
         let queue = Queue::default();
         let work = |task| controller.clone().sync(task);
+        let mut reports = Reports::default();
         tokio::select! {
             () = drive(COMPONENT, queue.clone(), TASKS.len(), metrics.clone(), shutdown.clone(), work) => {}
             () = controller.enqueue(&queue) => {}
+            () = controller.acme.run(|plan| controller.report(&mut reports, plan)) => {}
         }
     };
     while let Err(error) = election::run(client.clone(), lease.clone(), None, shutdown.clone(), lead).await {
@@ -133,6 +140,9 @@ impl Controller {
                 }
             };
             tasks.iter().for_each(|task| queue.add(*task));
+            if tasks.contains(&Task::Certificates) {
+                self.acme.wake();
+            }
         }
     }
 
@@ -185,7 +195,7 @@ impl Controller {
         let (began, controller) = (Instant::now(), self.clone());
         let mut plan = blocking(move || {
             let mut plan = controller.plan(task);
-            controller.report(task, &mut plan);
+            controller.report(controller.reports.lock().entry(task).or_default(), &mut plan);
             plan
         })
         .await;
@@ -202,9 +212,7 @@ impl Controller {
         Ok(plan.retry_after)
     }
 
-    fn report(&self, task: Task, plan: &mut Plan) {
-        let mut reports = self.reports.lock();
-        let reports = reports.entry(task).or_default();
+    fn report(&self, reports: &mut Reports, plan: &mut Plan) {
         for note in reports.due(std::mem::take(&mut plan.report.notes), Instant::now()) {
             self.recorder
                 .event_on(note.object, note.type_, note.reason, note.message);

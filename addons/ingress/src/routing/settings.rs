@@ -1,5 +1,7 @@
 //! Cluster-wide settings, from ConfigMap `kube-system/keelson-ingress`.
 
+pub mod acme;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,6 +38,8 @@ pub struct Settings {
     pub hostless_namespaces: Option<BTreeSet<String>>,
     /// Namespaces that may answer ACME challenges for any host.
     pub solver_namespaces: BTreeSet<String>,
+    /// Where Ingresses with the option `acme` get their certificates.
+    pub acme_issuer: Option<acme::Issuer>,
     /// How long a namespace keeps a host that it no longer names.
     pub host_hold: Duration,
     limit_factors: BTreeMap<String, usize>,
@@ -115,6 +119,7 @@ impl Settings {
                 self.hostless_namespaces = Some(namespaces(value)?);
             }
             "acme-solver-namespaces" => self.solver_namespaces = namespaces(value)?,
+            acme::SETTING => self.acme_issuer = Some(acme::Issuer::parse(value)?),
             "host-hold" => {
                 let hold = parse_std_duration(value)
                     .ok()

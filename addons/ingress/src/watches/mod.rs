@@ -1,5 +1,6 @@
 //! Keeps the proxy's routes, endpoints and certificates current. Without the API server, the last state stays in use.
 
+pub mod challenges;
 mod tenants;
 
 use std::sync::Arc;
@@ -35,6 +36,7 @@ pub struct Watches {
     settings: Informer<ConfigMap>,
     /// Derived from those two.
     pub configuration: watch::Sender<Arc<Configuration>>,
+    /// The record of host owners, and the pending ACME challenges.
     owners: Informer<ConfigMap>,
     /// The controller's copies of the TLS Secrets in use.
     pub copies: Informer<Secret>,
@@ -93,6 +95,10 @@ impl Watches {
         self.settings.list().pop().unwrap_or_default()
     }
 
+    pub fn has_challenges(&self) -> bool {
+        self.owners.get(COMPONENT, challenges::NAME).is_some()
+    }
+
     /// Returns once `shared` has the current state, and keeps updating it in the background.
     pub async fn feed(self: Arc<Self>, shared: Arc<Shared>) {
         tokio::join!(
@@ -105,7 +111,14 @@ impl Watches {
         let reconfigured = Arc::new(Notify::new());
         notify_on(&self.classes, &reconfigured);
         notify_on(&self.settings, &reconfigured);
-        notify_on(&self.owners, &self.table_outdated);
+        let (target, table_outdated) = (shared.clone(), self.table_outdated.clone());
+        self.owners.on(move |event| match event {
+            _ if event.object().metadata.name.as_deref() != Some(challenges::NAME) => {
+                table_outdated.notify_one()
+            }
+            Event::Deleted(_) => target.challenges.write().clear(),
+            _ => *target.challenges.write() = challenges::read(event.object()),
+        });
         let target = shared.clone();
         self.copies.on(move |event| update_certificate(&target, event));
         self.configure();

@@ -1,0 +1,82 @@
+//! Why an order failed.
+
+use keelson_base::error::chain;
+
+use crate::certificate::CertificateError;
+
+/// The messages are for events. None contains a key.
+#[derive(Debug, thiserror::Error)]
+pub enum OrderError {
+    #[error("cannot read or create the account's Secret: {}", chain(.0))]
+    AccountSecret(Box<kube::Error>),
+    #[error("the account's Secret has no P-256 key in PKCS #8 PEM")]
+    AccountKey,
+    #[error("cannot set up TLS: {0}")]
+    Tls(keelson_base::tls::TlsError),
+    #[error("cannot use the account: {}", chain(.0))]
+    Account(Box<instant_acme::Error>),
+    #[error("cannot place the order: {}", chain(.0))]
+    Placement(Box<instant_acme::Error>),
+    #[error("the order failed: {}", chain(.0))]
+    Order(Box<instant_acme::Error>),
+    #[error("the CA offers no HTTP-01 challenge for {0}")]
+    NoChallenge(String),
+    #[error("the CA asks about a host that was not ordered")]
+    OtherHost,
+    #[error("cannot publish the challenges: {}", chain(.0))]
+    Publication(Box<kube::Error>),
+    #[error("the CA could not validate {host}: {detail}")]
+    Validation { host: String, detail: String },
+    #[error("the CA declared the order invalid")]
+    Invalid,
+    #[error("the order took too long")]
+    Timeout,
+    #[error("cannot make a key and a signing request")]
+    SigningRequest,
+    #[error("the issued Secret {0}")]
+    Unusable(CertificateError),
+    #[error("the issued certificate has other hosts or is already due for renewal")]
+    Unsuitable,
+    #[error("the Secret was taken over or is no longer wanted")]
+    Withdrawn,
+    #[error("cannot write the Secret: {}", chain(.0))]
+    Store(Box<kube::Error>),
+}
+
+impl From<instant_acme::Error> for OrderError {
+    fn from(error: instant_acme::Error) -> Self {
+        Self::Order(Box::new(error))
+    }
+}
+
+impl OrderError {
+    /// Whether the cause has nothing to do with this certificate, so that another attempt may follow soon.
+    pub fn is_outage(&self) -> bool {
+        match self {
+            Self::AccountSecret(_) | Self::AccountKey | Self::Tls(_) | Self::Account(_) => true,
+            Self::Publication(_) => true,
+            Self::Placement(error) | Self::Order(error) => match error.as_ref() {
+                instant_acme::Error::Api(problem) => {
+                    let is_bad_nonce = problem.r#type.as_ref().is_some_and(|t| t.ends_with(":badNonce"));
+                    is_bad_nonce || problem.status.is_some_and(|status| status >= 500)
+                }
+                instant_acme::Error::Timeout(_) => false,
+                _ => true,
+            },
+            _ => false,
+        }
+    }
+
+    /// Whether the attempt ended before it could count towards the CA's rate limits.
+    pub fn is_free(&self) -> bool {
+        self.is_outage() && !matches!(self, Self::Order(_) | Self::Publication(_))
+    }
+
+    /// Whether `host` may be the cause.
+    pub fn concerns(&self, host: &str) -> bool {
+        match self {
+            Self::Validation { host: failed, .. } | Self::NoChallenge(failed) => failed == host,
+            _ => true,
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! The limits of ACME orders.
+
+use std::time::Duration;
+
+const MINUTE: Duration = Duration::from_secs(60);
+const HOUR: Duration = Duration::from_secs(3600);
+
+/// Orders in progress. A namespace has at most one of them.
+pub const ORDERS_MAX: usize = 4;
+/// Hosts in one certificate, as at Let's Encrypt.
+pub const HOSTS_MAX: usize = 100;
+/// A namespace earns one order in this time. Let's Encrypt gives an account ten times as many.
+pub const ORDER_INTERVAL: Duration = MINUTE.saturating_mul(6);
+/// A namespace can save up the orders of this time.
+pub const ORDER_SAVINGS: Duration = HOUR.saturating_mul(2);
+
+/// The first and the longest wait after the CA or the API server was unavailable.
+pub const OUTAGE_BACKOFF: (Duration, Duration) = (Duration::from_secs(2), MINUTE.saturating_mul(15));
+/// The same after a refusal. Let's Encrypt allows five failed validations of a host in an hour.
+pub const REFUSAL_BACKOFF: (Duration, Duration) = (MINUTE.saturating_mul(2), HOUR.saturating_mul(8));
+/// How long a host's failures are remembered after its wait has ended.
+pub const FAILURE_MEMORY: Duration = HOUR.saturating_mul(24);
+/// How long the cache may take to show a Secret that we wrote.
+pub const CACHE_DELAY_MAX: Duration = MINUTE;
+/// The shortest time between two plans.
+pub const PLAN_INTERVAL_MIN: Duration = Duration::from_millis(200);
+
+pub const ORDER_TIMEOUT: Duration = MINUTE.saturating_mul(5);
+/// For the CA to validate the hosts, and again to sign.
+pub const POLL_TIMEOUT: Duration = Duration::from_secs(90);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+pub const RESPONSE_BYTES_MAX: usize = 256 * 1024;
+
+/// How long an order waits for nodes that do not give its answers.
+pub const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
+pub const PROBE_INTERVAL: Duration = Duration::from_millis(250);
+/// Nodes that one order probes at a time.
+pub const PROBES_MAX: usize = 64;
+pub const PROBE_BYTES_MAX: usize = 1024;
+
+/// Attempts to write an issued certificate, and the pause between them.
+pub const STORE_ATTEMPTS: usize = 5;
+pub const STORE_INTERVAL: Duration = Duration::from_secs(2);

@@ -1,0 +1,147 @@
+//! Obtains and renews certificates from an ACME directory by HTTP-01. Only the elected controller runs this.
+//!
+//! `requests` and `schedule` decide what is ordered and when. `order` carries that out.
+
+mod order;
+
+mod account;
+mod answers;
+mod schedule;
+
+mod requests;
+mod transport;
+
+mod error;
+mod secret;
+
+mod limits;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Secret;
+use keelson_client::Recorder;
+use keelson_client::events::EventType;
+use keelson_controller::Plan;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+
+use crate::cache::Cache;
+use crate::limits::{EVENT_MESSAGE_BYTES_MAX, EVENT_REPEAT_INTERVAL};
+use crate::proxy::Shared;
+use crate::routing::settings::acme::Issuer;
+use crate::watches::{Watches, blocking};
+use answers::Answers;
+use error::OrderError;
+use limits::PLAN_INTERVAL_MIN;
+use order::{Issued, Orders};
+use requests::{Request, requests};
+use schedule::Schedule;
+
+pub struct Acme {
+    orders: Orders,
+    recorder: Recorder,
+    schedule: Mutex<Schedule>,
+    outdated: Notify,
+}
+
+impl Acme {
+    pub fn new(
+        watches: Arc<Watches>,
+        shared: Arc<Shared>,
+        secrets: Arc<Cache<Secret>>,
+        recorder: Recorder,
+    ) -> Self {
+        Self {
+            orders: Orders {
+                answers: Answers::new(watches.informers.client()),
+                registration: Default::default(),
+                watches,
+                shared,
+                secrets,
+            },
+            recorder,
+            schedule: Mutex::default(),
+            outdated: Notify::new(),
+        }
+    }
+
+    /// To be called when the routing table or a Secret in use has changed.
+    pub fn wake(&self) {
+        self.outdated.notify_one();
+    }
+
+    /// Orders certificates until it is dropped, which ends the orders too. `report` gets the lasting problems.
+    pub async fn run(self: &Arc<Self>, mut report: impl FnMut(&mut Plan)) {
+        self.schedule.lock().begin_term();
+        if self.orders.watches.has_challenges() {
+            self.orders.answers.withdraw_all().await;
+        }
+        let mut running = JoinSet::new();
+        loop {
+            let (table, secrets) = (self.orders.shared.table(), self.orders.secrets.clone());
+            let settings = table.settings.clone();
+            let (wanted, notes) = blocking(move || requests(&table, |key| secrets.get(key))).await;
+            let mut plan = Plan::nothing();
+            plan.report.notes = notes;
+            let now = Timestamp::now();
+            let due = self
+                .schedule
+                .lock()
+                .next_orders(wanted, &settings, now, &mut plan);
+            if let Some(issuer) = &settings.acme_issuer {
+                for request in due {
+                    running.spawn(self.clone().order(request, issuer.clone()));
+                }
+            }
+            report(&mut plan);
+            // The bound repeats events, and notices a clock that was set.
+            let wait = plan.retry_after.unwrap_or(Duration::MAX);
+            let next = tokio::time::sleep(wait.min(EVENT_REPEAT_INTERVAL / 2));
+            tokio::time::sleep(PLAN_INTERVAL_MIN).await;
+            tokio::select! {
+                () = next => {}
+                () = self.outdated.notified() => {}
+                Some(ended) = running.join_next() => {
+                    if let Some(panic) = ended.err().and_then(|error| error.try_into_panic().ok()) {
+                        std::panic::resume_unwind(panic);
+                    }
+                }
+            }
+        }
+    }
+
+    async fn order(self: Arc<Self>, request: Request, issuer: Issuer) {
+        let outcome = self.orders.fulfil(&request, &issuer).await;
+        self.conclude(&request, outcome);
+    }
+
+    fn conclude(&self, request: &Request, outcome: Result<Issued, OrderError>) {
+        let (secret, now) = (&request.secret, Timestamp::now());
+        let (type_, reason, mut message) = match outcome {
+            Ok(Issued { renewal, replaced }) => {
+                self.schedule.lock().succeed(request, replaced, now);
+                tracing::info!(%secret, %renewal, "stored a certificate from the ACME directory");
+                let message = format!(
+                    "Secret {} has a new certificate, to be renewed at {renewal}",
+                    secret.name
+                );
+                (EventType::Normal, "AcmeIssued", message)
+            }
+            Err(error) => {
+                let wait = self.schedule.lock().fail(request, &error, now);
+                tracing::warn!(%secret, ?wait, %error, "an ACME order failed");
+                let message = format!("Secret {} is ordered again in {wait:?}: {error}", secret.name);
+                (EventType::Warning, "AcmeFailed", message)
+            }
+        };
+        message.truncate(message.floor_char_boundary(EVENT_MESSAGE_BYTES_MAX));
+        self.recorder
+            .event(request.ingress.as_ref(), type_, reason, message);
+    }
+}
+
+#[cfg(test)]
+mod tests;

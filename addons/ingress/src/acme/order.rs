@@ -1,0 +1,186 @@
+//! One order, from the account to the Secret. Nothing of it is kept: after an interruption, a new order begins.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use instant_acme::{AuthorizationStatus, ChallengeStatus, ChallengeType, Identifier};
+use instant_acme::{NewOrder, Order, OrderStatus, RetryPolicy};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Secret;
+use keelson_client::Key;
+use kube::Api;
+use kube::api::{Patch, PatchParams, PostParams};
+
+use super::account;
+use super::answers::{Answers, await_nodes, node_addresses};
+use super::error::OrderError;
+use super::limits::{ORDER_TIMEOUT, POLL_TIMEOUT, STORE_ATTEMPTS, STORE_INTERVAL};
+use super::requests::{Request, requests};
+use super::secret::{render_secret, renewal_time};
+use crate::cache::Cache;
+use crate::certificate;
+use crate::program::COMPONENT;
+use crate::proxy::Shared;
+use crate::routing::settings::acme::Issuer;
+use crate::watches::challenges::Answer;
+use crate::watches::{Watches, blocking};
+
+const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.5).timeout(POLL_TIMEOUT);
+
+/// What all orders share.
+pub struct Orders {
+    pub watches: Arc<Watches>,
+    pub shared: Arc<Shared>,
+    pub secrets: Arc<Cache<Secret>>,
+    pub answers: Answers,
+    /// Keeps two orders from registering the account at once.
+    pub registration: tokio::sync::Mutex<()>,
+}
+
+pub struct Issued {
+    pub renewal: Timestamp,
+    /// The version of the Secret that was overwritten.
+    pub replaced: Option<String>,
+}
+
+impl Orders {
+    pub async fn fulfil(&self, request: &Request, issuer: &Issuer) -> Result<Issued, OrderError> {
+        let outcome = tokio::time::timeout(ORDER_TIMEOUT, self.obtain(request, issuer)).await;
+        self.answers.withdraw(&request.secret.namespace).await;
+        let secret = outcome.map_err(|_| OrderError::Timeout)??;
+        certificate::load(&secret).map_err(OrderError::Unusable)?;
+        let renewal = renewal_time(&secret, &issuer.directory, &request.hosts)
+            .filter(|time| *time > Timestamp::now())
+            .ok_or(OrderError::Unsuitable)?;
+        let mut attempts = 1;
+        loop {
+            match self.store(request, secret.clone()).await {
+                Err(OrderError::Store(_)) if attempts < STORE_ATTEMPTS => attempts += 1,
+                outcome => return outcome.map(|replaced| Issued { renewal, replaced }),
+            }
+            tokio::time::sleep(STORE_INTERVAL).await;
+        }
+    }
+
+    async fn obtain(&self, request: &Request, issuer: &Issuer) -> Result<Secret, OrderError> {
+        let account = {
+            let _turn = self.registration.lock().await;
+            account::open(self.watches.informers.client(), issuer).await?
+        };
+        let identifiers = Vec::from_iter(request.hosts.iter().cloned().map(Identifier::Dns));
+        let order = account.new_order(&NewOrder::new(&identifiers)).await;
+        let mut order = order.map_err(|error| OrderError::Placement(Box::new(error)))?;
+        let answers = pending_answers(&mut order, &request.hosts).await?;
+        // One write carries all answers, so a node that gives one has them all.
+        if let Some(sample) = answers.first().cloned() {
+            let published = self.answers.publish(&request.secret.namespace, answers).await;
+            published.map_err(|error| OrderError::Publication(Box::new(error)))?;
+            let nodes = node_addresses(&self.watches.slices_of(&Key::new(COMPONENT, COMPONENT)));
+            let late = await_nodes(nodes, &sample).await;
+            if let Some(example) = late.first() {
+                tracing::warn!(count = late.len(), %example, "nodes do not answer an ACME challenge; continuing");
+            }
+            begin_validation(&mut order).await?;
+        }
+        match order.poll_ready(&POLLING).await {
+            Ok(OrderStatus::Ready) => {}
+            Ok(_) => {
+                return Err(failed_host(&mut order, request)
+                    .await
+                    .unwrap_or(OrderError::Invalid));
+            }
+            Err(error) => return Err(failed_host(&mut order, request).await.unwrap_or(error.into())),
+        }
+        let (key, signing_request) =
+            signing_request(&request.hosts).map_err(|_| OrderError::SigningRequest)?;
+        order.finalize_csr(&signing_request).await?;
+        let chain = order.poll_certificate(&POLLING).await?;
+        Ok(render_secret(&request.secret, &issuer.directory, chain, key))
+    }
+
+    /// Creates the Secret, or changes exactly the version that was found to be ours. Returns that version.
+    async fn store(&self, request: &Request, mut secret: Secret) -> Result<Option<String>, OrderError> {
+        let (table, secrets) = (self.shared.table(), self.secrets.clone());
+        let (wanted, _) = blocking(move || requests(&table, |key| secrets.get(key))).await;
+        let wanted = wanted.iter().find(|wanted| wanted.secret == request.secret);
+        let wanted = wanted.filter(|wanted| !wanted.hosts.is_disjoint(&request.hosts));
+        let version = wanted.ok_or(OrderError::Withdrawn)?.version();
+        let client = self.watches.informers.client().clone();
+        let api = Api::<Secret>::namespaced(client, &request.secret.namespace);
+        secret.metadata.resource_version.clone_from(&version);
+        let written = match version {
+            // A patch keeps the labels and annotations of others, which the cache does not have.
+            Some(_) => {
+                let (params, patch) = (PatchParams::default(), Patch::Merge(&secret));
+                api.patch(&request.secret.name, &params, &patch).await
+            }
+            None => api.create(&PostParams::default(), &secret).await,
+        };
+        written.map_err(|error| OrderError::Store(Box::new(error)))?;
+        Ok(version)
+    }
+}
+
+async fn pending_answers(order: &mut Order, hosts: &BTreeSet<String>) -> Result<Vec<Answer>, OrderError> {
+    let (mut answers, mut authorizations) = (Vec::new(), order.authorizations());
+    while let Some(authorization) = authorizations.next().await {
+        let mut authorization = authorization?;
+        let host = authorization.identifier().to_string();
+        if !hosts.contains(&host) || answers.len() == hosts.len() {
+            return Err(OrderError::OtherHost);
+        }
+        if authorization.status == AuthorizationStatus::Pending {
+            let Some(challenge) = authorization.challenge(ChallengeType::Http01) else {
+                return Err(OrderError::NoChallenge(host));
+            };
+            let (token, text) = (
+                challenge.token.clone(),
+                challenge.key_authorization().as_str().to_owned(),
+            );
+            answers.push(Answer { host, token, text });
+        }
+    }
+    Ok(answers)
+}
+
+/// The CA may hand out an interrupted order again, with challenges that it is already validating.
+async fn begin_validation(order: &mut Order) -> Result<(), OrderError> {
+    let mut authorizations = order.authorizations();
+    while let Some(authorization) = authorizations.next().await {
+        let mut authorization = authorization?;
+        if authorization.status == AuthorizationStatus::Pending
+            && let Some(mut challenge) = authorization.challenge(ChallengeType::Http01)
+            && challenge.status == ChallengeStatus::Pending
+        {
+            challenge.set_ready().await?;
+        }
+    }
+    Ok(())
+}
+
+/// The first host that the CA could not validate, with its reason.
+async fn failed_host(order: &mut Order, request: &Request) -> Option<OrderError> {
+    let mut authorizations = order.authorizations();
+    while let Some(authorization) = authorizations.next().await {
+        let mut authorization = authorization.ok()?;
+        let host = authorization.identifier().to_string();
+        let state = authorization.refresh().await.ok()?;
+        let problem = state.challenges.iter().find_map(|one| one.error.as_ref());
+        if let Some(problem) = problem.filter(|_| request.hosts.contains(&host)) {
+            let detail = problem.detail.clone().unwrap_or_else(|| problem.to_string());
+            return Some(OrderError::Validation { host, detail });
+        }
+    }
+    None
+}
+
+/// A new P-256 key as PEM, and its request as DER.
+fn signing_request(hosts: &BTreeSet<String>) -> Result<(String, Vec<u8>), rcgen::Error> {
+    let key = rcgen::KeyPair::generate()?;
+    let mut params = rcgen::CertificateParams::new(Vec::from_iter(hosts.iter().cloned()))?;
+    params.distinguished_name = rcgen::DistinguishedName::new();
+    Ok((
+        key.serialize_pem(),
+        params.serialize_request(&key)?.der().to_vec(),
+    ))
+}

@@ -1,0 +1,76 @@
+//! The setting that names an ACME directory, and the annotations that tell who issues a certificate.
+
+use rustls::RootCertStore;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use serde::Deserialize;
+use url::Url;
+
+use crate::routing::values::OptionError;
+
+pub const SETTING: &str = "acme-issuer";
+/// On a Secret that we made: the directory that issued its certificate.
+pub const DIRECTORY_ANNOTATION: &str = "ingress.keelson.io/acme-directory";
+/// On a Secret that we made: the SHA-256 of `tls.crt`. Whoever replaces the certificate takes the Secret over.
+pub const DIGEST_ANNOTATION: &str = "ingress.keelson.io/acme-sha256";
+/// With one of these on an Ingress, cert-manager issues its certificates.
+pub const CERT_MANAGER_ANNOTATIONS: [&str; 3] = [
+    "cert-manager.io/issuer",
+    "cert-manager.io/cluster-issuer",
+    "kubernetes.io/tls-acme",
+];
+
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+pub struct Issuer {
+    pub directory: String,
+    /// The account's contact.
+    pub email: Option<String>,
+    /// Replaces the host's roots for connections to the directory.
+    ca_bundle: Option<String>,
+}
+
+impl Issuer {
+    pub fn parse(value: &str) -> Result<Self, OptionError> {
+        let mut issuer: Self = serde_yaml::from_str(value)
+            .map_err(|_| OptionError::Invalid("YAML with directory, and optionally email and ca-bundle"))?;
+        let url = Url::parse(&issuer.directory).ok().filter(|url| {
+            url.scheme() == "https"
+                && url.username().is_empty()
+                && url.password().is_none()
+                && url.as_str().parse::<http::Uri>().is_ok()
+        });
+        issuer.directory = url
+            .ok_or(OptionError::Invalid(
+                "given an https URL without a login as directory",
+            ))?
+            .into();
+        if issuer.email.as_deref().is_some_and(|email| !is_address(email)) {
+            return Err(OptionError::Invalid("given one address as email"));
+        }
+        if issuer.roots().is_some_and(|roots| roots.is_empty()) {
+            return Err(OptionError::Invalid("given PEM certificates as ca-bundle"));
+        }
+        Ok(issuer)
+    }
+
+    /// `None` stands for the host's roots.
+    pub fn roots(&self) -> Option<RootCertStore> {
+        let certificates = CertificateDer::pem_slice_iter(self.ca_bundle.as_ref()?.as_bytes());
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(certificates.map_while(Result::ok));
+        Some(roots)
+    }
+}
+
+fn is_address(email: &str) -> bool {
+    let is_plain = |part: &str| {
+        !part.is_empty()
+            && part
+                .chars()
+                .all(|c| c.is_ascii_graphic() && !"@,?:<>".contains(c))
+    };
+    email
+        .split_once('@')
+        .is_some_and(|(user, domain)| is_plain(user) && is_plain(domain))
+}
