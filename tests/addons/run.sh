@@ -3,8 +3,10 @@
 #   tests/addons/run.sh [NAME...]
 # Build first, with `cargo build --workspace --all-targets`.
 # The transcript opensearch is slow. It runs only if named, and needs micromamba or a conda environment in OPENSEARCH.
+# The test acme is a script that needs pebble and no cluster. It runs only if it is the one name given.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
+[ "$*" != acme ] || exec tests/addons/acme.sh
 PROMETHEUS=$(tests/reference/fetch.sh prometheus)
 RSYSLOG=$(tests/reference/fetch.sh rsyslog)
 export PROMETHEUS RSYSLOG=${RSYSLOG%/bin} KEELSON_SUITES=addons
