@@ -3,7 +3,7 @@
 //! `tolerationSeconds` counts from the later of the pod's start and the taint's `timeAdded`. A taint without that field
 //! counts from when it was first seen.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -92,8 +92,8 @@ struct Evictions {
     pods: Informer<CachedPod>,
     /// When each taint (node, key) was first seen here; one entry per NoExecute taint that exists.
     first_seen: Arc<Mutex<HashMap<(String, String), Timestamp>>>,
-    /// Pods whose toleration is running out.
-    pending: Mutex<HashSet<Key>>,
+    /// Pods whose toleration is running out, each with the event for a cancelled eviction.
+    pending: Mutex<HashMap<Key, Note>>,
 }
 
 impl Controller for Evictions {
@@ -102,9 +102,11 @@ impl Controller for Evictions {
     }
 
     fn plan(&self, key: &Key, now: Timestamp, _: Option<&Failure>) -> Plan {
-        let was_pending = self.pending.lock().remove(key);
+        let cancellation = self.pending.lock().remove(key);
         let Some(pod) = self.pods.get_key(key) else {
-            return Plan::nothing();
+            let mut plan = Plan::nothing();
+            plan.report.notes.extend(cancellation);
+            return plan;
         };
         let node_name = pods::node_name(&pod).to_owned();
         let Some(node) = self.nodes.get("", &node_name) else {
@@ -129,12 +131,13 @@ impl Controller for Evictions {
             .collect();
         let mut plan = reconcile(&pod, &taints, now);
         if plan.retry_after.is_some() {
-            self.pending.lock().insert(key.clone());
-        } else if was_pending && (plan.actions.is_empty() || !tolerates_all(&pod, &taints)) {
+            let cancellation = eviction_event(&pod, "Cancelling deletion of");
+            self.pending.lock().insert(key.clone(), cancellation);
+        } else if let Some(cancellation) = cancellation
+            && (plan.actions.is_empty() || !tolerates_all(&pod, &taints))
+        {
             // An untolerated taint replaces the scheduled eviction with an immediate one.
-            plan.report
-                .notes
-                .insert(0, eviction_event(&pod, "Cancelling deletion of"));
+            plan.report.notes.insert(0, cancellation);
         }
         plan
     }
@@ -279,6 +282,21 @@ mod tests {
                 "{tolerations:?}"
             );
         }
+    }
+
+    #[tokio::test]
+    async fn reports_the_cancellation_once_when_a_waiting_pod_is_gone() {
+        let informers = keelson_client::Informers::new(crate::testing::client(|_| std::future::pending()));
+        let key = Key::new("shop", "web");
+        let cancellation = eviction_event(&cached(Pod::default()), "Cancelling deletion of");
+        let controller = Evictions {
+            nodes: informers.get(),
+            pods: informers.get(),
+            first_seen: Arc::default(),
+            pending: Mutex::new(HashMap::from([(key.clone(), cancellation.clone())])),
+        };
+        let notes = || controller.plan(&key, Timestamp::UNIX_EPOCH, None).report.notes;
+        assert_eq!([notes(), notes()], [vec![cancellation], vec![]]);
     }
 
     #[test]
