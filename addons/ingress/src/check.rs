@@ -58,7 +58,11 @@ impl Check {
     }
 
     async fn list(&self) -> anyhow::Result<Vec<Ingress>> {
-        let api = Api::<Ingress>::all(keelson_client::connect(self.kubeconfig.as_deref(), COMPONENT).await?);
+        let config = match &self.kubeconfig {
+            Some(path) => keelson_client::load_config(Some(path)).await?,
+            None => kube::Config::infer().await.context("cannot find a kubeconfig")?,
+        };
+        let api = Api::<Ingress>::all(keelson_client::connect_config(config, COMPONENT)?);
         let (mut ingresses, mut parameters) = (Vec::new(), ListParams::default().limit(CHECK_PAGE_OBJECTS));
         loop {
             let page = api.list(&parameters).await.context("cannot list the Ingresses")?;
