@@ -10,15 +10,21 @@
 #   fetch.sh rsyslog      rsyslog of Debian 12                         -> target/reference/rsyslog/usr/sbin
 #   fetch.sh kubernetes   Kubernetes and Helm from conda-forge         -> target/reference/kubernetes/bin
 #   fetch.sh opensearch   OpenSearch from conda-forge, by micromamba   -> target/reference/opensearch/bin
+#   fetch.sh traefik      Traefik 3.7.1, likewise                      -> target/reference/traefik/bin
 # Prints the directory of the programs.
 set -euo pipefail
-name=${1:?usage: fetch.sh etcd|etcd-old|kubectl|kubectl-old|containerd|docker-registry|prometheus|rsyslog|kubernetes|opensearch}
+name=${1:?usage: fetch.sh etcd|etcd-old|kubectl|kubectl-old|containerd|docker-registry|prometheus|rsyslog|kubernetes|opensearch|traefik}
 root=$(cd "$(dirname "$0")/../.." && pwd)
 out=${CARGO_TARGET_DIR:-$root/target}/reference
 case $name in
     kubernetes) exec "$root/tests/reference/conda.sh" "$out/kubernetes" ;;
     opensearch)
         [ -d "$out/$name" ] || micromamba create --quiet --yes --prefix "$out/$name" --channel conda-forge opensearch >&2
+        printf '%s\n' "$out/$name/bin"
+        exit
+        ;;
+    traefik)
+        [ -x "$out/$name/bin/traefik" ] || micromamba create --quiet --yes --prefix "$out/$name" --channel conda-forge traefik=3.7.1 >&2
         printf '%s\n' "$out/$name/bin"
         exit
         ;;
