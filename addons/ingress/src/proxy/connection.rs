@@ -24,7 +24,6 @@ use super::upstream::Upstream;
 use super::{Error, Shared, request};
 use crate::limits::{HEAD_BYTES_MAX, STREAMS_PER_CONNECTION_MAX, TUNNEL_IDLE_TIMEOUT};
 use crate::routing::Route;
-use crate::routing::hosts::namespace;
 
 /// hyper-util's error type. These errors are only logged.
 type Failure = Box<dyn std::error::Error + Send + Sync>;
@@ -124,7 +123,7 @@ impl Connection {
         }
         let requester = Requester {
             client: self.peer.ip,
-            namespace: namespace(&route.ingress),
+            namespace: route.namespace(),
             permit: self.shared.limit_rate(&route, self.peer.ip)?,
         };
         let exchange = self

@@ -20,7 +20,6 @@ use crate::credentials::{Credentials, Passwords};
 use crate::limits::{AUTH_BODY_BYTES_MAX, AUTH_BODY_TIMEOUT, CONNECT_TIMEOUT};
 use crate::routing::authenticators::Destination;
 use crate::routing::backend::Protocol;
-use crate::routing::hosts::namespace;
 use crate::routing::options::login::{AuthUrl, Login};
 use crate::routing::template::Facts;
 use crate::routing::{Route, Table, path};
@@ -80,7 +79,7 @@ impl Checks {
         request: &mut HeaderMap,
         cookies: &mut Vec<HeaderValue>,
     ) -> Result<(), Error> {
-        let (login, namespace) = (&route.options.login, namespace(&route.ingress));
+        let (login, namespace) = (&route.options.login, route.namespace());
         if let Some((passwords, user, given)) = self.password {
             let is_right = match passwords.recall(&user, &given) {
                 Some(is_right) => is_right,
@@ -159,7 +158,7 @@ impl Subrequest {
         facts: &Facts,
         origin: &Origin,
     ) -> Result<Self, Error> {
-        let (login, own) = (&route.options.login, namespace(&route.ingress));
+        let (login, own) = (&route.options.login, route.namespace());
         let target = url
             .target
             .expand(facts)

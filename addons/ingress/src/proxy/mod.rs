@@ -115,7 +115,7 @@ impl Shared {
         let limits = &route.options.rate;
         let admit = || {
             self.rate_limiter.admit(
-                &route.ingress,
+                route.source.as_ref(),
                 client,
                 limits,
                 tokio::time::Instant::now().into_std(),

@@ -8,13 +8,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use k8s_openapi::api::networking::v1::Ingress;
 use parking_lot::Mutex;
 
 use crate::limits::RATE_SWEEP_INTERVAL;
 use crate::limits::namespace::RATE_LIMITED_CLIENTS;
-use crate::routing::hosts::namespace;
 use crate::routing::options::RateLimits;
+use crate::routing::route::Source;
 
 /// The name of an Ingress and a client. Clients that find their namespace's table full share the entry without an address.
 type ClientKey = (String, Option<IpAddr>);
@@ -43,15 +42,18 @@ impl RateLimiter {
     /// Returns `None` if the client is over a limit. A refused request does not count.
     pub fn admit(
         &self,
-        ingress: &Ingress,
+        source: &dyn Source,
         address: IpAddr,
         limits: &RateLimits,
         now: Instant,
     ) -> Option<Permit> {
         let mut state = self.0.lock();
         state.sweep(now);
-        let clients = state.namespaces.entry(namespace(ingress).to_owned()).or_default();
-        let mut key = (ingress.metadata.name.clone().unwrap_or_default(), Some(address));
+        let clients = state
+            .namespaces
+            .entry(source.metadata().namespace.clone().unwrap_or_default())
+            .or_default();
+        let mut key = (source.metadata().name.clone().unwrap_or_default(), Some(address));
         if clients.len() >= RATE_LIMITED_CLIENTS && !clients.contains_key(&key) {
             key.1 = None;
         }
@@ -108,6 +110,8 @@ impl Client {
 #[cfg(test)]
 mod tests {
     use std::net::Ipv4Addr;
+
+    use k8s_openapi::api::networking::v1::Ingress;
 
     use super::*;
 

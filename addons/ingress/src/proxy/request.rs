@@ -20,7 +20,6 @@ use super::gzip::Gzip;
 use super::headers;
 use crate::limits::TUNNEL_IDLE_TIMEOUT;
 use crate::routing::Table;
-use crate::routing::hosts::namespace;
 
 pub async fn handle(
     connection: Arc<Connection>,
@@ -129,7 +128,7 @@ async fn forward(
     let (options, shared) = (&to.route.options, &connection.shared);
     let requester = Requester {
         client: to.client,
-        namespace: namespace(&to.route.ingress),
+        namespace: to.route.namespace(),
         permit: to.permit,
     };
     let exchange = connection

@@ -119,7 +119,7 @@ impl Table {
         path: &[u8],
     ) -> Result<&Arc<Route>, AuthenticatorError> {
         let is_usable = |route: &&Arc<Route>| {
-            let is_trusted = namespace(&route.ingress) == own || self.site(host).is_some();
+            let is_trusted = route.namespace() == own || self.site(host).is_some();
             is_trusted
                 && !route.blocked
                 && !route.options.login.is_set()

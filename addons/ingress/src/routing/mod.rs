@@ -14,6 +14,7 @@ pub mod quota;
 pub mod record;
 mod reservations;
 mod rewrite;
+pub mod route;
 mod rules;
 pub mod settings;
 pub mod snippet;
@@ -26,23 +27,20 @@ pub mod warnings;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use http::{HeaderValue, Uri};
+use http::HeaderValue;
 use jiff::Timestamp;
 use k8s_openapi::api::networking::v1::Ingress;
 use keelson_client::Key;
 use keelson_controller::Note;
 
-use crate::limits::MATCH_STEPS_MAX;
 use backend::Backend;
 use compile::Tenants;
-use hosts::{namespace, wildcard_for};
-use options::Options;
-use options::canary::Canary;
+use hosts::wildcard_for;
 use options::secrets::Reference;
 use options::tls::ClientAuth;
-use path::Matcher;
 use record::Record;
-use rewrite::Rewrite;
+use route::Search;
+pub use route::{Alternative, Miss, Route};
 use settings::Settings;
 use tenant::Admitted;
 use unlisted::Unlisted;
@@ -100,55 +98,11 @@ pub struct Owner {
     pub awaited_since: Option<Timestamp>,
 }
 
-#[derive(Clone)]
-pub struct Route {
-    pub ingress: Arc<Ingress>,
-    pub matcher: Matcher,
-    pub options: Arc<Options>,
-    /// `None` if the rule is unusable.
-    pub backend: Option<Arc<Backend>>,
-    pub rewrite: Option<Arc<Rewrite>>,
-    pub redirect_to_https: bool,
-    /// A protection cannot be enforced, so every request is denied.
-    pub blocked: bool,
-    pub canary: Option<Arc<Alternative>>,
-}
-
-/// The backend of a canary Ingress, and which requests it takes.
-pub struct Alternative {
-    pub backend: Arc<Backend>,
-    pub rule: Arc<Canary>,
-}
-
-impl Route {
-    /// The target for the backend, if the route rewrites it.
-    pub fn rewritten(&self, path: &[u8], query: Option<&str>) -> Result<Option<Uri>, InvalidTarget> {
-        let Some(rewrite) = &self.rewrite else {
-            return Ok(None);
-        };
-        let target = rewrite.apply(path, &self.matcher.groups(path), query);
-        target
-            .and_then(|target| target.parse().ok())
-            .map(Some)
-            .ok_or(InvalidTarget)
-    }
-}
-
-/// A rewritten path has a dot segment, or is too long.
-pub struct InvalidTarget;
-
 /// An accepted host of `spec.tls`.
 pub struct CertificateUse {
     pub ingress: Arc<Ingress>,
     pub host: String,
     pub secret: Key,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Miss {
-    NoRoute,
-    /// Matching the path against a namespace's expressions would take too long.
-    TooCostly,
 }
 
 impl Table {
@@ -173,10 +127,7 @@ impl Table {
 
     /// `host` is in lower case without a port, and `path` is normalized.
     pub fn route(&self, host: &str, path: &[u8]) -> Result<&Arc<Route>, Miss> {
-        let mut search = Search {
-            path,
-            steps: BTreeMap::new(),
-        };
+        let mut search = Search::new(path);
         if let Some(challenges) = self.challenges.get(host)
             && let Some(route) = challenges.iter().find(|route| search.matches(route))
         {
@@ -184,16 +135,12 @@ impl Table {
         }
         let found = match self.site(host) {
             Some(site) => {
-                let is_own =
-                    |route: &&Arc<Route>| site.fallback.as_deref() == Some(namespace(&route.ingress));
+                let is_own = |route: &&Arc<Route>| site.fallback.as_deref() == Some(route.namespace());
                 let mut routes = site.routes.iter().chain(self.hostless.iter().filter(is_own));
                 routes.find(|route| search.matches(route))
             }
             None => self.hostless.iter().find(|route| {
-                search.matches(route)
-                    && self
-                        .unlisted
-                        .may_serve(&self.settings, namespace(&route.ingress), host)
+                search.matches(route) && self.unlisted.may_serve(&self.settings, route.namespace(), host)
             }),
         };
         found.ok_or_else(|| search.miss())
@@ -224,34 +171,6 @@ impl Table {
             });
             covers.then_some(entry)
         })
-    }
-}
-
-/// The matching of one request's path. A namespace that uses up its steps matches nothing more, so that the request does
-/// not reach a less restricted route.
-struct Search<'a> {
-    path: &'a [u8],
-    steps: BTreeMap<&'a str, usize>,
-}
-
-impl<'a> Search<'a> {
-    fn matches(&mut self, route: &'a Route) -> bool {
-        let cost = route.matcher.cost(self.path);
-        if cost > 0 || !self.steps.is_empty() {
-            let steps = self.steps.entry(namespace(&route.ingress)).or_default();
-            *steps = steps.saturating_add(cost);
-            if *steps > MATCH_STEPS_MAX {
-                return false;
-            }
-        }
-        route.matcher.matches(self.path)
-    }
-
-    fn miss(&self) -> Miss {
-        match self.steps.values().any(|steps| *steps > MATCH_STEPS_MAX) {
-            true => Miss::TooCostly,
-            false => Miss::NoRoute,
-        }
     }
 }
 

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use k8s_openapi::api::networking::v1::Ingress;
 use keelson_client::Key;
-use kube::ResourceExt;
 
 use super::backend::Backend;
 use super::compile::Tenants;
@@ -193,15 +192,15 @@ impl<'a> Builder<'a> {
             let template = self.route(admitted, host);
             let texts = rule.http.iter().flat_map(|http| &http.paths);
             for (text, path) in texts.map(|rule| rule.path.as_deref().unwrap_or("/")).zip(paths) {
-                let mut route = self.with_path(&template, path);
+                let mut route = self.with_path(ingress, &template, path);
                 // As in ingress-nginx, where many manifests have the target `/` on the path `/`.
                 route.rewrite = admitted
                     .options
                     .rewrite
                     .clone()
                     .filter(|rewrite| rewrite.text != text);
-                if !self.attach_canary(host, Some(text), &route) {
-                    self.insert(host, format_args!("Path {text}"), route);
+                if !self.attach_canary(ingress, host, Some(text), &route) {
+                    self.insert(ingress, host, format_args!("Path {text}"), route);
                 }
             }
         }
@@ -212,8 +211,8 @@ impl<'a> Builder<'a> {
                     backend: admitted.default_backend.clone(),
                     ..self.route(admitted, host)
                 };
-                if !self.attach_canary(host, None, &route) {
-                    self.insert(host, "The default backend", route);
+                if !self.attach_canary(ingress, host, None, &route) {
+                    self.insert(ingress, host, "The default backend", route);
                 }
             }
         }
@@ -267,7 +266,7 @@ impl<'a> Builder<'a> {
     }
 
     /// Makes a canary's backend the alternative of its namespace's equal rule. Returns false if there is no such rule.
-    fn attach_canary(&mut self, host: &str, text: Option<&str>, canary: &Route) -> bool {
+    fn attach_canary(&mut self, ingress: &Ingress, host: &str, text: Option<&str>, canary: &Route) -> bool {
         if !canary.options.canary.enabled {
             return false;
         }
@@ -288,19 +287,20 @@ impl<'a> Builder<'a> {
                 let mut equal = routes[start..]
                     .iter()
                     .take_while(|other| other.matcher.precedence() == wanted);
-                let offset = equal.position(|other| namespace(&other.ingress) == namespace(&canary.ingress));
+                let offset = equal.position(|other| other.namespace() == canary.namespace());
                 Some(start + offset?)
             });
         let Some(primary) = position.map(|position| &mut routes[position]) else {
             return false;
         };
         // The primary's options apply, so the canary's own restrictions would not.
-        let is_shared = |(key, value)| primary.ingress.annotations().get::<String>(key) == Some(value);
+        let annotations = primary.source.metadata().annotations.as_ref();
+        let is_shared = |(key, value)| annotations.and_then(|all| all.get::<String>(key)) == Some(value);
         let problem = match &canary.backend {
             _ if primary.options.canary.enabled || primary.canary.is_some() => {
                 "the rule already has a canary"
             }
-            _ if canary.options.block.is_some() || !restrictions(&canary.ingress).all(is_shared) => {
+            _ if canary.options.block.is_some() || !restrictions(ingress).all(is_shared) => {
                 "it restricts access in another way than the primary Ingress"
             }
             Some(backend) => {
@@ -314,7 +314,7 @@ impl<'a> Builder<'a> {
             "The canary for {host}{} is ignored: {problem}",
             text.unwrap_or_default()
         );
-        self.table.warnings.add(&canary.ingress, "PathConflict", message);
+        self.table.warnings.add(ingress, "PathConflict", message);
         true
     }
 
@@ -323,7 +323,7 @@ impl<'a> Builder<'a> {
         for (host, paths) in rule_hosts(&solver.ingress).zip(&solver.rules) {
             let template = self.route(solver, host);
             for path in paths {
-                let route = Arc::new(self.with_path(&template, path));
+                let route = Arc::new(self.with_path(&solver.ingress, &template, path));
                 self.table
                     .challenges
                     .entry(host.to_owned())
@@ -343,22 +343,17 @@ impl<'a> Builder<'a> {
             .copied()
             .unwrap_or(namespace(ingress));
         Route {
-            ingress: ingress.clone(),
-            matcher: Matcher::Any,
-            options: options.clone(),
-            backend: None,
-            rewrite: None,
             redirect_to_https: options.force_ssl_redirect
                 || options.ssl_redirect && self.secure_hosts.contains(host),
             blocked: options.block.is_some()
                 || self.blocked_hosts.contains(&(host, owner))
                 || options.passthrough && !self.owns(ingress, host),
-            canary: None,
+            ..Route::new(ingress.clone(), options.clone())
         }
     }
 
-    fn with_path(&mut self, template: &Route, path: &Path) -> Route {
-        self.use_backend(&template.ingress, &path.backend);
+    fn with_path(&mut self, ingress: &Arc<Ingress>, template: &Route, path: &Path) -> Route {
+        self.use_backend(ingress, &path.backend);
         Route {
             matcher: path.matcher.clone(),
             backend: path.backend.clone(),
@@ -373,7 +368,7 @@ impl<'a> Builder<'a> {
     }
 
     /// Of equal rules the first wins. One without a host is kept behind the winner, which may not apply to every host.
-    fn insert(&mut self, host: &str, rule: impl Display, route: Route) {
+    fn insert(&mut self, ingress: &Ingress, host: &str, rule: impl Display, route: Route) {
         let routes = match host {
             "" => &mut self.table.hostless,
             _ => &mut self.table.sites.entry(host.to_owned()).or_default().routes,
@@ -382,10 +377,10 @@ impl<'a> Builder<'a> {
         let start = routes.partition_point(|other| other.matcher.precedence() > precedence);
         let end = routes.partition_point(|other| other.matcher.precedence() >= precedence);
         if start < end {
-            let winner = Key::of(routes[start].ingress.as_ref());
+            let winner = Key::new(routes[start].namespace(), routes[start].name());
             let host = if host.is_empty() { "unlisted hosts" } else { host };
             let message = format_args!("{rule} is ignored for {host}: Ingress {winner} has the same rule");
-            self.table.warnings.add(&route.ingress, "PathConflict", message);
+            self.table.warnings.add(ingress, "PathConflict", message);
         }
         if start == end || host.is_empty() {
             routes.insert(end, Arc::new(route));
@@ -405,8 +400,7 @@ impl<'a> Builder<'a> {
             if let Some(site) = self.table.sites.get_mut(host) {
                 site.fallback = (!is_blocked).then(|| owner.to_owned());
                 // The last has the shortest path.
-                let passes =
-                    |route: &&Arc<Route>| route.options.passthrough && namespace(&route.ingress) == owner;
+                let passes = |route: &&Arc<Route>| route.options.passthrough && route.namespace() == owner;
                 site.passthrough = self
                     .table
                     .has_tls_options

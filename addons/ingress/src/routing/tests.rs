@@ -8,6 +8,7 @@ use serde_json::{Value, from_value, json};
 use super::backend::{BackendError, Port};
 use super::compile::Compiler;
 use super::configuration::{CONTROLLER, Configuration};
+use super::hosts::namespace;
 use super::quota::{Held, Overflow};
 use super::tenant::TenantCompiler;
 use super::*;

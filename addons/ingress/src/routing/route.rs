@@ -1,0 +1,127 @@
+//! One rule of the routing model, and the search for the rule that a request matches.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use http::Uri;
+use k8s_openapi::api::networking::v1::Ingress;
+use kube::api::ObjectMeta;
+
+use super::backend::Backend;
+use super::options::Options;
+use super::options::canary::Canary;
+use super::path::Matcher;
+use super::rewrite::Rewrite;
+use crate::limits::MATCH_STEPS_MAX;
+
+/// The object that a route was compiled from.
+pub trait Source: Send + Sync {
+    fn metadata(&self) -> &ObjectMeta;
+}
+
+impl Source for Ingress {
+    fn metadata(&self) -> &ObjectMeta {
+        &self.metadata
+    }
+}
+
+#[derive(Clone)]
+pub struct Route {
+    pub source: Arc<dyn Source>,
+    pub matcher: Matcher,
+    pub options: Arc<Options>,
+    /// `None` if the rule is unusable.
+    pub backend: Option<Arc<Backend>>,
+    pub rewrite: Option<Arc<Rewrite>>,
+    pub redirect_to_https: bool,
+    /// A protection cannot be enforced, so every request is denied.
+    pub blocked: bool,
+    pub canary: Option<Arc<Alternative>>,
+}
+
+/// The backend of a canary Ingress, and which requests it takes.
+pub struct Alternative {
+    pub backend: Arc<Backend>,
+    pub rule: Arc<Canary>,
+}
+
+impl Route {
+    /// A route for every request, without a backend.
+    pub fn new(source: Arc<dyn Source>, options: Arc<Options>) -> Self {
+        Self {
+            source,
+            matcher: Matcher::Any,
+            options,
+            backend: None,
+            rewrite: None,
+            redirect_to_https: false,
+            blocked: false,
+            canary: None,
+        }
+    }
+
+    pub fn namespace(&self) -> &str {
+        self.source.metadata().namespace.as_deref().unwrap_or_default()
+    }
+
+    pub fn name(&self) -> &str {
+        self.source.metadata().name.as_deref().unwrap_or_default()
+    }
+
+    /// The target for the backend, if the route rewrites it.
+    pub fn rewritten(&self, path: &[u8], query: Option<&str>) -> Result<Option<Uri>, InvalidTarget> {
+        let Some(rewrite) = &self.rewrite else {
+            return Ok(None);
+        };
+        let target = rewrite.apply(path, &self.matcher.groups(path), query);
+        target
+            .and_then(|target| target.parse().ok())
+            .map(Some)
+            .ok_or(InvalidTarget)
+    }
+}
+
+/// A rewritten path has a dot segment, or is too long.
+pub struct InvalidTarget;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Miss {
+    NoRoute,
+    /// Matching the path against a namespace's expressions would take too long.
+    TooCostly,
+}
+
+/// The matching of one request's path. A namespace that uses up its steps matches nothing more, so that the request does
+/// not reach a less restricted route.
+pub struct Search<'a> {
+    path: &'a [u8],
+    steps: BTreeMap<&'a str, usize>,
+}
+
+impl<'a> Search<'a> {
+    pub fn new(path: &'a [u8]) -> Self {
+        Self {
+            path,
+            steps: BTreeMap::new(),
+        }
+    }
+
+    pub fn matches(&mut self, route: &'a Route) -> bool {
+        let cost = route.matcher.cost(self.path);
+        if cost > 0 || !self.steps.is_empty() {
+            let steps = self.steps.entry(route.namespace()).or_default();
+            *steps = steps.saturating_add(cost);
+            if *steps > MATCH_STEPS_MAX {
+                return false;
+            }
+        }
+        route.matcher.matches(self.path)
+    }
+
+    pub fn miss(&self) -> Miss {
+        match self.steps.values().any(|steps| *steps > MATCH_STEPS_MAX) {
+            true => Miss::TooCostly,
+            false => Miss::NoRoute,
+        }
+    }
+}
