@@ -11,6 +11,13 @@ rules:
   - {apiGroups: [""], resources: [services], verbs: [list, watch]}
   - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch]}
   - {apiGroups: [""], resources: [nodes], verbs: [get]}
+  # For the Gateway API. Of CRDs, the add-on asks only for the metadata.
+  - {apiGroups: [apiextensions.k8s.io], resources: [customresourcedefinitions], verbs: [list, watch]}
+  - {apiGroups: [""], resources: [namespaces], verbs: [list, watch]}
+  - apiGroups: [gateway.networking.k8s.io]
+    resources:
+      [gatewayclasses, gateways, listenersets, referencegrants, backendtlspolicies, httproutes, grpcroutes, tlsroutes, tcproutes, udproutes]
+    verbs: [list, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -47,11 +54,20 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: {name: "keelson:ingress-controller"}
 rules:
-  - {apiGroups: [""], resources: [secrets, nodes, namespaces], verbs: [list, watch]}
+  - {apiGroups: [""], resources: [secrets, configmaps, nodes], verbs: [list, watch]}
   # For ACME, and confined by the policy keelson-ingress-secrets.
   - {apiGroups: [""], resources: [secrets], verbs: [create, patch]}
   - {apiGroups: [networking.k8s.io], resources: [ingresses/status], verbs: [patch]}
   - {apiGroups: [""], resources: [events], verbs: [create, patch]}
+  # For Gateways. The first two are confined by the policy keelson-gateway.
+  - {apiGroups: [""], resources: [services], verbs: [create, patch, delete]}
+  - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [create, patch, delete]}
+  - {apiGroups: [gateway.networking.k8s.io], resources: [gatewayclasses], verbs: [create]}
+  - apiGroups: [gateway.networking.k8s.io]
+    resources:
+      [gatewayclasses/status, gateways/status, listenersets/status, backendtlspolicies/status,
+       httproutes/status, grpcroutes/status, tlsroutes/status, tcproutes/status, udproutes/status]
+    verbs: [patch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -137,6 +153,36 @@ spec:
   policyName: keelson-ingress-address
   paramRef: {selector: {}, parameterNotFoundAction: Deny}
   validationActions: [Deny]
+---
+# Apart from its own node's endpoint, the controller writes only the Services and EndpointSlices that it made for Gateways.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata: {name: keelson-gateway}
+spec:
+  matchConstraints:
+    resourceRules:
+      - {apiGroups: [""], apiVersions: [v1], resources: [services], operations: [CREATE, UPDATE, DELETE]}
+      - {apiGroups: [discovery.k8s.io], apiVersions: [v1], resources: [endpointslices], operations: [CREATE, UPDATE, DELETE]}
+  matchConditions:
+    - name: controller
+      expression: >-
+        request.userInfo.username == 'keelson:ingress' &&
+        (request.resource.resource == 'services' || request.namespace != 'keelson-ingress')
+  validations:
+    - message: keelson-ingress may only change the objects that it made for Gateways
+      expression: >-
+        request.operation == 'CREATE' ||
+        has(oldObject.metadata.annotations) && 'ingress.keelson.io/gateway-digest' in oldObject.metadata.annotations
+    - message: keelson-ingress may only write a Gateway's Service NAME-keelson, without external IPs, and its EndpointSlices
+      expression: >-
+        request.operation == 'DELETE' || (request.resource.resource == 'services' ?
+        object.metadata.name.endsWith('-keelson') && !has(dyn(object).spec.externalIPs) :
+        object.metadata.labels['kubernetes.io/service-name'].endsWith('-keelson'))
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata: {name: keelson-gateway}
+spec: {policyName: keelson-gateway, validationActions: [Deny]}
 ---
 # Outside its namespace, the controller writes only its ACME account and the TLS Secrets that it has marked.
 apiVersion: admissionregistration.k8s.io/v1
