@@ -1,6 +1,7 @@
 //! The ingress controller: an HTTP reverse proxy on every node.
 //!
-//! `routing` compiles Ingresses into a table (pure), `watches` keeps it current from `cache`, and `proxy` serves requests from it.
+//! `routing` has the routing model and compiles Ingresses into it, and `gateway` compiles the Gateway API into it; both are pure.
+//! `watches` keeps the model current from `cache`, and `proxy` serves requests from it.
 //! One elected instance runs `controller`, which writes status and events and copies the certificates in use into the
 //! add-on's namespace. The other instances can read no Secret outside that namespace. The controller also runs `acme`,
 //! which orders certificates.
@@ -20,6 +21,8 @@ mod watches;
 mod proxy;
 
 mod cache;
+
+mod gateway;
 
 mod credentials;
 

@@ -68,7 +68,7 @@ pub const HOST_HOLD_MAX: Duration = Duration::from_secs(720 * 3600);
 /// The entries of one ConfigMap of the record, which the API limits to 1 MiB.
 pub const RECORD_BYTES_MAX: usize = 1_000_000;
 
-/// Per namespace. The setting `namespace-limit-factors` multiplies all but `HOST_BYTES` and `RATE_LIMITED_CLIENTS`.
+/// Per namespace. The setting `namespace-limit-factors` multiplies all but `HOST_BYTES`, `RATE_LIMITED_CLIENTS` and `MIRROR_BYTES`.
 pub mod namespace {
     pub const INGRESSES: usize = 2000;
     pub const HOSTS: usize = 2000;
@@ -90,6 +90,46 @@ pub mod namespace {
     /// The hosts in use and those that are held.
     pub const RECORDED_HOSTS: usize = 2 * HOSTS;
     pub const RATE_LIMITED_CLIENTS: usize = 16_384;
+
+    /// The memory for each kind of the Gateway API, and for ConfigMaps, of which only CAs are kept.
+    pub const GATEWAY_KIND_BYTES: usize = 16 << 20;
+    pub const CONFIG_MAP_BYTES: usize = 16 << 20;
+    /// Of Gateways and ListenerSets.
+    pub const LISTENERS: usize = 2000;
+    pub const GATEWAY_PORTS: usize = 256;
+    /// Each counts once for each hostname and parent of its route.
+    pub const ROUTE_MATCHES: usize = 20_000;
+    pub const ROUTE_BACKENDS: usize = 20_000;
+    /// Mirrored requests in progress, with the data that their backends have not read.
+    pub const MIRROR_BYTES: usize = 16 << 20;
+}
+
+pub mod gateway {
+    use std::ops::RangeInclusive;
+    use std::time::Duration;
+
+    /// Where the nodes serve Gateways. Linux takes the ports of outgoing connections from below this range.
+    pub const NODE_PORTS: RangeInclusive<u16> = 61_000..=65_535;
+    /// What one EndpointSlice can hold.
+    pub const PORTS_MAX: usize = 100;
+    pub const NODES_MAX: usize = 1000;
+    /// The routes whose `share-hosts-with` applies to one host.
+    pub const SHARING_ROUTES_MAX: usize = 16;
+    /// Stands for a timeout of zero.
+    pub const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+    /// What a mirrored request and each of its frames count for, besides their data.
+    pub const MIRROR_REQUEST_BYTES: u32 = 32 * 1024;
+    pub const MIRROR_FRAME_BYTES: u32 = 256;
+    /// Per node. Each session takes a local port.
+    pub const UDP_SESSIONS_MAX: usize = 16_384;
+    pub const UDP_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+    /// How long a starting node waits for its Gateways before it attracts traffic without them.
+    pub const START_TIMEOUT: Duration = Duration::from_secs(10);
+    /// How long a Gateway's status waits for the load balancer.
+    pub const SETTLING_TIME: Duration = Duration::from_secs(3);
+    /// The controller's tasks in progress, and the status writes of one.
+    pub const WORKERS: usize = 8;
+    pub const WRITES_PER_TURN: usize = 50;
 }
 
 /// Changes that arrive within this time after an update share the next one.

@@ -23,7 +23,12 @@ pub struct Publication<'a> {
     pub watches: &'a Watches,
 }
 
-fn family(address: &IpAddr) -> &'static str {
+/// The hint keeps clients inside the cluster on their own node, away from failed ones.
+pub fn endpoint(node: &str, address: &IpAddr) -> serde_json::Value {
+    json!({"addresses": [address], "conditions": {"ready": true}, "nodeName": node, "hints": {"forNodes": [{"name": node}]}})
+}
+
+pub fn family(address: &IpAddr) -> &'static str {
     if address.is_ipv4() { "IPv4" } else { "IPv6" }
 }
 
@@ -80,11 +85,7 @@ impl Publication<'_> {
                     {"name": "http", "port": self.flags.http_port},
                     {"name": "https", "port": self.flags.https_port},
                 ],
-                // The hint keeps clients inside the cluster on their own node, away from failed ones.
-                "endpoints": [{
-                    "addresses": [address], "conditions": {"ready": true},
-                    "nodeName": self.node, "hints": {"forNodes": [{"name": self.node}]},
-                }],
+                "endpoints": [endpoint(self.node, address)],
             });
             self.api()
                 .patch(

@@ -1,6 +1,6 @@
 //! Startup and shutdown.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::process::ExitCode;
 use std::sync::Arc;
 
@@ -8,16 +8,18 @@ use anyhow::Context;
 use keelson_base::health::{self, Checks, Condition};
 use keelson_base::metrics::Registry;
 use keelson_base::{Shutdown, runtime};
-use socket2::{Domain, Socket, Type};
 use tokio::net::TcpListener;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::controller;
 use crate::flags::Flags;
-use crate::limits::{LISTEN_BACKLOG, RETRY_INTERVAL, WITHDRAWAL_DELAY};
+use crate::limits::gateway::START_TIMEOUT;
+use crate::limits::{RETRY_INTERVAL, WITHDRAWAL_DELAY};
 use crate::program::COMPONENT;
-use crate::proxy::{Server, Shared};
+use crate::proxy::{Server, Shared, ports};
 use crate::publish::Publication;
 use crate::watches::Watches;
+use crate::watches::gateways::GatewayApi;
 
 /// The whole program after its flags.
 pub fn main(flags: Flags) -> ExitCode {
@@ -31,10 +33,11 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
     let registry = Registry::default();
     let shared = Arc::new(Shared::new(&flags, &registry)?);
     let server = Server::start(&shared, flags.workers)?;
-    let (serving, listening) = (Condition::default(), Condition::default());
+    let [serving, listening, gateway_ports]: [Condition; 3] = Default::default();
     serving.fail("waiting for the API server or for a port that is in use");
     let checks = Checks::default()
         .started("listening", listening.check())
+        .ready("gateway-ports", gateway_ports.check())
         .ready("serving", serving.check());
     serve_health(&flags, checks, &registry, &shutdown).await?;
     keelson_base::notify::ready();
@@ -48,38 +51,65 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
         watches = started => watches,
         () = shutdown.wait() => return Ok(()),
     };
+    // The leader stays until this node is withdrawn, because it passes that on to the Gateways' Services.
+    let withdrawn = Shutdown::default();
     let control = async {
         if flags.controller {
-            controller::run(watches.clone(), shared.clone(), &registry, &shutdown).await;
+            controller::run(watches.clone(), shared.clone(), &registry, &withdrawn).await;
         }
     };
-    let publication = flags.node_name.as_deref().map(|node| Publication {
-        node,
-        flags: &flags,
-        watches: &watches,
-    });
+    let serve_and_drain = async {
+        let maintain = ports::maintain(
+            server.clone(),
+            shared.frontends.subscribe(),
+            flags.clone(),
+            gateway_ports,
+        );
+        let maintaining = AbortOnDropHandle::new(tokio::spawn(maintain));
+        serve(&flags, &server, &watches, (&listening, &serving), &shutdown).await;
+        withdrawn.set();
+        drop(maintaining);
+        server.drain().await;
+    };
+    tokio::join!(control, serve_and_drain);
+    Ok(())
+}
+
+/// Listens and publishes this node until shutdown, and then withdraws it.
+async fn serve(
+    flags: &Flags,
+    server: &Arc<Server>,
+    watches: &Watches,
+    (listening, serving): (&Condition, &Condition),
+    shutdown: &Shutdown,
+) {
+    let publication = flags
+        .node_name
+        .as_deref()
+        .map(|node| Publication { node, flags, watches });
     let serve = async {
-        server.listen(bind(flags.bind_address, flags.http_port, &listening).await, false);
-        server.listen(bind(flags.bind_address, flags.https_port, &listening).await, true);
+        let (ip, mut gateway_api) = (ports::bind_address(flags), watches.gateway_api.subscribe());
+        server.listen(bind(ip, flags.http_port, listening).await, false);
+        server.listen(bind(ip, flags.https_port, listening).await, true);
+        _ = tokio::time::timeout(
+            START_TIMEOUT,
+            gateway_api.wait_for(|api| !matches!(api, GatewayApi::Loading)),
+        )
+        .await;
         serving.pass();
         match &publication {
             Some(publication) => publication.maintain().await,
             None => std::future::pending().await,
         }
     };
-    let serve_and_drain = async {
-        tokio::select! {
-            () = serve => {}
-            () = shutdown.wait() => {}
-        }
-        if let Some(publication) = &publication {
-            let withdraw = tokio::time::timeout(WITHDRAWAL_DELAY, publication.withdraw());
-            _ = tokio::join!(withdraw, tokio::time::sleep(WITHDRAWAL_DELAY));
-        }
-        server.drain().await;
-    };
-    tokio::join!(control, serve_and_drain);
-    Ok(())
+    tokio::select! {
+        () = serve => {}
+        () = shutdown.wait() => {}
+    }
+    if let Some(publication) = &publication {
+        let withdraw = tokio::time::timeout(WITHDRAWAL_DELAY, publication.withdraw());
+        _ = tokio::join!(withdraw, tokio::time::sleep(WITHDRAWAL_DELAY));
+    }
 }
 
 async fn serve_health(
@@ -108,15 +138,11 @@ async fn serve_health(
 }
 
 /// Waits until the port is free: a web server on one node must not keep that node from joining.
-async fn bind(ip: Option<IpAddr>, port: u16, listening: &Condition) -> TcpListener {
-    let ip = ip.unwrap_or_else(|| match Socket::new(Domain::IPV6, Type::STREAM, None) {
-        Ok(_) => Ipv6Addr::UNSPECIFIED.into(),
-        Err(_) => Ipv4Addr::UNSPECIFIED.into(),
-    });
+async fn bind(ip: IpAddr, port: u16, listening: &Condition) -> TcpListener {
     let address = SocketAddr::new(ip, port);
     let mut reported = false;
     loop {
-        match listener(address) {
+        match ports::listener(address) {
             Ok(listener) => {
                 tracing::info!(%address, "listening");
                 listening.pass();
@@ -137,17 +163,6 @@ async fn bind(ip: Option<IpAddr>, port: u16, listening: &Condition) -> TcpListen
     }
 }
 
-fn listener(address: SocketAddr) -> std::io::Result<TcpListener> {
-    let socket = Socket::new(Domain::for_address(address), Type::STREAM.nonblocking(), None)?;
-    if address.is_ipv6() {
-        socket.set_only_v6(false)?;
-    }
-    socket.set_reuse_address(true)?;
-    socket.bind(&address.into())?;
-    socket.listen(LISTEN_BACKLOG)?;
-    TcpListener::from_std(socket.into())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -156,7 +171,7 @@ mod tests {
     async fn health_names_a_taken_port_until_it_is_free() {
         let other = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (address, listening) = (other.local_addr().unwrap(), Condition::default());
-        let mut binding = std::pin::pin!(bind(Some(address.ip()), address.port(), &listening));
+        let mut binding = std::pin::pin!(bind(address.ip(), address.port(), &listening));
         assert!(futures::poll!(&mut binding).is_pending());
         let reason = listening.check()().unwrap_err();
         assert!(

@@ -1,18 +1,22 @@
 //! What is kept of each cached kind, and the memory that it takes.
 
-use std::marker::PhantomData;
+use std::fmt::Debug;
 
 use k8s_openapi::NamespaceResourceScope;
-use k8s_openapi::api::core::v1::{Secret, Service, ServiceSpec};
+use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service, ServiceSpec};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressBackend};
-use keelson_client::Object;
-use keelson_client::projection::Projection;
 use kube::Resource;
+use serde::de::DeserializeOwned;
 
 use crate::credentials;
-use crate::limits::namespace::{INGRESS_BYTES, SECRET_BYTES, SERVICE_BYTES, SLICE_BYTES};
+use crate::gateway::objects::{MANAGED_ANNOTATION, Object};
+use crate::limits::CREDENTIAL_BYTES_MAX;
+use crate::limits::namespace::{
+    CONFIG_MAP_BYTES, GATEWAY_KIND_BYTES, INGRESS_BYTES, SECRET_BYTES, SERVICE_BYTES, SLICE_BYTES,
+};
 use crate::routing::backend::SERVICE_LABEL;
+use crate::routing::ownership::SHARE_ANNOTATION;
 use crate::routing::protection::{is_controller_annotation, restricts_access};
 use crate::routing::settings::acme::{CERT_MANAGER_ANNOTATIONS, DIGEST_ANNOTATION, DIRECTORY_ANNOTATION};
 
@@ -23,7 +27,16 @@ const MAP_BYTES: usize = 640;
 const MAP_ENTRY_BYTES: usize = 96;
 
 /// A namespaced kind that tenants write.
-pub trait Kind: Object + Default + Resource<Scope = NamespaceResourceScope> {
+pub trait Kind:
+    Resource<Scope = NamespaceResourceScope, DynamicType: Send + Sync>
+    + Clone
+    + Debug
+    + Default
+    + DeserializeOwned
+    + Send
+    + Sync
+    + 'static
+{
     const NAMESPACE_BYTES_MAX: usize;
     /// Completes "its limit of N".
     const UNIT: &'static str;
@@ -46,29 +59,6 @@ pub trait Kind: Object + Default + Resource<Scope = NamespaceResourceScope> {
         let identity =
             3 * text(&meta.name) + text(&meta.namespace) + text(&meta.uid) + text(&meta.resource_version);
         size_of::<Self>() + 2 * MAP_ENTRY_BYTES + identity + maps.sum::<usize>() + self.content_bytes()
-    }
-}
-
-/// Skips the fields that no cache keeps. The conditions of a Service may also be impossible to decode.
-#[derive(Clone, Debug)]
-pub struct Decoded<K>(PhantomData<K>);
-
-impl<K: Kind> Projection for Decoded<K> {
-    type Object = K;
-
-    fn skipped(type_name: &str) -> &'static [&'static str] {
-        match type_name {
-            "ObjectMeta" => &[
-                "managedFields",
-                "ownerReferences",
-                "finalizers",
-                "generateName",
-                "selfLink",
-            ],
-            "ServiceStatus" => &["conditions"],
-            "Endpoint" => &["targetRef", "hints", "deprecatedTopology", "hostname", "zone"],
-            _ => &[],
-        }
     }
 }
 
@@ -99,6 +89,14 @@ fn shrunk<T>(items: &mut Option<Vec<T>>) -> impl Iterator<Item = &mut T> {
     items.iter_mut().flatten()
 }
 
+fn keep_annotations(object: &mut impl Resource, is_kept: impl Fn(&str) -> bool) {
+    let annotations = &mut object.meta_mut().annotations;
+    annotations
+        .iter_mut()
+        .for_each(|map| map.retain(|key, _| is_kept(key)));
+    annotations.take_if(|map| map.is_empty());
+}
+
 fn backend_bytes(backend: &IngressBackend) -> usize {
     let service = backend.service.iter().map(|service| {
         service.name.len() + BLOCK_OVERHEAD + service.port.as_ref().map_or(0, |port| text(&port.name))
@@ -115,12 +113,9 @@ impl Kind for Ingress {
 
     fn trim(&mut self) {
         self.metadata.labels = None;
-        let annotations = self.metadata.annotations.take().into_iter().flatten();
-        let annotations = annotations.filter(|(key, _)| {
-            is_controller_annotation(key) || CERT_MANAGER_ANNOTATIONS.contains(&key.as_str())
+        keep_annotations(self, |key| {
+            is_controller_annotation(key) || CERT_MANAGER_ANNOTATIONS.contains(&key)
         });
-        self.metadata.annotations = Some(annotations.collect());
-        self.metadata.annotations.take_if(|map| map.is_empty());
         let Some(spec) = &mut self.spec else { return };
         shrunk(&mut spec.tls).for_each(|tls| _ = shrunk(&mut tls.hosts));
         let rules = shrunk(&mut spec.rules).filter_map(|rule| rule.http.as_mut());
@@ -152,11 +147,10 @@ impl Kind for Service {
     const UNIT: &'static str = "bytes of memory for Services";
 
     fn trim(&mut self) {
-        // MetalLB's mark, which matters only on the add-on's own Service.
-        let annotations = self.metadata.annotations.take().into_iter().flatten();
-        let marks = annotations.filter(|(key, _)| key.ends_with("/ip-allocated-from-pool"));
-        self.metadata.annotations = Some(marks.collect());
-        self.metadata.annotations.take_if(|map| map.is_empty());
+        // MetalLB's mark matters only on the add-on's own Service.
+        keep_annotations(self, |key| {
+            key.ends_with("/ip-allocated-from-pool") || key == MANAGED_ANNOTATION
+        });
         self.metadata.labels = None;
         self.spec = self.spec.take().map(|mut spec| {
             _ = shrunk(&mut spec.ports);
@@ -184,7 +178,7 @@ impl Kind for EndpointSlice {
     const UNIT: &'static str = "bytes of memory for EndpointSlices";
 
     fn trim(&mut self) {
-        self.metadata.annotations = None;
+        keep_annotations(self, |key| key == MANAGED_ANNOTATION);
         let labels = self.metadata.labels.iter_mut();
         labels.for_each(|labels| labels.retain(|key, _| key == SERVICE_LABEL));
         _ = shrunk(&mut self.ports);
@@ -224,5 +218,42 @@ impl Kind for Secret {
         let data = self.data.iter();
         data.map(|data| map_bytes(data.values().map(|value| value.0.capacity())))
             .sum()
+    }
+}
+
+impl Kind for ConfigMap {
+    const NAMESPACE_BYTES_MAX: usize = CONFIG_MAP_BYTES;
+    const UNIT: &'static str = "bytes of memory for ConfigMaps";
+
+    fn trim(&mut self) {
+        (self.metadata.annotations, self.metadata.labels, self.binary_data) = (None, None, None);
+        let authority = self
+            .data
+            .take()
+            .and_then(|mut data| data.remove_entry(credentials::CA));
+        self.data = authority
+            .filter(|(_, text)| text.len() <= CREDENTIAL_BYTES_MAX)
+            .map(|entry| [entry].into());
+    }
+
+    fn content_bytes(&self) -> usize {
+        self.data
+            .as_ref()
+            .map_or(0, |data| map_bytes(data.values().map(String::len)))
+    }
+}
+
+impl Kind for Object {
+    const NAMESPACE_BYTES_MAX: usize = GATEWAY_KIND_BYTES;
+    const UNIT: &'static str = "bytes of memory for this kind";
+
+    fn trim(&mut self) {
+        self.metadata.labels = None;
+        keep_annotations(self, |key| key == SHARE_ANNOTATION);
+    }
+
+    /// As with Ingresses, the status does not count.
+    fn content_bytes(&self) -> usize {
+        self.spec.0.len() + BLOCK_OVERHEAD
     }
 }

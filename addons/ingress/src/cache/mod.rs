@@ -6,14 +6,14 @@
 mod contents;
 mod kinds;
 mod share;
+mod wire;
 
 use std::collections::BTreeSet;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
 use futures::{StreamExt, TryStreamExt};
-use keelson_client::projection::Projected;
 use keelson_client::{Key, WatchFailures};
 use kube::api::{WatchEvent, WatchParams};
 use kube::runtime::watcher::{self, Event};
@@ -26,9 +26,8 @@ use crate::limits::{LIST_PAGE_OBJECTS, PAUSE_FACTOR, REFILL_INTERVAL_MIN, REFILL
 use crate::routing::quota::{Exceeded, Held};
 use crate::routing::settings::Settings;
 use contents::Contents;
-use kinds::{Decoded, Kind};
-
-type Wire<K> = Projected<Decoded<K>>;
+use kinds::Kind;
+use wire::Wire;
 
 /// The namespaces in which something has changed.
 #[derive(Default)]
@@ -49,11 +48,14 @@ impl Changes {
     }
 }
 
-pub struct Cache<K> {
+pub struct Cache<K: Kind> {
+    kind: K::DynamicType,
+    /// For a custom resource: whether its CRD exists.
+    definition: Option<watch::Receiver<bool>>,
     contents: RwLock<Contents<K>>,
     client: Client,
     field_selector: Option<&'static str>,
-    changes: Arc<Changes>,
+    observers: Mutex<Vec<Weak<Changes>>>,
     synced: watch::Sender<bool>,
     outdated: Notify,
     /// Cleared if the API server has the feature gate `WatchList` off.
@@ -66,19 +68,63 @@ impl<K: Kind> Cache<K> {
         field_selector: Option<&'static str>,
         settings: &Arc<Settings>,
         changes: &Arc<Changes>,
+    ) -> Arc<Self>
+    where
+        K: Kind<DynamicType = ()>,
+    {
+        Self::spawn(client, (), None, field_selector, settings, changes)
+    }
+
+    /// The cache is empty, and makes no requests, while `is_defined` is false.
+    pub fn start_custom(
+        client: &Client,
+        kind: K::DynamicType,
+        is_defined: watch::Receiver<bool>,
+        settings: &Arc<Settings>,
+        changes: &Arc<Changes>,
+    ) -> Arc<Self> {
+        Self::spawn(client, kind, Some(is_defined), None, settings, changes)
+    }
+
+    fn spawn(
+        client: &Client,
+        kind: K::DynamicType,
+        definition: Option<watch::Receiver<bool>>,
+        field_selector: Option<&'static str>,
+        settings: &Arc<Settings>,
+        changes: &Arc<Changes>,
     ) -> Arc<Self> {
         let cache = Arc::new(Self {
+            kind,
+            definition,
             contents: RwLock::new(Contents::new(settings.clone())),
             client: client.clone(),
             field_selector,
-            changes: changes.clone(),
+            observers: Mutex::new(vec![Arc::downgrade(changes)]),
             synced: watch::Sender::new(false),
             outdated: Notify::new(),
             streams_lists: AtomicBool::new(true),
         });
-        tokio::spawn(cache.clone().follow());
+        tokio::spawn(cache.clone().follow_while_defined());
         tokio::spawn(cache.clone().keep_filled());
         cache
+    }
+
+    /// Adds an observer, for as long as it lives.
+    pub fn report_to(&self, changes: &Arc<Changes>) {
+        let mut observers = self.observers.lock();
+        observers.retain(|observer| observer.strong_count() > 0);
+        observers.push(Arc::downgrade(changes));
+    }
+
+    fn report(&self, namespaces: &[String]) {
+        for observer in self.observers.lock().iter().filter_map(Weak::upgrade) {
+            observer.add(namespaces.iter().cloned());
+        }
+    }
+
+    pub fn is_defined(&self) -> bool {
+        self.definition.as_ref().is_none_or(|exists| *exists.borrow())
     }
 
     pub async fn synced(&self) {
@@ -130,10 +176,31 @@ impl<K: Kind> Cache<K> {
         }
     }
 
-    async fn follow(self: Arc<Self>) {
-        let mut failures = WatchFailures::new(K::kind(&()));
+    async fn follow_while_defined(self: Arc<Self>) {
+        let Some(mut definition) = self.definition.clone() else {
+            return self.follow().await;
+        };
+        loop {
+            tokio::select! {
+                biased;
+                _ = definition.wait_for(|exists| !exists) => {}
+                () = self.follow() => return,
+            }
+            self.apply(Event::Init);
+            self.apply(Event::InitDone);
+            if definition.wait_for(|exists| *exists).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn follow(&self) {
+        let mut failures = WatchFailures::new(K::kind(&self.kind));
         for config in [self.paged().streaming_lists(), self.paged()] {
-            let mut events = pin!(watcher::watcher(Api::<Wire<K>>::all(self.client.clone()), config));
+            let mut events = pin!(watcher::watcher(
+                Api::<Wire<K>>::all_with(self.client.clone(), &self.kind),
+                config
+            ));
             while let Some(event) = events.next().await {
                 match event {
                     Ok(Event::Init) => self.apply(Event::Init),
@@ -141,10 +208,19 @@ impl<K: Kind> Cache<K> {
                         failures.succeeded();
                         self.apply(event);
                     }
-                    Err(error) if is_invalid(&error) && self.streams_lists.swap(false, Ordering::Relaxed) => {
+                    Err(error)
+                        if matches!(code(&error), Some(400 | 422))
+                            && self.streams_lists.swap(false, Ordering::Relaxed) =>
+                    {
                         break;
                     }
-                    Err(error) => failures.failed(&error).await,
+                    Err(error) => {
+                        // An older CRD may lack our version, which must not keep the other kinds waiting.
+                        if self.definition.is_some() && code(&error) == Some(404) {
+                            self.synced.send_replace(true);
+                        }
+                        failures.failed(&error).await;
+                    }
                 }
                 // Decoding takes long, and the other kinds share this thread.
                 tokio::task::yield_now().await;
@@ -176,7 +252,7 @@ impl<K: Kind> Cache<K> {
             self.outdated.notify_one();
         }
         if !changed.is_empty() {
-            self.changes.add(changed);
+            self.report(&changed);
         }
     }
 
@@ -198,11 +274,11 @@ impl<K: Kind> Cache<K> {
                     namespace,
                     ?outcome,
                     "cannot list the namespace's {}; retrying",
-                    K::plural(&())
+                    K::plural(&self.kind)
                 );
             }
             self.contents.write().end_refill(is_complete);
-            self.changes.add([namespace.clone()]);
+            self.report(std::slice::from_ref(&namespace));
             tokio::time::sleep(REFILL_INTERVAL_MIN.max(began.elapsed() * PAUSE_FACTOR)).await;
         }
     }
@@ -210,7 +286,7 @@ impl<K: Kind> Cache<K> {
     /// Returns whether the list is complete. It must be at least as new as the watch, which `watcher` does not ask for when
     /// it streams.
     async fn refill(&self, namespace: &str) -> Result<bool, watcher::Error> {
-        let api = Api::<Wire<K>>::namespaced(self.client.clone(), namespace);
+        let api = Api::<Wire<K>>::namespaced_with(self.client.clone(), namespace, &self.kind);
         let mut objects = if self.streams_lists.load(Ordering::Relaxed) {
             let params = WatchParams {
                 field_selector: self.field_selector.map(str::to_owned),
@@ -255,12 +331,13 @@ fn listed<K>(event: WatchEvent<K>) -> Result<Event<K>, watcher::Error> {
     }
 }
 
-/// Whether the server refuses the request's parameters.
-fn is_invalid(error: &watcher::Error) -> bool {
+/// The status of the server's answer.
+fn code(error: &watcher::Error) -> Option<u16> {
     match error {
-        watcher::Error::WatchStartFailed(kube::Error::Api(status))
+        watcher::Error::InitialListFailed(kube::Error::Api(status))
+        | watcher::Error::WatchStartFailed(kube::Error::Api(status))
         | watcher::Error::WatchFailed(kube::Error::Api(status))
-        | watcher::Error::WatchError(status) => matches!(status.code, 400 | 422),
-        _ => false,
+        | watcher::Error::WatchError(status) => Some(status.code),
+        _ => None,
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Node, NodeStatus, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::IngressLoadBalancerIngress as Address;
+use keelson_client::Event;
 use kube::ResourceExt;
 
 use crate::publish::slice_name;
@@ -29,6 +30,10 @@ pub fn trim_node(node: &mut Node) {
     });
 }
 
+pub fn is_unchanged(event: &Event<Node>) -> bool {
+    matches!(event, Event::Modified { old, new } if old.status == new.status && old.metadata.labels == new.metadata.labels)
+}
+
 /// The load balancer addresses of the proxy's Service, or else those of the nodes.
 pub fn addresses(
     service: Option<&Service>,
@@ -45,7 +50,7 @@ pub fn addresses(
         .collect();
     if found.is_empty() {
         let nodes = slices.iter().filter_map(|slice| node_address(slice, &node));
-        found.extend(nodes.map(|address| (Some(address.to_string()), None)));
+        found.extend(nodes.map(|(address, _)| (Some(address.to_string()), None)));
     }
     found
         .into_iter()
@@ -71,8 +76,11 @@ fn is_announced(
         || nodes.any(|node| !node.labels().contains_key(EXCLUDE_LABEL))
 }
 
-/// The only address in a node's slice, if that Node reports it too.
-fn node_address(slice: &EndpointSlice, node: impl Fn(&str) -> Option<Arc<Node>>) -> Option<IpAddr> {
+/// The only address in a node's slice with the node's name, if that Node reports it too.
+pub fn node_address(
+    slice: &EndpointSlice,
+    node: impl Fn(&str) -> Option<Arc<Node>>,
+) -> Option<(IpAddr, String)> {
     let [endpoint] = slice.endpoints.as_deref()? else {
         return None;
     };
@@ -84,7 +92,7 @@ fn node_address(slice: &EndpointSlice, node: impl Fn(&str) -> Option<Arc<Node>>)
     let mut reported = node.status.as_ref()?.addresses.iter().flatten();
     reported
         .any(|own| own.type_.ends_with("IP") && own.address.parse() == Ok(address))
-        .then_some(address)
+        .then(|| (address, name.clone()))
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 mod addresses;
 mod credentials;
+mod gateway;
 mod owners;
 mod pacing;
 mod plans;
@@ -15,7 +16,7 @@ use k8s_openapi::api::core::v1::{Namespace, Node, Secret};
 use keelson_base::Shutdown;
 use keelson_base::metrics::Registry;
 use keelson_client::informer::informer_trimmed;
-use keelson_client::{Event, Informer, Key, Recorder, election};
+use keelson_client::{Informer, Key, Recorder, election};
 use keelson_controller::runtime::WorkError;
 use keelson_controller::{Executor, Metrics, Plan, Queue, drive};
 use kube::Api;
@@ -49,6 +50,7 @@ struct Controller {
     secret_changes: Arc<Changes>,
     nodes: Informer<Node>,
     namespaces: Informer<Namespace>,
+    authorities: gateway::Authorities,
     acme: Arc<Acme>,
     executor: Executor,
     recorder: Recorder,
@@ -74,13 +76,8 @@ pub async fn run(watches: Arc<Watches>, shared: Arc<Shared>, registry: &Registry
             watcher::Config::default(),
             addresses::trim_node,
         ),
-        namespaces: informer_trimmed(
-            Api::all(client.clone()),
-            watcher::Config::default(),
-            |namespace| {
-                (namespace.metadata.annotations, namespace.metadata.labels) = (None, None);
-            },
-        ),
+        namespaces: watches.namespace_informer(),
+        authorities: gateway::Authorities::default(),
         executor: Executor::new(client.clone(), watches.informers.clone(), recorder.clone()),
         recorder,
         watches,
@@ -101,6 +98,7 @@ pub async fn run(watches: Arc<Watches>, shared: Arc<Shared>, registry: &Registry
         tokio::select! {
             () = drive(COMPONENT, queue.clone(), TASKS.len(), metrics.clone(), shutdown.clone(), work) => {}
             () = controller.enqueue(&queue) => {}
+            () = gateway::run(controller.clone(), metrics.clone(), shutdown.clone()) => {}
             () = controller.acme.run(|plan| controller.report(&mut reports, plan)) => {}
         }
     };
@@ -126,10 +124,7 @@ impl Controller {
                 _ = endpoints.changed() => &[Task::Backends, Task::Status],
                 _ = copies.recv() => &[Task::Certificates],
                 _ = namespaces.recv() => &[Task::Hosts],
-                event = nodes.recv() => match event {
-                    Event::Modified { old, new } if old.status == new.status && old.metadata.labels == new.metadata.labels => &[],
-                    _ => &[Task::Status],
-                },
+                event = nodes.recv() => if addresses::is_unchanged(&event) { &[] } else { &[Task::Status] },
                 _ = configuration.changed() => {
                     self.secrets.configure(&configuration.borrow().settings);
                     &[Task::Certificates]
@@ -202,12 +197,16 @@ impl Controller {
         // New certificates are waited for. Events, the status and the record can be a little late.
         let pause = (task != Task::Certificates).then(|| PAUSE_MAX.min(began.elapsed() * PAUSE_FACTOR));
         plan.again_after(EVENT_REPEAT_INTERVAL / 2);
+        self.execute(plan, pause.unwrap_or_default()).await
+    }
+
+    async fn execute(&self, plan: Plan, pause: Duration) -> Result<Option<Duration>, WorkError> {
         let mut outcome = Ok(());
         // One plan per write, so that a rejected write does not hold back other objects.
         for action in plan.actions {
             outcome = outcome.and(self.executor.execute(Plan::of(vec![action])).await);
         }
-        tokio::time::sleep(pause.unwrap_or_default()).await;
+        tokio::time::sleep(pause).await;
         outcome?;
         Ok(plan.retry_after)
     }

@@ -28,7 +28,7 @@ pub use passwords::Passwords;
 /// On a copy in the add-on's namespace: `PURPOSE/NAMESPACE/NAME`.
 pub const REFERENCE_ANNOTATION: &str = "ingress.keelson.io/reference";
 const PASSWORD_FILE: &str = "auth";
-const CA: &str = "ca.crt";
+pub const CA: &str = "ca.crt";
 const REVOCATIONS: &str = "ca.crl";
 const PURPOSES: [Purpose; 4] = [
     Purpose::PasswordFile,
@@ -129,21 +129,8 @@ pub fn extract(purpose: Purpose, secret: &Secret) -> Data {
 
 /// Reads what `extract` returned.
 pub fn load(purpose: Purpose, data: &Data) -> Result<Credentials, CredentialsError> {
-    let required = |key| {
-        let bytes = data
-            .get(key)
-            .map(|value| value.0.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&value.0));
-        bytes
-            .filter(|bytes| (1..=CREDENTIAL_BYTES_MAX).contains(&bytes.len()))
-            .ok_or(CredentialsError::Key(key))
-    };
-    let digest = data.values().fold(Sha256::new(), |sum, value| {
-        sum.chain_update(&value.0).chain_update([0])
-    });
-    let version = digest
-        .finalize()
-        .iter()
-        .fold(0, |version: u128, byte| version << 8 | u128::from(*byte));
+    let required = |key| required(data, key);
+    let version = version(data.values().map(|value| &value.0));
     match purpose {
         Purpose::PasswordFile | Purpose::PasswordMap => Ok(Credentials::Passwords(Arc::new(
             Passwords::parse(required(PASSWORD_FILE)?),
@@ -181,13 +168,33 @@ pub fn load(purpose: Purpose, data: &Data) -> Result<Credentials, CredentialsErr
     }
 }
 
-fn roots(pem: &[u8]) -> Result<RootCertStore, CredentialsError> {
+pub fn required<'a>(data: &'a Data, key: &'static str) -> Result<&'a [u8], CredentialsError> {
+    let bytes = data
+        .get(key)
+        .map(|value| value.0.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&value.0));
+    bytes
+        .filter(|bytes| (1..=CREDENTIAL_BYTES_MAX).contains(&bytes.len()))
+        .ok_or(CredentialsError::Key(key))
+}
+
+/// A digest that is the same on every node and in every release.
+pub fn version(parts: impl IntoIterator<Item: AsRef<[u8]>>) -> u128 {
+    let digest = parts.into_iter().fold(Sha256::new(), |sum, part| {
+        sum.chain_update(part).chain_update([0])
+    });
+    digest
+        .finalize()
+        .iter()
+        .fold(0, |version, byte| version << 8 | u128::from(*byte))
+}
+
+pub fn roots(pem: &[u8]) -> Result<RootCertStore, CredentialsError> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem).map_while(Result::ok));
     (!roots.is_empty()).then_some(roots).ok_or(CredentialsError::Ca)
 }
 
-fn client_verifier(
+pub fn client_verifier(
     roots: RootCertStore,
     revocations: Option<&ByteString>,
 ) -> Result<Arc<dyn ClientCertVerifier>, CredentialsError> {

@@ -1,8 +1,8 @@
 //! Inactivity timeouts. Progress only moves a deadline; timers read it again when they fire.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use keelson_base::listener::{self, OpenRequest};
@@ -73,6 +73,7 @@ impl Activity {
         let mut exchange = Exchange {
             activity: self.clone(),
             timeout,
+            deadline: OnceLock::new(),
             upload_timeout: Mutex::default(),
             progressed: Mutex::new(now),
             too_large: AtomicBool::new(false),
@@ -107,6 +108,8 @@ pub struct Requester<'a> {
 pub struct Exchange {
     activity: Arc<Activity>,
     timeout: Duration,
+    /// Ends the exchange even while it makes progress.
+    pub deadline: OnceLock<Instant>,
     upload_timeout: Mutex<Option<Duration>>,
     progressed: Mutex<Instant>,
     /// Set when the request body exceeds its limit, which HTTP/2 reports only as a reset stream.
@@ -137,7 +140,8 @@ impl Exchange {
     pub async fn timed_out(&self) {
         loop {
             let (progressed, now) = (*self.progressed.lock(), Instant::now());
-            let deadline = progressed + self.current_timeout();
+            let idle_until = progressed + self.current_timeout();
+            let deadline = self.deadline.get().map_or(idle_until, |end| idle_until.min(*end));
             if deadline <= now {
                 return;
             }

@@ -20,6 +20,7 @@ pub enum Body {
     Text(Bytes),
     Relay(Relay),
     Gzip(Box<Gzip<Body>>),
+    Boxed(Pin<Box<dyn http_body::Body<Data = Bytes, Error = Error> + Send + Sync>>),
 }
 
 pub struct Relay {
@@ -120,6 +121,7 @@ impl http_body::Body for Body {
             Self::Empty | Self::Text(_) => Poll::Ready(None),
             Self::Relay(relay) => relay.poll(context),
             Self::Gzip(gzip) => gzip.poll(context),
+            Self::Boxed(body) => body.as_mut().poll_frame(context),
         }
     }
 
@@ -129,6 +131,7 @@ impl http_body::Body for Body {
             Self::Text(text) => text.is_empty(),
             Self::Relay(relay) => relay.source.is_end_stream(),
             Self::Gzip(_) => false,
+            Self::Boxed(body) => body.is_end_stream(),
         }
     }
 
@@ -138,6 +141,7 @@ impl http_body::Body for Body {
             Self::Text(text) => SizeHint::with_exact(text.len() as u64),
             Self::Relay(relay) => relay.source.size_hint(),
             Self::Gzip(_) => SizeHint::default(),
+            Self::Boxed(body) => body.size_hint(),
         }
     }
 }

@@ -1,7 +1,7 @@
-//! Clients' certificates. The handshake only proves that the client has the key; each request is checked against its own CA.
+//! Clients' certificates. Each request is checked against its own CA. For an Ingress, the handshake only proves that the
+//! client has the key.
 
 use std::fmt::Write;
-use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -17,7 +17,8 @@ use x509_parser::objects::{oid_registry, oid2abbrev};
 use x509_parser::prelude::{FromDer, X509Certificate, X509Name};
 
 use super::{Error, Shared, headers};
-use crate::credentials::Credentials;
+use crate::credentials::{self, Credentials};
+use crate::gateway::material::Authority;
 use crate::routing::options::tls::{ClientAuth, Verify};
 use crate::routing::template::{Facts, RESERVED};
 
@@ -28,13 +29,35 @@ const HEADERS: [&str; 4] = [
     "ssl-client-cert",
 ];
 
-/// Asks for a certificate, and accepts any or none.
+/// Asks for a certificate.
 #[derive(Debug)]
-pub struct AnyClient(pub WebPkiSupportedAlgorithms);
+pub struct ClientVerifier {
+    /// Without them, any certificate or none is accepted.
+    authorities: Option<Vec<Authority>>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
 
-impl ClientCertVerifier for AnyClient {
+impl ClientVerifier {
+    pub fn new(authorities: Option<Vec<Authority>>) -> Self {
+        Self {
+            authorities,
+            algorithms: keelson_base::tls::provider().signature_verification_algorithms,
+        }
+    }
+
+    pub fn accepts(&self, shown: &ClientCertificate) -> bool {
+        let versions = self
+            .authorities
+            .iter()
+            .flatten()
+            .map(|authority| authority.version.to_le_bytes());
+        shown.is_valid(self, credentials::version(versions), usize::MAX)
+    }
+}
+
+impl ClientCertVerifier for ClientVerifier {
     fn client_auth_mandatory(&self) -> bool {
-        false
+        self.authorities.is_some()
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
@@ -43,11 +66,19 @@ impl ClientCertVerifier for AnyClient {
 
     fn verify_client_cert(
         &self,
-        _: &CertificateDer,
-        _: &[CertificateDer],
-        _: UnixTime,
+        leaf: &CertificateDer,
+        intermediates: &[CertificateDer],
+        now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        Ok(ClientCertVerified::assertion())
+        let Some(authorities) = &self.authorities else {
+            return Ok(ClientCertVerified::assertion());
+        };
+        let verdicts = authorities
+            .iter()
+            .map(|authority| authority.clients.verify_client_cert(leaf, intermediates, now));
+        verdicts
+            .reduce(Result::or)
+            .ok_or(rustls::CertificateError::UnknownIssuer)?
     }
 
     fn verify_tls12_signature(
@@ -56,7 +87,7 @@ impl ClientCertVerifier for AnyClient {
         certificate: &CertificateDer,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signature, &self.0)
+        verify_tls12_signature(message, certificate, signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -65,11 +96,11 @@ impl ClientCertVerifier for AnyClient {
         certificate: &CertificateDer,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signature, &self.0)
+        verify_tls13_signature(message, certificate, signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_schemes()
+        self.algorithms.supported_schemes()
     }
 }
 
@@ -99,7 +130,7 @@ impl ClientCertificate {
         }))
     }
 
-    fn is_valid(&self, verifier: &Arc<dyn ClientCertVerifier>, version: u128, depth: usize) -> bool {
+    fn is_valid(&self, verifier: &dyn ClientCertVerifier, version: u128, depth: usize) -> bool {
         let now = UnixTime::now();
         let (question, mut verdict) = ((version, depth, now.as_secs() / 60), self.verdict.lock());
         verdict.take_if(|(asked, _)| *asked != question);
@@ -144,7 +175,8 @@ pub fn check(
         return Err(Error::NoCredentials);
     };
     let shown = shown.filter(|_| options.verify() != Verify::Off);
-    let is_valid = shown.map(|shown| shown.is_valid(verifier, *version, options.intermediates_max()));
+    let is_valid =
+        shown.map(|shown| shown.is_valid(verifier.as_ref(), *version, options.intermediates_max()));
     let verdict = match (is_valid, options.verify()) {
         (Some(true), _) => "SUCCESS",
         (Some(false), Verify::OptionalWithoutCa) => "FAILED:certificate verify failed",

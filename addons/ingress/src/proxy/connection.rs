@@ -17,6 +17,7 @@ use tokio_util::io::InspectReader;
 use super::activity::{Activity, Exchange, Requester};
 use super::client_certificate::ClientCertificate;
 use super::escape::Escaping;
+use super::frontend::{self, Entry, Stream};
 use super::headers::Origin;
 use super::pool::Pool;
 use super::preface::Buffered;
@@ -26,7 +27,7 @@ use crate::limits::{HEAD_BYTES_MAX, STREAMS_PER_CONNECTION_MAX, TUNNEL_IDLE_TIME
 use crate::routing::Route;
 
 /// hyper-util's error type. These errors are only logged.
-type Failure = Box<dyn std::error::Error + Send + Sync>;
+pub type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 #[derive(Clone)]
 pub struct Acceptors {
@@ -35,10 +36,12 @@ pub struct Acceptors {
     pub asking: TlsAcceptor,
 }
 
-enum Opened {
+pub enum Opened {
     Plain(Buffered),
     Tls(Box<TlsStream<Buffered>>),
     Passthrough(Buffered, Arc<Route>),
+    Stream(Stream, Buffered),
+    TerminatedStream(Stream, Box<TlsStream<Buffered>>),
 }
 
 pub struct Connection {
@@ -46,6 +49,8 @@ pub struct Connection {
     pub pool: Arc<Pool>,
     pub peer: Origin,
     pub activity: Arc<Activity>,
+    /// `None` at the ports for Ingresses.
+    pub entry: Option<Entry>,
     pub asked_for_certificate: bool,
     pub certificate: Option<Box<ClientCertificate>>,
     /// Set by the request that upgrades the connection. It runs in this task, so it counts as an open connection.
@@ -69,6 +74,10 @@ impl Connection {
             Opened::Plain(stream) => connection.clone().serve_http(stream, close).await?,
             Opened::Tls(stream) => connection.clone().serve_http(stream, close).await?,
             Opened::Passthrough(stream, route) => return connection.pass_through(stream, route).await,
+            Opened::Stream(rule, stream) => return Box::pin(rule.serve(&connection, stream, false)).await,
+            Opened::TerminatedStream(rule, stream) => {
+                return Box::pin(rule.serve(&connection, stream, true)).await;
+            }
         }
         let Some(tunnel) = connection.tunnel.lock().take() else {
             return Ok(());
@@ -89,6 +98,15 @@ impl Connection {
             && let Some(client) = stream.proxy_header().await?
         {
             self.peer = Origin::new(client, self.peer.https);
+        }
+        if let Some(entry) = self.entry.take() {
+            return Box::pin(frontend::open(
+                self,
+                entry,
+                stream,
+                tls.as_ref().map(|tls| &tls.usual),
+            ))
+            .await;
         }
         let Some(tls) = tls else {
             return Ok(Opened::Plain(stream));
@@ -171,7 +189,7 @@ pub struct Tunnel {
     pub exchange: Arc<Exchange>,
 }
 
-async fn relay(
+pub async fn relay(
     client: impl AsyncRead + AsyncWrite + Unpin,
     backend: impl AsyncRead + AsyncWrite + Unpin,
     exchange: &Exchange,

@@ -14,17 +14,25 @@ use hyper::upgrade::OnUpgrade;
 use super::connection::Connection;
 use super::headers::{self, Origin};
 use super::login::Checks;
+use super::mirror::MirroredRequest;
 use super::rate::Permit;
 use super::upstream::Upstream;
-use super::{Error, client_certificate};
+use super::{Error, client_certificate, frontend};
+use crate::routing::action::Filters;
 use crate::routing::options::Options;
 use crate::routing::template::Facts;
-use crate::routing::{ACME_CHALLENGES, Miss, Route, Table, path};
+use crate::routing::{ACME_CHALLENGES, Route, Table, path};
 
 pub enum Decision {
     Challenge(Bytes),
-    Preflight,
+    Preflight(StatusCode),
     Forward(Destination),
+}
+
+/// What a rule makes of a request, before its head is rewritten.
+pub enum Admission {
+    Preflight(StatusCode),
+    Forward(Destination, Changes),
 }
 
 pub struct Destination {
@@ -37,6 +45,23 @@ pub struct Destination {
     pub upgrade: Option<OnUpgrade>,
     pub affinity_cookie: Option<HeaderValue>,
     pub accepts_gzip: bool,
+    pub mirrors: Vec<MirroredRequest>,
+}
+
+impl Destination {
+    pub fn new(route: Arc<Route>, client: IpAddr, upstream: Result<Upstream, Error>) -> Self {
+        Self {
+            route,
+            client,
+            permit: None,
+            login: None,
+            upstream,
+            upgrade: None,
+            affinity_cookie: None,
+            accepts_gzip: false,
+            mirrors: Vec::new(),
+        }
+    }
 }
 
 /// What any response to the request gets, also an error.
@@ -44,6 +69,8 @@ pub struct Destination {
 pub struct Additions {
     pub cors: Option<Box<HeaderMap>>,
     pub varies_by_origin: bool,
+    /// Those of a Gateway route's rule, and then of its backend.
+    pub filters: Vec<Arc<Filters>>,
     pub login_cookies: Vec<HeaderValue>,
     pub login_cookies_on_errors: bool,
 }
@@ -53,6 +80,7 @@ impl Additions {
         Self {
             cors: options.cors.grant(request).map(Box::new),
             varies_by_origin: options.cors.varies(),
+            filters: Vec::new(),
             login_cookies: Vec::new(),
             login_cookies_on_errors: options.login.always_sets_cookie,
         }
@@ -60,9 +88,11 @@ impl Additions {
 }
 
 /// What changes in the head of an admitted request.
-struct Changes {
-    uri: Option<Uri>,
-    host: Option<HeaderValue>,
+#[derive(Default)]
+pub struct Changes {
+    pub uri: Option<Uri>,
+    pub mirrors: Vec<Upstream>,
+    pub host: Option<HeaderValue>,
     certificate: Option<HeaderMap>,
 }
 
@@ -75,6 +105,7 @@ impl Changes {
         let uri = route.rewritten(facts.path, facts.head.uri.query()).ok()?;
         Some(Self {
             uri,
+            mirrors: Vec::new(),
             host,
             certificate,
         })
@@ -115,13 +146,42 @@ pub fn decide(
         client: origin.ip,
         https: origin.https,
     };
-    let route = find_route(table, &facts)?;
+    let admission = match &connection.entry {
+        Some(entry) => frontend::admit(connection, entry, &table.settings, &facts, additions)?,
+        None => admit(connection, table, &facts, &origin, body, additions)?,
+    };
+    let (mut to, changes) = match admission {
+        Admission::Preflight(status) => return Ok(Decision::Preflight(status)),
+        Admission::Forward(to, changes) => (to, changes),
+    };
+    rewrite(
+        head,
+        &mut to,
+        changes,
+        &additions.filters,
+        (&origin, &authority, port),
+        !body.is_end_stream(),
+    )?;
+    Ok(Decision::Forward(to))
+}
+
+/// Applies the rule and the options of an Ingress.
+fn admit(
+    connection: &Connection,
+    table: &Table,
+    facts: &Facts,
+    origin: &Origin,
+    body: &Incoming,
+    additions: &mut Additions,
+) -> Result<Admission, Error> {
+    let (shared, head) = (&connection.shared, facts.head);
+    let route = find_route(table, facts)?;
     let options = &route.options;
-    let certificate = check_connection(connection, table, route, &facts)?;
+    let certificate = check_connection(connection, table, route, facts)?;
     *additions = Additions::new(options, &head.headers);
     // Browsers send no credentials with a preflight request.
     if additions.cors.is_some() && head.method == Method::OPTIONS {
-        return Ok(Decision::Preflight);
+        return Ok(Admission::Preflight(StatusCode::NO_CONTENT));
     }
     if let Some((status, location)) = options.redirects.iter().find_map(|to| to.apply(facts.target())) {
         return Err(Error::Redirect(status, location));
@@ -133,30 +193,21 @@ pub fn decide(
     let login = options
         .login
         .is_set()
-        .then(|| Checks::prepare(shared, table, route, &facts, &origin).map(Box::new));
-    let (upstream, affinity_cookie) = match Upstream::choose(shared, route, &facts) {
+        .then(|| Checks::prepare(shared, table, route, facts, origin).map(Box::new));
+    let (upstream, affinity_cookie) = match Upstream::choose(shared, route, facts) {
         Ok((upstream, cookie)) => (Ok(upstream), cookie),
         Err(error) => (Err(error), None),
     };
-    let mut to = Destination {
-        route: route.clone(),
-        client: origin.ip,
+    let to = Destination {
         permit,
         login: login.transpose()?,
-        upstream,
-        upgrade: None,
+
         affinity_cookie,
         accepts_gzip: options.compression.is_accepted_by(head),
+        ..Destination::new(route.clone(), origin.ip, upstream)
     };
-    let changes = Changes::new(route, &facts, certificate).ok_or(Error::BadRequest)?;
-    rewrite(
-        head,
-        &mut to,
-        changes,
-        (&origin, &authority, port),
-        !body.is_end_stream(),
-    )?;
-    Ok(Decision::Forward(to))
+    let changes = Changes::new(route, facts, certificate).ok_or(Error::BadRequest)?;
+    Ok(Admission::Forward(to, changes))
 }
 
 fn find_route<'a>(table: &'a Table, facts: &Facts) -> Result<&'a Arc<Route>, Error> {
@@ -175,10 +226,7 @@ fn find_route<'a>(table: &'a Table, facts: &Facts) -> Result<&'a Arc<Route>, Err
             location.try_into().map_err(|_| Error::BadRequest)?,
         ));
     }
-    let route = table.route(facts.host, facts.path).map_err(|miss| match miss {
-        Miss::NoRoute => Error::NoRoute,
-        Miss::TooCostly => Error::PathTooLong,
-    })?;
+    let route = table.route(facts.host, facts.path)?;
     match !route.blocked && route.options.admits(facts.client) {
         true => Ok(route),
         false => Err(Error::Forbidden),
@@ -240,6 +288,7 @@ fn rewrite(
     head: &mut Parts,
     to: &mut Destination,
     changes: Changes,
+    filters: &[Arc<Filters>],
     (origin, authority, port): (&Origin, &HeaderValue, Option<u16>),
     has_body: bool,
 ) -> Result<(), Error> {
@@ -257,6 +306,16 @@ fn rewrite(
     if let Some(prefix) = &to.route.options.forwarded_prefix {
         head.headers.insert("x-forwarded-prefix", prefix.clone());
     }
+    for filters in filters {
+        headers::change(&mut head.headers, &filters.request_headers);
+    }
+    let host = changes.host.as_ref().unwrap_or(authority);
+    for upstream in changes.mirrors.into_iter().filter(|_| upgrade.is_none()) {
+        let mut head = head.clone();
+        let converted = headers::convert(&mut head, host, upstream.protocol, has_body);
+        to.mirrors
+            .extend(converted.map(|()| MirroredRequest { head, upstream }));
+    }
     to.upgrade = upgrade.and_then(|name| {
         upstream.protocol.http2 = false;
         head.headers
@@ -264,6 +323,5 @@ fn rewrite(
         head.headers.insert(UPGRADE, name);
         head.extensions.remove()
     });
-    let host = changes.host.as_ref().unwrap_or(authority);
     headers::convert(head, host, upstream.protocol, has_body).ok_or(Error::BadRequest)
 }

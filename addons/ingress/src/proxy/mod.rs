@@ -8,14 +8,19 @@ mod activity;
 mod body;
 mod client_certificate;
 mod connection;
+mod datagrams;
 mod decision;
 mod escape;
+mod frontend;
 mod gzip;
 mod headers;
 mod login;
+mod materials;
 mod metrics;
+mod mirror;
 mod offload;
 mod pool;
+pub mod ports;
 mod preface;
 mod rate;
 mod remote;
@@ -27,6 +32,7 @@ mod upstream;
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 
 use http::{HeaderValue, StatusCode};
 use keelson_base::listener::Policy;
@@ -37,19 +43,24 @@ use parking_lot::RwLock;
 use rustls::ClientConfig;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 
 use crate::credentials::Credentials;
 use crate::flags::Flags;
 use crate::limits::COMPRESSIONS_MAX;
+use crate::routing::frontend::Frontends;
 use crate::routing::options::secrets::Reference;
-use crate::routing::{Route, Table};
+use crate::routing::{Miss, Route, Table};
 use metrics::Metrics;
 pub use server::Server;
 
 /// The state that all workers read.
 pub struct Shared {
     table: RwLock<Arc<Table>>,
+    pub frontends: watch::Sender<Frontends>,
+    pub materials: materials::Materials,
+    mirrors: mirror::Mirrors,
+    udp_ports: AtomicUsize,
     /// By the key of the original Secret.
     pub certificates: RwLock<HashMap<Key, Arc<CertifiedKey>>>,
     /// The answers to our own pending ACME challenges, by host and token.
@@ -76,6 +87,10 @@ impl Shared {
         policy.idle_timeout = flags.idle_timeout;
         Ok(Self {
             table: RwLock::default(),
+            frontends: watch::Sender::default(),
+            materials: materials::Materials::default(),
+            mirrors: mirror::Mirrors::default(),
+            udp_ports: AtomicUsize::new(0),
             certificates: RwLock::default(),
             challenges: RwLock::default(),
             self_signed: self_signed::certificate(vec!["ingress.local".to_owned()])?,
@@ -170,7 +185,7 @@ pub enum Error {
     Authenticator(#[source] Box<dyn std::error::Error + Send + Sync>),
     #[error("access denied")]
     Forbidden,
-    #[error("no Ingress matches this host and path")]
+    #[error("no Ingress or route matches this request")]
     NoRoute,
     #[error("the path is too long for this host's rules")]
     PathTooLong,
@@ -178,6 +193,8 @@ pub enum Error {
     TooLarge,
     #[error("the Service has no available endpoint")]
     NoEndpoint,
+    #[error("the route has an invalid backend or filter")]
+    InvalidBackend,
     #[error("too many requests in progress")]
     Overloaded,
     #[error("too many requests from this client")]
@@ -192,6 +209,15 @@ pub enum Error {
     Timeout,
 }
 
+impl From<Miss> for Error {
+    fn from(miss: Miss) -> Self {
+        match miss {
+            Miss::NoRoute => Self::NoRoute,
+            Miss::TooCostly => Self::PathTooLong,
+        }
+    }
+}
+
 impl Error {
     fn status(&self) -> StatusCode {
         match self {
@@ -199,7 +225,7 @@ impl Error {
             Self::BadRequest | Self::ClientCertificate => StatusCode::BAD_REQUEST,
             Self::Unauthorized(_) => StatusCode::UNAUTHORIZED,
             Self::Misdirected => StatusCode::MISDIRECTED_REQUEST,
-            Self::Authenticator(_) => StatusCode::INTERNAL_SERVER_ERROR,
+            Self::Authenticator(_) | Self::InvalidBackend => StatusCode::INTERNAL_SERVER_ERROR,
             Self::Forbidden => StatusCode::FORBIDDEN,
             Self::NoRoute => StatusCode::NOT_FOUND,
             Self::PathTooLong => StatusCode::URI_TOO_LONG,

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::net::ToSocketAddrs;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Instant;
 
 use parking_lot::Mutex;
@@ -17,6 +17,12 @@ const HTTPS: Protocol = Protocol {
     http2: false,
     tls: true,
 };
+
+pub static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    Arc::new(roots)
+});
 
 #[derive(Default)]
 pub struct Remotes {
@@ -64,9 +70,7 @@ impl Remotes {
     /// Blocks.
     fn resolve(&self, server: (String, u16)) -> Option<Arc<Endpoints>> {
         self.config.get_or_init(|| {
-            let mut roots = RootCertStore::empty();
-            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-            keelson_base::tls::client_config_trusting(roots, None)
+            keelson_base::tls::client_config_trusting(RootCertStore::clone(&SYSTEM_ROOTS), None)
                 .ok()
                 .map(Arc::new)
         });

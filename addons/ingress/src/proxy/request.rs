@@ -11,15 +11,16 @@ use hyper::body::Incoming;
 use keelson_base::error::chain;
 use tokio::time::Instant;
 
-use super::Error;
 use super::activity::Requester;
 use super::body::Body;
 use super::connection::{Connection, Tunnel};
 use super::decision::{Additions, Decision, Destination, decide};
 use super::gzip::Gzip;
 use super::headers;
+use super::{Error, Shared};
 use crate::limits::TUNNEL_IDLE_TIMEOUT;
 use crate::routing::Table;
+use crate::routing::options::Options;
 
 pub async fn handle(
     connection: Arc<Connection>,
@@ -41,7 +42,7 @@ pub async fn handle(
         Ok(Decision::Challenge(answer)) => {
             Ok(local_response(&connection, StatusCode::OK, Body::Text(answer)))
         }
-        Ok(Decision::Preflight) => Ok(local_response(&connection, StatusCode::NO_CONTENT, Body::Empty)),
+        Ok(Decision::Preflight(status)) => Ok(local_response(&connection, status, Body::Empty)),
         Err(error) => Err(error),
     };
     let status = outcome.as_ref().map_or_else(Error::status, Response::status);
@@ -87,6 +88,9 @@ fn complete(response: &mut Response<Body>, additions: Additions) {
     }
     if additions.varies_by_origin {
         headers.append(VARY, HeaderValue::from_static("Origin"));
+    }
+    for filters in &additions.filters {
+        headers::change(headers, &filters.response_headers);
     }
     for cookie in additions.login_cookies.into_iter().filter(|_| sets_cookies) {
         headers.append(SET_COOKIE, cookie);
@@ -143,7 +147,15 @@ async fn forward(
         exchange.progress();
     }
     let upstream = to.upstream?;
-    let body = Body::upload(body, &exchange, options.body_bytes_max, options.send_timeout);
+    if let Some(timeout) = to.route.action.as_ref().and_then(|action| action.timeout) {
+        _ = exchange.deadline.set(Instant::now() + timeout);
+    }
+    let mut body = Body::upload(body, &exchange, options.body_bytes_max, options.send_timeout);
+    if !to.mirrors.is_empty() {
+        body = shared
+            .mirrors
+            .send(&connection.pool, to.route.namespace(), to.mirrors, body);
+    }
     let sent = tokio::select! {
         biased;
         sent = connection.pool.send(Request::from_parts(head, body), &upstream) => sent,
@@ -172,17 +184,24 @@ async fn forward(
     }
     headers::remove_hop_by_hop(response.headers_mut(), |_| false);
     headers::change(response.headers_mut(), &options.response_headers);
-    let (mut head, body) = response.into_parts();
-    let mut body = Body::download(body, &exchange, lease);
+    let response = response.map(|body| Body::download(body, &exchange, lease));
+    Ok(compress(response, shared, options, to.accepts_gzip))
+}
+
+fn compress(
+    response: Response<Body>,
+    shared: &Shared,
+    options: &Options,
+    accepts_gzip: bool,
+) -> Response<Body> {
+    let (mut head, mut body) = response.into_parts();
     if options.compression.applies_to(head.status, &head.headers) {
         head.headers
             .append(VARY, HeaderValue::from_static("Accept-Encoding"));
-        if to.accepts_gzip
-            && let Ok(permit) = shared.compressions.clone().try_acquire_owned()
-        {
+        if accepts_gzip && let Ok(permit) = shared.compressions.clone().try_acquire_owned() {
             let level = options.compression.level;
             body = Body::Gzip(Box::new(Gzip::new(body, &mut head.headers, level, permit)));
         }
     }
-    Ok(Response::from_parts(head, body))
+    Response::from_parts(head, body)
 }

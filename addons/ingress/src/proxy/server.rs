@@ -5,20 +5,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use keelson_base::Shutdown;
-use keelson_base::listener;
+use keelson_base::listener::{self, ConnectionLimiter};
 use keelson_base::tls::{self, Offer};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Handle};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
-use super::Shared;
 use super::activity::Activity;
-use super::client_certificate::AnyClient;
+use super::client_certificate::ClientVerifier;
 use super::connection::{Acceptors, Connection};
+use super::frontend::Entry;
 use super::headers::Origin;
 use super::pool::Pool;
+use super::{Shared, datagrams};
 use crate::limits::{DEFAULT_WORKERS_MAX, DRAIN_TIMEOUT};
+use crate::routing::frontend::{Frontend, Transport};
 
 pub struct Server {
     shared: Arc<Shared>,
@@ -27,6 +29,8 @@ pub struct Server {
     turn: AtomicUsize,
     connections: TaskTracker,
     draining: Shutdown,
+    /// The ports of all Gateways share one limit.
+    gateway_connections: ConnectionLimiter,
 }
 
 /// A thread with a runtime of its own, which lives as long as the process.
@@ -60,10 +64,7 @@ impl Server {
             shared: shared.clone(),
             tls: Acceptors {
                 usual: config(tls::client_verifier(None)?)?.into(),
-                asking: config(Arc::new(AnyClient(
-                    tls::provider().signature_verification_algorithms,
-                )))?
-                .into(),
+                asking: config(Arc::new(ClientVerifier::new(None)))?.into(),
             },
             workers: (0..workers)
                 .map(|_| Worker::start(shared))
@@ -71,6 +72,7 @@ impl Server {
             turn: AtomicUsize::new(0),
             connections: TaskTracker::new(),
             draining: Shutdown::default(),
+            gateway_connections: ConnectionLimiter::new(shared.policy),
         }))
     }
 
@@ -78,9 +80,13 @@ impl Server {
     pub fn listen(self: &Arc<Self>, listener: TcpListener, https: bool) {
         let server = self.clone();
         let serve = move |stream, admitted| {
-            server
-                .connections
-                .track_future(server.clone().supervise(stream, admitted, https))
+            server.connections.track_future(server.clone().supervise(
+                stream,
+                admitted,
+                https,
+                None,
+                server.draining.clone(),
+            ))
         };
         self.connections.spawn(listener::accept(
             listener,
@@ -88,6 +94,63 @@ impl Server {
             self.draining.clone(),
             serve,
         ));
+    }
+
+    /// Accepts connections until `closing` is set, and then drains them.
+    pub(super) fn listen_for_gateway(
+        self: &Arc<Self>,
+        listener: TcpListener,
+        frontend: watch::Receiver<Arc<Frontend>>,
+        closing: Shutdown,
+    ) {
+        let (server, draining, is_tls) = (
+            self.clone(),
+            closing.clone(),
+            frontend.borrow().transport == Transport::Tls,
+        );
+        let serve = move |stream, at_port: listener::Connection| {
+            let entry = Entry {
+                frontend: frontend.clone(),
+                server_name: String::new(),
+            };
+            let (own, draining) = (server.clone(), draining.clone());
+            server.connections.track_future(async move {
+                let Some(admitted) = own.gateway_connections.admit(at_port.peer()) else {
+                    return;
+                };
+                tokio::select! {
+                    () = own.supervise(stream, admitted.clone(), is_tls, Some(entry), draining) => {}
+                    () = admitted.evicted() => {}
+                }
+            })
+        };
+        // The port's own limit is out of reach, because only the shared one knows which connections are idle.
+        let mut policy = self.shared.policy;
+        policy.connections_max *= 2;
+        policy.per_source_max *= 2;
+        self.connections
+            .spawn(listener::accept(listener, policy, closing, serve));
+    }
+
+    pub(super) fn relay_datagrams(
+        &self,
+        socket: std::net::UdpSocket,
+        frontend: watch::Receiver<Arc<Frontend>>,
+        closing: Shutdown,
+    ) -> std::io::Result<()> {
+        let _worker = self.next_worker().runtime.enter();
+        let relay = datagrams::serve(self.shared.clone(), socket.try_into()?, frontend);
+        tokio::spawn(async move {
+            tokio::select! {
+                () = relay => {}
+                () = closing.wait() => {}
+            }
+        });
+        Ok(())
+    }
+
+    fn next_worker(&self) -> &Worker {
+        &self.workers[self.turn.fetch_add(1, Ordering::Relaxed) % self.workers.len()]
     }
 
     /// Closes the listeners and waits for open requests, at most for `DRAIN_TIMEOUT`.
@@ -98,17 +161,25 @@ impl Server {
     }
 
     /// Cancelled when the connection is evicted.
-    async fn supervise(self: Arc<Self>, stream: TcpStream, admitted: listener::Connection, https: bool) {
+    async fn supervise(
+        self: Arc<Self>,
+        stream: TcpStream,
+        admitted: listener::Connection,
+        https: bool,
+        entry: Option<Entry>,
+        draining: Shutdown,
+    ) {
         let (peer, Ok(stream)) = (admitted.peer(), stream.into_std()) else {
             return;
         };
-        let worker = &self.workers[self.turn.fetch_add(1, Ordering::Relaxed) % self.workers.len()];
+        let worker = self.next_worker();
         let activity = Activity::new(self.shared.clone(), admitted);
         let connection = Connection {
             shared: self.shared.clone(),
             pool: worker.pool.clone(),
             peer: Origin::new(peer.ip(), https),
             activity: activity.clone(),
+            entry,
             asked_for_certificate: false,
             certificate: None,
             tunnel: None.into(),
@@ -119,7 +190,7 @@ impl Server {
         let expired = async {
             let grace = tokio::select! {
                 () = activity.idle() => DRAIN_TIMEOUT.min(self.shared.policy.idle_timeout),
-                () = self.draining.wait() => DRAIN_TIMEOUT,
+                () = draining.wait() => DRAIN_TIMEOUT,
             };
             drop(close);
             tokio::time::sleep(grace).await;

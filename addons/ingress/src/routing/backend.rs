@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::core::v1::{Service, ServicePort};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use keelson_client::Key;
 use kube::ResourceExt;
@@ -47,8 +47,10 @@ impl Protocol {
 pub enum BackendError {
     #[error("does not exist")]
     NoService,
-    #[error("has no TCP port {0}")]
-    NoPort(String),
+    #[error("has no {0} port {1}")]
+    NoPort(&'static str, String),
+    #[error("needs a ReferenceGrant in its namespace")]
+    NotPermitted,
     /// The proxy runs in the node's network, where a name could lead to the node's private services.
     #[error("has type ExternalName, which is not supported")]
     ExternalName,
@@ -103,6 +105,8 @@ fn hash(bytes: &[u8]) -> u64 {
 pub struct Backend {
     pub service: Key,
     port: Port,
+    /// As a Service names it.
+    pub transport: &'static str,
     endpoints: RwLock<Result<Arc<Endpoints>, BackendError>>,
     turn: AtomicUsize,
 }
@@ -112,6 +116,7 @@ impl Backend {
         Self {
             service,
             port,
+            transport: "TCP",
             endpoints: RwLock::new(Err(BackendError::NoService)),
             turn: AtomicUsize::new(0),
         }
@@ -142,14 +147,16 @@ impl Backend {
         *self.endpoints.write() = resolved;
     }
 
-    fn resolve(
-        &self,
-        service: Option<&Service>,
-        slices: &[Arc<EndpointSlice>],
-    ) -> Result<Endpoints, BackendError> {
-        let spec = service
-            .and_then(|service| service.spec.as_ref())
-            .ok_or(BackendError::NoService)?;
+    pub fn fail(&self, error: BackendError) {
+        *self.endpoints.write() = Err(error);
+    }
+
+    pub fn is_permitted(&self) -> bool {
+        !matches!(*self.endpoints.read(), Err(BackendError::NotPermitted))
+    }
+
+    pub fn port_of<'a>(&self, service: &'a Service) -> Result<&'a ServicePort, BackendError> {
+        let spec = service.spec.as_ref().ok_or(BackendError::NoService)?;
         if spec.type_.as_deref() == Some("ExternalName") {
             return Err(BackendError::ExternalName);
         }
@@ -157,7 +164,7 @@ impl Backend {
             .ports
             .iter()
             .flatten()
-            .filter(|port| matches!(port.protocol.as_deref(), None | Some("TCP")));
+            .filter(|port| port.protocol.as_deref().unwrap_or("TCP") == self.transport);
         let port = match &self.port {
             Port::Name(name) => ports
                 .find(|port| port.name.as_ref() == Some(name))
@@ -166,14 +173,22 @@ impl Backend {
                 .find(|port| port.port == *number)
                 .ok_or_else(|| number.to_string()),
         };
-        let port = port.map_err(BackendError::NoPort)?;
+        port.map_err(|name| BackendError::NoPort(self.transport, name))
+    }
+
+    fn resolve(
+        &self,
+        service: Option<&Service>,
+        slices: &[Arc<EndpointSlice>],
+    ) -> Result<Endpoints, BackendError> {
+        let service = service.ok_or(BackendError::NoService)?;
+        let port = self.port_of(service)?;
         // A dual-stack pod is listed once per family, and may listen on the primary one only.
-        let primary = spec
-            .ip_families
-            .iter()
-            .flatten()
-            .next()
-            .map_or("IPv4", String::as_str);
+        let primary = service
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.ip_families.as_ref()?.first());
+        let primary = primary.map_or("IPv4", String::as_str);
         let addresses = [primary, "IPv4", "IPv6"]
             .into_iter()
             .map(|family| addresses(slices, family, port.name.as_deref().unwrap_or_default()))
@@ -208,10 +223,7 @@ pub fn update_all<'a>(
     let mut total = 0;
     for backend in backends {
         let name = Some(&backend.service.name);
-        let position = services
-            .objects
-            .binary_search_by_key(&name, |service| service.metadata.name.as_ref());
-        let service = position.ok().map(|position| services.objects[position].as_ref());
+        let service = services.get(&backend.service.name);
         let (own, size) = by_service
             .get(&name)
             .map_or((&[][..], 0), |(own, size)| (own, *size));
@@ -220,7 +232,7 @@ pub fn update_all<'a>(
                 .and_then(|service| service.spec.as_ref()?.ports.as_ref())
                 .map_or(0, Vec::len);
         if let Err(exceeded) = quota::check(total + size, ENDPOINTS * limit_factor, "endpoints") {
-            *backend.endpoints.write() = Err(exceeded.into());
+            backend.fail(exceeded.into());
             continue;
         }
         total += size;
@@ -231,7 +243,7 @@ pub fn update_all<'a>(
             _ => None,
         };
         if let Some(exceeded) = omitted {
-            *backend.endpoints.write() = Err(exceeded.into());
+            backend.fail(exceeded.into());
         }
     }
 }

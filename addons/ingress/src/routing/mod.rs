@@ -1,10 +1,14 @@
 //! The routing table, and how it is derived from API objects. No I/O.
 
+pub mod action;
 pub mod authenticators;
 pub mod backend;
 pub mod compile;
+pub mod conditions;
 pub mod configuration;
-mod expression;
+pub mod cross_origin;
+pub mod expression;
+pub mod frontend;
 pub mod hosts;
 pub mod options;
 pub mod ownership;
@@ -13,7 +17,7 @@ pub mod protection;
 pub mod quota;
 pub mod record;
 mod reservations;
-mod rewrite;
+pub mod rewrite;
 pub mod route;
 mod rules;
 pub mod settings;

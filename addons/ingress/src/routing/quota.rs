@@ -30,6 +30,15 @@ pub struct Held<K> {
     pub overflow: Option<Overflow<K>>,
 }
 
+impl<K: kube::Resource> Held<K> {
+    pub fn get(&self, name: &str) -> Option<&K> {
+        let position = self
+            .objects
+            .binary_search_by_key(&Some(name), |object| object.meta().name.as_deref());
+        Some(&self.objects[position.ok()?])
+    }
+}
+
 /// Stands for the objects that are not in memory. Its own objects have only an identity.
 #[derive(PartialEq)]
 pub struct Overflow<K> {

@@ -12,7 +12,7 @@ use crate::limits::{HEAD_BYTES_MAX, TARGET_BYTES_MAX};
 const NOT_IN_QUERY: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'#').add(b'<').add(b'>');
 /// The characters that RFC 3986 does not allow in a path.
 #[rustfmt::skip]
-const NOT_IN_PATH: &AsciiSet = &NOT_IN_QUERY
+pub const NOT_IN_PATH: &AsciiSet = &NOT_IN_QUERY
     .add(b'%').add(b'?').add(b'[').add(b'\\').add(b']').add(b'^').add(b'`').add(b'{').add(b'|').add(b'}');
 /// Text from the client must not add parameters.
 const NOT_IN_PARAMETER: &AsciiSet = &NOT_IN_PATH.add(b'&').add(b';').add(b'=').add(b'+');

@@ -7,11 +7,14 @@ use http::Uri;
 use k8s_openapi::api::networking::v1::Ingress;
 use kube::api::ObjectMeta;
 
+use super::action::{Action, ServicePort};
 use super::backend::Backend;
+use super::conditions::Conditions;
 use super::options::Options;
 use super::options::canary::Canary;
 use super::path::Matcher;
 use super::rewrite::Rewrite;
+use super::template::Facts;
 use crate::limits::MATCH_STEPS_MAX;
 
 /// The object that a route was compiled from.
@@ -29,7 +32,10 @@ impl Source for Ingress {
 pub struct Route {
     pub source: Arc<dyn Source>,
     pub matcher: Matcher,
+    pub conditions: Option<Arc<Conditions>>,
     pub options: Arc<Options>,
+    /// A Gateway route has this in place of the following fields.
+    pub action: Option<Arc<Action>>,
     /// `None` if the rule is unusable.
     pub backend: Option<Arc<Backend>>,
     pub rewrite: Option<Arc<Rewrite>>,
@@ -51,7 +57,9 @@ impl Route {
         Self {
             source,
             matcher: Matcher::Any,
+            conditions: None,
             options,
+            action: None,
             backend: None,
             rewrite: None,
             redirect_to_https: false,
@@ -66,6 +74,15 @@ impl Route {
 
     pub fn name(&self) -> &str {
         self.source.metadata().name.as_deref().unwrap_or_default()
+    }
+
+    pub fn is_grpc(&self) -> bool {
+        self.conditions.as_ref().is_some_and(|conditions| conditions.grpc)
+    }
+
+    /// The backend for a new connection or UDP session.
+    pub fn next_service(&self) -> Option<&ServicePort> {
+        self.action.as_ref()?.next_target()?.service.as_deref()
     }
 
     /// The target for the backend, if the route rewrites it.
@@ -107,15 +124,25 @@ impl<'a> Search<'a> {
     }
 
     pub fn matches(&mut self, route: &'a Route) -> bool {
-        let cost = route.matcher.cost(self.path);
-        if cost > 0 || !self.steps.is_empty() {
-            let steps = self.steps.entry(route.namespace()).or_default();
-            *steps = steps.saturating_add(cost);
-            if *steps > MATCH_STEPS_MAX {
-                return false;
-            }
+        self.spend(route, route.matcher.cost(self.path)) && route.matcher.matches(self.path)
+    }
+
+    /// Also checks the route's conditions.
+    pub fn matches_request(&mut self, route: &'a Route, facts: &Facts) -> bool {
+        self.matches(route)
+            && route
+                .conditions
+                .as_ref()
+                .is_none_or(|all| all.hold(facts, |cost| self.spend(route, cost)))
+    }
+
+    fn spend(&mut self, route: &'a Route, cost: usize) -> bool {
+        if cost == 0 && self.steps.is_empty() {
+            return true;
         }
-        route.matcher.matches(self.path)
+        let steps = self.steps.entry(route.namespace()).or_default();
+        *steps = steps.saturating_add(cost);
+        *steps <= MATCH_STEPS_MAX
     }
 
     pub fn miss(&self) -> Miss {

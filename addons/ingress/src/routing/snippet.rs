@@ -63,7 +63,8 @@ impl Snippet {
     }
 }
 
-fn header_name(text: &str) -> Option<HeaderName> {
+/// `None` for an invalid name, and for a header that delimits messages.
+pub fn header_name(text: &str) -> Option<HeaderName> {
     let name: HeaderName = text.trim().parse().ok()?;
     (!FRAMING_HEADERS.contains(&name.as_str())).then_some(name)
 }

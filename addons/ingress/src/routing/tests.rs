@@ -461,7 +461,7 @@ fn terminating_endpoints_are_used_only_without_ready_ones() {
     assert_eq!(resolve(&spec, json!([starting])), Err(BackendError::NoEndpoints));
     assert_eq!(
         resolve(&json!({}), json!([ready])),
-        Err(BackendError::NoPort("80".into()))
+        Err(BackendError::NoPort("TCP", "80".into()))
     );
     assert_eq!(
         resolve(&json!({"type": "ExternalName"}), json!([ready])),

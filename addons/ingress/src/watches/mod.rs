@@ -1,11 +1,13 @@
 //! Keeps the proxy's routes, endpoints and certificates current. Without the API server, the last state stays in use.
 
 pub mod challenges;
+pub mod gateways;
+pub mod lanes;
 mod tenants;
 
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use keelson_client::{Event, Informer, Informers, Key, Object, informer};
@@ -23,7 +25,8 @@ use crate::proxy::Shared;
 use crate::routing::backend::service_of;
 use crate::routing::compile::{Compiler, Tenants};
 use crate::routing::configuration::Configuration;
-use tenants::Lanes;
+use gateways::GatewayApi;
+use lanes::Lanes;
 
 pub struct Watches {
     pub informers: Informers,
@@ -46,6 +49,7 @@ pub struct Watches {
     pub routes_updated: watch::Sender<()>,
     /// Signals a change of endpoints, or of an Ingress's status.
     pub endpoints_updated: watch::Sender<()>,
+    pub gateway_api: watch::Sender<GatewayApi>,
 }
 
 impl Watches {
@@ -82,7 +86,14 @@ impl Watches {
             table_outdated: Arc::default(),
             routes_updated: watch::Sender::new(()),
             endpoints_updated: watch::Sender::new(()),
+            gateway_api: watch::Sender::default(),
         }
+    }
+
+    /// Starts at its first use, which on a worker is when the Gateway API is installed.
+    pub fn namespace_informer(&self) -> Informer<Namespace> {
+        self.informers
+            .get_trimmed(|namespace: &mut Namespace| namespace.metadata.annotations = None)
     }
 
     pub fn slices_of(&self, service: &Key) -> Vec<Arc<EndpointSlice>> {
@@ -113,6 +124,7 @@ impl Watches {
         notify_on(&self.settings, &reconfigured);
         let (target, table_outdated) = (shared.clone(), self.table_outdated.clone());
         self.owners.on(move |event| match event {
+            _ if gateways::recorded_namespace(event.object()).is_some() => {}
             _ if event.object().metadata.name.as_deref() != Some(challenges::NAME) => {
                 table_outdated.notify_one()
             }
@@ -126,6 +138,7 @@ impl Watches {
         let lanes = blocking(move || Lanes::new(watches)).await;
         let mut compiler = self.update_routes(Compiler::default(), &shared).await;
         tokio::spawn(lanes.run());
+        tokio::spawn(gateways::run(self.clone(), shared.clone()));
         tokio::spawn(async move {
             loop {
                 tokio::select! {

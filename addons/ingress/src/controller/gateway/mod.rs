@@ -1,0 +1,294 @@
+//! The elected instance's work for the Gateway API. This file drives it; the others are pure.
+
+mod classes;
+mod conditions;
+mod copies;
+mod exposure;
+mod namespace;
+mod parents;
+mod records;
+mod routes;
+
+use std::collections::HashMap;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use jiff::Timestamp;
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::{ConfigMap, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use keelson_base::Shutdown;
+use keelson_client::Key;
+use keelson_controller::runtime::WorkError;
+use keelson_controller::{Metrics, Plan, Queue, drive};
+use kube::Api;
+use kube::api::{Patch, PatchParams};
+use parking_lot::Mutex;
+use serde_json::Value;
+
+use super::pacing::Reports;
+use super::{Controller, addresses};
+use crate::cache::{Cache, Changes};
+use crate::certificate::{self, CertificateError};
+use crate::credentials::Data;
+use crate::gateway::material::MaterialId;
+use crate::gateway::objects::Kind;
+use crate::gateway::problem::Problem;
+use crate::limits::gateway::WORKERS;
+use crate::limits::{EVENT_REPEAT_INTERVAL, PAUSE_FACTOR, PAUSE_MAX, RETRY_INTERVAL, UPDATE_INTERVAL_MIN};
+use crate::program::COMPONENT;
+use crate::watches::blocking;
+use crate::watches::gateways::{EVERYTHING, GatewayApi, Gateways};
+use crate::watches::lanes::Work;
+use copies::Checked;
+use exposure::Nodes;
+use namespace::{Inputs, NamespacePlan, Rollouts};
+
+/// The ConfigMaps, which are watched from the first time that this instance leads with the Gateway API installed.
+pub type Authorities = OnceLock<Arc<Cache<ConfigMap>>>;
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+enum Task {
+    Classes,
+    Ports,
+    Copies,
+    Namespace(String),
+}
+
+struct Driver {
+    controller: Arc<Controller>,
+    gateways: Arc<Gateways>,
+    authorities: Arc<Cache<ConfigMap>>,
+    changes: Arc<Changes>,
+    checked: Mutex<Arc<Checked>>,
+    nodes: Mutex<Arc<Nodes>>,
+    by_namespace: Mutex<HashMap<String, (Rollouts, Reports)>>,
+}
+
+/// Runs while this instance leads.
+pub(super) async fn run(controller: Arc<Controller>, metrics: Metrics, shutdown: Shutdown) {
+    let mut api = controller.watches.gateway_api.subscribe();
+    let gateways = loop {
+        if let GatewayApi::Served(gateways) = &*api.borrow_and_update() {
+            break gateways.clone();
+        }
+        _ = api.changed().await;
+    };
+    let (changes, sources) = (Arc::<Changes>::default(), Arc::default());
+    let start = || {
+        Cache::start(
+            controller.watches.informers.client(),
+            None,
+            &gateways.settings(),
+            &Arc::default(),
+        )
+    };
+    let authorities = controller.authorities.get_or_init(start).clone();
+    authorities.report_to(&sources);
+    controller.secrets.report_to(&sources);
+    *gateways.observer.lock() = Arc::downgrade(&changes);
+    tokio::join!(authorities.synced(), controller.nodes.synced());
+    let (checked, nodes, by_namespace) = Default::default();
+    let driver = Arc::new(Driver {
+        controller,
+        gateways,
+        authorities,
+        changes,
+        checked,
+        nodes,
+        by_namespace,
+    });
+    let queue = Queue::default();
+    tokio::select! {
+        () = drive("keelson-gateway", queue.clone(), WORKERS, metrics, shutdown, |task| driver.clone().sync(task)) => {}
+        () = driver.enqueue(&queue, &sources) => {}
+    }
+}
+
+impl Driver {
+    async fn enqueue(&self, queue: &Queue<Task>, sources: &Changes) {
+        let (mut copies, mut nodes) = (
+            self.controller.watches.copies.subscribe(),
+            self.controller.nodes.subscribe(),
+        );
+        self.changes.add([EVERYTHING, COMPONENT].map(str::to_owned));
+        loop {
+            let mut changed = tokio::select! {
+                changed = self.changes.take() => changed,
+                _ = sources.take() => Default::default(),
+                _ = copies.recv() => Default::default(),
+                event = nodes.recv() => match addresses::is_unchanged(&event) {
+                    true => continue,
+                    false => [COMPONENT.to_owned()].into(),
+                },
+            };
+            queue.add(Task::Copies);
+            if changed.contains(COMPONENT) && self.update_nodes() || changed.contains(EVERYTHING) {
+                self.authorities.configure(&self.gateways.settings());
+                queue.add(Task::Classes);
+                queue.add(Task::Ports);
+                changed.extend(self.gateways.namespaces());
+            }
+            changed.remove(EVERYTHING);
+            changed
+                .into_iter()
+                .for_each(|namespace| queue.add(Task::Namespace(namespace)));
+        }
+    }
+
+    /// Returns whether they have changed.
+    fn update_nodes(&self) -> bool {
+        let slices = self.controller.watches.slices_of(&Key::new(COMPONENT, COMPONENT));
+        let node = |name: &str| self.controller.nodes.get("", name);
+        let nodes = Arc::new(Nodes::from_iter(
+            slices
+                .iter()
+                .filter_map(|slice| addresses::node_address(slice, node)),
+        ));
+        std::mem::replace(&mut *self.nodes.lock(), nodes.clone()) != nodes
+    }
+
+    fn source(&self, id: &MaterialId) -> Result<Data, CertificateError> {
+        Ok(match id {
+            MaterialId::Certificate(key) => {
+                let data = self
+                    .controller
+                    .secrets
+                    .get(key)?
+                    .ok_or(CertificateError::Missing)?
+                    .data
+                    .clone();
+                data.into_iter()
+                    .flatten()
+                    .filter(|(key, _)| certificate::is_own_key(key))
+                    .collect()
+            }
+            MaterialId::Authority(key) => {
+                let data = self
+                    .authorities
+                    .get(key)?
+                    .ok_or(CertificateError::Missing)?
+                    .data
+                    .clone();
+                data.into_iter()
+                    .flatten()
+                    .map(|(key, text)| (key, ByteString(text.into())))
+                    .collect()
+            }
+        })
+    }
+
+    fn plan(&self, task: &Task) -> (Plan, Vec<(String, Vec<Value>)>) {
+        let (cluster, now, checked) = (
+            self.gateways.as_ref(),
+            Timestamp::now(),
+            self.checked.lock().clone(),
+        );
+        let actions = match task {
+            Task::Classes if !cluster.is_defined(Kind::GatewayClass) => Vec::new(),
+            Task::Classes => classes::plan(cluster, now),
+            Task::Ports => Vec::from_iter(records::plan_ports(&cluster.model.read(), cluster)),
+            Task::Copies => {
+                let (used, present) = (
+                    copies::in_use(&cluster.model.read(), cluster),
+                    cluster.watches.copies.list(),
+                );
+                let (actions, new) = copies::plan(
+                    used,
+                    |id| self.source(id),
+                    &present,
+                    &checked,
+                    &cluster.settings(),
+                );
+                if new != *checked {
+                    *self.checked.lock() = Arc::new(new);
+                    self.changes.add([EVERYTHING.to_owned()]);
+                }
+                actions
+            }
+            Task::Namespace(namespace) => {
+                let (mut rollouts, mut reports) =
+                    self.by_namespace.lock().remove(namespace).unwrap_or_default();
+                let nodes = self.nodes.lock().clone();
+                let model = cluster.model.read();
+                let begun = NamespacePlan::new(
+                    &Inputs {
+                        model: &model,
+                        cluster,
+                        checked: &checked,
+                        nodes: &nodes,
+                        now,
+                    },
+                    namespace,
+                    &mut rollouts,
+                );
+                drop(model);
+                let (mut plan, applies) = begun.finish(now);
+                if !rollouts.is_empty() || !plan.report.notes.is_empty() {
+                    self.controller.report(&mut reports, &mut plan);
+                    plan.again_after(EVENT_REPEAT_INTERVAL / 2);
+                    self.by_namespace
+                        .lock()
+                        .insert(namespace.clone(), (rollouts, reports));
+                }
+                return (plan, applies);
+            }
+        };
+        (Plan::of(actions), Vec::new())
+    }
+
+    async fn sync(self: Arc<Self>, task: Task) -> Result<Option<Duration>, WorkError> {
+        let (began, driver, planned) = (Instant::now(), self.clone(), task.clone());
+        let (mut plan, applies) = blocking(move || driver.plan(&planned)).await;
+        let mut pause = PAUSE_MAX.min(began.elapsed() * PAUSE_FACTOR);
+        if !plan.actions.is_empty() || !applies.is_empty() {
+            // Lets the caches show the writes.
+            pause = pause.max(UPDATE_INTERVAL_MIN);
+        }
+        if let Task::Namespace(namespace) = &task {
+            for (gateway, objects) in applies {
+                let failure = self.apply(namespace, objects).await.err();
+                failure.iter().for_each(|_| plan.again_after(RETRY_INTERVAL));
+                if let Some(rollout) = self
+                    .by_namespace
+                    .lock()
+                    .get_mut(namespace)
+                    .and_then(|(rollouts, _)| rollouts.get_mut(&gateway))
+                {
+                    rollout.failure = failure;
+                }
+            }
+        }
+        self.controller.execute(plan, pause).await
+    }
+
+    async fn apply(&self, namespace: &str, objects: Vec<Value>) -> Result<(), Problem> {
+        let (client, params) = (
+            self.controller.watches.informers.client(),
+            PatchParams::apply(COMPONENT).force(),
+        );
+        for object in &objects {
+            let [kind, name] =
+                [&object["kind"], &object["metadata"]["name"]].map(|text| text.as_str().unwrap_or_default());
+            let patch = Patch::Apply(object);
+            let outcome = match kind {
+                "Service" => Api::<Service>::namespaced(client.clone(), namespace)
+                    .patch_metadata(name, &params, &patch)
+                    .await
+                    .map(drop),
+                _ => Api::<EndpointSlice>::namespaced(client.clone(), namespace)
+                    .patch_metadata(name, &params, &patch)
+                    .await
+                    .map(drop),
+            };
+            outcome.map_err(|error| {
+                let cause = match error {
+                    kube::Error::Api(status) => status.message,
+                    other => keelson_base::error::chain(&other),
+                };
+                Problem::new("NoResources", format_args!("Cannot write {kind} {name}: {cause}"))
+            })?;
+        }
+        Ok(())
+    }
+}

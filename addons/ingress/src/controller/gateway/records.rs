@@ -1,0 +1,185 @@
+//! Plans the records of ports and of host owners.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::ConfigMap;
+use keelson_controller::{Action, Plan};
+
+use crate::controller::plans::own_metadata;
+use crate::credentials;
+use crate::gateway::model::Model;
+use crate::gateway::objects::Cluster;
+use crate::gateway::record::{self, HostRecord, PortRecord};
+use crate::limits::RECORD_BYTES_MAX;
+use crate::limits::gateway::NODE_PORTS;
+use crate::limits::namespace::GATEWAY_PORTS;
+
+fn write(name: String, current: Option<&ConfigMap>, data: BTreeMap<String, String>) -> Option<Action> {
+    match (current, (!data.is_empty()).then_some(data)) {
+        (None, None) => None,
+        (None, data) => Some(Action::create(&ConfigMap {
+            metadata: own_metadata(name),
+            data,
+            ..ConfigMap::default()
+        })),
+        (Some(map), None) => Some(Action::delete(map)),
+        (Some(map), data) => (map.data != data).then(|| Action::update(&ConfigMap { data, ..map.clone() })),
+    }
+}
+
+/// The search for a free port starts at a hash. A lost record thus comes back nearly unchanged, and a port that was just
+/// freed, which a Service may still lead to, is rarely used again.
+pub fn plan_ports(model: &Model, cluster: &dyn Cluster) -> Option<Action> {
+    let current = cluster.record(record::PORTS);
+    let recorded = record::read_ports(current.as_deref());
+    let mut wanted = Vec::new();
+    for (key, gateway) in &model.gateways {
+        wanted.extend(
+            gateway
+                .layout
+                .ports
+                .keys()
+                .map(|port| (&key.namespace, gateway.layout.record_id(*port))),
+        );
+    }
+    wanted.sort_by_key(|(_, id)| !recorded.contains_key(id));
+    let mut free = BTreeSet::from_iter(NODE_PORTS);
+    recorded.values().for_each(|port| _ = free.remove(port));
+    let (mut ports, mut counts) = (PortRecord::new(), BTreeMap::<_, usize>::new());
+    for (namespace, id) in wanted {
+        let count = counts.entry(namespace).or_default();
+        *count += 1;
+        if *count > GATEWAY_PORTS * model.settings.limit_factor(namespace) {
+            continue;
+        }
+        let port = recorded.get(&id).copied().or_else(|| {
+            let start = NODE_PORTS.start() + (credentials::version([&id]) % NODE_PORTS.len() as u128) as u16;
+            let port = *free.range(start..).chain(&free).next()?;
+            free.take(&port)
+        });
+        ports.extend(port.map(|port| (id, port)));
+    }
+    write(
+        record::PORTS.to_owned(),
+        current.as_deref(),
+        record::render_ports(ports),
+    )
+}
+
+/// A host that no route names any more is held for a while, unless its namespace is gone.
+pub fn plan_hosts(model: &Model, cluster: &dyn Cluster, namespace: &str, now: Timestamp) -> Plan {
+    let (name, mut plan) = (record::hosts_name(namespace), Plan::nothing());
+    let current = cluster.record(&name);
+    let (recorded, mut hosts) = (record::read_hosts(current.as_deref()), HostRecord::new());
+    for gateway in model.gateways.values() {
+        for (host, is_named) in gateway.hosts.owned_by(namespace) {
+            let entry = (gateway.layout.gateway().object.uid().to_owned(), host);
+            if is_named {
+                hosts.insert(entry, None);
+            } else if let Some(released) = recorded
+                .get(&entry)
+                .filter(|_| cluster.namespace(namespace).is_some())
+            {
+                let released = released.unwrap_or(now).min(now);
+                let left = model
+                    .settings
+                    .host_hold
+                    .saturating_sub(now.duration_since(released).unsigned_abs());
+                if !left.is_zero() {
+                    plan.again_after(left);
+                    hosts.insert(entry, Some(released));
+                }
+            }
+        }
+    }
+    let mut data = record::render_hosts(hosts.clone());
+    if data
+        .iter()
+        .map(|(uid, lines)| uid.len() + lines.len())
+        .sum::<usize>()
+        > RECORD_BYTES_MAX
+    {
+        hosts.retain(|_, released| released.is_none());
+        data = record::render_hosts(hosts);
+    }
+    plan.actions.extend(write(name, current.as_deref(), data));
+    plan
+}
+
+#[cfg(test)]
+mod tests {
+    use keelson_controller::Verb;
+
+    use super::*;
+    use crate::gateway::objects::Kind;
+    use crate::gateway::tests::{Fixture, gateway, listener, route};
+
+    fn execute(fixture: &mut Fixture, action: Option<Action>) {
+        let Some(Action {
+            verb, target, body, ..
+        }) = action
+        else {
+            return;
+        };
+        match verb {
+            Verb::Delete => fixture.cluster.records.remove(&target.name),
+            _ => fixture.cluster.records.insert(
+                target.name,
+                serde_json::from_value::<ConfigMap>(body).unwrap().into(),
+            ),
+        };
+        fixture.update(&["a"]);
+    }
+
+    fn assign_ports(fixture: &mut Fixture) -> PortRecord {
+        execute(fixture, plan_ports(&fixture.model, &fixture.cluster));
+        fixture.model.ports.clone()
+    }
+
+    #[test]
+    fn ports_stay_assigned_and_are_limited_for_each_namespace() {
+        let mut fixture = Fixture::new();
+        let large = gateway(&Vec::from_iter((1..=64).map(|port| listener(port, "", "Same"))));
+        (1..=4).for_each(|number| fixture.apply(Kind::Gateway, &format!("a/{number}"), &large));
+        let before = assign_ports(&mut fixture);
+        fixture.apply(Kind::Gateway, "a/0", &large);
+        assert_eq!(assign_ports(&mut fixture), before);
+        fixture.apply(Kind::Gateway, "b/0", &large);
+        assert_eq!(assign_ports(&mut fixture).len(), 1 + GATEWAY_PORTS + 64);
+    }
+
+    #[test]
+    fn damaged_port_record_is_restored() {
+        let mut fixture = Fixture::new();
+        let before = assign_ports(&mut fixture);
+        let damaged = before.keys().map(|id| ("22".to_owned(), id.clone())).collect();
+        execute(&mut fixture, write(record::PORTS.to_owned(), None, damaged));
+        assert!(fixture.model.frontends().is_empty());
+        assert_eq!(assign_ports(&mut fixture), before);
+    }
+
+    #[test]
+    fn released_host_is_held_for_five_minutes() {
+        let mut fixture = Fixture::new();
+        let reason_at = |fixture: &mut Fixture, second| {
+            let now = Timestamp::from_second(second).unwrap();
+            execute(
+                fixture,
+                plan_hosts(&fixture.model, &fixture.cluster, "a", now)
+                    .actions
+                    .pop(),
+            );
+            fixture.reason("b/shop")
+        };
+        for name in ["a/shop", "b/shop"] {
+            fixture.apply(Kind::HttpRoute, name, &route(&["shop.test"]));
+        }
+        assert_eq!(reason_at(&mut fixture, 0), "HostConflict");
+        fixture.delete(Kind::HttpRoute, "a/shop");
+        assert_eq!(
+            [1000, 1299, 1300].map(|second| reason_at(&mut fixture, second)),
+            ["HostConflict", "HostConflict", "Accepted"]
+        );
+    }
+}

@@ -1,0 +1,350 @@
+//! The routes of one Gateway by host pattern, and the namespace that owns each host there.
+//!
+//! Changes mark hosts, and `publish` builds only those again.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::sync::Arc;
+
+use super::attachment::{Attachment, Claim};
+use super::objects::{Kind, Object};
+use super::problem::Problem;
+use super::route::CompiledRoute;
+use crate::limits::gateway::SHARING_ROUTES_MAX;
+use crate::routing::frontend::{HostOwner, Listeners, VirtualHost, VirtualHosts};
+use crate::routing::hosts::wildcard_for;
+use crate::routing::settings::Settings;
+
+#[derive(Default)]
+pub struct Hosts {
+    pub published: VirtualHosts,
+    hosts: HashMap<String, Host>,
+    /// By the UID of a route.
+    patterns: HashMap<String, Vec<String>>,
+    /// By the pattern written backwards, so that the names below a domain are adjacent.
+    owners: BTreeMap<String, HostOwner>,
+    /// Claimed, but without an owner because of a related host.
+    waiting: BTreeSet<String>,
+    changed: BTreeSet<String>,
+}
+
+#[derive(Default)]
+struct Host {
+    /// In the order of `rank`.
+    bindings: Vec<Binding>,
+    /// The namespaces whose records list the host.
+    recorded: Vec<String>,
+}
+
+struct Binding {
+    route: Arc<CompiledRoute>,
+    listeners: Listeners,
+    claim: Claim,
+    refusal: Option<Refusal>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Refusal {
+    Owned,
+    OtherKind,
+}
+
+fn rank(route: &CompiledRoute) -> impl Ord {
+    (route.outline.object.seniority(), route.outline.kind)
+}
+
+fn backwards(pattern: &str) -> String {
+    pattern.chars().rev().collect()
+}
+
+impl Binding {
+    fn object(&self) -> &Object {
+        &self.route.outline.object
+    }
+}
+
+impl Host {
+    fn positions_of(&self, route: &CompiledRoute) -> std::ops::Range<usize> {
+        let start = self
+            .bindings
+            .partition_point(|other| rank(&other.route) < rank(route));
+        start
+            ..self
+                .bindings
+                .partition_point(|other| rank(&other.route) <= rank(route))
+    }
+
+    fn claims(&self) -> impl Iterator<Item = &Binding> + Clone {
+        self.bindings
+            .iter()
+            .filter(|binding| binding.claim != Claim::None)
+    }
+
+    /// Decides on each binding. Adds to `affected` the namespaces for which that changes.
+    fn build(&mut self, owner: Option<HostOwner>, affected: &mut BTreeSet<String>) -> VirtualHost {
+        let (mut rules, mut taken) = (Vec::new(), HashMap::<_, u64>::new());
+        for binding in &mut self.bindings {
+            let (outline, listeners) = (&binding.route.outline, binding.listeners);
+            let namespace = outline.object.namespace();
+            let (is_grpc, is_named) = (outline.kind == Kind::GrpcRoute, !outline.hostnames.is_empty());
+            let mut refusal = None;
+            if binding.claim == Claim::Required
+                && !owner.as_ref().is_some_and(|owner| owner.admits(namespace))
+            {
+                refusal = Some(Refusal::Owned);
+            } else if is_named
+                && taken
+                    .get(&(!is_grpc, listeners.parent))
+                    .is_some_and(|mask| mask & listeners.mask != 0)
+            {
+                refusal = Some(Refusal::OtherKind);
+            } else {
+                if is_named {
+                    *taken.entry((is_grpc, listeners.parent)).or_default() |= listeners.mask;
+                }
+                rules.extend(
+                    binding
+                        .route
+                        .rules
+                        .iter()
+                        .map(|(precedence, rule)| (precedence, listeners, rule)),
+                );
+            }
+            if std::mem::replace(&mut binding.refusal, refusal) != refusal {
+                affected.insert(namespace.to_owned());
+            }
+        }
+        // The sort is stable, so a tie goes to the older route and then to the earlier rule.
+        rules.sort_by_key(|(precedence, ..)| Reverse(**precedence));
+        VirtualHost {
+            routes: rules
+                .iter()
+                .map(|(_, listeners, rule)| (*listeners, Arc::clone(rule)))
+                .collect(),
+            owner,
+        }
+    }
+}
+
+impl Hosts {
+    /// Starts over for other listeners. The owners stay, because the record may not have them yet.
+    pub fn successor(self) -> Self {
+        Self {
+            changed: self.owners.keys().map(|key| backwards(key)).collect(),
+            owners: self.owners,
+            ..Self::default()
+        }
+    }
+
+    fn change(&mut self, pattern: &str) -> &mut Host {
+        self.changed.insert(pattern.to_owned());
+        self.hosts.entry(pattern.to_owned()).or_default()
+    }
+
+    pub fn bind(&mut self, route: &Arc<CompiledRoute>, attachment: Attachment) {
+        let Attachment {
+            pattern,
+            listeners,
+            claim,
+        } = attachment;
+        let host = self.change(&pattern);
+        host.bindings.insert(
+            host.positions_of(route).end,
+            Binding {
+                route: route.clone(),
+                listeners,
+                claim,
+                refusal: None,
+            },
+        );
+        self.patterns
+            .entry(route.outline.object.uid().to_owned())
+            .or_default()
+            .push(pattern);
+    }
+
+    pub fn unbind(&mut self, route: &CompiledRoute) {
+        for pattern in self
+            .patterns
+            .remove(route.outline.object.uid())
+            .unwrap_or_default()
+        {
+            let host = self.change(&pattern);
+            host.bindings.drain(host.positions_of(route));
+        }
+    }
+
+    pub fn set_recorded(&mut self, pattern: &str, namespace: &str, is_recorded: bool) {
+        let recorded = &mut self.change(pattern).recorded;
+        recorded.retain(|other| other != namespace);
+        recorded.extend(is_recorded.then(|| namespace.to_owned()));
+        recorded.sort();
+    }
+
+    /// Gives the proxy the changed hosts. Adds to `affected` the namespaces whose status or record may be outdated.
+    pub fn publish(&mut self, settings: &Settings, affected: &mut BTreeSet<String>) {
+        let mut built = HashMap::new();
+        while !self.changed.is_empty() {
+            let mut changed = Vec::from_iter(std::mem::take(&mut self.changed));
+            changed.sort_by_cached_key(|pattern| {
+                let host = self.hosts.get(pattern)?;
+                Some((
+                    host.recorded.is_empty(),
+                    host.claims().next().map(|oldest| oldest.object().seniority().0),
+                ))
+            });
+            let mut is_released = false;
+            for pattern in changed {
+                let mut host = self.hosts.remove(&pattern).unwrap_or_default();
+                let previous = self.owners.remove(&backwards(&pattern));
+                let owner = self.elect(&pattern, &host, previous.as_ref(), settings);
+                if owner != previous {
+                    is_released |= previous.is_some();
+                    affected.extend(owner.iter().chain(&previous).map(|owner| owner.namespace.clone()));
+                }
+                match owner.is_none() && host.claims().next().is_some() {
+                    true => self.waiting.insert(pattern.clone()),
+                    false => self.waiting.remove(&pattern),
+                };
+                self.owners
+                    .extend(owner.clone().map(|owner| (backwards(&pattern), owner)));
+                let is_used = !host.bindings.is_empty() || !host.recorded.is_empty();
+                built.insert(
+                    pattern.clone(),
+                    is_used.then(|| Arc::new(host.build(owner, affected))),
+                );
+                self.hosts.extend(is_used.then_some((pattern, host)));
+            }
+            if is_released {
+                self.changed.clone_from(&self.waiting);
+            }
+        }
+        let mut published = self.published.write();
+        for (pattern, host) in built {
+            match host {
+                Some(host) => published.insert(pattern, host),
+                None => published.remove(&pattern),
+            };
+        }
+    }
+
+    /// The record decides, then the present owner, then the oldest route. An edited route may not have named the host
+    /// for as long as it exists, so it comes last.
+    fn elect(
+        &self,
+        pattern: &str,
+        host: &Host,
+        previous: Option<&HostOwner>,
+        settings: &Settings,
+    ) -> Option<HostOwner> {
+        let claimants = host.claims().map(Binding::object);
+        let recorded = host
+            .recorded
+            .iter()
+            .map(String::as_str)
+            .find(|namespace| settings.reservations.permits(pattern, namespace));
+        let kept = previous.map(|owner| owner.namespace.as_str());
+        let kept = kept.filter(|owner| claimants.clone().any(|route| route.namespace() == *owner));
+        let namespace = recorded.or(kept).or_else(|| {
+            let unedited = claimants
+                .clone()
+                .filter(|route| route.metadata.generation == Some(1));
+            let (mut candidates, mut tried) =
+                (unedited.chain(claimants).map(Object::namespace), HashSet::new());
+            candidates.find(|namespace| {
+                !settings.reservations.incomplete
+                    && tried.insert(*namespace)
+                    && self.is_free(pattern, namespace)
+            })
+        })?;
+        let own = host
+            .claims()
+            .filter(|binding| binding.object().namespace() == namespace);
+        Some(HostOwner {
+            namespace: namespace.to_owned(),
+            guests: own
+                .filter_map(|binding| binding.route.outline.guests.clone())
+                .take(SHARING_ROUTES_MAX)
+                .collect(),
+        })
+    }
+
+    /// A wildcard reserves the names directly below it, so it is refused while others own a part of its domain.
+    fn is_free(&self, pattern: &str, namespace: &str) -> bool {
+        let admits = |pattern: &str| {
+            self.owners
+                .get(&backwards(pattern))
+                .is_none_or(|owner| owner.admits(namespace))
+        };
+        let Some(domain) = pattern.strip_prefix("*.") else {
+            return wildcard_for(pattern).is_none_or(|wildcard| admits(&wildcard));
+        };
+        let start = backwards(domain) + ".";
+        let mut below = self
+            .owners
+            .range(start.clone()..)
+            .take_while(|(key, _)| key.starts_with(&start));
+        admits(domain) && below.all(|(_, owner)| owner.admits(namespace))
+    }
+
+    /// Why a bound route is not served under this attachment.
+    pub fn refusal(&self, route: &CompiledRoute, attachment: &Attachment) -> Option<Problem> {
+        let (host, pattern) = (self.hosts.get(&attachment.pattern)?, &attachment.pattern);
+        let own = &host.bindings[host.positions_of(route)];
+        Some(
+            match own
+                .iter()
+                .find(|binding| binding.listeners == attachment.listeners)?
+                .refusal?
+            {
+                Refusal::Owned => Problem::new(
+                    "HostConflict",
+                    format_args!(
+                        "Host {pattern} is ignored: another namespace owns or holds it, or a related name"
+                    ),
+                ),
+                Refusal::OtherKind => Problem::new(
+                    "HostnameConflict",
+                    format_args!(
+                        "Host {pattern} is ignored: an HTTPRoute and a GRPCRoute cannot share it, and the other is older"
+                    ),
+                ),
+            },
+        )
+    }
+
+    /// The hosts of a namespace, and whether one of its routes still names each.
+    pub fn owned_by<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = (String, bool)> + 'a {
+        let own = self
+            .owners
+            .iter()
+            .filter(move |(_, owner)| owner.namespace == namespace);
+        own.map(move |(key, _)| {
+            let pattern = backwards(key);
+            let is_named = self.hosts[&pattern]
+                .claims()
+                .any(|binding| binding.object().namespace() == namespace);
+            (pattern, is_named)
+        })
+    }
+
+    /// By parent: the listeners of each accepted route.
+    pub fn attached(&self) -> HashMap<usize, Vec<u64>> {
+        let mut masks = HashMap::<_, u64>::new();
+        for binding in self
+            .hosts
+            .values()
+            .flat_map(|host| &host.bindings)
+            .filter(|binding| binding.refusal.is_none())
+        {
+            *masks
+                .entry((binding.listeners.parent, Arc::as_ptr(&binding.route)))
+                .or_default() |= binding.listeners.mask;
+        }
+        let mut attached = HashMap::<_, Vec<_>>::new();
+        for ((parent, _), mask) in masks {
+            attached.entry(parent).or_default().push(mask);
+        }
+        attached
+    }
+}

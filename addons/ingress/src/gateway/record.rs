@@ -1,0 +1,59 @@
+//! The controller's decisions that all proxies must agree on, as ConfigMaps in the add-on's namespace.
+//!
+//! `gateway-ports` maps each port on the nodes to `UID/PROTOCOL/PORT` of a Gateway. `gateway-hosts.NAMESPACE` maps the UID of
+//! a Gateway to the hosts that the namespace owns there, one on each line. A released host is followed by the time of release.
+
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::ConfigMap;
+
+use crate::limits::gateway::NODE_PORTS;
+
+pub const PORTS: &str = "gateway-ports";
+pub const HOSTS_PREFIX: &str = "gateway-hosts.";
+
+/// By `UID/PROTOCOL/PORT`.
+pub type PortRecord = BTreeMap<String, u16>;
+/// By UID and host: the time of release.
+pub type HostRecord = BTreeMap<(String, String), Option<Timestamp>>;
+
+fn entries(map: Option<&ConfigMap>) -> impl Iterator<Item = (&String, &String)> {
+    map.into_iter().flat_map(|map| map.data.iter().flatten())
+}
+
+pub fn hosts_name(namespace: &str) -> String {
+    format!("{HOSTS_PREFIX}{namespace}")
+}
+
+pub fn read_ports(map: Option<&ConfigMap>) -> PortRecord {
+    let ports = entries(map).filter_map(|(port, id)| Some((id.clone(), port.parse().ok()?)));
+    ports.filter(|(_, port)| NODE_PORTS.contains(port)).collect()
+}
+
+pub fn render_ports(record: PortRecord) -> BTreeMap<String, String> {
+    record
+        .into_iter()
+        .map(|(id, port)| (port.to_string(), id))
+        .collect()
+}
+
+pub fn read_hosts(map: Option<&ConfigMap>) -> HostRecord {
+    let mut record = HostRecord::new();
+    for (uid, lines) in entries(map) {
+        for mut words in lines.lines().map(str::split_whitespace) {
+            let (host, released) = (words.next(), words.next().and_then(|time| time.parse().ok()));
+            record.extend(host.map(|host| ((uid.clone(), host.to_owned()), released)));
+        }
+    }
+    record
+}
+
+pub fn render_hosts(record: HostRecord) -> BTreeMap<String, String> {
+    let mut data = BTreeMap::<_, String>::new();
+    for ((uid, host), released) in record {
+        let released = released.map(|time| format!(" {time:.0}")).unwrap_or_default();
+        data.entry(uid).or_default().extend([&*host, &released, "\n"]);
+    }
+    data
+}

@@ -1,0 +1,235 @@
+//! Compiles one namespace's Gateways, ListenerSets and routes within its limits, and resolves their backends.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+
+use super::matches::MatchCompiler;
+use super::objects::{Cluster, Kind, Object};
+use super::policy::Policies;
+use super::problem::Problem;
+use super::record::{self, HostRecord};
+use super::references::Grants;
+use super::route::{CompiledRoute, Outline, Services};
+use super::spec;
+use crate::limits::namespace::{HOST_BYTES, LISTENERS, ROUTE_BACKENDS, ROUTE_MATCHES};
+use crate::routing::backend::{self, BackendError};
+use crate::routing::expression::Expressions;
+use crate::routing::quota::{self, Exceeded};
+
+/// A Gateway or ListenerSet.
+#[derive(PartialEq)]
+pub struct Parent {
+    pub kind: Kind,
+    pub object: Arc<Object>,
+    pub spec: spec::Parent,
+    pub listener_count: usize,
+    /// With one, `spec` has no listeners.
+    pub refusal: Option<Problem>,
+}
+
+/// An entry keeps its address until its object changes, which is how `Model` finds the changes.
+#[derive(Default)]
+pub struct Tenant {
+    /// By UID, as are the routes.
+    pub parents: HashMap<String, Arc<Parent>>,
+    pub routes: HashMap<String, Arc<CompiledRoute>>,
+    pub grants: Vec<Arc<Object>>,
+    pub labels: BTreeMap<String, String>,
+    pub record: HostRecord,
+    pub services: Services,
+    /// The namespaces of `services`.
+    pub backend_namespaces: BTreeSet<String>,
+}
+
+/// Compiles the successive versions of one namespace.
+#[derive(Default)]
+pub struct TenantCompiler {
+    pub tenant: Arc<Tenant>,
+    expressions: Expressions,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Usage {
+    matches: usize,
+    backends: usize,
+    host_bytes: usize,
+}
+
+impl Usage {
+    fn add(&mut self, route: &Outline, factor: usize) -> Result<(), Exceeded> {
+        let (parents, hosts) = (route.parents.len().max(1), &route.hostnames);
+        let sum = Self {
+            matches: self.matches + parents * hosts.len().max(1) * route.matches.max(1),
+            backends: self.backends + route.backends,
+            host_bytes: self.host_bytes + parents * hosts.iter().map(|host| host.len() + 1).sum::<usize>(),
+        };
+        quota::check(
+            sum.matches,
+            ROUTE_MATCHES * factor,
+            "matches, counted for each hostname and parent",
+        )?;
+        quota::check(sum.backends, ROUTE_BACKENDS * factor, "backend references")?;
+        quota::check(sum.host_bytes, HOST_BYTES, "bytes of host names")?;
+        *self = sum;
+        Ok(())
+    }
+}
+
+fn oldest_first(cluster: &dyn Cluster, kinds: &[Kind], namespace: &str) -> Vec<(Kind, Arc<Object>)> {
+    let of_kind = |&kind| {
+        cluster
+            .objects(kind, namespace)
+            .objects
+            .into_iter()
+            .map(move |object| (kind, object))
+    };
+    let mut objects = Vec::from_iter(kinds.iter().flat_map(of_kind));
+    objects.sort_by(|(_, a), (_, b)| a.seniority().cmp(&b.seniority()));
+    objects
+}
+
+impl TenantCompiler {
+    /// The backends have no current endpoints until `Tenant::resolve`.
+    pub fn compile(&mut self, cluster: &dyn Cluster, namespace: &str, limit_factor: usize) -> Arc<Tenant> {
+        let mut tenant = Tenant {
+            grants: cluster.objects(Kind::ReferenceGrant, namespace).objects,
+            labels: cluster
+                .namespace(namespace)
+                .and_then(|found| found.metadata.labels.clone())
+                .unwrap_or_default(),
+            record: record::read_hosts(cluster.record(&record::hosts_name(namespace)).as_deref()),
+            ..Tenant::default()
+        };
+        let mut listeners = 0;
+        for (kind, object) in oldest_first(cluster, &[Kind::Gateway, Kind::ListenerSet], namespace) {
+            let parent = self.parent(kind, &object, |count| {
+                quota::check(listeners + count, LISTENERS * limit_factor, "listeners")
+            });
+            listeners += parent.spec.listeners.len();
+            tenant.parents.insert(object.uid().to_owned(), parent);
+        }
+        let (mut usage, mut known) = (Usage::default(), self.tenant.services.clone());
+        for (kind, object) in oldest_first(cluster, &Kind::ROUTES, namespace) {
+            let route = self.route(kind, &object, &mut usage, &mut known, limit_factor);
+            tenant.services.extend(route.services.iter().cloned());
+            tenant.routes.insert(object.uid().to_owned(), route);
+        }
+        tenant.backend_namespaces = tenant
+            .services
+            .keys()
+            .map(|(_, key, _)| key.namespace.clone())
+            .collect();
+        self.expressions.forget_unused();
+        self.tenant = Arc::new(tenant);
+        self.tenant.clone()
+    }
+
+    fn parent(
+        &self,
+        kind: Kind,
+        object: &Arc<Object>,
+        admit: impl Fn(usize) -> Result<(), Exceeded>,
+    ) -> Arc<Parent> {
+        let refusal = |count| admit(count).err().map(Problem::from);
+        if let Some(kept) = self.tenant.parents.get(object.uid())
+            && kept.object.is_equivalent(object)
+            && kept.refusal == refusal(kept.listener_count)
+        {
+            return kept.clone();
+        }
+        let mut spec: spec::Parent = object.spec.parse();
+        let (listener_count, refusal) = (spec.listeners.len(), refusal(spec.listeners.len()));
+        spec.listeners
+            .truncate(if refusal.is_some() { 0 } else { u64::BITS as usize });
+        spec.listeners.shrink_to_fit();
+        Arc::new(Parent {
+            kind,
+            object: object.clone(),
+            spec,
+            listener_count,
+            refusal,
+        })
+    }
+
+    fn route(
+        &mut self,
+        kind: Kind,
+        object: &Arc<Object>,
+        usage: &mut Usage,
+        services: &mut Services,
+        limit_factor: usize,
+    ) -> Arc<CompiledRoute> {
+        let kept = self
+            .tenant
+            .routes
+            .get(object.uid())
+            .filter(|kept| kept.outline.object.is_equivalent(object));
+        let read;
+        let outline = match kept {
+            Some(kept) => &kept.outline,
+            None => {
+                read = Outline::read(kind, object);
+                &read
+            }
+        };
+        let excess = usage.add(outline, limit_factor).err().map(Problem::from);
+        // Asking for the expressions again counts them against this version's limits.
+        let is_unchanged =
+            |(text, compiled): &(String, bool)| self.expressions.get(text, limit_factor).is_ok() == *compiled;
+        if let Some(kept) = kept
+            && kept
+                .refusal
+                .as_ref()
+                .filter(|refusal| refusal.reason == "LimitExceeded")
+                == excess.as_ref()
+            && kept.expressions.iter().all(is_unchanged)
+        {
+            return kept.clone();
+        }
+        let matches = MatchCompiler {
+            expressions: &mut self.expressions,
+            limit_factor,
+            used: Vec::new(),
+        };
+        Arc::new(match excess {
+            Some(_) => CompiledRoute::without_rules(outline.clone(), excess),
+            None => CompiledRoute::compile(outline.clone(), matches, services),
+        })
+    }
+}
+
+impl Tenant {
+    pub fn is_empty(&self) -> bool {
+        self.parents.is_empty() && self.routes.is_empty() && self.grants.is_empty() && self.record.is_empty()
+    }
+
+    /// Updates the permission, the TLS policy and the endpoints of each backend.
+    pub fn resolve(&self, cluster: &dyn Cluster, namespace: &str, limit_factor: usize) {
+        let (mut grants, mut permitted) = (BTreeMap::new(), BTreeMap::<_, Vec<_>>::new());
+        for ((kind, key, _), service) in &self.services {
+            let grants = grants
+                .entry(kind)
+                .or_insert_with(|| Grants::new(cluster, *kind, namespace));
+            match grants.permit("Service", key) {
+                true => permitted.entry(&key.namespace).or_default().push(service),
+                false => service.backend.fail(BackendError::NotPermitted),
+            }
+        }
+        for (target, ports) in permitted {
+            let services = cluster.services(target);
+            let policies = Policies::read(cluster.objects(Kind::BackendTlsPolicy, target));
+            // The policy comes first, so that no request goes out without it.
+            for port in &ports {
+                let name = &port.backend.service.name;
+                if let Some(found) = services
+                    .get(name)
+                    .and_then(|service| port.backend.port_of(service).ok())
+                {
+                    *port.verification.write() = policies.verification(name, found.name.as_deref());
+                }
+            }
+            let backends = ports.iter().map(|port| &port.backend);
+            backend::update_all(backends, &services, &cluster.slices(target), limit_factor);
+        }
+    }
+}

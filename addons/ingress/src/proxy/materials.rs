@@ -1,0 +1,206 @@
+//! The TLS settings of Gateways, towards clients and towards backends.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use keelson_client::Key;
+use parking_lot::RwLock;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
+
+use super::remote::SYSTEM_ROOTS;
+use super::upstream::Tls;
+use crate::credentials;
+use crate::gateway::material::{Authority, Material, MaterialId};
+use crate::routing::action::{SubjectName, Verification};
+
+#[derive(Default)]
+pub struct Materials(RwLock<HashMap<MaterialId, Material>>);
+
+impl Materials {
+    pub fn set(&self, id: MaterialId, material: Option<Material>) {
+        let _previous = match material {
+            Some(material) => self.0.write().insert(id, material),
+            None => self.0.write().remove(&id),
+        };
+    }
+
+    fn certificate(&self, secret: &Key) -> Option<(Arc<CertifiedKey>, u128)> {
+        match self.0.read().get(&MaterialId::Certificate(secret.clone()))? {
+            Material::Certificate { key, version } => Some((key.clone(), *version)),
+            Material::Authority(_) => None,
+        }
+    }
+
+    /// Those that are usable.
+    pub fn authorities(&self, maps: &[Key]) -> Vec<Authority> {
+        let find = |map: &Key| match self.0.read().get(&MaterialId::Authority(map.clone()))? {
+            Material::Authority(authority) => Some(authority.clone()),
+            Material::Certificate { .. } => None,
+        };
+        maps.iter().filter_map(find).collect()
+    }
+
+    /// `None` if none of the Secrets is usable.
+    pub fn server_certificates(&self, secrets: &[Key]) -> Option<Arc<dyn ResolvesServerCert>> {
+        let keys = Vec::from_iter(
+            secrets
+                .iter()
+                .filter_map(|secret| Some(self.certificate(secret)?.0)),
+        );
+        (!keys.is_empty()).then(|| Arc::new(Certificates(keys)) as _)
+    }
+
+    /// `None` if the policy or one of its CAs is unusable.
+    pub fn backend_tls(
+        &self,
+        base: &ClientConfig,
+        verification: &Verification,
+        own: Option<&Key>,
+    ) -> Option<Box<Tls>> {
+        let Verification::Required {
+            server_name,
+            authorities: maps,
+            names,
+        } = verification
+        else {
+            return None;
+        };
+        let authorities = Some(self.authorities(maps)).filter(|found| found.len() == maps.len())?;
+        let own = own.and_then(|secret| self.certificate(secret));
+        let versions = Vec::from_iter(authorities.iter().map(|authority| authority.version));
+        let id = credentials::version([format!(
+            "{versions:x?} {:x?} {names:?}",
+            own.as_ref().map(|(_, version)| version)
+        )]);
+        let system = maps.is_empty().then(|| SYSTEM_ROOTS.clone());
+        let mut config = base.clone();
+        // A resumed session would skip the verification.
+        config.resumption = Resumption::disabled();
+        config
+            .dangerous()
+            .set_certificate_verifier(Arc::new(BackendVerifier {
+                roots: authorities
+                    .into_iter()
+                    .map(|authority| authority.roots)
+                    .chain(system)
+                    .collect(),
+                names: names.clone(),
+                algorithms: base.crypto_provider().signature_verification_algorithms,
+            }));
+        if let Some((key, _)) = own {
+            config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(key));
+        }
+        Some(Tls::new(Arc::new(config), (id, true), server_name.clone(), true))
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum NameMatch {
+    Exact,
+    Wildcard,
+    None,
+}
+
+fn match_name(certificate: &CertificateDer, name: &SubjectName) -> NameMatch {
+    let parsed = X509Certificate::from_der(certificate).ok();
+    let listed = parsed
+        .as_ref()
+        .and_then(|(_, parsed)| parsed.subject_alternative_name().ok()?);
+    let is_listed = listed
+        .iter()
+        .flat_map(|list| &list.value.general_names)
+        .any(|listed| match (listed, name) {
+            (GeneralName::DNSName(listed), SubjectName::Host(host)) => listed.eq_ignore_ascii_case(host),
+            (GeneralName::URI(listed), SubjectName::Uri(uri)) => listed == uri,
+            _ => false,
+        });
+    let covers = |host: &str| verify_server_name(&certificate.try_into().ok()?, &host.try_into().ok()?).ok();
+    match name {
+        _ if is_listed => NameMatch::Exact,
+        SubjectName::Host(host) if covers(host).is_some() => NameMatch::Wildcard,
+        _ => NameMatch::None,
+    }
+}
+
+/// Of a listener's certificates that the client can use, the first with the best match for its server name.
+#[derive(Debug)]
+struct Certificates(Vec<Arc<CertifiedKey>>);
+
+impl ResolvesServerCert for Certificates {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        if let [only] = &self.0[..] {
+            return Some(only.clone());
+        }
+        let name = SubjectName::Host(hello.server_name().unwrap_or_default().to_owned());
+        let usable = self
+            .0
+            .iter()
+            .filter(|one| one.key.choose_scheme(hello.signature_schemes()).is_some());
+        usable
+            .min_by_key(|one| one.cert.first().map(|leaf| match_name(leaf, &name)))
+            .cloned()
+    }
+}
+
+#[derive(Debug)]
+struct BackendVerifier {
+    roots: Vec<Arc<RootCertStore>>,
+    names: Vec<SubjectName>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ServerCertVerifier for BackendVerifier {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer,
+        intermediates: &[CertificateDer],
+        _: &ServerName,
+        _: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        let parsed = ParsedCertificate::try_from(leaf)?;
+        let verdicts = self.roots.iter().map(|roots| {
+            verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, self.algorithms.all)
+        });
+        verdicts
+            .reduce(Result::or)
+            .ok_or(CertificateError::UnknownIssuer)??;
+        match self
+            .names
+            .iter()
+            .any(|name| match_name(leaf, name) != NameMatch::None)
+        {
+            true => Ok(ServerCertVerified::assertion()),
+            false => Err(CertificateError::NotValidForName.into()),
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}

@@ -1,0 +1,144 @@
+//! Sends copies of a request to other backends. A slow mirror loses its copy and never delays the request.
+
+use std::collections::HashMap;
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use http::Request;
+use http::request::Parts;
+use http_body::{Body as _, Frame, SizeHint};
+use http_body_util::{BodyExt, StreamBody};
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+
+use super::Error;
+use super::body::Body;
+use super::pool::Pool;
+use super::upstream::Upstream;
+use crate::limits::READ_TIMEOUT_DEFAULT;
+use crate::limits::gateway::{MIRROR_FRAME_BYTES, MIRROR_REQUEST_BYTES};
+use crate::limits::namespace::MIRROR_BYTES;
+
+pub struct MirroredRequest {
+    pub head: Parts,
+    pub upstream: Upstream,
+}
+
+/// The memory that each namespace's copies may take.
+#[derive(Default)]
+pub struct Mirrors(Mutex<HashMap<String, Weak<Semaphore>>>);
+
+/// A frame with its part of that memory, which bounds the channel. `None` marks the end of a complete body.
+type Message = Option<(Frame<Bytes>, OwnedSemaphorePermit)>;
+
+struct Tee {
+    source: Body,
+    budget: Arc<Semaphore>,
+    copies: Vec<mpsc::UnboundedSender<Message>>,
+}
+
+impl Mirrors {
+    fn budget(&self, namespace: &str) -> Arc<Semaphore> {
+        let mut budgets = self.0.lock();
+        budgets.get(namespace).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let budget = Arc::new(Semaphore::new(MIRROR_BYTES));
+            budgets.retain(|_, other| other.strong_count() > 0);
+            budgets.insert(namespace.to_owned(), Arc::downgrade(&budget));
+            budget
+        })
+    }
+
+    /// Returns the body for the request itself.
+    pub fn send(
+        &self,
+        pool: &Arc<Pool>,
+        namespace: &str,
+        requests: Vec<MirroredRequest>,
+        source: Body,
+    ) -> Body {
+        let (budget, mut copies) = (self.budget(namespace), Vec::new());
+        for MirroredRequest { head, upstream } in requests {
+            let Ok(permit) = budget.clone().try_acquire_many_owned(MIRROR_REQUEST_BYTES) else {
+                break;
+            };
+            let (pool, mut body) = (pool.clone(), Body::Empty);
+            if !source.is_end_stream() {
+                let (sender, receiver) = mpsc::unbounded_channel();
+                copies.push(sender);
+                body = receive(receiver);
+            }
+            tokio::spawn(tokio::time::timeout(READ_TIMEOUT_DEFAULT, async move {
+                let _permit = permit;
+                if let Ok((response, _lease)) = pool.send(Request::from_parts(head, body), &upstream).await {
+                    let mut body = response.into_body();
+                    while let Some(Ok(_)) = body.frame().await {}
+                }
+            }));
+        }
+        match copies.is_empty() {
+            true => source,
+            false => Body::Boxed(Box::pin(Tee {
+                source,
+                budget,
+                copies,
+            })),
+        }
+    }
+}
+
+fn receive(mut messages: mpsc::UnboundedReceiver<Message>) -> Body {
+    let frames = futures::stream::poll_fn(move |context| {
+        messages.poll_recv(context).map(|message| match message {
+            Some(frame) => frame.map(|(frame, _)| Ok(frame)),
+            None => Some(Err(Error::Overloaded)),
+        })
+    });
+    Body::Boxed(Box::pin(StreamBody::new(frames)))
+}
+
+impl Tee {
+    fn copy(&mut self, frame: &Frame<Bytes>) {
+        self.copies.retain(|copy| {
+            let (frame, bytes) = match frame.data_ref() {
+                // A part of the connection's buffer would keep all of it in memory.
+                Some(data) => (Frame::data(Bytes::copy_from_slice(data)), data.len()),
+                None => (
+                    Frame::trailers(frame.trailers_ref().cloned().unwrap_or_default()),
+                    0,
+                ),
+            };
+            let permit = self
+                .budget
+                .clone()
+                .try_acquire_many_owned(MIRROR_FRAME_BYTES + bytes as u32);
+            permit.is_ok_and(|permit| copy.send(Some((frame, permit))).is_ok())
+        });
+    }
+}
+
+impl http_body::Body for Tee {
+    type Data = Bytes;
+    type Error = Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
+        let frame = ready!(Pin::new(&mut self.source).poll_frame(context)).transpose()?;
+        frame.iter().for_each(|frame| self.copy(frame));
+        if frame.as_ref().is_none_or(Frame::is_trailers) || self.source.is_end_stream() {
+            self.copies.drain(..).for_each(|copy| _ = copy.send(None));
+        }
+        Poll::Ready(frame.map(Ok))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.copies.is_empty() && self.source.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.source.size_hint()
+    }
+}
