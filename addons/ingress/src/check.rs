@@ -1,4 +1,4 @@
-//! `keelson-ingress check`: reports what would be ignored or blocked if Keelson served all Ingresses of a cluster.
+//! Finds what would be ignored or blocked: in a whole cluster for `keelson-ingress check`, and in one Ingress for the webhook.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -11,7 +11,7 @@ use keelson_controller::Note;
 use kube::Api;
 use kube::api::ListParams;
 
-use crate::limits::CHECK_PAGE_OBJECTS;
+use crate::limits::{CHECK_PAGE_OBJECTS, EVENT_MESSAGE_BYTES_MAX};
 use crate::program::COMPONENT;
 use crate::routing::authenticators::AuthenticatorError;
 use crate::routing::compile::Compiler;
@@ -44,7 +44,8 @@ impl Check {
                 return ExitCode::from(2);
             }
         };
-        let (count, notes) = (ingresses.len(), findings(ingresses));
+        let configuration = Arc::new(Configuration::for_every_class());
+        let (count, notes) = (ingresses.len(), findings(ingresses, &configuration));
         notes.iter().for_each(|note| println!("{}", line(note)));
         let serious = notes
             .iter()
@@ -75,9 +76,26 @@ impl Check {
     }
 }
 
-/// The events that the Ingresses would get with the default settings, apart from those about Secrets and endpoints.
-fn findings(ingresses: Vec<Ingress>) -> Vec<Note> {
-    let configuration = Arc::new(Configuration::for_every_class());
+/// The events about annotations that `ingress` would get on its own, each as one line.
+pub(crate) fn annotation_warnings(mut ingress: Ingress, configuration: &Arc<Configuration>) -> Vec<String> {
+    // Paths do not affect them, and their expressions can take long to compile.
+    let rules = ingress
+        .spec
+        .iter_mut()
+        .flat_map(|spec| spec.rules.iter_mut().flatten());
+    rules.for_each(|rule| rule.http = None);
+    let mut notes = findings(vec![ingress], configuration);
+    notes.retain(|note| matches!(note.reason, "AnnotationIgnored" | "AccessBlocked"));
+    let warning = |Note { object, message, .. }| {
+        let message = &message[..message.floor_char_boundary(EVENT_MESSAGE_BYTES_MAX)];
+        // kubectl prints equal warnings only once, and does not say which object they are about.
+        printable(&format!("Ingress {}: {message}", object.name.unwrap_or_default()))
+    };
+    notes.into_iter().map(warning).collect()
+}
+
+/// The events that the Ingresses would get, apart from those about Secrets and endpoints.
+fn findings(ingresses: Vec<Ingress>, configuration: &Arc<Configuration>) -> Vec<Note> {
     let mut held: BTreeMap<String, Held<Ingress>> = BTreeMap::new();
     for ingress in ingresses {
         held.entry(namespace(&ingress).to_owned())
@@ -87,10 +105,10 @@ fn findings(ingresses: Vec<Ingress>) -> Vec<Note> {
     }
     let tenants = held.into_iter().map(|(namespace, held)| {
         let mut compiler = TenantCompiler::default();
-        compiler.compile(held, &configuration);
+        compiler.compile(held, configuration);
         (namespace, compiler.tenant)
     });
-    let table = Compiler::default().compile(&configuration, tenants.collect(), Vec::new());
+    let table = Compiler::default().compile(configuration, tenants.collect(), Vec::new());
     let unreachable = table
         .authenticator_errors()
         .filter(|(_, error)| !matches!(error, AuthenticatorError::Unavailable(_)));
@@ -101,11 +119,15 @@ fn findings(ingresses: Vec<Ingress>) -> Vec<Note> {
     notes
 }
 
-/// Paths and messages hold tenants' text, which must not control the terminal.
 fn line(note: &Note) -> String {
     let [namespace, name] =
         [&note.object.namespace, &note.object.name].map(|part| part.as_deref().unwrap_or_default());
-    format!("{namespace}/{name}: {}: {}", note.reason, note.message).replace(char::is_control, "\u{fffd}")
+    printable(&format!("{namespace}/{name}: {}: {}", note.reason, note.message))
+}
+
+/// Paths and messages hold tenants' text, which must not control the terminal.
+fn printable(text: &str) -> String {
+    text.replace(char::is_control, "\u{fffd}")
 }
 
 #[cfg(test)]
@@ -138,7 +160,8 @@ mod tests {
             ingress["spec"]["ingressClassName"] = "nginx".into();
             serde_json::from_value(ingress).unwrap()
         });
-        let lines = Vec::from_iter(findings(ingresses.into()).iter().map(line));
+        let configuration = Arc::new(Configuration::for_every_class());
+        let lines = Vec::from_iter(findings(ingresses.into(), &configuration).iter().map(line));
         let starts = [
             "b/buffer: AnnotationIgnored: nginx.",
             "b/login: BackendUnavailable: auth-url",

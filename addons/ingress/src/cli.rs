@@ -3,9 +3,11 @@
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use keelson_base::runtime;
 
 use crate::check::Check;
 use crate::flags::Flags;
+use crate::webhook::Webhook;
 
 /// Routes HTTP and HTTPS requests to Services, as described by Ingresses.
 #[derive(Parser)]
@@ -15,6 +17,8 @@ struct Arguments {
     command: Option<Command>,
     #[command(flatten)]
     flags: Flags,
+    #[command(flatten)]
+    webhook: Webhook,
 }
 
 #[derive(Subcommand)]
@@ -30,7 +34,9 @@ pub fn run_command_line() -> ExitCode {
         Some(Command::Check(check)) => check.run(),
         None => {
             keelson_base::logging::init(&arguments.flags.logging);
-            crate::run::main(arguments.flags)
+            runtime::main(crate::program::COMPONENT, runtime::WORKERS_FEW, |shutdown| {
+                crate::run::run_with(arguments.flags, Some(arguments.webhook), shutdown)
+            })
         }
     }
 }

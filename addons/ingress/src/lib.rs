@@ -8,8 +8,11 @@
 
 mod cli;
 
-mod check;
 mod run;
+
+mod webhook;
+
+mod check;
 
 mod controller;
 

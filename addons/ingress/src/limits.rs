@@ -147,6 +147,12 @@ pub const REFILL_CHANGES_MAX: usize = 10_000;
 /// Used only if the API server does not stream lists.
 pub const LIST_PAGE_OBJECTS: u32 = 16;
 pub const CHECK_PAGE_OBJECTS: u32 = 500;
+pub const WEBHOOK_CONNECTIONS_MAX: usize = 256;
+/// An admission review, which has the old and the new Ingress.
+pub const REVIEW_BYTES_MAX: usize = 2 << 20;
+/// The reviews in progress, and the time for another to get its turn and arrive.
+pub const REVIEWS_MAX: usize = 2;
+pub const REVIEW_TIMEOUT: Duration = Duration::from_millis(500);
 pub const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// Events expire after an hour, so lasting problems are reported again.
 pub const EVENT_REPEAT_INTERVAL: Duration = Duration::from_secs(1800);

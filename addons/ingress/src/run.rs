@@ -20,6 +20,7 @@ use crate::proxy::{Server, Shared, ports};
 use crate::publish::Publication;
 use crate::watches::Watches;
 use crate::watches::gateways::GatewayApi;
+use crate::webhook::Webhook;
 
 /// The whole program after its flags.
 pub fn main(flags: Flags) -> ExitCode {
@@ -28,6 +29,14 @@ pub fn main(flags: Flags) -> ExitCode {
 
 /// Runs until shutdown, then lets open requests finish.
 pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
+    run_with(flags, None, shutdown).await
+}
+
+pub(crate) async fn run_with(
+    flags: Flags,
+    webhook: Option<Webhook>,
+    shutdown: Shutdown,
+) -> anyhow::Result<()> {
     let user_agent = concat!("keelson-ingress/", env!("CARGO_PKG_VERSION"));
     let client = keelson_client::connect(flags.kubeconfig.as_deref(), user_agent).await?;
     let registry = Registry::default();
@@ -44,6 +53,9 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
 
     let started = async {
         let watches = Arc::new(Watches::start(&client).await);
+        if let Some(webhook) = webhook {
+            tokio::spawn(webhook.serve(watches.configuration.subscribe(), shutdown.clone()));
+        }
         watches.clone().feed(shared.clone()).await;
         watches
     };
