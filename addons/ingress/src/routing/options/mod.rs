@@ -399,3 +399,6 @@ fn canonical(name: &str) -> &str {
 fn is_listed(networks: &[IpNet], client: IpAddr) -> bool {
     networks.iter().any(|network| network.contains(&client))
 }
+
+#[cfg(test)]
+mod tests;
