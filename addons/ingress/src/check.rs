@@ -114,7 +114,7 @@ fn findings(ingresses: Vec<Ingress>, configuration: &Arc<Configuration>) -> Vec<
         .filter(|(_, error)| !matches!(error, AuthenticatorError::Unavailable(_)));
     let unreachable =
         unreachable.map(|(ingress, error)| Note::warning(ingress, "BackendUnavailable", error.message()));
-    let mut notes = Vec::from_iter(table.warnings().cloned().chain(unreachable));
+    let mut notes = Vec::from_iter(table.warnings().chain(unreachable));
     notes.sort_by_cached_key(line);
     notes
 }

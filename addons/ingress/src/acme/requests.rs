@@ -61,7 +61,7 @@ pub fn requests(
         return Default::default();
     }
     let mut by_secret: BTreeMap<&Key, Vec<&CertificateUse>> = BTreeMap::new();
-    for used in &table.certificate_uses {
+    for used in table.certificate_uses() {
         by_secret.entry(&used.secret).or_default().push(used);
     }
     let (mut requests, mut warnings) = (Vec::new(), Warnings::default());

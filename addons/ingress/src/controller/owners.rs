@@ -1,6 +1,6 @@
 //! Plans the writes that keep the record of host owners current.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -29,24 +29,26 @@ pub enum NamespaceState {
 /// Every write is based on the record that the table was compiled from, so one from an outdated table fails.
 pub fn plan(table: &Table, state_of: impl Fn(&str) -> NamespaceState, now: Timestamp) -> Plan {
     let mut plan = Plan::nothing();
-    plan.report.notes = table.warnings().cloned().collect();
+    plan.report.notes = table.warnings().collect();
     let recorded = table.record.by_namespace.keys();
     let mut hosts: BTreeMap<&str, Vec<_>> = recorded
         .map(|namespace| (namespace.as_str(), Vec::new()))
         .collect();
-    for (host, owner) in &table.owners {
+    for (host, owner) in BTreeMap::from_iter(&table.owners) {
         hosts
             .entry(&owner.namespace)
             .or_default()
             .push((record::key(host), owner));
     }
+    let awaited = table.awaited();
     for (namespace, hosts) in &mut hosts {
-        // Each entry costs every proxy time at every change, and a namespace can release hosts at any rate.
+        // Each entry costs every proxy memory, and a namespace can release hosts at any rate.
         hosts.sort_by_key(|(_, owner)| (!owner.is_served, !owner.is_named));
         hosts.truncate(RECORDED_HOSTS * table.settings.limit_factor(namespace));
         let current = table.record.by_namespace.get(*namespace).map(AsRef::as_ref);
         let data = entries(
             hosts,
+            &awaited,
             current,
             table.settings.host_hold,
             state_of(namespace),
@@ -78,6 +80,7 @@ pub fn plan(table: &Table, state_of: impl Fn(&str) -> NamespaceState, now: Times
 /// namespace holds only those that another was already waiting for, so that a site can move to a new namespace at once.
 fn entries(
     hosts: &[(String, &Owner)],
+    awaited: &HashMap<&str, Timestamp>,
     current: Option<&ConfigMap>,
     hold: Duration,
     state: NamespaceState,
@@ -86,11 +89,12 @@ fn entries(
 ) -> Data {
     let named = hosts.iter().filter(|(_, owner)| owner.is_named);
     let mut entries: Vec<_> = named.map(|(key, _)| (key.clone(), String::new())).collect();
-    for (key, owner) in hosts.iter().filter(|(_, owner)| !owner.is_named) {
+    for (key, _) in hosts.iter().filter(|(_, owner)| !owner.is_named) {
         let recorded = current.and_then(|map| map.data.as_ref()?.get(key)?.parse().ok());
         let released: Timestamp = recorded.unwrap_or(now);
         let left = hold.saturating_sub(now.duration_since(released).try_into().unwrap_or_default());
-        let was_awaited = |deleted| owner.awaited_since.is_some_and(|since| since < deleted);
+        let awaited_since = awaited.get(record::host(key).as_str()).copied();
+        let was_awaited = |deleted| awaited_since.is_some_and(|since| since < deleted);
         let is_held = match state {
             NamespaceState::Active => true,
             NamespaceState::Terminating { since } => was_awaited(since),

@@ -36,7 +36,7 @@ pub fn own_metadata(name: String) -> ObjectMeta {
 
 pub fn plan_backends(table: &Table) -> Plan {
     let mut warnings = Warnings::default();
-    for (ingress, backend) in &table.backend_uses {
+    for (ingress, backend) in table.backend_uses() {
         if let Err(error) = backend.endpoints() {
             let message = format_args!("Service {} {error}", backend.service.name);
             warnings.add(ingress, "BackendUnavailable", message);
@@ -51,15 +51,8 @@ pub fn plan_backends(table: &Table) -> Plan {
 }
 
 pub fn secrets_in_use(table: &Table) -> impl Iterator<Item = &Key> {
-    certificates_in_use(table).chain(table.references().map(|(_, reference)| &reference.secret))
-}
-
-fn certificates_in_use(table: &Table) -> impl Iterator<Item = &Key> {
-    table
-        .certificate_uses
-        .iter()
-        .map(|used| &used.secret)
-        .chain(&table.settings.default_certificate)
+    let certificates = table.tls_secrets().chain(&table.settings.default_certificate);
+    certificates.chain(table.references().map(|(_, reference)| &reference.secret))
 }
 
 type Loaded = Result<Arc<CertifiedKey>, CertificateError>;
@@ -85,7 +78,11 @@ pub fn plan_certificates(
     let (mut round, mut previous) = (Round::default(), std::mem::take(&mut cache.0));
     let mut bytes: BTreeMap<&str, usize> = BTreeMap::new();
     let mut loaded: BTreeMap<&Key, Loaded> = BTreeMap::new();
-    for key in certificates_in_use(table) {
+    let (uses, default) = (
+        table.certificate_uses(),
+        table.settings.default_certificate.as_ref(),
+    );
+    for key in uses.iter().map(|&used| &used.secret).chain(default) {
         loaded.entry(key).or_insert_with(|| {
             let source = secret(key)?.ok_or(CertificateError::Missing)?;
             let bytes = bytes.entry(&key.namespace).or_default();
@@ -116,13 +113,12 @@ pub fn plan_certificates(
         checked.err().map(|error| format!("Secret {} {error}", key.name))
     };
     let mut warnings = Warnings::default();
-    for used in &table.certificate_uses {
+    for used in uses {
         if let Some(message) = problem(&used.secret, &used.host) {
             warnings.add(&used.ingress, "InvalidCertificate", message);
         }
     }
     plan.report.notes.extend(warnings.notes);
-    let default = table.settings.default_certificate.as_ref();
     if let Some(message) = default.and_then(|key| problem(key, "")) {
         plan.note(Note::warning(settings, "InvalidCertificate", message));
     }

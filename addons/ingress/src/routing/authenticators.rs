@@ -68,9 +68,10 @@ impl Table {
             .get(&service.name)?;
         hosts.iter().find_map(|host| {
             let route = self.route(host, path).ok()?;
-            let is_open = self
-                .site(host)
-                .is_none_or(|site| site.client_auth.is_none() && site.passthrough.is_none());
+            let is_open = !self.has_tls_options
+                || self
+                    .site(host)
+                    .is_none_or(|site| site.client_auth.is_none() && site.passthrough.is_none());
             let is_public = is_open && !route.blocked && route.options.is_public() && route.rewrite.is_none();
             route
                 .backend

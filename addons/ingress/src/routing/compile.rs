@@ -1,18 +1,20 @@
 //! Joins the compiled namespaces into a routing table. A problem affects only its own rule and becomes a warning.
+//!
+//! Only the hosts that a change affects are compiled again. The new table shares the others with its predecessor.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::ConfigMap;
 
-use super::Table;
 use super::configuration::Configuration;
 use super::hosts::{has_hostless_part, namespace, rule_hosts};
+use super::index::{Index, Scope};
 use super::ownership::{Inputs, Ownership};
 use super::record::Record;
-use super::rules::Builder;
+use super::rules::{Builder, Part};
 use super::tenant::{Admitted, Tenant};
-use super::unlisted::Unlisted;
+use super::{ByHost, Table};
 
 /// By namespace.
 pub type Tenants = BTreeMap<String, Arc<Tenant>>;
@@ -20,8 +22,10 @@ pub type Tenants = BTreeMap<String, Arc<Tenant>>;
 /// What one table passes on to the next.
 #[derive(Default)]
 pub struct Compiler {
-    /// Protects a host until the controller has recorded its owner.
-    granted: BTreeMap<String, String>,
+    /// The last table. Its owners protect a host until the controller has recorded them.
+    table: Table,
+    index: Index,
+    hosts_with_tls_options: usize,
 }
 
 impl Compiler {
@@ -32,51 +36,102 @@ impl Compiler {
         tenants: Tenants,
         record: Vec<Arc<ConfigMap>>,
     ) -> Table {
-        let mut table = Table {
-            settings: configuration.settings.clone(),
-            ..Table::default()
-        };
-        table.warnings.notes.clone_from(&configuration.warnings);
-        let mut admitted = Vec::from_iter(tenants.values().flat_map(|tenant| &tenant.admitted));
-        // The sort is stable, so those of one second stay in the order of namespace and name.
-        admitted.sort_by_key(|one| {
-            one.ingress
-                .metadata
-                .creation_timestamp
-                .as_ref()
-                .map(|time| time.0)
-        });
-        let (solvers, served): (Vec<_>, Vec<_>) = admitted.into_iter().partition(|one| one.is_solver);
-        let record = Record::read(record);
-        let recorded = record.entries();
-        let ownership = Ownership::new(&Inputs {
-            served: &served,
-            tenants: &tenants,
-            recorded: &recorded,
-            granted: &self.granted,
-            reservations: &configuration.settings.reservations,
-        });
+        self.take_changes(configuration, tenants, Record::read(record));
+        let scope = self.index.take_scope(&configuration.settings.reservations);
+        let mut part = self.build(&scope);
+        scope.iter().for_each(|host| self.replace(host, &mut part));
+        self.table.has_tls_options = self.hosts_with_tls_options > 0;
+        self.table.clone()
+    }
+
+    /// A compiler that knows nothing but the hosts that `table` granted, and so compiles everything.
+    #[cfg(test)]
+    pub(super) fn after(table: &Table) -> Self {
+        let mut compiler = Self::default();
+        compiler.table.owners = table.owners.clone();
+        table.owners.keys().for_each(|host| compiler.index.mark(host));
+        compiler
+    }
+
+    fn take_changes(&mut self, configuration: &Configuration, tenants: Tenants, record: Record) {
+        let Self { table, index, .. } = self;
+        index.update_tenants(&table.tenants, &tenants);
+        index.update_record(&table.record, &record);
+        if !Arc::ptr_eq(&table.settings, &configuration.settings) {
+            index.mark_all();
+        }
         let established = record.hostless_namespaces().unwrap_or_else(|| {
-            let hostless = served.iter().filter(|one| has_hostless_part(&one.ingress));
+            let hostless = index
+                .ingresses_of("")
+                .filter(|one| has_hostless_part(&one.ingress));
             hostless.map(|one| namespace(&one.ingress).to_owned()).collect()
         });
-        table.unlisted = Unlisted::new(established, &ownership.owners);
+        if established != table.unlisted.established {
+            table.unlisted.established = established;
+            index.mark("");
+        }
+        table.settings = configuration.settings.clone();
+        table.setting_warnings.clone_from(&configuration.warnings);
+        (table.tenants, table.record) = (Arc::new(tenants), Arc::new(record));
+    }
 
-        let mut builder = Builder::new(table, ownership, &tenants);
+    fn build(&self, scope: &Scope) -> Part {
+        let admitted = self.index.ingresses(scope);
+        let (solvers, served): (Vec<_>, Vec<_>) = admitted.into_iter().partition(|one| one.is_solver);
+        let recorded = self.index.recorded(scope);
+        let ownership = Ownership::new(&Inputs {
+            scope,
+            served: &served,
+            tenants: &self.table.tenants,
+            recorded: &recorded,
+            previous: &self.table.owners,
+            reservations: &self.table.settings.reservations,
+        });
+        let mut builder = Builder::new(&self.table, scope, ownership);
         add_ingresses(&mut builder, served.clone());
         solvers
             .into_iter()
             .for_each(|solver| builder.add_challenges(solver));
-        let table = builder.finish();
-        let named = table.owners.iter().filter(|(_, owner)| owner.is_named);
-        self.granted = named
-            .map(|(host, owner)| (host.clone(), owner.namespace.clone()))
-            .collect();
-        Table {
-            tenants,
-            record,
-            ..table
+        builder.finish()
+    }
+
+    /// Replaces all that the table has about `host`.
+    fn replace(&mut self, host: &str, part: &mut Part) {
+        let Self { table, index, .. } = self;
+        let [before, after] = [table.owners.get(host), part.owners.get(host)].map(|owner| owner?.granted());
+        // What this table grants is an input of the next one.
+        if before != after && index.settled_owner(host, &table.settings.reservations).is_none() {
+            index.mark(host);
         }
+        if let Some(report) = table.reports.get(host) {
+            self.hosts_with_tls_options -= usize::from(report.has_tls_options);
+            report
+                .holder
+                .iter()
+                .for_each(|holder| table.unlisted.count(host, holder, -1));
+        }
+        if let Some(report) = part.reports.get(host) {
+            self.hosts_with_tls_options += usize::from(report.has_tls_options);
+            report
+                .holder
+                .iter()
+                .for_each(|holder| table.unlisted.count(host, holder, 1));
+        }
+        set(&mut table.sites, host, part.sites.remove(host));
+        set(&mut table.challenges, host, part.challenges.remove(host));
+        set(&mut table.certificates, host, part.certificates.remove(host));
+        set(&mut table.owners, host, part.owners.remove(host));
+        set(&mut table.reports, host, part.reports.remove(host));
+        if host.is_empty() {
+            table.hostless = std::mem::take(&mut part.hostless).into();
+        }
+    }
+}
+
+fn set<T>(map: &mut ByHost<T>, host: &str, value: Option<T>) {
+    match value {
+        Some(value) => map.insert_mut(host.to_owned(), value),
+        None => _ = map.remove_mut(host),
     }
 }
 

@@ -1,13 +1,20 @@
 //! The hosts that an Ingress names, and how host names relate to each other.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use jiff::Timestamp;
 use k8s_openapi::api::networking::v1::Ingress;
 
 const DOMAIN_BYTES_MAX: usize = 253;
 
 pub fn namespace(ingress: &Ingress) -> &str {
     ingress.metadata.namespace.as_deref().unwrap_or_default()
+}
+
+/// Orders Ingresses, oldest first.
+pub(super) fn age(ingress: &Ingress) -> (Option<Timestamp>, &str, Option<&str>) {
+    let created = ingress.metadata.creation_timestamp.as_ref().map(|time| time.0);
+    (created, namespace(ingress), ingress.metadata.name.as_deref())
 }
 
 /// The host of each rule; empty for a rule without one.
@@ -45,6 +52,15 @@ pub fn tls_hosts(ingress: &Ingress) -> BTreeMap<&str, Option<&str>> {
 pub fn has_hostless_part(ingress: &Ingress) -> bool {
     let spec = ingress.spec.as_ref();
     spec.is_some_and(|spec| spec.default_backend.is_some()) || rule_hosts(ingress).any(str::is_empty)
+}
+
+/// The hosts that the Ingress adds anything to, including the empty one.
+pub(super) fn affected_hosts(ingress: &Ingress) -> BTreeSet<&str> {
+    let hostless = has_hostless_part(ingress).then_some("");
+    rule_hosts(ingress)
+        .chain(tls_hosts(ingress).into_keys())
+        .chain(hostless)
+        .collect()
 }
 
 /// The wildcard pattern that covers `host`. A wildcard stands for exactly one label.

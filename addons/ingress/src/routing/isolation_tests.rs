@@ -19,7 +19,7 @@ fn with_paths(key: &str, count: usize, path: impl Fn(usize) -> String) -> Value 
 
 fn messages(table: &Table, reason: &str) -> Vec<String> {
     let notes = table.warnings().filter(|note| note.reason == reason);
-    notes.map(|note| note.message.clone()).collect()
+    notes.map(|note| note.message).collect()
 }
 
 /// Compiles with the given settings and owners, in a cluster that never served unlisted hosts.

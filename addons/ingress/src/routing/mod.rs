@@ -10,12 +10,14 @@ pub mod cross_origin;
 pub mod expression;
 pub mod frontend;
 pub mod hosts;
+mod index;
 pub mod options;
 pub mod ownership;
 pub mod path;
 pub mod protection;
 pub mod quota;
 pub mod record;
+mod report;
 mod reservations;
 pub mod rewrite;
 pub mod route;
@@ -28,54 +30,50 @@ mod unlisted;
 mod values;
 pub mod warnings;
 
-use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use http::HeaderValue;
-use jiff::Timestamp;
 use k8s_openapi::api::networking::v1::Ingress;
 use keelson_client::Key;
 use keelson_controller::Note;
 
-use backend::Backend;
 use compile::Tenants;
 use hosts::wildcard_for;
 use options::secrets::Reference;
 use options::tls::ClientAuth;
 use record::Record;
+use report::Report;
 use route::Search;
 pub use route::{Alternative, Miss, Route};
 use settings::Settings;
 use tenant::Admitted;
 use unlisted::Unlisted;
-use warnings::Warnings;
 
 pub const ACME_CHALLENGES: &str = "/.well-known/acme-challenge/";
 
+/// A map by host pattern, whose copies share their entries.
+pub(crate) type ByHost<T> = rpds::HashTrieMapSync<String, T>;
+
 /// A snapshot of all routes. Only the endpoints of its backends change after it is built.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Table {
     pub settings: Arc<Settings>,
-    /// By host pattern.
-    sites: HashMap<String, Site>,
+    sites: ByHost<Site>,
     /// The rules without a host. Like every list of routes, it is in order of precedence.
-    hostless: Vec<Arc<Route>>,
+    hostless: Arc<[Arc<Route>]>,
     /// By host: the routes of the namespaces that may answer ACME challenges for any host.
-    challenges: HashMap<String, Vec<Arc<Route>>>,
+    challenges: ByHost<Vec<Arc<Route>>>,
     /// The TLS Secret of every owned host pattern. The empty pattern has that of unlisted hosts.
-    certificates: HashMap<String, Option<Key>>,
+    certificates: ByHost<Option<Key>>,
     /// Whether any site asks for client certificates or passes TLS through.
     pub has_tls_options: bool,
     pub unlisted: Unlisted,
-    pub backend_uses: Vec<(Arc<Ingress>, Arc<Backend>)>,
-    pub tenants: Tenants,
-    /// By host pattern.
-    pub owners: BTreeMap<String, Owner>,
+    pub tenants: Arc<Tenants>,
+    pub owners: ByHost<Owner>,
     /// The record that `owners` was derived from.
-    pub record: Record,
-    pub certificate_uses: Vec<CertificateUse>,
-    /// Those that the tenants do not have.
-    warnings: Warnings,
+    pub record: Arc<Record>,
+    reports: ByHost<Report>,
+    setting_warnings: Vec<Note>,
 }
 
 #[derive(Default)]
@@ -88,7 +86,7 @@ pub struct Site {
     /// Applies to all routes, besides their own.
     pub client_auth: Option<Arc<ClientAuth>>,
     pub asks_for_certificate: bool,
-    /// The route whose backend gets the host's TLS connections as they are.
+    /// The route whose backend gets the host's TLS connections as they are, if the table `has_tls_options`.
     pub passthrough: Option<Arc<Route>>,
 }
 
@@ -98,8 +96,13 @@ pub struct Owner {
     pub is_named: bool,
     /// Whether that Ingress is within the namespace's limits.
     pub is_served: bool,
-    /// The earliest time since which another namespace may have been waiting for the host.
-    pub awaited_since: Option<Timestamp>,
+}
+
+impl Owner {
+    /// The namespace that keeps the host in the next table, even without an entry in the record.
+    fn granted(&self) -> Option<&str> {
+        self.is_named.then_some(&self.namespace)
+    }
 }
 
 /// An accepted host of `spec.tls`.
@@ -110,17 +113,15 @@ pub struct CertificateUse {
 }
 
 impl Table {
-    pub fn warnings(&self) -> impl Iterator<Item = &Note> {
-        let of_tenants = self.tenants.values().flat_map(|tenant| &tenant.warnings.notes);
-        self.warnings.notes.iter().chain(of_tenants)
-    }
-
     pub fn site(&self, host: &str) -> Option<&Site> {
         self.by_host(&self.sites, host)
     }
 
     pub fn admitted(&self) -> impl Iterator<Item = &Admitted> {
-        self.tenants.values().flat_map(|tenant| &tenant.admitted)
+        self.tenants
+            .values()
+            .flat_map(|tenant| &tenant.admitted)
+            .map(Arc::as_ref)
     }
 
     /// The Secrets that annotations name.
@@ -163,7 +164,7 @@ impl Table {
     }
 
     /// A wildcard does not cover a name that is reserved for others.
-    fn by_host<'a, T>(&self, map: &'a HashMap<String, T>, host: &str) -> Option<&'a T> {
+    fn by_host<'a, T>(&self, map: &'a ByHost<T>, host: &str) -> Option<&'a T> {
         map.get(host).or_else(|| {
             let wildcard = wildcard_for(host)?;
             let entry = map.get(&wildcard)?;
@@ -178,6 +179,8 @@ impl Table {
     }
 }
 
+#[cfg(test)]
+mod incremental_tests;
 #[cfg(test)]
 mod isolation_tests;
 #[cfg(test)]

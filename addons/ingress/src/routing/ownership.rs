@@ -12,8 +12,10 @@ use kube::ResourceExt;
 
 use super::compile::Tenants;
 use super::hosts::{named_hosts, namespace, wildcard_for};
+use super::index::Scope;
 use super::reservations::{ANY, Reservations};
 use super::tenant::Admitted;
+use super::{ByHost, Owner};
 
 /// Lists the namespaces, or `*`, that may also use the hosts of the annotated Ingress.
 pub const SHARE_ANNOTATION: &str = "ingress.keelson.io/share-hosts-with";
@@ -38,13 +40,15 @@ pub enum Conflict<'a> {
 }
 
 pub struct Inputs<'a> {
+    /// The hosts to decide.
+    pub scope: &'a Scope,
     /// Oldest first.
     pub served: &'a [&'a Admitted],
     /// Their refused Ingresses keep the hosts that the namespace owns, and get no others.
     pub tenants: &'a Tenants,
-    pub recorded: &'a [(String, &'a str)],
+    pub recorded: &'a [Claim<'a>],
     /// The owners in the previous table.
-    pub granted: &'a BTreeMap<String, String>,
+    pub previous: &'a ByHost<Owner>,
     pub reservations: &'a Reservations,
 }
 
@@ -76,10 +80,10 @@ impl<'a> Ownership<'a> {
             predecessors: HashSet::new(),
             conflicts: HashMap::new(),
         };
-        let claims = ownership.collect_claims(inputs.served);
+        let claims = ownership.collect_claims(inputs.served, inputs.scope);
         ownership.apply_record(inputs);
         ownership.find_predecessors(&claims);
-        ownership.decide(claims, inputs.granted);
+        ownership.decide(claims, inputs.previous);
         ownership
     }
 
@@ -93,17 +97,15 @@ impl<'a> Ownership<'a> {
         self.claims.get(&(host, namespace)).copied()
     }
 
-    /// For each pattern that other namespaces wait for, the earliest time at which they can have claimed it.
-    pub fn awaited(&self) -> HashMap<&'a str, Timestamp> {
-        let mut awaited = HashMap::new();
-        for (claim, conflict) in &self.conflicts {
-            if let Conflict::Owned { pattern, .. } | Conflict::Covers { host: pattern, .. } = *conflict {
-                let since = claim_time(self.claims[claim]).unwrap_or(Timestamp::MIN);
-                let earliest = awaited.entry(pattern).or_insert(since);
-                *earliest = since.min(*earliest);
+    /// The refused claims, each with the pattern that it waits for and the earliest time at which it can have been made.
+    pub fn refused(&self) -> impl Iterator<Item = (Claim<'a>, Option<(String, Timestamp)>)> {
+        self.conflicts.iter().map(|(&claim, conflict)| match *conflict {
+            Conflict::Owned { pattern, .. } | Conflict::Covers { host: pattern, .. } => {
+                let since = claim_time(self.claims[&claim]).unwrap_or(Timestamp::MIN);
+                (claim, Some((pattern.to_owned(), since)))
             }
-        }
-        awaited
+            _ => (claim, None),
+        })
     }
 
     /// Whether `namespace` owns `pattern` or is its owner's guest.
@@ -117,10 +119,11 @@ impl<'a> Ownership<'a> {
     }
 
     /// Returns the distinct claims, oldest first.
-    fn collect_claims(&mut self, ingresses: &[&'a Admitted]) -> Vec<Claim<'a>> {
+    fn collect_claims(&mut self, ingresses: &[&'a Admitted], scope: &Scope) -> Vec<Claim<'a>> {
         let mut ordered = Vec::new();
         for Admitted { ingress, guests, .. } in ingresses.iter().copied() {
-            for claim in named_hosts(ingress).map(|host| (host, namespace(ingress))) {
+            let hosts = named_hosts(ingress).filter(|host| scope.contains(*host));
+            for claim in hosts.map(|host| (host, namespace(ingress))) {
                 if let Some(guests) = guests {
                     self.guests.entry(claim).or_default().push(guests);
                 }
@@ -137,7 +140,7 @@ impl<'a> Ownership<'a> {
         let mut recorded: Vec<Claim> = inputs
             .recorded
             .iter()
-            .map(|(host, owner)| (host.as_str(), *owner))
+            .copied()
             .filter(|(host, owner)| self.reservations.permits(host, owner))
             .collect();
         for claim @ (host, owner) in recorded.iter().copied() {
@@ -168,8 +171,9 @@ impl<'a> Ownership<'a> {
         }
     }
 
-    fn decide(&mut self, mut claims: Vec<Claim<'a>>, granted: &BTreeMap<String, String>) {
-        let was_granted = |(host, claimant): Claim| granted.get(host).is_some_and(|owner| owner == claimant);
+    fn decide(&mut self, mut claims: Vec<Claim<'a>>, previous: &ByHost<Owner>) {
+        let was_granted =
+            |(host, claimant): Claim| previous.get(host).and_then(Owner::granted) == Some(claimant);
         // A wildcard precedes the names that its guests took under it.
         claims.sort_by_cached_key(|&claim| match was_granted(claim) {
             true => u8::from(!claim.0.starts_with('*')),

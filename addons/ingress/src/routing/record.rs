@@ -27,7 +27,7 @@ pub fn key(host: &str) -> String {
     host.replace('*', "_")
 }
 
-fn host(key: &str) -> String {
+pub(crate) fn host(key: &str) -> String {
     key.replace('_', "*")
 }
 
@@ -43,17 +43,6 @@ impl Record {
             }
         }
         record
-    }
-
-    /// Hosts with their owners, the summary's first.
-    pub fn entries(&self) -> Vec<(String, &str)> {
-        let summary = self.summary.iter().flat_map(|map| map.data.iter().flatten());
-        let summary = summary.map(|(key, owner)| (host(key), owner.as_str()));
-        let own = self.by_namespace.iter().flat_map(|(owner, map)| {
-            let keys = map.data.iter().flat_map(BTreeMap::keys);
-            keys.map(move |key| (host(key), owner.as_str()))
-        });
-        summary.chain(own).collect()
     }
 
     /// `None` until a controller of this release has written the summary.

@@ -1,4 +1,4 @@
-//! Fills a table with the rules and certificates of Ingresses whose hosts have been assigned.
+//! Compiles the rules and certificates of some hosts, once their owners are decided.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt::Display;
@@ -7,19 +7,39 @@ use std::sync::Arc;
 use k8s_openapi::api::networking::v1::Ingress;
 use keelson_client::Key;
 
-use super::backend::Backend;
-use super::compile::Tenants;
 use super::hosts::{namespace, rule_hosts, tls_hosts, wildcard_for};
+use super::index::Scope;
 use super::options::Options;
 use super::options::tls::Verify;
 use super::ownership::{Conflict, NOBODY, Ownership};
 use super::path::Matcher;
 use super::protection::{Block, restrictions};
+use super::report::Report;
 use super::tenant::{Admitted, Path};
-use super::{Alternative, CertificateUse, Owner, Route, Table};
+use super::{Alternative, CertificateUse, Owner, Route, Site, Table};
 
-pub struct Builder<'a> {
-    table: Table,
+/// The entries of a table for the hosts of one scope.
+#[derive(Default)]
+pub(super) struct Part {
+    pub sites: HashMap<String, Site>,
+    pub hostless: Vec<Arc<Route>>,
+    pub challenges: HashMap<String, Vec<Arc<Route>>>,
+    pub certificates: HashMap<String, Option<Key>>,
+    pub owners: HashMap<String, Owner>,
+    pub reports: HashMap<String, Report>,
+}
+
+impl Part {
+    fn report(&mut self, host: &str) -> &mut Report {
+        self.reports.entry(host.to_owned()).or_default()
+    }
+}
+
+pub(super) struct Builder<'a> {
+    /// Has the current settings and tenants, and the previous hosts.
+    table: &'a Table,
+    scope: &'a Scope,
+    part: Part,
     ownership: Ownership<'a>,
     secure_hosts: BTreeSet<&'a str>,
     /// Hosts with their owners. The empty host stands for a namespace's rules without a host.
@@ -29,22 +49,26 @@ pub struct Builder<'a> {
 }
 
 impl<'a> Builder<'a> {
-    pub fn new(table: Table, ownership: Ownership<'a>, tenants: &'a Tenants) -> Self {
-        let hostless = tenants.keys().map(|namespace| ("", namespace.as_str()));
+    pub fn new(table: &'a Table, scope: &'a Scope, ownership: Ownership<'a>) -> Self {
+        let tenants = &table.tenants;
+        let namespaces = scope.contains("").then(|| tenants.keys()).into_iter().flatten();
+        let hostless = namespaces.map(|namespace| ("", namespace.as_str()));
         let hosts = ownership.owners.iter().map(|(&host, &owner)| (host, owner));
         let is_closed =
             |(host, owner): &(&str, &str)| tenants.get(*owner).is_some_and(|tenant| tenant.closes(host));
         Self {
             blocked_hosts: hosts.chain(hostless).filter(is_closed).collect(),
             table,
+            scope,
+            part: Part::default(),
             ownership,
             secure_hosts: BTreeSet::new(),
             private_wildcards: HashMap::new(),
         }
     }
 
-    fn warn(&mut self, ingress: &Ingress, reason: &'static str, message: impl Display) {
-        self.table.warnings.add(ingress, reason, message);
+    fn warn(&mut self, host: &str, ingress: &Ingress, reason: &'static str, message: impl Display) {
+        self.part.report(host).warnings.add(ingress, reason, message);
     }
 
     fn owns(&self, ingress: &Ingress, host: &str) -> bool {
@@ -66,13 +90,14 @@ impl<'a> Builder<'a> {
             match self.ownership.named_by(pattern, owner) {
                 Some(owning) if pattern == host => {
                     let message = format_args!("Namespace {claimant} waits for host {host} to be released");
-                    self.warn(owning, "HostClaimed", message);
+                    self.warn(host, owning, "HostClaimed", message);
                 }
                 None if owner != NOBODY => remark = " until its hold ends",
                 _ => {}
             }
         }
         self.warn(
+            host,
             ingress,
             "HostConflict",
             format_args!("Host {host} is ignored: {conflict}{remark}"),
@@ -89,6 +114,9 @@ impl<'a> Builder<'a> {
             }
         }
         for (host, secret) in tls_hosts(ingress) {
+            if !self.scope.contains(host) {
+                continue;
+            }
             if self.owns(ingress, host) {
                 self.secure_hosts.insert(host);
             }
@@ -126,19 +154,19 @@ impl<'a> Builder<'a> {
                 "Secret {name} is ignored for unlisted hosts: name a host, or have an administrator set \
                  default-ssl-certificate or hostless-namespaces"
             );
-            return self.warn(ingress, "CertificateConflict", message);
+            return self.warn(host, ingress, "CertificateConflict", message);
         }
         let entitled = match host.as_str() {
             "" => settings.default_certificate.is_none(),
             host => self.owns(ingress, host),
         };
-        let chosen = self.table.certificates.entry(host.clone()).or_default();
+        let chosen = self.part.certificates.entry(host.clone()).or_default();
         if entitled && chosen.get_or_insert_with(|| secret.clone()) == secret {
-            self.table.certificate_uses.push(wanted);
+            self.part.report(host).certificate_uses.push(wanted);
         } else {
             let message =
                 format_args!("Secret {name} is ignored: the certificate for host {host:?} is set elsewhere");
-            self.warn(ingress, "CertificateConflict", message);
+            self.warn(host, ingress, "CertificateConflict", message);
         }
     }
 
@@ -146,8 +174,8 @@ impl<'a> Builder<'a> {
     pub fn inherit_certificates(&mut self) {
         for (&host, &owner) in &self.ownership.owners {
             let shared = self.own_wildcard(host, owner);
-            let mut inherited = shared.and_then(|wildcard| self.table.certificates.get(&wildcard)?.clone());
-            let certificate = self.table.certificates.entry(host.to_owned()).or_default();
+            let mut inherited = shared.and_then(|wildcard| self.part.certificates.get(&wildcard)?.clone());
+            let certificate = self.part.certificates.entry(host.to_owned()).or_default();
             if certificate.is_some() {
                 continue;
             }
@@ -155,7 +183,9 @@ impl<'a> Builder<'a> {
                 wildcard_for(host).and_then(|wildcard| self.private_wildcards.get(&(owner, wildcard)));
             if let Some(private) = private {
                 inherited = Some(private.secret.clone());
-                self.table.certificate_uses.push(CertificateUse {
+                let report = self.part.reports.entry(host.to_owned()).or_default();
+                report.inherits_certificate = true;
+                report.certificate_uses.push(CertificateUse {
                     ingress: private.ingress.clone(),
                     host: host.to_owned(),
                     secret: private.secret.clone(),
@@ -171,19 +201,10 @@ impl<'a> Builder<'a> {
     pub fn add_rules(&mut self, admitted: &'a Admitted) {
         let ingress = &admitted.ingress;
         let Some(spec) = &ingress.spec else { return };
-        let chosen = self.table.settings.hostless_namespaces.as_ref();
-        if chosen.is_some_and(|chosen| !chosen.contains(namespace(ingress)))
-            && rule_hosts(ingress).all(str::is_empty)
-        {
-            let message =
-                "Unlisted hosts are not served: this namespace is not in the setting hostless-namespaces";
-            self.warn(ingress, "HostConflict", message);
-        }
-        self.report_host_options(admitted);
         let mut hosts = BTreeSet::from([""]);
         for (rule, paths) in spec.rules.iter().flatten().zip(&admitted.rules) {
             let host = rule.host.as_deref().unwrap_or_default();
-            if !self.may_use(ingress, host) {
+            if !self.scope.contains(host) || !self.may_use(ingress, host) {
                 continue;
             }
             if hosts.insert(host) {
@@ -192,7 +213,7 @@ impl<'a> Builder<'a> {
             let template = self.route(admitted, host);
             let texts = rule.http.iter().flat_map(|http| &http.paths);
             for (text, path) in texts.map(|rule| rule.path.as_deref().unwrap_or("/")).zip(paths) {
-                let mut route = self.with_path(ingress, &template, path);
+                let mut route = with_path(&template, path);
                 // As in ingress-nginx, where many manifests have the target `/` on the path `/`.
                 route.rewrite = admitted
                     .options
@@ -205,7 +226,7 @@ impl<'a> Builder<'a> {
             }
         }
         if spec.default_backend.is_some() {
-            self.use_backend(ingress, &admitted.default_backend);
+            hosts.retain(|host| self.scope.contains(*host));
             for host in hosts {
                 let route = Route {
                     backend: admitted.default_backend.clone(),
@@ -221,11 +242,12 @@ impl<'a> Builder<'a> {
     /// Applies the options that concern a whole host. Only its owner can set them, and the first Ingress wins.
     fn add_site(&mut self, admitted: &Admitted, host: &str) {
         let (options, is_owner) = (&admitted.options, self.owns(&admitted.ingress, host));
-        let site = self.table.sites.entry(host.to_owned()).or_default();
+        let site = self.part.sites.entry(host.to_owned()).or_default();
         if options.block.is_some() {
             return;
         }
-        self.table.has_tls_options |= options.client_auth.is_set() || options.passthrough;
+        let report = self.part.reports.entry(host.to_owned()).or_default();
+        report.has_tls_options |= options.client_auth.is_set() || options.passthrough;
         site.asks_for_certificate |= options.client_auth.verify() != Verify::Off;
         if is_owner && site.app_root.is_none() {
             site.app_root.clone_from(&options.app_root);
@@ -236,43 +258,14 @@ impl<'a> Builder<'a> {
         }
     }
 
-    fn report_host_options(&mut self, admitted: &Admitted) {
-        let Admitted { ingress, options, .. } = admitted;
-        let is_affected = options.passthrough || options.client_auth.is_set() || options.app_root.is_some();
-        if !is_affected || options.block.is_some() {
-            return;
-        }
-        let is_guest = rule_hosts(ingress).any(|host| !self.owns(ingress, host));
-        let has_no_host = rule_hosts(ingress).next().is_none() || rule_hosts(ingress).any(str::is_empty);
-        if options.passthrough && (is_guest || has_no_host) {
-            self.warn(
-                ingress,
-                "AccessBlocked",
-                "ssl-passthrough needs a host that this namespace owns",
-            );
-        } else if options.client_auth.is_set() && has_no_host {
-            self.warn(
-                ingress,
-                "AccessBlocked",
-                "Clients are asked for a certificate only by rules with a host",
-            );
-        } else if options.app_root.is_some() && (is_guest || has_no_host) {
-            self.warn(
-                ingress,
-                "AnnotationIgnored",
-                "app-root needs a host that this namespace owns",
-            );
-        }
-    }
-
     /// Makes a canary's backend the alternative of its namespace's equal rule. Returns false if there is no such rule.
     fn attach_canary(&mut self, ingress: &Ingress, host: &str, text: Option<&str>, canary: &Route) -> bool {
         if !canary.options.canary.enabled {
             return false;
         }
-        let routes = match self.table.sites.get_mut(host) {
+        let routes = match self.part.sites.get_mut(host) {
             Some(site) if !host.is_empty() => &mut site.routes,
-            _ => &mut self.table.hostless,
+            _ => &mut self.part.hostless,
         };
         // A canary need not repeat the annotation that makes its primary's path an expression.
         let is_prefix = matches!(canary.matcher, Matcher::Prefix(_));
@@ -314,17 +307,20 @@ impl<'a> Builder<'a> {
             "The canary for {host}{} is ignored: {problem}",
             text.unwrap_or_default()
         );
-        self.table.warnings.add(ingress, "PathConflict", message);
+        self.warn(host, ingress, "PathConflict", message);
         true
     }
 
     /// Serves the paths of an ACME solver, whoever owns their hosts.
     pub fn add_challenges(&mut self, solver: &Admitted) {
         for (host, paths) in rule_hosts(&solver.ingress).zip(&solver.rules) {
+            if !self.scope.contains(host) {
+                continue;
+            }
             let template = self.route(solver, host);
             for path in paths {
-                let route = Arc::new(self.with_path(&solver.ingress, &template, path));
-                self.table
+                let route = Arc::new(with_path(&template, path));
+                self.part
                     .challenges
                     .entry(host.to_owned())
                     .or_default()
@@ -352,35 +348,21 @@ impl<'a> Builder<'a> {
         }
     }
 
-    fn with_path(&mut self, ingress: &Arc<Ingress>, template: &Route, path: &Path) -> Route {
-        self.use_backend(ingress, &path.backend);
-        Route {
-            matcher: path.matcher.clone(),
-            backend: path.backend.clone(),
-            ..template.clone()
-        }
-    }
-
-    fn use_backend(&mut self, ingress: &Arc<Ingress>, backend: &Option<Arc<Backend>>) {
-        self.table
-            .backend_uses
-            .extend(backend.clone().map(|backend| (ingress.clone(), backend)));
-    }
-
     /// Of equal rules the first wins. One without a host is kept behind the winner, which may not apply to every host.
     fn insert(&mut self, ingress: &Ingress, host: &str, rule: impl Display, route: Route) {
         let routes = match host {
-            "" => &mut self.table.hostless,
-            _ => &mut self.table.sites.entry(host.to_owned()).or_default().routes,
+            "" => &mut self.part.hostless,
+            _ => &mut self.part.sites.entry(host.to_owned()).or_default().routes,
         };
         let precedence = route.matcher.precedence();
         let start = routes.partition_point(|other| other.matcher.precedence() > precedence);
         let end = routes.partition_point(|other| other.matcher.precedence() >= precedence);
         if start < end {
             let winner = Key::new(routes[start].namespace(), routes[start].name());
-            let host = if host.is_empty() { "unlisted hosts" } else { host };
-            let message = format_args!("{rule} is ignored for {host}: Ingress {winner} has the same rule");
-            self.table.warnings.add(ingress, "PathConflict", message);
+            let name = if host.is_empty() { "unlisted hosts" } else { host };
+            let message = format_args!("{rule} is ignored for {name}: Ingress {winner} has the same rule");
+            let report = self.part.reports.entry(host.to_owned()).or_default();
+            report.warnings.add(ingress, "PathConflict", message);
         }
         if start == end || host.is_empty() {
             routes.insert(end, Arc::new(route));
@@ -388,36 +370,45 @@ impl<'a> Builder<'a> {
     }
 
     /// Lets a host fall back to its own namespace's rules without a host, and to no other namespace's.
-    pub fn finish(mut self) -> Table {
-        let awaited = self.ownership.awaited();
+    pub fn finish(mut self) -> Part {
+        for ((host, claimant), awaited) in self.ownership.refused() {
+            self.part
+                .report(host)
+                .excluded
+                .insert(claimant.to_owned(), awaited);
+        }
         for (&host, &owner) in &self.ownership.owners {
             // A host that appears only in `spec.tls` is protected too.
             let is_blocked = self.blocked_hosts.contains(&(host, owner));
             let wildcard = self.own_wildcard(host, owner);
-            if is_blocked || !wildcard.is_some_and(|wildcard| self.table.sites.contains_key(&wildcard)) {
-                self.table.sites.entry(host.to_owned()).or_default();
+            if is_blocked || !wildcard.is_some_and(|wildcard| self.part.sites.contains_key(&wildcard)) {
+                self.part.sites.entry(host.to_owned()).or_default();
             }
-            if let Some(site) = self.table.sites.get_mut(host) {
+            if let Some(site) = self.part.sites.get_mut(host) {
                 site.fallback = (!is_blocked).then(|| owner.to_owned());
                 // The last has the shortest path.
                 let passes = |route: &&Arc<Route>| route.options.passthrough && route.namespace() == owner;
-                site.passthrough = self
-                    .table
-                    .has_tls_options
-                    .then(|| site.routes.iter().rfind(passes).cloned())
-                    .flatten();
+                site.passthrough = site.routes.iter().rfind(passes).cloned();
             }
+            self.part.report(host).holder = Some(owner.to_owned());
             if owner != NOBODY {
                 let is_named = self.ownership.named_by(host, owner).is_some();
                 let owner = Owner {
                     namespace: owner.to_owned(),
                     is_named,
                     is_served: is_named && !self.ownership.unserved.contains(&(host, owner)),
-                    awaited_since: awaited.get(host).copied(),
                 };
-                self.table.owners.insert(host.to_owned(), owner);
+                self.part.owners.insert(host.to_owned(), owner);
             }
         }
-        self.table
+        self.part
+    }
+}
+
+fn with_path(template: &Route, path: &Path) -> Route {
+    Route {
+        matcher: path.matcher.clone(),
+        backend: path.backend.clone(),
+        ..template.clone()
     }
 }

@@ -1,6 +1,7 @@
 //! Compiles one namespace's Ingresses as far as that is possible without the others.
 //!
 //! Everything costly happens here: limits, annotations, expressions and endpoints. A table only assigns hosts and sorts rules.
+//! An unchanged Ingress is only counted against the limits again.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -8,6 +9,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend, IngressRule};
+use keelson_controller::Note;
 use kube::ResourceExt;
 
 use super::ACME_CHALLENGES;
@@ -29,12 +31,13 @@ use crate::limits::{GUESTS_MAX, PUBLIC_HOSTS_MAX};
 #[derive(Default)]
 pub struct Tenant {
     /// Oldest first.
-    pub admitted: Vec<Admitted>,
+    pub admitted: Vec<Arc<Admitted>>,
     /// By Service name.
     pub backends: BTreeMap<(String, Port), Arc<Backend>>,
     /// By Service: some hosts under which it is open to every client.
     pub public_hosts: HashMap<String, Vec<String>>,
-    pub warnings: Warnings,
+    /// About the Ingresses that are not admitted.
+    warnings: Warnings,
     /// The hosts that refused Ingresses name, each with the oldest of them.
     refused_hosts: HashMap<String, Arc<Ingress>>,
     /// The hosts of refused Ingresses that restrict access. The empty one stands for rules without a host.
@@ -52,6 +55,16 @@ pub struct Admitted {
     pub guests: Option<HashSet<String>>,
     /// It only answers ACME challenges, in a namespace that may do so for any host.
     pub is_solver: bool,
+    trace: Trace,
+}
+
+/// What compiling an Ingress reported, and what it took from its namespace.
+#[derive(Default)]
+struct Trace {
+    warnings: Warnings,
+    /// With their errors, which also depend on the room that older Ingresses leave.
+    expressions: Vec<(String, Option<ExpressionError>)>,
+    backends: Vec<(String, Port)>,
 }
 
 pub struct Path {
@@ -61,6 +74,24 @@ pub struct Path {
 }
 
 impl Tenant {
+    pub(super) fn warnings(&self) -> impl Iterator<Item = &Note> {
+        let of_admitted = self.admitted.iter().flat_map(|one| &one.trace.warnings.notes);
+        self.warnings.notes.iter().chain(of_admitted)
+    }
+
+    pub(super) fn has_same_refusals(&self, other: &Self) -> bool {
+        let is_shared = |(host, ingress): (&String, &Arc<Ingress>)| {
+            other
+                .refused_hosts
+                .get(host)
+                .is_some_and(|other| Arc::ptr_eq(ingress, other))
+        };
+        self.overflow == other.overflow
+            && self.restricted_hosts == other.restricted_hosts
+            && self.refused_hosts.len() == other.refused_hosts.len()
+            && self.refused_hosts.iter().all(is_shared)
+    }
+
     /// An Ingress that is not served, and that may name `host`. Those that the cache does not hold may name any.
     pub fn refused_with(&self, host: &str) -> Option<&Arc<Ingress>> {
         let unknown = self.overflow.as_ref().map(|overflow| &overflow.oldest);
@@ -123,9 +154,12 @@ pub struct TenantCompiler {
 impl TenantCompiler {
     /// Returns false if nothing but the status of Ingresses has changed. New backends have no endpoints yet.
     pub fn compile(&mut self, held: Held<Ingress>, configuration: &Arc<Configuration>) -> bool {
-        let is_same = self.source.as_ref().is_some_and(|(before, ingresses)| {
-            Arc::ptr_eq(before, configuration)
-                && self.tenant.overflow == held.overflow
+        let source = self
+            .source
+            .as_ref()
+            .filter(|(before, _)| Arc::ptr_eq(before, configuration));
+        let is_same = source.is_some_and(|(_, ingresses)| {
+            self.tenant.overflow == held.overflow
                 && ingresses.len() == held.objects.len()
                 && ingresses
                     .iter()
@@ -135,6 +169,8 @@ impl TenantCompiler {
         if is_same {
             return false;
         }
+        let reusable = self.tenant.admitted.iter().filter(|_| source.is_some());
+        let reusable: HashMap<_, _> = reusable.map(|one| (&one.ingress.metadata.name, one)).collect();
         self.source = Some((configuration.clone(), held.objects.clone()));
         let mut builder = Builder {
             tenant: Tenant {
@@ -142,6 +178,7 @@ impl TenantCompiler {
                 ..Tenant::default()
             },
             previous: &self.tenant,
+            trace: Trace::default(),
             expressions: &mut self.expressions,
             settings: &configuration.settings,
         };
@@ -151,10 +188,10 @@ impl TenantCompiler {
         for (ingress, exceeded) in &admission.refused {
             builder.tenant.refuse(ingress, *exceeded);
         }
-        admission
-            .admitted
-            .into_iter()
-            .for_each(|ingress| builder.add(ingress));
+        for ingress in admission.admitted {
+            let before = reusable.get(&ingress.metadata.name).copied();
+            builder.add(ingress, before);
+        }
         self.tenant = Arc::new(builder.tenant);
         self.expressions.forget_unused();
         true
@@ -167,18 +204,61 @@ impl TenantCompiler {
 
 fn has_same_rules(a: &Arc<Ingress>, b: &Arc<Ingress>) -> bool {
     Arc::ptr_eq(a, b)
-        || a.metadata.uid == b.metadata.uid && a.annotations() == b.annotations() && a.spec == b.spec
+        || a.metadata.uid == b.metadata.uid
+            && a.metadata.generation == b.metadata.generation
+            && a.annotations() == b.annotations()
+            && a.spec == b.spec
 }
 
 struct Builder<'a> {
     tenant: Tenant,
     previous: &'a Tenant,
+    /// Of the Ingress that is being compiled.
+    trace: Trace,
     expressions: &'a mut Expressions,
     settings: &'a Settings,
 }
 
 impl Builder<'_> {
-    fn add(&mut self, ingress: Arc<Ingress>) {
+    fn add(&mut self, ingress: Arc<Ingress>, before: Option<&Arc<Admitted>>) {
+        let admitted = match before {
+            Some(before) if has_same_rules(&before.ingress, &ingress) && self.replay(before) => {
+                before.clone()
+            }
+            _ => Arc::new(self.compile(ingress)),
+        };
+        if admitted.options.is_public() {
+            self.record_public_hosts(&admitted.ingress, &admitted.rules);
+        }
+        self.tenant.admitted.push(admitted);
+    }
+
+    /// Takes the same backends and expressions again. Returns false if an expression has gained or lost its room.
+    fn replay(&mut self, Admitted { ingress, trace, .. }: &Admitted) -> bool {
+        let factor = self.settings.limit_factor(namespace(ingress));
+        let mut expressions = trace.expressions.iter();
+        let is_same = expressions.all(|(text, error)| self.expressions.get(text, factor).err() == *error);
+        if is_same {
+            let backends = trace
+                .backends
+                .iter()
+                .map(|key| (key.clone(), self.previous.backends[key].clone()));
+            self.tenant.backends.extend(backends);
+        }
+        is_same
+    }
+
+    fn expression(&mut self, ingress: &Ingress, text: &str) -> Result<Arc<Expression>, ExpressionError> {
+        let compiled = self
+            .expressions
+            .get(text, self.settings.limit_factor(namespace(ingress)));
+        self.trace
+            .expressions
+            .push((text.to_owned(), compiled.clone().err()));
+        compiled
+    }
+
+    fn compile(&mut self, ingress: Arc<Ingress>) -> Admitted {
         let options = Arc::new(self.options(&ingress));
         let (is_solver, spec) = (is_solver(&ingress, self.settings), ingress.spec.as_ref());
         let mut rules: Vec<Vec<Path>> = Vec::new();
@@ -191,11 +271,8 @@ impl Builder<'_> {
             );
         }
         let default_backend = spec.and_then(|spec| self.backend(&ingress, spec.default_backend.as_ref()?));
-        if options.is_public() {
-            self.record_public_hosts(&ingress, &rules);
-        }
         let guests = ingress.annotations().get(SHARE_ANNOTATION);
-        self.tenant.admitted.push(Admitted {
+        Admitted {
             guests: guests.map(|list| {
                 list.split(',')
                     .take(GUESTS_MAX)
@@ -207,7 +284,8 @@ impl Builder<'_> {
             rules,
             default_backend,
             is_solver,
-        });
+            trace: std::mem::take(&mut self.trace),
+        }
     }
 
     fn record_public_hosts(&mut self, ingress: &Ingress, rules: &[Vec<Path>]) {
@@ -230,11 +308,11 @@ impl Builder<'_> {
             .settings
             .defaults
             .clone()
-            .annotated(ingress, &mut self.tenant.warnings.notes);
+            .annotated(ingress, &mut self.trace.warnings.notes);
         let own = namespace(ingress);
-        if let Err(error) = options.compile_patterns(self.expressions, self.settings.limit_factor(own)) {
+        if let Err(error) = options.compile_patterns(|text| self.expression(ingress, text)) {
             let message = format_args!("The expression in an annotation matches nothing: {error}");
-            self.tenant.warnings.add(ingress, "AnnotationIgnored", message);
+            self.trace.warnings.add(ingress, "AnnotationIgnored", message);
         }
         if let Some(url) = &options.login.url
             && let Authenticator::Service(service) = &url.server
@@ -256,8 +334,7 @@ impl Builder<'_> {
         let matcher = match rule.path_type.as_str() {
             kind if kind == "Exact" || is_solver => Ok(Matcher::exact(path)),
             _ if options.use_regex || options.rewrite.is_some() => {
-                let factor = self.settings.limit_factor(namespace(ingress));
-                self.expressions.get(path, factor).map(Matcher::Regex)
+                self.expression(ingress, path).map(Matcher::Regex)
             }
             "Prefix" => Ok(Matcher::prefix(path)),
             _ => Ok(Matcher::prefix(path.strip_suffix("/*").unwrap_or(path))),
@@ -281,7 +358,7 @@ impl Builder<'_> {
             // The last character is optional.
             literal = &literal[..literal.floor_char_boundary(literal.len().saturating_sub(1))];
         }
-        let warnings = &mut self.tenant.warnings;
+        let warnings = &mut self.trace.warnings;
         match error {
             ExpressionError::Quota(_) => warnings.add(
                 ingress,
@@ -301,7 +378,7 @@ impl Builder<'_> {
     fn backend(&mut self, ingress: &Ingress, backend: &IngressBackend) -> Option<Arc<Backend>> {
         let Some(service) = &backend.service else {
             let message = "Resource backends are not supported";
-            self.tenant.warnings.add(ingress, "BackendUnavailable", message);
+            self.trace.warnings.add(ingress, "BackendUnavailable", message);
             return None;
         };
         let port = service.port.clone().unwrap_or_default();
@@ -314,6 +391,7 @@ impl Builder<'_> {
 
     /// A backend outlives a version, so that the table in use gets its new endpoints too.
     fn service_backend(&mut self, ingress: &Ingress, service: &str, port: Port) -> Arc<Backend> {
+        self.trace.backends.push((service.to_owned(), port.clone()));
         let entry = self.tenant.backends.entry((service.to_owned(), port));
         let backend = entry.or_insert_with_key(|key| {
             let service = keelson_client::Key::new(namespace(ingress), &key.0);

@@ -1,11 +1,13 @@
 //! Routing tests, and the objects that the crate's other tests share.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use k8s_openapi::api::networking::v1::IngressClass;
 use serde_json::{Value, from_value, json};
 
-use super::backend::{BackendError, Port};
+use super::backend::{Backend, BackendError, Port};
 use super::compile::Compiler;
 use super::configuration::{CONTROLLER, Configuration};
 use super::hosts::namespace;
@@ -149,7 +151,7 @@ pub fn lookup(table: &Table, host: &str, path: &str) -> String {
 }
 
 pub fn warnings(table: &Table) -> Vec<String> {
-    let line = |note: &Note| format!("{} {}", note.object.name.as_ref().unwrap(), note.reason);
+    let line = |note: Note| format!("{} {}", note.object.name.as_ref().unwrap(), note.reason);
     let mut lines: Vec<_> = table.warnings().map(line).collect();
     lines.dedup();
     lines

@@ -1,30 +1,34 @@
 //! Decides whose rules and certificates without a host may answer for a host that no Ingress lists.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::BTreeSet;
+
+use rpds::HashTrieMapSync as Map;
 
 use super::hosts::domains_of;
 use super::settings::Settings;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Unlisted {
     /// The namespaces that served unlisted hosts before that was restricted. They keep doing so.
     pub established: BTreeSet<String>,
-    /// The domains that have owned hosts, each with its namespace if there is only one.
-    domains: HashMap<String, Option<String>>,
+    /// The domains that have owned hosts, each with their number by namespace.
+    domains: Map<String, Map<String, isize>>,
 }
 
 impl Unlisted {
-    pub fn new(established: BTreeSet<String>, owners: &BTreeMap<&str, &str>) -> Self {
-        let mut domains = HashMap::new();
-        for (&host, &owner) in owners {
-            let parent = host.split_once('.').map(|(_, parent)| parent);
-            let domain = parent.filter(|parent| parent.contains('.')).unwrap_or(host);
-            let sole = domains
-                .entry(domain.to_owned())
-                .or_insert_with(|| Some(owner.to_owned()));
-            sole.take_if(|sole| sole.as_str() != owner);
+    /// Counts a host that `owner` gained or lost.
+    pub(super) fn count(&mut self, host: &str, owner: &str, change: isize) {
+        let parent = host.split_once('.').map(|(_, parent)| parent);
+        let domain = parent.filter(|parent| parent.contains('.')).unwrap_or(host);
+        let mut owners = self.domains.get(domain).cloned().unwrap_or_default();
+        match owners.get(owner).unwrap_or(&0) + change {
+            0 => _ = owners.remove_mut(owner),
+            count => owners.insert_mut(owner.to_owned(), count),
         }
-        Self { established, domains }
+        match owners.is_empty() {
+            true => _ = self.domains.remove_mut(domain),
+            false => self.domains.insert_mut(domain.to_owned(), owners),
+        }
     }
 
     pub fn may_set_certificate(&self, settings: &Settings, namespace: &str) -> bool {
@@ -41,6 +45,7 @@ impl Unlisted {
         }
         let mut users = domains_of(host).filter_map(|domain| self.domains.get(domain));
         settings.reservations.permits_unlisted(host, namespace)
-            && (self.established.contains(namespace) || users.all(|sole| sole.as_deref() == Some(namespace)))
+            && (self.established.contains(namespace)
+                || users.all(|owners| owners.size() == 1 && owners.contains_key(namespace)))
     }
 }

@@ -17,14 +17,30 @@ pub struct Warnings {
 
 impl Warnings {
     pub fn add(&mut self, ingress: &Ingress, reason: &'static str, message: impl Display) {
-        let messages = self.messages.entry((Key::of(ingress), reason)).or_default();
-        if messages.len() == WARNINGS_PER_REASON_MAX {
-            return;
+        if let Some(message) = self.admit(Key::of(ingress), reason, message) {
+            self.notes.push(Note::warning(ingress, reason, message));
         }
-        let message = message.to_string();
-        if !messages.contains(&message) {
-            self.notes.push(Note::warning(ingress, reason, &message));
-            messages.push(message);
+    }
+
+    pub(super) fn merge(&mut self, other: &Self) {
+        for note in &other.notes {
+            let [namespace, name] =
+                [&note.object.namespace, &note.object.name].map(|part| part.as_deref().unwrap_or_default());
+            if self
+                .admit(Key::new(namespace, name), note.reason, &note.message)
+                .is_some()
+            {
+                self.notes.push(note.clone());
+            }
         }
+    }
+
+    /// Returns the message if it is new and within the bound.
+    fn admit(&mut self, object: Key, reason: &'static str, message: impl Display) -> Option<String> {
+        let messages = self.messages.entry((object, reason)).or_default();
+        let message = (messages.len() < WARNINGS_PER_REASON_MAX).then(|| message.to_string());
+        let message = message.filter(|message| !messages.contains(message))?;
+        messages.push(message.clone());
+        Some(message)
     }
 }

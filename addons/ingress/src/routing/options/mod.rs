@@ -23,7 +23,7 @@ use keelson_controller::Note;
 use kube::ResourceExt;
 
 use super::backend::Protocol;
-use super::expression::{ExpressionError, Expressions};
+use super::expression::{Expression, ExpressionError};
 use super::hosts::namespace;
 use super::ownership::SHARE_ANNOTATION;
 use super::protection::{Block, block_for, is_controller_annotation};
@@ -241,8 +241,7 @@ impl Options {
 
     pub fn compile_patterns(
         &mut self,
-        expressions: &mut Expressions,
-        limit_factor: usize,
+        mut compile: impl FnMut(&str) -> Result<Arc<Expression>, ExpressionError>,
     ) -> Result<(), ExpressionError> {
         let subject = self
             .client_auth
@@ -255,7 +254,7 @@ impl Options {
             .is_some()
             .then(|| &mut Arc::make_mut(&mut self.canary).header_pattern);
         let mut patterns = [subject, header].into_iter().flatten().flatten();
-        patterns.try_for_each(|pattern| pattern.compile(expressions, limit_factor))
+        patterns.try_for_each(|pattern| pattern.compile(&mut compile))
     }
 
     /// The Secrets that the options need. Those of blocked options may be in another namespace, and are left out.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::limits::MATCH_STEPS_MAX;
-use crate::routing::expression::{Expression, ExpressionError, Expressions};
+use crate::routing::expression::{Expression, ExpressionError};
 use crate::routing::values::OptionError;
 
 /// Case-sensitive and not anchored. It matches nothing until it is compiled.
@@ -29,10 +29,9 @@ impl Pattern {
     /// It counts against the namespace's limits, like the expression of a path.
     pub fn compile(
         &mut self,
-        expressions: &mut Expressions,
-        limit_factor: usize,
+        compile: impl FnOnce(&str) -> Result<Arc<Expression>, ExpressionError>,
     ) -> Result<(), ExpressionError> {
-        self.compiled = Some(expressions.get(&format!(".*?(?-i:{})", self.text), limit_factor)?);
+        self.compiled = Some(compile(&format!(".*?(?-i:{})", self.text))?);
         Ok(())
     }
 
