@@ -63,6 +63,16 @@ pub(super) fn affected_hosts(ingress: &Ingress) -> BTreeSet<&str> {
         .collect()
 }
 
+/// The wildcards that the Ingress names, each with the name of its Secret.
+pub(super) fn wildcards(ingress: &Ingress) -> Vec<(String, Option<String>)> {
+    let mut hosts = BTreeMap::from_iter(rule_hosts(ingress).map(|host| (host, None)));
+    hosts.extend(tls_hosts(ingress));
+    let wildcards = hosts.into_iter().filter(|(host, _)| host.starts_with('*'));
+    wildcards
+        .map(|(host, secret)| (host.to_owned(), secret.map(str::to_owned)))
+        .collect()
+}
+
 /// The wildcard pattern that covers `host`. A wildcard stands for exactly one label.
 pub fn wildcard_for(host: &str) -> Option<String> {
     let (label, parent) = host.split_once('.')?;

@@ -275,12 +275,15 @@ fn change_leaves_other_sites_and_the_previous_table_untouched() {
     ] {
         cluster.put(ingress(key, host, &["/"]));
     }
+    let secured = |key, host| with_tls(ingress(key, host, &["/"]), "*.d.test");
     for (change, expected) in [
         (ingress("a/one", "one.test", &["/new"]), "one.test"),
         (ingress("c/new", "new.test", &["/new"]), "new.test"),
         (ingress("a/x", "x.d.test", &["/new"]), "*.d.test x.d.test"),
         (ingress("b/y", "y.d.test", &["/new"]), "*.d.test y.d.test"),
         (with_tls(wildcard, "*.d.test"), "*.d.test x.d.test y.d.test"),
+        (secured("a/x", "x.d.test"), "*.d.test x.d.test y.d.test"),
+        (secured("a/z", "z.d.test"), "*.d.test z.d.test"),
     ] {
         cluster.record_owners(&cluster.compile(&mut compilers));
         let before = cluster.compile(&mut compilers);

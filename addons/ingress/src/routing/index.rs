@@ -20,8 +20,16 @@ pub(super) type Scope = BTreeSet<String>;
 pub(super) struct Index {
     /// By host, spelled backwards so that those of one domain are adjacent.
     entries: BTreeMap<String, Entry>,
-    /// The hosts to compile again, each with the namespaces that withdrew an Ingress from it.
-    changed: HashMap<String, Vec<String>>,
+    /// The hosts to compile again.
+    changed: HashMap<String, Change>,
+}
+
+#[derive(Default)]
+struct Change {
+    /// The namespaces that withdrew an Ingress from the host.
+    withdrawn: Vec<String>,
+    /// If the host is a wildcard, those below it are affected too.
+    is_inherited: bool,
 }
 
 #[derive(Default)]
@@ -50,7 +58,7 @@ impl Entry {
 
 impl Index {
     pub(super) fn mark(&mut self, host: &str) {
-        self.changed.entry(host.to_owned()).or_default();
+        self.changed.entry(host.to_owned()).or_default().is_inherited = true;
     }
 
     pub(super) fn mark_all(&mut self) {
@@ -59,7 +67,7 @@ impl Index {
 
     fn mark_where(&mut self, is_affected: impl Fn(&Entry) -> bool) {
         for (key, _) in self.entries.iter().filter(|(_, entry)| is_affected(entry)) {
-            self.changed.entry(backwards(key)).or_default();
+            self.changed.entry(backwards(key)).or_default().is_inherited = true;
         }
     }
 
@@ -67,34 +75,35 @@ impl Index {
         self.entries.get(&backwards(host))
     }
 
-    fn edit(&mut self, host: &str, change: impl FnOnce(&mut Entry)) {
-        self.mark(host);
+    fn edit(&mut self, host: &str, change: impl FnOnce(&mut Entry)) -> &mut Change {
         let entry = self.entries.entry(backwards(host)).or_default();
         change(entry);
         if entry.ingresses.is_empty() && entry.recorded.is_empty() {
             self.entries.remove(&backwards(host));
         }
+        self.changed.entry(host.to_owned()).or_default()
     }
 
     pub(super) fn update_tenants(&mut self, before: &Tenants, after: &Tenants) {
         let absent = Tenant::default();
         for (name, before, after) in differences(before, after, Arc::ptr_eq) {
             let [before, after] = [before, after].map(|tenant| tenant.map_or(&absent, Arc::as_ref));
-            for one in only_in(before, after) {
+            for one in only_in(&before.admitted, &after.admitted) {
                 for host in affected_hosts(&one.ingress) {
-                    self.edit(host, |entry| _ = entry.ingresses.remove(&identity(one)));
-                    self.changed
-                        .entry(host.to_owned())
-                        .or_default()
-                        .push(name.clone());
+                    let change = self.edit(host, |entry| _ = entry.ingresses.remove(&identity(one)));
+                    change.withdrawn.push(name.clone());
                 }
             }
-            for one in only_in(after, before) {
+            for one in only_in(&after.admitted, &before.admitted) {
                 for host in affected_hosts(&one.ingress) {
                     self.edit(host, |entry| {
                         _ = entry.ingresses.insert(identity(one), one.clone())
                     });
                 }
+            }
+            let [old, new] = [before, after].map(Tenant::wildcard_sources);
+            for one in only_in(&old, &new).chain(only_in(&new, &old)) {
+                one.wildcards.iter().for_each(|(wildcard, _)| self.mark(wildcard));
             }
             if !before.has_same_refusals(after) {
                 self.mark_where(|entry| entry.claimants().chain(entry.owners()).any(|user| user == name));
@@ -118,7 +127,9 @@ impl Index {
     }
 
     fn replace_owner(&mut self, key: &str, origin: Origin, old: Option<&String>, new: Option<&String>) {
-        self.edit(&record::host(key), |Entry { recorded, .. }| {
+        let host = record::host(key);
+        self.mark(&host);
+        self.edit(&host, |Entry { recorded, .. }| {
             recorded.retain(|(from, owner)| (*from, Some(owner)) != (origin, old));
             recorded.extend(new.map(|owner| (origin, owner.clone())));
             recorded.sort();
@@ -128,16 +139,16 @@ impl Index {
     /// The changed hosts, those that depend on them, and those that they depend on.
     pub(super) fn take_scope(&mut self, reservations: &Reservations) -> Scope {
         let (mut scope, mut domains) = (Scope::new(), HashSet::new());
-        for (host, withdrawn) in std::mem::take(&mut self.changed) {
+        for (host, change) in std::mem::take(&mut self.changed) {
             let above = domains_of(&host).map(|domain| format!("*.{domain}"));
             let above = Vec::from_iter(above.filter(|one| *one == host || self.get(one).is_some()));
             if let Some(widest) = above.last() {
                 // A wildcard that is not settled depends on every host in its domain.
-                let is_local = !host.starts_with('*')
+                let is_local = !(host.starts_with('*') && change.is_inherited)
                     && above
                         .iter()
                         .all(|one| self.settled_owner(one, reservations).is_some())
-                    && self.has_only_invited_claims(&host, &withdrawn, reservations);
+                    && self.has_only_invited_claims(&host, &change.withdrawn, reservations);
                 match is_local {
                     true => scope.extend(wildcard_for(&host)),
                     false => domains.extend(widest.strip_prefix("*.").map(backwards)),
@@ -225,12 +236,12 @@ fn identity(admitted: &Arc<Admitted>) -> usize {
     Arc::as_ptr(admitted).addr()
 }
 
-fn only_in<'a>(tenant: &'a Tenant, other: &Tenant) -> impl Iterator<Item = &'a Arc<Admitted>> {
-    let others: HashSet<_> = other.admitted.iter().map(identity).collect();
-    tenant
-        .admitted
-        .iter()
-        .filter(move |one| !others.contains(&identity(one)))
+fn only_in<'a>(
+    these: &'a [Arc<Admitted>],
+    others: &[Arc<Admitted>],
+) -> impl Iterator<Item = &'a Arc<Admitted>> {
+    let others: HashSet<_> = others.iter().map(identity).collect();
+    these.iter().filter(move |one| !others.contains(&identity(one)))
 }
 
 fn data(map: Option<&Arc<ConfigMap>>) -> &BTreeMap<String, String> {

@@ -16,7 +16,7 @@ use super::ACME_CHALLENGES;
 use super::backend::{self, Backend, Port};
 use super::configuration::Configuration;
 use super::expression::{Expression, ExpressionError, Expressions, literal_prefix};
-use super::hosts::{has_hostless_part, named_hosts, namespace, rule_hosts};
+use super::hosts::{has_hostless_part, named_hosts, namespace, rule_hosts, wildcards};
 use super::options::Options;
 use super::options::login::Authenticator;
 use super::ownership::SHARE_ANNOTATION;
@@ -55,6 +55,8 @@ pub struct Admitted {
     pub guests: Option<HashSet<String>>,
     /// It only answers ACME challenges, in a namespace that may do so for any host.
     pub is_solver: bool,
+    /// Each with the name of its Secret.
+    pub(super) wildcards: Vec<(String, Option<String>)>,
     trace: Trace,
 }
 
@@ -74,6 +76,20 @@ pub struct Path {
 }
 
 impl Tenant {
+    /// The Ingresses that decide what wildcards mean for the hosts below them. Others only repeat an older one, as many do
+    /// to use the same certificate.
+    pub(super) fn wildcard_sources(&self) -> Vec<Arc<Admitted>> {
+        let mut seen = HashSet::new();
+        let naming = self
+            .admitted
+            .iter()
+            .filter(|one| !one.is_solver && !one.wildcards.is_empty());
+        naming
+            .filter(|&one| seen.insert((&one.wildcards, one.ingress.annotations().get(SHARE_ANNOTATION))))
+            .cloned()
+            .collect()
+    }
+
     pub(super) fn warnings(&self) -> impl Iterator<Item = &Note> {
         let of_admitted = self.admitted.iter().flat_map(|one| &one.trace.warnings.notes);
         self.warnings.notes.iter().chain(of_admitted)
@@ -273,6 +289,7 @@ impl Builder<'_> {
         let default_backend = spec.and_then(|spec| self.backend(&ingress, spec.default_backend.as_ref()?));
         let guests = ingress.annotations().get(SHARE_ANNOTATION);
         Admitted {
+            wildcards: wildcards(&ingress),
             guests: guests.map(|list| {
                 list.split(',')
                     .take(GUESTS_MAX)
