@@ -1,0 +1,1 @@
+"""Generated routes and requests under Keelson and Traefik."""

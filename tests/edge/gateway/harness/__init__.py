@@ -1,0 +1,1 @@
+"""Clients, backends and object builders for the tests."""
