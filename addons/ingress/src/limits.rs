@@ -7,6 +7,11 @@ pub const DEFAULT_WORKERS_MAX: usize = 4;
 pub const LISTEN_BACKLOG: i32 = 4096;
 /// The request or response head, and with it the HTTP/1 buffers of a connection.
 pub const HEAD_BYTES_MAX: usize = 64 * 1024;
+/// In an HTTP/1 request or response.
+pub const HEADERS_MAX: usize = 256;
+/// How long input is discarded after the last response of a connection: in all, and without any arriving.
+pub const LINGER_TIMEOUT: Duration = Duration::from_secs(30);
+pub const LINGER_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 pub const STREAMS_PER_CONNECTION_MAX: u32 = 128;
 /// The reserve of requests, and the shares of it that one client and one namespace get, as fractions of `--max-requests`.
 pub const RESERVE_DIVISOR: usize = 8;

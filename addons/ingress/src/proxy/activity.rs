@@ -1,7 +1,7 @@
 //! Inactivity timeouts. Progress only moves a deadline; timers read it again when they fire.
 
 use std::net::IpAddr;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -77,6 +77,7 @@ impl Activity {
             upload_timeout: Mutex::default(),
             progressed: Mutex::new(now),
             too_large: AtomicBool::new(false),
+            broken: AtomicBool::new(false),
             stalled: AtomicBool::new(false),
             _permit: requester.permit,
             _open: self.admitted.request(),
@@ -116,6 +117,8 @@ pub struct Exchange {
     pub too_large: AtomicBool,
     /// Set when a body times out, which the backend's connection reports as its own failure.
     pub stalled: AtomicBool,
+    /// Likewise when a body is malformed or incomplete.
+    pub broken: AtomicBool,
     _permit: Option<Permit>,
     _open: OpenRequest,
     slot: Option<Slot>,
@@ -129,6 +132,17 @@ impl Exchange {
     pub fn set_upload_timeout(&self, timeout: Option<Duration>) {
         *self.upload_timeout.lock() = timeout;
         self.progress();
+    }
+
+    /// Replaces an error of the backend's connection if the request body has caused it.
+    pub fn cause_of(&self, error: Error) -> Error {
+        if self.stalled.load(Ordering::Relaxed) {
+            Error::Timeout
+        } else if self.broken.load(Ordering::Relaxed) {
+            Error::BrokenBody
+        } else {
+            error
+        }
     }
 
     pub fn progress(&self) {

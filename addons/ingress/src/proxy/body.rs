@@ -10,10 +10,10 @@ use bytes::Bytes;
 use http_body::{Body as _, Frame, SizeHint};
 use hyper::body::Incoming;
 
-use super::Error;
 use super::activity::Exchange;
 use super::gzip::Gzip;
 use super::pool::Lease;
+use super::{Error, headers};
 
 pub enum Body {
     Empty,
@@ -29,7 +29,10 @@ pub struct Relay {
     bytes_left: u64,
     /// Created when the source first has to be waited for, which small bodies never need.
     timeout: Option<Pin<Box<dyn Future<Output = ()> + Send + Sync>>>,
+    is_upload: bool,
     is_timed_upload: bool,
+    /// hyper discards its unsent output at an error, so it first gets a turn to flush.
+    failure: Option<hyper::Error>,
     _connection: Option<Lease>,
 }
 
@@ -50,9 +53,11 @@ impl Body {
         timeout: Option<Duration>,
     ) -> Self {
         let mut body = Self::relay(source, exchange, bytes_max, None);
-        if let (Self::Relay(relay), Some(_)) = (&mut body, timeout) {
-            relay.is_timed_upload = true;
-            exchange.set_upload_timeout(timeout);
+        if let Self::Relay(relay) = &mut body {
+            (relay.is_upload, relay.is_timed_upload) = (true, timeout.is_some());
+            if relay.is_timed_upload {
+                exchange.set_upload_timeout(timeout);
+            }
         }
         body
     }
@@ -71,7 +76,9 @@ impl Body {
             exchange: exchange.clone(),
             bytes_left: bytes_max,
             timeout: None,
+            is_upload: false,
             is_timed_upload: false,
+            failure: None,
             _connection: connection,
         })
     }
@@ -79,8 +86,21 @@ impl Body {
 
 impl Relay {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
-        if let Poll::Ready(frame) = Pin::new(&mut self.source).poll_frame(context) {
-            return Poll::Ready(frame.map(|frame| self.count(frame?)));
+        if let Some(error) = self.failure.take() {
+            return Poll::Ready(Some(Err(error.into())));
+        }
+        match Pin::new(&mut self.source).poll_frame(context) {
+            Poll::Ready(Some(Err(error))) if self.is_upload => {
+                self.exchange.broken.store(true, Ordering::Relaxed);
+                return Poll::Ready(Some(Err(error.into())));
+            }
+            Poll::Ready(Some(Err(error))) => {
+                self.failure = Some(error);
+                context.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            Poll::Ready(frame) => return Poll::Ready(frame.map(|frame| self.pass(frame?))),
+            Poll::Pending => {}
         }
         let mut timeout = self.timeout.take().unwrap_or_else(|| {
             let exchange = self.exchange.clone();
@@ -94,7 +114,7 @@ impl Relay {
         Poll::Pending
     }
 
-    fn count(&mut self, frame: Frame<Bytes>) -> Result<Frame<Bytes>, Error> {
+    fn pass(&mut self, mut frame: Frame<Bytes>) -> Result<Frame<Bytes>, Error> {
         self.exchange.progress();
         let Some(left) = self
             .bytes_left
@@ -104,6 +124,9 @@ impl Relay {
             return Err(Error::TooLarge);
         };
         self.bytes_left = left;
+        if let Some(trailers) = frame.trailers_mut().filter(|_| self.is_upload) {
+            headers::clean_trailers(trailers);
+        }
         Ok(frame)
     }
 }
@@ -129,7 +152,7 @@ impl http_body::Body for Body {
         match self {
             Self::Empty => true,
             Self::Text(text) => text.is_empty(),
-            Self::Relay(relay) => relay.source.is_end_stream(),
+            Self::Relay(relay) => relay.failure.is_none() && relay.source.is_end_stream(),
             Self::Gzip(_) => false,
             Self::Boxed(body) => body.is_end_stream(),
         }

@@ -19,11 +19,12 @@ use super::client_certificate::ClientCertificate;
 use super::escape::Escaping;
 use super::frontend::{self, Entry, Stream};
 use super::headers::Origin;
+use super::linger::{self, Lent};
 use super::pool::Pool;
 use super::preface::Buffered;
 use super::upstream::Upstream;
 use super::{Error, Shared, request};
-use crate::limits::{HEAD_BYTES_MAX, STREAMS_PER_CONNECTION_MAX, TUNNEL_IDLE_TIMEOUT};
+use crate::limits::{HEAD_BYTES_MAX, HEADERS_MAX, STREAMS_PER_CONNECTION_MAX, TUNNEL_IDLE_TIMEOUT};
 use crate::routing::Route;
 
 /// hyper-util's error type. These errors are only logged.
@@ -158,13 +159,14 @@ impl Connection {
     async fn serve_http(
         self: Arc<Self>,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-        close: oneshot::Receiver<()>,
+        mut close: oneshot::Receiver<()>,
     ) -> Result<(), Failure> {
         let mut builder = auto::Builder::new(TokioExecutor::new());
         // `Activity` limits the time for reading a head, without a timer per request.
         builder
             .http1()
             .max_buf_size(HEAD_BYTES_MAX)
+            .max_headers(HEADERS_MAX)
             .header_read_timeout(None);
         builder
             .http2()
@@ -172,14 +174,26 @@ impl Connection {
             .max_header_list_size(HEAD_BYTES_MAX as u32)
             .max_send_buf_size(HEAD_BYTES_MAX);
         let service = service_fn(move |request| request::handle(self.clone(), request));
-        let stream = TokioIo::new(Escaping::new(stream));
-        let mut http = std::pin::pin!(builder.serve_connection_with_upgrades(stream, service));
-        tokio::select! {
-            biased;
-            outcome = http.as_mut() => return outcome,
-            _ = close => http.as_mut().graceful_shutdown(),
+        let (stream, mut returned) = Lent::new(stream);
+        let outcome = {
+            let stream = TokioIo::new(Escaping::new(stream));
+            let mut http = std::pin::pin!(builder.serve_connection_with_upgrades(stream, service));
+            tokio::select! {
+                biased;
+                outcome = http.as_mut() => outcome,
+                _ = &mut close => {
+                    http.as_mut().graceful_shutdown();
+                    return http.await;
+                }
+            }
+        };
+        if let Ok(stream) = returned.try_recv() {
+            tokio::select! {
+                () = linger::discard_input(stream) => {}
+                _ = close => {}
+            }
         }
-        http.await
+        outcome
     }
 }
 

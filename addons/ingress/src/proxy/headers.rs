@@ -95,6 +95,8 @@ pub fn authority(head: &Parts) -> Option<HeaderValue> {
 pub fn split_authority(authority: &HeaderValue) -> Option<(Cow<'_, str>, Option<u16>)> {
     let text = authority.to_str().ok()?;
     let (host, port) = match text.rsplit_once(':') {
+        Some((host, "")) => (host, None),
+        Some((_, port)) if port.starts_with('+') => return None,
         Some((host, port)) if !text.ends_with(']') => (host, Some(port.parse().ok()?)),
         _ => (text, None),
     };
@@ -107,6 +109,9 @@ pub fn split_authority(authority: &HeaderValue) -> Option<(Cow<'_, str>, Option<
         .bytes()
         .all(|byte| byte.is_ascii_alphanumeric() || punctuation.contains(&byte))
     {
+        return None;
+    }
+    if matches!(host, "" | ".") && !text.is_empty() || host.as_bytes().windows(2).any(|pair| pair == b"..") {
         return None;
     }
     let mut host = Cow::Borrowed(host.trim_end_matches('.'));
@@ -134,7 +139,8 @@ pub fn remove_hop_by_hop(headers: &mut HeaderMap, also: impl Fn(&str) -> bool) {
         match name.as_str() {
             "connection" => {
                 let listed = tokens(headers, name).filter(|token| !token.eq_ignore_ascii_case("keep-alive"));
-                names.extend(listed.filter_map(|token| token.parse::<HeaderName>().ok()));
+                let listed = listed.filter_map(|token| token.parse::<HeaderName>().ok());
+                names.extend(listed.filter(|name| name != CONTENT_LENGTH));
             }
             "transfer-encoding" => names.extend([TRANSFER_ENCODING, CONTENT_LENGTH]),
             "keep-alive" | "proxy-connection" | "te" | "upgrade" => names.push(name.clone()),
@@ -174,6 +180,11 @@ fn is_forwarding_header(name: &str) -> bool {
     name.starts_with("x-forwarded-") || matches!(name, "forwarded" | "x-real-ip")
 }
 
+/// Some backends merge a request's trailers into its headers.
+pub fn clean_trailers(trailers: &mut HeaderMap) {
+    remove_hop_by_hop(trailers, |name| name == "proxy" || is_forwarding_header(name));
+}
+
 /// Replaces the client's hop-by-hop and forwarding headers with ours.
 pub fn set_forwarded(headers: &mut HeaderMap, origin: &Origin, authority: &HeaderValue, port: Option<u16>) {
     let trailers = tokens(headers, &TE).any(|token| token.eq_ignore_ascii_case("trailers"));
@@ -192,9 +203,11 @@ pub fn set_forwarded(headers: &mut HeaderMap, origin: &Origin, authority: &Heade
     headers.insert(&FORWARDED_FOR, origin.ip_text.clone());
     headers.insert(&REAL_IP, origin.ip_text.clone());
     headers.insert(&FORWARDED_PROTO, HeaderValue::from_static(scheme));
-    headers
-        .entry(&FORWARDED_HOST)
-        .or_insert_with(|| authority.clone());
+    if !authority.is_empty() {
+        headers
+            .entry(&FORWARDED_HOST)
+            .or_insert_with(|| authority.clone());
+    }
     headers
         .entry(&FORWARDED_PORT)
         .or_insert_with(|| port.map_or(HeaderValue::from_static(default_port), HeaderValue::from));

@@ -14,6 +14,7 @@ mod escape;
 mod frontend;
 mod gzip;
 mod headers;
+mod linger;
 mod login;
 mod materials;
 mod metrics;
@@ -27,6 +28,7 @@ mod remote;
 mod request;
 mod reserve;
 mod server;
+mod syntax;
 mod upstream;
 
 use std::collections::HashMap;
@@ -170,6 +172,14 @@ impl std::fmt::Debug for Shared {
 pub enum Error {
     #[error("invalid host or path")]
     BadRequest,
+    #[error("Host, Authorization or Transfer-Encoding occurs twice")]
+    RepeatedHeader,
+    #[error("the request body is malformed or incomplete")]
+    BrokenBody,
+    #[error("the only supported transfer coding is chunked")]
+    RequestCoding,
+    #[error("the backend used an unsupported transfer coding")]
+    ResponseCoding,
     #[error("see the Location header")]
     Redirect(StatusCode, HeaderValue),
     /// With the value of `WWW-Authenticate`.
@@ -222,7 +232,10 @@ impl Error {
     fn status(&self) -> StatusCode {
         match self {
             Self::Redirect(status, _) => *status,
-            Self::BadRequest | Self::ClientCertificate => StatusCode::BAD_REQUEST,
+            Self::BadRequest | Self::RepeatedHeader | Self::BrokenBody | Self::ClientCertificate => {
+                StatusCode::BAD_REQUEST
+            }
+            Self::RequestCoding => StatusCode::NOT_IMPLEMENTED,
             Self::Unauthorized(_) => StatusCode::UNAUTHORIZED,
             Self::Misdirected => StatusCode::MISDIRECTED_REQUEST,
             Self::Authenticator(_) | Self::InvalidBackend => StatusCode::INTERNAL_SERVER_ERROR,
@@ -233,7 +246,9 @@ impl Error {
             Self::NoEndpoint | Self::NoCredentials | Self::Overloaded | Self::RateLimited => {
                 StatusCode::SERVICE_UNAVAILABLE
             }
-            Self::Connect(_) | Self::Http(_) | Self::UnexpectedUpgrade => StatusCode::BAD_GATEWAY,
+            Self::Connect(_) | Self::Http(_) | Self::UnexpectedUpgrade | Self::ResponseCoding => {
+                StatusCode::BAD_GATEWAY
+            }
             Self::Timeout => StatusCode::GATEWAY_TIMEOUT,
         }
     }

@@ -21,7 +21,8 @@ use super::Error;
 use super::body::Body;
 use super::upstream::Upstream;
 use crate::limits::{
-    ATTEMPTS_MAX, CONNECT_TIMEOUT, ENDPOINT_PENALTY, HEAD_BYTES_MAX, IDLE_CONNECTIONS_MAX, POOL_IDLE_TIMEOUT,
+    ATTEMPTS_MAX, CONNECT_TIMEOUT, ENDPOINT_PENALTY, HEAD_BYTES_MAX, HEADERS_MAX, IDLE_CONNECTIONS_MAX,
+    POOL_IDLE_TIMEOUT,
 };
 use crate::routing::backend::Protocol;
 
@@ -283,6 +284,7 @@ impl Pool {
         }
         let (sender, connection) = http1::Builder::new()
             .max_buf_size(HEAD_BYTES_MAX)
+            .max_headers(HEADERS_MAX)
             .handshake(stream)
             .await?;
         tokio::spawn(connection.with_upgrades());

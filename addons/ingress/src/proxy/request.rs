@@ -4,9 +4,10 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use http::header::{CONTENT_TYPE, LOCATION, SERVER, SET_COOKIE, VARY, WWW_AUTHENTICATE};
+use http::header::{CONNECTION, CONTENT_TYPE, LOCATION, SERVER, SET_COOKIE, VARY, WWW_AUTHENTICATE};
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
+use http_body::Body as _;
 use hyper::body::Incoming;
 use keelson_base::error::chain;
 use tokio::time::Instant;
@@ -16,8 +17,7 @@ use super::body::Body;
 use super::connection::{Connection, Tunnel};
 use super::decision::{Additions, Decision, Destination, decide};
 use super::gzip::Gzip;
-use super::headers;
-use super::{Error, Shared};
+use super::{Error, Shared, headers, syntax};
 use crate::limits::TUNNEL_IDLE_TIMEOUT;
 use crate::routing::Table;
 use crate::routing::options::Options;
@@ -27,14 +27,15 @@ pub async fn handle(
     request: Request<Incoming>,
 ) -> Result<Response<Body>, Infallible> {
     let (mut head, body) = request.into_parts();
-    let is_head = head.method == Method::HEAD;
+    let (is_head, version) = (head.method == Method::HEAD, head.version);
     let table = connection.shared.table();
     let log = table
         .settings
         .access_log
         .then(|| (describe(&connection, &table, &head), Instant::now()));
     let mut additions = Additions::default();
-    let decision = decide(&connection, &table, &mut head, &body, &mut additions);
+    let decision = syntax::check_request(&mut head)
+        .and_then(|()| decide(&connection, &table, &mut head, &body, &mut additions));
     // A slow request must not keep an outdated table in memory.
     drop(table);
     let outcome = match decision {
@@ -55,9 +56,27 @@ pub async fn handle(
             .map(|error| chain(error));
         tracing::info!(request, status = status.as_u16(), elapsed = ?start.elapsed(), error, "access");
     }
+    let is_malformed =
+        outcome.is_err() && matches!(status, StatusCode::BAD_REQUEST | StatusCode::NOT_IMPLEMENTED);
     let mut response = outcome.unwrap_or_else(|error| refusal(&connection, error, is_head));
     complete(&mut response, additions);
+    if is_malformed || version == Version::HTTP_10 && response.body().size_hint().exact().is_none() {
+        close_after(&mut response, version);
+    }
     Ok(response)
+}
+
+fn close_after(response: &mut Response<Body>, client: Version) {
+    match client {
+        // Otherwise hyper would promise keep-alive.
+        Version::HTTP_10 => *response.version_mut() = client,
+        Version::HTTP_11 => {
+            _ = response
+                .headers_mut()
+                .insert(CONNECTION, HeaderValue::from_static("close"))
+        }
+        _ => {}
+    }
 }
 
 fn refusal(connection: &Connection, error: Error, is_head: bool) -> Response<Body> {
@@ -164,8 +183,8 @@ async fn forward(
     if exchange.too_large.load(Ordering::Relaxed) {
         return Err(Error::TooLarge);
     }
-    let is_stalled = exchange.stalled.load(Ordering::Relaxed);
-    let (mut response, lease) = sent.map_err(|error| if is_stalled { Error::Timeout } else { error })?;
+    let (mut response, lease) = sent.map_err(|error| exchange.cause_of(error))?;
+    syntax::check_response(response.headers_mut())?;
     exchange.progress();
     *response.version_mut() = Version::HTTP_11;
     if let Some(cookie) = to.affinity_cookie {

@@ -21,12 +21,12 @@ async fn basic_authentication_admits_only_known_users() {
         &["200 OK", "seen-authorization: basic"],
     );
     let twice = format!("{RIGHT}Authorization: Basic cm9vdDo=\n\n");
+    assert_has(&proxy.ask("GET /", &twice).await, &["400 Bad"]);
     for wrong in [
         "\n",
         "Authorization: Basic dTp4\n\n",
         "Authorization: Basic ?\n\n",
         "Authorization: Bearer dTpzZWNyZXQ=\n\n",
-        &twice,
     ] {
         assert_has(
             &proxy.ask("GET /", wrong).await,
