@@ -29,6 +29,8 @@ const CHUNK_BYTES: usize = 32 * 1024;
 const CHUNKS_QUEUED: usize = 8;
 /// How often a quiet follower looks whether its container has ended.
 const INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
+/// The age until which a running container's empty log is waited for.
+const FIRST_OUTPUT: SignedDuration = SignedDuration::from_secs(1);
 
 /// Why a request has no log, in upstream's words.
 #[derive(Debug, thiserror::Error)]
@@ -95,6 +97,15 @@ pub(super) async fn serve(server: Arc<Server>, of: (&str, &str, &str), query: Op
             return text(StatusCode::INTERNAL_SERVER_ERROR, message);
         }
     };
+    if !ended
+        && !options.follow
+        && is_empty(&file)
+        && let Ok(status) = server.inputs.cri.container_status(&id).await
+        && let Some(wait) = first_output_wait(status.started_at, Timestamp::now())
+        && let Ok(Err(error)) = tokio::time::timeout(wait, first_output(&path, &file)).await
+    {
+        tracing::debug!(%error, "failed to wait for a container's first output");
+    }
     let (sender, receiver) = mpsc::channel::<Result<Frame<Bytes>, std::io::Error>>(CHUNKS_QUEUED);
     let follow = options.follow && !ended;
     tokio::spawn(async move {
@@ -123,6 +134,24 @@ pub(super) async fn serve(server: Arc<Server>, of: (&str, &str, &str), query: Op
         http::HeaderValue::from_static("text/plain"),
     );
     answer
+}
+
+/// Upstream reports a start up to a second late, so clients expect a running container to have written its first line.
+fn first_output_wait(started_at_ns: i64, now: Timestamp) -> Option<std::time::Duration> {
+    let age = now.duration_since(Timestamp::from_nanosecond(started_at_ns.into()).ok()?);
+    (FIRST_OUTPUT - age).min(FIRST_OUTPUT).try_into().ok()
+}
+
+async fn first_output(path: &Path, file: &File) -> std::io::Result<()> {
+    let watch = Watch::new(path)?;
+    while is_empty(file) {
+        watch.changed().await?;
+    }
+    Ok(())
+}
+
+fn is_empty(file: &File) -> bool {
+    file.metadata().is_ok_and(|metadata| metadata.len() == 0)
 }
 
 fn parse(query: &Query, now: Timestamp) -> Result<Options, Error> {
@@ -461,6 +490,26 @@ mod tests {
             },
             "2026-01-01T00:00:01.000000000Z one\n",
         );
+    }
+
+    #[test]
+    fn only_a_new_containers_empty_log_is_waited_for() {
+        let wait_ms = |now_ms| {
+            first_output_wait(5_000_000_000, Timestamp::from_millisecond(now_ms).unwrap())
+                .map(|wait| wait.as_millis())
+        };
+        assert_eq!([5_200, 6_001, 0].map(wait_ms), [Some(800), None, Some(1000)]);
+    }
+
+    #[tokio::test]
+    async fn first_output_ends_the_wait() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("0.log");
+        let file = File::create(&path).unwrap();
+        let mut waiting = std::pin::pin!(first_output(&path, &file));
+        assert!(futures::FutureExt::now_or_never(&mut waiting).is_none());
+        std::fs::write(&path, "line\n").unwrap();
+        waiting.await.unwrap();
     }
 
     #[test]
