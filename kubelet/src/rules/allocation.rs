@@ -5,8 +5,9 @@
 use crate::quantity;
 use crate::rules::pod;
 use crate::rules::runtime::resources;
-use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, ResourceRequirements};
+use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, PodStatus, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use keelson_machinery::quantity::Quantity as Amount;
 use std::collections::BTreeMap;
 
 /// What can be resized.
@@ -56,16 +57,48 @@ pub fn keep(given: &Pod, new: &Pod) -> Pod {
 
 /// The pod with the resources that its status reports, which an earlier kubelet allocated.
 pub fn remembered(pod: &Pod) -> Pod {
-    let statuses = pod.status.as_ref().into_iter().flat_map(|status| {
+    with_reported(pod, remembered_pod_level(pod), pod.status.as_ref())
+}
+
+/// The status holds totals. Those of the resources that the spec sets for the whole pod are its own plus the overhead.
+fn remembered_pod_level(pod: &Pod) -> Option<ResourceRequirements> {
+    let mut own = pod::spec(pod).resources.clone()?;
+    let Some(reported) = pod.status.as_ref().and_then(|status| status.resources.as_ref()) else {
+        return Some(own);
+    };
+    for (own, totals) in [
+        (&mut own.requests, &reported.requests),
+        (&mut own.limits, &reported.limits),
+    ] {
+        let Some(own) = own else { continue };
+        own.retain(|name, wanted| {
+            if !RESIZABLE.contains(&name.as_str()) {
+                return true;
+            }
+            let [total, overhead] = [totals, &pod::spec(pod).overhead].map(|list| {
+                quantity::get(list, name).map_or(Amount::ZERO, |it| Amount::parse_or_zero(&it.0))
+            });
+            if total <= overhead {
+                return quantity::milli(wanted) == 0;
+            }
+            *wanted = Quantity(total.sub(&overhead).to_string());
+            true
+        });
+    }
+    Some(own)
+}
+
+/// The pod with these pod-level resources, and with those of its containers that `status` reports.
+pub(crate) fn with_reported(
+    pod: &Pod,
+    pod_level: Option<ResourceRequirements>,
+    status: Option<&PodStatus>,
+) -> Pod {
+    let statuses = status.into_iter().flat_map(|status| {
         let lists = [&status.init_container_statuses, &status.container_statuses];
         lists.into_iter().flatten().flatten()
     });
     let statuses: BTreeMap<&str, &ContainerStatus> = statuses.map(|s| (s.name.as_str(), s)).collect();
-    let reported = pod.status.as_ref().and_then(|status| status.resources.clone());
-    let pod_level = pod::spec(pod)
-        .resources
-        .clone()
-        .map(|wanted| reported.unwrap_or(wanted));
     replace(pod, pod_level, |c| {
         statuses.get(c.name.as_str())?.resources.clone()
     })

@@ -306,7 +306,7 @@ impl StatusSender {
         if let Some(slot) = self.slots.lock().get_mut(uid) {
             let stored = answer.status.clone().unwrap_or_default();
             let missing = patch::render(pod::uid(answer), &stored, sent);
-            slot.unkept = missing.filter(|missing| missing == body);
+            slot.unkept = missing.filter(|missing| missing == body || slot.unkept.as_ref() == Some(missing));
             slot.learn(answer);
         }
     }

@@ -194,6 +194,23 @@ async fn what_the_server_does_not_keep_is_not_sent_for_ever() {
 }
 
 #[tokio::test]
+async fn field_that_an_older_server_drops_costs_one_patch_in_all() {
+    let server = Server::new(State {
+        dropped: Some("allocatedResources"),
+        ..State::default()
+    });
+    let sender = server.sender();
+    for phase in ["Pending", "Running", "Succeeded"] {
+        sender.set(
+            &server.pod(),
+            status(json!({"phase": phase, "allocatedResources": {"cpu": "1"}})),
+        );
+        sender.flushed().await;
+    }
+    assert_eq!(server.0.borrow().patches, 4);
+}
+
+#[tokio::test]
 async fn a_pod_that_somebody_ended_is_not_brought_back() {
     let server = Server::new(State::default());
     let sender = server.sender();

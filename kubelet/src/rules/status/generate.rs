@@ -1,6 +1,6 @@
 //! `generate`: the status of a pod from everything known, as upstream's kubelet reports it.
 
-use super::{conditions, containers, phase};
+use super::{conditions, containers, phase, totals};
 use crate::rules::allocation::Pending;
 use crate::rules::plan::actions::{Seen, Waiting};
 use crate::rules::pod;
@@ -53,8 +53,6 @@ pub fn generate(pod: &Pod, seen: &Seen, known: &Known, now: Timestamp) -> PodSta
         // Rerunning the init containers in place does not take the pod back to Pending.
         phase = "Running".into();
     }
-    status.resources.clone_from(&seen.applied_to_pod);
-    status.allocated_resources = pod::spec(pod).resources.as_ref().and_then(|r| r.requests.clone());
     let sandbox = seen.runtime.ready_sandbox();
     let host_network = pod::host_network(pod);
     let ips = match sandbox {
@@ -91,11 +89,13 @@ pub fn generate(pod: &Pod, seen: &Seen, known: &Known, now: Timestamp) -> PodSta
         None => {}
     }
     status.phase = Some(phase);
-    status.conditions = if refused {
-        old.conditions
+    if refused {
+        status.conditions = old.conditions;
     } else {
-        Some(conditions::of(pod, &status, known, seen, now))
-    };
+        status.conditions = Some(conditions::of(pod, &status, known, seen, now));
+        status.resources = Some(totals::applied(pod, seen, &status));
+        status.allocated_resources = totals::allocated(pod);
+    }
     containers::normalize(pod, &mut status);
     status
 }

@@ -391,3 +391,63 @@ fn termination_message_outlives_its_file() {
         "done"
     );
 }
+
+fn pod_with_totals() -> Pod {
+    pod(
+        json!({"overhead": {"cpu": "10m", "memory": "1Mi"}, "containers": [
+            {"name": "a", "resources": {"requests": {"cpu": "1", "ephemeral-storage": "1Gi"}, "limits": {"cpu": "2", "memory": "8Mi"}}},
+            {"name": "b", "resources": {"requests": {"cpu": "500m", "memory": "4Mi"}, "limits": {"memory": "8Mi"}}},
+        ]}),
+    )
+}
+
+fn both_running() -> Seen {
+    seen(
+        ["a", "b"]
+            .map(|name| container(name, 0, ContainerState::Running, 0))
+            .into(),
+    )
+}
+
+#[test]
+fn pod_without_pod_level_resources_reports_its_totals() {
+    let [pending, running] = [seen(vec![]), both_running()]
+        .map(|seen| generate(&pod_with_totals(), &seen, &Known::default(), at(9)));
+    let requests = json!({"cpu": "1510m", "memory": "5Mi", "ephemeral-storage": "1Gi"});
+    assert_eq!(json!(running.allocated_resources), requests);
+    assert_eq!(
+        json!(pending.resources),
+        json!({"requests": requests, "limits": {"cpu": "2010m", "memory": "17Mi"}})
+    );
+    let patch = crate::rules::status::patch::render("u", &pending, &running).unwrap();
+    assert_eq!(
+        patch["status"]["resources"],
+        json!({"requests": {"cpu": "1510m", "memory": "5Mi", "ephemeral-storage": null}, "limits": {"cpu": null, "memory": "17Mi"}})
+    );
+}
+
+#[test]
+fn totals_change_only_once_a_resize_is_applied() {
+    let mut seen = both_running();
+    let before = serde_json::from_value(json!({"requests": {"cpu": "100m"}})).unwrap();
+    seen.applied.insert("a-0".into(), before);
+    let status = json!(generate(&pod_with_totals(), &seen, &Known::default(), at(9)));
+    assert_eq!(status["allocatedResources"]["cpu"], "1510m");
+    assert_eq!(status["resources"]["requests"]["cpu"], "610m");
+}
+
+#[test]
+fn restarted_kubelet_finds_the_pod_level_resources_in_the_totals() {
+    let with_limits = |limits: Value| {
+        let mut pod = pod_with_totals();
+        pod.spec.as_mut().unwrap().resources = serde_json::from_value(json!({"limits": limits})).unwrap();
+        pod
+    };
+    let given = with_limits(json!({"memory": "32Mi"}));
+    let mut seen = both_running();
+    seen.applied_to_pod.clone_from(&pod::spec(&given).resources);
+    for mut wanted in [given.clone(), with_limits(json!({"memory": "33Mi", "cpu": "4"}))] {
+        wanted.status = Some(generate(&given, &seen, &Known::default(), at(9)));
+        assert_eq!(crate::rules::allocation::remembered(&wanted).spec, given.spec);
+    }
+}

@@ -5,5 +5,6 @@ mod containers;
 pub mod generate;
 pub mod patch;
 mod phase;
+mod totals;
 
 pub use generate::{Known, generate};

@@ -40,8 +40,17 @@ pub fn render(uid: &str, old: &PodStatus, new: &PodStatus) -> Option<Value> {
         match field.as_str() {
             "conditions" => drop(conditions(old.get(field), value).map(|c| status.insert(field.clone(), c))),
             "podIPs" | "hostIPs" => drop(status.insert(field.clone(), by_ip(old.get(field), value))),
+            "resources" | "allocatedResources" => {
+                status.insert(field.clone(), replacing(old.get(field), value));
+            }
             _ => drop(status.insert(field.clone(), value.clone())),
         }
+    }
+    // A pod without requests has empty `resources`, which alone are not worth a request.
+    if let (None, Some(resources)) = (old.get("resources"), new.get("resources"))
+        && !status.is_empty()
+    {
+        status.insert("resources".into(), resources.clone());
     }
     if status.contains_key("conditions") {
         // Otherwise the changed conditions move to the front.
@@ -68,6 +77,21 @@ pub fn render(uid: &str, old: &PodStatus, new: &PodStatus) -> Option<Value> {
         }
     }
     (!status.is_empty()).then(|| json!({"metadata": {"uid": uid}, "status": status}))
+}
+
+/// `new`, with a null for each key at any depth that only `old` has.
+fn replacing(old: Option<&Value>, new: &Value) -> Value {
+    let (Some(Value::Object(old)), Value::Object(new)) = (old, new) else {
+        return new.clone();
+    };
+    let value = |key: &String| {
+        new.get(key)
+            .map_or(Value::Null, |new| replacing(old.get(key), new))
+    };
+    old.keys()
+        .chain(new.keys())
+        .map(|key| (key.clone(), value(key)))
+        .collect()
 }
 
 /// Equality that ignores empty objects, which servers write out (`lastState: {}`).
