@@ -105,6 +105,19 @@ metadata:
   annotations: {ingressclass.kubernetes.io/is-default-class: "true"}
 spec: {controller: keelson.io/ingress}
 ---
+# Only adds warnings. Each API server calls the add-on on its own node, and kubeadm fills in the cluster's CA.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingWebhookConfiguration
+metadata: {name: keelson-ingress}
+webhooks:
+  - name: annotations.ingress.keelson.io
+    clientConfig: {url: "https://127.0.0.80:10267/"}
+    rules: [{apiGroups: [networking.k8s.io], apiVersions: [v1], resources: [ingresses], operations: [CREATE, UPDATE]}]
+    admissionReviewVersions: [v1]
+    sideEffects: None
+    failurePolicy: Ignore
+    timeoutSeconds: 1
+---
 # Confines a worker to the EndpointSlices of its own node, which RBAC cannot express.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy

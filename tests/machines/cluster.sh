@@ -79,6 +79,12 @@ upload_keys() { quietly machine "$1" kubeadm init phase upload-certs --upload-ce
 
 healthy() { until_true 180 "kubeadm status on $1 reports a healthy cluster" machine "$1" kubeadm status; }
 
+# warns_about_annotations ADDRESS: that control node's API server reaches its ingress.
+warns_about_annotations() {
+    until_true 60 "the API server at $1 warns about an annotation" shows 'typo is not supported' k --server "https://$1:6443" \
+        create ingress warned --rule 'warned.test/=web:80' --annotation ingress.keelson.io/typo=1 --dry-run=server
+}
+
 voters() {
     local pki=/etc/kubernetes/pki/etcd
     machine "$1" kube-store member list --endpoints https://127.0.0.1:2379 --cacert $pki/ca.crt \

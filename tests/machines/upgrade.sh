@@ -120,6 +120,7 @@ nodes_are_upgraded() {
         equals "" k get storageclasses,ingressclasses -o name
     else
         until_true 60 "the add-ons run" equals "metrics local-storage load-balancer ingress dashboard" running_addons
+        warns_about_annotations $first
     fi
 }
 
@@ -142,6 +143,7 @@ cluster_grows() {
         timed "join of u$number" join_control u$number $first
     done
     healthy u3
+    is_from_first_release || warns_about_annotations 10.98.7.3
     equals 3 voters u1
     quietly machine u3 kubeadm encryption rotate
     equals YWJj k get secret early -o jsonpath='{.data.value}'

@@ -18,6 +18,7 @@ use crate::host::{certs, release, services};
 use crate::io::output::{say, warn};
 use crate::io::{files, text};
 use crate::model::addons;
+use crate::model::addons::optional::INGRESS;
 use crate::model::cluster::Cluster;
 use crate::model::configuration::Configuration;
 use crate::model::servers::Servers;
@@ -189,6 +190,10 @@ impl Plan {
                 pki::leaves(new)?
                     .iter()
                     .try_for_each(|leaf| certs::add_missing_names(new, leaf))?;
+                // The key must exist when the unit starts, which hands it to the add-on's user.
+                if self.restart.iter().any(|unit| unit.name == INGRESS.unit) {
+                    certs::ensure_serving(new, &INGRESS.serving_leaf(new)?)?;
+                }
             }
         } else {
             credentials::refresh_credentials(&self.client, new).await?;

@@ -135,9 +135,9 @@ fn entries(layout: &Layout) -> Vec<Entry> {
     for addon in crate::model::addons::optional::ALL {
         if !crate::host::services::present(layout, &[addon.unit]).is_empty() {
             entries.extend(addon.identity.map(|_| embedded(addon.conf_file, addon.conf_file)));
+            let unit = read(&crate::host::services::unit_file(layout, addon.unit)).unwrap_or_default();
             entries.extend(
-                addon
-                    .serves_tls
+                (addon.serves_tls || unit.contains("--webhook-cert-file="))
                     .then(|| leaf(addon.unit, addon.unit, serving_ca(layout, &addon), addon.unit)),
             );
         }

@@ -57,7 +57,7 @@ async fn prepare(client: &Client, settings: &Settings, addon: &Optional) -> anyh
         "{} was not written by kubeadm",
         file.display()
     );
-    if addon.serves_tls {
+    if addon.serves_tls || addon.serves_webhook(settings) {
         certs::ensure_serving(settings, &addon.serving_leaf(settings)?)?;
     }
     match addon.identity {

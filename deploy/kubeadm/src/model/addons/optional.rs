@@ -8,6 +8,9 @@ use crate::model::settings::Settings;
 /// Maps add-on names to `enabled` or `disabled`. Every node's agent watches it.
 pub const CONFIG_MAP: &str = "keelson-addons";
 
+/// Where each API server calls its node's ingress. A certificate for 127.0.0.1 would also be valid for the API server.
+pub(crate) const INGRESS_WEBHOOK_IP: &str = "127.0.0.80";
+
 /// An add-on that a cluster can do without.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Optional {
@@ -92,6 +95,14 @@ impl Optional {
         ALL.into_iter()
             .find(|addon| addon.name == name)
             .with_context(|| format!("unknown add-on {name:?}: expected one of {}", known()))
+    }
+
+    /// Whether it serves an admission webhook on this node. With an external CA, that takes the operator's certificate.
+    pub(crate) fn serves_webhook(&self, settings: &Settings) -> bool {
+        let certificate = settings.layout.pki_file(&format!("{}.crt", self.unit));
+        *self == INGRESS
+            && settings.node.control_plane
+            && (!settings.node.external_ca || certificate.exists())
     }
 
     /// Fails if this node's release lacks the program.

@@ -58,6 +58,8 @@ impl Optional {
         if *self == optional::METRICS {
             // Only the API server connects to it, under the Service's name.
             sans.truncate(1);
+        } else if *self == optional::INGRESS {
+            sans = vec![optional::INGRESS_WEBHOOK_IP.to_owned()];
         }
         // Clients trust the cluster's CA for the API server under the same names.
         let has_own_ca = *self == optional::DASHBOARD && !settings.node.external_ca;
@@ -265,6 +267,16 @@ mod tests {
             .is_ok()
         });
         assert_eq!(granted, [true, false]);
+    }
+
+    #[test]
+    fn webhook_certificate_is_valid_for_its_url_and_not_for_the_api_server() {
+        let settings = crate::model::settings::tests::sample();
+        let others = pki::leaves(&settings).unwrap();
+        let [name] =
+            <[String; 1]>::try_from(optional::INGRESS.serving_leaf(&settings).unwrap().sans).unwrap();
+        assert!(optional::INGRESS.manifest.contains(&format!("https://{name}:")));
+        assert!(others.iter().all(|leaf| !leaf.sans.contains(&name)));
     }
 
     #[test]

@@ -84,9 +84,9 @@ pub async fn apply(client: &Client, settings: &Settings, addon: &Optional) -> an
         {
             continue;
         }
-        if object["kind"] == "APIService" {
+        if let Some(server) = server_of(&mut object) {
             let ca = files::read(&settings.layout.pki_file("ca.crt"))?;
-            object["spec"]["caBundle"] = json!(ByteString(ca.into_bytes()));
+            server["caBundle"] = json!(ByteString(ca.into_bytes()));
         }
         if has_other_default(client, &object).await? {
             configuration::take(&mut object, "/metadata/annotations");
@@ -94,6 +94,14 @@ pub async fn apply(client: &Client, settings: &Settings, addon: &Optional) -> an
         api::ensure(client, &object).await?;
     }
     Ok(())
+}
+
+/// The part of an object that tells the API server how to call the add-on.
+fn server_of(object: &mut Value) -> Option<&mut Value> {
+    match object["kind"] == "APIService" {
+        true => object.get_mut("spec"),
+        false => object.pointer_mut("/webhooks/0/clientConfig"),
+    }
 }
 
 /// Whether the object is a class, and the cluster already has a default class of that kind.

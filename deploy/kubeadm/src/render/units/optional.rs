@@ -31,13 +31,14 @@ pub fn unit(settings: &Settings, addon: &Optional) -> Unit {
         ]);
         sandbox.owns.push(conf);
     }
-    if addon.serves_tls {
+    if addon.serves_tls || addon.serves_webhook(settings) {
         let [cert, key] =
             ["crt", "key"].map(|ending| text(&layout.pki_file(&format!("{}.{ending}", addon.unit))));
-        flags.extend([
-            format!("--tls-cert-file={cert}"),
-            format!("--tls-private-key-file={key}"),
-        ]);
+        let (cert_flag, key_flag) = match addon.serves_tls {
+            true => ("tls-cert-file", "tls-private-key-file"),
+            false => ("webhook-cert-file", "webhook-key-file"),
+        };
+        flags.extend([format!("--{cert_flag}={cert}"), format!("--{key_flag}={key}")]);
         sandbox.owns.push(key);
     } else {
         sandbox.hides.push(text(&layout.pki()));
@@ -190,6 +191,23 @@ pub fn dashboard_address(settings: &Settings) -> SocketAddr {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_control_nodes_with_a_certificate_serve_the_ingress_webhook() {
+        let (dir, mut settings) = (
+            tempfile::tempdir().unwrap(),
+            crate::model::settings::tests::sample(),
+        );
+        settings.layout = crate::model::layout::Layout::new(Some(dir.path().into()), None);
+        let certificate = settings.layout.pki_file("keelson-ingress.crt");
+        let mut serves = |control_plane, external_ca| {
+            (settings.node.control_plane, settings.node.external_ca) = (control_plane, external_ca);
+            crate::render::units::render(&unit(&settings, &optional::INGRESS)).contains("--webhook-cert-file")
+        };
+        assert!(serves(true, false) && !serves(false, false) && !serves(true, true));
+        crate::io::files::write_public(&certificate, "").unwrap();
+        assert!(serves(true, true));
+    }
 
     #[test]
     fn hides_the_configured_backup_directory_unless_the_addon_needs_it() {
