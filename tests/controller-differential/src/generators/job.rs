@@ -76,7 +76,6 @@ fn failure_policy(random: &mut Random, fatal: &str) -> Value {
 
 fn run(script: &mut Script, spec: Value, parallelisms: &[i64]) {
     let mut suspended = spec["suspend"] == true;
-    let is_per_index = !spec["backoffLimitPerIndex"].is_null();
     let mut parallelism = spec["parallelism"].as_i64().unwrap_or(1);
     script.step(vec![Operation::create(
         "Job",
@@ -126,10 +125,8 @@ fn run(script: &mut Script, spec: Value, parallelisms: &[i64]) {
     let last = match random.below(4) {
         0 => delete_workload("Job", random),
         1 => patch_spec("Job", json!({"activeDeadlineSeconds": 1})),
-        // While one index backs off, upstream counts none of the other pods as active.
-        2 if !is_per_index || parallelism == 1 => {
-            one_pod(random, PodState::Active, PodAction::RecentlyFailed)
-        }
+        // While a replacement waits for its backoff, upstream counts none of the other pods as active.
+        2 if parallelism == 1 => one_pod(random, PodState::Active, PodAction::RecentlyFailed),
         _ => one_pod(
             random,
             PodState::Active,
