@@ -1,13 +1,14 @@
 //! Inactivity timeouts. Progress only moves a deadline; timers read it again when they fire.
 
 use std::net::IpAddr;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use keelson_base::listener::{self, OpenRequest};
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::rate::Permit;
 use super::reserve::Slot;
@@ -26,6 +27,32 @@ struct State {
     exchanges: usize,
     /// The latest deadline of the open exchanges, or the time of the last progress if there are none.
     busy_until: Instant,
+    /// Left running by the last exchange. Registering and cancelling one for each request would cost more.
+    timer: Option<Pin<Box<Sleep>>>,
+}
+
+/// The connection's timer, or a new one if that is in use.
+struct Timer<'a> {
+    activity: &'a Activity,
+    sleep: Option<Pin<Box<Sleep>>>,
+}
+
+impl Timer<'_> {
+    /// Completes at `deadline` or earlier.
+    fn at_most_until(&mut self, deadline: Instant) -> Pin<&mut Sleep> {
+        let sleep = self.sleep.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
+        if sleep.is_elapsed() || sleep.deadline() > deadline {
+            sleep.as_mut().reset(deadline);
+        }
+        sleep.as_mut()
+    }
+}
+
+impl Drop for Timer<'_> {
+    fn drop(&mut self) {
+        // Another timer is dropped after the lock is released.
+        std::mem::swap(&mut self.activity.state.lock().timer, &mut self.sleep);
+    }
 }
 
 impl Activity {
@@ -38,6 +65,7 @@ impl Activity {
                 has_requests: false,
                 exchanges: 0,
                 busy_until: Instant::now(),
+                timer: None,
             }),
         })
     }
@@ -152,15 +180,21 @@ impl Exchange {
     }
 
     pub async fn timed_out(&self) {
+        let mut timer = Timer {
+            activity: &self.activity,
+            sleep: self.activity.state.lock().timer.take(),
+        };
+        // Saves reading the clock. If it is long ago, the timer fires early.
+        let mut now = *self.progressed.lock();
         loop {
-            let (progressed, now) = (*self.progressed.lock(), Instant::now());
-            let idle_until = progressed + self.current_timeout();
+            let idle_until = *self.progressed.lock() + self.current_timeout();
             let deadline = self.deadline.get().map_or(idle_until, |end| idle_until.min(*end));
             if deadline <= now {
                 return;
             }
             // The end of the upload can bring the deadline forward.
-            sleep_until(deadline.min(now + self.timeout)).await;
+            timer.at_most_until(deadline.min(now + self.timeout)).await;
+            now = Instant::now();
         }
     }
 }

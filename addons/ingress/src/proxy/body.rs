@@ -18,7 +18,8 @@ use super::{Error, headers};
 pub enum Body {
     Empty,
     Text(Bytes),
-    Relay(Relay),
+    /// Boxed because hyper copies bodies often, and queues 32 requests' worth of space for each backend connection.
+    Relay(Box<Relay>),
     Gzip(Box<Gzip<Body>>),
     Boxed(Pin<Box<dyn http_body::Body<Data = Bytes, Error = Error> + Send + Sync>>),
 }
@@ -33,7 +34,7 @@ pub struct Relay {
     is_timed_upload: bool,
     /// hyper discards its unsent output at an error, so it first gets a turn to flush.
     failure: Option<hyper::Error>,
-    _connection: Option<Lease>,
+    connection: Option<Lease>,
 }
 
 impl Drop for Relay {
@@ -71,7 +72,7 @@ impl Body {
         if source.is_end_stream() {
             return Self::Empty;
         }
-        Self::Relay(Relay {
+        Self::Relay(Box::new(Relay {
             source,
             exchange: exchange.clone(),
             bytes_left: bytes_max,
@@ -79,8 +80,8 @@ impl Body {
             is_upload: false,
             is_timed_upload: false,
             failure: None,
-            _connection: connection,
-        })
+            connection,
+        }))
     }
 }
 
@@ -88,6 +89,9 @@ impl Relay {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
         if let Some(error) = self.failure.take() {
             return Poll::Ready(Some(Err(error.into())));
+        }
+        if let Some(connection) = &self.connection {
+            connection.catch_up();
         }
         match Pin::new(&mut self.source).poll_frame(context) {
             Poll::Ready(Some(Err(error))) if self.is_upload => {

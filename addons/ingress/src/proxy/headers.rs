@@ -134,12 +134,14 @@ pub fn requested_upgrade(head: &Parts) -> Option<HeaderValue> {
 
 /// Removes the headers that apply to one connection only, and those that `also` selects.
 pub fn remove_hop_by_hop(headers: &mut HeaderMap, also: impl Fn(&str) -> bool) {
-    let mut names = Vec::new();
-    for name in headers.keys() {
+    let (mut names, mut has_connection) = (Vec::new(), false);
+    for (name, value) in &*headers {
         match name.as_str() {
+            "connection" if value == "keep-alive" => has_connection = true,
             "connection" => {
-                let listed = tokens(headers, name).filter(|token| !token.eq_ignore_ascii_case("keep-alive"));
-                let listed = listed.filter_map(|token| token.parse::<HeaderName>().ok());
+                has_connection = true;
+                let listed = value.as_bytes().split(|byte| *byte == b',');
+                let listed = listed.filter_map(|token| HeaderName::from_bytes(token.trim_ascii()).ok());
                 names.extend(listed.filter(|name| name != CONTENT_LENGTH));
             }
             "transfer-encoding" => names.extend([TRANSFER_ENCODING, CONTENT_LENGTH]),
@@ -148,7 +150,9 @@ pub fn remove_hop_by_hop(headers: &mut HeaderMap, also: impl Fn(&str) -> bool) {
             _ => {}
         }
     }
-    headers.remove(CONNECTION);
+    if has_connection {
+        headers.remove(CONNECTION);
+    }
     for name in names {
         headers.remove(name);
     }

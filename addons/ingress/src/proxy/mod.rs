@@ -10,6 +10,7 @@ mod client_certificate;
 mod connection;
 mod datagrams;
 mod decision;
+mod driver;
 mod escape;
 mod frontend;
 mod gzip;
@@ -28,6 +29,7 @@ mod remote;
 mod request;
 mod reserve;
 mod server;
+mod spare;
 mod syntax;
 mod upstream;
 

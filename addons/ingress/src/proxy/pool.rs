@@ -1,11 +1,14 @@
 //! One worker's connections to backends: endpoint selection, reuse and retries.
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Instant;
 
+use futures::FutureExt;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
@@ -19,6 +22,8 @@ use tokio_rustls::TlsConnector;
 
 use super::Error;
 use super::body::Body;
+use super::driver::Driver;
+use super::spare::Spare;
 use super::upstream::Upstream;
 use crate::limits::{
     ATTEMPTS_MAX, CONNECT_TIMEOUT, ENDPOINT_PENALTY, HEAD_BYTES_MAX, HEADERS_MAX, IDLE_CONNECTIONS_MAX,
@@ -37,15 +42,21 @@ struct Target {
     fail_fast: bool,
 }
 
+struct Http1 {
+    target: Target,
+    sender: http1::SendRequest<Body>,
+    driver: Arc<Driver>,
+}
+
 enum Sender {
-    Http1(http1::SendRequest<Body>),
+    Http1(Box<Http1>),
     Http2(http2::SendRequest<Body>),
 }
 
 impl Sender {
     fn is_ready(&self) -> bool {
         match self {
-            Self::Http1(sender) => sender.is_ready(),
+            Self::Http1(connection) => connection.sender.is_ready(),
             Self::Http2(sender) => sender.is_ready(),
         }
     }
@@ -69,14 +80,31 @@ pub struct Pool {
 /// An HTTP/1 connection that returns to the pool when dropped.
 pub struct Lease {
     pool: Arc<Pool>,
-    target: Target,
-    sender: Option<http1::SendRequest<Body>>,
+    /// `None` only while it is dropped.
+    connection: Option<Box<Http1>>,
+}
+
+impl Lease {
+    /// Lets the connection read on, so that pieces of a body that arrived together also leave together.
+    pub fn catch_up(&self) {
+        self.connection
+            .iter()
+            .for_each(|connection| connection.driver.catch_up());
+    }
 }
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        if let Some(sender) = self.sender.take().filter(|sender| !sender.is_closed()) {
-            self.pool.put(self.target, Sender::Http1(sender));
+        let Some(connection) = self.connection.take() else {
+            return;
+        };
+        if connection.sender.is_ready() {
+            // Taking the body has woken it. That is cheapest to settle now.
+            connection.driver.catch_up();
+        }
+        connection.driver.release();
+        if !connection.sender.is_closed() {
+            self.pool.put(connection.target, Sender::Http1(connection));
         }
     }
 }
@@ -133,26 +161,32 @@ impl Pool {
                     }
                 },
             };
-            let spare = repeatable.then(|| copy_head(&request));
+            let spare = repeatable.then(|| Spare::of(&request));
             let (sent, lease) = match sender {
-                Sender::Http2(mut sender) => (sender.try_send_request(request).await, None),
-                Sender::Http1(mut sender) => {
-                    let sent = sender.try_send_request(request).await;
-                    (
-                        sent,
-                        Some(Lease {
-                            pool: self.clone(),
-                            target,
-                            sender: Some(sender),
-                        }),
-                    )
+                Sender::Http2(mut sender) => (Box::pin(sender.try_send_request(request)).await, None),
+                Sender::Http1(connection) => {
+                    let mut lease = Lease {
+                        pool: self.clone(),
+                        connection: None,
+                    };
+                    let Http1 { sender, driver, .. } = &mut **lease.connection.insert(connection);
+                    driver.claim();
+                    let sent = {
+                        let mut response = pin!(sender.try_send_request(request));
+                        poll_fn(|context| driver.poll_response(response.as_mut(), context)).await
+                    };
+                    // A connection that is ready again has read the whole response.
+                    if !sender.is_ready() {
+                        driver.release();
+                    }
+                    (sent, Some(lease))
                 }
             };
             let mut error = match sent {
                 Ok(response) => return Ok((response, lease)),
                 Err(error) => error,
             };
-            let again = error.take_message().or(spare);
+            let again = error.take_message().or_else(|| spare?.into_request());
             failure = error.into_error().into();
             if is_unacknowledged(&failure) {
                 self.penalize(target.address, &failure);
@@ -285,20 +319,17 @@ impl Pool {
         let (sender, connection) = http1::Builder::new()
             .max_buf_size(HEAD_BYTES_MAX)
             .max_headers(HEADERS_MAX)
+            // Requests without a body are one piece, and `send` costs less than `writev`.
+            .writev(!target.fail_fast)
             .handshake(stream)
             .await?;
-        tokio::spawn(connection.with_upgrades());
-        Ok(Sender::Http1(sender))
+        let driver = Driver::spawn(connection.with_upgrades().map(drop).boxed());
+        Ok(Sender::Http1(Box::new(Http1 {
+            target,
+            sender,
+            driver,
+        })))
     }
-}
-
-fn copy_head(request: &Request<Body>) -> Request<Body> {
-    let mut copy = Request::new(Body::Empty);
-    *copy.method_mut() = request.method().clone();
-    *copy.uri_mut() = request.uri().clone();
-    *copy.version_mut() = request.version();
-    *copy.headers_mut() = request.headers().clone();
-    copy
 }
 
 fn is_unacknowledged(error: &(dyn std::error::Error + 'static)) -> bool {

@@ -126,6 +126,9 @@ impl AsyncRead for Buffered {
     }
 }
 
+/// Copying this much lets a response take `send`, which unlike `writev` bypasses the kernel's file layer.
+const JOINED_BYTES_MAX: usize = 4096;
+
 impl AsyncWrite for Buffered {
     fn poll_write(
         mut self: Pin<&mut Self>,
@@ -140,7 +143,14 @@ impl AsyncWrite for Buffered {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
+        let stream = Pin::new(&mut self.stream);
+        match slices {
+            [only] => stream.poll_write(context, only),
+            [head, body] if head.len() + body.len() <= JOINED_BYTES_MAX => {
+                stream.poll_write(context, &[&**head, &**body].concat())
+            }
+            _ => stream.poll_write_vectored(context, slices),
+        }
     }
 
     fn is_write_vectored(&self) -> bool {
