@@ -60,6 +60,7 @@ struct Driver {
     gateways: Arc<Gateways>,
     authorities: Arc<Cache<ConfigMap>>,
     changes: Arc<Changes>,
+    denied: Mutex<Arc<records::Denied>>,
     checked: Mutex<Arc<Checked>>,
     nodes: Mutex<Arc<Nodes>>,
     by_namespace: Mutex<HashMap<String, (Rollouts, Reports)>>,
@@ -88,12 +89,13 @@ pub(super) async fn run(controller: Arc<Controller>, metrics: Metrics, shutdown:
     controller.secrets.report_to(&sources);
     *gateways.observer.lock() = Arc::downgrade(&changes);
     tokio::join!(authorities.synced(), controller.nodes.synced());
-    let (checked, nodes, by_namespace) = Default::default();
+    let (denied, checked, nodes, by_namespace) = Default::default();
     let driver = Arc::new(Driver {
         controller,
         gateways,
         authorities,
         changes,
+        denied,
         checked,
         nodes,
         by_namespace,
@@ -123,7 +125,10 @@ impl Driver {
                 },
             };
             queue.add(Task::Copies);
-            if changed.contains(COMPONENT) && self.update_nodes() || changed.contains(EVERYTHING) {
+            if changed.contains(COMPONENT) {
+                self.update_nodes();
+            }
+            if changed.contains(EVERYTHING) {
                 self.authorities.configure(&self.gateways.settings());
                 queue.add(Task::Classes);
                 queue.add(Task::Ports);
@@ -136,16 +141,24 @@ impl Driver {
         }
     }
 
-    /// Returns whether they have changed.
-    fn update_nodes(&self) -> bool {
+    /// Sets something that the plan of any namespace may depend on.
+    fn publish<T: PartialEq>(&self, shared: &Mutex<Arc<T>>, new: T) {
+        let new = Arc::new(new);
+        if std::mem::replace(&mut *shared.lock(), new.clone()) != new {
+            self.changes.add([EVERYTHING.to_owned()]);
+        }
+    }
+
+    fn update_nodes(&self) {
         let slices = self.controller.watches.slices_of(&Key::new(COMPONENT, COMPONENT));
         let node = |name: &str| self.controller.nodes.get("", name);
-        let nodes = Arc::new(Nodes::from_iter(
+        self.publish(
+            &self.nodes,
             slices
                 .iter()
-                .filter_map(|slice| addresses::node_address(slice, node)),
-        ));
-        std::mem::replace(&mut *self.nodes.lock(), nodes.clone()) != nodes
+                .filter_map(|slice| addresses::node_address(slice, node))
+                .collect(),
+        );
     }
 
     fn source(&self, id: &MaterialId) -> Result<Data, CertificateError> {
@@ -187,7 +200,11 @@ impl Driver {
         let actions = match task {
             Task::Classes if !cluster.is_defined(Kind::GatewayClass) => Vec::new(),
             Task::Classes => classes::plan(cluster, now),
-            Task::Ports => Vec::from_iter(records::plan_ports(&cluster.model.read(), cluster)),
+            Task::Ports => {
+                let (action, denied) = records::plan_ports(&cluster.model.read(), cluster);
+                self.publish(&self.denied, denied);
+                Vec::from_iter(action)
+            }
             Task::Copies => {
                 let (used, present) = (
                     copies::in_use(&cluster.model.read(), cluster),
@@ -200,21 +217,19 @@ impl Driver {
                     &checked,
                     &cluster.settings(),
                 );
-                if new != *checked {
-                    *self.checked.lock() = Arc::new(new);
-                    self.changes.add([EVERYTHING.to_owned()]);
-                }
+                self.publish(&self.checked, new);
                 actions
             }
             Task::Namespace(namespace) => {
                 let (mut rollouts, mut reports) =
                     self.by_namespace.lock().remove(namespace).unwrap_or_default();
-                let nodes = self.nodes.lock().clone();
+                let (nodes, denied) = (self.nodes.lock().clone(), self.denied.lock().clone());
                 let model = cluster.model.read();
                 let begun = NamespacePlan::new(
                     &Inputs {
                         model: &model,
                         cluster,
+                        denied: &denied,
                         checked: &checked,
                         nodes: &nodes,
                         now,

@@ -12,7 +12,7 @@ use super::conditions::Status;
 use super::copies::Checked;
 use super::exposure::{self, Nodes};
 use super::parents::Parents;
-use super::records;
+use super::records::{self, Denied};
 use super::routes::{self, Verdict};
 use crate::gateway::model::{Model, gateway_of};
 use crate::gateway::objects::{Cluster, Kind};
@@ -22,6 +22,7 @@ use crate::limits::gateway::{SETTLING_TIME, WRITES_PER_TURN};
 pub struct Inputs<'a> {
     pub model: &'a Model,
     pub cluster: &'a dyn Cluster,
+    pub denied: &'a Denied,
     pub checked: &'a Checked,
     pub nodes: &'a Nodes,
     pub now: Timestamp,
@@ -88,6 +89,7 @@ impl NamespacePlan {
         let Inputs {
             model,
             cluster,
+            denied,
             checked,
             nodes,
             now,
@@ -113,6 +115,7 @@ impl NamespacePlan {
             let parents = by_gateway.entry(key).or_insert_with(|| Parents {
                 layout,
                 ports: &model.ports,
+                denied,
                 checked,
                 attached: gateway.hosts.attached(),
             });

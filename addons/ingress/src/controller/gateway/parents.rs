@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use super::conditions::{ACCEPTED, Condition, PROGRAMMED, RESOLVED_REFS, Status, items};
 use super::copies::Checked;
 use super::exposure::Exposure;
+use super::records::Denied;
 use crate::gateway::layout::{Group, Layout, Listener, PortId, is_insecure};
 use crate::gateway::material::MaterialId;
 use crate::gateway::objects::GROUP;
@@ -13,10 +14,13 @@ use crate::gateway::record::PortRecord;
 use crate::gateway::spec;
 use crate::gateway::tenant::Parent;
 
-/// What the status of a Gateway and of its ListenerSets depends on. The methods return `None` while a reference is unchecked.
+/// What the status of a Gateway and of its ListenerSets depends on.
+///
+/// The methods return `None` while a reference is unchecked or a port is undecided.
 pub struct Parents<'a> {
     pub layout: &'a Layout,
     pub ports: &'a PortRecord,
+    pub denied: &'a Denied,
     pub checked: &'a Checked,
     /// By position in the layout: the listeners of each accepted route.
     pub attached: std::collections::HashMap<usize, Vec<u64>>,
@@ -61,8 +65,12 @@ impl Parents<'_> {
             MaterialId::Authority,
             "InvalidCACertificateRef",
         )?;
-        let lacks_port = self.layout.refusal.is_none()
-            && !self.ports.contains_key(&self.layout.record_id(PortId::of(spec)));
+        let port = self.layout.record_id(PortId::of(spec));
+        let lacks_port =
+            self.layout.refusal.is_none() && listener.refusal.is_none() && !self.ports.contains_key(&port);
+        if lacks_port && !self.denied.contains(&port) {
+            return None;
+        }
         let not_accepted = listener
             .refusal
             .clone()

@@ -15,6 +15,9 @@ use crate::limits::RECORD_BYTES_MAX;
 use crate::limits::gateway::NODE_PORTS;
 use crate::limits::namespace::GATEWAY_PORTS;
 
+/// The ports of Gateways for which none is left, as the record identifies them.
+pub type Denied = BTreeSet<String>;
+
 fn write(name: String, current: Option<&ConfigMap>, data: BTreeMap<String, String>) -> Option<Action> {
     match (current, (!data.is_empty()).then_some(data)) {
         (None, None) => None,
@@ -30,7 +33,7 @@ fn write(name: String, current: Option<&ConfigMap>, data: BTreeMap<String, Strin
 
 /// The search for a free port starts at a hash. A lost record thus comes back nearly unchanged, and a port that was just
 /// freed, which a Service may still lead to, is rarely used again.
-pub fn plan_ports(model: &Model, cluster: &dyn Cluster) -> Option<Action> {
+pub fn plan_ports(model: &Model, cluster: &dyn Cluster) -> (Option<Action>, Denied) {
     let current = cluster.record(record::PORTS);
     let recorded = record::read_ports(current.as_deref());
     let mut wanted = Vec::new();
@@ -47,6 +50,7 @@ pub fn plan_ports(model: &Model, cluster: &dyn Cluster) -> Option<Action> {
     let mut free = BTreeSet::from_iter(NODE_PORTS);
     recorded.values().for_each(|port| _ = free.remove(port));
     let (mut ports, mut counts) = (PortRecord::new(), BTreeMap::<_, usize>::new());
+    let mut denied = Denied::from_iter(wanted.iter().map(|(_, id)| id.clone()));
     for (namespace, id) in wanted {
         let count = counts.entry(namespace).or_default();
         *count += 1;
@@ -60,10 +64,14 @@ pub fn plan_ports(model: &Model, cluster: &dyn Cluster) -> Option<Action> {
         });
         ports.extend(port.map(|port| (id, port)));
     }
-    write(
-        record::PORTS.to_owned(),
-        current.as_deref(),
-        record::render_ports(ports),
+    denied.retain(|id| !ports.contains_key(id));
+    (
+        write(
+            record::PORTS.to_owned(),
+            current.as_deref(),
+            record::render_ports(ports),
+        ),
+        denied,
     )
 }
 
@@ -133,7 +141,7 @@ mod tests {
     }
 
     fn assign_ports(fixture: &mut Fixture) -> PortRecord {
-        execute(fixture, plan_ports(&fixture.model, &fixture.cluster));
+        execute(fixture, plan_ports(&fixture.model, &fixture.cluster).0);
         fixture.model.ports.clone()
     }
 
@@ -146,6 +154,7 @@ mod tests {
         fixture.apply(Kind::Gateway, "a/0", &large);
         assert_eq!(assign_ports(&mut fixture), before);
         fixture.apply(Kind::Gateway, "b/0", &large);
+        assert_eq!(plan_ports(&fixture.model, &fixture.cluster).1.len(), 64);
         assert_eq!(assign_ports(&mut fixture).len(), 1 + GATEWAY_PORTS + 64);
     }
 
