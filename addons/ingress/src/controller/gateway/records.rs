@@ -8,7 +8,7 @@ use keelson_controller::{Action, Plan};
 
 use crate::controller::plans::own_metadata;
 use crate::credentials;
-use crate::gateway::model::Model;
+use crate::gateway::model::{Gateway, Model};
 use crate::gateway::objects::Cluster;
 use crate::gateway::record::{self, HostRecord, PortRecord};
 use crate::limits::RECORD_BYTES_MAX;
@@ -80,25 +80,30 @@ pub fn plan_hosts(model: &Model, cluster: &dyn Cluster, namespace: &str, now: Ti
     let (name, mut plan) = (record::hosts_name(namespace), Plan::nothing());
     let current = cluster.record(&name);
     let (recorded, mut hosts) = (record::read_hosts(current.as_deref()), HostRecord::new());
+    let uid = |gateway: &Gateway| gateway.layout.gateway().object.uid().to_owned();
+    // A Gateway that is not served may come back, for example with its class.
+    let served = BTreeSet::from_iter(model.gateways.values().map(uid));
+    let mut held = Vec::from_iter(recorded.iter().filter(|((uid, _), _)| !served.contains(uid)));
     for gateway in model.gateways.values() {
         for (host, is_named) in gateway.hosts.owned_by(namespace) {
-            let entry = (gateway.layout.gateway().object.uid().to_owned(), host);
-            if is_named {
-                hosts.insert(entry, None);
-            } else if let Some(released) = recorded
-                .get(&entry)
-                .filter(|_| cluster.namespace(namespace).is_some())
-            {
-                let released = released.unwrap_or(now).min(now);
-                let left = model
-                    .settings
-                    .host_hold
-                    .saturating_sub(now.duration_since(released).unsigned_abs());
-                if !left.is_zero() {
-                    plan.again_after(left);
-                    hosts.insert(entry, Some(released));
-                }
+            match is_named {
+                true => _ = hosts.insert((uid(gateway), host), None),
+                false => held.extend(recorded.get_key_value(&(uid(gateway), host))),
             }
+        }
+    }
+    for (entry, released) in held
+        .into_iter()
+        .filter(|_| cluster.namespace(namespace).is_some())
+    {
+        let released = released.unwrap_or(now).min(now);
+        let left = model
+            .settings
+            .host_hold
+            .saturating_sub(now.duration_since(released).unsigned_abs());
+        if !left.is_zero() {
+            plan.again_after(left);
+            hosts.insert(entry.clone(), Some(released));
         }
     }
     let mut data = record::render_hosts(hosts.clone());
@@ -166,6 +171,21 @@ mod tests {
         execute(&mut fixture, write(record::PORTS.to_owned(), None, damaged));
         assert!(fixture.model.frontends().is_empty());
         assert_eq!(assign_ports(&mut fixture), before);
+    }
+
+    #[test]
+    fn hosts_are_held_while_their_gateway_has_no_class() {
+        let mut fixture = Fixture::new();
+        let plan = |fixture: &Fixture| {
+            plan_hosts(&fixture.model, &fixture.cluster, "a", Timestamp::UNIX_EPOCH)
+                .actions
+                .pop()
+        };
+        fixture.apply(Kind::HttpRoute, "a/shop", &route(&["shop.test"]));
+        let creation = plan(&fixture);
+        execute(&mut fixture, creation);
+        fixture.delete(Kind::GatewayClass, "/ours");
+        assert_eq!(plan(&fixture).unwrap().verb, Verb::Update);
     }
 
     #[test]
