@@ -12,7 +12,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
-use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
+use x509_parser::prelude::{ASN1Time, FromDer, GeneralName, X509Certificate};
 
 use super::remote::SYSTEM_ROOTS;
 use super::upstream::Tls;
@@ -156,6 +156,22 @@ struct BackendVerifier {
     algorithms: WebPkiSupportedAlgorithms,
 }
 
+impl BackendVerifier {
+    /// A self-signed certificate is often marked as a CA, which path validation refuses for a server.
+    fn is_trust_anchor(&self, leaf: &CertificateDer, now: UnixTime) -> bool {
+        let mut own = RootCertStore::empty();
+        own.add_parsable_certificates([leaf.clone()]);
+        let is_current = |(_, parsed): (_, X509Certificate)| {
+            ASN1Time::from_timestamp(now.as_secs() as i64).is_ok_and(|now| parsed.validity().is_valid_at(now))
+        };
+        self.roots
+            .iter()
+            .flat_map(|store| &store.roots)
+            .any(|anchor| own.roots.contains(anchor))
+            && X509Certificate::from_der(leaf).is_ok_and(is_current)
+    }
+}
+
 impl ServerCertVerifier for BackendVerifier {
     fn verify_server_cert(
         &self,
@@ -169,9 +185,11 @@ impl ServerCertVerifier for BackendVerifier {
         let verdicts = self.roots.iter().map(|roots| {
             verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, self.algorithms.all)
         });
-        verdicts
-            .reduce(Result::or)
-            .ok_or(CertificateError::UnknownIssuer)??;
+        if !self.is_trust_anchor(leaf, now) {
+            verdicts
+                .reduce(Result::or)
+                .ok_or(CertificateError::UnknownIssuer)??;
+        }
         match self
             .names
             .iter()
@@ -202,5 +220,44 @@ impl ServerCertVerifier for BackendVerifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.algorithms.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// As `openssl req -x509` makes it.
+    fn self_signed() -> CertificateDer<'static> {
+        let mut params = rcgen::CertificateParams::new(["shop.test".to_owned()]).unwrap();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        params
+            .self_signed(&rcgen::KeyPair::generate().unwrap())
+            .unwrap()
+            .into()
+    }
+
+    #[test]
+    fn accepts_a_backend_certificate_that_is_itself_the_trusted_ca() {
+        let (trusted, mut roots) = (self_signed(), RootCertStore::empty());
+        roots.add(trusted.clone()).unwrap();
+        let accepts = |leaf: &CertificateDer, name: &str, now| {
+            let verifier = BackendVerifier {
+                roots: vec![Arc::new(roots.clone())],
+                names: vec![SubjectName::Host(name.to_owned())],
+                algorithms: keelson_base::tls::provider().signature_verification_algorithms,
+            };
+            verifier
+                .verify_server_cert(leaf, &[], &name.try_into().unwrap(), &[], now)
+                .is_ok()
+        };
+        assert!(accepts(&trusted, "shop.test", UnixTime::now()));
+        assert!(!accepts(&trusted, "other.test", UnixTime::now()));
+        assert!(!accepts(
+            &trusted,
+            "shop.test",
+            UnixTime::since_unix_epoch(Default::default())
+        ));
+        assert!(!accepts(&self_signed(), "shop.test", UnixTime::now()));
     }
 }
