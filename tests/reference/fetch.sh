@@ -10,7 +10,7 @@
 #   fetch.sh rsyslog      rsyslog of Debian 12                         -> target/reference/rsyslog/usr/sbin
 #   fetch.sh kubernetes   Kubernetes and Helm from conda-forge         -> target/reference/kubernetes/bin
 #   fetch.sh opensearch   OpenSearch from conda-forge, by micromamba   -> target/reference/opensearch/bin
-#   fetch.sh traefik      Traefik 3.7.1, likewise                      -> target/reference/traefik/bin
+#   fetch.sh traefik      Traefik from conda-forge                     -> target/reference/traefik/bin
 # Prints the directory of the programs.
 set -euo pipefail
 name=${1:?usage: fetch.sh etcd|etcd-old|kubectl|kubectl-old|containerd|docker-registry|prometheus|rsyslog|kubernetes|opensearch|traefik}
@@ -23,11 +23,7 @@ case $name in
         printf '%s\n' "$out/$name/bin"
         exit
         ;;
-    traefik)
-        [ -x "$out/$name/bin/traefik" ] || micromamba create --quiet --yes --prefix "$out/$name" --channel conda-forge traefik=3.7.1 >&2
-        printf '%s\n' "$out/$name/bin"
-        exit
-        ;;
+    traefik) exec "$root/tests/reference/conda.sh" "$out/$name" "$root/tests/reference/traefik.sha256" ;;
     etcd) suite=sid packages="etcd-server etcd-client" ;;
     containerd) suite=sid packages=containerd ;;
     kubectl) suite=trixie packages=kubectl ;;
