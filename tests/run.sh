@@ -33,6 +33,7 @@ command -v zstd > /dev/null || missing+=(zstd)
 command -v jq > /dev/null || missing+=(jq)
 compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' > /dev/null || missing+=(libfaketime)
 command -v shellcheck > /dev/null || missing+=(shellcheck)
+command -v nginx > /dev/null || missing+=(nginx-light)
 command -v npm > /dev/null || missing+=(nodejs npm)
 command -v chromium > /dev/null || missing+=(chromium fonts-liberation)
 python3 -c 'import ensurepip' 2> /dev/null || missing+=(python3-venv)
@@ -49,7 +50,7 @@ prepare() {
     local reference
     for reference in kubernetes etcd; do tests/reference/fetch.sh $reference; done
     [ $cluster = yes ] || return 0
-    for reference in etcd-old kubectl-old docker-registry prometheus rsyslog; do tests/reference/fetch.sh $reference; done
+    for reference in etcd-old kubectl-old docker-registry prometheus rsyslog traefik; do tests/reference/fetch.sh $reference; done
     tests/clients/install.sh
     deploy/kubectl/fetch.sh "$(dpkg --print-architecture)"
     tests/machines/base.sh "${KEELSON_MACHINES:-/var/lib/keelson/machines}/base"
@@ -63,6 +64,7 @@ preparing=$!
 fixtures=${KEELSON_SPEC:-../shared/spec}/fixtures
 ignored=all
 [ -d "$fixtures" ] || ignored=default
+gateway_crds=${KEELSON_SPEC:-../shared/spec}/gateway-api
 
 # Always the whole workspace: a selection by package has other features and would compile its dependencies again.
 nextest=(cargo nextest run --workspace --locked --run-ignored "$ignored" -E)
@@ -90,6 +92,7 @@ summary() {
     cat "$logs/summary"
     [ $ignored = all ] ||
         echo "skipped: the tests marked \"needs upstream's fixtures\", because $fixtures is missing (see tests/spec/README.md)"
+    [ -d "$gateway_crds" ] || echo "skipped: the Gateway API's tests, because $gateway_crds is missing (see tests/edge/README.md)"
     [ $cluster = yes ] || echo "skipped: the tests that start clusters"
     [ ! -e "$logs/failures" ] || { say "last lines of the failed stages" && cat "$logs/failures"; }
     [ $code != 0 ] || say "all tests passed"
@@ -108,12 +111,17 @@ collect_programs() {
 }
 
 # Clippy gets the processor time that the tests leave unused. Its own directory keeps it from locking theirs.
-lint_rust() { nice -n 19 cargo clippy --workspace --all-targets --locked --target-dir "$target/lint" -- -D warnings; }
+# Test hosts have their own cgroups, which `nice` does not weigh against, so it runs in a session with a low weight too.
+lint_rust() {
+    setsid --wait nice -n 19 bash -c '{ echo 19 > /proc/self/autogroup; } 2> /dev/null; exec "$@"' - \
+        cargo clippy --workspace --all-targets --locked --target-dir "$target/lint" -- -D warnings
+}
 
 stage "rustfmt" cargo fmt --all --check
 stage "shellcheck" lint_scripts
 stage "choice of kubectl" deploy/kubectl/test.sh
 stage "dashboard lints and unit tests" addons/dashboard/tests/check.sh
+stage "lints of the edge tests" tests/edge/lint.sh
 stage "build" cargo build --workspace --all-targets --locked
 stop_on_failure
 collect_programs
@@ -124,19 +132,18 @@ sync
 stage "clippy" lint_rust &
 stage "unit, simulation, API and differential tests" "${nextest[@]}" 'not binary(scenarios) & not binary(store) & not package(keelson-store-tests)'
 stage "documentation tests" cargo test --workspace --doc --locked -q
-wait
-[ $cluster = yes ] || { stop_on_failure; exit 0; }
+[ $cluster = yes ] || { wait; stop_on_failure; exit 0; }
 
 mkdir -p "$target/path"
 ln -sf "$(tests/reference/fetch.sh kubernetes)/kubectl" "$target/path/"
 export PATH=$target/path:$PATH
-# The stores' elections and etcdctl have timeouts of a few seconds, so nothing runs beside them.
+# The stores' elections and etcdctl have timeouts of a few seconds, so no other test runs beside them.
 stage "store transcripts, on kube-store and etcd" "${nextest[@]}" 'package(keelson-tests) & binary(store)'
 stage "store processes under faults" "${nextest[@]}" 'package(keelson-store-tests)'
 stage "fault campaign" "$KEELSON_BIN/keelson-campaign" --seed 48 --faults 10 --bin-dir "$KEELSON_BIN"
 stage "kubelet against upstream's" "$KEELSON_BIN/keelson-node-differential" run --lives 16 &
 stage "controllers and scheduler against upstream's" "$KEELSON_BIN/keelson-controller-differential"
-wait
+wait $!
 
 # The other stages mostly wait, and each has its own namespaces, so two groups run side by side.
 {
@@ -149,6 +156,8 @@ wait
 } &
 stage "scenarios and faults" tests/cluster.sh "${nextest[@]}" 'binary(scenarios)' -j 6
 stage "README's installation" tests/machines/first-steps.sh "$KEELSON_BIN"
+[ ! -d "$gateway_crds" ] || stage "Gateway API" tests/edge/gateway.sh
+stage "ingress against nginx" tests/edge/nginx.sh
 stage "our API server among upstream's components" tests/swaps.sh ours:kube-apiserver
 stage "watches and lists on etcd 3.4" tests/cluster.sh --upstream etcd-old \
     "${nextest[@]}" 'binary(scenarios) & test(/::(apply|chain|clients|custom-resources)$/)' -j 6
