@@ -211,6 +211,13 @@ fn admit(
 }
 
 fn find_route<'a>(table: &'a Table, facts: &Facts) -> Result<&'a Arc<Route>, Error> {
+    if let Some(host) = table.www_redirect(facts.host) {
+        let location = format!("{}://{host}{}", facts.scheme(), facts.target()).try_into();
+        return Err(Error::Redirect(
+            StatusCode::PERMANENT_REDIRECT,
+            location.map_err(|_| Error::BadRequest)?,
+        ));
+    }
     if facts.path == b"/"
         && let Some(root) = table.site(facts.host).and_then(|site| site.app_root.as_ref())
     {

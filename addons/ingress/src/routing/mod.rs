@@ -83,6 +83,8 @@ pub struct Site {
     fallback: Option<String>,
     /// Where `/` redirects to.
     pub app_root: Option<HeaderValue>,
+    /// The same name with or without `www.` redirects here.
+    www_redirect: bool,
     /// Applies to all routes, besides their own.
     pub client_auth: Option<Arc<ClientAuth>>,
     pub asks_for_certificate: bool,
@@ -115,6 +117,23 @@ pub struct CertificateUse {
 impl Table {
     pub fn site(&self, host: &str) -> Option<&Site> {
         self.by_host(&self.sites, host)
+    }
+
+    /// The host that `host` redirects to. It must have no rules, and must not belong to another namespace.
+    pub fn www_redirect(&self, host: &str) -> Option<String> {
+        if self.sites.get(host).is_some_and(|site| !site.routes.is_empty()) {
+            return None;
+        }
+        let target = host
+            .strip_prefix("www.")
+            .map_or_else(|| ["www.", host].concat(), str::to_owned);
+        self.sites.get(&target).filter(|site| site.www_redirect)?;
+        let namespace = &self.owners.get(&target)?.namespace;
+        let is_entitled = match self.by_host(&self.owners, host) {
+            Some(owner) => owner.namespace == *namespace,
+            None => self.unlisted.may_serve(&self.settings, namespace, host),
+        };
+        (is_entitled && !self.challenges.contains_key(host)).then_some(target)
     }
 
     pub fn admitted(&self) -> impl Iterator<Item = &Admitted> {

@@ -249,6 +249,7 @@ impl<'a> Builder<'a> {
         let report = self.part.reports.entry(host.to_owned()).or_default();
         report.has_tls_options |= options.client_auth.is_set() || options.passthrough;
         site.asks_for_certificate |= options.client_auth.verify() != Verify::Off;
+        site.www_redirect |= is_owner && options.www_redirect;
         if is_owner && site.app_root.is_none() {
             site.app_root.clone_from(&options.app_root);
         }

@@ -93,6 +93,31 @@ async fn applies_the_root_the_host_and_the_prefix() {
 }
 
 #[tokio::test]
+async fn redirects_to_and_from_www_only_names_that_are_free() {
+    let site = |host| {
+        with_annotations(
+            ingress("one/web", host, &["/"]),
+            &[("from-to-www-redirect", "true")],
+        )
+    };
+    let proxy = Proxy::start("", site("www.a.test"), &[]).await;
+    assert_has(
+        &proxy.ask("GET /p?q", "\n").await,
+        &["308 Permanent", "location: http://www.a.test/p?q\r"],
+    );
+    assert_eq!(
+        table(&[site("a.test")]).www_redirect("www.a.test").unwrap(),
+        "a.test"
+    );
+    for other in [
+        ingress("one/own", "www.a.test", &["/x"]),
+        ingress("two/web", "shop.a.test", &["/"]),
+    ] {
+        assert_eq!(table(&[site("a.test"), other]).www_redirect("www.a.test"), None);
+    }
+}
+
+#[tokio::test]
 async fn send_timeout_applies_only_during_the_upload() {
     let (_silent, address) = listener().await;
     for (send, read, body) in [("1", "3600", "a"), ("3600", "1", "ab")] {

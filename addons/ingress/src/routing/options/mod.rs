@@ -57,6 +57,7 @@ const UNPROTECTIVE: &[&str] = &[
     "canary",
     "cors-",
     "enable-cors",
+    "from-to-www-redirect",
     "gzip-",
     "limit-allowlist",
     "permanent-redirect-code",
@@ -92,6 +93,7 @@ pub struct Options {
     pub rate: RateLimits,
     pub response_headers: Arc<[HeaderChange]>,
     pub app_root: Option<HeaderValue>,
+    pub www_redirect: bool,
     pub upstream_host: Option<Template>,
     pub forwarded_prefix: Option<HeaderValue>,
     pub passthrough: bool,
@@ -145,6 +147,7 @@ impl Default for Options {
             send_timeout: None,
             connect_timeout: CONNECT_TIMEOUT,
             app_root: None,
+            www_redirect: false,
             upstream_host: None,
             forwarded_prefix: None,
             passthrough: false,
@@ -333,6 +336,7 @@ impl Options {
                 self.app_root = Some(header_value(value)?)
             }
             "app-root" => return Err(OptionError::Invalid("a path below /")),
+            "from-to-www-redirect" => self.www_redirect = boolean(value)?,
             "upstream-vhost" => self.upstream_host = Some(Template::parse(value)?),
             "x-forwarded-prefix" if value.contains('$') => {
                 return Err(OptionError::Invalid("free of variables"));
