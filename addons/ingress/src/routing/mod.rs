@@ -121,7 +121,7 @@ impl Table {
 
     /// The host that `host` redirects to. It must have no rules, and must not belong to another namespace.
     pub fn www_redirect(&self, host: &str) -> Option<String> {
-        if self.sites.get(host).is_some_and(|site| !site.routes.is_empty()) {
+        if self.sites.is_empty() || self.sites.get(host).is_some_and(|site| !site.routes.is_empty()) {
             return None;
         }
         let target = host
@@ -152,7 +152,8 @@ impl Table {
     /// `host` is in lower case without a port, and `path` is normalized.
     pub fn route(&self, host: &str, path: &[u8]) -> Result<&Arc<Route>, Miss> {
         let mut search = Search::new(path);
-        if let Some(challenges) = self.challenges.get(host)
+        if !self.challenges.is_empty()
+            && let Some(challenges) = self.challenges.get(host)
             && let Some(route) = challenges.iter().find(|route| search.matches(route))
         {
             return Ok(route);
@@ -184,6 +185,10 @@ impl Table {
 
     /// A wildcard does not cover a name that is reserved for others.
     fn by_host<'a, T>(&self, map: &'a ByHost<T>, host: &str) -> Option<&'a T> {
+        // This map hashes a key even when it is empty.
+        if map.is_empty() {
+            return None;
+        }
         map.get(host).or_else(|| {
             let wildcard = wildcard_for(host)?;
             let entry = map.get(&wildcard)?;
