@@ -234,21 +234,29 @@ impl Worker {
     }
 
     /// Pulls the images of the container's image volumes, and returns their ids by volume.
+    ///
+    /// Before the pod's first container it pulls those of the other volumes too. Their failure does not hold it back.
     async fn pull_volume_images(
         &mut self,
         start: &Start,
         container: &Container,
     ) -> Result<HashMap<String, String>, Failure> {
         let (pod, mut ids) = (self.pod.clone(), HashMap::new());
-        for mount in container.volume_mounts.iter().flatten() {
-            let source = pod::volume(&pod, &mount.name).and_then(|volume| volume.image.as_ref());
+        let is_first = self.seen.runtime.containers.is_empty();
+        for volume in pod::spec(&pod).volumes.iter().flatten() {
+            let mut mounts = container.volume_mounts.iter().flatten();
+            let is_mounted = mounts.any(|mount| mount.name == volume.name);
+            let source = volume.image.as_ref().filter(|_| is_mounted || is_first);
             if let Some(source) = source.filter(|_| self.host.cri.features().image_volumes) {
                 let pulled = Container {
                     image: source.reference.clone(),
                     image_pull_policy: source.pull_policy.clone(),
                     ..Container::default()
                 };
-                ids.insert(mount.name.clone(), self.ensure_image(start, &pulled).await?.id);
+                let image = self.ensure_image(start, &pulled).await;
+                if is_mounted {
+                    ids.insert(volume.name.clone(), image?.id);
+                }
             }
         }
         Ok(ids)
