@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use keelson_client::Key;
 use keelson_controller::{Note, Plan, Queue};
-use keelson_rules::volumes;
+use keelson_rules::{resources, volumes};
 
 use super::persistentvolume_binder::are_bound;
 use crate::context::Context;
@@ -15,8 +15,7 @@ pub fn start(context: &Context) {
     let all = context.informer::<PersistentVolume>();
     triggers::on_change(&claims, &queue, |event| {
         let (before, after) = triggers::before_and_after(event);
-        let grown =
-            after.filter(|new| before.is_none_or(|old| volumes::requested(old) < volumes::requested(new)));
+        let grown = after.filter(|new| before.is_none_or(|old| has_grown(old, new)));
         grown.map(|claim| Key::of(claim.as_ref()))
     });
     context.run_each("volume_expand", &claims, queue, 1, move |claim, _| {
@@ -28,6 +27,14 @@ pub fn start(context: &Context) {
             .filter(|volume| are_bound(volume, claim))
             .map_or_else(Plan::nothing, |volume| reconcile(claim, &volume))
     });
+}
+
+/// The capacity also grows when a claim is bound, and a reserved volume can be smaller than the request.
+fn has_grown(old: &PersistentVolumeClaim, new: &PersistentVolumeClaim) -> bool {
+    let capacity = |claim: &PersistentVolumeClaim| {
+        resources::list_from_typed(claim.status.as_ref()?.capacity.as_ref()).remove("storage")
+    };
+    volumes::requested(old) < volumes::requested(new) || capacity(old) < capacity(new)
 }
 
 fn reconcile(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Plan {
@@ -47,6 +54,13 @@ mod tests {
     use super::*;
     use crate::testing::object;
     use serde_json::json;
+
+    #[test]
+    fn claim_is_checked_when_it_is_bound() {
+        let bound = object(json!({"status": {"capacity": {"storage": "1Gi"}}}));
+        assert!(has_grown(&PersistentVolumeClaim::default(), &bound));
+        assert!(!has_grown(&bound, &bound));
+    }
 
     #[test]
     fn only_a_larger_request_is_reported() {
