@@ -30,6 +30,7 @@ pub enum Decision {
 }
 
 /// What a rule makes of a request, before its head is rewritten.
+#[expect(clippy::large_enum_variant, reason = "nearly every request has the large one")]
 pub enum Admission {
     Preflight(StatusCode),
     Forward(Destination, Changes),

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::core::v1::{LoadBalancerIngress, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use keelson_controller::Action;
 use keelson_machinery::names::{is_dns1035_label, is_valid_label_value};
@@ -149,6 +149,13 @@ fn plan_slices(
         .collect()
 }
 
+fn render_address(assigned: &LoadBalancerIngress) -> Option<Value> {
+    Some(match &assigned.ip {
+        Some(ip) => json!({"type": "IPAddress", "value": ip}),
+        None => json!({"type": "Hostname", "value": assigned.hostname.as_ref()?}),
+    })
+}
+
 /// Notices the edits that would make the Gateway unreachable.
 fn is_intact(service: &Service, ports: &[(PortId, u16)]) -> bool {
     let Some(spec) = &service.spec else { return false };
@@ -208,12 +215,7 @@ pub fn plan(
                 .as_deref()
         })
         .unwrap_or_default();
-    exposure
-        .addresses
-        .extend(assigned.iter().filter_map(|one| match (&one.ip, &one.hostname) {
-            (Some(ip), _) => Some(json!({"type": "IPAddress", "value": ip})),
-            (_, name) => Some(json!({"type": "Hostname", "value": name.as_ref()?})),
-        }));
+    exposure.addresses = assigned.iter().filter_map(render_address).collect();
     let is_assigned = |wanted: &&IpAddr| {
         assigned
             .iter()
