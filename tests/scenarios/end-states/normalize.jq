@@ -9,6 +9,8 @@ def normalize:
 | del(.apiVersion, .spec.template, .data)
 # 1.34 lacks this field.
 | del(.status.terminatingReplicas)
+# It also lacks the totals of a pod, which are empty here.
+| del(.status.resources | select(. == {}))
 # The only annotation here is last-change-trigger-time, which depends on the last event.
 | if .kind | startswith("Endpoint") then del(.metadata.annotations) else . end
 # The number of updates depends on timing.
