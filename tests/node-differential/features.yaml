@@ -136,7 +136,7 @@
       $any:
         - {nodeSelector: {disk: none}}
         - {affinity: {nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: {nodeSelectorTerms: [{matchExpressions: [{key: disk, operator: In, values: [none]}]}]}}}}
-        - {securityContext: {sysctls: [{name: kernel.msgmax, value: "1"}]}}
+        - {securityContext: {sysctls: [{name: vm.swappiness, value: "1"}]}}
 
 # Resources
 - {name: guaranteed, chance: 10, runtime: scripted, add: {}}
