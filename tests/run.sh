@@ -33,7 +33,6 @@ command -v zstd > /dev/null || missing+=(zstd)
 command -v jq > /dev/null || missing+=(jq)
 compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' > /dev/null || missing+=(libfaketime)
 command -v shellcheck > /dev/null || missing+=(shellcheck)
-command -v nginx > /dev/null || missing+=(nginx-light)
 command -v npm > /dev/null || missing+=(nodejs npm)
 command -v chromium > /dev/null || missing+=(chromium fonts-liberation)
 python3 -c 'import ensurepip' 2> /dev/null || missing+=(python3-venv)
@@ -50,7 +49,7 @@ prepare() {
     local reference
     for reference in kubernetes etcd; do tests/reference/fetch.sh $reference; done
     [ $cluster = yes ] || return 0
-    for reference in etcd-old kubectl-old docker-registry prometheus rsyslog traefik; do tests/reference/fetch.sh $reference; done
+    for reference in etcd-old kubectl-old docker-registry nginx prometheus rsyslog traefik; do tests/reference/fetch.sh $reference; done
     tests/clients/install.sh
     deploy/kubectl/fetch.sh "$(dpkg --print-architecture)"
     tests/machines/base.sh "${KEELSON_MACHINES:-/var/lib/keelson/machines}/base"

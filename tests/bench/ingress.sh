@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Compares keelson-ingress with Debian's nginx and Traefik as a reverse proxy, in alternating rounds on an isolated test host.
-#   tests/bench/ingress.sh      needs root, two CPUs, and Debian's nginx and wrk
+#   tests/bench/ingress.sh      needs root, two CPUs, and wrk
 # Each proxy has one worker on CPU 1, keep-alive on both sides, the same forwarded headers, certificate and cipher,
 # and no access log. wrk (64 connections) and the backend (nginx, 1 KiB responses) share CPU 0.
 # Programs come from KEELSON_BIN (default target/release). ROUNDS (5) and DURATION (5s) set the length.
@@ -8,7 +8,8 @@ set -euo pipefail
 repo=$(cd "$(dirname "$0")/../.." && pwd)
 export KEELSON_BIN=${KEELSON_BIN:-${CARGO_TARGET_DIR:-$repo/target}/release}
 if [ "${1:-}" != --inside ]; then
-    hash nginx wrk || { echo "install them with: apt-get install nginx wrk" >&2; exit 1; }
+    hash wrk || { echo "install it with: apt-get install wrk" >&2; exit 1; }
+    PATH=$(dirname "$("$repo/tests/reference/fetch.sh" nginx)")/sbin:$PATH
     for name in kubernetes traefik; do PATH=$("$repo/tests/reference/fetch.sh" $name):$PATH; done
     exec "$repo/tests/isolated.sh" "$0" --inside
 fi

@@ -8,7 +8,7 @@ repo=$(cd "$(dirname "$0")/../.." && pwd)
 KEELSON_BIN=$(realpath "${KEELSON_BIN:-${CARGO_TARGET_DIR:-$repo/target}/debug}")
 export KEELSON_BIN
 if [ "${1:-}" != --inside ]; then
-    hash nginx || { echo "install it with: apt-get install nginx" >&2; exit 1; }
+    PATH=$(dirname "$("$repo/tests/reference/fetch.sh" nginx)")/sbin:$PATH
     PATH=$("$repo/tests/reference/fetch.sh" kubernetes):$PATH exec "$repo/tests/isolated.sh" "$0" --inside "$@"
 fi
 # shellcheck source=tests/edge/proxies.sh

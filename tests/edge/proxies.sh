@@ -46,7 +46,10 @@ start_nginx() {
     cat > "$dir/$1.conf" << CONF
 daemon off; master_process off; pid $dir/$1.pid; error_log stderr crit;
 events { worker_connections 4096; }
-http { access_log off; keepalive_requests 100000000; $(cat) }
+http {
+    $(for kind in client_body proxy fastcgi uwsgi scgi; do echo "${kind}_temp_path $dir/$1-$kind;"; done)
+    access_log off; keepalive_requests 100000000; $(cat)
+}
 CONF
     "${@:2}" nginx -e stderr -c "$dir/$1.conf" &
     pid[$1]=$!

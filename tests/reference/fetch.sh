@@ -8,12 +8,13 @@
 #   fetch.sh docker-registry  the registry of Debian 12                -> target/reference/docker-registry/usr/bin
 #   fetch.sh prometheus   Prometheus of Debian 13                      -> target/reference/prometheus/usr/bin
 #   fetch.sh rsyslog      rsyslog of Debian 12                         -> target/reference/rsyslog/usr/sbin
+#   fetch.sh nginx        nginx of Debian 12                           -> target/reference/nginx/usr/sbin
 #   fetch.sh kubernetes   Kubernetes and Helm from conda-forge         -> target/reference/kubernetes/bin
 #   fetch.sh opensearch   OpenSearch from conda-forge, by micromamba   -> target/reference/opensearch/bin
 #   fetch.sh traefik      Traefik from conda-forge                     -> target/reference/traefik/bin
 # Prints the directory of the programs.
 set -euo pipefail
-name=${1:?usage: fetch.sh etcd|etcd-old|kubectl|kubectl-old|containerd|docker-registry|prometheus|rsyslog|kubernetes|opensearch|traefik}
+name=${1:?usage: fetch.sh etcd|etcd-old|kubectl|kubectl-old|containerd|docker-registry|prometheus|rsyslog|nginx|kubernetes|opensearch|traefik}
 root=$(cd "$(dirname "$0")/../.." && pwd)
 out=${CARGO_TARGET_DIR:-$root/target}/reference
 case $name in
@@ -31,7 +32,7 @@ case $name in
     etcd-old) suite=bookworm packages="etcd-server etcd-client" ;;
     prometheus) suite=trixie packages="prometheus promtool" ;;
     rsyslog) suite=bookworm packages="rsyslog rsyslog-openssl libestr0 libfastjson4" ;;
-    docker-registry) suite=bookworm packages=docker-registry ;;
+    docker-registry | nginx) suite=bookworm packages=$name ;;
     *) echo "unknown reference $name" >&2; exit 2 ;;
 esac
 mkdir -p "$out"
