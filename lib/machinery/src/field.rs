@@ -18,6 +18,7 @@ use std::collections::HashSet;
 use std::fmt;
 use std::rc::Rc;
 
+use compact_str::CompactString;
 use serde_json::Value;
 
 use crate::go;
@@ -26,19 +27,17 @@ static NULL: Value = Value::Null;
 
 /// The place of a field: `spec.containers[0].ports[1].hostPort`, `metadata.labels[a/b]`.
 #[derive(Clone, Debug, Default)]
-pub struct Path(Option<Rc<Node>>);
-
-#[derive(Debug)]
-struct Node {
-    parent: Path,
-    step: Step,
+pub struct Path {
+    shared: Option<Rc<Path>>,
+    /// Kept inline, because validation makes a path for every field that it looks at, and prints few of them.
+    last: Option<Step>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum Step {
-    Child(String),
+    Child(CompactString),
     Index(usize),
-    Key(String),
+    Key(CompactString),
 }
 
 impl Path {
@@ -49,7 +48,7 @@ impl Path {
 
     /// The named field below this one.
     pub fn child(&self, name: &str) -> Self {
-        self.step(Step::Child(name.to_owned()))
+        self.step(Step::Child(name.into()))
     }
 
     /// An item of this list.
@@ -59,26 +58,37 @@ impl Path {
 
     /// An entry of this map.
     pub fn key(&self, key: &str) -> Self {
-        self.step(Step::Key(key.to_owned()))
+        self.step(Step::Key(key.into()))
     }
 
     fn step(&self, step: Step) -> Self {
-        Self(Some(Rc::new(Node {
-            parent: self.clone(),
-            step,
-        })))
+        Self {
+            shared: self.clone().into_shared().shared,
+            last: Some(step),
+        }
+    }
+
+    /// The same path, in the form that is extended without an allocation.
+    fn into_shared(self) -> Self {
+        match self.last {
+            None => self,
+            Some(_) => Self {
+                shared: Some(Rc::new(self)),
+                last: None,
+            },
+        }
     }
 }
 
 impl fmt::Display for Path {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Some(node) = &self.0 else { return Ok(()) };
-        node.parent.fmt(f)?;
-        match &node.step {
-            Step::Child(name) if node.parent.0.is_some() => write!(f, ".{name}"),
-            Step::Child(name) => f.write_str(name),
-            Step::Index(index) => write!(f, "[{index}]"),
-            Step::Key(key) => write!(f, "[{key}]"),
+        self.shared.iter().try_for_each(|shared| shared.fmt(f))?;
+        match &self.last {
+            None => Ok(()),
+            Some(Step::Child(name)) if self.shared.is_some() => write!(f, ".{name}"),
+            Some(Step::Child(name)) => f.write_str(name),
+            Some(Step::Index(index)) => write!(f, "[{index}]"),
+            Some(Step::Key(key)) => write!(f, "[{key}]"),
         }
     }
 }
@@ -277,24 +287,22 @@ impl<'a> Cursor<'a> {
 
     /// A value that stands at `path`.
     pub fn at(value: &'a Value, path: Path) -> Self {
+        let has_children = value.is_object() || value.is_array();
+        let path = if has_children { path.into_shared() } else { path };
         Self { value, path }
     }
 
     pub fn child(&self, name: &str) -> Cursor<'a> {
-        Cursor {
-            value: self.value.get(name).unwrap_or(&NULL),
-            path: self.path.child(name),
-        }
+        Self::at(self.value.get(name).unwrap_or(&NULL), self.path.child(name))
     }
 
     /// The items of a list; none where it is absent or no list.
     pub fn items(&self) -> impl Iterator<Item = Cursor<'a>> + use<'a> {
         let path = self.path.clone();
         let list: &'a [Value] = self.value.as_array().map_or(&[], Vec::as_slice);
-        list.iter().enumerate().map(move |(index, value)| Cursor {
-            value,
-            path: path.index(index),
-        })
+        list.iter()
+            .enumerate()
+            .map(move |(index, value)| Self::at(value, path.index(index)))
     }
 
     /// The entries of a map with paths as `labels[key]`.
@@ -304,15 +312,7 @@ impl<'a> Cursor<'a> {
             .as_object()
             .into_iter()
             .flatten()
-            .map(move |(key, value)| {
-                (
-                    key.as_str(),
-                    Cursor {
-                        value,
-                        path: path.key(key),
-                    },
-                )
-            })
+            .map(move |(key, value)| (key.as_str(), Self::at(value, path.key(key))))
     }
 
     pub fn path(&self) -> &Path {

@@ -1,6 +1,7 @@
 //! JSON text as upstream's server writes it: fields in the order of the Go struct, maps by key, `<`, `>` and `&` escaped.
 
-use serde_json::{Map, Number, Value};
+use serde_json::{Number, Value};
+use smallvec::SmallVec;
 
 use crate::types::{FieldDef, Shape, TypeDef};
 
@@ -30,14 +31,15 @@ pub(crate) fn write_fields(
     };
     out.push(b'{');
     let mut written = 0;
-    for field in &def.fields {
-        if written == map.len() {
-            break;
-        }
-        if let Some(value) = map.get(&*field.name) {
-            separate(out, &mut written, &field.name);
-            write(out, field, value);
-        }
+    let known = map
+        .iter()
+        .filter_map(|(name, value)| Some((def.position(name)?, value)));
+    let mut known: SmallVec<[_; 24]> = known.collect();
+    known.sort_unstable_by_key(|(position, _)| *position);
+    for &(position, value) in &known {
+        let field = &def.fields[position];
+        separate(out, &mut written, &field.name);
+        write(out, field, value);
     }
     if written < map.len() {
         for (name, value) in map.iter().filter(|(name, _)| def.field(name).is_none()) {
@@ -88,11 +90,15 @@ pub(crate) fn write_items(out: &mut Vec<u8>, items: &[Value], mut write: impl Fn
     out.push(b']');
 }
 
-fn write_map(out: &mut Vec<u8>, map: &Map<String, Value>, mut write: impl FnMut(&mut Vec<u8>, &Value)) {
+pub(crate) fn write_map<'a>(
+    out: &mut Vec<u8>,
+    map: impl IntoIterator<Item = (impl AsRef<str>, &'a Value)>,
+    mut write: impl FnMut(&mut Vec<u8>, &Value),
+) {
     out.push(b'{');
     let mut written = 0;
     for (name, value) in map {
-        separate(out, &mut written, name);
+        separate(out, &mut written, name.as_ref());
         write(out, value);
     }
     out.push(b'}');
@@ -120,6 +126,9 @@ pub(crate) fn write_shape(out: &mut Vec<u8>, value: &Value, shape: &Shape) {
 
 /// Whole numbers without a fraction, as Go writes floats.
 fn write_number(out: &mut Vec<u8>, number: &Number) {
+    if let Some(integer) = number.as_i64() {
+        return out.extend_from_slice(itoa::Buffer::new().format(integer).as_bytes());
+    }
     match number.as_f64() {
         Some(float) if number.is_f64() && float.fract() == 0.0 && float.abs() < 1e21 => {
             out.extend_from_slice(format!("{float:.0}").as_bytes());

@@ -9,6 +9,7 @@
 //! version is compared and pruned in that one ([`Versions`]).
 
 mod compare;
+mod element;
 mod entries;
 mod fields;
 pub mod packed;

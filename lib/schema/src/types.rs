@@ -32,8 +32,10 @@ pub struct TypeDef {
     pub preserve_unknown: bool,
     /// Of a custom resource: the schema that its values are fitted to, instead of Go's rules.
     pub custom: Option<Arc<Structural>>,
-    /// Indexes of `fields`, ordered by name.
-    by_name: Vec<u16>,
+    /// The index of each field after the [`search_key`] of its name, ordered by that key and then by name.
+    by_name: Vec<(u32, u32)>,
+    /// Indexes of the fields that Go writes although nobody set them.
+    always_written: Vec<u32>,
 }
 
 /// One field as JSON shows it.
@@ -152,9 +154,16 @@ impl std::fmt::Debug for TypeRef {
     }
 }
 
-/// Orders names by length first, so that most comparisons read no text.
-fn search_key(name: &str) -> (usize, &str) {
-    (name.len(), name)
+/// A name's length and three of its bytes. Few fields of one struct share these, so a search compares text about once.
+fn search_key(name: &str) -> u32 {
+    let byte = |at| name.as_bytes().get(at).copied().unwrap_or_default();
+    let length = name.len();
+    u32::from_le_bytes([
+        length as u8,
+        byte(0),
+        byte(length / 2),
+        byte(length.wrapping_sub(1)),
+    ])
 }
 
 impl TypeDef {
@@ -164,8 +173,14 @@ impl TypeDef {
     }
 
     fn assembled(name: Name, has_kind: bool, fields: Vec<FieldDef>, wire: Vec<WireField>) -> Self {
-        let mut by_name: Vec<u16> = (0..fields.len()).map(|index| index as u16).collect();
-        by_name.sort_by_key(|index| search_key(&fields[*index as usize].name));
+        let numbered = || fields.iter().zip(0..);
+        let mut by_name: Vec<_> = numbered()
+            .map(|(field, index)| (search_key(&field.name), index))
+            .collect();
+        by_name.sort_by_key(|&(key, index)| (key, &fields[index as usize].name));
+        let always_written = numbered()
+            .filter_map(|(field, index)| field.is_always_written().then_some(index))
+            .collect();
         Self {
             name,
             has_kind,
@@ -174,6 +189,7 @@ impl TypeDef {
             preserve_unknown: false,
             custom: None,
             by_name,
+            always_written,
         }
     }
 
@@ -187,10 +203,26 @@ impl TypeDef {
 
     /// A field by its JSON name.
     pub fn field(&self, name: &str) -> Option<&FieldDef> {
-        let found = self.by_name.binary_search_by_key(&search_key(name), |index| {
-            search_key(&self.fields[*index as usize].name)
-        });
-        found.ok().map(|at| &self.fields[self.by_name[at] as usize])
+        self.position(name).map(|index| &self.fields[index])
+    }
+
+    /// The index in `fields` of a JSON name.
+    pub(crate) fn position(&self, name: &str) -> Option<usize> {
+        let wanted = search_key(name);
+        let name_of = |index: u32| &*self.fields[index as usize].name;
+        let candidates = &self.by_name[self.by_name.partition_point(|(key, _)| *key < wanted)..];
+        let &(_, first) = candidates.first().filter(|(key, _)| *key == wanted)?;
+        if name_of(first) == name {
+            return Some(first as usize);
+        }
+        let found = candidates.binary_search_by_key(&(wanted, name), |&(key, index)| (key, name_of(index)));
+        found.ok().map(|at| candidates[at].1 as usize)
+    }
+
+    pub(crate) fn always_written(&self) -> impl Iterator<Item = &FieldDef> {
+        self.always_written
+            .iter()
+            .map(|index| &self.fields[*index as usize])
     }
 
     /// Go's name of the struct: `PodSpec`.
@@ -207,6 +239,17 @@ impl TypeDef {
 }
 
 impl FieldDef {
+    /// Without `omitempty`, or a struct that is no pointer, which `omitempty` never leaves out.
+    fn is_always_written(&self) -> bool {
+        let is_struct = matches!(
+            self.shape,
+            Shape::Object(_) | Shape::Time | Shape::MicroTime | Shape::Quantity | Shape::IntOrString
+        );
+        // `omitzero` since 1.34; the column cannot tell.
+        let omitzero = self.name == "creationTimestamp" && self.omitempty;
+        !self.omitempty || (is_struct && !self.pointer && !omitzero)
+    }
+
     /// A plain optional field.
     pub fn new(name: impl Into<Name>, shape: Shape) -> Self {
         Self {
@@ -365,5 +408,14 @@ mod tests {
         assert!(spec.field("volumes").unwrap().patch_retain_keys);
         let port = by_name("io.k8s.api.core.v1.ContainerPort").unwrap();
         assert_eq!(port.field("protocol").unwrap().default, Some("TCP".into()));
+    }
+
+    #[test]
+    fn finds_fields_with_equal_search_keys() {
+        let names = ["aXbYc", "", "aZbYc", "aAbAc", "é"];
+        let fields = names.map(|name| FieldDef::new(name, Shape::String));
+        let def = TypeDef::new("Example".into(), false, fields.into());
+        assert_eq!(names.map(|name| def.position(name)), [0, 1, 2, 3, 4].map(Some));
+        assert_eq!(["aYbYc", "b"].map(|name| def.position(name)), [None, None]);
     }
 }

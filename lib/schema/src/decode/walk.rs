@@ -1,7 +1,5 @@
 //! Fits a value to its definition in place: checks types, drops unknown and empty fields, fills in what Go writes.
 
-use std::fmt::Write as _;
-
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use keelson_machinery::{Quantity, time};
@@ -133,7 +131,9 @@ impl Walk<'_> {
             if value.is_null() {
                 return false;
             }
-            self.push(name);
+            if value.is_object() || value.is_array() {
+                self.push(name);
+            }
             let outcome = self.shape(value, &field.shape);
             self.path.truncate(length);
             if let Err(why) = outcome {
@@ -158,7 +158,7 @@ impl Walk<'_> {
     }
 
     pub(super) fn push_index(&mut self, index: usize) {
-        write!(self.path, "[{index}]").expect("writing to a string cannot fail");
+        self.path.extend(["[", itoa::Buffer::new().format(index), "]"]);
     }
 
     pub(super) fn unknown(&mut self, name: &str) {
@@ -299,8 +299,8 @@ pub(crate) fn is_empty(value: &Value, shape: &Shape) -> bool {
 
 /// Adds the fields Go writes although nobody set them.
 pub(crate) fn fill(map: &mut Map<String, Value>, def: &TypeDef) {
-    for field in &def.fields {
-        if writes_always(field) && !map.contains_key(&*field.name) {
+    for field in def.always_written() {
+        if !map.contains_key(&*field.name) {
             let value = if field.pointer {
                 Value::Null
             } else {
@@ -309,17 +309,6 @@ pub(crate) fn fill(map: &mut Map<String, Value>, def: &TypeDef) {
             map.insert(field.name.to_string(), value);
         }
     }
-}
-
-/// Without `omitempty`, or a struct that is no pointer, which `omitempty` never leaves out.
-fn writes_always(field: &FieldDef) -> bool {
-    let is_struct = matches!(
-        field.shape,
-        Shape::Object(_) | Shape::Time | Shape::MicroTime | Shape::Quantity | Shape::IntOrString
-    );
-    // `omitzero` since 1.34; the column cannot tell.
-    let omitzero = field.name == "creationTimestamp" && field.omitempty;
-    !field.omitempty || (is_struct && !field.pointer && !omitzero)
 }
 
 /// Go's zero value in JSON.

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
-use super::set::{Set, field_element};
-use super::typed::{Type, item_element, items};
+use super::element::{Element, field_element};
+use super::set::Set;
+use super::typed::{Type, item_element, items, joined};
 use crate::types::TypeDef;
 
 /// How a new value differs from an old one.
@@ -72,34 +73,31 @@ fn compare_but(old: Option<&Value>, new: Option<&Value>, of: Type<'_>, but: Opti
 
 /// The paths that a new value adds. Most of a created object takes this shortcut.
 fn all_paths(value: &Value, of: Type<'_>) -> Set {
-    let mut set = Set::leaf();
     match value {
         Value::Object(map) if of.is_map(value) => {
+            let mut set = Set::with_capacity(true, map.len());
             for (name, value) in map {
-                let child_type = of.child(name).map_or(Type::Untyped, |(child, _)| child);
-                set.children
-                    .insert(field_element(name), all_paths(value, child_type));
+                let child = match value.is_object() || value.is_array() {
+                    true => all_paths(value, of.child(name).map_or(Type::Untyped, |(child, _)| child)),
+                    false => Set::leaf(),
+                };
+                set.put(field_element(name), child);
             }
+            set
         }
         Value::Array(items) if of.is_list() => {
-            for item in items {
-                if let Ok(element) = item_element(item, of) {
-                    // Items that share a key are owned together, as one atomic value.
-                    let shared = |first: &mut Set| *first = Set::leaf();
-                    set.children
-                        .entry(element)
-                        .and_modify(shared)
-                        .or_insert_with(|| all_paths(item, of.item()));
-                }
-            }
+            let child = |item| Some((item_element(item, of).ok()?, all_paths(item, of.item())));
+            // Items that share a key are owned together, as one atomic value.
+            Set::of(true, items.iter().filter_map(child).collect(), |_, first| {
+                *first = Set::leaf()
+            })
         }
-        _ => {}
+        _ => Set::leaf(),
     }
-    set
 }
 
 impl Comparison {
-    fn put(&mut self, element: String, child: Comparison) {
+    fn put(&mut self, element: Element, child: Comparison) {
         for (set, child) in [
             (&mut self.modified, child.modified),
             (&mut self.removed, child.removed),
@@ -122,11 +120,7 @@ fn compare_maps(
     let none = Map::new();
     let old = old.and_then(Value::as_object).unwrap_or(&none);
     let new = new.and_then(Value::as_object).unwrap_or(&none);
-    let names = old
-        .keys()
-        .chain(new.keys().filter(|name| !old.contains_key(*name)));
-    for name in names {
-        let (before, after) = (old.get(name), new.get(name));
+    for (name, before, after) in joined(old, new) {
         if Some(name.as_str()) == but || before == after {
             continue;
         }
@@ -136,7 +130,7 @@ fn compare_maps(
 }
 
 /// A list's items by their elements; items without their key are passed over.
-fn keyed<'a>(value: Option<&'a Value>, of: Type<'_>) -> BTreeMap<String, Vec<&'a Value>> {
+fn keyed<'a>(value: Option<&'a Value>, of: Type<'_>) -> BTreeMap<Element, Vec<&'a Value>> {
     let mut by_element: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for item in value.map(items).unwrap_or_default() {
         if let Ok(element) = item_element(item, of) {
@@ -151,11 +145,8 @@ fn compare_lists(found: &mut Comparison, old: Option<&Value>, new: Option<&Value
         return;
     }
     let (old, new) = (keyed(old, of), keyed(new, of));
-    let elements = old
-        .keys()
-        .chain(new.keys().filter(|element| !old.contains_key(*element)));
-    for element in elements {
-        let sides = [&old, &new].map(|side| side.get(element).map_or(&[][..], Vec::as_slice));
+    for (element, before, after) in joined(&old, &new) {
+        let sides = [before, after].map(|side| side.map_or(&[][..], Vec::as_slice));
         if sides[0] == sides[1] {
             continue;
         }

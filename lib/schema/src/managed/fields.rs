@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock, Mutex, OnceLock, PoisonError};
 
 use super::set::Set;
 
-/// The text of all remembered sets. A parsed set takes about 25 times the bytes of its text.
+/// The text of all remembered sets. A parsed set takes about five times the bytes of its text.
 const REMEMBERED_BYTES_MAX: usize = 128 << 10;
 
 /// Recently used sets by their text. It is emptied when it is full.
@@ -52,7 +52,7 @@ impl Fields {
         if let Some(known) = lock().sets.get(text) {
             return Some(known.clone());
         }
-        let fields = Self::from(Set::from_value(&serde_json::from_str(text).ok()?)?);
+        let fields = Self::from(Set::parse(text)?);
         if text.len() <= REMEMBERED_BYTES_MAX / 4 {
             let mut remembered = lock();
             let is_full = remembered.bytes + text.len() > REMEMBERED_BYTES_MAX;

@@ -1,40 +1,75 @@
 //! Sets of field paths, in memory and as `FieldsV1`.
 //!
-//! A path element is kept as `FieldsV1` writes it: `f:name`, `k:{"name":"a"}`, `v:"x"`, `i:0`. Keys and values within are
-//! canonical JSON, so equal elements are equal strings.
-//!
 //! `{"f:spec": {"f:replicas": {}, "f:template": {".": {}, "f:x": {}}}}` holds spec.replicas, spec.template, spec.template.x.
 
-use std::collections::BTreeMap;
+use std::fmt;
 
-use serde_json::{Map, Value};
+use serde::de::{self, Deserialize, Deserializer, IgnoredAny, MapAccess, Visitor};
 
-use crate::decode::DEPTH_MAX;
+use super::element::{Element, canonical, push_element};
 
 /// A node of the tree of paths: whether its own path is in the set, and what is below.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Set {
     pub member: bool,
-    pub children: BTreeMap<String, Set>,
+    /// Sorted, with each element once. No child is empty.
+    children: Vec<(Element, Set)>,
 }
 
 impl Set {
     /// The node of a path in the set, without others.
     pub fn leaf() -> Self {
+        Self::with_capacity(true, 0)
+    }
+
+    pub fn with_capacity(member: bool, children: usize) -> Self {
         Self {
-            member: true,
-            children: BTreeMap::new(),
+            member,
+            children: Vec::with_capacity(children),
         }
     }
 
-    pub fn is_empty(&self) -> bool {
-        !self.member && self.children.values().all(Self::is_empty)
+    /// A node with children in any order, none of them empty. `repeated` gets a later and the first child of one element.
+    pub fn of(member: bool, mut children: Vec<(Element, Set)>, repeated: fn(&mut Set, &mut Set)) -> Self {
+        children.sort_by(|a, b| a.0.cmp(&b.0));
+        children.dedup_by(|later, first| {
+            let is_repeated = later.0 == first.0;
+            if is_repeated {
+                repeated(&mut later.1, &mut first.1);
+            }
+            is_repeated
+        });
+        Self { member, children }
     }
 
-    /// Puts a subtree at an element, unless it is empty.
-    pub fn put(&mut self, element: String, child: Set) {
-        if !child.is_empty() {
-            self.children.insert(element, child);
+    pub fn is_empty(&self) -> bool {
+        !self.member && self.children.is_empty()
+    }
+
+    pub fn children(&self) -> &[(Element, Set)] {
+        &self.children
+    }
+
+    pub fn child(&self, element: &str) -> Option<&Set> {
+        self.position(element).ok().map(|at| &self.children[at].1)
+    }
+
+    fn position(&self, element: &str) -> Result<usize, usize> {
+        self.children
+            .binary_search_by(|(known, _)| known.as_str().cmp(element))
+    }
+
+    /// Puts a subtree at an element, unless it is empty. It takes constant time only for elements in ascending order.
+    pub fn put(&mut self, element: Element, child: Set) {
+        if child.is_empty() {
+            return;
+        }
+        if self.children.last().is_none_or(|(last, _)| *last < element) {
+            return self.children.push((element, child));
+        }
+        match self.position(&element) {
+            Ok(at) => self.children[at].1 = child,
+            Err(at) => self.children.insert(at, (element, child)),
         }
     }
 
@@ -47,57 +82,56 @@ impl Set {
 
     pub fn add(&mut self, other: &Set) {
         self.member |= other.member;
-        for (element, child) in &other.children {
-            self.children.entry(element.clone()).or_default().add(child);
+        let mut added = Vec::new();
+        for (element, theirs) in &other.children {
+            match self.position(element) {
+                Ok(at) => self.children[at].1.add(theirs),
+                Err(_) => added.push((element.clone(), theirs.clone())),
+            }
+        }
+        if !added.is_empty() {
+            self.children.append(&mut added);
+            self.children.sort_by(|a, b| a.0.cmp(&b.0));
         }
     }
 
-    /// Takes the paths of `other` away, each path for itself: what [`Set::difference`] would be, in place.
+    /// Takes the paths of `other` away, each path for itself.
     pub fn subtract(&mut self, other: &Set) {
         self.member &= !other.member;
         for (element, theirs) in &other.children {
-            if let Some(mine) = self.children.get_mut(element) {
-                mine.subtract(theirs);
-                if mine.is_empty() {
-                    self.children.remove(element);
-                }
+            if let Ok(at) = self.position(element) {
+                self.children[at].1.subtract(theirs);
             }
         }
+        self.children.retain(|(_, child)| !child.is_empty());
     }
 
     /// Whether a path is in both sets. It takes time for the paths of `other`.
     pub fn overlaps(&self, other: &Set) -> bool {
-        let below = |(element, theirs): (&String, &Set)| {
-            self.children
-                .get(element)
-                .is_some_and(|mine: &Set| mine.overlaps(theirs))
+        let below = |(element, theirs): &(Element, Set)| {
+            self.child(element).is_some_and(|mine| mine.overlaps(theirs))
         };
         (self.member && other.member) || other.children.iter().any(below)
     }
 
     /// Whether every path of this set is in `other`.
     pub fn is_within(&self, other: &Set) -> bool {
-        let below = |(element, mine): (&String, &Set)| match other.children.get(element) {
-            Some(theirs) => mine.is_within(theirs),
-            None => mine.is_empty(),
+        let below = |(element, mine): &(Element, Set)| {
+            other.child(element).is_some_and(|theirs| mine.is_within(theirs))
         };
         (!self.member || other.member) && self.children.iter().all(below)
     }
 
     /// The node of a path.
     pub fn at(&self, path: &[&str]) -> Option<&Set> {
-        path.iter()
-            .try_fold(self, |node, element| node.children.get(*element))
+        path.iter().try_fold(self, |node, element| node.child(element))
     }
 
     #[must_use]
     pub fn intersection(&self, other: &Set) -> Set {
-        let mut common = Set {
-            member: self.member && other.member,
-            children: BTreeMap::new(),
-        };
+        let mut common = Self::with_capacity(self.member && other.member, 0);
         for (element, child) in &self.children {
-            if let Some(theirs) = other.children.get(element) {
+            if let Some(theirs) = other.child(element) {
                 common.put(element.clone(), child.intersection(theirs));
             }
         }
@@ -106,51 +140,30 @@ impl Set {
 
     /// The paths of this set that `other` does not have, each path for itself.
     #[must_use]
-    pub fn difference(&self, other: &Set) -> Set {
-        static EMPTY: Set = Set {
-            member: false,
-            children: BTreeMap::new(),
-        };
-        let mut rest = Set {
-            member: self.member && !other.member,
-            children: BTreeMap::new(),
-        };
-        for (element, child) in &self.children {
-            let theirs = other.children.get(element).unwrap_or(&EMPTY);
-            rest.put(element.clone(), child.difference(theirs));
-        }
-        rest
+    pub fn difference(mut self, other: &Set) -> Set {
+        self.subtract(other);
+        self
     }
 
     /// Drops a path and all below it.
     pub fn remove_tree(&mut self, path: &[&str]) {
-        match path {
-            [] => {}
-            [last] => {
-                self.children.remove(*last);
-            }
-            [first, rest @ ..] => {
-                if let Some(child) = self.children.get_mut(*first) {
-                    child.remove_tree(rest);
-                    if child.is_empty() {
-                        self.children.remove(*first);
-                    }
-                }
-            }
-        }
+        self.shrink(path, |node| *node = Self::default());
     }
 
     /// Drops one path, keeping what is below it.
     pub fn remove_member(&mut self, path: &[&str]) {
-        match path {
-            [] => self.member = false,
-            [first, rest @ ..] => {
-                if let Some(child) = self.children.get_mut(*first) {
-                    child.remove_member(rest);
-                    if child.is_empty() {
-                        self.children.remove(*first);
-                    }
-                }
+        self.shrink(path, |node| node.member = false);
+    }
+
+    /// Changes the node of a path, and removes the nodes that this leaves empty.
+    fn shrink(&mut self, path: &[&str], change: fn(&mut Set)) {
+        let Some((first, rest)) = path.split_first() else {
+            return change(self);
+        };
+        if let Ok(at) = self.position(first) {
+            self.children[at].1.shrink(rest, change);
+            if self.children[at].1.is_empty() {
+                self.children.remove(at);
             }
         }
     }
@@ -193,110 +206,59 @@ impl Set {
         out.push(b'}');
     }
 
-    /// Reads `FieldsV1`; `None` where it is malformed.
-    pub fn from_value(value: &Value) -> Option<Set> {
-        let mut set = Self::node(value, DEPTH_MAX)?;
-        set.member = value.get(".").is_some();
-        Some(set)
+    /// Reads the text of a `FieldsV1`; `None` where it is malformed.
+    pub fn parse(text: &str) -> Option<Set> {
+        serde_json::from_str(text).ok()
+    }
+}
+
+impl<'de> Deserialize<'de> for Set {
+    fn deserialize<D: Deserializer<'de>>(reader: D) -> Result<Self, D::Error> {
+        reader.deserialize_map(SetVisitor)
+    }
+}
+
+struct SetVisitor;
+
+impl<'de> Visitor<'de> for SetVisitor {
+    type Value = Set;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a field set")
     }
 
-    fn node(value: &Value, depth: usize) -> Option<Set> {
-        let map = value.as_object()?;
-        let depth = depth.checked_sub(1)?;
-        let mut set = Set {
-            member: map.is_empty() || map.contains_key("."),
-            children: BTreeMap::new(),
-        };
-        for (element, child) in map.iter().filter(|(element, _)| *element != ".") {
-            set.children
-                .insert(canonical(element)?, Self::node(child, depth)?);
+    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Set, A::Error> {
+        let (mut member, mut children) = (false, Vec::new());
+        while let Some(element) = entries.next_key::<Element>()? {
+            if element == "." {
+                entries.next_value::<IgnoredAny>()?;
+                member = true;
+                continue;
+            }
+            let element = canonical(element).ok_or_else(|| de::Error::custom("invalid path element"))?;
+            let mut child: Set = entries.next_value()?;
+            child.member |= child.children.is_empty();
+            children.push((element, child));
         }
-        Some(set)
+        Ok(Set::of(member, children, std::mem::swap))
     }
-}
-
-/// The element of a field or map key.
-pub(crate) fn field_element(name: &str) -> String {
-    ["f:", name].concat()
-}
-
-/// The element of an item of a set.
-pub(crate) fn value_element(value: &Value) -> String {
-    element("v:", value)
-}
-
-/// The element of an item of a list of type map.
-pub(crate) fn key_element(keys: Map<String, Value>) -> String {
-    element("k:", &Value::Object(keys))
-}
-
-fn element(prefix: &str, value: &Value) -> String {
-    let mut element = Vec::with_capacity(64);
-    element.extend_from_slice(prefix.as_bytes());
-    crate::json::write_untyped(&mut element, value);
-    String::from_utf8(element).expect("JSON is UTF-8")
-}
-
-/// An element with its JSON rewritten in canonical form.
-fn canonical(element: &str) -> Option<String> {
-    let (kind, rest) = element.split_once(':')?;
-    if kind == "k" && is_plain_key(rest) {
-        return Some(element.to_owned());
-    }
-    match kind {
-        "f" => Some(element.to_owned()),
-        "v" => serde_json::from_str(rest).ok().map(|value| value_element(&value)),
-        "k" => serde_json::from_str(rest).ok().map(key_element),
-        "i" => rest.parse::<i64>().ok().map(|index| format!("i:{index}")),
-        _ => None,
-    }
-}
-
-/// One key with a string, as most are: `{"name":"a"}` is canonical as it stands.
-fn is_plain_key(text: &str) -> bool {
-    let inner = text.strip_prefix("{\"").and_then(|rest| rest.strip_suffix("\"}"));
-    let Some((key, value)) = inner.and_then(|inner| inner.split_once("\":\"")) else {
-        return false;
-    };
-    let plain = |part: &str| {
-        part.bytes()
-            .all(|byte| (0x20..0x80).contains(&byte) && !b"\"\\<>&".contains(&byte))
-    };
-    plain(key) && plain(value)
-}
-
-fn push_element(path: &mut String, element: &str) {
-    use std::fmt::Write as _;
-    let (kind, rest) = element.split_at(2.min(element.len()));
-    let written = match kind {
-        "f:" => write!(path, ".{rest}"),
-        "v:" => write!(
-            path,
-            "[={}]",
-            serde_json::from_str::<Value>(rest).unwrap_or_default()
-        ),
-        "k:" => {
-            let keys: Map<String, Value> = serde_json::from_str(rest).unwrap_or_default();
-            let listed: Vec<String> = keys
-                .iter()
-                .map(|(name, value)| format!("{name}={value}"))
-                .collect();
-            write!(path, "[{}]", listed.join(","))
-        }
-        _ => write!(path, "[{rest}]"),
-    };
-    written.expect("writing to a string cannot fail");
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use proptest::prelude::*;
+    use serde_json::{Value, json};
+    use std::collections::BTreeSet;
+
+    fn parse(value: &Value) -> Option<Set> {
+        Set::parse(&value.to_string())
+    }
 
     #[test]
     fn fields_v1_reads_and_writes() {
         let text = json!({"f:a": {".": {}, "f:b": {}}, "f:c": {"k:{\"x\":1,\"y\":\"z\"}": {".": {}, "f:d": {}}}, "f:e": {"v:\"w\"": {}}});
-        let set = Set::from_value(&text).unwrap();
+        let set = parse(&text).unwrap();
         assert_eq!(set.to_text(), text.to_string());
         let mut paths = Vec::new();
         set.each_path(&mut |path| paths.push(path.to_owned()));
@@ -306,62 +268,53 @@ mod tests {
         );
         let unordered = json!({"f:c": {"k:{\"y\": \"z\", \"x\": 1}": {}}});
         assert!(
-            Set::from_value(&unordered).unwrap().children["f:c"]
-                .children
-                .contains_key("k:{\"x\":1,\"y\":\"z\"}")
+            parse(&unordered)
+                .unwrap()
+                .at(&["f:c", r#"k:{"x":1,"y":"z"}"#])
+                .is_some()
         );
         for bad in [json!([]), json!({"x": {}}), json!({"k:1": {}}), json!({"v:": {}})] {
-            assert_eq!(Set::from_value(&bad), None, "{bad}");
+            assert_eq!(parse(&bad), None, "{bad}");
         }
     }
 
-    #[test]
-    fn plain_keys_are_those_that_a_parser_leaves_alone() {
-        for (text, plain) in [
-            (r#"{"name":"a"}"#, true),
-            (r#"{"name":""}"#, true),
-            (r#"{"name": "a"}"#, false),
-            (r#"{"name":"a","x":"b"}"#, false),
-            (r#"{"name":"a\u0041"}"#, false),
-            (r#"{"port":1}"#, false),
-            (r#"{"a":"b":"c"}"#, false),
-        ] {
-            assert_eq!(is_plain_key(text), plain, "{text}");
-            if plain {
-                let parsed: Map<String, Value> = serde_json::from_str(text).unwrap();
-                assert_eq!(key_element(parsed), format!("k:{text}"));
-            }
-        }
+    type Paths = BTreeSet<Vec<String>>;
+
+    fn paths() -> impl Strategy<Value = Paths> {
+        prop::collection::btree_set(prop::collection::vec("f:[a-c]", 1..4), 0..12)
     }
 
-    #[test]
-    fn subtracting_is_the_difference() {
-        let texts = [
-            json!({"f:a": {".": {}, "f:b": {}}, "f:c": {}, "f:d": {"f:e": {"f:f": {}}}}),
-            json!({"f:a": {"f:b": {}}, "f:d": {"f:e": {"f:f": {}, "f:g": {}}}}),
-            json!({"f:a": {}, "f:x": {}}),
-            json!({"f:d": {}}),
-        ];
-        for left in &texts {
-            for right in &texts {
-                let (left, right) = (Set::from_value(left).unwrap(), Set::from_value(right).unwrap());
-                let mut subtracted = left.clone();
-                subtracted.subtract(&right);
-                assert_eq!(subtracted, left.difference(&right));
-            }
+    fn set_of(paths: &Paths) -> Set {
+        let mut tree = json!({});
+        for path in paths {
+            path.iter().fold(&mut tree, |node, element| &mut node[element])["."] = json!({});
+        }
+        parse(&tree).unwrap()
+    }
+
+    proptest! {
+        #[test]
+        fn operations_match_those_on_lists_of_paths(a in paths(), b in paths()) {
+            let (left, right) = (set_of(&a), set_of(&b));
+            prop_assert_eq!(&Set::parse(&left.to_text()).unwrap(), &left);
+            prop_assert_eq!(left.union(&right), set_of(&(&a | &b)));
+            prop_assert_eq!(left.intersection(&right), set_of(&(&a & &b)));
+            prop_assert_eq!(left.overlaps(&right), !a.is_disjoint(&b));
+            prop_assert_eq!(left.is_within(&right), a.is_subset(&b));
+            prop_assert_eq!(left.difference(&right), set_of(&(&a - &b)));
         }
     }
 
     #[test]
     fn sets_combine_path_by_path() {
-        let left = Set::from_value(&json!({"f:a": {".": {}, "f:b": {}}, "f:c": {}})).unwrap();
-        let right = Set::from_value(&json!({"f:a": {"f:b": {}}, "f:d": {}})).unwrap();
+        let left = parse(&json!({"f:a": {".": {}, "f:b": {}}, "f:c": {}})).unwrap();
+        let right = parse(&json!({"f:a": {"f:b": {}}, "f:d": {}})).unwrap();
         assert_eq!(
             left.intersection(&right).to_text(),
             json!({"f:a": {"f:b": {}}}).to_string()
         );
         assert_eq!(
-            left.difference(&right).to_text(),
+            left.clone().difference(&right).to_text(),
             json!({"f:a": {}, "f:c": {}}).to_string()
         );
         assert_eq!(

@@ -1,12 +1,16 @@
 //! Values seen through their definition: the fields they hold, how one merges into another, and what
 //! is left when fields are removed (`sigs.k8s.io/structured-merge-diff`).
 
+use std::borrow::Cow;
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, HashSet};
 
 use keelson_machinery::go;
 use serde_json::{Map, Value};
+use smallvec::SmallVec;
 
-use super::set::{Set, field_element, key_element, value_element};
+use super::element::{Element, field_element, key_element, push_element, value_element};
+use super::set::Set;
 use crate::types::{FieldDef, ListType, MapType, Shape, TypeDef};
 
 /// Maximum errors reported for one configuration.
@@ -106,7 +110,7 @@ impl<'a> Type<'a> {
 ///
 /// # Errors
 /// The missing key, where it has no default.
-pub(super) fn item_element(item: &Value, list: Type<'_>) -> Result<String, String> {
+pub(super) fn item_element(item: &Value, list: Type<'_>) -> Result<Element, String> {
     match list {
         Type::Set if item.is_null() => {
             return Err("associative list without keys has an element that's an explicit null".to_owned());
@@ -122,7 +126,7 @@ pub(super) fn item_element(item: &Value, list: Type<'_>) -> Result<String, Strin
     if !item.is_object() {
         return Err("associative list with keys may not have non-map elements".to_owned());
     }
-    let mut keys = Map::new();
+    let mut keys = SmallVec::<[_; 2]>::new();
     for key in &field.map_keys {
         let default = || {
             let def = shape.object()?;
@@ -136,8 +140,8 @@ pub(super) fn item_element(item: &Value, list: Type<'_>) -> Result<String, Strin
                 .or_else(|| always_written.then(|| crate::decode::zero(&key.shape)))
         };
         let given = item.get(&**key).filter(|value| !value.is_null());
-        if let Some(value) = given.cloned().or_else(default) {
-            keys.insert(key.to_string(), value);
+        if let Some(value) = given.map(Cow::Borrowed).or_else(|| default().map(Cow::Owned)) {
+            keys.push((key, value));
         }
     }
     if keys.is_empty() {
@@ -148,7 +152,25 @@ pub(super) fn item_element(item: &Value, list: Type<'_>) -> Result<String, Strin
             names.join(" ")
         ));
     }
-    Ok(key_element(keys))
+    keys.sort_unstable_by_key(|(key, _)| *key);
+    Ok(key_element(keys.iter().map(|(key, value)| (key, &**value))))
+}
+
+/// The keys of two sorted maps in order, each with its value in either.
+pub(super) fn joined<K: Ord, V>(
+    left: impl IntoIterator<Item = (K, V)>,
+    right: impl IntoIterator<Item = (K, V)>,
+) -> impl Iterator<Item = (K, Option<V>, Option<V>)> {
+    let (mut left, mut right) = (left.into_iter().peekable(), right.into_iter().peekable());
+    std::iter::from_fn(move || {
+        let order = left
+            .peek()
+            .zip(right.peek())
+            .map_or(Ordering::Equal, |(a, b)| a.0.cmp(&b.0));
+        let (left_key, left) = left.next_if(|_| order.is_le()).unzip();
+        let (right_key, right) = right.next_if(|_| order.is_ge()).unzip();
+        Some((left_key.or(right_key)?, left, right))
+    })
 }
 
 pub(super) fn items(value: &Value) -> &[Value] {
@@ -157,10 +179,8 @@ pub(super) fn items(value: &Value) -> &[Value] {
 
 /// An element as paths print it: `.name`, `[name="a"]`.
 fn printed(element: &str) -> String {
-    let mut set = Set::default();
-    set.put(element.to_owned(), Set::leaf());
     let mut printed = String::new();
-    set.each_path(&mut |path| path.clone_into(&mut printed));
+    push_element(&mut printed, element);
     printed
 }
 
@@ -211,6 +231,7 @@ fn collect_fields(value: &Value, of: Type<'_>, errors: &mut Vec<String>) -> Set 
             }
         }
         _ if of.is_list() => {
+            let mut children = BTreeMap::new();
             for (index, item) in items(value).iter().enumerate() {
                 let element = match item_element(item, of) {
                     Ok(element) => element,
@@ -219,13 +240,16 @@ fn collect_fields(value: &Value, of: Type<'_>, errors: &mut Vec<String>) -> Set 
                         continue;
                     }
                 };
-                if set.children.contains_key(&element) {
+                if children.contains_key(&element) {
                     errors.push(format!(": duplicate entries for key {}", printed(&element)));
                 }
                 let mut child = collect_below(&element, item, of.item(), errors);
                 child.member = true;
-                set.put(element, child);
+                children.insert(element, child);
             }
+            children
+                .into_iter()
+                .for_each(|(element, child)| set.put(element, child));
         }
         _ => set.member = !of.is_map(value),
     }
@@ -308,19 +332,19 @@ pub(super) fn merge(live: &Value, config: &Value, of: Type<'_>) -> Value {
             return config.clone();
         };
         // Each value is copied once, however deep it stands.
-        let present = live.iter().map(|(name, present)| {
-            let value = config.get(name).map_or_else(
-                || present.clone(),
-                |value| {
-                    let child_type = of.child(name).map_or(Type::Untyped, |(child, _)| child);
-                    merge(present, value, child_type)
-                },
-            );
+        let entries = joined(live, config).map(|(name, present, given)| {
+            let value = match (present, given) {
+                (Some(present), Some(given)) if present == given => given.clone(),
+                (Some(present), Some(given)) => merge(
+                    present,
+                    given,
+                    of.child(name).map_or(Type::Untyped, |(child, _)| child),
+                ),
+                _ => present.or(given).cloned().unwrap_or_default(),
+            };
             (name.clone(), value)
         });
-        let added = config.iter().filter(|(name, _)| !live.contains_key(*name));
-        let added = added.map(|(name, value)| (name.clone(), value.clone()));
-        Value::Object(present.chain(added).collect())
+        Value::Object(entries.collect())
     } else if of.is_list() && live.is_array() && config.is_array() {
         Value::Array(merge_lists(items(live), items(config), of))
     } else {
@@ -331,8 +355,8 @@ pub(super) fn merge(live: &Value, config: &Value, of: Type<'_>) -> Value {
 /// Items in the configuration's order, with the live object's own where they stood between the shared ones.
 fn merge_lists(live: &[Value], config: &[Value], of: Type<'_>) -> Vec<Value> {
     let element = |item: &Value| item_element(item, of).unwrap_or_default();
-    let live: Vec<(String, &Value)> = live.iter().map(|item| (element(item), item)).collect();
-    let config: Vec<(String, &Value)> = config.iter().map(|item| (element(item), item)).collect();
+    let live: Vec<(Element, &Value)> = live.iter().map(|item| (element(item), item)).collect();
+    let config: Vec<(Element, &Value)> = config.iter().map(|item| (element(item), item)).collect();
     let in_config: HashSet<&str> = config.iter().map(|(element, _)| element.as_str()).collect();
     let mut by_element: BTreeMap<&str, &Value> = BTreeMap::new();
     for (element, item) in &live {
@@ -378,7 +402,7 @@ fn merge_lists(live: &[Value], config: &[Value], of: Type<'_>) -> Vec<Value> {
 
 /// What is left of a value when the members of `gone` are taken away; emptied maps and lists become null.
 pub(super) fn without(value: &Value, gone: &Set, of: Type<'_>) -> Value {
-    if gone.children.is_empty() {
+    if gone.children().is_empty() {
         return value.clone();
     }
     if of.is_map(value) {
@@ -387,7 +411,7 @@ pub(super) fn without(value: &Value, gone: &Set, of: Type<'_>) -> Value {
         };
         let mut kept = Map::new();
         for (name, value) in map {
-            let child = match gone.children.get(&field_element(name)) {
+            let child = match gone.child(&field_element(name)) {
                 Some(child) if child.member => continue,
                 Some(child) => {
                     let child_type = of.child(name).map_or(Type::Untyped, |(child, _)| child);
@@ -407,7 +431,7 @@ pub(super) fn without(value: &Value, gone: &Set, of: Type<'_>) -> Value {
         for item in items(value) {
             match item_element(item, of)
                 .ok()
-                .and_then(|element| gone.children.get(&element))
+                .and_then(|element| gone.child(&element))
             {
                 Some(child) if child.member => {}
                 Some(child) => kept.push(without(item, child, of.item())),
@@ -426,18 +450,15 @@ pub(super) fn without(value: &Value, gone: &Set, of: Type<'_>) -> Value {
 
 /// The set with every declared field above a member made a member too.
 pub(super) fn with_named_fields(set: &Set, of: Type<'_>) -> Set {
-    let mut named = Set {
-        member: set.member,
-        children: BTreeMap::new(),
-    };
-    for (element, child) in &set.children {
+    let mut named = Set::with_capacity(set.member, set.children().len());
+    for (element, child) in set.children() {
         let (child_type, declared) = match element.strip_prefix("f:") {
             Some(name) => of.child(name).unwrap_or((Type::Untyped, false)),
             None => (of.item(), false),
         };
         let mut child = with_named_fields(child, child_type);
         child.member |= declared;
-        named.children.insert(element.clone(), child);
+        named.put(element.clone(), child);
     }
     named
 }
