@@ -43,7 +43,7 @@ pub fn object<'a>(obj: &'a mut Value, key: &str) -> &'a mut Value {
     if !obj.get(key).is_some_and(Value::is_object) {
         put(obj, key, Map::new());
     }
-    &mut obj[key]
+    obj.get_mut(key).expect("the field is set")
 }
 
 /// The field where it is present.

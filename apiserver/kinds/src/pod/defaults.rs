@@ -179,21 +179,23 @@ fn volume(volume: &mut Value) {
 /// Sources of volumes and of persistent volumes whose defaults are constants.
 pub fn source_constants(volume: &mut Value) {
     for (source, key, value) in [
-        ("hostPath", "type", json!("")),
-        ("iscsi", "iscsiInterface", json!("default")),
-        ("rbd", "pool", json!("rbd")),
-        ("rbd", "user", json!("admin")),
-        ("rbd", "keyring", json!("/etc/ceph/keyring")),
-        ("azureDisk", "cachingMode", json!("ReadWrite")),
-        ("azureDisk", "kind", json!("Shared")),
-        ("azureDisk", "fsType", json!("ext4")),
-        ("azureDisk", "readOnly", json!(false)),
-        ("scaleIO", "storageMode", json!("ThinProvisioned")),
-        ("scaleIO", "fsType", json!("xfs")),
+        ("hostPath", "type", ""),
+        ("iscsi", "iscsiInterface", "default"),
+        ("rbd", "pool", "rbd"),
+        ("rbd", "user", "admin"),
+        ("rbd", "keyring", "/etc/ceph/keyring"),
+        ("azureDisk", "cachingMode", "ReadWrite"),
+        ("azureDisk", "kind", "Shared"),
+        ("azureDisk", "fsType", "ext4"),
+        ("scaleIO", "storageMode", "ThinProvisioned"),
+        ("scaleIO", "fsType", "xfs"),
     ] {
         if let Some(fields) = set::some(volume, source) {
             set::absent(fields, key, value);
         }
+    }
+    if let Some(disk) = set::some(volume, "azureDisk") {
+        set::absent(disk, "readOnly", false);
     }
 }
 

@@ -34,7 +34,7 @@ fn read(bytes: &[u8], unknown: Option<&[String]>) -> Result<(Value, Vec<String>)
         Ok((value.map_err(|why| syntax::describe(text, &why))?, notes.errors))
     };
     // Go replaces invalid UTF-8 and unpaired surrogates instead of rejecting them.
-    let text = String::from_utf8_lossy(bytes);
+    let text = str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Into::into);
     attempt(&text).or_else(|_: String| attempt(&without_unpaired_surrogates(&text)))
 }
 
@@ -138,8 +138,9 @@ impl<'de> Visitor<'de> for Seed<'_, '_> {
         let length = notes.path.len();
         let mut list = Vec::new();
         loop {
-            use std::fmt::Write as _;
-            write!(notes.path, "[{}]", list.len()).expect("writing to a string cannot fail");
+            notes
+                .path
+                .extend(["[", itoa::Buffer::new().format(list.len()), "]"]);
             let item = items.next_element_seed(Seed(notes))?;
             notes.path.truncate(length);
             match item {
