@@ -180,6 +180,11 @@ impl Entry {
         self.text.write(from..self.text.len(), out);
     }
 
+    /// Where the metadata end in the object's JSON.
+    pub(crate) fn metadata_end(&self) -> usize {
+        self.metadata.end as usize
+    }
+
     /// Appends the metadata's JSON.
     pub fn write_metadata(&self, out: &mut Rope) {
         self.text.write(wide(&self.metadata), out);

@@ -9,6 +9,7 @@ pub mod changes;
 pub mod convert;
 pub mod crd;
 pub mod effects;
+pub(crate) mod fixed_spec;
 pub mod hooks;
 pub mod internal;
 pub mod metadata;

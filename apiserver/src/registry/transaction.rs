@@ -18,6 +18,7 @@ use crate::limits::UPDATE_ATTEMPTS_MAX;
 use crate::registry::Backend;
 use crate::registry::Hub;
 use crate::registry::convert;
+use crate::registry::fixed_spec::FixedSpec;
 use crate::registry::hooks::{self, Reservation};
 use crate::registry::stored;
 use crate::storage::{StoreError, Written, codec};
@@ -37,13 +38,24 @@ impl Current {
         Self::parse(entry.json(), entry.revision, hub)
     }
 
+    /// A pod whose `value` has an abridged spec.
+    fn abridged(entry: &Entry, hub: &Hub) -> Option<(Self, FixedSpec)> {
+        let json = entry.json();
+        let (short, spec) =
+            FixedSpec::abridge(&json, codec::member_after(&json, entry.metadata_end(), "spec")?);
+        Some((
+            Self {
+                json,
+                ..Self::parse(short, entry.revision, hub)?
+            },
+            spec,
+        ))
+    }
+
     fn parse(json: Bytes, revision: i64, hub: &Hub) -> Option<Self> {
         let value = match hub.def.custom {
             Some(_) => serde_json::from_slice(&json).ok()?,
-            None => packed::parse(
-                &json,
-                &codec::owned_fields(&json, codec::member(&json, 0, "metadata")?),
-            )?,
+            None => packed::parse(&json, &codec::field_sets(&json)?)?,
         };
         Some(Self {
             value: Arc::new(value),
@@ -79,6 +91,8 @@ pub struct Transaction<'a> {
     hub: &'a Hub,
     key: String,
     current: Option<Current>,
+    /// Set while `current` has an abridged spec.
+    fixed_spec: Option<FixedSpec>,
     /// `current` as it is stored, where it was read from the store.
     stored: Option<Decrypted>,
     /// Whether `current` was read from the store.
@@ -89,19 +103,23 @@ pub struct Transaction<'a> {
 impl<'a> Transaction<'a> {
     /// Starts from the cached object.
     pub fn begin(backend: &'a Backend, hub: &'a Hub, key: String) -> Self {
-        let cached = hub
-            .cache
-            .get(&key)
-            .filter(|entry| entry.unreadable().is_none())
-            .and_then(|entry| hub.at_hand(entry));
         Self {
-            backend,
-            hub,
-            key,
-            current: cached.and_then(|entry| Current::of(&entry, hub)),
-            stored: None,
+            current: cached(hub, &key).and_then(|entry| Current::of(&entry, hub)),
             fresh: false,
-            attempts: 0,
+            ..Self::create(backend, hub, key)
+        }
+    }
+
+    /// As [`Self::begin`], for a write that changes no existing field of a pod's [spec](FixedSpec). It must end in a commit.
+    pub(crate) fn begin_with_fixed_spec(backend: &'a Backend, hub: &'a Hub, key: String) -> Self {
+        let (current, fixed_spec) = cached(hub, &key)
+            .and_then(|entry| Current::abridged(&entry, hub))
+            .unzip();
+        Self {
+            current,
+            fixed_spec,
+            fresh: false,
+            ..Self::create(backend, hub, key)
         }
     }
 
@@ -112,6 +130,7 @@ impl<'a> Transaction<'a> {
             hub,
             key,
             current: None,
+            fixed_spec: None,
             stored: None,
             fresh: true,
             attempts: 0,
@@ -120,6 +139,19 @@ impl<'a> Transaction<'a> {
 
     pub fn current(&self) -> Option<&Current> {
         self.current.as_ref()
+    }
+
+    pub(crate) fn fixed_spec(&self) -> Option<&FixedSpec> {
+        self.fixed_spec.as_ref()
+    }
+
+    /// An encoded object with its whole spec.
+    fn restored(&self, json: Bytes) -> Result<Bytes, Status> {
+        let Some(spec) = &self.fixed_spec else {
+            return Ok(json);
+        };
+        spec.restore(&json, &self.hub.def)
+            .ok_or_else(|| Status::internal("a pod without a spec cannot be stored"))
     }
 
     /// After an error, rereads from the store if the cache may be stale. `true`: decide again.
@@ -159,7 +191,7 @@ impl<'a> Transaction<'a> {
                 )
             }
         };
-        self.fresh = true;
+        (self.fixed_spec, self.fresh) = (None, true);
         Ok(())
     }
 
@@ -213,7 +245,7 @@ impl<'a> Transaction<'a> {
             Outcome::Put(value) => self.put(value).await,
             Outcome::Remove(last) => self.remove(last).await,
             Outcome::Show(mut value) => Ok(Some(Done {
-                json: encode_defaulted(&mut value, self.hub),
+                json: self.restored(encode_defaulted(&mut value, self.hub))?,
                 created: false,
                 removed: false,
             })),
@@ -251,7 +283,7 @@ impl<'a> Transaction<'a> {
 
     async fn put(&mut self, mut value: Value) -> Result<Option<Done>, Status> {
         meta::of_mut(&mut value).remove("resourceVersion");
-        let bytes = encode_defaulted(&mut value, self.hub);
+        let bytes = self.restored(encode_defaulted(&mut value, self.hub))?;
         drop(value);
         let expected = self.current.as_ref().map_or(0, |current| current.revision);
         if let Some(current) = &self.current
@@ -336,7 +368,7 @@ impl<'a> Transaction<'a> {
             None => json,
             Some(mut value) => {
                 meta::of_mut(&mut value).remove("resourceVersion");
-                encoded(&mut value, self.hub)
+                self.restored(encoded(&mut value, self.hub))?
             }
         };
         let key = self.full_key();
@@ -355,6 +387,10 @@ impl<'a> Transaction<'a> {
             Written::Conflict(found) => self.take(found).await.map(|()| None),
         }
     }
+}
+
+fn cached(hub: &Hub, key: &str) -> Option<Arc<Entry>> {
+    hub.at_hand(hub.cache.get(key).filter(|entry| entry.unreadable().is_none())?)
 }
 
 /// Admission and the kind's strategy may have added fields that have defaults of their own.

@@ -162,6 +162,13 @@ pub fn member(text: &[u8], at: usize, name: &str) -> Option<Range<usize>> {
     Some(start..value_end(text, start)?)
 }
 
+/// As [`member`], among the members after the value that ends at `at`.
+pub(crate) fn member_after(text: &[u8], at: usize, name: &str) -> Option<Range<usize>> {
+    let mut members = Members { text, at };
+    std::iter::from_fn(|| members.next())
+        .find_map(|(key, _, value)| (key == name.as_bytes()).then_some(value))
+}
+
 /// The bytes to cut out to remove a member: its key, its value and one adjoining comma.
 pub(crate) fn whole_member(text: &[u8], at: usize, name: &str) -> Option<Range<usize>> {
     let value = member(text, at, name)?;
@@ -184,8 +191,17 @@ fn member_start(text: &[u8], at: usize, name: &str) -> Option<usize> {
 
 /// Where the objects of `managedFields` that name the owned fields stand, in metadata that stand at `metadata`.
 pub fn owned_fields(text: &[u8], metadata: Range<usize>) -> Vec<Range<usize>> {
+    field_sets_in(text, metadata.start)
+}
+
+/// As [`owned_fields`]; `None` if the object has no metadata.
+pub(crate) fn field_sets(text: &[u8]) -> Option<Vec<Range<usize>>> {
+    Some(field_sets_in(text, member_start(text, 0, "metadata")?))
+}
+
+fn field_sets_in(text: &[u8], metadata: usize) -> Vec<Range<usize>> {
     let mut found = Vec::new();
-    let Some(list) = member_start(text, metadata.start, "managedFields") else {
+    let Some(list) = member_start(text, metadata, "managedFields") else {
         return found;
     };
     let mut at = list + 1;
@@ -199,6 +215,36 @@ pub fn owned_fields(text: &[u8], metadata: Range<usize>) -> Vec<Range<usize>> {
         at = members.at + 2;
     }
     found
+}
+
+/// A member of a compact JSON object, as written.
+pub(crate) struct Member<'a> {
+    pub key: &'a [u8],
+    pub value: &'a [u8],
+    /// The quoted key, the colon and the value.
+    pub text: &'a [u8],
+}
+
+pub(crate) fn members(object: &[u8]) -> impl Iterator<Item = Member<'_>> {
+    let mut members = Members::of(object, 0);
+    std::iter::from_fn(move || {
+        let (key, text, value) = members.as_mut()?.next()?;
+        Some(Member {
+            key,
+            value: &object[value],
+            text: &object[text],
+        })
+    })
+}
+
+/// The items of a compact JSON list.
+pub(crate) fn items(list: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let mut at = 1;
+    std::iter::from_fn(move || {
+        let item = &list[at..value_end(list, at)?];
+        at += item.len() + 1;
+        (!item.is_empty()).then_some(item)
+    })
 }
 
 /// Walks the members of a compact JSON object without parsing their values.

@@ -95,6 +95,59 @@ async fn policies_and_json_patches_see_field_sets_as_objects() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn bindings_and_status_patches_keep_the_whole_spec_and_show_it_to_policies() {
+    const PODS: &str = "/api/v1/namespaces/default/pods";
+    let store = Store::start().await;
+    let server = Server::start(&store).await;
+    let client = server.client().await;
+    let account = json!({"metadata": {"name": "default"}});
+    client
+        .post("/api/v1/namespaces/default/serviceaccounts", &account)
+        .await;
+    let pod = json!({"metadata": {"name": "a", "finalizers": ["example.com/hold"]},
+        "spec": {"containers": [{"name": "a", "image": "a", "env": [{"name": "A", "value": "seen"}]}]}});
+    let (code, mut made) = client.post(PODS, &pod).await;
+    assert_eq!(code, StatusCode::CREATED, "{made}");
+    let binding = json!({"metadata": {"name": "a"}, "target": {"name": "node"}});
+    assert_eq!(
+        client.post(&format!("{PODS}/a/binding"), &binding).await.0,
+        StatusCode::CREATED
+    );
+    made["spec"]["nodeName"] = "node".into();
+    let patch = async |query: &str, patch: Value| {
+        // The read waits for the cache, from which the patch starts.
+        client.get(PODS).await;
+        let (_, pod) = client
+            .patch(&format!("{PODS}/a/status{query}"), "merge-patch", &patch)
+            .await;
+        assert_eq!(pod["spec"], made["spec"], "{pod}");
+        pod
+    };
+    let status = json!({"status": {"message": "sent"}});
+    patch("?dryRun=All", status.clone()).await;
+    assert_eq!(patch("", status.clone()).await, patch("", status.clone()).await);
+
+    let statuses = json!({"resourceRules": [{
+        "apiGroups": [""], "apiVersions": ["v1"], "operations": ["UPDATE"], "resources": ["pods/status"]}]});
+    let spec = json!({"matchConstraints": statuses,
+        "validations": [{"expression": "[object, oldObject].all(o, has(o.spec.containers[0].env))"}]});
+    enforce(&client, "validating", "p", spec, json!(["Deny"])).await;
+    let copy =
+        "[JSONPatch{op: 'add', path: '/status/message', value: object.spec.containers[0].env[0].value}]";
+    let spec = json!({"matchConstraints": statuses, "reinvocationPolicy": "Never",
+        "mutations": [{"patchType": "JSONPatch", "jsonPatch": {"expression": copy}}]});
+    enforce(&client, "mutating", "p", spec, Value::Null).await;
+    assert_eq!(patch("", status).await["status"]["message"], "seen");
+
+    client
+        .delete(&format!("{PODS}/a?gracePeriodSeconds=0"), &json!({}))
+        .await;
+    patch("", json!({"metadata": {"finalizers": null}})).await;
+    assert_eq!(client.get(&format!("{PODS}/a")).await.0, StatusCode::NOT_FOUND);
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn expressions_refer_to_variables() {
     let store = Store::start().await;
     let server = Server::start(&store).await;

@@ -48,7 +48,7 @@ pub async fn validate(
     }
     let options = options(context, &attributes);
     attributes.options = &options;
-    let versions = Shown::new(api, &write.target.served, &write.kind);
+    let versions = Shown::new(api, context, &write.target.served, &write.kind);
     let seen = Seen {
         attributes: &attributes,
         versions: &versions,

@@ -13,6 +13,8 @@ use crate::handlers::Api;
 use crate::handlers::verbs::decode::check_kind;
 use crate::registry::Served;
 use crate::registry::crd::Views;
+use crate::registry::fixed_spec::FixedSpec;
+use crate::request::context::Context;
 
 /// The object of one write.
 pub struct Shown {
@@ -23,11 +25,12 @@ pub struct Shown {
     part: Option<&'static TypeDef>,
     /// What a webhook made of the object, where one converts it.
     views: Option<Views>,
+    fixed_spec: Option<FixedSpec>,
 }
 
 impl Shown {
     /// `kind` is the object's own. Whole resources are also shown as every other version they are served in.
-    pub fn new(api: &Api, served: &Arc<Served>, kind: &GroupVersionKind) -> Self {
+    pub fn new(api: &Api, context: &Context, served: &Arc<Served>, kind: &GroupVersionKind) -> Self {
         let form = |served: &Arc<Served>| Form {
             resource: served.info.group_version_resource(),
             kind: served.gvk.clone(),
@@ -42,6 +45,7 @@ impl Shown {
                 served: Vec::new(),
                 part: types::of_kind(kind),
                 views: None,
+                fixed_spec: None,
             };
         }
         let others = api.registry.equivalents(served);
@@ -51,6 +55,7 @@ impl Shown {
             served: all,
             part: None,
             views: Views::of(&served.hub),
+            fixed_spec: context.parts.extensions.get().cloned(),
         }
     }
 
@@ -106,6 +111,9 @@ impl Versions for Shown {
         }
         let mut object = object.clone();
         packed::unpack(&mut object);
+        if let Some(spec) = &self.fixed_spec {
+            spec.expand(&mut object);
+        }
         if let Some(conversion) = self.served.get(form).and_then(|served| served.conversion) {
             (conversion.from_hub)(&mut object);
         }
@@ -137,6 +145,9 @@ impl Versions for Shown {
             if hub.def.custom.is_none() {
                 packed::pack(&mut shown);
             }
+        }
+        if let Some(spec) = &self.fixed_spec {
+            spec.collapse(&mut shown);
         }
         Ok(shown)
     }

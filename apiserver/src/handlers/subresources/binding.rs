@@ -33,7 +33,7 @@ pub async fn create(api: &Api, context: &mut Context, target: &Target) -> Result
     write.mutate(api, context, &mut posted).await?;
     write.validate(api, context, &posted).await?;
     let now = time::format_rfc3339(context.now);
-    let mut transaction = Transaction::begin(api, &target.served.hub, target.key());
+    let mut transaction = Transaction::begin_with_fixed_spec(api, &target.served.hub, target.key());
     loop {
         let decided = match transaction.current() {
             None => Err(target.not_found()),

@@ -11,6 +11,7 @@ use super::decode::{check_kind, read_body, strictness};
 use super::update::{Change, Managed, respond};
 use super::{Target, create, owners, rules};
 use crate::handlers::Api;
+use crate::registry::fixed_spec::FixedSpec;
 use crate::registry::transaction::Transaction;
 use crate::request::context::Context;
 use crate::wire::Response;
@@ -60,12 +61,32 @@ struct Patch {
     force: bool,
 }
 
+impl Patch {
+    /// Whether it is sent to a pod's status, and can neither read nor write the spec.
+    fn is_of_pod_status(&self, target: &Target) -> bool {
+        let mut keys = self.body.as_object().into_iter().flat_map(|body| body.keys());
+        target.subresource == "status"
+            && target.served.api_version == "v1"
+            && target.served.gvk.kind == "Pod"
+            && matches!(self.form, Form::Merge | Form::Strategic)
+            && keys.all(|key| key == "metadata" || key == "status")
+    }
+}
+
 pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<Response, Status> {
     let patch = read(context, target).await?;
     let dry_run = context.dry_run()?;
     let served = &target.served;
-    let mut transaction = Transaction::begin(api, &served.hub, target.key());
+    let mut transaction = match patch.is_of_pod_status(target) {
+        true => Transaction::begin_with_fixed_spec(api, &served.hub, target.key()),
+        false => Transaction::begin(api, &served.hub, target.key()),
+    };
     loop {
+        // For webhooks, policies and error messages.
+        match transaction.fixed_spec() {
+            Some(spec) => context.parts.extensions.insert(spec.clone()),
+            None => context.parts.extensions.remove(),
+        };
         let decided = match transaction.current() {
             None if patch.form == Form::Apply && target.subresource.is_empty() => {
                 if !transaction.reconsider().await? {
@@ -233,6 +254,9 @@ fn fit(
         (Form::Strategic, _) | (_, Err(_)) => go::plain(&patch.body),
         (_, Ok(mut merged)) => {
             packed::unpack(&mut merged);
+            if let Some(spec) = context.parts.extensions.get::<FixedSpec>() {
+                spec.expand(&mut merged);
+            }
             String::from_utf8_lossy(&json::to_vec(&merged, def)).into_owned()
         }
     };

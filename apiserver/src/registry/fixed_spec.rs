@@ -1,0 +1,170 @@
+//! The spec of a pod during a write that cannot change it.
+//!
+//! Most writes of a pod are its binding and its statuses. They parse the spec without its largest fields, and copy its
+//! stored text to their result. Webhooks, policies and error messages get the whole spec.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use keelson_machinery::Value;
+use keelson_schema::types::TypeDef;
+
+use crate::storage::codec;
+
+/// The fields of a spec and its containers that no default, admission plugin or validation of these writes depends on.
+const OMITTED: [&[u8]; 13] = [
+    b"affinity",
+    b"args",
+    b"command",
+    b"env",
+    b"envFrom",
+    b"lifecycle",
+    b"livenessProbe",
+    b"ports",
+    b"readinessProbe",
+    b"startupProbe",
+    b"tolerations",
+    b"volumeMounts",
+    b"volumes",
+];
+
+#[derive(Clone, Debug)]
+pub(crate) struct FixedSpec {
+    whole: Bytes,
+    abridged: Bytes,
+}
+
+impl FixedSpec {
+    /// The pod's JSON with an abridged spec, and what restores it. `place` is that of the spec.
+    pub(super) fn abridge(pod: &Bytes, place: Range<usize>) -> (Bytes, Self) {
+        let mut out = Vec::with_capacity(pod.len());
+        out.extend_from_slice(&pod[..place.start]);
+        write_abridged(&pod[place.clone()], &mut out);
+        let end = out.len();
+        out.extend_from_slice(&pod[place.end..]);
+        let out = Bytes::from(out);
+        let spec = Self {
+            abridged: out.slice(place.start..end),
+            whole: pod.slice(place),
+        };
+        (out, spec)
+    }
+
+    /// Gives an encoded pod the stored fields of its spec. A field that the write added, such as `nodeName`, stays.
+    pub(super) fn restore(&self, pod: &[u8], def: &TypeDef) -> Option<Bytes> {
+        let place = codec::member(pod, 0, "spec")?;
+        let (before, written, after) = (&pod[..place.start], &pod[place.clone()], &pod[place.end..]);
+        if written == self.abridged {
+            return Some([before, &self.whole, after].concat().into());
+        }
+        let fields = &def.field("spec")?.shape.object()?.fields;
+        let position = |key: &[u8]| fields.iter().position(|field| field.name.as_bytes() == key);
+        let mut members: Vec<_> = codec::members(&self.whole)
+            .chain(codec::members(written))
+            .collect();
+        members.sort_by_cached_key(|member| (position(member.key).unwrap_or(usize::MAX), member.key));
+        members.dedup_by_key(|member| member.key);
+        let members: Vec<_> = members.iter().map(|member| member.text).collect();
+        Some([before, b"{", &members.join(&b','), b"}", after].concat().into())
+    }
+
+    /// Gives a parsed pod the whole spec, unless a webhook has changed its spec.
+    pub(crate) fn expand(&self, pod: &mut Value) {
+        replace_spec(pod, &self.abridged, &self.whole);
+    }
+
+    /// Undoes [`Self::expand`].
+    pub(crate) fn collapse(&self, pod: &mut Value) {
+        replace_spec(pod, &self.whole, &self.abridged);
+    }
+}
+
+fn replace_spec(pod: &mut Value, from: &[u8], to: &[u8]) {
+    if let [Ok(from), Ok(to)] = [from, to].map(serde_json::from_slice::<Value>)
+        && pod["spec"] == from
+    {
+        pod["spec"] = to;
+    }
+}
+
+/// Copies a spec or a container without the omitted fields.
+fn write_abridged(object: &[u8], out: &mut Vec<u8>) {
+    out.push(b'{');
+    let kept = codec::members(object).filter(|member| !OMITTED.contains(&member.key));
+    for (index, member) in kept.enumerate() {
+        out.extend((index > 0).then_some(b','));
+        if !matches!(member.key, b"containers" | b"initContainers") || !member.value.starts_with(b"[{") {
+            out.extend_from_slice(member.text);
+            continue;
+        }
+        out.extend_from_slice(&member.text[..=member.text.len() - member.value.len()]);
+        for (index, container) in codec::items(member.value).enumerate() {
+            out.extend((index > 0).then_some(b','));
+            write_abridged(container, out);
+        }
+        out.push(b']');
+    }
+    out.push(b'}');
+}
+
+#[cfg(test)]
+mod tests {
+    use keelson_schema::{json, types};
+    use serde_json::json;
+
+    use super::*;
+
+    fn def() -> &'static TypeDef {
+        types::of("", "v1", "Pod").unwrap()
+    }
+
+    /// A pod, the same pod abridged, and its spec.
+    fn example() -> (Value, Value, FixedSpec) {
+        let container =
+            json!({"name": "a", "env": [{"name": "]}\"", "value": "\\"}], "restartPolicy": "Never"});
+        let pod = json!({"metadata": {"labels": {"spec": "env"}}, "status": {}, "spec": {
+            "volumes": [{"name": "v"}], "containers": [container, container], "nodeSelector": {"env": "a"},
+            "tolerations": [{"key": "k"}], "priority": 1, "fieldOfLaterRelease": true,
+        }});
+        let text = Bytes::from(json::to_vec(&pod, def()));
+        let (abridged, spec) = FixedSpec::abridge(&text, codec::member(&text, 0, "spec").unwrap());
+        (pod, serde_json::from_slice(&abridged).unwrap(), spec)
+    }
+
+    #[test]
+    fn omits_large_fields_of_the_spec_and_its_containers_only() {
+        let container = json!({"name": "a", "restartPolicy": "Never"});
+        let expected = json!({
+            "containers": [container, container], "nodeSelector": {"env": "a"}, "priority": 1, "fieldOfLaterRelease": true,
+        });
+        assert_eq!(example().1["spec"], expected);
+    }
+
+    #[test]
+    fn restores_the_bytes_that_the_whole_pod_encodes_to() {
+        for (part, field) in [("status", "phase"), ("spec", "nodeName")] {
+            let (mut pod, mut abridged, spec) = example();
+            pod[part][field] = "changed".into();
+            abridged[part][field] = "changed".into();
+            let restored = spec.restore(&json::to_vec(&abridged, def()), def()).unwrap();
+            assert_eq!(restored, json::to_vec(&pod, def()), "{field}");
+        }
+    }
+
+    #[test]
+    fn expanding_keeps_the_changes_of_a_webhook() {
+        let (pod, abridged, spec) = example();
+        let mut shown = abridged.clone();
+        spec.expand(&mut shown);
+        assert_eq!(shown, pod);
+        spec.collapse(&mut shown);
+        assert_eq!(shown, abridged);
+
+        let mut changed = pod;
+        changed["spec"]["volumes"][0]["name"] = "other".into();
+        shown.clone_from(&changed);
+        spec.collapse(&mut shown);
+        spec.expand(&mut shown);
+        assert_eq!(shown, changed);
+    }
+}
