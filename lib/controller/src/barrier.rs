@@ -61,7 +61,7 @@ pub(crate) async fn ask(informers: &Informers, writes: &mut [Written]) -> Result
         let request = Request::new(write.target.path(false))
             .list_metadata(&question)
             .map_err(kube::Error::BuildRequest)?;
-        let found = informers.client().request::<Answers>(request);
+        let found = Box::pin(informers.client().request::<Answers>(request));
         let found = timeout(REQUEST_TIMEOUT, found).await.map_err(|_| WorkError {
             error: format!("listing {} timed out", write.target.resource),
             expected: false,

@@ -82,13 +82,14 @@ impl Executor {
         }
         let mut outcome = Ok(());
         for run in runs(plan.actions) {
-            outcome = self.run(run, writes).await;
+            // Boxed, because most plans are empty and each is spawned as a task of this future's size.
+            outcome = Box::pin(self.run(run, writes)).await;
             if outcome.is_err() {
                 break;
             }
         }
         if let Some(status) = plan.status {
-            let (write, told) = self.act(&status).await;
+            let (write, told) = Box::pin(self.act(&status)).await;
             writes.extend(write);
             outcome = outcome.and(told);
         }
