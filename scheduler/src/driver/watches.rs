@@ -2,7 +2,7 @@
 //!
 //! Objects are turned into the scheduler's own values here and dropped.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use k8s_openapi::api::apps::v1::{ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1 as api;
@@ -42,6 +42,9 @@ pub enum Message {
 /// Kinds watched: the loop decides nothing before each of them is synced.
 pub const KINDS: usize = 14;
 
+static UNREAD_CONTAINER_FIELDS: LazyLock<Vec<&str>> =
+    LazyLock::new(|| [CONTAINER_RUNTIME_FIELDS, &["env", "envFrom"]].concat());
+
 /// The fields of a pod that affect scheduling. Extenders get the whole pod from the API server.
 #[derive(Clone, Debug)]
 struct SchedulingFields;
@@ -52,11 +55,10 @@ impl Projection for SchedulingFields {
     fn skipped(type_name: &str) -> &'static [&'static str] {
         match type_name {
             "ObjectMeta" => &["annotations", "generateName", "managedFields"],
-            "Container" => CONTAINER_RUNTIME_FIELDS,
+            "Container" => &UNREAD_CONTAINER_FIELDS,
             "PodStatus" => &["hostIP", "hostIPs", "podIP", "podIPs"],
             "ContainerState" => &["running", "terminated", "waiting"],
             "ContainerStatus" => CONTAINER_STATUS_RUNTIME_FIELDS,
-            "EnvVar" => &["name", "value", "valueFrom"],
             "Volume" => &["configMap", "downwardAPI", "projected", "secret"],
             _ => &[],
         }
