@@ -217,13 +217,15 @@ fn reconcile(seen: &Observed, timeouts: &Timeouts, now: Timestamp) -> Decided {
     if let Some(wait_s) = wait_s {
         plan.again_after(std::time::Duration::from_secs(wait_s.max(1).unsigned_abs()));
     }
+    let mut updated = health::labelled(node);
     if taints.as_slice() != taints::of_node(node) {
-        let mut updated = node.clone();
-        updated.spec.get_or_insert_default().taints = (!taints.is_empty()).then_some(taints);
-        plan.actions.push(Action::update(&updated));
-    } else if let Some(updated) = health::labelled(node) {
-        plan.actions.push(Action::update(&updated));
+        let spec = updated
+            .get_or_insert_with(|| node.clone())
+            .spec
+            .get_or_insert_default();
+        spec.taints = (!taints.is_empty()).then_some(taints);
     }
+    plan.actions.extend(updated.as_ref().map(Action::update));
     // A running kubelet may mark its pods ready again, so they are marked only once.
     if health::ready(node) == "Unknown" || seen.turned_not_ready {
         plan.actions
