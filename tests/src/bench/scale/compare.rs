@@ -4,8 +4,10 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use clap::Args;
 use http::Method;
+use serde_json::Value;
 
 use super::nodes::{Goal, Nodes};
 use super::plane::{NAMES, PerProcess, Plane, Programs};
@@ -13,8 +15,6 @@ use super::until;
 use crate::bench::api::{Bench, fill, load, objects, watchers};
 
 const CLIENTS: usize = 16;
-/// Time for the controllers and the scheduler to catch up after the last write.
-const SETTLE: Duration = Duration::from_secs(1);
 /// A scheduler that does not exist, for pods that must stay unscheduled.
 const NO_SCHEDULER: &str = "none";
 
@@ -81,14 +81,29 @@ async fn measure(programs: &Programs, options: &Options) -> anyhow::Result<Figur
     let variety = options.variety;
     fill::make_namespaces(&bench).await?;
     let nodes = Nodes::start(&mut plane, options.nodes, Goal::Bound).await?;
-    let (created, _) = cost(&plane, half, create(&bench, variety, 0..half, NO_SCHEDULER)).await?;
-    let (applied, _) = cost(&plane, half, apply(&bench, variety, 0..half)).await?;
-    let (scheduled, elapsed) = cost(&plane, half, async {
-        create(&bench, variety, half..half * 2, "default-scheduler").await?;
+    nodes.settled(&bench).await?;
+    let meter = Meter {
+        plane: &plane,
+        nodes: &nodes,
+        bench: &bench,
+    };
+    let pods = encode(variety, 0..half, |pod| {
+        pod["spec"]["schedulerName"] = NO_SCHEDULER.into()
+    });
+    let (created, _) = meter.cost(half, create(&bench, 0, &pods)).await?;
+    let pods = encode(variety, 0..half, |pod| {
+        pod["metadata"]["labels"]["applied"] = "yes".into()
+    });
+    let (applied, _) = meter.cost(half, apply(&bench, &pods)).await?;
+    let pods = encode(variety, half..half * 2, |pod| {
+        pod["spec"]["schedulerName"] = "default-scheduler".into()
+    });
+    let schedule = async {
+        create(&bench, half, &pods).await?;
         until("all pods are bound", async || Ok(nodes.pods() == half)).await
-    })
-    .await?;
-    let (watched, _) = cost(&plane, 1, watchers::run(&bench, &options.fan_out)).await?;
+    };
+    let (scheduled, elapsed) = meter.cost(half, schedule).await?;
+    let (watched, _) = meter.cost(1, watchers::run(&bench, &options.fan_out)).await?;
     plane.check()?;
     Ok(vec![
         ("create a pod, CPU ms", created),
@@ -103,52 +118,56 @@ async fn measure(programs: &Programs, options: &Options) -> anyhow::Result<Figur
     ])
 }
 
-/// CPU time per operation, and the elapsed time of all.
-async fn cost(
-    plane: &Plane,
-    operations: usize,
-    work: impl Future<Output = anyhow::Result<()>>,
-) -> anyhow::Result<(PerProcess, Duration)> {
-    let (before, began) = (plane.cpu_ms()?, Instant::now());
-    work.await?;
-    let elapsed = began.elapsed();
-    tokio::time::sleep(SETTLE).await;
-    let spent = plane.cpu_ms()?.into_iter().zip(before);
-    Ok((
-        spent
-            .map(|(after, before)| (after - before) / operations as f64)
-            .collect(),
-        elapsed,
-    ))
+struct Meter<'a> {
+    plane: &'a Plane,
+    nodes: &'a Nodes,
+    bench: &'a Bench,
 }
 
-async fn create(
-    bench: &Bench,
-    variety: objects::Variety,
-    numbers: Range<usize>,
-    scheduler: &str,
-) -> anyhow::Result<()> {
-    let created = load::run(bench, numbers, CLIENTS, |connection, number| async move {
+impl Meter<'_> {
+    /// CPU time per operation, including the writes that follow from it, and the elapsed time of the work itself.
+    async fn cost(
+        &self,
+        operations: usize,
+        work: impl Future<Output = anyhow::Result<()>>,
+    ) -> anyhow::Result<(PerProcess, Duration)> {
+        let (before, began) = (self.plane.cpu_ms()?, Instant::now());
+        work.await?;
+        let elapsed = began.elapsed();
+        self.nodes.settled(self.bench).await?;
+        let spent = self.plane.cpu_ms()?.into_iter().zip(before);
+        let each = spent.map(|(after, before)| (after - before) / operations as f64);
+        Ok((each.collect(), elapsed))
+    }
+}
+
+/// Request bodies are made in advance, because the client shares the CPUs with the servers.
+fn encode(variety: objects::Variety, numbers: Range<usize>, change: fn(&mut Value)) -> Vec<Bytes> {
+    let body = |number| {
         let mut pod = variety.pod(&format!("pod-{number}"), number);
-        pod["spec"]["schedulerName"] = scheduler.into();
-        connection
-            .ensure(&objects::pods(&objects::namespace(number)), objects::bytes(&pod))
-            .await
+        change(&mut pod);
+        objects::bytes(&pod)
+    };
+    numbers.map(body).collect()
+}
+
+async fn create(bench: &Bench, first: usize, pods: &[Bytes]) -> anyhow::Result<()> {
+    let created = load::run(bench, 0..pods.len(), CLIENTS, |connection, index| async move {
+        let path = objects::pods(&objects::namespace(first + index));
+        connection.ensure(&path, pods[index].clone()).await
     });
     created.await.map(drop)
 }
 
-async fn apply(bench: &Bench, variety: objects::Variety, numbers: Range<usize>) -> anyhow::Result<()> {
-    let applied = load::run(bench, numbers, CLIENTS, |connection, number| async move {
-        let mut pod = variety.pod(&format!("pod-{number}"), number);
-        pod["metadata"]["labels"]["applied"] = "yes".into();
+async fn apply(bench: &Bench, pods: &[Bytes]) -> anyhow::Result<()> {
+    let applied = load::run(bench, 0..pods.len(), CLIENTS, |connection, number| async move {
         let path = format!(
             "{}/pod-{number}?fieldManager=apply&force=true",
             objects::pods(&objects::namespace(number))
         );
         let headers = [("content-type", "application/apply-patch+yaml")];
         connection
-            .run(Method::PATCH, &path, &headers, objects::bytes(&pod))
+            .run(Method::PATCH, &path, &headers, pods[number].clone())
             .await
             .map(drop)
     });

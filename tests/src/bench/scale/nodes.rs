@@ -20,11 +20,13 @@ use tokio::task::JoinSet;
 use super::plane::Plane;
 use super::until;
 use crate::bench::api::connection::{Cluster, Connection, JSON, length};
-use crate::bench::api::{load, objects};
+use crate::bench::api::{Bench, load, objects};
 
 /// With two requests each, they stay below upstream's limit of 100 streams.
 const NODES_PER_CONNECTION: usize = 32;
 const HEARTBEAT: Duration = Duration::from_secs(10);
+/// Writes per second, beyond the heartbeats, of a control plane that has nothing left to do.
+const IDLE_WRITES_MAX: usize = 20;
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
 
 /// When a node counts a pod.
@@ -141,6 +143,24 @@ impl Nodes {
             .iter()
             .map(|count| count.load(Ordering::Relaxed))
             .sum()
+    }
+
+    /// Waits for a second in which little but the nodes' own writes is stored.
+    pub async fn settled(&self, bench: &Bench) -> anyhow::Result<()> {
+        let other_writes = async || {
+            let list = bench.connections[0].get("/api/v1/podtemplates").await?;
+            let revision: usize = list["metadata"]["resourceVersion"]
+                .as_str()
+                .unwrap_or_default()
+                .parse()?;
+            anyhow::Ok(revision.saturating_sub(self.shared.latencies.lock().len()))
+        };
+        until("the control plane is idle", async || {
+            let before = other_writes().await?;
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            Ok(other_writes().await? <= before + IDLE_WRITES_MAX)
+        })
+        .await
     }
 
     /// The sorted latencies of the nodes' writes since the last call.
