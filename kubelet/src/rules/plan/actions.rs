@@ -448,10 +448,7 @@ impl Builder<'_> {
             .hash
             .is_some_and(|hash| hash != container_hash::of(container))
         {
-            let message = format!(
-                "Container {} definition changed, will be restarted",
-                container.name
-            );
+            let message = self.kill_message(container, "definition changed", true);
             self.kill(container, seen, message, KillReason::Changed);
             return false;
         }
@@ -481,10 +478,7 @@ impl Builder<'_> {
             return false;
         };
         let restarts = restart::policy(self.pod, container) != "Never";
-        let mut message = format!("Container {} failed {probe} probe", container.name);
-        if restarts {
-            message.push_str(", will be restarted");
-        }
+        let message = self.kill_message(container, &format!("failed {probe} probe"), restarts);
         self.kill(container, seen, message, reason);
         true
     }
@@ -513,6 +507,18 @@ impl Builder<'_> {
     pub(super) fn kill_unknown(&mut self, container: &Container, seen: &ContainerSeen) {
         let message = "Container is in \"unknown\" state, try killing it before restart".to_owned();
         self.kill(container, seen, message, KillReason::Unknown);
+    }
+
+    fn kill_message(&self, container: &Container, cause: &str, restarts: bool) -> String {
+        let name = &container.name;
+        match pod::init_containers(self.pod)
+            .iter()
+            .any(|init| init.name == *name)
+        {
+            true => format!("Init container {name} {cause}"),
+            false if restarts => format!("Container {name} {cause}, will be restarted"),
+            false => format!("Container {name} {cause}"),
+        }
     }
 
     fn kill(&mut self, container: &Container, seen: &ContainerSeen, message: String, reason: KillReason) {

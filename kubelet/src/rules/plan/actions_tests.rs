@@ -265,6 +265,25 @@ fn init_containers_run_in_order_and_sidecars_stay() {
 }
 
 #[test]
+fn kill_messages_name_a_sidecar_as_an_init_container() {
+    let sidecar = json!({"name": "side", "restartPolicy": "Always"});
+    let pod = pod(json!({"initContainers": [sidecar], "containers": [{"name": "c"}]}));
+    for (id, expected) in [
+        ("side-0", "Init container side failed liveness probe"),
+        ("c-0", "Container c failed liveness probe, will be restarted"),
+    ] {
+        let running = ["side", "c"].map(|name| container(name, 0, ContainerState::Running, 0));
+        let mut seen = seen(vec![sandbox(0, true)], running.into());
+        seen.probes.entry(id.into()).or_default().live = Some(false);
+        let actions = pod_actions(&pod, &seen, at(101)).actions;
+        assert!(
+            matches!(&actions[..], [PodAction::KillContainer { message, .. }] if message == expected),
+            "{actions:?}"
+        );
+    }
+}
+
+#[test]
 fn failed_probes_and_changed_definitions_kill() {
     let mut s = seen(
         vec![sandbox(0, true)],
