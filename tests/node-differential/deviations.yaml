@@ -174,6 +174,11 @@
   life: 'killSandbox.*killSandbox'
   at: '^((calls/\w+ |order/|logs/|host/logs/)(init|setup)/|host/logLinks/.*-<(init|setup)/|status/initContainerStatuses/(init|setup)/(containerID|restartCount|(state|lastState)/.*)$|events/Warning BackOff spec.initContainers)'
 - kind: bug
+  why: "In a new sandbox, upstream can run only the first init container again."
+  after: {at: ^order/setup/1$, upstream: ^<absent>$, keelson: '^CreateContainer, StartContainer$'}
+  life: 'init\b.*setup\b.*startup app.*killSandbox'
+  at: '^((calls/\w+ |order/|host/logs/)setup/[01]\b|host/logLinks/.*-<setup/[01]>|status/initContainerStatuses/setup/(restartCount|(state/terminated/)?containerID)$)'
+- kind: bug
   why: "If a probe kills the last container and only a restart rule starts it again, upstream also replaces the sandbox."
   after: &killed-the-pod {at: '^events/Normal Killing spec.containers', upstream: '^Stopping container \w+$', keelson: '^Container \w+ failed (liveness|startup) probe$'}
   life: &restart-rule 'restart-rules.*policy (Always|OnFailure)'
@@ -200,7 +205,7 @@
 - kind: wording
   why: "A sidecar is stopped for a change or a failed probe."
   at: '^events/Normal Killing spec.initContainers'
-  ignore: '(Init c|C)ontainer (sidecar|proxy) |, will be restarted|Stopping container (sidecar|proxy)| \| '
+  ignore: 'Stopping container (sidecar|proxy)| \| '
 - kind: wording
   why: "A failed probe ends the last container of a pod that does not restart."
   at: '^events/Normal Killing spec.containers'
