@@ -12,9 +12,11 @@
 #   fetch.sh kubernetes   Kubernetes and Helm from conda-forge         -> target/reference/kubernetes/bin
 #   fetch.sh opensearch   OpenSearch from conda-forge, by micromamba   -> target/reference/opensearch/bin
 #   fetch.sh traefik      Traefik from conda-forge                     -> target/reference/traefik/bin
+#   fetch.sh seaweedfs    SeaweedFS from conda-forge                   -> target/reference/seaweedfs/bin
+#   fetch.sh age          age of Debian 12                             -> target/reference/age/usr/bin
 # Prints the directory of the programs.
 set -euo pipefail
-name=${1:?usage: fetch.sh etcd|etcd-old|kubectl|kubectl-old|containerd|docker-registry|prometheus|rsyslog|nginx|kubernetes|opensearch|traefik}
+name=${1:?usage: fetch.sh etcd|etcd-old|kubectl|kubectl-old|containerd|docker-registry|prometheus|rsyslog|nginx|kubernetes|opensearch|traefik|seaweedfs|age}
 root=$(cd "$(dirname "$0")/../.." && pwd)
 out=${CARGO_TARGET_DIR:-$root/target}/reference
 case $name in
@@ -24,7 +26,7 @@ case $name in
         printf '%s\n' "$out/$name/bin"
         exit
         ;;
-    traefik) exec "$root/tests/reference/conda.sh" "$out/$name" "$root/tests/reference/traefik.sha256" ;;
+    traefik | seaweedfs) exec "$root/tests/reference/conda.sh" "$out/$name" "$root/tests/reference/$name.sha256" ;;
     etcd) suite=sid packages="etcd-server etcd-client" ;;
     containerd) suite=sid packages=containerd ;;
     kubectl) suite=trixie packages=kubectl ;;
@@ -32,7 +34,7 @@ case $name in
     etcd-old) suite=bookworm packages="etcd-server etcd-client" ;;
     prometheus) suite=trixie packages="prometheus promtool" ;;
     rsyslog) suite=bookworm packages="rsyslog rsyslog-openssl libestr0 libfastjson4" ;;
-    docker-registry | nginx) suite=bookworm packages=$name ;;
+    age | docker-registry | nginx) suite=bookworm packages=$name ;;
     *) echo "unknown reference $name" >&2; exit 2 ;;
 esac
 mkdir -p "$out"

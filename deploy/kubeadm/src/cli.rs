@@ -3,6 +3,7 @@
 mod access;
 mod addon;
 mod backup;
+mod backup_target;
 mod certs;
 mod config;
 mod dashboard;

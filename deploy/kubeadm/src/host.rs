@@ -12,5 +12,6 @@ pub(crate) mod plugin_link;
 pub(crate) mod registries;
 pub mod release;
 pub mod scratch;
+pub(crate) mod sealed;
 pub mod services;
 pub mod store_client;

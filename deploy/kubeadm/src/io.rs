@@ -1,9 +1,12 @@
 //! Files, child processes and terminal output. Nothing here knows about clusters.
 
+pub(crate) mod age;
 pub mod files;
+pub(crate) mod https;
 pub mod output;
 pub mod process;
 pub(crate) mod progress;
+pub(crate) mod stream;
 pub(crate) mod text;
 pub(crate) mod watch;
 pub mod yaml;

@@ -1,44 +1,69 @@
 //! The flags of `kubeadm backup` and `kubeadm restore`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 
 use super::node::{LayoutArgs, NodeArgs, set};
 use crate::commands::restore;
+use crate::io::age::Recipient;
 use crate::io::output::say;
+use crate::model::backup_target::Target;
 use crate::model::configuration::Configuration;
 use crate::model::settings::Settings;
-use crate::operations::backup;
+use crate::operations::backup::{self, encrypted, remote};
 use crate::phases::{Options, Run};
 
 #[derive(Args, Debug)]
 pub struct BackupArgs {
     /// The file to write [default: a new file in the backup directory]
     file: Option<PathBuf>,
+    /// Compress the file and encrypt it for this age public key; may be repeated.
+    #[arg(long, requires = "file")]
+    recipient: Vec<Recipient>,
+    /// Also send an encrypted copy to the backup target.
+    #[arg(long, conflicts_with = "file")]
+    upload: bool,
     #[command(flatten)]
     paths: LayoutArgs,
 }
 
-pub fn save(args: BackupArgs) -> anyhow::Result<()> {
+pub async fn save(args: BackupArgs) -> anyhow::Result<()> {
+    if args.upload {
+        super::backup_target::installed(&args.paths)?;
+    }
     let settings = args.paths.control_node()?;
     let path = args
         .file
-        .unwrap_or_else(|| backup::default_path(&settings, "manual"));
+        .unwrap_or_else(|| backup::default_path(&settings, backup::MANUAL));
     anyhow::ensure!(
         !path.exists() || (path.is_file() && !path.is_symlink()),
         "{} is not a regular file",
         path.display()
     );
-    backup::take(&settings, &path)?;
+    if args.recipient.is_empty() {
+        backup::take(&settings, &path)?;
+    } else {
+        encrypted::take(&settings, &args.recipient, &path)?;
+    }
     println!("{}", path.display());
+    if args.upload {
+        let name = remote::upload(&settings, &path).await?;
+        say("backup", format!("Uploaded and verified {name}"));
+    }
     Ok(())
 }
 
 #[derive(Args, Debug)]
 pub struct RestoreArgs {
-    /// A file written by 'kubeadm backup'
+    /// A file written by 'kubeadm backup'; with --target, the name of a backup in the bucket or 'latest'
     file: PathBuf,
+    /// A file with the age private key of an encrypted backup.
+    #[arg(long)]
+    identity: Option<PathBuf>,
+    /// Download the backup from the BackupTarget in this file.
+    #[arg(long, requires = "identity")]
+    target: Option<PathBuf>,
     #[command(flatten)]
     node: NodeArgs,
     /// A new address or DNS name for the control plane. It also turns the backup's virtual IP off.
@@ -55,7 +80,7 @@ pub struct RestoreArgs {
 pub async fn restore(args: RestoreArgs) -> anyhow::Result<()> {
     let layout = args.node.paths.layout();
     let scratch = crate::host::scratch::Scratch::beside(&layout.store())?;
-    let manifest = backup::unpack(&args.file, scratch.path())?;
+    let manifest = unpack(&args, scratch.path()).await?;
     say(
         "restore",
         format!(
@@ -101,4 +126,16 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<()> {
         &command,
     )
     .await
+}
+
+async fn unpack(args: &RestoreArgs, dir: &Path) -> anyhow::Result<backup::Manifest> {
+    let Some(identity) = &args.identity else {
+        return backup::unpack(&args.file, dir);
+    };
+    let (identities, mut path) = (encrypted::read_identities(identity)?, args.file.clone());
+    if let Some(target) = &args.target {
+        path = remote::download(&Target::read(target)?, &args.file.to_string_lossy(), dir).await?;
+        say("restore", format!("Downloaded {}", crate::io::files::name(&path)));
+    }
+    encrypted::unpack(&path, &identities, dir)
 }

@@ -4,13 +4,16 @@ mod repair;
 
 use clap::Subcommand;
 
-use super::backup;
 use super::node::LayoutArgs;
+use super::{backup, backup_target};
 
 #[derive(Debug, Subcommand)]
 pub enum RecoveryCommand {
     /// Save the cluster's objects and keys to a file
     Backup(backup::BackupArgs),
+    /// Send encrypted backups to S3-compatible storage, and list them
+    #[command(subcommand)]
+    BackupTarget(backup_target::BackupTargetCommand),
     /// Make this machine the only control node of a backed-up cluster
     Restore(Box<backup::RestoreArgs>),
     /// Repair this node after an accident
@@ -34,7 +37,8 @@ pub enum RecoveryCommand {
 
 pub async fn run(command: RecoveryCommand) -> anyhow::Result<()> {
     match command {
-        RecoveryCommand::Backup(args) => backup::save(args),
+        RecoveryCommand::Backup(args) => backup::save(args).await,
+        RecoveryCommand::BackupTarget(command) => backup_target::run(command).await,
         RecoveryCommand::Restore(args) => backup::restore(*args).await,
         RecoveryCommand::Repair(command) => repair::run(command).await,
         RecoveryCommand::Reconnect { endpoint, paths } => {

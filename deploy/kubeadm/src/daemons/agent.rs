@@ -5,6 +5,7 @@
 //! control nodes it also signs add-on certificates, installs encryption keys, applies the manifests directory, takes backups and may hold the virtual IP.
 
 mod addon_units;
+mod backups;
 mod findings;
 mod images;
 mod manifests;
@@ -35,7 +36,7 @@ use crate::model::servers::Servers;
 use crate::model::settings::Settings;
 use crate::operations::addons::{credentials, placement};
 use crate::operations::status::{self, Health, Problems, Published, REPORT_LIFETIME};
-use crate::operations::{api, backup, cluster, encryption, legacy};
+use crate::operations::{api, cluster, encryption, legacy};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(15);
 /// The interval while a unit is not healthy, which usually means that it is starting.
@@ -200,14 +201,7 @@ async fn control_node_tasks(client: &Client, settings: &Arc<Settings>, failures:
             .boxed_local(),
         );
     }
-    if let Some(interval) = backup::interval(settings) {
-        let take = async move || {
-            let settings = settings.clone();
-            let taken = spawn_blocking(move || backup::take_if_due(&settings, interval)).await?;
-            failures.note("scheduled backup", taken)
-        };
-        tasks.push(repeat("take a backup", (interval / 4).min(Duration::from_secs(60)), take).boxed_local());
-    }
+    tasks.push(backups::run(client, settings, failures).boxed_local());
     futures::future::join_all(tasks).await;
 }
 

@@ -28,6 +28,18 @@ pub(crate) fn read_at_most(path: &Path, bytes_max: u64) -> anyhow::Result<Vec<u8
     Ok(bytes)
 }
 
+/// Reads a state file, if it exists. The error does not quote the content, which may be secret.
+pub(crate) fn read_json<T: serde::de::DeserializeOwned>(path: &Path) -> anyhow::Result<Option<T>> {
+    const BYTES_MAX: u64 = 16 << 20;
+    if !path.exists() {
+        return Ok(None);
+    }
+    let parsed = serde_json::from_slice(&read_at_most(path, BYTES_MAX)?).ok();
+    parsed
+        .with_context(|| format!("{} is damaged", path.display()))
+        .map(Some)
+}
+
 /// Writes a file that only its owner can read.
 pub fn write_secret(path: &Path, text: &str) -> anyhow::Result<()> {
     replace(path, 0o600, |file| Ok(file.write_all(text.as_bytes())?))

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, bail, ensure};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use url::Url;
@@ -145,14 +145,7 @@ impl Registry {
 
     /// The CA's certificates in DER.
     pub(crate) fn certificates(&self) -> anyhow::Result<Vec<Vec<u8>>> {
-        let Some(ca) = &self.ca else { return Ok(Vec::new()) };
-        let blocks = pem::parse_many(ca).unwrap_or_default();
-        let is_certificate = |block: &pem::Pem| x509_parser::parse_x509_certificate(block.contents()).is_ok();
-        ensure!(
-            !blocks.is_empty() && blocks.iter().all(is_certificate),
-            "the CA must consist of PEM certificates, without a key"
-        );
-        Ok(blocks.into_iter().map(pem::Pem::into_contents).collect())
+        crate::io::https::certificates(self.ca.as_deref())
     }
 }
 
@@ -305,12 +298,7 @@ impl Proxy {
 
 /// Refuses what the typed reader would silently drop, change, or quote in its error.
 fn only_document(bytes: &[u8]) -> anyhow::Result<Value> {
-    let [mut document] = <[Value; 1]>::try_from(keelson_machinery::yaml::documents(bytes)?)
-        .map_err(|all| anyhow!("it must hold one {KIND}, but has {} documents", all.len()))?;
-    if let Some(repeated) = keelson_machinery::yaml::repeated_keys(bytes).first() {
-        bail!("{repeated}");
-    }
-    ensure!(document.is_object(), "it must hold a {KIND}");
+    let mut document = crate::io::yaml::only_document(bytes, KIND)?;
     ensure!(!document["proxy"].is_string(), "proxy must have the field url");
     let registries = document.get_mut("registries").and_then(Value::as_object_mut);
     for (host, registry) in registries.into_iter().flatten() {

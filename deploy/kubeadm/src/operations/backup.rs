@@ -1,9 +1,14 @@
 //! Backups: a tar file with a store snapshot, the shared keys and settings, and checksums. Also their schedule.
 
+mod bucket;
+pub(crate) mod encrypted;
 #[cfg(test)]
 mod released;
+pub(crate) mod remote;
+pub(crate) mod target;
 
 use std::fs::File;
+use std::io::{BufRead, BufReader, Read, Seek};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -13,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::host::scratch::Scratch;
-use crate::io::files;
+use crate::io::{age, files, stream};
 use crate::model::configuration::or_seconds;
 use crate::model::servers::Servers;
 use crate::model::settings::Settings;
@@ -25,6 +30,10 @@ const MANIFEST: &str = "cluster.json";
 pub const CHECKSUMS: &str = "SHA256SUMS";
 const FORMAT: u32 = 1;
 const TEXT_BYTES_MAX: u64 = 16 << 20;
+const DECOMPRESSED_BYTES_MAX: u64 = 64 << 30;
+const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+/// The reason of backups that are never pruned.
+pub(crate) const MANUAL: &str = "manual";
 const STAMP: &str = "%Y%m%dT%H%M%SZ";
 
 /// Everything in a backup besides the snapshot.
@@ -118,7 +127,7 @@ pub fn take_and_prune(settings: &Settings, reason: &str) -> anyhow::Result<PathB
     Ok(path)
 }
 
-/// Writes a backup to `path`.
+/// Writes a backup to `path` and verifies it.
 pub fn take(settings: &Settings, path: &Path) -> anyhow::Result<()> {
     let scratch = Scratch::beside(path)?;
     let dir = files::Pinned::new(scratch.path())?;
@@ -149,12 +158,8 @@ pub fn take(settings: &Settings, path: &Path) -> anyhow::Result<()> {
 
 fn checksums(dir: &Path) -> anyhow::Result<String> {
     let line = |name| {
-        let mut hash = Sha256::new();
-        std::io::copy(
-            &mut File::open(dir.join(name)).with_context(|| format!("{name} is missing"))?,
-            &mut hash,
-        )?;
-        Ok(format!("{:x}  {name}\n", hash.finalize()))
+        let file = File::open(dir.join(name)).with_context(|| format!("{name} is missing"))?;
+        Ok(format!("{}  {name}\n", stream::sha256(file)?))
     };
     [MANIFEST, SNAPSHOT].into_iter().map(line).collect()
 }
@@ -163,45 +168,62 @@ fn pack(manifest: &Manifest, dir: &Path, path: &Path) -> anyhow::Result<()> {
     files::write_secret(&dir.join(MANIFEST), &serde_json::to_string_pretty(manifest)?)?;
     std::fs::write(dir.join(CHECKSUMS), checksums(dir)?)?;
     files::replace_private(Some(dir), path, |file| {
-        let mut archive = tar::Builder::new(file);
+        let mut archive = tar::Builder::new(&mut *file);
         for name in [CHECKSUMS, MANIFEST, SNAPSHOT] {
             archive.append_path_with_name(dir.join(name), name)?;
+            std::fs::remove_file(dir.join(name))?;
         }
-        Ok(archive.finish()?)
+        archive.into_inner()?.rewind()?;
+        extract(file, dir).map(drop).context("verify the backup")
     })
 }
 
 /// Extracts a backup into `dir` and verifies it.
 pub fn unpack(path: &Path, dir: &Path) -> anyhow::Result<Manifest> {
     let file = File::open(path).with_context(|| format!("open {}", path.display()))?;
-    let extract = || {
-        for entry in tar::Archive::new(file).entries()? {
-            let mut entry = entry.ok().context("invalid tar header")?;
-            let name = [CHECKSUMS, MANIFEST, SNAPSHOT]
-                .into_iter()
-                .find(|name| *entry.path_bytes() == *name.as_bytes())
-                .context("unexpected file in the archive")?;
-            ensure!(
-                name == SNAPSHOT || entry.size() <= TEXT_BYTES_MAX,
-                "{name} is too large"
-            );
-            std::io::copy(&mut entry, &mut File::create(dir.join(name))?)?;
-        }
-        ensure!(
-            checksums(dir)? == files::read(&dir.join(CHECKSUMS))?,
-            "checksum mismatch"
-        );
-        Ok(serde_json::from_str::<serde_json::Value>(&files::read(
-            &dir.join(MANIFEST),
-        )?)?)
+    let mut file = BufReader::new(file);
+    let start = file.fill_buf().unwrap_or_default();
+    ensure!(
+        !start.starts_with(age::MAGIC.as_bytes()),
+        "{} is encrypted: name its key with --identity",
+        path.display()
+    );
+    let extracted = if start.starts_with(&GZIP_MAGIC) {
+        extract(
+            flate2::bufread::GzDecoder::new(file).take(DECOMPRESSED_BYTES_MAX),
+            dir,
+        )
+    } else {
+        extract(file, dir)
     };
-    let manifest = extract().with_context(|| format!("{} is damaged or not a backup", path.display()))?;
+    let manifest = extracted.with_context(|| format!("{} is damaged or not a backup", path.display()))?;
     ensure!(
         manifest["format"] == FORMAT,
         "backup format {} needs a newer kubeadm",
         manifest["format"]
     );
     Ok(serde_json::from_value(manifest)?)
+}
+
+/// Returns the manifest if the checksums match.
+fn extract(file: impl Read, dir: &Path) -> anyhow::Result<serde_json::Value> {
+    for entry in tar::Archive::new(file).entries()? {
+        let mut entry = entry.ok().context("invalid tar header")?;
+        let name = [CHECKSUMS, MANIFEST, SNAPSHOT]
+            .into_iter()
+            .find(|name| *entry.path_bytes() == *name.as_bytes())
+            .context("unexpected file in the archive")?;
+        ensure!(
+            name == SNAPSHOT || entry.size() <= TEXT_BYTES_MAX,
+            "{name} is too large"
+        );
+        std::io::copy(&mut entry, &mut File::create(dir.join(name))?)?;
+    }
+    ensure!(
+        checksums(dir)? == files::read(&dir.join(CHECKSUMS))?,
+        "checksum mismatch"
+    );
+    Ok(serde_json::from_str(&files::read(&dir.join(MANIFEST))?)?)
 }
 
 #[cfg(test)]

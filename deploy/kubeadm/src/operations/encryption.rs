@@ -20,11 +20,10 @@ use kube::{Client, ResourceExt};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use crate::host::services;
+use crate::host::{sealed, services};
 use crate::io::output::say;
 use crate::io::{files, yaml};
 use crate::model::encryption::{FILE, is_managed};
-use crate::model::sealing::Key;
 use crate::model::settings::Settings;
 use crate::operations::api;
 use crate::operations::cluster::{self, config_maps};
@@ -128,21 +127,16 @@ fn stages(old: &[Value], new: Value) -> [Vec<Value>; 3] {
     ]
 }
 
-fn sealing_key(settings: &Settings) -> anyhow::Result<Key> {
-    let key = pem::parse(files::read(&settings.layout.pki_file("sa.key"))?).context("parse sa.key")?;
-    Ok(Key::derive(CONFIG_MAP, key.contents()))
-}
-
 pub(super) fn unseal(settings: &Settings, published: &ConfigMap) -> anyhow::Result<String> {
     let sealed = published.binary_data.as_ref().and_then(|data| data.get(FILE));
-    sealing_key(settings)?
-        .open(sealed.map_or(&[], |bytes| &bytes.0))
+    sealed::open(&settings.layout, CONFIG_MAP, sealed.map_or(&[], |bytes| &bytes.0))
         .with_context(|| format!("decrypt ConfigMap {CONFIG_MAP} with this node's sa.key"))
 }
 
 fn seal(settings: &Settings, mut published: ConfigMap, text: &str) -> anyhow::Result<ConfigMap> {
     published.metadata.name = Some(CONFIG_MAP.to_owned());
-    published.binary_data = Some([(FILE.to_owned(), ByteString(sealing_key(settings)?.seal(text)?))].into());
+    let bytes = sealed::seal(&settings.layout, CONFIG_MAP, text)?;
+    published.binary_data = Some([(FILE.to_owned(), ByteString(bytes))].into());
     Ok(published)
 }
 

@@ -17,6 +17,8 @@ use crate::operations::{api, tokens};
 use crate::render::rbac;
 
 const SECRET: &str = "kubeadm-certs";
+/// Shared files that a cluster need not have.
+const OPTIONAL: &[&str] = &[crate::model::encryption::FILE, crate::model::backup_target::FILE];
 
 /// File contents by their key in the Secret.
 pub type SharedKeys = BTreeMap<String, String>;
@@ -30,8 +32,8 @@ pub fn paths(settings: &Settings) -> Vec<(String, PathBuf)> {
         "front-proxy-ca.key",
         "sa.pub",
         "sa.key",
-        crate::model::encryption::FILE,
     ];
+    names.extend(OPTIONAL);
     let mut paths = Vec::new();
     match &settings.cluster.config.etcd.external {
         None => names.extend(["etcd/ca.crt", "etcd/ca.key"]),
@@ -79,7 +81,7 @@ pub fn write(settings: &Settings, keys: &SharedKeys) -> anyhow::Result<()> {
 pub fn require_present(settings: &Settings) -> anyhow::Result<()> {
     for (name, path) in paths(settings) {
         ensure!(
-            path.exists() || name.ends_with("ca.key") || name == crate::model::encryption::FILE,
+            path.exists() || name.ends_with("ca.key") || OPTIONAL.contains(&name.as_str()),
             "{} is missing: copy it from a control node, or pass --certificate-key",
             path.display()
         );

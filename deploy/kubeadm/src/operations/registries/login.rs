@@ -5,14 +5,10 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use base64::Engine;
-use bytes::Bytes;
 use http::{StatusCode, header};
-use http_body_util::Empty;
-use hyper_rustls::HttpsConnectorBuilder;
-use hyper_util::client::legacy::Client;
-use hyper_util::rt::TokioExecutor;
 use url::Url;
 
+use crate::io::https;
 use crate::io::text::describe;
 use crate::model::registries::{Endpoint, Registries, Registry};
 
@@ -103,16 +99,11 @@ fn token_url(challenge: &str, plain_http: bool) -> anyhow::Result<Option<Url>> {
 }
 
 fn tls_config(registry: &Registry) -> anyhow::Result<rustls::ClientConfig> {
-    let mut config = if registry.insecure_skip_verify {
-        keelson_base::any_server_config(None)?
+    if registry.insecure_skip_verify {
+        Ok(keelson_base::any_server_config(None)?)
     } else {
-        let mut roots = rustls::RootCertStore::empty();
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        roots.add_parsable_certificates(registry.certificates()?.into_iter().map(Into::into));
-        keelson_base::tls::client_config_trusting(roots, None)?
-    };
-    config.alpn_protocols.clear();
-    Ok(config)
+        https::trusting(registry.ca.as_deref())
+    }
 }
 
 /// Returns the status and the challenge. The body is not read, and redirects are not followed.
@@ -121,18 +112,13 @@ async fn get(
     url: &str,
     login: Option<(&str, &str)>,
 ) -> Result<(StatusCode, String), Failure> {
-    let connector = HttpsConnectorBuilder::new()
-        .with_tls_config(tls.clone())
-        .https_or_http()
-        .enable_http1()
-        .build();
-    let client = Client::builder(TokioExecutor::new()).build(connector);
+    let client = https::client(tls.clone());
     let mut request = http::Request::get(url);
     if let Some((username, password)) = login {
         let encoded = base64::prelude::BASE64_STANDARD.encode(format!("{username}:{password}"));
         request = request.header(header::AUTHORIZATION, format!("Basic {encoded}"));
     }
-    let request = request.body(Empty::<Bytes>::new()).context("invalid URL")?;
+    let request = request.body(Default::default()).context("invalid URL")?;
     let response = tokio::time::timeout(TIMEOUT, client.request(request))
         .await
         .context("no response")?;

@@ -13,6 +13,7 @@ use crate::io::text::describe;
 use crate::model::layout::Layout;
 use crate::model::settings::{Settings, is_assigned};
 use crate::model::{addons, configuration};
+use crate::operations::backup::remote;
 use crate::render::{objects, units};
 
 /// How keelson-network says that it has made way for another pod network.
@@ -67,7 +68,7 @@ pub(crate) async fn measure(settings: &Settings) -> anyhow::Result<Published> {
     Ok(Published { report, facts })
 }
 
-/// Explains the units that are not running, and adds lost unit files and damaged credentials.
+/// Explains the units that are not running, and adds lost unit files, failed uploads and damaged credentials.
 fn inspect_files(settings: &Settings, report: &mut Report) {
     for (unit, _) in report
         .components
@@ -81,6 +82,9 @@ fn inspect_files(settings: &Settings, report: &mut Report) {
     for (unit, problem) in causes::lost_units(settings) {
         report.fail(unit, Health::Unhealthy, problem);
     }
+    report
+        .problems
+        .extend(remote::problem(settings).map(|problem| (remote::ROW.to_owned(), problem)));
     let shared = damage::shared_keys(settings).into_iter();
     let shared = shared.map(|path| (path, damage::SHARED_KEY_ADVICE));
     let own = damage::credentials(settings).into_iter();

@@ -14,6 +14,7 @@ use super::{Facts, Health, NodeStatus, PROBLEM_BYTES_MAX, Published, Status, adv
 use crate::host::health::Disk;
 use crate::io::output::short_duration;
 use crate::io::text::{printable, word};
+use crate::operations::backup::remote;
 use crate::render::units;
 
 /// Each lease, and the component that competes for it.
@@ -201,7 +202,7 @@ impl Verdict {
                 .components
                 .get(&task)
                 .is_some_and(|health| *health != Health::Healthy);
-            if !was_probed && !["address", "certificates"].contains(&task.as_str()) {
+            if !was_probed && !["address", "certificates", remote::ROW].contains(&task.as_str()) {
                 report.problems.entry(task).or_insert(problem);
             }
         }
