@@ -140,6 +140,7 @@ build_deb() {
         sed -n 's/.* GLIBC_\([0-9.]*\)$/\1/p' | sort -V | tail -n 1)
     install -D -m 755 -t "$root/DEBIAN" "$here"/{postinst,prerm}
     install -m 644 "$here/triggers" "$root/DEBIAN/"
+    (cd "$root" && find usr -type f -print0 | sort -z | xargs -0 md5sum) > "$root/DEBIAN/md5sums"
     sed "s/@VERSION@/$version/; s/@ARCH@/$arch/; s/@GLIBC@/$glibc/; s/@SIZE@/$(du -sk "$root/usr" | cut -f1)/" \
         "$here/control" > "$root/DEBIAN/control"
     dpkg-deb --root-owner-group "-Z$compression" --build "$root" "$file" > /dev/null

@@ -3,3 +3,4 @@
 pub(crate) mod chain;
 pub mod kubeconfig;
 pub mod pki;
+pub(crate) mod signed_order;

@@ -15,6 +15,7 @@ mod node;
 mod recovery;
 mod registry;
 mod reset;
+mod rollout;
 mod status;
 mod token;
 mod upgrade;
@@ -94,7 +95,7 @@ enum Command {
     /// Set the cluster's registry mirrors, private CAs, logins and HTTP proxy
     #[command(subcommand, alias = "registries")]
     Registry(registry::RegistryCommand),
-    /// Upgrade or reconfigure this node
+    /// Upgrade or reconfigure this node or the whole cluster
     #[command(subcommand)]
     Upgrade(upgrade::UpgradeCommand),
     #[command(flatten)]
@@ -106,6 +107,9 @@ enum Command {
     Kubeconfig(certs::KubeconfigCommand),
     /// Print a shell completion script
     Completion { shell: clap_complete::Shell },
+    /// Run the keelson-order service
+    #[command(hide = true)]
+    RunOrder(LayoutArgs),
     /// Write the manual pages to a directory
     #[command(hide = true)]
     ManPages { directory: std::path::PathBuf },
@@ -170,6 +174,7 @@ async fn dispatch(command: Command) -> anyhow::Result<()> {
         Command::Status(args) => status::run(args).await,
         Command::Diagnose(args) => diagnose::run(args).await,
         Command::Upgrade(command) => upgrade::run(&command).await,
+        Command::RunOrder(paths) => crate::commands::order::run(&paths.node()?).await,
         Command::Recovery(command) => recovery::run(command).await,
         Command::Access(command) => access::run(command).await,
         Command::Kubeconfig(command) => certs::user(command),

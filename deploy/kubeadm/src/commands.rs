@@ -2,6 +2,7 @@
 
 pub mod init;
 pub mod join;
+pub(crate) mod order;
 pub(crate) mod repair;
 pub mod reset;
 pub mod restore;

@@ -8,6 +8,8 @@ pub(crate) mod hardening;
 pub(crate) mod health;
 pub(crate) mod images;
 pub(crate) mod kubelet_certificate;
+pub(crate) mod orders;
+pub(crate) mod package;
 pub(crate) mod plugin_link;
 pub(crate) mod registries;
 pub mod release;

@@ -9,6 +9,7 @@ pub(crate) mod hardening;
 pub(crate) mod images;
 pub mod layout;
 pub(crate) mod manifests;
+pub(crate) mod orders;
 pub mod patches;
 pub(crate) mod registries;
 pub mod sealing;

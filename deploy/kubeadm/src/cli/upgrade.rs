@@ -8,6 +8,7 @@ use clap::{Args, Subcommand};
 
 use super::node::{LayoutArgs, warn_without_effect};
 use crate::commands::upgrade::{self, Plan};
+use crate::host::orders;
 use crate::model::configuration::{self, or_seconds};
 use crate::operations::api;
 use crate::operations::status::observe;
@@ -21,6 +22,8 @@ pub enum UpgradeCommand {
     Apply(UpgradeArgs),
     /// Upgrade another control node or a worker
     Node(UpgradeArgs),
+    /// Upgrade or reconfigure all nodes from this control node
+    Cluster(super::rollout::UpgradeClusterArgs),
     /// Undo an interrupted upgrade of this node
     Rollback(LayoutArgs),
 }
@@ -65,12 +68,16 @@ pub struct UpgradeArgs {
     /// No effect: the node's own credentials are used.
     #[arg(long)]
     kubeconfig: Option<PathBuf>,
+    /// The cluster's settings from a signed order. The previous release's keelson-order passes this.
+    #[arg(long, hide = true)]
+    ordered_settings: Option<PathBuf>,
 }
 
 pub async fn run(command: &UpgradeCommand) -> anyhow::Result<()> {
     match command {
         UpgradeCommand::Apply(args) => apply(args, true).await,
         UpgradeCommand::Node(args) => apply(args, false).await,
+        UpgradeCommand::Cluster(args) => super::rollout::upgrade(args).await,
         UpgradeCommand::Plan(args) => {
             let settings = args.paths.node()?;
             let plan = plan(args, settings.node.control_plane).await?;
@@ -124,25 +131,17 @@ async fn plan(args: &UpgradeArgs, cluster_wide: bool) -> anyhow::Result<Plan> {
         cluster_wide || args.config.is_none(),
         "pass --config to 'kubeadm upgrade apply' on a control node"
     );
-    let file = configuration::read(args.config.as_deref())?;
-    ensure!(
-        !file.has("UpgradeConfiguration"),
-        "UpgradeConfiguration is not supported; use flags"
-    );
-    if file
-        .keelson
-        .iter()
-        .flat_map(|keelson| keelson.addons.values())
-        .any(|addon| addon.enabled.is_some())
-    {
-        crate::io::output::warn("addons.NAME.enabled is read by init only; use 'kubeadm addon'");
-    }
+    let file = read_config(args.config.as_deref())?;
     let settings = if cluster_wide {
         args.paths.control_node()?
     } else {
         args.paths.node()?
     };
-    let plan = Plan::new(settings, &file, args.patches.as_deref(), cluster_wide).await?;
+    let ordered = match &args.ordered_settings {
+        Some(path) => Some(serde_json::from_str(&crate::io::files::read(path)?)?),
+        None => None,
+    };
+    let plan = Plan::with_cluster(settings, ordered, &file, args.patches.as_deref(), cluster_wide).await?;
     plan.print();
     Ok(plan)
 }
@@ -167,5 +166,26 @@ async fn apply(args: &UpgradeArgs, cluster_wide: bool) -> anyhow::Result<()> {
     if cluster_wide && !args.yes && !args.force {
         super::confirm("upgrade")?;
     }
+    if args.ordered_settings.is_none() && layout.orders().exists() {
+        // An order that is still waiting would undo this upgrade.
+        orders::update(&layout, orders::State::void_orders)?;
+    }
     plan.apply(limit, args.force).await
+}
+
+pub(super) fn read_config(path: Option<&std::path::Path>) -> anyhow::Result<configuration::Configuration> {
+    let file = configuration::read(path)?;
+    ensure!(
+        !file.has("UpgradeConfiguration"),
+        "UpgradeConfiguration is not supported; use flags"
+    );
+    if file
+        .keelson
+        .iter()
+        .flat_map(|keelson| keelson.addons.values())
+        .any(|addon| addon.enabled.is_some())
+    {
+        crate::io::output::warn("addons.NAME.enabled is read by init only; use 'kubeadm addon'");
+    }
+    Ok(file)
 }

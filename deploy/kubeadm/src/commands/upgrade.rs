@@ -2,8 +2,8 @@
 //!
 //! Units restart one at a time, each behind a health gate. If one fails, the previous files and binaries come back.
 
-mod gate;
-mod journal;
+pub(super) mod gate;
+pub(super) mod journal;
 pub(crate) mod quota;
 
 use std::time::Duration;
@@ -49,6 +49,17 @@ impl Plan {
         patches: Option<&std::path::Path>,
         cluster_wide: bool,
     ) -> anyhow::Result<Self> {
+        Self::with_cluster(old, None, file, patches, cluster_wide).await
+    }
+
+    /// As [`Plan::new`]. The settings of a signed order replace those in the API.
+    pub(crate) async fn with_cluster(
+        old: Settings,
+        ordered: Option<Cluster>,
+        file: &Configuration,
+        patches: Option<&std::path::Path>,
+        cluster_wide: bool,
+    ) -> anyhow::Result<Self> {
         let client = if old.node.control_plane {
             api::any_admin(&old).await?
         } else {
@@ -59,7 +70,10 @@ impl Plan {
             unfinished: None,
             ..old.clone()
         };
-        new.cluster = api::retry(Duration::from_secs(15), async || Cluster::fetch(&client).await).await?;
+        new.cluster = match ordered {
+            Some(cluster) => cluster,
+            None => api::retry(Duration::from_secs(15), async || Cluster::fetch(&client).await).await?,
+        };
         ensure!(
             cluster_wide || !new.cluster.agentless,
             "run 'kubeadm upgrade apply' on the control node first"

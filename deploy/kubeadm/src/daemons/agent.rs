@@ -1,7 +1,7 @@
 //! The node agent: kubeadm's recurring work. The cluster keeps running without it.
 //!
 //! On every node it renews certificates, tracks the control nodes, runs the enabled add-ons, imports images,
-//! applies the registry setting and reports status. On
+//! applies the registry setting, accepts signed orders and reports status. On
 //! control nodes it also signs add-on certificates, installs encryption keys, applies the manifests directory, takes backups and may hold the virtual IP.
 
 mod addon_units;
@@ -9,6 +9,8 @@ mod backups;
 mod findings;
 mod images;
 mod manifests;
+mod orders;
+mod packages;
 mod registries;
 mod signer;
 mod virtual_ip;
@@ -22,8 +24,8 @@ use futures::{FutureExt, TryStreamExt};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use keelson_base::Shutdown;
-use kube::Client;
 use kube::runtime::watcher::watch_object;
+use kube::{Client, ResourceExt};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
@@ -51,7 +53,7 @@ const FAILURES_REPORTED: u32 = 3;
 struct Failures(RefCell<BTreeMap<&'static str, (u32, String)>>);
 
 impl Failures {
-    fn note(&self, task: &'static str, outcome: anyhow::Result<()>) -> anyhow::Result<()> {
+    fn note<T>(&self, task: &'static str, outcome: anyhow::Result<T>) -> anyhow::Result<T> {
         let mut tasks = self.0.borrow_mut();
         let (count, _) = tasks.remove(task).unwrap_or_default();
         outcome.inspect_err(|error| drop(tasks.insert(task, (count.saturating_add(1), describe(error)))))
@@ -93,6 +95,7 @@ pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
     .await?;
     let problems = &watch::Sender::new(Problems::new());
     let (failures, findings) = (&Failures::default(), &Findings::default());
+    let inbox = &orders::Inbox::default();
     let mut tasks = vec![
         repeat("apply the add-ons", RETRY_DELAY * 3, async || {
             track_addons(client, settings, problems).await
@@ -103,10 +106,11 @@ pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
         })
         .boxed_local(),
         repeat("report status", RETRY_DELAY, async || {
-            report(client, settings, problems.subscribe(), failures, findings).await
+            report(client, settings, problems.subscribe(), failures, findings, inbox).await
         })
         .boxed_local(),
         image_tasks(client, settings, findings).boxed_local(),
+        orders::run(settings, inbox, failures, findings).boxed_local(),
     ];
     if !keelson.certificate_renewal.disabled {
         let interval = (Policy::of(&settings.cluster).leaf / 20).min(Duration::from_secs(600));
@@ -289,12 +293,14 @@ async fn renew(client: &Client, settings: &Arc<Settings>) -> anyhow::Result<()> 
 }
 
 /// Updates the Node's annotation whenever it differs from the local state, and before it expires.
+/// Its watch also delivers the orders.
 async fn report(
     client: &Client,
     settings: &Arc<Settings>,
     mut problems: watch::Receiver<Problems>,
     failures: &Failures,
     findings: &Findings,
+    inbox: &orders::Inbox,
 ) -> anyhow::Result<()> {
     let mut found = findings.subscribe();
     let nodes = kube::Api::<Node>::all(client.clone());
@@ -310,6 +316,10 @@ async fn report(
             _ = found.changed() => {}
         }
         let Some(node) = &node else { continue };
+        let order = node.annotations().get(crate::model::orders::ANNOTATION);
+        if inbox.borrow().as_ref() != order {
+            inbox.send_replace(order.cloned());
+        }
         let mut current = status::local::measure(settings).await?;
         current.report.problems.extend(problems.borrow().clone());
         current.report.problems.extend(failures.lasting());
@@ -346,7 +356,7 @@ mod tests {
         for _ in 0..FAILURES_REPORTED {
             assert!(failures.lasting().is_empty());
             failures
-                .note("backup", Err(anyhow::anyhow!("disk full")))
+                .note::<()>("backup", Err(anyhow::anyhow!("disk full")))
                 .unwrap_err();
         }
         assert_eq!(

@@ -14,9 +14,9 @@ use crate::model::layout::{Layout, bin_dir};
 use crate::model::settings::Settings;
 
 /// Where the Debian package and the installer put the binaries.
-const PACKAGE_DIR: &str = "/usr/lib/keelson/bin";
+pub(super) const PACKAGE_DIR: &str = "/usr/lib/keelson/bin";
 
-const PROGRAMS: [&str; 9] = [
+pub(super) const PROGRAMS: [&str; 9] = [
     "kubeadm",
     "kubelet",
     "kube-proxy",
@@ -60,8 +60,13 @@ pub fn stage(settings: &Settings) -> anyhow::Result<()> {
     if *dir != directory(&settings.layout)? {
         return Ok(());
     }
+    stage_from(&source, dir)
+}
+
+/// Fills a release directory with the programs in `source`.
+pub(crate) fn stage_from(source: &Path, dir: &Path) -> anyhow::Result<()> {
     files::create_dirs(dir)?;
-    link_programs(&source, dir, |from, to| std::fs::hard_link(from, to))
+    link_programs(source, dir, |from, to| std::fs::hard_link(from, to))
 }
 
 /// Links the programs into `dir`. Across file systems, an executable with several names is copied only once.

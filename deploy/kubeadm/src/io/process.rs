@@ -30,3 +30,13 @@ pub fn find(program: &str) -> Option<PathBuf> {
         .map(|dir| PathBuf::from(dir).join(program));
     candidates.find(|file| file.is_absolute() && file.is_file())
 }
+
+/// A command that is stopped with its children after `limit`. Its exit code is then 124, unless it had to be killed.
+pub(crate) fn limited(program: &std::path::Path, limit: std::time::Duration) -> Command {
+    let mut command = Command::new("timeout");
+    command
+        .arg("--kill-after=10")
+        .arg(limit.as_secs().max(1).to_string())
+        .arg(program);
+    command
+}

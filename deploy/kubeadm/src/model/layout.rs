@@ -108,6 +108,16 @@ impl Layout {
         self.pick("releases", "/opt/keelson/releases")
     }
 
+    /// The node's ticket and current order.
+    pub(crate) fn orders(&self) -> PathBuf {
+        self.kubelet().join("keelson-orders")
+    }
+
+    /// The packages that a control node serves, named by their SHA-256.
+    pub(crate) fn packages(&self) -> PathBuf {
+        self.kubelet().join("keelson-packages")
+    }
+
     /// The data of an optional add-on.
     pub fn addon_data(&self, name: &str) -> PathBuf {
         self.pick("", "/var/lib/keelson").join(name)

@@ -1,16 +1,14 @@
 //! Brings an image archive from a control node to other nodes.
 //!
 //! The control node serves the archive over HTTPS and announces it in a ConfigMap. Each named node's agent downloads it,
-//! imports it and posts the result. Servers prove themselves with the API server's certificate, nodes with the kubelet's.
+//! imports it and posts the result.
 
 pub(crate) mod server;
 
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
-use http_body_util::BodyExt;
 use kube::Client;
-use tokio::io::AsyncWriteExt;
 
 use crate::host::images::{self, archive::Archive};
 use crate::io::progress::{Progress, mebibytes};
@@ -27,27 +25,12 @@ fn path(id: u32) -> String {
 
 /// Downloads and imports an offered archive, and tells the control node how that went.
 pub(crate) async fn accept(settings: &Settings, offer: &Offer) -> anyhow::Result<()> {
-    let (kubeconfig, server) = (
-        settings.layout.conf("kubelet"),
-        format!("https://{}", offer.server),
-    );
-    let mut config = keelson_client::load_config_at(Some(&kubeconfig), Some(&server)).await?;
-    config.tls_server_name = Some("kubernetes".to_owned());
-    let client = keelson_client::connect_config(config, "kubeadm")?;
-    let response = client
-        .send(http::Request::get(path(offer.id)).body(Vec::new().into())?)
-        .await
-        .with_context(|| format!("connect to {server}"))?;
-    ensure!(
-        response.status().is_success(),
-        "{server} answered {}",
-        response.status()
-    );
-    let outcome = import(settings, offer, response.into_body()).await;
+    let (client, body) = super::transfer::get(&settings.layout, offer.server, &path(offer.id)).await?;
+    let outcome = import(settings, offer, body).await;
     report(&client, offer, &outcome).await.and(outcome)
 }
 
-async fn import(settings: &Settings, offer: &Offer, mut body: kube::client::Body) -> anyhow::Result<()> {
+async fn import(settings: &Settings, offer: &Offer, body: kube::client::Body) -> anyhow::Result<()> {
     let (file, room) = images::spool(settings)?;
     ensure!(
         offer.bytes <= room,
@@ -55,18 +38,8 @@ async fn import(settings: &Settings, offer: &Offer, mut body: kube::client::Body
         settings.layout.image_archives().display(),
         mebibytes(offer.bytes)
     );
-    let (mut file, mut left) = (tokio::fs::File::from_std(file), offer.bytes);
-    while let Some(frame) = body.frame().await {
-        let data = frame
-            .context("download the archive")?
-            .into_data()
-            .unwrap_or_default();
-        left = left
-            .checked_sub(data.len() as u64)
-            .context("the archive is larger than announced")?;
-        file.write_all(&data).await.context("store the archive")?;
-    }
-    file.flush().await.context("store the archive")?;
+    let mut file = tokio::fs::File::from_std(file);
+    crate::io::stream::receive(body, offer.bytes, &mut file).await?;
     let (file, name) = (file.into_std().await, offer.import.name.clone());
     let verify = move || Archive::verify(file, name.as_deref(), &Progress::default());
     let archive = Arc::new(tokio::task::spawn_blocking(verify).await??);

@@ -21,6 +21,7 @@ use self::verdict::Verdict;
 use crate::host::health::Disk;
 use crate::host::{certs, services};
 use crate::io::text::{printable, word};
+use crate::model::orders::Receipt;
 use crate::model::settings::Settings;
 use crate::operations::{api, backup, cluster};
 use crate::render::units;
@@ -126,6 +127,8 @@ pub(crate) struct Facts {
     /// The version of the registry setting that the node has applied or failed to apply.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub registries_version: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub orders: Option<Receipt>,
     pub node_disk: Option<Disk>,
     pub store_disk: Option<Disk>,
     /// What deserves attention in a healthy unit.
@@ -174,6 +177,7 @@ impl Published {
                 settings_hash: facts.settings_hash.as_deref().map(word),
                 registries_version: facts.registries_version.as_deref().map(word),
                 notices: lines(facts.notices),
+                orders: facts.orders.map(Receipt::sanitized),
                 ..facts
             },
         }

@@ -104,6 +104,16 @@ impl<'a> Gate<'a> {
         }
     }
 
+    /// As [`Gate::confirm_stable`], for a unit that another process has restarted.
+    pub(crate) async fn confirm_running(settings: &'a Settings, unit: &'a str) -> anyhow::Result<()> {
+        let mut gate = Self::new(settings, Duration::ZERO);
+        let pid = gate
+            .pid(unit)?
+            .with_context(|| format!("{unit} is not running"))?;
+        gate.passed.push((unit, pid));
+        gate.confirm_stable().await
+    }
+
     /// Catches a unit that starts and then crashes.
     pub async fn confirm_stable(&self) -> anyhow::Result<()> {
         if !self.passed.is_empty() {

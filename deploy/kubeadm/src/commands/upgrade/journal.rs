@@ -49,6 +49,17 @@ impl Journal {
 
     /// Saves the node's current state.
     pub fn begin(settings: &Settings) -> anyhow::Result<Self> {
+        let journal = Self::capture(settings)?;
+        journal.save()?;
+        Ok(journal)
+    }
+
+    pub(crate) fn save(&self) -> anyhow::Result<()> {
+        files::write_secret(&self.settings.layout.rollback(), &serde_json::to_string(self)?)
+    }
+
+    /// The node's current state, in memory only.
+    pub(crate) fn capture(settings: &Settings) -> anyhow::Result<Self> {
         let layout = &settings.layout;
         let running = services::running(settings.manager, layout)?;
         let mut journal = Self {
@@ -76,7 +87,6 @@ impl Journal {
                 .insert(path, server.trim_end_matches('/').to_owned());
         }
         journal.rescue_binaries()?;
-        files::write_secret(&layout.rollback(), &serde_json::to_string(&journal)?)?;
         Ok(journal)
     }
 

@@ -56,6 +56,11 @@ impl Findings {
         self.0.send_modify(|entries| entries.registries_version = version);
     }
 
+    /// Has the node measured again now.
+    pub(super) fn request_report(&self) {
+        self.0.send_modify(|_| {});
+    }
+
     pub(super) fn subscribe(&self) -> watch::Receiver<Entries> {
         self.0.subscribe()
     }

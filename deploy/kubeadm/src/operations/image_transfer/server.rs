@@ -1,19 +1,14 @@
 //! The control node's side of an image transfer. It listens only while the command runs.
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use bytes::Bytes;
-use futures::StreamExt;
 use http::{Method, Request, Response, StatusCode};
-use http_body_util::combinators::UnsyncBoxBody;
-use http_body_util::{BodyExt, Limited, StreamBody};
-use hyper::body::{Frame, Incoming};
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
 use keelson_base::listener::{self, Connection, Policy};
-use keelson_base::tls::{ClientAuth, ServerTls};
 use kube::Client;
 use serde_json::json;
 use tokio::net::{TcpListener, TcpStream};
@@ -24,14 +19,13 @@ use tokio_rustls::TlsAcceptor;
 use super::RESULT_BYTES_MAX;
 use crate::host::images::archive::Archive;
 use crate::io::progress::Progress;
+use crate::io::stream::{self, Body};
 use crate::io::text::printable;
 use crate::model::images::{CONFIG_MAP, Import, Offer, PORT};
 use crate::model::settings::Settings;
-use crate::operations::{api, cluster};
+use crate::operations::{api, cluster, transfer};
 use crate::render::{objects, rbac};
 
-const CONNECTIONS_MAX: usize = 512;
-const CHUNK_BYTES: u64 = 256 << 10;
 /// How long the remaining agents may take to connect once no other node is busy.
 const CONTACT_LIMIT: Duration = Duration::from_secs(60);
 
@@ -44,13 +38,11 @@ enum State {
 }
 
 struct Server {
-    archive: Arc<Archive>,
+    file: Arc<std::fs::File>,
     offer: Offer,
     states: watch::Sender<BTreeMap<String, State>>,
     progress: Progress,
 }
-
-type Body = UnsyncBoxBody<Bytes, std::io::Error>;
 
 /// Has the nodes import an archive. Returns each node's error, if it had one.
 pub(crate) async fn distribute(
@@ -65,12 +57,7 @@ pub(crate) async fn distribute(
     let listener = TcpListener::bind(address)
         .await
         .with_context(|| format!("listen on {address}; another import may be running"))?;
-    let tls = ServerTls {
-        cert: layout.pki_file("apiserver.crt"),
-        key: layout.pki_file("apiserver.key"),
-        client_ca: Some((layout.pki_file("ca.crt"), ClientAuth::Required)),
-    };
-    let acceptor = TlsAcceptor::from(tls.config(&["http/1.1"])?);
+    let acceptor = transfer::acceptor(layout)?;
     let bytes = archive.file().metadata()?.len();
     progress.begin("Sending", Some(bytes * nodes.len() as u64));
     let server = Arc::new(Server {
@@ -82,7 +69,7 @@ pub(crate) async fn distribute(
             nodes,
             import,
         },
-        archive,
+        file: Arc::new(archive.file().try_clone()?),
         progress: progress.clone(),
     });
 
@@ -91,7 +78,7 @@ pub(crate) async fn distribute(
     api::ensure(client, &objects::config_map(CONFIG_MAP, &entry)).await?;
     let serve = |stream, connection| server.clone().serve(acceptor.clone(), stream, connection);
     tokio::select! {
-        () = listener::accept(listener, Policy::new(CONNECTIONS_MAX), Default::default(), serve) => {}
+        () = listener::accept(listener, Policy::new(transfer::CONNECTIONS_MAX), Default::default(), serve) => {}
         _ = timeout(limit, server.wait()) => {}
     }
     // An offer that stays behind does no harm, as nothing answers for it.
@@ -132,12 +119,8 @@ impl Server {
     }
 
     async fn serve(self: Arc<Self>, acceptor: TlsAcceptor, stream: TcpStream, connection: Connection) {
-        let Some(stream) = connection.handshake(acceptor.accept(stream)).await else {
-            return;
-        };
-        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let node = certificate.and_then(|der| node_of(der));
-        let Some(node) = node.filter(|node| self.offer.nodes.contains(node)) else {
+        let accepted = transfer::accept(&acceptor, stream, &connection).await;
+        let Some((node, stream)) = accepted.filter(|(node, _)| self.offer.nodes.contains(node)) else {
             return;
         };
         connection.set_authenticated();
@@ -161,52 +144,12 @@ impl Server {
                 State::Finished(Some(error).filter(|error| !error.is_empty()))
             }
             _ => {
-                *response.body_mut() = self.clone().content();
+                *response.body_mut() =
+                    stream::body_of(self.file.clone(), self.offer.bytes, self.progress.clone());
                 State::Importing
             }
         };
         self.states.send_modify(|states| _ = states.insert(node, state));
         response
-    }
-
-    fn content(self: Arc<Self>) -> Body {
-        let offsets = (0..self.offer.bytes).step_by(CHUNK_BYTES as usize);
-        let chunks = futures::stream::iter(offsets).map(move |offset| {
-            let mut chunk = vec![0; CHUNK_BYTES.min(self.offer.bytes - offset) as usize];
-            self.archive.file().read_exact_at(&mut chunk, offset)?;
-            self.progress.advance(chunk.len());
-            Ok(Frame::data(Bytes::from(chunk)))
-        });
-        StreamBody::new(chunks).boxed_unsync()
-    }
-}
-
-/// The node that a kubelet's client certificate belongs to.
-fn node_of(der: &[u8]) -> Option<String> {
-    let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
-    let subject = certificate.subject();
-    let mut groups = subject.iter_organization();
-    groups.find(|group| group.as_str().is_ok_and(|group| group == "system:nodes"))?;
-    let user = subject.iter_common_name().next()?.as_str().ok()?;
-    Some(user.strip_prefix("system:node:")?.to_owned())
-}
-
-#[cfg(test)]
-mod tests {
-    use rcgen::{CertificateParams, DnType, KeyPair};
-
-    use super::*;
-
-    #[test]
-    fn only_a_kubelets_certificate_names_a_node() {
-        let node = |user: &str, group: &str| {
-            let mut params = CertificateParams::default();
-            params.distinguished_name.push(DnType::CommonName, user);
-            params.distinguished_name.push(DnType::OrganizationName, group);
-            node_of(params.self_signed(&KeyPair::generate().unwrap()).unwrap().der())
-        };
-        assert_eq!(node("system:node:one", "system:nodes").as_deref(), Some("one"));
-        assert_eq!(node("system:node:one", "tenants"), None);
-        assert_eq!(node("one", "system:nodes"), None);
     }
 }

@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 
 use super::{Facts, Health, Published, Report, advice, causes};
 use crate::host::health::{self, Disk, Endpoint};
-use crate::host::{damage, services};
+use crate::host::{damage, orders, services};
 use crate::io::text::describe;
 use crate::model::layout::Layout;
 use crate::model::settings::{Settings, is_assigned};
@@ -22,6 +22,8 @@ const WITHDRAWN: &str = "withdrawn: ";
 /// This node's current report. It needs no API server.
 pub(crate) async fn measure(settings: &Settings) -> anyhow::Result<Published> {
     let own = settings.clone();
+    // Read first, so that a finished order is never reported with the health from before it.
+    let receipt = orders::receipt(&settings.layout);
     let (mut report, running) = tokio::task::spawn_blocking(move || {
         let running = services::running(own.manager, &own.layout)?;
         let mut report = Report::of_units(&own, &running)?;
@@ -31,6 +33,7 @@ pub(crate) async fn measure(settings: &Settings) -> anyhow::Result<Published> {
     .await??;
     let mut facts = Facts {
         settings_hash: settings_hash(settings),
+        orders: receipt,
         node_disk: Disk::of(&settings.layout.kubelet()),
         store_disk: settings
             .has_store()
@@ -64,6 +67,9 @@ pub(crate) async fn measure(settings: &Settings) -> anyhow::Result<Published> {
     if settings.layout.rollback().exists() {
         let notice = "an upgrade has not finished; if it was interrupted, run it again on that node";
         facts.notices.insert(units::AGENT.to_owned(), notice.to_owned());
+    }
+    if let Some(notice) = facts.orders.as_ref().and_then(|receipt| receipt.history.notice()) {
+        facts.notices.insert(units::AGENT.to_owned(), notice);
     }
     Ok(Published { report, facts })
 }
@@ -119,7 +125,7 @@ async fn probe(unit: &str, pid: u32) -> anyhow::Result<()> {
 }
 
 /// Identifies the cluster-wide settings that a node runs with, in the form in which they are uploaded.
-pub(super) fn settings_hash(settings: &Settings) -> Option<String> {
+pub(crate) fn settings_hash(settings: &Settings) -> Option<String> {
     let standard = Settings {
         layout: Layout::default(),
         ..settings.clone()

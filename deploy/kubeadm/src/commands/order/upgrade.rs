@@ -1,0 +1,136 @@
+//! An ordered upgrade. The new release's kubeadm performs it, while this one stands by to undo it.
+
+use std::fs::File;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, ensure};
+
+use crate::commands::upgrade::gate::Gate;
+use crate::commands::upgrade::journal::Journal;
+use crate::host::package::Unpacked;
+use crate::host::release;
+use crate::host::scratch::Scratch;
+use crate::io::output::say;
+use crate::io::{files, process, stream, yaml};
+use crate::model::layout::Layout;
+use crate::model::orders::{Package, Upgrade};
+use crate::model::settings::Settings;
+use crate::operations::{api, transfer};
+use crate::render::units;
+
+/// How long the API and the package's server may be unreachable, as after a boot.
+const CONNECT_LIMIT: Duration = Duration::from_secs(180);
+const UPGRADE_LIMIT: Duration = Duration::from_secs(3600);
+/// Marks a release directory whose package is installed.
+const INSTALLED: &str = "installed";
+
+pub(super) async fn run(
+    settings: &Settings,
+    action: &Upgrade,
+    package: Option<&Package>,
+    lock: File,
+) -> anyhow::Result<()> {
+    let layout = &settings.layout;
+    let scratch = Scratch::beside(&layout.releases())?;
+    let (mut dir, mut unpacked) = (settings.bin_dir.clone(), None);
+    if let Some(package) = package {
+        dir = layout.releases().join(format!("package-{:.16}", package.sha256));
+        if dir != settings.bin_dir || !dir.join(INSTALLED).exists() {
+            let fetched = fetch(layout, package, scratch.path())
+                .await
+                .context("nothing was changed")?;
+            files::remove_file(&dir.join(INSTALLED))?;
+            release::stage_from(&fetched.programs(), &dir)?;
+            unpacked = Some(fetched);
+        }
+    }
+    api::retry(CONNECT_LIMIT, async || {
+        api::probe(&api::kubelet(settings).await?).await
+    })
+    .await
+    .context("nothing was changed, because the API is not ready")?;
+    let (before, record) = (Journal::capture(settings)?, files::read(&layout.record())?);
+    drop(lock);
+    if let Err(error) = switch(settings, action, &dir, scratch.path()).await {
+        let _lock = layout.lock()?;
+        // The new kubeadm has rolled back, unless it crashed or failed after its commit.
+        if layout.rollback().exists() || files::read(&layout.record())? != record {
+            before.save()?;
+            before
+                .roll_back()
+                .await
+                .with_context(|| format!("{error:#}; the rollback failed too"))?;
+        }
+        if dir != settings.bin_dir {
+            crate::commands::reset::remove_dir(&dir)?;
+        }
+        return Err(error);
+    }
+    if let Some(unpacked) = unpacked {
+        unpacked
+            .install()
+            .context("the components are upgraded, but the package is not installed")?;
+        files::write_public(&dir.join(INSTALLED), "")?;
+    }
+    Ok(())
+}
+
+/// Nothing reads the download before its checksum matches the signed one.
+async fn fetch(layout: &Layout, package: &Package, dir: &Path) -> anyhow::Result<Unpacked> {
+    say(
+        "upgrade",
+        format!("Downloading {} from {}", package.sha256, package.server),
+    );
+    let (path, file) = (format!("/packages/{}", package.sha256), dir.join("package"));
+    let (_client, body) = api::retry(CONNECT_LIMIT, async || {
+        transfer::get(layout, package.server, &path).await
+    })
+    .await?;
+    let sha256 = stream::receive(body, package.bytes, tokio::fs::File::create(&file).await?).await?;
+    ensure!(
+        sha256 == package.sha256,
+        "the download is not the package that was signed"
+    );
+    Unpacked::new(&file, dir)
+}
+
+async fn switch(settings: &Settings, action: &Upgrade, release: &Path, scratch: &Path) -> anyhow::Result<()> {
+    let [cluster, config] = ["cluster.json", "config.yaml"].map(|name| scratch.join(name));
+    files::write_secret(&cluster, &action.cluster.to_string())?;
+    let mut command = process::limited(&release.join("kubeadm"), UPGRADE_LIMIT);
+    let verb = if action.documents.is_some() {
+        "apply"
+    } else {
+        "node"
+    };
+    command
+        .args(["upgrade", verb, "--yes", "--ordered-settings"])
+        .arg(cluster);
+    command.args(
+        action
+            .health_timeout
+            .map(|limit| format!("--health-timeout={}", String::from(limit))),
+    );
+    if let Some(documents) = action.documents.as_ref().filter(|all| !all.is_empty()) {
+        files::write_secret(&config, &yaml::render_all(documents))?;
+        command.arg("--config").arg(config);
+    }
+    let output = command
+        .stdout(Stdio::inherit())
+        .output()
+        .context("run the new kubeadm")?;
+    let errors = String::from_utf8_lossy(&output.stderr);
+    eprint!("{errors}");
+    if !output.status.success() {
+        return Err(
+            match errors.lines().rev().find_map(|line| line.strip_prefix("error: ")) {
+                Some(error) => anyhow!("{error}"),
+                None => anyhow!("the new kubeadm crashed or timed out ({})", output.status),
+            },
+        );
+    }
+    // A node without a working agent could take no further order.
+    Gate::confirm_running(settings, units::AGENT).await
+}

@@ -1,0 +1,81 @@
+//! Accepts the node's signed orders, and keeps the unit running that carries them out.
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+use tokio::sync::watch;
+
+use super::findings::Findings;
+use super::{Failures, RETRY_DELAY, packages, repeat};
+use crate::host::orders;
+use crate::io::files;
+use crate::io::watch::Listing;
+use crate::model::settings::Settings;
+
+/// A unit that is killed changes no file, so it is checked while it has a job.
+const UNIT_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The order annotation of this node's Node.
+pub(super) type Inbox = watch::Sender<Option<String>>;
+
+/// An interrupted job is resumed without the API.
+pub(super) async fn run(settings: &Settings, inbox: &Inbox, failures: &Failures, findings: &Findings) {
+    if !orders::are_supported(settings) {
+        return;
+    }
+    let follow = repeat("follow orders", RETRY_DELAY * 3, async || {
+        loop {
+            let mut inbox = inbox.subscribe();
+            let text = inbox.borrow_and_update().clone();
+            let (listing, has_job) = failures.note("orders", watch_and_handle(settings, text).await)?;
+            findings.request_report();
+            let limit = if has_job {
+                UNIT_CHECK_INTERVAL
+            } else {
+                Duration::MAX
+            };
+            tokio::select! {
+                changed = listing.changes_within(limit) => changed.map(drop)?,
+                changed = inbox.changed() => changed?,
+            }
+        }
+    });
+    let serve = async {
+        if settings.node.control_plane {
+            repeat("serve packages", RETRY_DELAY * 3, async || {
+                packages::serve(settings, findings).await
+            })
+            .await;
+        }
+    };
+    tokio::join!(follow, serve);
+}
+
+/// The watch begins first, so that the end of a job is not missed.
+async fn watch_and_handle(settings: &Settings, text: Option<String>) -> anyhow::Result<(Listing, bool)> {
+    let (listing, own) = (Listing::of(&settings.layout.orders())?, settings.clone());
+    let has_job = tokio::task::spawn_blocking(move || handle(&own, text.as_deref())).await??;
+    Ok((listing, has_job))
+}
+
+/// Returns whether a job is running.
+fn handle(settings: &Settings, text: Option<&str>) -> anyhow::Result<bool> {
+    let ca = files::read(&settings.layout.pki_file("ca.crt"))?;
+    let has_job = orders::update(&settings.layout, |state| {
+        let before = state.history.refused.clone();
+        state.consider(text, &settings.node.name, &ca, Timestamp::now().as_second());
+        if let Some((id, reason)) = state
+            .history
+            .refused
+            .as_ref()
+            .filter(|_| state.history.refused != before)
+        {
+            tracing::warn!(id, reason, "refused an order");
+        }
+        state.job.is_some()
+    })?;
+    if has_job {
+        orders::start_unit(settings)?;
+    }
+    Ok(has_job)
+}

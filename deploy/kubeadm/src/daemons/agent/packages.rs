@@ -1,0 +1,91 @@
+//! Serves the packages of a rollout to nodes. The port is open only while there is a package.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use http::{Request, Response, StatusCode};
+use hyper::body::Incoming;
+use keelson_base::listener::{self, Connection, Policy};
+use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::TlsAcceptor;
+
+use super::findings::Findings;
+use crate::io::files;
+use crate::io::stream::{self, Body};
+use crate::io::watch::Listing;
+use crate::model::orders::{CATCH_UP_LIFETIME, PORT};
+use crate::model::settings::Settings;
+use crate::operations::transfer;
+
+const TASK: &str = "packages";
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+
+pub(super) async fn serve(settings: &Settings, findings: &Findings) -> anyhow::Result<()> {
+    loop {
+        serve_until_change(settings, findings)
+            .await
+            .inspect_err(|error| findings.fail(TASK, error))?;
+    }
+}
+
+async fn serve_until_change(settings: &Settings, findings: &Findings) -> anyhow::Result<()> {
+    let listing = Listing::of(&settings.layout.packages())?;
+    if listing.files.is_empty() {
+        findings.replace(TASK, Vec::new());
+        return Ok(listing.changes_within(Duration::MAX).await.map(drop)?);
+    }
+    for path in listing
+        .files
+        .iter()
+        .filter(|path| age(path) > Some(CATCH_UP_LIFETIME))
+    {
+        files::remove_file(path)?;
+    }
+    let address = SocketAddr::new(settings.node.address, PORT);
+    let listener = TcpListener::bind(address)
+        .await
+        .with_context(|| format!("listen on {address}"))?;
+    let acceptor = transfer::acceptor(&settings.layout)?;
+    findings.replace(TASK, Vec::new());
+    let serve = |stream, connection| serve_node(acceptor.clone(), listing.files.clone(), stream, connection);
+    tokio::select! {
+        () = listener::accept(listener, Policy::new(transfer::CONNECTIONS_MAX), Default::default(), serve) => {}
+        changed = listing.changes_within(EXPIRY_INTERVAL) => changed.map(drop)?,
+    }
+    Ok(())
+}
+
+fn age(path: &Path) -> Option<Duration> {
+    path.metadata().ok()?.modified().ok()?.elapsed().ok()
+}
+
+async fn serve_node(
+    acceptor: TlsAcceptor,
+    packages: Vec<PathBuf>,
+    stream: TcpStream,
+    connection: Connection,
+) {
+    let Some((_, stream)) = transfer::accept(&acceptor, stream, &connection).await else {
+        return;
+    };
+    connection.set_authenticated();
+    let respond = move |request: Request<Incoming>| {
+        let mut response = Response::default();
+        match content(&packages, request.uri().path()) {
+            Some(body) => *response.body_mut() = body,
+            None => *response.status_mut() = StatusCode::NOT_FOUND,
+        }
+        std::future::ready(response)
+    };
+    connection.serve_http(stream, respond).await;
+}
+
+fn content(packages: &[PathBuf], path: &str) -> Option<Body> {
+    let name = path.strip_prefix("/packages/")?;
+    let file = std::fs::File::open(packages.iter().find(|package| files::name(package) == name)?).ok()?;
+    let bytes = file.metadata().ok()?.len();
+    Some(stream::body_of(Arc::new(file), bytes, Default::default()))
+}

@@ -1,0 +1,272 @@
+//! `kubeadm upgrade cluster`: rolls packages and this node's cluster settings out to all nodes.
+
+use std::cell::RefCell;
+use std::fs::File;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+use serde_json::Value;
+
+use super::members::{self, Member};
+use super::{Error, Rollout};
+use crate::certificates::signed_order;
+use crate::host::package::{self, Unpacked};
+use crate::host::scratch::Scratch;
+use crate::io::output::{say, warn};
+use crate::io::{files, stream};
+use crate::model::configuration::Period;
+use crate::model::orders::{Action, CATCH_UP_LIFETIME, PORT, Package, Upgrade};
+use crate::model::settings::Settings;
+use crate::operations::status::{local, observe};
+
+pub(crate) struct Request {
+    pub packages: Vec<PathBuf>,
+    pub documents: Vec<Value>,
+    pub skip: Vec<String>,
+    pub overwrite_config: bool,
+    pub health_timeout: Option<Period>,
+}
+
+/// `proceed` is asked after the checks, before any node changes.
+pub(crate) async fn run(
+    rollout: &Rollout,
+    request: &Request,
+    proceed: impl Fn() -> anyhow::Result<bool>,
+) -> anyhow::Result<()> {
+    let outcome = check_and_upgrade(rollout, request, proceed).await;
+    if let Err(error) = remove_unused_packages(rollout).await {
+        warn(format!(
+            "packages remain in {}: {error:#}",
+            rollout.settings.layout.packages().display()
+        ));
+    }
+    outcome
+}
+
+async fn check_and_upgrade(
+    rollout: &Rollout,
+    request: &Request,
+    proceed: impl Fn() -> anyhow::Result<bool>,
+) -> anyhow::Result<()> {
+    let mut packages = Vec::<Package>::new();
+    for path in &request.packages {
+        let package = offer(&rollout.settings, path).with_context(|| path.display().to_string())?;
+        ensure!(
+            packages.iter().all(|other| other.platform != package.platform),
+            "more than one {}",
+            package.platform
+        );
+        packages.push(package);
+    }
+    say(
+        "rollout",
+        format!(
+            "Nodes to upgrade: {}",
+            members::names(&select(rollout, request, &packages).await?)
+        ),
+    );
+    if proceed()? {
+        rollout.exclusively(upgrade(rollout, request, &packages)).await?;
+    }
+    Ok(())
+}
+
+/// Checks a private copy of a package, and hands that to this node's agent.
+fn offer(settings: &Settings, path: &Path) -> anyhow::Result<Package> {
+    let layout = &settings.layout;
+    let (staging, scratch) = (
+        Scratch::beside(&layout.packages())?,
+        Scratch::beside(&layout.releases())?,
+    );
+    let copy = staging.path().join("package");
+    let bytes = std::io::copy(
+        &mut File::open(path)?.take(package::BYTES_MAX + 1),
+        &mut File::create(&copy)?,
+    )?;
+    ensure!(
+        bytes <= package::BYTES_MAX,
+        "it is larger than {} bytes",
+        package::BYTES_MAX
+    );
+    let unpacked = Unpacked::new(&copy, scratch.path())?;
+    let (platform, sha256) = (unpacked.platform, stream::sha256(File::open(&copy)?)?);
+    say("rollout", format!("Checked a {platform} with SHA-256 {sha256}"));
+    if platform.machine == package::own_platform()?.machine {
+        say("rollout", format!("It holds {}", unpacked.version()?));
+    }
+    files::sync(&copy)?;
+    files::rename(&copy, &layout.packages().join(&sha256))?;
+    Ok(Package {
+        sha256,
+        bytes,
+        platform,
+        server: (settings.node.address, PORT).into(),
+    })
+}
+
+/// The nodes to upgrade, if all of them can be.
+async fn select(rollout: &Rollout, request: &Request, packages: &[Package]) -> anyhow::Result<Vec<Member>> {
+    let mut members = rollout.members("").await?;
+    members::require_known(
+        &members,
+        &[&request.skip, std::slice::from_ref(&rollout.settings.node.name)].concat(),
+    )?;
+    for member in members.iter().filter(|member| member.is_control) {
+        ensure!(
+            !request.skip.contains(&member.name),
+            "{} is a control node and cannot be skipped",
+            member.name
+        );
+        member.require_up()?;
+    }
+    members.retain(|member| !request.skip.contains(&member.name));
+    for member in &members {
+        package_for(member, packages)?;
+    }
+    let own = Settings::load(&rollout.settings.layout)?.context("this node's record is missing")?;
+    ensure!(
+        request.overwrite_config
+            || observe::settings_hash(&rollout.client().await?, &own).await == local::settings_hash(&own),
+        "the ConfigMaps kubeadm-config and kubelet-config differ from this node's settings: review them and run \
+         'kubeadm upgrade node' here, or discard them with --overwrite-config"
+    );
+    Ok(members)
+}
+
+fn package_for<'a>(member: &Member, packages: &'a [Package]) -> anyhow::Result<Option<&'a Package>> {
+    let platform = member.receipt()?.platform;
+    let found = packages.iter().find(|package| package.platform == platform);
+    ensure!(
+        found.is_some() || packages.is_empty(),
+        "{} needs a {platform}: name that too",
+        member.name
+    );
+    Ok(found)
+}
+
+async fn upgrade(rollout: &Rollout, request: &Request, packages: &[Package]) -> anyhow::Result<()> {
+    let settings = &rollout.settings;
+    let (ca, down) = (
+        files::read(&settings.layout.pki_file("ca.crt"))?,
+        RefCell::new(Vec::new()),
+    );
+    let step = async |member: &Member| {
+        let package = package_for(member, packages)?;
+        let action = action_for(settings, request, member)?;
+        match rollout.execute(member, &action, package).await {
+            Err(error) if !member.is_control && matches!(error.downcast_ref(), Some(Error::Down(_))) => {
+                down.borrow_mut().push((member.clone(), action, package));
+                Ok("is down")
+            }
+            outcome => outcome.map(|()| "upgraded"),
+        }
+    };
+    rollout
+        .for_each(&select(rollout, request, packages).await?, step)
+        .await?;
+    // Only what has worked on all other nodes is left to run unattended.
+    for (member, action, package) in down.take() {
+        // A false ticket cannot revive an old package, because the new order names the same ticket.
+        let package = package.cloned().or_else(|| pending_package(&member, &ca));
+        rollout
+            .post(&member, &action, package.as_ref(), CATCH_UP_LIFETIME)
+            .await?;
+        say(
+            "rollout",
+            format!("{} will catch up when it is back", member.name),
+        );
+    }
+    say("rollout", "SUCCESS! The rollout is complete");
+    Ok(())
+}
+
+/// This node goes first, so the others get the settings that have passed its health gate.
+fn action_for(settings: &Settings, request: &Request, member: &Member) -> anyhow::Result<Action> {
+    let record: Value =
+        files::read_json(&settings.layout.record())?.context("this node's record is missing")?;
+    Ok(Action::Upgrade(Upgrade {
+        cluster: record["cluster"].clone(),
+        documents: (member.name == settings.node.name).then(|| request.documents.clone()),
+        health_timeout: request.health_timeout,
+    }))
+}
+
+/// The package of an earlier order that a node has yet to accept.
+fn pending_package(member: &Member, ca: &str) -> Option<Package> {
+    let order = signed_order::verify(member.order.as_ref()?, ca).ok()?;
+    let is_pending = order.node == member.name && order.ticket == member.receipt().ok()?.ticket;
+    order.package.filter(|_| is_pending)
+}
+
+async fn remove_unused_packages(rollout: &Rollout) -> anyhow::Result<()> {
+    let layout = &rollout.settings.layout;
+    let (ca, members) = (
+        files::read(&layout.pki_file("ca.crt"))?,
+        rollout.members("").await?,
+    );
+    if members.iter().any(|member| member.history().running) {
+        return Ok(());
+    }
+    let used = Vec::from_iter(members.iter().filter_map(|member| pending_package(member, &ca)));
+    let mut unused = files::entries(&layout.packages());
+    unused.retain(|path| used.iter().all(|package| package.sha256 != files::name(path)));
+    unused.iter().try_for_each(|path| files::remove_file(path))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::certificates::pki;
+    use crate::model::orders::Order;
+    use crate::operations::rollout::members::tests::member;
+
+    fn package_like(member: &Member) -> Package {
+        Package {
+            sha256: "00".into(),
+            bytes: 1,
+            platform: member.receipt().unwrap().platform,
+            server: "192.0.2.1:1".parse().unwrap(),
+        }
+    }
+
+    #[test]
+    fn every_node_needs_a_package_for_its_platform() {
+        let [amd, arm] =
+            [62, 183].map(|machine| member(&json!({"platform": {"machine": machine}}), "Healthy"));
+        let packages = [&amd, &arm].map(package_like);
+        assert_eq!(package_for(&arm, &packages).unwrap(), Some(&packages[1]));
+        assert!(
+            package_for(&arm, &packages[..1])
+                .unwrap_err()
+                .to_string()
+                .contains("Debian package for arm64")
+        );
+        assert!(
+            package_for(&Member::default(), &[])
+                .unwrap_err()
+                .to_string()
+                .contains("takes no orders")
+        );
+    }
+
+    #[test]
+    fn carries_a_package_over_only_from_a_signed_unused_order() {
+        let (_dir, Settings { layout, .. }) = crate::host::sealed::tests::control_node();
+        let ca = files::read(&layout.pki_file("ca.crt")).unwrap();
+        let [node, with_new_ticket] = [(); 2].map(|()| member(&json!({}), "Healthy"));
+        let order = Order {
+            package: Some(package_like(&node)),
+            ..signed_order::tests::order_for(node.receipt().unwrap().ticket)
+        };
+        let pending = |mut member: Member, signer| {
+            member.order = signed_order::sign(&order, &[pki::read_key(&layout.pki(), signer).unwrap()]).ok();
+            pending_package(&member, &ca)
+        };
+        assert_eq!(pending(node.clone(), "ca"), order.package);
+        assert_eq!(pending(node, "front-proxy-ca"), None);
+        assert_eq!(pending(with_new_ticket, "ca"), None);
+    }
+}
