@@ -98,6 +98,8 @@ enum Command {
     /// Upgrade or reconfigure this node or the whole cluster
     #[command(subcommand)]
     Upgrade(upgrade::UpgradeCommand),
+    /// Drain nodes in turn, run a script on each or reboot it, and uncordon it
+    Maintain(rollout::MaintainArgs),
     #[command(flatten)]
     Recovery(recovery::RecoveryCommand),
     #[command(flatten)]
@@ -174,6 +176,7 @@ async fn dispatch(command: Command) -> anyhow::Result<()> {
         Command::Status(args) => status::run(args).await,
         Command::Diagnose(args) => diagnose::run(args).await,
         Command::Upgrade(command) => upgrade::run(&command).await,
+        Command::Maintain(args) => rollout::maintain(args).await,
         Command::RunOrder(paths) => crate::commands::order::run(&paths.node()?).await,
         Command::Recovery(command) => recovery::run(command).await,
         Command::Access(command) => access::run(command).await,

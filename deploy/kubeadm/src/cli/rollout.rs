@@ -1,15 +1,20 @@
 //! The flags of the commands that change every node in turn.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::ensure;
-use clap::Args;
+use anyhow::{Context, ensure};
+use clap::{ArgGroup, Args};
 use keelson_machinery::time::parse_std_duration;
 
 use super::node::LayoutArgs;
+use crate::io::{files, text};
 use crate::model::configuration::{self, Period};
-use crate::operations::rollout::{Rollout, upgrade};
+use crate::model::orders::Maintenance;
+use crate::operations::drain;
+use crate::operations::rollout::{Rollout, maintenance, upgrade};
+
+const HOOK_BYTES_MAX: u64 = 32 << 10;
 
 #[derive(Args, Debug)]
 struct RolloutArgs {
@@ -70,7 +75,7 @@ pub struct UpgradeClusterArgs {
 pub async fn upgrade(args: &UpgradeClusterArgs) -> anyhow::Result<()> {
     let config = args.config.as_deref();
     ensure!(
-        config.is_none_or(std::path::Path::is_file),
+        config.is_none_or(Path::is_file),
         "--config must name a regular file"
     );
     super::upgrade::read_config(config)?;
@@ -85,4 +90,77 @@ pub async fn upgrade(args: &UpgradeClusterArgs) -> anyhow::Result<()> {
         health_timeout: args.health_timeout.map(Period),
     };
     upgrade::run(&args.rollout.begin()?, &request, || args.rollout.proceed()).await
+}
+
+#[derive(Args, Debug)]
+#[command(group = ArgGroup::new("targets").required(true))]
+#[command(group = ArgGroup::new("work").required(true).multiple(true))]
+pub struct MaintainArgs {
+    /// Maintain every node.
+    #[arg(short = 'A', long, group = "targets")]
+    all_nodes: bool,
+    /// Maintain these nodes.
+    #[arg(long, value_delimiter = ',', group = "targets")]
+    node: Vec<String>,
+    /// Maintain the nodes that match this label selector.
+    #[arg(short = 'l', long, group = "targets", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    selector: Option<String>,
+    /// A script on this machine, of at most 32 KiB, that each drained node runs as root.
+    #[arg(long, group = "work")]
+    hook: Option<PathBuf>,
+    /// Reboot each node, after its hook.
+    #[arg(long, group = "work")]
+    reboot: bool,
+    /// How long the hook may run.
+    #[arg(long, default_value = "20m", value_parser = parse_std_duration)]
+    hook_timeout: Duration,
+    /// How long a node's pods may take to leave.
+    #[arg(long, default_value = "10m", value_parser = parse_std_duration)]
+    drain_timeout: Duration,
+    /// Also evict pods that no controller would replace.
+    #[arg(long)]
+    force: bool,
+    /// Also evict pods with emptyDir volumes, whose data is lost.
+    #[arg(long)]
+    delete_emptydir_data: bool,
+    /// Also maintain a control node without which the API stops.
+    #[arg(long)]
+    allow_api_outage: bool,
+    #[command(flatten)]
+    rollout: RolloutArgs,
+}
+
+pub async fn maintain(args: MaintainArgs) -> anyhow::Result<()> {
+    ensure!(
+        !args.hook_timeout.is_zero() && !args.drain_timeout.is_zero(),
+        "timeouts must be positive"
+    );
+    let request = maintenance::Request {
+        nodes: args.node,
+        selector: args.selector.unwrap_or_default(),
+        work: Maintenance {
+            hook: args.hook.as_deref().map(read_hook).transpose()?,
+            hook_timeout: Period(args.hook_timeout),
+            reboot: args.reboot,
+            uncordon: false,
+        },
+        drain: drain::Policy {
+            evict_unmanaged: args.force,
+            delete_empty_dirs: args.delete_emptydir_data,
+            limit: args.drain_timeout,
+        },
+        allow_api_outage: args.allow_api_outage,
+    };
+    maintenance::run(&args.rollout.begin()?, &request, || args.rollout.proceed()).await
+}
+
+fn read_hook(path: &Path) -> anyhow::Result<String> {
+    let script = text::decode(&files::read_at_most(path, HOOK_BYTES_MAX)?)
+        .with_context(|| path.display().to_string())?;
+    ensure!(
+        script.starts_with("#!") && !script.contains('\r'),
+        "{} must begin with a line such as #!/bin/sh, and have Unix line endings",
+        path.display()
+    );
+    Ok(script)
 }

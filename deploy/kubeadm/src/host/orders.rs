@@ -33,6 +33,8 @@ pub(crate) struct Job {
     pub package: Option<Package>,
     /// How often the unit has started on it.
     pub attempts: u32,
+    /// The ID of the boot in which the job asked for a reboot.
+    pub reboot_from: Option<String>,
 }
 
 impl State {
@@ -59,6 +61,7 @@ impl State {
                     action,
                     package,
                     attempts: 0,
+                    reboot_from: None,
                 });
                 self.history.accepted = Some(id);
                 self.history.running = true;

@@ -38,6 +38,18 @@ pub(crate) struct Order {
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) enum Action {
     Upgrade(Upgrade),
+    Maintain(Maintenance),
+}
+
+#[derive(Clone, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Maintenance {
+    /// The text of a script.
+    pub hook: Option<String>,
+    pub hook_timeout: Period,
+    pub reboot: bool,
+    /// Set for the node that runs the command, which its reboot ends.
+    pub uncordon: bool,
 }
 
 /// Settings stay untyped, because the package may know fields that this release does not.

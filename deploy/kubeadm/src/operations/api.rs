@@ -148,6 +148,12 @@ pub(crate) fn is_silent(node: &Node) -> bool {
     ready_is(node, "Unknown")
 }
 
+pub(crate) fn is_cordoned(node: &Node) -> bool {
+    node.spec
+        .as_ref()
+        .is_some_and(|spec| spec.unschedulable == Some(true))
+}
+
 fn ready_is(node: &Node, status: &str) -> bool {
     let mut conditions = node
         .status

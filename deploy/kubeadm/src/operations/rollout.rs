@@ -1,6 +1,7 @@
 //! The administrator's side of a rollout: signs an order for each node in turn, and watches the receipts.
 
 mod lease;
+pub(crate) mod maintenance;
 mod members;
 pub(crate) mod upgrade;
 

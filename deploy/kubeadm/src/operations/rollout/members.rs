@@ -17,6 +17,7 @@ pub(super) struct Member {
     pub name: String,
     pub is_control: bool,
     pub is_down: bool,
+    pub is_cordoned: bool,
     /// The text of the order annotation, not verified.
     pub order: Option<String>,
     is_ready: bool,
@@ -32,6 +33,7 @@ impl Member {
             name: node.name_any(),
             is_control,
             is_down: api::is_silent(node),
+            is_cordoned: api::is_cordoned(node),
             order: node.annotations().get(ANNOTATION).cloned(),
             is_ready: api::is_ready(node),
             unhealthy: report.components.into_keys().collect(),
