@@ -13,6 +13,7 @@ pub(crate) mod package;
 pub(crate) mod plugin_link;
 pub(crate) mod registries;
 pub mod release;
+pub(crate) mod rotation;
 pub mod scratch;
 pub(crate) mod sealed;
 pub mod services;

@@ -12,6 +12,7 @@ pub(crate) mod manifests;
 pub(crate) mod orders;
 pub mod patches;
 pub(crate) mod registries;
+pub(crate) mod rotation;
 pub mod sealing;
 pub mod servers;
 pub mod service_manager;

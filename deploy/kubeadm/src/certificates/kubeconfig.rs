@@ -81,7 +81,7 @@ pub fn write(settings: &Settings, identity: &Identity) -> anyhow::Result<()> {
 }
 
 /// Stores the certificate behind the link that the kubelet updates when it rotates.
-fn store_kubelet_certificate(settings: &Settings, issued: &Issued) -> anyhow::Result<PathBuf> {
+pub(crate) fn store_kubelet_certificate(settings: &Settings, issued: &Issued) -> anyhow::Result<PathBuf> {
     let dir = settings.layout.kubelet().join("pki");
     let stamp = jiff::Timestamp::now().strftime("%Y-%m-%d-%H-%M-%S");
     let name = format!("kubelet-client-{stamp}.pem");

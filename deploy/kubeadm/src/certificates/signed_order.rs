@@ -15,6 +15,7 @@ use crate::model::orders::{Action, Order};
 const PREFIX: &str = "keelson.io/order/v1\n";
 /// Half of what a Node's annotations may hold.
 const BYTES_MAX: usize = 128 << 10;
+/// During a rotation, both CAs sign.
 const SIGNATURES_MAX: usize = 2;
 const ALGORITHMS: [&dyn VerificationAlgorithm; 5] = [
     &signature::ECDSA_P256_SHA256_ASN1,

@@ -27,6 +27,8 @@ pub enum CertsCommand {
         #[command(flatten)]
         paths: LayoutArgs,
     },
+    /// Replace the CAs and the service account key on all nodes, or resume doing so
+    RotateCa(super::rollout::RotateArgs),
     /// Print a new key for --certificate-key
     CertificateKey,
     /// Generate a control node's keys and signing requests for an external CA
@@ -73,6 +75,7 @@ pub async fn run(command: CertsCommand) -> anyhow::Result<()> {
             }
             renewed?;
         }
+        CertsCommand::RotateCa(args) => super::rollout::rotate(&args).await?,
         CertsCommand::CertificateKey => println!("{}", crate::model::sealing::Key::generate().reveal()),
         CertsCommand::GenerateCsr {
             source,

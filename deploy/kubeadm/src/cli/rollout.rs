@@ -11,8 +11,9 @@ use super::node::LayoutArgs;
 use crate::io::{files, text};
 use crate::model::configuration::{self, Period};
 use crate::model::orders::Maintenance;
+use crate::model::rotation::Phase;
 use crate::operations::drain;
-use crate::operations::rollout::{Rollout, maintenance, upgrade};
+use crate::operations::rollout::{Rollout, maintenance, rotation, upgrade};
 
 const HOOK_BYTES_MAX: u64 = 32 << 10;
 
@@ -163,4 +164,24 @@ fn read_hook(path: &Path) -> anyhow::Result<String> {
         path.display()
     );
     Ok(script)
+}
+
+#[derive(Args, Debug)]
+pub struct RotateArgs {
+    /// The last phase to run.
+    #[arg(long, value_enum, default_value = "distrust")]
+    stop_after: Phase,
+    /// How long pods get to load the new CA before 'switch', and their new tokens before 'distrust'.
+    #[arg(long, default_value = "3m", value_parser = parse_std_duration)]
+    grace_period: Duration,
+    #[command(flatten)]
+    rollout: RolloutArgs,
+}
+
+pub async fn rotate(args: &RotateArgs) -> anyhow::Result<()> {
+    let request = rotation::Request {
+        stop_after: args.stop_after,
+        grace: args.grace_period,
+    };
+    rotation::run(&args.rollout.begin()?, &request, || args.rollout.proceed()).await
 }

@@ -1,6 +1,7 @@
 //! `kubeadm run-order`: carries out the order that this node's agent has accepted, and records the outcome.
 
 mod maintenance;
+mod rotation;
 mod upgrade;
 
 use anyhow::bail;
@@ -34,6 +35,7 @@ async fn execute(settings: &Settings, job: &Job) -> anyhow::Result<()> {
     }
     let settings = &Settings::load(&settings.layout)?.unwrap_or_else(|| settings.clone());
     match &job.action {
+        Action::Rotate(step) => rotation::run(settings, step).await,
         Action::Maintain(work) => maintenance::run(settings, work, job).await,
         Action::Upgrade(action) => upgrade::run(settings, action, job.package.as_ref(), lock).await,
     }

@@ -361,6 +361,27 @@ pub fn renew_due(layout: &Layout, policy: Policy, now: Timestamp) -> anyhow::Res
     outcome
 }
 
+/// Whether the first CA in its file, which is the one that signs, has issued a certificate.
+pub(crate) fn is_from_current_ca(layout: &Layout, ca: &str, certificate: &str) -> anyhow::Result<bool> {
+    let first = pem::parse(read(&layout.pki_file(&format!("{ca}.crt")))?)?;
+    Ok(chain::is_signed_by(certificate, &pem::encode(&first)) == Some(true))
+}
+
+/// Replaces the certificates that a CA issued before its rotation, and their keys.
+pub(crate) fn renew_from_earlier_cas(layout: &Layout, policy: Policy) -> anyhow::Result<()> {
+    for entry in entries(layout)
+        .iter()
+        .filter(|entry| external(layout, entry.ca) == "no")
+    {
+        if let Some(old) = present(layout, entry)?
+            && !is_from_current_ca(layout, entry.ca, &old)?
+        {
+            renew_one(layout, entry, &old, policy).with_context(|| format!("renew {}", entry.name))?;
+        }
+    }
+    Ok(())
+}
+
 /// Earlier releases put two users that need no group into an administrators' group.
 fn has_excess_group(leaf: &Leaf) -> bool {
     let is_admin = |group: &String| ["kubeadm:cluster-admins", "system:masters"].contains(&group.as_str());
@@ -482,7 +503,7 @@ fn end(pem: &str, now: Timestamp) -> anyhow::Result<[String; 2]> {
 pub fn renew(layout: &Layout, name: &str) -> anyhow::Result<()> {
     if CAS.iter().any(|(file, _)| ca_name(file) == name) {
         bail!(
-            "{name} is a CA: a new CA needs every certificate and kubeconfig replaced, which renew does not do"
+            "{name} is a CA: a new CA needs every certificate and kubeconfig replaced; use 'kubeadm certs rotate-ca'"
         );
     }
     if is_worker(layout) || name == KUBELET.name {

@@ -17,6 +17,14 @@ pub(crate) fn is_valid(layout: &Layout, now: Timestamp) -> bool {
     validity(layout).is_some_and(|validity| (validity.start..=validity.end).contains(&now))
 }
 
+pub(crate) fn is_from_current_ca(layout: &Layout) -> anyhow::Result<bool> {
+    certs::is_from_current_ca(
+        layout,
+        "ca",
+        &certs::embedded_certificate(&layout.conf("kubelet"))?,
+    )
+}
+
 /// Issues a new certificate with this control node's CA key.
 pub(crate) fn reissue(settings: &Settings) -> anyhow::Result<()> {
     kubeconfig::identities(settings)

@@ -10,8 +10,14 @@ pub(crate) fn seal(layout: &Layout, purpose: &str, text: &str) -> anyhow::Result
     key(purpose, &files::read(&layout.pki_file("sa.key"))?)?.seal(text)
 }
 
+/// During a rotation, the old and the new key both work.
 pub(crate) fn open(layout: &Layout, purpose: &str, sealed: &[u8]) -> anyhow::Result<String> {
-    key(purpose, &files::read(&layout.pki_file("sa.key"))?)?.open(sealed)
+    let versions = super::rotation::versions_of(layout, "sa.key")?;
+    versions
+        .iter()
+        .map(|pem| key(purpose, pem)?.open(sealed))
+        .reduce(Result::or)
+        .context("there is no sa.key")?
 }
 
 fn key(purpose: &str, pem: &str) -> anyhow::Result<Key> {

@@ -14,6 +14,7 @@ use serde_json::Value;
 use crate::io::age::Recipient;
 use crate::io::text::{printable, word};
 use crate::model::configuration::Period;
+use crate::model::rotation::{Phase, Progress, Rotation};
 
 /// The Node annotation that holds a signed order.
 pub(crate) const ANNOTATION: &str = "keelson.io/order";
@@ -39,6 +40,17 @@ pub(crate) struct Order {
 pub(crate) enum Action {
     Upgrade(Upgrade),
     Maintain(Maintenance),
+    Rotate(RotationStep),
+}
+
+#[derive(Clone, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct RotationStep {
+    pub public: Rotation,
+    /// The whole rotation, for control nodes. It is sealed, because tickets come from the API and may be false.
+    pub sealed: Option<ByteString>,
+    /// The node that runs the command keeps the old keys until all others have finished.
+    pub is_coordinator: bool,
 }
 
 #[derive(Clone, Deserialize, Serialize)]
@@ -118,6 +130,8 @@ pub(crate) struct History {
     pub error: Option<String>,
     /// The ID of a later order that was refused, and the reason.
     pub refused: Option<(String, String)>,
+    /// The last phase of a key rotation that the node has completed.
+    pub rotation: Option<Progress>,
 }
 
 impl Receipt {
@@ -162,6 +176,11 @@ impl History {
                 .iter()
                 .map(|error| format!("its last rollout failed: {error}")),
         );
+        if let Some(Progress { phase, .. }) = self.rotation.filter(|done| done.phase != Phase::Distrust) {
+            parts.push(format!(
+                "'kubeadm certs rotate-ca' is unfinished after the phase {phase}"
+            ));
+        }
         (!parts.is_empty()).then(|| parts.join("; "))
     }
 }

@@ -3,6 +3,7 @@
 mod lease;
 pub(crate) mod maintenance;
 mod members;
+pub(crate) mod rotation;
 pub(crate) mod upgrade;
 
 use std::time::{Duration, Instant};
@@ -17,7 +18,7 @@ use kube::{Api, Client};
 use serde_json::{Value, json};
 
 use self::members::Member;
-use crate::certificates::{pki, signed_order};
+use crate::certificates::signed_order;
 use crate::host::orders::{self, UNIT};
 use crate::io::output::{say, warn};
 use crate::io::text::describe;
@@ -269,7 +270,7 @@ impl Rollout {
             package: package.cloned(),
             action: signed_order::encrypt(action, ticket)?,
         };
-        let text = signed_order::sign(&order, &[pki::read_key(&self.settings.layout.pki(), "ca")?])?;
+        let text = signed_order::sign(&order, &crate::host::rotation::ca_keys(&self.settings.layout)?)?;
         self.patch(member, json!({"metadata": {"annotations": {ANNOTATION: text}}}))
             .await?;
         Ok(signed_order::id(&text))

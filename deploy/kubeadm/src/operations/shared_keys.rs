@@ -18,7 +18,11 @@ use crate::render::rbac;
 
 const SECRET: &str = "kubeadm-certs";
 /// Shared files that a cluster need not have.
-const OPTIONAL: &[&str] = &[crate::model::encryption::FILE, crate::model::backup_target::FILE];
+const OPTIONAL: &[&str] = &[
+    crate::model::encryption::FILE,
+    crate::model::backup_target::FILE,
+    crate::model::rotation::FILE,
+];
 
 /// File contents by their key in the Secret.
 pub type SharedKeys = BTreeMap<String, String>;
@@ -129,6 +133,14 @@ pub async fn download(client: &Client, key: &Key) -> anyhow::Result<SharedKeys> 
         ))
     };
     secret.data.unwrap_or_default().into_iter().map(open).collect()
+}
+
+/// Deletes the uploaded files, so that no node joins with outdated keys.
+pub(crate) async fn withdraw(client: &Client) -> anyhow::Result<()> {
+    match secrets(client).delete(SECRET, &Default::default()).await {
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
+        outcome => outcome.map(drop).context("delete the kubeadm-certs Secret"),
+    }
 }
 
 fn secrets(client: &Client) -> Api<Secret> {

@@ -12,7 +12,7 @@ use kube::{Client, ResourceExt};
 
 use crate::certificates::kubeconfig;
 use crate::certificates::pki::{self, Issued, Leaf, Policy};
-use crate::host::certs;
+use crate::host::{certs, kubelet_certificate};
 use crate::io::files;
 use crate::model::addons::optional::{self, Optional};
 use crate::model::addons::{Addon, enabled, optional_on_workers};
@@ -22,6 +22,7 @@ use crate::model::settings::{Settings, split_endpoint};
 /// The `signerName` of add-on certificates.
 pub const SIGNER: &str = "keelson.io/node-addon";
 
+const KUBELET_SIGNER: &str = "kubernetes.io/kube-apiserver-client-kubelet";
 const SIGNING_TIMEOUT: Duration = Duration::from_secs(25);
 const LIFETIME_MAX: Duration = Duration::from_secs(24 * 3600);
 
@@ -102,6 +103,30 @@ pub(crate) async fn shorten(kubelet: &Client, settings: &Settings) {
     }
 }
 
+/// Replaces a worker's certificates after a change of CA. The kubelet's comes last, so it marks the work as done.
+pub(crate) async fn replace_all(settings: &Settings) -> anyhow::Result<()> {
+    let client = crate::operations::api::kubelet(settings).await?;
+    replace_unless(&client, settings, &installed(settings), |_| false).await?;
+    for identity in kubeconfig::identities(settings)
+        .iter()
+        .filter(|identity| identity.file == "kubelet")
+    {
+        let issued = request(
+            &client,
+            KUBELET_SIGNER,
+            &kubeconfig::leaf(identity),
+            Policy::of(&settings.cluster),
+        )
+        .await?;
+        kubeconfig::store_kubelet_certificate(settings, &issued)?;
+    }
+    ensure!(
+        kubelet_certificate::is_from_current_ca(&settings.layout)?,
+        "kubelet.conf still has a certificate of the old CA"
+    );
+    Ok(())
+}
+
 fn installed(settings: &Settings) -> Vec<Addon> {
     let mut addons = enabled(&settings.cluster);
     addons.extend(
@@ -141,7 +166,7 @@ async fn replace(kubelet: &Client, settings: &Settings, addon: Addon) -> anyhow:
     let leaf = addon.leaf(&settings.node.name);
     let issued = tokio::time::timeout(
         SIGNING_TIMEOUT,
-        request(kubelet, &leaf, Policy::of(&settings.cluster)),
+        request(kubelet, SIGNER, &leaf, Policy::of(&settings.cluster)),
     )
     .await
     .with_context(|| {
@@ -157,18 +182,18 @@ async fn replace(kubelet: &Client, settings: &Settings, addon: Addon) -> anyhow:
     )
 }
 
-async fn request(client: &Client, leaf: &Leaf, policy: Policy) -> anyhow::Result<Issued> {
+async fn request(client: &Client, signer: &str, leaf: &Leaf, policy: Policy) -> anyhow::Result<Issued> {
     let (request, key) = pki::signing_request(leaf, policy)?;
     let mut csr = Csr::default();
     csr.metadata.generate_name = Some(format!("{}-", leaf.file));
     csr.spec.request = ByteString(request.into_bytes());
-    csr.spec.signer_name = SIGNER.to_owned();
+    csr.spec.signer_name = signer.to_owned();
     csr.spec.usages = Some(vec!["digital signature".to_owned(), "client auth".to_owned()]);
     let api: Api<Csr> = Api::all(client.clone());
     let name = api
         .create(&PostParams::default(), &csr)
         .await
-        .context("request an add-on certificate")?
+        .context("request a certificate")?
         .name_any();
     let signed = kube::runtime::wait::await_condition(api, &name, |csr: Option<&Csr>| {
         csr.is_some_and(|csr| certificate(csr).is_some() || refusal(csr).is_some())

@@ -1,0 +1,307 @@
+//! `kubeadm certs rotate-ca`: takes all nodes through the phases of a rotation. Their receipts say where to resume.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Secret;
+use kube::api::{ListParams, Patch};
+use kube::{Api, Client, ResourceExt};
+use serde_json::json;
+
+use super::Rollout;
+use super::members::{self, Member};
+use crate::host::{damage, rotation, sealed};
+use crate::io::files;
+use crate::io::output::{say, warn};
+use crate::model::cluster::Cluster;
+use crate::model::orders::{Action, RotationStep};
+use crate::model::rotation::{FILE, Phase, Progress, Rotation};
+use crate::model::settings::Settings;
+use crate::operations::addons::{manifest, selection};
+use crate::operations::{api, backup, cluster, encryption, shared_keys};
+use crate::render::objects;
+
+/// Flags with which a component would keep using files that a rotation does not replace.
+const KEY_FLAGS: [&str; 8] = [
+    "client-ca-file",
+    "cluster-signing-key-file",
+    "requestheader-client-ca-file",
+    "root-ca-file",
+    "service-account-key-file",
+    "service-account-private-key-file",
+    "service-account-signing-key-file",
+    "tls-cert-file",
+];
+
+pub(crate) struct Request {
+    pub stop_after: Phase,
+    /// The time that pods get to load the new CA, and later their new tokens.
+    pub grace: Duration,
+}
+
+/// `proceed` is asked after the checks, before any node changes.
+pub(crate) async fn run(
+    rollout: &Rollout,
+    request: &Request,
+    proceed: impl Fn() -> anyhow::Result<bool>,
+) -> anyhow::Result<()> {
+    require_managed_keys(&rollout.settings.cluster)?;
+    let members = rollout.members("").await?;
+    let phase = current_rotation(&rollout.settings, &members)?.progress.phase;
+    ensure!(
+        phase <= request.stop_after,
+        "the rotation has already reached the phase {phase}"
+    );
+    say(
+        "rotation",
+        format!("Starting at the phase {phase} on {}", members::names(&members)),
+    );
+    warn(
+        "kubeconfigs and tokens outside the nodes stop working, and pods must load the new CA: see key-rotation.md",
+    );
+    if proceed()? {
+        rollout
+            .exclusively(rotate(rollout, request))
+            .await
+            .context("run the command again to resume the rotation")?;
+    }
+    Ok(())
+}
+
+fn require_managed_keys(cluster: &Cluster) -> anyhow::Result<()> {
+    let config = &cluster.config;
+    for arg in config
+        .api_server
+        .extra_args
+        .iter()
+        .chain(&config.controller_manager.extra_args)
+    {
+        ensure!(
+            !KEY_FLAGS.contains(&arg.name.as_str()),
+            "extraArgs sets {}, whose file a rotation cannot replace",
+            arg.name
+        );
+    }
+    ensure!(
+        cluster
+            .kubelet
+            .as_ref()
+            .is_none_or(|kubelet| kubelet["serverTLSBootstrap"] != true),
+        "a rotation cannot replace the kubelets' certificates from serverTLSBootstrap"
+    );
+    Ok(())
+}
+
+/// The unfinished rotation in the phase that it has reached, or a new one.
+fn current_rotation(settings: &Settings, members: &[Member]) -> anyhow::Result<Rotation> {
+    members::require_known(members, std::slice::from_ref(&settings.node.name))?;
+    members
+        .iter()
+        .try_for_each(Member::require_up)
+        .context("every node must take part")?;
+    if let Some(mut found) = rotation::load(&settings.layout)? {
+        found.progress.phase = phase_reached(found.progress, members);
+        return Ok(found);
+    }
+    let is_midway = |member: &&Member| {
+        member
+            .history()
+            .rotation
+            .is_some_and(|done| done.phase != Phase::Distrust)
+    };
+    if let Some(member) = members.iter().filter(|member| member.is_control).find(is_midway) {
+        bail!(
+            "{} is in an unfinished rotation: resume it on the control node that has pki/{FILE}",
+            member.name
+        );
+    }
+    if let Some(path) = damage::shared_keys(settings).first() {
+        bail!(
+            "{} is missing or damaged: {}",
+            path.display(),
+            damage::SHARED_KEY_ADVICE
+        );
+    }
+    rotation::generate(settings, jiff::Timestamp::now().as_second())
+}
+
+fn completed_phase(member: &Member, id: i64) -> Option<Phase> {
+    member
+        .history()
+        .rotation
+        .filter(|done| done.id == id)
+        .map(|done| done.phase)
+}
+
+/// Control nodes begin each phase, so workers' claims are not needed.
+fn phase_reached(own: Progress, members: &[Member]) -> Phase {
+    members
+        .iter()
+        .filter(|member| member.is_control)
+        .filter_map(|member| completed_phase(member, own.id))
+        .fold(own.phase, Phase::max)
+}
+
+fn is_due(member: &Member, progress: Progress) -> bool {
+    (member.is_control || progress.phase != Phase::Switch)
+        && completed_phase(member, progress.id) < Some(progress.phase)
+}
+
+async fn rotate(rollout: &Rollout, request: &Request) -> anyhow::Result<()> {
+    let (settings, layout) = (&rollout.settings, &rollout.settings.layout);
+    let mut rotation = current_rotation(settings, &rollout.members("").await?)?;
+    if !layout.pki_file(FILE).exists() {
+        if settings.has_store() {
+            say(
+                "rotation",
+                format!(
+                    "Saved a backup to {}",
+                    backup::take_and_prune(settings, "rotation")?.display()
+                ),
+            );
+        }
+        rotation::save(layout, &rotation)?;
+    }
+    let first = rotation.progress.phase;
+    for phase in Phase::ALL
+        .into_iter()
+        .filter(|phase| (first..=request.stop_after).contains(phase))
+    {
+        if phase > first && matches!(phase, Phase::Switch | Phase::Distrust) {
+            say(
+                "rotation",
+                format!(
+                    "Waiting {:?} for pods to load their new credentials",
+                    request.grace
+                ),
+            );
+            tokio::time::sleep(request.grace).await;
+        }
+        say("rotation", format!("Phase {phase}"));
+        rotation.progress.phase = phase;
+        complete_phase(rollout, &rotation).await?;
+    }
+    if request.stop_after == Phase::Distrust {
+        files::remove_file(&layout.pki_file(FILE))?;
+        say(
+            "rotation",
+            "SUCCESS! The old keys are no longer trusted. Copy the new admin.conf",
+        );
+    } else {
+        say("rotation", "Stopped; run the command again to continue");
+    }
+    Ok(())
+}
+
+/// Repeats for nodes that join meanwhile. No node gets a second turn, whatever it reports.
+async fn complete_phase(rollout: &Rollout, rotation: &Rotation) -> anyhow::Result<()> {
+    let (settings, mut visited) = (&rollout.settings, BTreeSet::new());
+    let step = async |member: &Member| {
+        let keys = sealed::seal(&settings.layout, FILE, &serde_json::to_string(rotation)?)?;
+        let action = Action::Rotate(RotationStep {
+            public: rotation.public(),
+            sealed: member.is_control.then_some(ByteString(keys)),
+            is_coordinator: member.name == settings.node.name,
+        });
+        rollout.execute(member, &action, None).await.map(|()| "done")
+    };
+    for round in 0_u32.. {
+        let mut due = rollout.members("").await?;
+        due.retain(|member| is_due(member, rotation.progress) && visited.insert(member.name.clone()));
+        if due.is_empty() && round > 0 {
+            break;
+        }
+        rollout.for_each(&due, &step).await?;
+        rollout
+            .retry(async |client| publish(&client, settings).await)
+            .await?;
+    }
+    if rotation.progress.phase == Phase::Switch {
+        replace_token_secrets(rollout).await?;
+    }
+    Ok(())
+}
+
+/// Updates the API objects that hold the CA, or that are sealed with the service account key.
+async fn publish(client: &Client, settings: &Settings) -> anyhow::Result<()> {
+    let (layout, config_maps) = (&settings.layout, cluster::config_maps(client));
+    api::ensure(
+        client,
+        &objects::cluster_info(settings, &files::read(&layout.pki_file("ca.crt"))?),
+    )
+    .await?;
+    for addon in selection::fetch(client).await?.unwrap_or_default() {
+        manifest::apply(client, settings, &addon).await?;
+    }
+    for name in [encryption::CONFIG_MAP, backup::target::CONFIG_MAP] {
+        let Some(mut found) = config_maps.get_opt(name).await? else {
+            continue;
+        };
+        for bytes in found.binary_data.iter_mut().flat_map(|data| data.values_mut()) {
+            let text =
+                sealed::open(layout, name, &bytes.0).with_context(|| format!("decrypt ConfigMap {name}"))?;
+            bytes.0 = sealed::seal(layout, name, &text)?;
+        }
+        config_maps.replace(name, &Default::default(), &found).await?;
+    }
+    shared_keys::withdraw(client).await
+}
+
+/// The token controller fills in the tokens that are removed here.
+async fn replace_token_secrets(rollout: &Rollout) -> anyhow::Result<()> {
+    let tokens = ListParams::default().fields("type=kubernetes.io/service-account-token");
+    let client = rollout.client().await?;
+    for secret in Api::<Secret>::all(client.clone()).list_metadata(&tokens).await? {
+        let (namespace, name) = (secret.namespace().unwrap_or_default(), secret.name_any());
+        let removal = Patch::Merge(json!({"data": {"token": null}}));
+        match Api::<Secret>::namespaced(client.clone(), &namespace)
+            .patch(&name, &Default::default(), &removal)
+            .await
+        {
+            // A tenant's immutable Secret must not stop the rotation.
+            Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 404 | 422) => {
+                warn(format!(
+                    "the token in Secret {namespace}/{name} will stop working: {}",
+                    status.message
+                ));
+            }
+            outcome => drop(outcome?),
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn member(is_control: bool, id: i64, phase: Phase) -> Member {
+        let mut member = members::tests::member(&json!({"rotation": Progress { id, phase }}), "Healthy");
+        member.is_control = is_control;
+        member
+    }
+
+    #[test]
+    fn resumes_where_the_control_nodes_are() {
+        let at = |phase| Progress { id: 2, phase };
+        let members = [
+            member(true, 2, Phase::Switch),
+            member(true, 1, Phase::Distrust),
+            member(false, 2, Phase::Distrust),
+            Member::default(),
+        ];
+        assert_eq!(phase_reached(at(Phase::Trust), &members), Phase::Switch);
+        let due = |phase| members.each_ref().map(|member| is_due(member, at(phase)));
+        assert_eq!(due(Phase::Switch), [false, true, false, false]);
+        assert_eq!(due(Phase::Renew), [true, true, false, true]);
+    }
+
+    #[test]
+    fn begins_no_rotation_while_another_is_unfinished() {
+        let (_dir, settings) = sealed::tests::control_node();
+        assert!(current_rotation(&settings, &[member(true, 1, Phase::Distrust)]).is_ok());
+        assert!(current_rotation(&settings, &[member(true, 1, Phase::Renew)]).is_err());
+    }
+}
