@@ -7,6 +7,7 @@
 //! nor idle connections apart. Half of the port is for connections that the server has answered, which are never
 //! evicted. In the other half a new connection displaces the oldest.
 
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -28,6 +29,8 @@ use crate::operations::api::{probe, probe_client};
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long requests in flight may continue after a switch.
 const DRAIN: Duration = Duration::from_millis(500);
+/// How much longer they may continue on a server that is shutting down, which finishes them and closes by itself.
+const SHUTDOWN_DRAIN: Duration = Duration::from_secs(10);
 /// How long a new connection waits for a server.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const CONNECTIONS_MAX: usize = 4096;
@@ -144,6 +147,7 @@ impl Route {
             return;
         };
         _ = server.set_nodelay(true);
+        let Ok(address) = server.peer_addr() else { return };
         let ((mut requests, mut to_client), (mut responses, mut to_server)) =
             (client.split(), server.split());
         let send = async {
@@ -163,7 +167,7 @@ impl Route {
         };
         let switched = async {
             _ = choice.changed().await;
-            sleep(DRAIN).await;
+            drain(address).await;
         };
         tokio::select! {
             _ = send => {}
@@ -184,6 +188,18 @@ impl Route {
             }
             _ = timeout(Duration::from_millis(100), choice.changed()).await;
         }
+    }
+}
+
+/// Waits for the requests in flight on the previous server. One that is shutting down refuses new connections.
+async fn drain(server: SocketAddr) {
+    let is_refused = async {
+        TcpStream::connect(server)
+            .await
+            .is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+    };
+    if let (Ok(true), ()) = tokio::join!(timeout(DRAIN, is_refused), sleep(DRAIN)) {
+        sleep(SHUTDOWN_DRAIN).await;
     }
 }
 
@@ -239,6 +255,23 @@ mod tests {
             responses = async { (request().await, request().await) } => responses,
         };
         assert!(first.is_empty() && second.ends_with("ok"), "{first:?} {second:?}");
+    }
+
+    #[tokio::test]
+    async fn lets_a_stopping_server_finish_its_requests() {
+        let ((back, server), (front, address)) = (listen().await, listen().await);
+        let route = Arc::new(Route::new(server.to_string()));
+        let serving = route.clone();
+        tokio::spawn(async move { serving.serve(front, 8, Shutdown::default()).await });
+        let mut client = TcpStream::connect(address).await.unwrap();
+        client.write_u8(7).await.unwrap();
+        let (mut accepted, _) = back.accept().await.unwrap();
+        let request = accepted.read_u8().await.unwrap();
+        drop(back);
+        route.server.send_replace("another".to_owned());
+        sleep(DRAIN * 2).await;
+        accepted.write_u8(request).await.unwrap();
+        assert_eq!(client.read_u8().await.unwrap(), 7);
     }
 
     #[tokio::test]
