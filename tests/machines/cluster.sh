@@ -109,7 +109,8 @@ new_pod_works() {
     quietly k delete pod probe --grace-period=1
 }
 
-# start_load WORKER: records API writes through the worker's balancer, and requests to the application.
+# start_load WORKER [DIR]: records API writes through the worker's balancer, and requests to the application.
+# Each write reads its token and CA from DIR, if that names a pod's service account volume.
 start_load() {
     local service bearer curl
     service=$(k get service web -o jsonpath='{.spec.clusterIP}')
@@ -127,7 +128,8 @@ start_load() {
     done &
     # One name per attempt, sent without waiting for the previous one: the name is the time it was sent.
     while [ -e "$work/load" ]; do
-        write_once "${EPOCHREALTIME/./}" "${curl[@]}" --cacert "$work/$1/etc/kubernetes/pki/ca.crt" --oauth2-bearer "$bearer" &
+        [ $# = 1 ] || bearer=$(cat "$2/token")
+        write_once "${EPOCHREALTIME/./}" "${curl[@]}" --cacert "${2:-$work/$1/etc/kubernetes/pki}/ca.crt" --oauth2-bearer "$bearer" &
         sleep 0.5
     done &
 }
