@@ -156,6 +156,10 @@ impl History {
         self.accepted.as_deref() == Some(id)
     }
 
+    pub(crate) fn has_answered(&self, id: &str) -> bool {
+        self.has_accepted(id) || self.refusal_of(id).is_some()
+    }
+
     pub(crate) fn refusal_of(&self, id: &str) -> Option<&str> {
         self.refused
             .as_ref()

@@ -118,16 +118,14 @@ impl Rollout {
             .members("")
             .await?
             .iter()
-            .filter(|member| member.is_control && member.history().running)
+            .filter(|member| member.is_control && member.is_busy())
         {
             say(
                 "rollout",
                 format!("Waiting for {} to finish its current order", member.name),
             );
-            self.wait(member, self.node_limit, "an earlier order", |now| {
-                !now.history().running
-            })
-            .await?;
+            self.wait(member, self.node_limit, "an earlier order", |now| !now.is_busy())
+                .await?;
         }
         Ok(())
     }
@@ -219,14 +217,12 @@ impl Rollout {
     ) -> anyhow::Result<String> {
         let idle = self
             .wait(member, self.node_limit, "an earlier order", |now| {
-                now.is_down || !now.history().running
+                now.is_down || !now.is_busy()
             })
             .await?;
         ensure!(!idle.is_down, Error::Down(idle.name));
         let id = self.post(&idle, action, package, ORDER_LIFETIME).await?;
-        let has_answered = |now: &Member| {
-            now.is_down || now.history().has_accepted(&id) || now.history().refusal_of(&id).is_some()
-        };
+        let has_answered = |now: &Member| now.is_down || now.history().has_answered(&id);
         let mut answer = self
             .wait(
                 member,

@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 
 use super::Error;
+use crate::certificates::signed_order;
 use crate::model::cluster::ControlNodes;
 use crate::model::orders::{ANNOTATION, History, Receipt};
 use crate::operations::api;
@@ -52,6 +53,12 @@ impl Member {
             .clone()
             .map(|receipt| receipt.history)
             .unwrap_or_default()
+    }
+
+    /// An order without an answer counts too: the node may have accepted it, and its reported ticket may be outdated.
+    pub(super) fn is_busy(&self) -> bool {
+        let (history, id) = (self.history(), self.order.as_deref().map(signed_order::id));
+        history.running || id.is_some_and(|id| !history.has_answered(&id))
     }
 
     pub(super) fn require_up(&self) -> Result<(), Error> {
@@ -155,6 +162,20 @@ pub(super) mod tests {
             "Healthy"
         ));
         assert!(!finished(json!({"accepted": "earlier"}), "Healthy", "Healthy"));
+    }
+
+    #[test]
+    fn is_busy_until_it_has_answered_its_order() {
+        let is_busy = |fields| {
+            Member {
+                order: Some("order".into()),
+                ..member(&fields, "Healthy")
+            }
+            .is_busy()
+        };
+        let id = signed_order::id("order");
+        assert!(is_busy(json!({"accepted": "earlier"})) && is_busy(json!({"accepted": id, "running": true})));
+        assert!(!is_busy(json!({"accepted": id})) && !is_busy(json!({"refused": [id, "reason"]})));
     }
 
     #[test]
