@@ -147,6 +147,20 @@ settings_roll_out_despite_interruptions() {
     end_load
 }
 
+# The agent restarts after the upgrade's own commit, so only keelson-order can undo this.
+crashing_agent_is_rolled_back() {
+    local before drop_ins=$work/c1/etc/systemd/system/keelson-agent.service.d
+    before=$(units)
+    mkdir "$drop_ins"
+    printf '[Service]\nRestartSec=3\nExecStartPre=grep -q "maxPods: 33" /var/lib/kubelet/config.yaml\n' > "$drop_ins/crash.conf"
+    sed s/33/55/ "$programs/kubelet.yaml" > "$programs/crash.yaml"
+    fails_with 'keelson-agent is not healthy' upgrade --config $shared/crash.yaml --health-timeout 30s
+    equals "$before" units
+    healthy c1
+    rm -r "$drop_ins"
+    quietly machine c1 kubeadm init phase upload-config all
+}
+
 # refuses REASON ORDER
 refuses() {
     quietly k annotate --overwrite node w2 "keelson.io/order=$2"
@@ -284,4 +298,4 @@ control_node_joins_with_the_new_ca() {
 run_steps make_old_cluster one_manual_step_per_node bad_releases_harm_no_node one_command_upgrades \
     settings_roll_out_despite_interruptions api_access_is_not_enough backup_target_reaches_all_control_nodes \
     prepare_rotation ca_is_rotated_under_load old_keys_are_refused maintenance_stops_when_unsafe nodes_reboot_in_turn \
-    control_node_joins_with_the_new_ca
+    crashing_agent_is_rolled_back control_node_joins_with_the_new_ca
