@@ -53,7 +53,7 @@ pub(super) async fn run(
     .context("nothing was changed, because the API is not ready")?;
     let (before, record) = (Journal::capture(settings)?, files::read(&layout.record())?);
     drop(lock);
-    if let Err(error) = switch(settings, action, &dir, scratch.path()).await {
+    if let Err(mut error) = switch(settings, action, &dir, scratch.path()).await {
         let _lock = layout.lock()?;
         // The new kubeadm has rolled back, unless it crashed or failed after its commit.
         if layout.rollback().exists() || files::read(&layout.record())? != record {
@@ -62,6 +62,7 @@ pub(super) async fn run(
                 .roll_back()
                 .await
                 .with_context(|| format!("{error:#}; the rollback failed too"))?;
+            error = error.context("the node was rolled back after the new kubeadm ended with this error");
         }
         if dir != settings.bin_dir {
             crate::commands::reset::remove_dir(&dir)?;
