@@ -140,7 +140,7 @@ async fn bindings_and_status_patches_keep_the_whole_spec_and_show_it_to_policies
     assert_eq!(patch("", status).await["status"]["message"], "seen");
 
     client
-        .delete(&format!("{PODS}/a?gracePeriodSeconds=0"), &json!({}))
+        .delete(&format!("{PODS}/a"), &json!({"gracePeriodSeconds": 0}))
         .await;
     patch("", json!({"metadata": {"finalizers": null}})).await;
     assert_eq!(client.get(&format!("{PODS}/a")).await.0, StatusCode::NOT_FOUND);
