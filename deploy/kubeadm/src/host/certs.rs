@@ -3,6 +3,8 @@
 //!
 //! The kubelet rotates its own certificate.
 
+pub(super) mod earlier_cas;
+
 use std::path::Path;
 
 use anyhow::{Context, bail};
@@ -359,27 +361,6 @@ pub fn renew_due(layout: &Layout, policy: Policy, now: Timestamp) -> anyhow::Res
         outcome = outcome.and(renew(entry).with_context(|| format!("renew {}", entry.name)));
     }
     outcome
-}
-
-/// Whether the first CA in its file, which is the one that signs, has issued a certificate.
-pub(crate) fn is_from_current_ca(layout: &Layout, ca: &str, certificate: &str) -> anyhow::Result<bool> {
-    let first = pem::parse(read(&layout.pki_file(&format!("{ca}.crt")))?)?;
-    Ok(chain::is_signed_by(certificate, &pem::encode(&first)) == Some(true))
-}
-
-/// Replaces the certificates that a CA issued before its rotation, and their keys.
-pub(crate) fn renew_from_earlier_cas(layout: &Layout, policy: Policy) -> anyhow::Result<()> {
-    for entry in entries(layout)
-        .iter()
-        .filter(|entry| external(layout, entry.ca) == "no")
-    {
-        if let Some(old) = present(layout, entry)?
-            && !is_from_current_ca(layout, entry.ca, &old)?
-        {
-            renew_one(layout, entry, &old, policy).with_context(|| format!("renew {}", entry.name))?;
-        }
-    }
-    Ok(())
 }
 
 /// Earlier releases put two users that need no group into an administrators' group.

@@ -18,7 +18,7 @@ pub(crate) fn is_valid(layout: &Layout, now: Timestamp) -> bool {
 }
 
 pub(crate) fn is_from_current_ca(layout: &Layout) -> anyhow::Result<bool> {
-    certs::is_from_current_ca(
+    certs::earlier_cas::is_from_current_ca(
         layout,
         "ca",
         &certs::embedded_certificate(&layout.conf("kubelet"))?,

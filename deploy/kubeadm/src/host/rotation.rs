@@ -107,7 +107,7 @@ pub(crate) fn install(settings: &Settings, rotation: &Rotation) -> anyhow::Resul
         files::remove_file(&layout.pki_file(&format!("{DASHBOARD_CA}.crt")))?;
         pki::ensure_dashboard_ca(&layout.pki(), policy)?;
     }
-    certs::renew_from_earlier_cas(layout, policy)?;
+    certs::earlier_cas::renew_from_earlier_cas(layout, policy)?;
     if !kubelet_certificate::is_from_current_ca(layout)? {
         kubelet_certificate::reissue(settings)?;
     }
