@@ -4,6 +4,7 @@
 //! stored text to their result. Webhooks, policies and error messages get the whole spec.
 
 use std::ops::Range;
+use std::sync::OnceLock;
 
 use bytes::Bytes;
 use keelson_machinery::Value;
@@ -32,6 +33,8 @@ const OMITTED: [&[u8]; 13] = [
 pub(crate) struct FixedSpec {
     whole: Bytes,
     abridged: Bytes,
+    /// The abridged and the whole spec, once a webhook or policy has needed them.
+    parsed: OnceLock<[Value; 2]>,
 }
 
 impl FixedSpec {
@@ -46,6 +49,7 @@ impl FixedSpec {
         let spec = Self {
             abridged: out.slice(place.start..end),
             whole: pod.slice(place),
+            parsed: OnceLock::new(),
         };
         (out, spec)
     }
@@ -70,20 +74,26 @@ impl FixedSpec {
 
     /// Gives a parsed pod the whole spec, unless a webhook has changed its spec.
     pub(crate) fn expand(&self, pod: &mut Value) {
-        replace_spec(pod, &self.abridged, &self.whole);
+        let [abridged, whole] = self.parsed();
+        replace_spec(pod, abridged, whole);
     }
 
     /// Undoes [`Self::expand`].
     pub(crate) fn collapse(&self, pod: &mut Value) {
-        replace_spec(pod, &self.whole, &self.abridged);
+        let [abridged, whole] = self.parsed();
+        replace_spec(pod, whole, abridged);
+    }
+
+    fn parsed(&self) -> &[Value; 2] {
+        self.parsed.get_or_init(|| {
+            [&self.abridged, &self.whole].map(|text| serde_json::from_slice(text).unwrap_or_default())
+        })
     }
 }
 
-fn replace_spec(pod: &mut Value, from: &[u8], to: &[u8]) {
-    if let [Ok(from), Ok(to)] = [from, to].map(serde_json::from_slice::<Value>)
-        && pod["spec"] == from
-    {
-        pod["spec"] = to;
+fn replace_spec(pod: &mut Value, from: &Value, to: &Value) {
+    if pod["spec"] == *from {
+        pod["spec"] = to.clone();
     }
 }
 
