@@ -40,11 +40,25 @@ use checks::checks;
 /// # Errors
 /// What keeps the server from starting, with the flag or file at fault.
 pub async fn run(options: Options, shutdown: Shutdown) -> anyhow::Result<()> {
+    if keelson_base::settings::is_check_only() {
+        return tokio::task::spawn_blocking(move || check(&options)).await?;
+    }
     let address = SocketAddr::new(options.serving.bind_address, options.serving.secure_port);
     let listener = TcpListener::bind(address)
         .await
         .with_context(|| format!("cannot listen on {address}: check --bind-address and --secure-port"))?;
     serve(options, listener, shutdown).await
+}
+
+/// Builds the server on a runtime that is never driven, so that none of its tasks runs.
+fn check(options: &Options) -> anyhow::Result<()> {
+    let idle = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let _entered = idle.enter();
+    log_warnings(&options.warnings());
+    tls::config(options)?;
+    build(options, &bootstrap::Done::default(), &Shutdown::default()).map(drop)
 }
 
 /// Runs on a listener until shutdown.

@@ -19,6 +19,9 @@ use crate::table;
 pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
     let downscale_stabilization = flags.downscale_stabilization;
     let mut config = Config::try_from(flags)?;
+    if keelson_base::settings::is_check_only() {
+        return Ok(());
+    }
     let registry = Registry::default();
     keelson_client::metrics::register(&registry);
     let (kubeconfig, master) = (config.kubeconfig.as_deref(), config.master.as_deref());

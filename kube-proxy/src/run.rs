@@ -43,6 +43,9 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
     let pause = parse_std_duration(&flags.min_sync_period).context("invalid minimum sync period")?;
     let (registry, health) = (Registry::default(), Health::default());
     let proxy = Proxy::new(&flags, name.clone(), health.clone(), &registry, shutdown.clone())?;
+    if keelson_base::settings::is_check_only() {
+        return Ok(());
+    }
     kernel::load_conntrack().await;
     kernel::set(&kernel::sysctls(&flags)?);
     if flags.init_only {

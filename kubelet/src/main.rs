@@ -18,6 +18,9 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+    if keelson_base::settings::is_check_only() {
+        return ExitCode::SUCCESS;
+    }
     keelson_base::runtime::main("kubelet", keelson_base::runtime::WORKERS_FEW, |shutdown| {
         run::run(config, shutdown)
     })

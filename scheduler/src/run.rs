@@ -37,6 +37,9 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
     flags.unused.warn();
     let file = read_configuration(&flags)?;
     let profiles = file.profiles()?;
+    if keelson_base::settings::is_check_only() {
+        return Ok(());
+    }
     if let Some(path) = &flags.write_config_to {
         return write_configuration(&flags, path);
     }

@@ -47,6 +47,9 @@ fn dispatch(line: CommandLine, passed_over: &PassedOver) -> anyhow::Result<ExitC
     }
     let Some(command) = command else {
         let config = Config::try_from(flags)?;
+        if keelson_base::settings::is_check_only() {
+            return Ok(ExitCode::SUCCESS);
+        }
         return Ok(keelson_base::runtime::main("kube-store", WORKERS, |shutdown| {
             run::run(config, shutdown)
         }));

@@ -11,6 +11,15 @@ pub use fields::{check_fields, describe_fields, warn_fields};
 pub use flags::{COMMON, Table, Unused};
 pub use gates::{FeatureGates, Gate, GateError};
 
+/// If this variable is `1`, a component checks its flags and files, logs its warnings and exits. It is not a flag, because
+/// the components take upstream's flags only.
+pub const CHECK_VARIABLE: &str = "KEELSON_CHECK_SETTINGS";
+
+/// Whether [`CHECK_VARIABLE`] is set.
+pub fn is_check_only() -> bool {
+    std::env::var_os(CHECK_VARIABLE).is_some_and(|value| value == "1")
+}
+
 /// A setting that is not implemented.
 #[derive(Clone, Copy, Debug)]
 pub struct Setting {
