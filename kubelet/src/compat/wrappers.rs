@@ -187,7 +187,7 @@ pub mod static_pods {
     use crate::pods::static_pods as current;
 
     pub async fn follow(path: PathBuf, host: Arc<Host>, pods: Arc<Pods>) {
-        current::follow(path, host.as_ref().into(), pods).await
+        current::follow(path, host.settings.root_dir.clone(), host.as_ref().into(), pods).await
     }
 
     pub async fn publish(host: Arc<Host>, pods: Arc<Pods>, pod: Arc<Pod>) {

@@ -31,11 +31,11 @@ pub(crate) struct Inputs {
 }
 
 /// Runs the manifests at `path` and follows their changes.
-pub(crate) async fn follow(path: PathBuf, inputs: Inputs, pods: Arc<Pods>) {
+pub(crate) async fn follow(path: PathBuf, root: PathBuf, inputs: Inputs, pods: Arc<Pods>) {
     let mut known: BTreeMap<String, Arc<Pod>> = BTreeMap::new();
     loop {
         let watch = watch(&path);
-        let found = read(&path, &inputs.node_name);
+        let found = read(&path, &root, &inputs.node_name);
         for (uid, gone) in known.iter().filter(|(uid, _)| !found.contains_key(*uid)) {
             tracing::info!(uid, pod = %pod::full_name(gone), "static pod removed");
             pods.gone(gone);
@@ -164,7 +164,7 @@ fn mirror(pod: &Pod, node_uid: Option<String>) -> Pod {
 }
 
 /// All manifests that can be read, by uid.
-fn read(path: &Path, node: &str) -> BTreeMap<String, Arc<Pod>> {
+fn read(path: &Path, root: &Path, node: &str) -> BTreeMap<String, Arc<Pod>> {
     let files: Vec<PathBuf> = if path.is_dir() {
         std::fs::read_dir(path)
             .into_iter()
@@ -188,13 +188,27 @@ fn read(path: &Path, node: &str) -> BTreeMap<String, Arc<Pod>> {
         }
         let parsed = std::fs::read_to_string(&file)
             .map_err(ManifestError::Io)
-            .and_then(|text| parse(&text, node));
+            .and_then(|text| parse(&text, node).map(|pod| with_adopted_uid(pod, root, &text)));
         match parsed {
             Ok(pod) => drop(found.insert(pod::uid(&pod).to_owned(), Arc::new(pod))),
             Err(error) => tracing::warn!(file = %file.display(), %error, "invalid static pod manifest"),
         }
     }
     found
+}
+
+/// Gives a pod the UID under which upstream's kubelet started it, if `kubeadm adopt` has recorded one.
+fn with_adopted_uid(mut pod: Pod, root: &Path, manifest: &str) -> Pod {
+    let uid =
+        std::fs::read_to_string(keelson_base::static_pods::uid_file(root, manifest)).unwrap_or_default();
+    if keelson_machinery::names::is_dns1123_label(&uid).is_empty() {
+        pod.metadata
+            .annotations
+            .get_or_insert_default()
+            .insert(pod::CONFIG_HASH.into(), uid.clone());
+        pod.metadata.uid = Some(uid);
+    }
+    pod
 }
 
 /// Why a file is not a static pod.
@@ -305,6 +319,24 @@ mod tests {
         let mirror = mirror(&pod, Some("node-uid".into()));
         assert!(pod::is_mirror(&mirror) && mirror.metadata.uid.is_none());
         assert!(parse("kind: Job\napiVersion: batch/v1\n", "n1").is_err());
+    }
+
+    #[test]
+    fn keeps_an_adopted_uid_until_the_manifest_changes() {
+        let root = tempfile::tempdir().unwrap();
+        let (manifest, record) = (
+            root.path().join("web.yaml"),
+            keelson_base::static_pods::uid_file(root.path(), MANIFEST),
+        );
+        std::fs::create_dir(record.parent().unwrap()).unwrap();
+        let is_kept = |text: &str, uid: &str| {
+            std::fs::write(&manifest, text).unwrap();
+            std::fs::write(&record, uid).unwrap();
+            read(&manifest, root.path(), "n1").contains_key(uid)
+        };
+        assert!(is_kept(MANIFEST, "0a1b"));
+        assert!(!is_kept(&MANIFEST.replace("image: i", "image: j"), "0a1b"));
+        assert!(!is_kept(MANIFEST, "../other") && !is_kept(MANIFEST, ""));
     }
 
     #[test]

@@ -152,7 +152,12 @@ fn follow_machine(config: &Config, host: &Arc<Host>, pods: &Arc<Pods>) {
         tokio::spawn(cpus.enforce(host.cri.clone()));
     }
     if let Some(path) = config.static_pods.clone() {
-        tokio::spawn(static_pods::follow(path, host.as_ref().into(), pods.clone()));
+        tokio::spawn(static_pods::follow(
+            path,
+            config.root_dir.clone(),
+            host.as_ref().into(),
+            pods.clone(),
+        ));
     }
 }
 

@@ -22,6 +22,7 @@ pub mod self_signed;
 pub mod settings;
 pub mod shutdown;
 pub mod socket;
+pub mod static_pods;
 pub mod tls;
 pub mod version;
 
