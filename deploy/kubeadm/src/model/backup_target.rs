@@ -8,12 +8,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use url::Url;
 
+use super::configuration::KEELSON_API_VERSION as API_VERSION;
 use crate::io::age::Recipient;
 use crate::io::{files, https, yaml};
 
 /// A control node's copy of the setting, in the certificate directory.
 pub(crate) const FILE: &str = "backup-target.json";
-const API_VERSION: &str = "kubeadm.keelson.io/v1alpha1";
 const KIND: &str = "BackupTarget";
 const BYTES_MAX: u64 = 64 << 10;
 const RECIPIENTS_MAX: usize = 16;

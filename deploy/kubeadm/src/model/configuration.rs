@@ -15,6 +15,8 @@ pub use migrate::to_current;
 pub use types::*;
 
 const API_VERSION: &str = "kubeadm.k8s.io/v1beta4";
+/// The API version of the kinds that upstream does not have.
+pub(crate) const KEELSON_API_VERSION: &str = "kubeadm.keelson.io/v1alpha1";
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Each kind with its API version.
@@ -26,7 +28,7 @@ const KINDS: [(&str, &str); 8] = [
     ("UpgradeConfiguration", API_VERSION),
     ("KubeletConfiguration", "kubelet.config.k8s.io/v1beta1"),
     ("KubeProxyConfiguration", "kubeproxy.config.k8s.io/v1alpha1"),
-    ("KeelsonConfiguration", "kubeadm.keelson.io/v1alpha1"),
+    ("KeelsonConfiguration", KEELSON_API_VERSION),
 ];
 
 /// Upstream fields that have no effect here, mostly because components are not run from images.

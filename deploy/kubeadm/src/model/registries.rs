@@ -10,12 +10,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use url::Url;
 
+use super::configuration::KEELSON_API_VERSION as API_VERSION;
 use crate::io::{files, yaml};
 
 /// The Secret in `kube-system`, and its key.
 pub(crate) const SECRET: &str = "keelson-registries";
 pub(crate) const KEY: &str = "registries.yaml";
-const API_VERSION: &str = "kubeadm.keelson.io/v1alpha1";
 const KIND: &str = "RegistryConfiguration";
 /// The largest setting, and the largest file that it names.
 const BYTES_MAX: u64 = 512 << 10;
