@@ -213,7 +213,7 @@ prepare_rotation() {
 }
 
 ca_is_rotated_under_load() {
-    local uid command
+    local uid command version
     uid=$(k get pod -n writes writer -o jsonpath='{.metadata.uid}')
     start_load w1 "$(echo "/proc/$(machine_leader w1)/root/var/lib/kubelet/pods/$uid"/volumes/*projected/*)"
     machine c1 sh -c 'echo $$ > /run/rotation.pid; exec kubeadm certs rotate-ca --yes' & command=$!
@@ -222,6 +222,12 @@ ca_is_rotated_under_load() {
     wait $command || true
     rotate c1 --stop-after trust
     shows 'unfinished after the phase trust' status
+    rotate c2 --stop-after switch
+    use_admin_of c1
+    until_true 60 "the Secret has a new token" secret_token
+    version=$(k get secret legacy -o jsonpath='{.metadata.resourceVersion}')
+    rotate c2 --stop-after switch
+    equals "$version" k get secret legacy -o jsonpath='{.metadata.resourceVersion}'
     rotate c2
     use_admin_of c1
     end_load

@@ -23,6 +23,9 @@ use crate::operations::addons::{manifest, selection};
 use crate::operations::{api, backup, cluster, encryption, shared_keys};
 use crate::render::objects;
 
+/// On a token Secret, the ID of the rotation that last replaced its token.
+const ROTATION_ANNOTATION: &str = "keelson.io/rotation";
+
 /// Flags with which a component would keep using files that a rotation does not replace.
 const KEY_FLAGS: [&str; 8] = [
     "client-ca-file",
@@ -219,7 +222,7 @@ async fn complete_phase(rollout: &Rollout, rotation: &Rotation) -> anyhow::Resul
             .await?;
     }
     if rotation.progress.phase == Phase::Switch {
-        replace_token_secrets(rollout).await?;
+        replace_token_secrets(rollout, &rotation.progress.id.to_string()).await?;
     }
     Ok(())
 }
@@ -249,13 +252,23 @@ async fn publish(client: &Client, settings: &Settings) -> anyhow::Result<()> {
     shared_keys::withdraw(client).await
 }
 
-/// The token controller fills in the tokens that are removed here.
-async fn replace_token_secrets(rollout: &Rollout) -> anyhow::Result<()> {
+/// The token controller fills in the tokens that are removed here. A resumed rotation leaves them alone, because
+/// the operator may have handed them out by then.
+async fn replace_token_secrets(rollout: &Rollout, rotation: &str) -> anyhow::Result<()> {
     let tokens = ListParams::default().fields("type=kubernetes.io/service-account-token");
     let client = rollout.client().await?;
     for secret in Api::<Secret>::all(client.clone()).list_metadata(&tokens).await? {
+        if secret
+            .annotations()
+            .get(ROTATION_ANNOTATION)
+            .is_some_and(|done| done == rotation)
+        {
+            continue;
+        }
         let (namespace, name) = (secret.namespace().unwrap_or_default(), secret.name_any());
-        let removal = Patch::Merge(json!({"data": {"token": null}}));
+        let removal = Patch::Merge(
+            json!({"metadata": {"annotations": {ROTATION_ANNOTATION: rotation}}, "data": {"token": null}}),
+        );
         match Api::<Secret>::namespaced(client.clone(), &namespace)
             .patch(&name, &Default::default(), &removal)
             .await
