@@ -44,6 +44,12 @@ pub fn directory(layout: &Layout) -> anyhow::Result<PathBuf> {
     if layout.is_local() || in_place {
         return Ok(source);
     }
+    staged_directory(layout)
+}
+
+/// The release directory for this kubeadm's programs.
+pub(crate) fn staged_directory(layout: &Layout) -> anyhow::Result<PathBuf> {
+    let source = bin_dir().context("locate kubeadm")?;
     let mut hash = Sha256::new();
     for file in programs().filter_map(|name| source.join(name).metadata().ok()) {
         hash.update(format!("{} {} {};", file.ino(), file.len(), file.mtime()));
@@ -66,7 +72,13 @@ pub fn stage(settings: &Settings) -> anyhow::Result<()> {
 /// Fills a release directory with the programs in `source`.
 pub(crate) fn stage_from(source: &Path, dir: &Path) -> anyhow::Result<()> {
     files::create_dirs(dir)?;
-    link_programs(source, dir, |from, to| std::fs::hard_link(from, to))
+    link_programs(source, dir, |from, to| {
+        // Through a link, the user who unpacked a tarball could rewrite programs that root runs.
+        if from.metadata()?.uid() != nix::unistd::geteuid().as_raw() {
+            return Err(std::io::ErrorKind::PermissionDenied.into());
+        }
+        std::fs::hard_link(from, to)
+    })
 }
 
 /// Links the programs into `dir`. Across file systems, an executable with several names is copied only once.
