@@ -2,6 +2,7 @@
 
 mod access;
 mod addon;
+mod adopt;
 mod backup;
 mod backup_target;
 mod certs;
@@ -67,6 +68,9 @@ enum Command {
     Init(Box<init::InitArgs>),
     /// Add this machine to a cluster
     Join(Box<join::JoinArgs>),
+    /// Take over a running node of upstream's kubeadm
+    #[command(subcommand)]
+    Adopt(adopt::AdoptCommand),
     /// Manage bootstrap tokens
     #[command(subcommand)]
     Token(token::TokenCommand),
@@ -164,6 +168,7 @@ async fn dispatch(command: Command) -> anyhow::Result<()> {
     match command {
         Command::Init(args) => init::run(*args).await,
         Command::Join(args) => join::run(*args).await,
+        Command::Adopt(command) => Box::pin(adopt::run(command)).await,
         Command::Token(command) => token::run(command).await,
         Command::Certs(command) => certs::run(command).await,
         Command::Config(command) => config::run(&command),

@@ -1,5 +1,6 @@
 //! The commands that set up, change, repair and remove a node.
 
+pub(crate) mod adopt;
 pub mod init;
 pub mod join;
 pub(crate) mod order;

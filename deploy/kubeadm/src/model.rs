@@ -1,6 +1,7 @@
 //! Settings of the node and the cluster, their validation, and the paths and names that follow from them.
 
 pub mod addons;
+pub(crate) mod adoption;
 pub(crate) mod backup_target;
 pub mod cluster;
 pub mod configuration;

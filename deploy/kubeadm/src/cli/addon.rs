@@ -70,6 +70,7 @@ pub async fn run(command: AddonCommand) -> anyhow::Result<()> {
             node_selector,
         } => {
             let (settings, client) = connect(&paths).await?;
+            crate::model::adoption::require_finished(&settings.layout)?;
             if let Some(selector) = &node_selector {
                 anyhow::ensure!(
                     names == [optional::INGRESS],

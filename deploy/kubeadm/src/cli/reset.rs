@@ -99,6 +99,13 @@ fn find_node(paths: &LayoutArgs<false>) -> (Layout, Option<Settings>) {
 pub async fn run(mut args: ResetArgs) -> anyhow::Result<()> {
     args.merge(configuration::read(args.config.as_deref())?.reset)?;
     let (layout, recorded) = find_node(&args.node.paths);
+    // etcd's member would stay listed, and its data would stay on the disk.
+    if let Ok(Some(adoption)) = crate::model::adoption::Adoption::load(&layout) {
+        anyhow::ensure!(
+            !adoption.settings.has_store() || !adoption.stage.allows_rollback(),
+            "this node still runs etcd: run 'kubeadm adopt rollback', and then upstream's 'kubeadm reset'"
+        );
+    }
     let recorded = recorded.as_ref();
     let socket = args
         .node

@@ -38,6 +38,7 @@ struct RolloutArgs {
 impl RolloutArgs {
     fn begin(&self) -> anyhow::Result<Rollout> {
         ensure!(!self.node_timeout.is_zero(), "--node-timeout must be positive");
+        crate::model::adoption::require_finished(&self.paths.layout())?;
         Rollout::new(
             self.paths.control_node()?,
             self.batch_size.into(),

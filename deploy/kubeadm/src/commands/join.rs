@@ -1,7 +1,7 @@
 //! `kubeadm join`: the phases that add a worker or a control node. A failed join is undone.
 
 mod checks;
-mod control_plane;
+pub(super) mod control_plane;
 
 use anyhow::{Context, bail, ensure};
 

@@ -35,6 +35,7 @@ async fn execute(settings: &Settings, job: &Job) -> anyhow::Result<()> {
     }
     let settings = &Settings::load(&settings.layout)?.unwrap_or_else(|| settings.clone());
     match &job.action {
+        Action::Adopt(step) => Box::pin(super::adopt::finish::follow(settings, step)).await,
         Action::Rotate(step) => rotation::run(settings, step).await,
         Action::Maintain(work) => maintenance::run(settings, work, job).await,
         Action::Upgrade(action) => upgrade::run(settings, action, job.package.as_ref(), lock).await,

@@ -18,6 +18,7 @@ use crate::io::files::remove_file;
 use crate::io::output::say;
 use crate::io::process;
 use crate::model::addons::optional;
+use crate::model::adoption;
 use crate::model::layout::Layout;
 use crate::model::service_manager::ServiceManager;
 use crate::render::units::ALL as UNITS;
@@ -234,6 +235,12 @@ fn remove_files(reset: &Reset<'_>) -> anyhow::Result<()> {
 
 /// The record goes last, so that a repeated reset still knows the node's directories.
 fn remove_configuration(layout: &Layout, kubeconfigs: &[&str]) -> anyhow::Result<()> {
+    remove_dir(&adoption::directory(layout))?;
+    for file in crate::io::files::entries(&layout.kubelet_drop_ins()) {
+        if crate::io::files::read(&file).is_ok_and(|text| text == adoption::DROP_IN_MASK) {
+            remove_file(&file)?;
+        }
+    }
     // These belong to the cluster, like the administrator's kubeconfig.
     let addons = optional::ALL
         .iter()

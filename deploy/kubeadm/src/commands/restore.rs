@@ -53,6 +53,7 @@ pub async fn run(run: &mut Run, manifest: &Manifest, snapshot: &Path, command: &
     run.record(Some(command))?;
     shared_keys::write(&run.settings, &manifest.keys)?;
     if services::present(&layout, &["kube-store"]).is_empty() {
+        say("restore", "Restoring the store");
         restore_store(&run.settings, snapshot)?;
     }
     run.execute(steps).await?;
@@ -84,8 +85,7 @@ pub async fn run(run: &mut Run, manifest: &Manifest, snapshot: &Path, command: &
     Ok(())
 }
 
-fn restore_store(settings: &Settings, snapshot: &Path) -> anyhow::Result<()> {
-    say("restore", "Restoring the store");
+pub(super) fn restore_store(settings: &Settings, snapshot: &Path) -> anyhow::Result<()> {
     // The store has never been started, so this is what an interrupted restore left.
     crate::commands::reset::remove_dir(&settings.store_dir().join("member"))?;
     // Clients remember revisions newer than the snapshot; skipping past them forces a fresh list. The bump grows

@@ -60,6 +60,7 @@ impl Plan {
         patches: Option<&std::path::Path>,
         cluster_wide: bool,
     ) -> anyhow::Result<Self> {
+        crate::model::adoption::require_finished(&old.layout)?;
         let client = if old.node.control_plane {
             api::any_admin(&old).await?
         } else {
@@ -285,6 +286,7 @@ pub(crate) fn lock_for_repair(
     layout: &crate::model::layout::Layout,
     dry_run: bool,
 ) -> anyhow::Result<Option<std::fs::File>> {
+    crate::model::adoption::require_finished(layout)?;
     let lock = (!dry_run).then(|| layout.lock()).transpose()?;
     if let Some(journal) = Journal::load(layout)? {
         warn(

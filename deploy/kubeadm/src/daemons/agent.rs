@@ -184,7 +184,10 @@ async fn control_node_tasks(client: &Client, settings: &Arc<Settings>, failures:
         })
         .boxed_local(),
         repeat("reduce the rights of certificates", RETRY_DELAY, async || {
-            crate::operations::rights::reduce(client, settings).await?;
+            // An adoption keeps the keys. It restarts the agent when it finishes.
+            if !crate::model::adoption::is_unfinished(&settings.layout) {
+                crate::operations::rights::reduce(client, settings).await?;
+            }
             std::future::pending().await
         })
         .boxed_local(),

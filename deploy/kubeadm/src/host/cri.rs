@@ -1,4 +1,4 @@
-//! Calls to the container runtime: reading its configuration and images, and removing all pods.
+//! Calls to the container runtime: reading its configuration and images, and stopping and removing pods.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -15,6 +15,8 @@ use tonic::transport::{Channel, Endpoint};
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a runtime may take to start.
 const START_LIMIT: Duration = Duration::from_secs(30);
+/// How long a container may take to exit before it is killed.
+const GRACE_PERIOD_S: i64 = 10;
 /// Attempts to remove one pod.
 const ATTEMPTS: u32 = 5;
 /// The maximum response size.
@@ -58,6 +60,58 @@ pub async fn remove_pods(socket: &str) -> anyhow::Result<Vec<String>> {
         .into_iter()
         .filter_map(|sandbox| sandbox.metadata.map(|pod| pod.uid));
     Ok(uids.collect())
+}
+
+pub(crate) async fn ready_sandboxes(socket: &str) -> anyhow::Result<Vec<pb::PodSandbox>> {
+    let mut runtime = connect(socket.trim_start_matches("unix://").into()).await?;
+    let listed = tokio::time::timeout(
+        START_LIMIT,
+        runtime.list_pod_sandbox(pb::ListPodSandboxRequest::default()),
+    )
+    .await;
+    let mut sandboxes = listed?.context("list the runtime's pods")?.into_inner().items;
+    sandboxes.retain(|sandbox| sandbox.state() == pb::PodSandboxState::SandboxReady);
+    Ok(sandboxes)
+}
+
+/// Stops a pod's containers gracefully, and then its sandbox.
+pub(crate) async fn stop_pod(socket: &str, namespace: &str, name: &str) -> anyhow::Result<()> {
+    let mut runtime = connect(socket.trim_start_matches("unix://").into()).await?;
+    for sandbox in ready_sandboxes(socket).await? {
+        if sandbox
+            .metadata
+            .is_none_or(|pod| pod.name != name || pod.namespace != namespace)
+        {
+            continue;
+        }
+        let filter = Some(pb::ContainerFilter {
+            pod_sandbox_id: sandbox.id.clone(),
+            ..Default::default()
+        });
+        for container in runtime
+            .list_containers(pb::ListContainersRequest { filter })
+            .await?
+            .into_inner()
+            .containers
+        {
+            let request = pb::StopContainerRequest {
+                container_id: container.id,
+                timeout: GRACE_PERIOD_S,
+            };
+            runtime
+                .stop_container(request)
+                .await
+                .with_context(|| format!("stop {name}"))?;
+        }
+        let request = pb::StopPodSandboxRequest {
+            pod_sandbox_id: sandbox.id,
+        };
+        runtime
+            .stop_pod_sandbox(request)
+            .await
+            .with_context(|| format!("stop {name}"))?;
+    }
+    Ok(())
 }
 
 /// The configuration in the runtime's verbose status; null if it reports none.

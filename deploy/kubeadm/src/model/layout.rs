@@ -175,6 +175,10 @@ impl Layout {
         self.pick("units", "/etc/systemd/system")
     }
 
+    pub(crate) fn kubelet_drop_ins(&self) -> PathBuf {
+        self.units().join("kubelet.service.d")
+    }
+
     /// Process ids and sockets.
     pub fn run(&self) -> PathBuf {
         self.pick("run", "/run/keelson")

@@ -41,6 +41,7 @@ pub(crate) enum Action {
     Upgrade(Upgrade),
     Maintain(Maintenance),
     Rotate(RotationStep),
+    Adopt(crate::model::adoption::Step),
 }
 
 #[derive(Clone, Deserialize, Serialize)]

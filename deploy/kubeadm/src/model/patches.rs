@@ -36,6 +36,27 @@ enum Kind {
     Json,
 }
 
+impl Patch {
+    /// Appends arguments to the command of a control plane component.
+    pub(crate) fn adding_arguments(target: &str, arguments: &[String]) -> Self {
+        let body = serde_json::json!([{"op": "add", "path": "/spec/containers/0/args", "value": arguments}]);
+        Self {
+            target: target.to_owned(),
+            kind: Kind::Json,
+            body,
+        }
+    }
+
+    /// A merge patch of the KubeletConfiguration.
+    pub(crate) fn for_kubelet(body: Value) -> Self {
+        Self {
+            target: KUBELET.to_owned(),
+            kind: Kind::Merge,
+            body,
+        }
+    }
+}
+
 /// Reads a directory's patches in name order.
 pub fn read(dir: &Path) -> anyhow::Result<Vec<Patch>> {
     ensure!(

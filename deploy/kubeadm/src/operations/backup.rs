@@ -54,7 +54,7 @@ fn prefix(settings: &Settings) -> String {
     format!("{}_{}_", settings.node.name, &ca[..8])
 }
 
-/// A new file name in the backup directory; `reason` is `manual`, `scheduled`, `incomplete` or `upgrade`.
+/// A new file name in the backup directory; `reason` is `manual`, `scheduled`, `incomplete`, `upgrade` or `adoption`.
 pub fn default_path(settings: &Settings, reason: &str) -> PathBuf {
     settings.backup_dir().join(format!(
         "{}{}_{reason}.tar",

@@ -181,6 +181,7 @@ pub async fn fetch(client: &Client, settings: &Settings) -> anyhow::Result<()> {
 
 /// Replaces the key on all control nodes and re-encrypts every Secret. Safe to run again after an interruption.
 pub async fn rotate(settings: &Settings) -> anyhow::Result<()> {
+    crate::model::adoption::require_finished(&settings.layout)?;
     ensure!(
         is_managed(&settings.cluster),
         "kubeadm does not manage this cluster's encryption configuration"

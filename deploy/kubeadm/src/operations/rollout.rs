@@ -1,5 +1,6 @@
 //! The administrator's side of a rollout: signs an order for each node in turn, and watches the receipts.
 
+pub(crate) mod adoption;
 mod lease;
 pub(crate) mod maintenance;
 mod members;

@@ -26,7 +26,7 @@ use crate::model::settings::Settings;
 use crate::operations::{api, backup, cluster};
 use crate::render::units;
 
-const ANNOTATION: &str = "keelson.io/status";
+pub(crate) const ANNOTATION: &str = "keelson.io/status";
 /// How many components, problems and notices of one report are kept.
 const ENTRIES_MAX: usize = 32;
 const PROBLEM_BYTES_MAX: usize = 400;

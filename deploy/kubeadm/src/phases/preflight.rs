@@ -86,19 +86,7 @@ pub fn machine(run: &Run) -> Vec<Failure> {
     if !nix::unistd::geteuid().is_root() {
         failures.push(Failure::new("IsPrivilegedUser", "user is not running as root"));
     }
-    for (program, package) in [
-        ("nft", "nftables"),
-        ("ip", "iproute2"),
-        ("mount", "mount"),
-        ("conntrack", "conntrack"),
-    ] {
-        if process::find(program).is_none() {
-            failures.push(Failure::new(
-                format!("FileExisting-{program}"),
-                format!("{program} not found in system path: install {package}"),
-            ));
-        }
-    }
+    failures.extend(missing_programs());
     if std::fs::read_to_string("/proc/sys/net/ipv4/ip_forward").is_ok_and(|value| value.trim() == "0") {
         let why =
             "/proc/sys/net/ipv4/ip_forward contents are not set to 1: run 'sysctl -w net.ipv4.ip_forward=1'";
@@ -122,15 +110,36 @@ pub fn machine(run: &Run) -> Vec<Failure> {
     failures
 }
 
-/// Upstream's packages ship a drop-in that would start their kubelet instead.
-fn overriding_drop_in(dir: &Path) -> Option<Failure> {
-    let overrides = |text: String| {
+pub(crate) fn missing_programs() -> Vec<Failure> {
+    let mut failures = Vec::new();
+    for (program, package) in [
+        ("nft", "nftables"),
+        ("ip", "iproute2"),
+        ("mount", "mount"),
+        ("conntrack", "conntrack"),
+    ] {
+        if process::find(program).is_none() {
+            failures.push(Failure::new(
+                format!("FileExisting-{program}"),
+                format!("{program} not found in system path: install {package}"),
+            ));
+        }
+    }
+    failures
+}
+
+pub(crate) fn replaces_command(drop_in: &Path) -> bool {
+    files::read(drop_in).is_ok_and(|text| {
         text.lines()
             .any(|line| line.trim_start().starts_with("ExecStart="))
-    };
+    })
+}
+
+/// Upstream's packages ship a drop-in that would start their kubelet instead.
+fn overriding_drop_in(dir: &Path) -> Option<Failure> {
     let file = files::entries(dir)
         .into_iter()
-        .find(|file| files::name(file).ends_with(".conf") && files::read(file).is_ok_and(overrides))?;
+        .find(|file| files::name(file).ends_with(".conf") && replaces_command(file))?;
     Some(Failure::new(
         "KubeletDropIn",
         format!(

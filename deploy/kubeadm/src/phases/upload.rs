@@ -18,7 +18,7 @@ use crate::model::settings::Settings;
 use crate::operations::{api, cluster, tokens};
 use crate::render::{objects, rbac};
 
-const CONTROL_PLANE_ROLE: &str = "node-role.kubernetes.io/control-plane";
+pub(crate) const CONTROL_PLANE_ROLE: &str = "node-role.kubernetes.io/control-plane";
 
 /// An administrator's client. Starts the API server first if `wait-control-plane` was skipped.
 pub async fn admin(run: &mut Run) -> anyhow::Result<Client> {

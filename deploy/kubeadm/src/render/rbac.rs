@@ -116,6 +116,19 @@ pub(crate) fn image_rules() -> [Value; 2] {
     grant(SYSTEM, "keelson:images", &rules, &[NODES])
 }
 
+/// Lets nodes read the record of an adoption, and our kube-proxy run while upstream's keeps its binding.
+pub(crate) fn adoption_rules(record: &str) -> Vec<Value> {
+    let proxy = [("User", addons::PROXY.user), ("Group", addons::PROXY.group)];
+    let mut rules = vec![binding(None, "keelson:adoption", "system:node-proxier", &proxy)];
+    rules.extend(grant(
+        SYSTEM,
+        "keelson:adoption",
+        &[named("configmaps", record, &["get"])],
+        &[NODES],
+    ));
+    rules
+}
+
 /// Lets joining control nodes read the encrypted keys.
 pub fn uploaded_keys_rules(secret: &str) -> [Value; 2] {
     grant(

@@ -54,8 +54,7 @@ pub async fn join_store(run: &mut Run, phase: &str) -> anyhow::Result<()> {
     if !run.settings.has_store() {
         return Ok(());
     }
-    let (node, limit) = (run.settings.node.clone(), run.settings.node.timeouts.store());
-    if node.initial_cluster.is_some() {
+    if run.settings.node.initial_cluster.is_some() {
         // An interrupted join may have promoted this member already, and the quorum may depend on it.
         run.install(&["kube-store"])?;
         run.start_queued()?;
@@ -64,6 +63,12 @@ pub async fn join_store(run: &mut Run, phase: &str) -> anyhow::Result<()> {
         files::remove_file(&store::id_file(&run.settings.layout))?;
     }
     register(run).await?;
+    add_member(run, phase).await
+}
+
+/// Adds this node's member as a learner, starts it and promotes it.
+pub(crate) async fn add_member(run: &mut Run, phase: &str) -> anyhow::Result<()> {
+    let (node, limit) = (run.settings.node.clone(), run.settings.node.timeouts.store());
     let store = Store::on(&run.settings, &Servers::other_control_nodes(&run.settings));
     say(phase, "Adding a store member as a learner");
     let added = api::retry(limit, async || store.add_learner(&node.name, node.address)).await?;

@@ -20,6 +20,7 @@ const SETTLE: Duration = Duration::from_secs(5);
 pub struct Gate<'a> {
     settings: &'a Settings,
     limit: Duration,
+    phase: &'static str,
     passed: Vec<(&'a str, u32)>,
 }
 
@@ -28,8 +29,14 @@ impl<'a> Gate<'a> {
         Self {
             settings,
             limit,
+            phase: "upgrade",
             passed: Vec::new(),
         }
+    }
+
+    /// Sets the prefix of the progress lines.
+    pub(crate) fn in_phase(self, phase: &'static str) -> Self {
+        Self { phase, ..self }
     }
 
     fn pid(&self, unit: &str) -> anyhow::Result<Option<u32>> {
@@ -40,7 +47,7 @@ impl<'a> Gate<'a> {
 
     /// Restarts a unit and waits until the new process is healthy.
     pub async fn restart(&mut self, unit: &'a str) -> anyhow::Result<()> {
-        say("upgrade", format!("Restarting {unit}"));
+        say(self.phase, format!("Restarting {unit}"));
         let (old, since) = (self.pid(unit)?, Timestamp::now());
         services::restart(self.settings.manager, &self.settings.layout, &[unit])?;
         let healthy = async || {

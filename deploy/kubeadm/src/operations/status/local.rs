@@ -64,6 +64,9 @@ pub(crate) async fn measure(settings: &Settings) -> anyhow::Result<Published> {
         let problem = format!("no interface has {address}; {}", advice::ADDRESS);
         report.problems.insert("address".to_owned(), problem);
     }
+    facts.notices.extend(
+        crate::model::adoption::notice(&settings.layout).map(|notice| (units::AGENT.to_owned(), notice)),
+    );
     if settings.layout.rollback().exists() {
         let notice = "an upgrade has not finished; if it was interrupted, run it again on that node";
         facts.notices.insert(units::AGENT.to_owned(), notice.to_owned());

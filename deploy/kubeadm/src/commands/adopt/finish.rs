@@ -1,0 +1,283 @@
+//! `kubeadm adopt finish`: moves the data from etcd to kube-store, and ends the adoption on all nodes.
+//!
+//! Invariant: every API server is stopped and disabled before the last snapshot, and none uses etcd afterwards.
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+
+use super::{CONTROL_PLANE, ETCD, PHASE, apply, call_api, shared};
+use crate::certificates::kubeconfig;
+use crate::commands::upgrade::gate::Gate;
+use crate::commands::{init, join, reset, restore};
+use crate::host::services;
+use crate::io::files;
+use crate::io::output::say;
+use crate::model::addons;
+use crate::model::adoption::{Adoption, LABEL, Stage, Step};
+use crate::model::settings::Settings;
+use crate::model::store::{self, Store};
+use crate::operations::addons::selection;
+use crate::operations::rollout::{Rollout, adoption as orders};
+use crate::operations::{api, compression};
+use crate::phases::{self, Run};
+use crate::render::units;
+
+/// What etcd's `member` directory is renamed to.
+const OLD_DATA: &str = "etcd-member";
+const NODE_LIMIT: Duration = Duration::from_secs(1800);
+const WORKERS_AT_ONCE: usize = 20;
+
+/// `proceed` is asked after the checks, before any node changes.
+pub(crate) async fn run(
+    adoption: &mut Adoption,
+    proceed: impl Fn() -> anyhow::Result<bool>,
+) -> anyhow::Result<()> {
+    let settings = &adoption.settings.clone();
+    ensure!(
+        settings.node.control_plane,
+        "this command must run on a control node"
+    );
+    ensure!(
+        matches!(
+            adoption.stage,
+            Stage::Adopted | Stage::Coordinating | Stage::Restoring | Stage::Moved
+        ),
+        adoption.stage.advice()
+    );
+    let rollout = Rollout::new(settings.clone(), WORKERS_AT_ONCE, NODE_LIMIT)?;
+    if adoption.stage == Stage::Adopted {
+        check(&rollout, settings).await?;
+    }
+    if !proceed()? {
+        return Ok(());
+    }
+    if settings.has_store() {
+        Box::pin(move_store(adoption, &rollout))
+            .await
+            .context("the store's move has not finished; run this command again on this node")?;
+    } else {
+        adoption.enter(Stage::Moved)?;
+    }
+    upload_settings(settings).await?;
+    orders::complete_others(&rollout).await?;
+    call_api(settings, async |client| {
+        shared::conclude(client, &adoption.shared).await
+    })
+    .await?;
+    compression::enable(settings);
+    end_on_this_node(adoption).await?;
+    say(
+        PHASE,
+        "The adoption is finished. On each node, replace upstream's packages with Keelson's and run 'kubeadm upgrade node'",
+    );
+    Ok(())
+}
+
+async fn check(rollout: &Rollout, settings: &Settings) -> anyhow::Result<()> {
+    let left = shared::nodes(&api::admin(settings).await?, &format!("!{LABEL}")).await?;
+    ensure!(
+        left.is_empty(),
+        "these nodes are not adopted yet: {}",
+        left.join(", ")
+    );
+    orders::require_all_up(rollout).await?;
+    if settings.has_store() {
+        let took =
+            rehearse(settings).context("a trial conversion of etcd's data failed; nothing was changed")?;
+        say(
+            PHASE,
+            format!(
+                "A trial conversion took {took:.1?}. The API will be down for about that long, plus the time to stop and start its server. Containers keep running"
+            ),
+        );
+    }
+    say(PHASE, "No rollback is possible after this step");
+    Ok(())
+}
+
+/// On the store's own file system, so that a lack of space shows before anything stops.
+fn work_dir(settings: &Settings) -> PathBuf {
+    settings.store_dir().join("keelson-adoption")
+}
+
+fn snapshot_file(settings: &Settings) -> PathBuf {
+    work_dir(settings).join("snapshot.db")
+}
+
+fn save_snapshot(settings: &Settings) -> anyhow::Result<()> {
+    reset::remove_dir(&work_dir(settings))?;
+    files::create_private_dir(&work_dir(settings))?;
+    let etcd = Store::of(settings);
+    // This linearizable call returns once the local member has applied every acknowledged write.
+    etcd.members()?;
+    etcd.save_snapshot(&snapshot_file(settings))
+}
+
+/// Converts the snapshot into a `member` directory beside it.
+fn convert_snapshot(settings: &Settings) -> anyhow::Result<()> {
+    let mut staged = settings.clone();
+    staged.cluster.config.etcd.local.data_dir = Some(work_dir(settings).join("data"));
+    restore::restore_store(&staged, &snapshot_file(settings))
+}
+
+fn rehearse(settings: &Settings) -> anyhow::Result<Duration> {
+    let began = Instant::now();
+    let outcome = save_snapshot(settings)
+        .and_then(|()| convert_snapshot(settings))
+        .map(|()| began.elapsed());
+    reset::remove_dir(&work_dir(settings)).and(outcome)
+}
+
+async fn move_store(adoption: &mut Adoption, rollout: &Rollout) -> anyhow::Result<()> {
+    let settings = &adoption.settings.clone();
+    let (manager, layout) = (settings.manager, &settings.layout);
+    let mut paused = None;
+    if matches!(adoption.stage, Stage::Adopted | Stage::Coordinating) {
+        // An interrupted run may have stopped them.
+        resume_on_etcd(settings).await?;
+        apply::take_backup(settings)?;
+        orders::pause_others(rollout, || adoption.enter(Stage::Coordinating)).await?;
+        say(PHASE, "Stopping the API");
+        paused = Some(Instant::now());
+        services::stop(manager, layout, CONTROL_PLANE)?;
+        if let Err(error) = save_snapshot(settings).and_then(|()| convert_snapshot(settings)) {
+            return reset::remove_dir(&work_dir(settings))
+                .and(resume_on_etcd(settings).await)
+                .and(Err(error));
+        }
+        adoption.enter(Stage::Restoring)?;
+    }
+    if adoption.stage == Stage::Restoring {
+        retire_etcd(adoption).await?;
+        let (converted, member) = (
+            work_dir(settings).join("data/member"),
+            settings.store_dir().join("member"),
+        );
+        if !member.exists() {
+            files::rename(&converted, &member)?;
+        }
+        settings.save()?;
+        adoption.enter(Stage::Moved)?;
+    }
+    start_missing(settings, &units::CONTROL_PLANE[..2]).await?;
+    if let Some(began) = paused {
+        say(
+            PHASE,
+            format!("The API is back on kube-store after {:.1?}", began.elapsed()),
+        );
+    }
+    start_missing(settings, CONTROL_PLANE).await?;
+    reset::remove_dir(&work_dir(settings))
+}
+
+async fn resume_on_etcd(settings: &Settings) -> anyhow::Result<()> {
+    services::enable(&settings.layout, CONTROL_PLANE)?;
+    services::systemctl(&[&["start", "--no-block"], CONTROL_PLANE].concat())?;
+    api::wait_ready(settings).await
+}
+
+/// Stops etcd for good and sets its data aside.
+async fn retire_etcd(adoption: &Adoption) -> anyhow::Result<()> {
+    let dir = adoption.settings.store_dir();
+    if dir.join(OLD_DATA).exists() {
+        return Ok(());
+    }
+    apply::stop_static_pod(adoption, ETCD).await?;
+    // The API server has recorded etcd's ID there.
+    files::remove_file(&store::id_file(&adoption.settings.layout))?;
+    files::rename(&dir.join("member"), &dir.join(OLD_DATA))
+}
+
+async fn start_missing(settings: &Settings, names: &[&'static str]) -> anyhow::Result<()> {
+    let running = services::running(settings.manager, &settings.layout)?;
+    let mut gate = Gate::new(settings, settings.node.timeouts.control_plane()).in_phase(PHASE);
+    for name in names.iter().filter(|name| !running.contains_key(**name)) {
+        apply::start(settings, &mut gate, name).await?;
+    }
+    Ok(())
+}
+
+/// The cluster has its own add-ons, so none of the optional ones is enabled.
+async fn upload_settings(settings: &Settings) -> anyhow::Result<()> {
+    let phases = phases::select(init::PHASES, &["upload-config".to_owned()], &[])?;
+    call_api(settings, async |client| {
+        selection::record(client, &[], true).await?;
+        for addon in addons::enabled(&settings.cluster) {
+            addon.install(client, settings, false).await?;
+        }
+        Run::new(settings.clone(), phases::Options::default())
+            .execute(&phases)
+            .await
+    })
+    .await
+}
+
+async fn end_on_this_node(adoption: &Adoption) -> anyhow::Result<()> {
+    let settings = &adoption.settings;
+    if settings.node.control_plane {
+        // So that these add-ons can be turned on later.
+        let identities = kubeconfig::identities(settings);
+        for identity in identities
+            .iter()
+            .filter(|identity| addons::ALL.iter().any(|addon| addon.conf == identity.file))
+        {
+            phases::certs::ensure_kubeconfig(settings, identity)?;
+        }
+    }
+    adoption.end()?;
+    Gate::new(settings, settings.node.timeouts.control_plane())
+        .in_phase(PHASE)
+        .restart(units::AGENT)
+        .await
+}
+
+/// Carries out an order of the node that runs the command. `recorded` are the node's current settings.
+pub(crate) async fn follow(recorded: &Settings, step: &Step) -> anyhow::Result<()> {
+    let found = Adoption::load(&recorded.layout)?;
+    match (step, found) {
+        (Step::Complete, None) => Ok(()),
+        (Step::Complete, Some(adoption)) if adoption.settings.has_store() => {
+            rejoin(recorded, &adoption).await
+        }
+        (Step::Complete, Some(adoption)) => {
+            ensure!(adoption.stage == Stage::Adopted, adoption.stage.advice());
+            end_on_this_node(&adoption).await
+        }
+        (Step::Pause { coordinator }, found) => {
+            let (mut adoption, paused) = (
+                found.context("this node has no unfinished adoption")?,
+                Stage::Paused(coordinator.clone()),
+            );
+            ensure!(
+                [&Stage::Adopted, &paused].contains(&&adoption.stage),
+                adoption.stage.advice()
+            );
+            apply::take_backup(&adoption.settings)?;
+            adoption.enter(paused)?;
+            services::stop(recorded.manager, &recorded.layout, CONTROL_PLANE)
+        }
+    }
+}
+
+async fn rejoin(recorded: &Settings, adoption: &Adoption) -> anyhow::Result<()> {
+    ensure!(
+        matches!(adoption.stage, Stage::Paused(_)),
+        adoption.stage.advice()
+    );
+    retire_etcd(adoption).await?;
+    let mut run = Run::new(adoption.settings.clone(), phases::Options::default());
+    run.settings
+        .node
+        .initial_cluster
+        .clone_from(&recorded.node.initial_cluster);
+    if run.settings.node.initial_cluster.is_some() {
+        // An interrupted order has added the member, and the quorum may depend on it.
+        run.install(&["kube-store"])?;
+        run.start_queued()?;
+    }
+    join::control_plane::add_member(&mut run, PHASE).await?;
+    start_missing(&run.settings, CONTROL_PLANE).await?;
+    end_on_this_node(adoption).await
+}

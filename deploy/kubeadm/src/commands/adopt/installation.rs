@@ -1,0 +1,206 @@
+//! Reads what upstream's kubeadm has installed on this machine: the kubelet's command and the static pods.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, bail, ensure};
+use k8s_openapi::api::core::v1::{Container, Pod};
+use kube::ResourceExt;
+use serde_json::Value;
+
+use crate::host::{health, services};
+use crate::io::output::warn;
+use crate::io::{files, process, text, yaml};
+use crate::model::configuration::Arg;
+use crate::model::layout::Layout;
+use crate::model::service_manager::ServiceManager;
+use crate::phases::preflight;
+
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+pub(super) struct Installation {
+    pub kubelet_flags: Vec<Arg>,
+    /// Those flags that come from `/etc/default/kubelet`, which Keelson's unit reads too.
+    pub default_file_flags: Vec<Arg>,
+    pub kubelet_config: Value,
+    /// The drop-ins that replace the kubelet's command.
+    pub drop_ins: Vec<PathBuf>,
+    pub static_pods: BTreeMap<String, (PathBuf, Pod)>,
+}
+
+impl Installation {
+    pub fn read(layout: &Layout) -> anyhow::Result<Self> {
+        ensure!(
+            ServiceManager::detect() == ServiceManager::Systemd,
+            "adoption needs systemd"
+        );
+        let running = services::running(ServiceManager::Systemd, layout)?;
+        let pid = running
+            .get("kubelet")
+            .context("kubelet.service is not running: only a working node can be adopted")?;
+        let kubelet_flags = parse_flags(
+            health::command_line(*pid)
+                .iter()
+                .skip(1)
+                .filter(|word| !word.is_empty()),
+        );
+        let kubeconfig = layout.conf("kubelet");
+        ensure!(
+            flag(&kubelet_flags, "kubeconfig").map(Path::new) == Some(&kubeconfig),
+            "the kubelet does not use {}, so kubeadm did not set it up",
+            kubeconfig.display()
+        );
+        let config = flag(&kubelet_flags, "config").context("the kubelet has no --config")?;
+        let mut kubelet_config = read_yaml::<serde_json::Map<_, _>>(config.as_ref())?;
+        kubelet_config.retain(|key, _| key != "apiVersion" && key != "kind");
+        let drop_ins = process::output(Command::new("systemctl").args([
+            "show",
+            "--value",
+            "--property=DropInPaths",
+            "kubelet",
+        ]))?;
+        Ok(Self {
+            default_file_flags: default_file_flags(*pid)?,
+            kubelet_flags,
+            kubelet_config: kubelet_config.into(),
+            drop_ins: drop_ins
+                .split_whitespace()
+                .map(PathBuf::from)
+                .filter(|file| preflight::replaces_command(file))
+                .collect(),
+            static_pods: static_pods(layout)?,
+        })
+    }
+
+    pub fn pod(&self, name: &str) -> Option<&Pod> {
+        self.static_pods.get(name).map(|(_, pod)| pod)
+    }
+
+    /// A setting of the kubelet, whose flag wins over its field.
+    pub fn kubelet_setting(&self, flag_name: &str, field: &str) -> Option<&str> {
+        flag(&self.kubelet_flags, flag_name)
+            .or(self.kubelet_config[field].as_str())
+            .filter(|value| !value.is_empty())
+    }
+}
+
+fn default_file_flags(kubelet: u32) -> anyhow::Result<Vec<Arg>> {
+    const ASSIGNMENT: &str = "KUBELET_EXTRA_ARGS=";
+    let file = files::read("/etc/default/kubelet".as_ref()).unwrap_or_default();
+    if !file.lines().any(|line| line.trim_start().starts_with(ASSIGNMENT)) {
+        return Ok(Vec::new());
+    }
+    let environment = files::read(format!("/proc/{kubelet}/environ").as_ref())?;
+    let value = environment
+        .split('\0')
+        .find_map(|entry| entry.strip_prefix(ASSIGNMENT));
+    Ok(parse_flags(value.unwrap_or_default().split_whitespace()))
+}
+
+fn read_yaml<T: serde::de::DeserializeOwned>(path: &Path) -> anyhow::Result<T> {
+    let parse = |bytes: Vec<u8>| anyhow::Ok(yaml::parse(&text::decode(&bytes)?)?);
+    parse(files::read_at_most(path, FILE_BYTES_MAX)?).with_context(|| format!("parse {}", path.display()))
+}
+
+/// The manifests by the name of their pod. As for the kubelet, any file counts that is not hidden.
+pub(super) fn static_pods(layout: &Layout) -> anyhow::Result<BTreeMap<String, (PathBuf, Pod)>> {
+    let mut pods = BTreeMap::new();
+    for path in files::entries(&layout.manifests()) {
+        if files::name(&path).starts_with('.') || !path.is_file() {
+            continue;
+        }
+        let Ok(pod) = read_yaml::<Pod>(&path).inspect_err(|error| warn(format!("{error:#}"))) else {
+            continue;
+        };
+        if let Some((other, _)) = pods.insert(pod.name_any(), (path.clone(), pod)) {
+            bail!(
+                "{} and {} describe the same pod: move one out of the directory",
+                other.display(),
+                path.display()
+            );
+        }
+    }
+    Ok(pods)
+}
+
+/// Reads `--name=value`, `--name value` and `--name`, also with one dash.
+pub(super) fn parse_flags(words: impl IntoIterator<Item = impl AsRef<str>>) -> Vec<Arg> {
+    let (mut words, mut flags) = (words.into_iter().peekable(), Vec::new());
+    while let Some(word) = words.next() {
+        let word = word.as_ref().trim_start_matches('-');
+        let next = words.next_if(|next| !word.contains('=') && !next.as_ref().starts_with('-'));
+        let (name, value) = word
+            .split_once('=')
+            .unwrap_or((word, next.as_ref().map_or("true", AsRef::as_ref)));
+        flags.push(Arg {
+            name: name.to_owned(),
+            value: value.to_owned(),
+        });
+    }
+    flags
+}
+
+pub(super) fn container_flags(container: &Container) -> Vec<Arg> {
+    parse_flags(
+        container
+            .command
+            .iter()
+            .flatten()
+            .skip(1)
+            .chain(container.args.iter().flatten()),
+    )
+}
+
+/// The last value of a flag.
+pub(super) fn flag<'a>(flags: &'a [Arg], name: &str) -> Option<&'a str> {
+    flags
+        .iter()
+        .rfind(|arg| arg.name == name)
+        .map(|arg| arg.value.as_str())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_each_form_of_a_flag() {
+        let flags = parse_flags(["--a=b=c", "--switch", "--d", "e", "-v=2", "--empty=", "--last"]);
+        let expected = [
+            "--a=b=c",
+            "--switch=true",
+            "--d=e",
+            "--v=2",
+            "--empty=",
+            "--last=true",
+        ];
+        assert_eq!(
+            crate::model::configuration::with_extra_args(Vec::new(), &flags),
+            expected
+        );
+    }
+
+    #[test]
+    fn refuses_a_leftover_copy_of_a_manifest() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout::new(Some(dir.path().into()), None);
+        let write = |name| {
+            files::write_public(
+                &layout.manifests().join(name),
+                "{apiVersion: v1, kind: Pod, metadata: {name: etcd}}",
+            )
+            .unwrap()
+        };
+        write("etcd.yaml");
+        write(".etcd.yaml.swp");
+        assert_eq!(static_pods(&layout).unwrap().len(), 1);
+        write("etcd.yaml.bak");
+        assert!(
+            static_pods(&layout)
+                .unwrap_err()
+                .to_string()
+                .contains("describe the same pod")
+        );
+    }
+}

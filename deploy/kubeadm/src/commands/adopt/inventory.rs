@@ -1,0 +1,345 @@
+//! Looks through the stored objects for what Keelson cannot serve or take over.
+
+use anyhow::Context;
+use kube::Client;
+use kube::api::ListParams;
+use kube::core::Request;
+use serde_json::Value;
+
+use super::findings::Findings;
+use crate::operations::api;
+
+const PAGE_ITEMS: u32 = 250;
+/// The sources of volumes and of projections that the kubelet does not implement.
+const UNSUPPORTED_SOURCES: [&str; 20] = [
+    "awsElasticBlockStore",
+    "azureDisk",
+    "azureFile",
+    "cephfs",
+    "cinder",
+    "fc",
+    "flexVolume",
+    "flocker",
+    "gcePersistentDisk",
+    "gitRepo",
+    "glusterfs",
+    "photonPersistentDisk",
+    "portworxVolume",
+    "quobyte",
+    "rbd",
+    "scaleIO",
+    "storageos",
+    "vsphereVolume",
+    "clusterTrustBundle",
+    "podCertificate",
+];
+/// The collections with pod specs, and where their items have them.
+const POD_SPECS: [(&str, &str); 6] = [
+    ("/api/v1/pods", "/spec"),
+    ("/apis/apps/v1/daemonsets", "/spec/template/spec"),
+    ("/apis/apps/v1/deployments", "/spec/template/spec"),
+    ("/apis/apps/v1/statefulsets", "/spec/template/spec"),
+    ("/apis/batch/v1/jobs", "/spec/template/spec"),
+    ("/apis/batch/v1/cronjobs", "/spec/jobTemplate/spec/template/spec"),
+];
+/// The plugins in upstream's Corefile.
+const STANDARD_DNS_PLUGINS: [&str; 10] = [
+    "cache",
+    "errors",
+    "forward",
+    "health",
+    "kubernetes",
+    "loadbalance",
+    "loop",
+    "prometheus",
+    "ready",
+    "reload",
+];
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+/// Calls `visit` with the name and content of each object, a page at a time.
+async fn for_each(
+    client: &Client,
+    path: &str,
+    selection: ListParams,
+    mut visit: impl FnMut(&str, &Value),
+) -> anyhow::Result<()> {
+    let (mut page, resource) = (selection.limit(PAGE_ITEMS), path.rsplit('/').next());
+    loop {
+        let list: Value = client
+            .request(Request::new(path).list(&page)?)
+            .await
+            .with_context(|| format!("list {path}"))?;
+        for item in items(&list["items"]) {
+            let parts = [
+                resource,
+                item["metadata"]["namespace"].as_str(),
+                item["metadata"]["name"].as_str(),
+            ];
+            visit(&Vec::from_iter(parts.into_iter().flatten()).join("/"), item);
+        }
+        match list["metadata"]["continue"].as_str() {
+            None | Some("") => return Ok(()),
+            Some(token) => page = page.continue_token(token),
+        }
+    }
+}
+
+/// The path of each collection that is built into the server, and whether its version is stable.
+async fn built_in_collections(client: &Client) -> anyhow::Result<Vec<(String, bool)>> {
+    let (mut versions, mut collections) = (Vec::new(), Vec::new());
+    let built_in = ListParams::default().labels("kube-aggregator.kubernetes.io/automanaged=onstart");
+    for_each(
+        client,
+        "/apis/apiregistration.k8s.io/v1/apiservices",
+        built_in,
+        |_, service| {
+            versions.push(
+                ["group", "version"].map(|key| service["spec"][key].as_str().unwrap_or_default().to_owned()),
+            );
+        },
+    )
+    .await?;
+    for [group, version] in versions {
+        let prefix = if group.is_empty() {
+            format!("/api/{version}")
+        } else {
+            format!("/apis/{group}/{version}")
+        };
+        let discovered: Value = match client
+            .request(http::Request::get(&prefix).body(Vec::new())?)
+            .await
+        {
+            // Another API server has registered it.
+            Err(kube::Error::Api(status)) if status.code == 404 => continue,
+            outcome => outcome.with_context(|| format!("discover {prefix}"))?,
+        };
+        let stored = items(&discovered["resources"])
+            .filter(|resource| items(&resource["verbs"]).any(|verb| verb == "watch"));
+        let is_stable = !version.contains("alpha") && !version.contains("beta");
+        collections
+            .extend(stored.filter_map(|resource| {
+                Some((format!("{prefix}/{}", resource["name"].as_str()?), is_stable))
+            }));
+    }
+    Ok(collections)
+}
+
+/// Fails if the server cannot decrypt or decode an object of a built-in kind.
+pub(super) async fn read_everything(client: &Client) -> anyhow::Result<()> {
+    for (path, _) in built_in_collections(client).await? {
+        for_each(client, &path, ListParams::default(), |_, _| {}).await?;
+    }
+    Ok(())
+}
+
+/// The checks that need an administrator.
+pub(super) async fn check_cluster(client: &Client, findings: &mut Findings) -> anyhow::Result<()> {
+    let all = ListParams::default;
+    for (path, pointer) in POD_SPECS {
+        for_each(client, path, all(), |name, object| {
+            check_volumes(name, object.pointer(pointer).unwrap_or(&Value::Null), findings)
+        })
+        .await?;
+    }
+    for_each(client, "/api/v1/persistentvolumes", all(), |name, volume| {
+        check_source(name, &volume["spec"], findings);
+        if volume["spec"]["persistentVolumeReclaimPolicy"] == "Recycle" {
+            findings.block("VolumeTypes", format!("{name} would not be recycled"));
+        }
+    })
+    .await?;
+    for_each(
+        client,
+        "/apis/storage.k8s.io/v1/storageclasses",
+        all(),
+        |name, class| {
+            let provisioner = class["provisioner"].as_str().unwrap_or_default();
+            if provisioner
+                .strip_prefix("kubernetes.io/")
+                .is_some_and(|plugin| plugin != "no-provisioner")
+            {
+                findings.block(
+                    "VolumeTypes",
+                    format!("{name} uses the in-tree provisioner {provisioner}"),
+                );
+            }
+        },
+    )
+    .await?;
+    for (path, _) in built_in_collections(client)
+        .await?
+        .iter()
+        .filter(|(_, is_stable)| !is_stable)
+    {
+        findings.change(format!("{path} will not be served"));
+        for_each(client, path, all(), |name, _| {
+            findings.block("BetaAPIs", format!("{name} exists in {path}"))
+        })
+        .await?;
+    }
+    let dns = crate::operations::cluster::config_maps(client)
+        .get_opt("coredns")
+        .await?;
+    if let Some(corefile) = dns.and_then(|found| found.data?.remove("Corefile")) {
+        findings.change("CoreDNS keeps running with its Corefile, and kubeadm no longer upgrades it");
+        if let added @ [_, ..] = &corefile_additions(&corefile)[..] {
+            findings.change(format!(
+                "a later move to cluster-dns would lose these parts of the Corefile: {}",
+                added.join(", ")
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn check_volumes(name: &str, spec: &Value, findings: &mut Findings) {
+    for volume in items(&spec["volumes"]) {
+        for source in items(&volume["projected"]["sources"]).chain([volume]) {
+            check_source(name, source, findings);
+        }
+    }
+}
+
+fn check_source(name: &str, source: &Value, findings: &mut Findings) {
+    for kind in UNSUPPORTED_SOURCES.iter().filter(|kind| source[kind].is_object()) {
+        findings.block(
+            "VolumeTypes",
+            format!("{name} uses {kind}, which is not supported"),
+        );
+    }
+}
+
+/// Further zones, and plugins beyond the standard ones.
+fn corefile_additions(corefile: &str) -> Vec<&str> {
+    let (mut depth, mut added) = (0_usize, Vec::new());
+    for line in corefile.lines().filter_map(|line| line.split('#').next()) {
+        added.extend(line.split_whitespace().next().filter(|word| match depth {
+            0 => *word != ".:53",
+            1 => *word != "}" && !STANDARD_DNS_PLUGINS.contains(word),
+            _ => false,
+        }));
+        depth = (depth + line.matches('{').count()).saturating_sub(line.matches('}').count());
+    }
+    added
+}
+
+/// Finds the node's pods for which the two kubelets keep different state. A kubelet's rights suffice.
+pub(super) async fn check_node(
+    client: &Client,
+    node: &str,
+    has_exclusive_cpus: bool,
+    findings: &mut Findings,
+) -> anyhow::Result<()> {
+    let running = ListParams::default().fields(&format!(
+        "spec.nodeName={node},status.phase!=Succeeded,status.phase!=Failed"
+    ));
+    let mut pods = Vec::new();
+    for_each(client, "/api/v1/pods", running, |name, pod| {
+        pods.push((name.to_owned(), pod.clone()))
+    })
+    .await?;
+    for (name, pod) in &pods {
+        let mut held = held_resources(pod, has_exclusive_cpus);
+        for volume in items(&pod["spec"]["volumes"]) {
+            if volume["iscsi"].is_object()
+                || bound_volume(client, pod, volume).await?["spec"]["iscsi"].is_object()
+            {
+                held.push("an iSCSI volume");
+            }
+        }
+        if !held.is_empty() {
+            findings.block(
+                "DrainNeeded",
+                format!("{name} has {}: drain this node first", held.join(" and ")),
+            );
+        }
+    }
+    Ok(())
+}
+
+/// The PersistentVolume behind a pod's volume, or null.
+async fn bound_volume(client: &Client, pod: &Value, volume: &Value) -> anyhow::Result<Value> {
+    let get =
+        async |path: String| anyhow::Ok(serde_json::from_str::<Value>(&api::get(client, &path).await?)?);
+    let (Some(namespace), Some(claim)) = (
+        pod["metadata"]["namespace"].as_str(),
+        volume["persistentVolumeClaim"]["claimName"].as_str(),
+    ) else {
+        return Ok(Value::Null);
+    };
+    match get(format!(
+        "/api/v1/namespaces/{namespace}/persistentvolumeclaims/{claim}"
+    ))
+    .await?["spec"]["volumeName"]
+        .as_str()
+    {
+        Some(name) => get(format!("/api/v1/persistentvolumes/{name}")).await,
+        None => Ok(Value::Null),
+    }
+}
+
+fn held_resources(pod: &Value, has_exclusive_cpus: bool) -> Vec<&'static str> {
+    let spec = &pod["spec"];
+    let containers = || items(&spec["containers"]).chain(items(&spec["initContainers"]));
+    let mut limits = containers()
+        .filter_map(|container| container["resources"]["limits"].as_object())
+        .flatten();
+    let checks = [
+        (
+            "devices",
+            spec["resourceClaims"].is_array() || limits.any(|(name, _)| name.contains('/')),
+        ),
+        (
+            "a raw block volume",
+            containers().any(|container| container["volumeDevices"].is_array()),
+        ),
+        ("a user namespace", spec["hostUsers"] == false),
+        (
+            "guaranteed CPUs",
+            has_exclusive_cpus && pod["status"]["qosClass"] == "Guaranteed",
+        ),
+    ];
+    checks
+        .into_iter()
+        .filter_map(|(what, applies)| applies.then_some(what))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// The kubelet's tests generate that table.
+    #[test]
+    fn unsupported_sources_match_the_kubelets_table() {
+        let rows = include_str!("../../../../../docs/node.md")
+            .lines()
+            .filter(|row| row.starts_with("| Volume") && row.contains("Not supported"));
+        assert_eq!(
+            Vec::from_iter(rows.flat_map(|row| row.split('`').skip(1).step_by(2))),
+            UNSUPPORTED_SOURCES
+        );
+    }
+
+    #[test]
+    fn lists_zones_and_plugins_added_to_a_corefile() {
+        let corefile = ".:53 {\n errors\n # log {\n hosts {\n  10.0.0.1 a\n }\n cache 30\n}\ncorp:53 {\n forward . 10.0.0.2\n}\n}";
+        assert_eq!(corefile_additions(corefile)[..2], ["hosts", "corp:53"]);
+    }
+
+    #[test]
+    fn finds_pods_with_state_that_is_not_taken_over() {
+        let pod = |limits| json!({"spec": {"containers": [{"resources": {"limits": limits}}]}, "status": {"qosClass": "Guaranteed"}});
+        assert!(held_resources(&pod(json!({"cpu": "1"})), false).is_empty());
+        assert_eq!(
+            held_resources(&pod(json!({"example.test/gpu": "1"})), true),
+            ["devices", "guaranteed CPUs"]
+        );
+    }
+}

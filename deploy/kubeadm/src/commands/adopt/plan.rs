@@ -1,0 +1,298 @@
+//! `kubeadm adopt plan`: derives the node's settings and lists what would differ. It changes nothing.
+
+use std::ops::RangeInclusive;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use k8s_openapi::api::core::v1::Node;
+use keelson_base::kubeconfig::Kubeconfig;
+use kube::{Api, Client};
+use x509_parser::pem::parse_x509_pem;
+
+use super::findings::Findings;
+use super::installation::Installation;
+use super::{CONTROL_PLANE, ETCD, PHASE, components, inventory, shared, translate};
+use crate::host::{certs, proxy_rules, release, services};
+use crate::io::files;
+use crate::io::output::say;
+use crate::model::adoption::{Adoption, Shared, Stage};
+use crate::model::configuration::{Configuration, validate};
+use crate::model::layout::Layout;
+use crate::model::patches::Patch;
+use crate::model::service_manager::ServiceManager;
+use crate::model::settings::Settings;
+use crate::model::store::Store;
+use crate::model::{encryption, servers};
+use crate::operations::{api, cluster};
+use crate::phases::preflight;
+
+/// Before 1.31, kubelets hashed containers differently, so that all would restart.
+const MINOR_VERSIONS: RangeInclusive<u32> = 31..=36;
+const CONNECT_LIMIT: Duration = Duration::from_secs(15);
+
+pub(crate) struct Request {
+    pub pod_cidr: Option<String>,
+    pub ignored: Vec<String>,
+}
+
+/// Prints the plan, and fails on a blocker.
+pub(crate) async fn run(request: &Request) -> anyhow::Result<Adoption> {
+    let layout = Layout::default();
+    ensure!(
+        !layout.record().exists(),
+        "this machine is already a Keelson node"
+    );
+    let found = Installation::read(&layout)?;
+    let is_control = found.pod("kube-apiserver").is_some();
+    let client = api::connect(&layout.conf(if is_control { "admin" } else { "kubelet" }), None).await?;
+    let (nodes, name) = (Api::<Node>::all(client.clone()), node_name(&layout)?);
+    let node = api::retry(CONNECT_LIMIT, async || Ok(nodes.get(&name).await?))
+        .await
+        .context("read this machine's Node")?;
+    let mut findings = Findings::default();
+    let (settings, shared) = derive_settings(&client, &found, &node, request, &mut findings).await?;
+    say(
+        PHASE,
+        format!(
+            "{name} is a {}",
+            if is_control { "control node" } else { "worker" }
+        ),
+    );
+
+    check_node(&found, &node, &settings, &mut findings);
+    check_proxy(&settings, &mut findings);
+    components::check(&settings, &found.default_file_flags, &mut findings)?;
+    let has_exclusive_cpus =
+        found.kubelet_setting("cpu-manager-policy", "cpuManagerPolicy") == Some("static");
+    inventory::check_node(&client, &name, has_exclusive_cpus, &mut findings).await?;
+    if is_control {
+        check_control_node(&settings, &mut findings);
+        inventory::check_cluster(&client, &mut findings).await?;
+    } else {
+        let adopted = cluster::control_nodes(&client).await?;
+        for other in shared
+            .control_nodes
+            .iter()
+            .filter(|other| !adopted.contains_key(*other))
+        {
+            findings.block(
+                "ControlNodesFirst",
+                format!("the control node {other} is not adopted yet"),
+            );
+        }
+    }
+    let mut failures = preflight::missing_programs();
+    failures.extend(preflight::port_free(servers::ADDRESS.port()));
+    findings.report(failures, &request.ignored)?;
+    initial_state(&found, settings, shared)
+}
+
+/// The name in the kubelet's certificate.
+fn node_name(layout: &Layout) -> anyhow::Result<String> {
+    let text = certs::embedded_certificate(&layout.conf("kubelet"))?;
+    let (_, block) = parse_x509_pem(text.as_bytes()).context("parse the kubelet's certificate")?;
+    let certificate = block.parse_x509().context("parse the kubelet's certificate")?;
+    let name = certificate
+        .subject()
+        .iter_common_name()
+        .find_map(|name| name.as_str().ok()?.strip_prefix("system:node:"));
+    Ok(name
+        .context("the kubelet's certificate names no node")?
+        .to_owned())
+}
+
+async fn derive_settings(
+    client: &Client,
+    found: &Installation,
+    node: &Node,
+    request: &Request,
+    findings: &mut Findings,
+) -> anyhow::Result<(Settings, Shared)> {
+    let node = translate::node(found, node)?;
+    let published = shared::fetch(client).await?;
+    let is_first = published.is_none();
+    ensure!(node.control_plane || !is_first, "adopt the control nodes first");
+    let mut shared = match published {
+        Some(shared) => shared,
+        None => shared::from_upstream(client).await?,
+    };
+    let subnet = &mut shared.cluster.config.networking.pod_subnet;
+    *subnet = subnet.take().or(request.pod_cidr.clone());
+    ensure!(
+        subnet.is_some(),
+        "kubeadm-config has no podSubnet: name the pod network's range with --pod-network-cidr"
+    );
+    ensure!(
+        request.pod_cidr.is_none() || request.pod_cidr == *subnet,
+        "--pod-network-cidr differs from the cluster's podSubnet"
+    );
+    let layout = Layout::new(
+        None,
+        shared
+            .cluster
+            .config
+            .certificates_dir
+            .clone()
+            .filter(|_| node.control_plane),
+    );
+    let mut settings = Settings {
+        // Never in place: the unpacked tarball may be deleted.
+        bin_dir: release::staged_directory(&layout)?,
+        manager: ServiceManager::Systemd,
+        cluster: shared.cluster.clone(),
+        unfinished: None,
+        layout,
+        node,
+    };
+    settings
+        .node
+        .patches
+        .extend(translate::kubelet_overrides(found, &settings)?.map(Patch::for_kubelet));
+    if settings.node.control_plane {
+        translate::control_plane(found, &mut settings, is_first, findings)?;
+        settings.cluster.config.control_plane_endpoint = Some(settings.endpoint());
+        shared.cluster.clone_from(&settings.cluster);
+    }
+    let mut derived = Configuration::default();
+    derived.cluster.clone_from(&settings.cluster.config);
+    validate::validate(&derived)?;
+    Ok((settings, shared))
+}
+
+fn check_node(found: &Installation, node: &Node, settings: &Settings, findings: &mut Findings) {
+    let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
+    let version = info.map_or("", |info| &info.kubelet_version);
+    findings.change(format!(
+        "Kubernetes {version} becomes {}",
+        keelson_base::version::FULL
+    ));
+    if !version
+        .split('.')
+        .nth(1)
+        .and_then(|minor| minor.parse().ok())
+        .is_some_and(|minor| MINOR_VERSIONS.contains(&minor))
+    {
+        findings.block(
+            "KubernetesVersion",
+            format!(
+                "only 1.{} to 1.{} can be adopted",
+                MINOR_VERSIONS.start(),
+                MINOR_VERSIONS.end()
+            ),
+        );
+    }
+    if !api::is_ready(node) {
+        findings.block("NodeReady", "the node is not Ready");
+    }
+    for (flag, field, usual) in [
+        ("pod-manifest-path", "staticPodPath", settings.layout.manifests()),
+        ("root-dir", "", settings.layout.kubelet()),
+    ] {
+        if let Some(other) = found
+            .kubelet_setting(flag, field)
+            .filter(|path| Path::new(path) != usual)
+        {
+            findings.block(
+                "KubeletPaths",
+                format!("the kubelet uses {other} instead of {}", usual.display()),
+            );
+        }
+    }
+    for file in &found.drop_ins {
+        findings.change(format!(
+            "kubelet: {} is disabled; its flags are kept",
+            file.display()
+        ));
+    }
+}
+
+fn check_proxy(settings: &Settings, findings: &mut Findings) {
+    let Some(config) = &settings.cluster.proxy else {
+        return;
+    };
+    findings.change("kube-proxy becomes a systemd unit, and its pod leaves this node");
+    if config["mode"] == "ipvs" {
+        findings.block("ProxyMode", "kube-proxy uses IPVS, whose connections cannot be handed over: switch it to iptables or nftables first");
+    } else if config["mode"] == "iptables" {
+        findings.change("kube-proxy: node ports are no longer served on 127.0.0.1, and its iptables chains are removed, KUBE-FORWARD included");
+        if !proxy_rules::has_iptables() {
+            findings.block(
+                "FileExisting-iptables",
+                "iptables is needed to remove kube-proxy's rules: install it",
+            );
+        }
+    }
+}
+
+fn check_control_node(settings: &Settings, findings: &mut Findings) {
+    findings.change(format!(
+        "{} become systemd units: monitoring that selects their pods must use the node's address",
+        CONTROL_PLANE.join(", ")
+    ));
+    findings.change("etcd and the pod network keep running as they are");
+    if !settings.layout.pki_file("ca.key").exists() {
+        findings.block(
+            "ExternalCA",
+            "ca.key is missing, and new certificates must be signed",
+        );
+    }
+    let managed = settings.layout.pki_file(encryption::FILE);
+    if encryption::is_managed(&settings.cluster) && managed.exists() {
+        findings.block(
+            "EncryptionFile",
+            format!(
+                "{} is unused now, but would be used: move it away",
+                managed.display()
+            ),
+        );
+    }
+    if let Err(error) = Store::of(settings).voters().and_then(|all| all.require_healthy()) {
+        findings.block("EtcdHealth", format!("{error:#}"));
+    }
+}
+
+fn initial_state(found: &Installation, settings: Settings, shared: Shared) -> anyhow::Result<Adoption> {
+    let layout = &settings.layout;
+    let manifest = |name: &&str| {
+        Some((
+            (*name).to_owned(),
+            found
+                .static_pods
+                .get(*name)
+                .filter(|_| settings.node.control_plane)?
+                .0
+                .clone(),
+        ))
+    };
+    let drop_in_masks = Vec::from_iter(
+        found
+            .drop_ins
+            .iter()
+            .map(|file| layout.kubelet_drop_ins().join(files::name(file))),
+    );
+    let mut replaced = drop_in_masks.clone();
+    replaced.extend(CONTROL_PLANE.iter().filter_map(manifest).map(|(_, path)| path));
+    replaced.extend([
+        services::unit_file(layout, "kubelet"),
+        layout.kubelet_config(),
+        layout.proxy_config(),
+        layout.conf(crate::model::addons::PROXY.conf),
+    ]);
+    replaced.extend(encryption::is_managed(&settings.cluster).then(|| layout.pki_file(encryption::FILE)));
+    let mode = |path: &Path| Some(path.metadata().ok()?.permissions().mode() & 0o777);
+    Ok(Adoption {
+        stage: Stage::Preparing,
+        kubelet_server: Kubeconfig::load(&layout.conf("kubelet"))?
+            .cluster
+            .server
+            .trim_end_matches('/')
+            .to_owned(),
+        manifests: CONTROL_PLANE.iter().chain([&ETCD]).filter_map(manifest).collect(),
+        replaced: replaced.iter().map(|path| (path.clone(), mode(path))).collect(),
+        drop_in_masks,
+        settings,
+        shared,
+    })
+}

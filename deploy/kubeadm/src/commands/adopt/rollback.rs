@@ -1,0 +1,184 @@
+//! `kubeadm adopt rollback`: returns a node to upstream's components. Only kube-proxy's return needs the API.
+
+use std::io::Write;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use serde_json::json;
+
+use super::{CONTROL_PLANE, PHASE, apply, call_api, shared};
+use crate::certificates::kubeconfig;
+use crate::commands::reset;
+use crate::host::{proxy_rules, services};
+use crate::io::files;
+use crate::io::output::{say, warn};
+use crate::model::addons::PROXY;
+use crate::model::adoption::{Adoption, Stage};
+use crate::model::layout::Layout;
+use crate::model::settings::Settings;
+use crate::model::store;
+use crate::operations::api;
+use crate::render::units;
+
+pub(crate) async fn run(adoption: &mut Adoption, limit: Duration) -> anyhow::Result<()> {
+    ensure!(
+        adoption.stage.allows_rollback(),
+        "it is too late for a rollback: {}",
+        adoption.stage.advice()
+    );
+    // Read first: without them, stopping our components would leave the node with none.
+    let mut originals = Vec::new();
+    for (path, mode) in &adoption.replaced {
+        let original = mode.map(|mode| files::read(&adoption.copy_of(path)).map(|text| (mode, text)));
+        originals.push((path.clone(), original.transpose()?));
+    }
+    adoption.enter(Stage::RollingBack)?;
+    let settings = &adoption.interim_settings();
+    let (layout, name) = (&settings.layout, &settings.node.name);
+    say(PHASE, "Returning to upstream's components");
+    let is_replaced = |path: &Path, original: &Original| {
+        files::read(path).ok().as_ref() != original.as_ref().map(|(_, text)| text)
+    };
+    let (proxy_files, node_files): (Vec<_>, Vec<_>) = originals
+        .into_iter()
+        .filter(|(path, original)| is_replaced(path, original))
+        .partition(|(path, _)| [layout.proxy_config(), layout.conf(PROXY.conf)].contains(path));
+    // The kubelet goes last, so that its heartbeat pauses only briefly.
+    services::remove(
+        settings.manager,
+        layout,
+        &[&[units::AGENT], CONTROL_PLANE].concat(),
+    )?;
+    if files::read(&services::unit_file(layout, "kubelet")).is_ok_and(|text| text.starts_with(units::HEADER))
+    {
+        services::stop(settings.manager, layout, &["kubelet"])?;
+    }
+    return_keys_to_root(settings)?;
+    kubeconfig::update(
+        &layout.conf("kubelet"),
+        "cluster",
+        &json!({"server": adoption.kubelet_server}),
+    )?;
+    node_files
+        .iter()
+        .try_for_each(|(path, original)| restore(path, original))?;
+    services::enable(layout, &["kubelet"])?;
+    services::systemctl(&["start", "kubelet"])?;
+    if settings.node.control_plane {
+        let client = api::admin(settings).await?;
+        api::retry(limit, async || api::get(&client, "/readyz").await)
+            .await
+            .context("upstream's API server is not ready")?;
+    }
+    // Our kube-proxy keeps working for as long as this fails.
+    call_api(settings, async |client| shared::remove_report(client, name).await).await?;
+    restore_proxy(adoption, limit).await?;
+    proxy_files
+        .iter()
+        .try_for_each(|(path, original)| restore(path, original))?;
+    remove_traces(settings)?;
+    if settings.node.control_plane {
+        advise(&call_api(settings, shared::withdraw_if_unused).await?);
+    }
+    adoption.end()?;
+    say(PHASE, format!("{name} runs upstream's components"));
+    Ok(())
+}
+
+/// For a node that is not adopted. On a control node, it removes the objects that the last worker could not.
+pub(crate) async fn clean_up(layout: &Layout) -> anyhow::Result<()> {
+    ensure!(
+        !layout.record().exists(),
+        "this node has no adoption that could be rolled back"
+    );
+    if layout.conf("admin").exists() {
+        advise(&shared::withdraw_if_unused(&api::connect(&layout.conf("admin"), None).await?).await?);
+    }
+    say(PHASE, "This node is not adopted");
+    Ok(())
+}
+
+fn advise(adopted: &[String]) {
+    if !adopted.is_empty() {
+        warn(format!(
+            "still adopted: {}. Adopted workers need an adopted control node, which renews their certificates daily",
+            adopted.join(", ")
+        ));
+    }
+}
+
+/// The mode and text of a file, if it existed.
+type Original = Option<(u32, String)>;
+
+fn restore(path: &Path, original: &Original) -> anyhow::Result<()> {
+    match original {
+        Some((mode, text)) => files::replace(path, *mode, |file| Ok(file.write_all(text.as_bytes())?)),
+        None => files::remove_file(path),
+    }
+}
+
+fn return_keys_to_root(settings: &Settings) -> anyhow::Result<()> {
+    let owned = units::of(settings)?
+        .into_iter()
+        .filter_map(|unit| unit.sandbox)
+        .flat_map(|sandbox| sandbox.owns);
+    for path in owned.filter(|path| Path::new(path).exists()) {
+        std::os::unix::fs::chown(&path, Some(0), None)
+            .with_context(|| format!("change the owner of {path}"))?;
+    }
+    Ok(())
+}
+
+/// Upstream's kube-proxy deletes our table when it starts, so a renamed one serves until its own rules are written.
+async fn restore_proxy(adoption: &Adoption, limit: Duration) -> anyhow::Result<()> {
+    let settings = &adoption.settings;
+    let (manager, layout) = (settings.manager, &settings.layout);
+    if !services::present(layout, &[PROXY.unit]).is_empty() {
+        services::stop(manager, layout, &[PROXY.unit])?;
+        proxy_rules::rename_tables()?;
+        reset::clean_up_after(PROXY.unit, &settings.bin_dir, layout)?;
+        services::remove(manager, layout, &[PROXY.unit])?;
+    }
+    call_api(settings, async |client| {
+        shared::set_label(client, &settings.node.name, false).await
+    })
+    .await?;
+    if adoption.shared.proxy_spec.is_none() {
+        return Ok(());
+    }
+    say(PHASE, "Waiting for upstream's kube-proxy");
+    let address = settings.service_address(1)?;
+    api::retry(limit, async || {
+        ensure!(
+            apply::has_proxy_pod(settings).await?,
+            "upstream's kube-proxy pod has not started"
+        );
+        ensure!(
+            proxy_rules::nftables_serves(address) || proxy_rules::iptables_serves(address)?,
+            "upstream's kube-proxy has written no rules"
+        );
+        Ok(())
+    })
+    .await?;
+    proxy_rules::delete_renamed_tables()
+}
+
+fn remove_traces(settings: &Settings) -> anyhow::Result<()> {
+    let layout = &settings.layout;
+    services::remove(settings.manager, layout, &[units::BALANCER])?;
+    let id_file = store::id_file(layout);
+    let dirs = [
+        layout.orders(),
+        layout.packages(),
+        layout.releases(),
+        keelson_base::static_pods::uid_directory(&layout.kubelet()),
+    ];
+    dirs.iter()
+        .map(AsRef::as_ref)
+        .chain(id_file.parent())
+        .try_for_each(reset::remove_dir)?;
+    [layout.api_servers(), layout.record()]
+        .iter()
+        .try_for_each(|file| files::remove_file(file))
+}
