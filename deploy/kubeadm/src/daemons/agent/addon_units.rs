@@ -105,10 +105,10 @@ fn start(settings: &Settings, addons: &[Optional]) -> anyhow::Result<()> {
     )
 }
 
+/// The unit goes last: without it the node reports the add-on as removed, and an interrupted removal is not repeated.
 fn remove(settings: &Settings, addons: &[Optional]) -> anyhow::Result<()> {
     let layout = &settings.layout;
     let names = services::present(layout, &Vec::from_iter(addons.iter().map(|addon| addon.unit)));
-    services::remove(settings.manager, layout, &names)?;
     // Credentials from an external CA could not be issued again.
     for name in names.iter().filter(|_| !settings.node.external_ca) {
         files::remove_file(&layout.conf(name))?;
@@ -116,5 +116,5 @@ fn remove(settings: &Settings, addons: &[Optional]) -> anyhow::Result<()> {
             files::remove_file(&layout.pki_file(&format!("{name}.{extension}")))?;
         }
     }
-    Ok(())
+    services::remove(settings.manager, layout, &names)
 }
