@@ -113,7 +113,7 @@ fn reconcile(service: &Service, selected: &[Arc<CachedPod>], current: Option<&En
     let mut wanted = current.cloned().unwrap_or_default();
     wanted.metadata = wanted_meta(service, current, truncated);
     wanted.subsets = (!subsets.is_empty()).then_some(subsets);
-    if current == Some(&wanted) {
+    if current.is_some_and(|it| it.metadata == wanted.metadata && entries(it) == entries(&wanted)) {
         return Plan::nothing();
     }
     // An update that finds the object changed or deleted is repeated when that event arrives.
@@ -132,6 +132,24 @@ fn reconcile(service: &Service, selected: &[Arc<CachedPod>], current: Option<&En
     );
     let message = format!("Failed to {verb} endpoint {name}: {{error}}");
     Plan::of(vec![action.on_failure(Note::warning(&wanted, reason, message))])
+}
+
+/// The ports, ready addresses and unready addresses of each subset, sorted. Upstream orders them by a hash, which is
+/// no reason to rewrite its objects.
+fn entries(endpoints: &Endpoints) -> Vec<(Vec<&EndpointPort>, [Vec<&EndpointAddress>; 2])> {
+    let mut entries = Vec::new();
+    for subset in endpoints.subsets.iter().flatten() {
+        let mut ports = Vec::from_iter(subset.ports.iter().flatten());
+        ports.sort_by_key(|port| (&port.name, port.port));
+        let addresses = [&subset.addresses, &subset.not_ready_addresses].map(|side| {
+            let mut addresses = Vec::from_iter(side.iter().flatten());
+            addresses.sort_by_key(|it| (&it.ip, it.target_ref.as_ref().map(|pod| &pod.uid)));
+            addresses
+        });
+        entries.push((ports, addresses));
+    }
+    entries.sort_by_key(|(ports, _)| ports.first().map(|port| (&port.name, port.port)));
+    entries
 }
 
 fn wanted_meta(service: &Service, current: Option<&Endpoints>, truncated: bool) -> ObjectMeta {
@@ -336,6 +354,22 @@ mod tests {
             Some(&endpoints),
         );
         assert!(again.actions.is_empty());
+    }
+
+    #[test]
+    fn does_not_rewrite_endpoints_that_differ_only_in_order() {
+        let mut service = service();
+        let ports = serde_json::json!([{"name": "a", "port": 80}, {"name": "b", "port": 81}]);
+        service.spec.as_mut().unwrap().ports = crate::testing::object(ports);
+        let pods = [pod(1, true), pod(2, true)];
+        let mut stored: Endpoints =
+            serde_json::from_value(reconcile(&service, &pods, None).actions[0].body.clone()).unwrap();
+        let subset = &mut stored.subsets.as_mut().unwrap()[0];
+        subset.ports.as_mut().unwrap().reverse();
+        subset.addresses.as_mut().unwrap().reverse();
+        assert!(reconcile(&service, &pods, Some(&stored)).actions.is_empty());
+        let one_unready = [pod(1, true), pod(2, false)];
+        assert_eq!(reconcile(&service, &one_unready, Some(&stored)).actions.len(), 1);
     }
 
     #[test]
