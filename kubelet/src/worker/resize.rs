@@ -114,6 +114,11 @@ impl Worker {
             .await?
     }
 
+    /// Whether the pod's totals differ from those that its sandbox was last given.
+    pub(super) fn has_new_limits(&self) -> bool {
+        self.sandbox_limits != resources::of_pod(&self.pod)
+    }
+
     /// Tells the runtime, and through it its plugins, that the pod's cgroup has new limits. Few runtimes implement this.
     pub(super) async fn announce_limits(&mut self) {
         let limits = resources::of_pod(&self.pod);
