@@ -80,6 +80,19 @@
   life: '"memory":"24Mi"'
   upstream: '^([^R]|.*UpdatePodSandboxResources)'
   keelson: '^(<absent>|RunPodSandbox(, StopPodSandbox)?)$'
+- kind: bug
+  why: "It does so too when a container's new CPU limit leaves the pod unlimited, so that nothing has changed."
+  after: {at: '^calls/UpdatePodSandboxResources .*/cpu_quota$', upstream: ^-1$, keelson: ^<absent>$}
+  at: '^(calls/UpdatePodSandboxResources|order/sandbox/)'
+  life: '"cpu":"700m"'
+  upstream: '^([^R]|.*UpdatePodSandboxResources)'
+  keelson: '^(<absent>|RunPodSandbox(, StopPodSandbox)?)$'
+- kind: bug
+  why: "Upstream never updates the pod's cgroup for a container that is resized while it does not run."
+  at: '^host/cgroup/cpu\.shares$'
+  life: 'cannot-start app.*"cpu":"7m".*"do":"exit"'
+  upstream: '^burstable \d+$'
+  keelson: '^burstable \d+$'
 - {kind: bug, why: "Upstream sends spaces around an HTTP/2 header value, which the protocol forbids.", at: ^handlers/, life: http2-readiness, ignore: ' ?padded ?'}
 - {kind: bug, why: "Upstream skips a broken log record, unless it is the first that it reads.", at: ^logs/, upstream: '^200 failed to get parse function', keelson: '^200 '}
 - kind: bug
@@ -146,6 +159,18 @@
   life: *lost-sandbox
   at: '^(calls/NodeUn(publish|stage)Volume |order/(claim|inline)$)'
 - kind: bug
+  why: "If such a pod has a container that could not be created, upstream leaves it Pending forever."
+  after: &left-pending {at: ^status/phase$, upstream: ^Pending$, keelson: ^Failed$}
+  life: &never-created 'cannot-start app.*policy Never.*killSandbox'
+  at: '^(stuck|phases|status/(phase|podIP(s/0/ip)?|conditions/(Containers)?Ready/(reason|message)|containerStatuses/app/state/terminated/\w+))$'
+  upstream: '^(true|Pending|<absent>|ContainersNotReady|containers with unready status: .*)$'
+- kind: bug
+  why: "That container keeps waiting, and the pod keeps its files."
+  after: *left-pending
+  life: *never-created
+  at: ^(host/|status/containerStatuses/app/state/waiting/)
+  keelson: ^<absent>$
+- kind: bug
   why: "In a new sandbox upstream starts a container again that had ended for good under its own restart policy."
   after: &started-again {at: '^order/(app|second)/[1-9]$', upstream: ^CreateContainer, keelson: ^<absent>$}
   life: &ended-before-sandbox 'restart-rules.*"do":"(exit|toggle)".*killSandbox'
@@ -175,9 +200,23 @@
   at: '^((calls/\w+ |order/|logs/|host/logs/)(init|setup)/|host/logLinks/.*-<(init|setup)/|status/initContainerStatuses/(init|setup)/(containerID|restartCount|(state|lastState)/.*)$|events/Warning BackOff spec.initContainers)'
 - kind: bug
   why: "In a new sandbox, upstream can run only the first init container again."
-  after: {at: ^order/setup/1$, upstream: ^<absent>$, keelson: '^CreateContainer, StartContainer$'}
-  life: 'init\b.*setup\b.*startup app.*killSandbox'
-  at: '^((calls/\w+ |order/|host/logs/)setup/[01]\b|host/logLinks/.*-<setup/[01]>|status/initContainerStatuses/setup/(restartCount|(state/terminated/)?containerID)$)'
+  after: &skipped-setup {at: ^order/setup/1$, upstream: ^<absent>$, keelson: '^CreateContainer, StartContainer$'}
+  life: &two-inits 'init\b.*setup\b.*startup app.*killSandbox'
+  at: '^((calls/(Create|Start)Container |order/|host/logs/)setup/1\b|host/logLinks/.*-<setup/1>)'
+  upstream: ^<absent>$
+- kind: bug
+  why: "The skipped init container keeps the log of its first run."
+  after: *skipped-setup
+  life: *two-inits
+  at: '^(host/logs/setup/0\b|host/logLinks/.*-<setup/0>)'
+  keelson: ^<absent>$
+- kind: bug
+  why: "It also keeps the status of that run."
+  after: *skipped-setup
+  life: *two-inits
+  at: '^status/initContainerStatuses/setup/(restartCount|(state/terminated/)?containerID)$'
+  upstream: '^0$|<setup/0>$'
+  keelson: '^1$|<setup/1>$'
 - kind: bug
   why: "If a probe kills the last container and only a restart rule starts it again, upstream also replaces the sandbox."
   after: &killed-the-pod {at: '^events/Normal Killing spec.containers', upstream: '^Stopping container \w+$', keelson: '^Container \w+ failed (liveness|startup) probe$'}
