@@ -95,7 +95,13 @@ pub fn configuration_rules() -> Vec<Value> {
             addons::optional::CONFIG_MAP,
             &["get", "list", "watch"],
         ),
-        reader("kubeadm:kubelet-config", "kubelet-config", &["get"]),
+        // The subjects are in upstream's order, so that an adoption leaves the binding unchanged.
+        grant(
+            SYSTEM,
+            "kubeadm:kubelet-config",
+            &[named("configmaps", "kubelet-config", &["get"])],
+            &[NODES, JOINING],
+        ),
         reader(
             "keelson:control-nodes",
             crate::model::cluster::CONTROL_NODES,
