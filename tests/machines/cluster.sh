@@ -109,7 +109,7 @@ new_pod_works() {
     quietly k delete pod probe --grace-period=1
 }
 
-# start_load WORKER [DIR]: records API writes through the worker's balancer, and requests to the application.
+# start_load WORKER [DIR]: records API writes through the worker's balancer or $write_server, and requests to the application.
 # Each write reads its token and CA from DIR, if that names a pod's service account volume.
 start_load() {
     local service bearer curl
@@ -136,7 +136,7 @@ start_load() {
 
 write_once() {
     "${@:2}" --max-time 10 --json "{\"metadata\": {\"name\": \"$1\"}}" 2>> "$work/write-errors" \
-        https://127.0.0.1:6444/api/v1/namespaces/writes/configmaps || return 0
+        "https://${write_server:-127.0.0.1:6444}/api/v1/namespaces/writes/configmaps" || return 0
     echo "$1 ${EPOCHREALTIME/./}" >> "$work/acknowledged"
 }
 

@@ -19,7 +19,10 @@ if ! cmp -s "$pins" "$out/installed"; then
     while read -r sum package; do
         curl -fsSL --retry 3 -o "$work/$package" "${channel%/}/linux-64/$package"
         sha256sum --check --quiet <<< "$sum  $work/$package" >&2
-        "$python" -c 'import rattler.package_streaming as p, sys; p.extract(*sys.argv[1:])' "$work/$package" "$work/$sum"
+        case $package in
+            *.tar.bz2) "$python" -m tarfile --extract "$work/$package" "$work/$sum" ;;
+            *) "$python" -c 'import rattler.package_streaming as p, sys; p.extract(*sys.argv[1:])' "$work/$package" "$work/$sum" ;;
+        esac
         cp -a "$work/$sum/bin" "$out/"
         [ ! -d "$work/$sum/lib" ] || cp -a "$work/$sum/lib" "$out/"
     done < "$pins"

@@ -13,10 +13,11 @@
 #   fetch.sh opensearch   OpenSearch from conda-forge, by micromamba   -> target/reference/opensearch/bin
 #   fetch.sh traefik      Traefik from conda-forge                     -> target/reference/traefik/bin
 #   fetch.sh seaweedfs    SeaweedFS from conda-forge                   -> target/reference/seaweedfs/bin
+#   fetch.sh coredns      CoreDNS from conda-forge                     -> target/reference/coredns/bin
 #   fetch.sh age          age of Debian 12                             -> target/reference/age/usr/bin
 # Prints the directory of the programs.
 set -euo pipefail
-name=${1:?usage: fetch.sh etcd|etcd-old|kubectl|kubectl-old|containerd|docker-registry|prometheus|rsyslog|nginx|kubernetes|opensearch|traefik|seaweedfs|age}
+name=${1:?usage: fetch.sh etcd|etcd-old|kubectl|kubectl-old|containerd|docker-registry|prometheus|rsyslog|nginx|kubernetes|opensearch|traefik|seaweedfs|coredns|age}
 root=$(cd "$(dirname "$0")/../.." && pwd)
 out=${CARGO_TARGET_DIR:-$root/target}/reference
 case $name in
@@ -26,7 +27,7 @@ case $name in
         printf '%s\n' "$out/$name/bin"
         exit
         ;;
-    traefik | seaweedfs) exec "$root/tests/reference/conda.sh" "$out/$name" "$root/tests/reference/$name.sha256" ;;
+    traefik | seaweedfs | coredns) exec "$root/tests/reference/conda.sh" "$out/$name" "$root/tests/reference/$name.sha256" ;;
     etcd) suite=sid packages="etcd-server etcd-client" ;;
     containerd) suite=sid packages=containerd ;;
     kubectl) suite=trixie packages=kubectl ;;
