@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Makes a stock Debian 12 root file system with the Keelson package's dependencies, unless DIR already holds it.
 #   debian.sh DIR [PACKAGE...]
+# SUITE and ARCH select another release or architecture. The latter needs qemu-user-static in binfmt_misc.
 set -euo pipefail
 base=${1:?usage: debian.sh DIR [PACKAGE...]}
 packages=systemd,systemd-sysv,dbus,iproute2,nftables,conntrack,containerd,runc,containernetworking-plugins,procps,kmod
@@ -16,7 +17,8 @@ mkdir -p "$base"
 mirror=$(apt-get indextargets --format '$(RELEASE) $(REPO_URI)' 'Created-By: Packages' 'Component: main' | sed -n 's/^bookworm //p' | sed -n 1p)
 eval "$(apt-config shell http_proxy Acquire::http::Proxy)"
 [ -z "${http_proxy:-}" ] || export http_proxy
-debootstrap --variant=minbase --include="$packages" bookworm "$base" "${mirror:-http://deb.debian.org/debian}" > "$base.log" 2>&1 ||
+debootstrap --variant=minbase --include="$packages" ${ARCH:+--arch="$ARCH"} "${SUITE:-bookworm}" "$base" \
+    "${mirror:-http://deb.debian.org/debian}" > "$base.log" 2>&1 ||
     { tail -5 "$base.log" >&2; exit 1; }
 rm -rf "$base"/var/cache/apt/archives/*.deb "$base"/var/lib/apt/lists/*
 : > "$base/etc/machine-id"

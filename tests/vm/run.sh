@@ -6,6 +6,8 @@
 # Use release binaries: emulated debug builds miss their timeouts.
 # Needs debootstrap, qemu-system-x86 and kubectl. The root file system is cached in $KEELSON_VM.
 # KEELSON_VM_PACKAGES replaces the extra Debian packages (docker.io and two mkfs). The files in KEELSON_VM_FILES appear in /test.
+# KEELSON_VM_SUITE=trixie selects Debian 13, and KEELSON_VM_ARCH=arm64 that architecture. With KEELSON_VM_NETNS, the machine
+# has a network card at tap0 in that network namespace.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 repo=$here/../..
@@ -15,38 +17,48 @@ if [ "${1:-}" = --blank ]; then
     set -- "${2:-}" "$here/first-steps.sh"
 fi
 bin=${1:-${CARGO_TARGET_DIR:-$repo/target}/release} script=${2:-$here/stock-host.sh}
-base=${KEELSON_VM:-/var/lib/keelson/vm}
-for program in qemu-system-x86_64 kubectl; do
-    command -v $program > /dev/null || { echo "$program is missing" >&2; exit 1; }
+base=${KEELSON_VM:-/var/lib/keelson/vm}${KEELSON_VM_SUITE:+-$KEELSON_VM_SUITE}${KEELSON_VM_ARCH:+-$KEELSON_VM_ARCH}
+arch=${KEELSON_VM_ARCH:-amd64}
+# CPU models without AVX and pointer authentication, which are slow to emulate.
+case $arch in
+    amd64) qemu=(qemu-system-x86_64 -cpu 'Westmere,+rdrand' -serial null) port=ttyS1 ;;
+    arm64) qemu=(qemu-system-aarch64 -cpu cortex-a72 -machine virt) port=ttyAMA0 ;;
+    *) echo "unknown architecture $arch" >&2; exit 2 ;;
+esac
+for program in "${qemu[0]}" kubectl; do
+    command -v "$program" > /dev/null || { echo "$program is missing" >&2; exit 1; }
 done
 
 read -ra packages <<< "${KEELSON_VM_PACKAGES-docker.io e2fsprogs xfsprogs}"
-"$here/../machines/debian.sh" "$base" udev linux-image-cloud-amd64 systemd-resolved curl "${packages[@]}"
+SUITE=${KEELSON_VM_SUITE:-} ARCH=$arch "$here/../machines/debian.sh" "$base" udev "linux-image-cloud-$arch" systemd-resolved curl "${packages[@]}"
 work=$(mktemp -d "$base.XXXXXX")
 trap 'rm -rf "$work"' EXIT
 root=$work/root
 cp -al "$base" "$root"
-"$repo/deploy/package/build.sh" --bin-dir "$bin" --out "$root/test" --format deb --no-compress > /dev/null
+"$repo/deploy/package/build.sh" --arch "$arch" --bin-dir "$bin" --out "$root/test" --format deb --no-compress > /dev/null
 "$repo/deploy/images/build.sh" "$root/test"
 if [ $blank = yes ]; then
     # shellcheck source=tests/machines/manual.sh
     . "$here/../machines/manual.sh"
     own_image "$root/test/web.tar" app:1 > "$root/test/app.tar"
     install -m 644 "$here/../machines/manual.sh" "$repo/README.md" "$root/test/"
-else
+elif [ "$arch" = amd64 ]; then
     install "$(command -v kubectl)" "$root/usr/local/bin/kubectl"
 fi
 install "$script" "$root/test/script"
 install -m 644 "$here/../machines/assert.sh" "$here/init.yaml" "$root/test/"
-install -m 644 "$here/test.service" "$root/etc/systemd/system/"
+sed "s/ttyS1/$port/" "$here/test.service" > "$root/etc/systemd/system/test.service"
 [ -z "${KEELSON_VM_FILES:-}" ] || cp -r "$KEELSON_VM_FILES/." "$root/test/"
 rm -f "$root/etc/hostname"
 mkfs.ext4 -q -d "$root" "$work/disk" 8G > /dev/null
 
-# A CPU model without AVX, which is slow to emulate.
-timeout "${KEELSON_VM_SECONDS:-1800}" qemu-system-x86_64 -accel tcg -cpu Westmere,+rdrand -smp 2 -m 3072 -nic none -display none \
-    -no-reboot -serial null -serial stdio -drive "file=$work/disk,format=raw,if=virtio,cache=unsafe" \
+if [ -n "${KEELSON_VM_NETNS:-}" ]; then
+    qemu=(nsenter --net="/run/netns/$KEELSON_VM_NETNS" "${qemu[@]}" -netdev 'tap,id=lan,ifname=tap0,script=no,downscript=no'
+        -device 'virtio-net-pci,netdev=lan,romfile=')
+fi
+timeout "${KEELSON_VM_SECONDS:-1800}" "${qemu[@]}" -accel tcg -smp 2 -m 3072 -nic none -display none \
+    -no-reboot -serial stdio -drive "file=$work/disk,format=raw,if=virtio,cache=unsafe" \
     -kernel "$base"/boot/vmlinuz-* -initrd "$base"/boot/initrd.img-* \
-    -append 'root=/dev/vda rw quiet mitigations=off systemd.hostname=node1 systemd.wants=test.service' < /dev/null |
+    -append 'root=/dev/vda rw quiet mitigations=off systemd.hostname=node1 systemd.wants=test.service systemd.getty_auto=no' < /dev/null |
     tee "$work/output"
 grep -q '^result: success' "$work/output"
