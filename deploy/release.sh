@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # Builds a release and runs the long tests on the programs that it ships. Needs root, and one run of tests/run.sh.
 #   deploy/release.sh [OPTION...]
-#     --previous DIR    the programs of the last release, for the upgrade test (default: build them)
+#     --previous DIR    the programs of the last release, for the upgrade tests (default: build them)
 #     --bin-dir DIR     package these programs instead of building a release
 #     --out DIR         output directory (default: target/dist)
-#     --only TEST,...   run only these tests: swaps, upgrade, restore, stock-host, first-steps, or none
-# SHA256SUMS is written last, and only if all five tests have passed.
+#     --only TEST,...   run only these tests: swaps, upgrade, restore, stock-host, first-steps, rollouts, offsite, adopt, or none
+# SHA256SUMS is written last, and only if all tests have passed.
 set -euo pipefail
 repo=$(cd "$(dirname "$0")/.." && pwd)
 target=$(realpath -m "${CARGO_TARGET_DIR:-$repo/target}")
@@ -13,7 +13,7 @@ target=$(realpath -m "${CARGO_TARGET_DIR:-$repo/target}")
 . "$repo/deploy/lib/build.sh"
 fail() { echo "error: $*" >&2; exit 1; }
 
-all_tests=(swaps upgrade restore stock-host first-steps)
+all_tests=(swaps upgrade restore stock-host first-steps rollouts offsite adopt)
 tests=("${all_tests[@]}") previous='' bin=() out=$target/dist
 while [ $# -gt 0 ]; do
     case $1 in
@@ -63,10 +63,21 @@ run_test() {
     case $1 in
         swaps) KEELSON_BIN=$shipped tests/swaps.sh ;;
         upgrade) { [ -n "$previous" ] || build_previous_release; } && tests/machines/upgrade.sh "$previous" "$shipped" ;;
+        rollouts) { [ -n "$previous" ] || build_previous_release; } && tests/machines/rollouts.sh "$previous" "$shipped" ;;
+        offsite | adopt) "tests/machines/$1.sh" "$shipped" ;;
         restore) tests/machines/ha.sh "$shipped" ;;
         stock-host) tests/vm/run.sh "$shipped" ;;
         first-steps) tests/vm/run.sh --blank "$shipped" ;;
     esac
+}
+
+# run_group TEST...: runs those that are selected, in turn. Each line of output starts with its test's name.
+run_group() {
+    local name
+    for name; do
+        [[ " ${tests[*]} " = *" $name "* ]] || continue
+        if run_test "$name" 2>&1 | sed -u "s/^/$name: /"; then touch "$work/$name.passed"; fi
+    done
 }
 
 mkdir -p "$out" "$target"
@@ -81,11 +92,12 @@ unlicensed=$(awk -F'\t' '$3 == "" {print $1}' "$out/dependencies.tsv")
 unpack_programs
 
 [ ${#tests[@]} = 0 ] || PATH=$(tests/reference/fetch.sh kubernetes):$PATH
+# Tests mostly wait, so two groups run side by side. Those with machines in memory are all in the second.
+run_group swaps stock-host first-steps &
+run_group rollouts adopt offsite upgrade restore
+wait
 failed=()
-for name in "${tests[@]}"; do
-    printf '\n=== %s\n' "$name"
-    run_test "$name" || failed+=("$name")
-done
+for name in "${tests[@]}"; do [ -e "$work/$name.passed" ] || failed+=("$name"); done
 [ ${#failed[@]} = 0 ] || fail "tests failed: ${failed[*]}"
 for name in "${all_tests[@]}"; do
     [[ " ${tests[*]} " = *" $name "* ]] || { echo "not a release, because the test $name did not run"; exit 0; }
