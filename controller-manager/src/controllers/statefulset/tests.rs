@@ -304,3 +304,25 @@ fn changing_the_claim_owners_of_a_started_pod_is_reported() {
         );
     }
 }
+
+#[test]
+fn parallel_creation_stops_after_the_batch_with_a_taken_name() {
+    let mut set = set(5, "Parallel");
+    set.spec.as_mut().unwrap().volume_claim_templates = None;
+    for (taken, expected) in [
+        ("db-0", ""),
+        ("db-1", "+db-0 +db-2"),
+        ("db-3", "+db-0 +db-1 +db-2 +db-4"),
+    ] {
+        let seen = Observed {
+            set: &set,
+            pods: &[pod(5, "old", "Running", true)],
+            revisions: &[revision(&set)],
+            name_taken: &|_| false,
+            claim: &|_| None,
+            pod_exists: &|name| name == taken,
+        };
+        let plan = reconcile(&seen, crate::testing::at(1000));
+        assert_eq!(writes(&plan).join(" "), expected, "{taken}");
+    }
+}

@@ -23,6 +23,11 @@ fn max_unavailable(spec: &StatefulSetSpec) -> i32 {
     crate::scaled::absolute(max, wanted(spec), false)
 }
 
+/// Upstream visits parallel replicas in batches of 1, 2, 4 and so on, and stops after a batch with a failure.
+fn ends_batch(index: u32) -> bool {
+    (index + 2).is_power_of_two()
+}
+
 pub(super) fn step(seen: &Observed, spec: &StatefulSetSpec, revisions: &Revisions, now: Timestamp) -> Plan {
     let mut walk = Walk {
         seen,
@@ -30,6 +35,7 @@ pub(super) fn step(seen: &Observed, spec: &StatefulSetSpec, revisions: &Revision
         revisions,
         now,
         in_order: spec.pod_management_policy.as_deref() != Some("Parallel"),
+        is_name_taken: false,
         plan: Plan::nothing(),
     };
     let range = ordinals(spec);
@@ -44,6 +50,9 @@ pub(super) fn step(seen: &Observed, spec: &StatefulSetSpec, revisions: &Revision
         if walk.replica(ordinal, start, pods.get(&ordinal))
             && (walk.in_order || walk.plan.actions.len() >= BURST)
         {
+            return walk.plan;
+        }
+        if walk.is_name_taken && (ends_batch(ordinal.abs_diff(start)) || ordinal + 1 == range.end) {
             return walk.plan;
         }
     }
@@ -82,6 +91,8 @@ struct Walk<'a> {
     revisions: &'a Revisions,
     now: Timestamp,
     in_order: bool,
+    /// A wanted pod cannot be created, because another pod has its name.
+    is_name_taken: bool,
     plan: Plan,
 }
 
@@ -150,6 +161,7 @@ impl Walk<'_> {
         let (set, spec) = (self.seen.set, self.spec);
         let name = identity::pod_name(set, ordinal);
         if (self.seen.pod_exists)(&name) {
+            self.is_name_taken = true;
             self.wait(format!("pod {name} exists and does not belong to this set"));
             return;
         }
