@@ -91,7 +91,11 @@ unlicensed=$(awk -F'\t' '$3 == "" {print $1}' "$out/dependencies.tsv")
 [ -z "$unlicensed" ] || fail "these crates state no licence: ${unlicensed//$'\n'/ }"
 unpack_programs
 
-[ ${#tests[@]} = 0 ] || PATH=$(tests/reference/fetch.sh kubernetes):$PATH
+if [ ${#tests[@]} != 0 ]; then
+    PATH=$(tests/reference/fetch.sh kubernetes):$PATH
+    # The upgrade test expects its clients beside the programs.
+    ln "$target"/debug/{bench,false-worker} "$shipped/"
+fi
 # Tests mostly wait, so two groups run side by side. Those with machines in memory are all in the second.
 run_group swaps stock-host first-steps &
 run_group rollouts adopt offsite upgrade restore
