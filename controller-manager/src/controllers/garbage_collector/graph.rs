@@ -275,7 +275,7 @@ impl Graph {
         node.dependents.insert(dependent.uid.clone());
         if node.virtual_ {
             work.delete.push(owner.uid.clone());
-        } else if node.foreground || !node.place.is_named_by(&owner.place(&dependent.place)) {
+        } else if !node.place.is_named_by(&owner.place(&dependent.place)) {
             work.delete.push(dependent.uid.clone());
         }
     }
@@ -381,6 +381,16 @@ mod tests {
             "the owner is looked at again"
         );
         assert!(graph.blocking("r").is_empty());
+    }
+
+    #[test]
+    fn dependent_added_during_foreground_deletion_waits_for_the_owners_next_check() {
+        let mut graph = Graph::default();
+        graph.apply(seen("p", &["r"]));
+        graph.apply(deleting(seen("r", &[]), true, false));
+        assert_eq!(graph.apply(seen("late", &["r"])), Work::default());
+        assert_eq!(names(&graph.remove("p").delete), ["r"]);
+        assert_eq!(names(&graph.blocking("r")), ["late"]);
     }
 
     #[test]
