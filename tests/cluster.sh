@@ -7,8 +7,14 @@
 set -euo pipefail
 repo=$(cd "$(dirname "$0")/.." && pwd)
 
+# Upstream's controller manager removes the not-ready taint seconds after the node is ready, with an event for each pod on it.
+wait_until_untainted() {
+    timeout 60 sh -c 'while kubectl get nodes -o jsonpath={..taints} | grep -q not-ready; do sleep 0.5; done'
+}
+
 if [ "${1:?usage: cluster.sh [--upstream COMPONENT,...] [--addons NAME,...] COMMAND...}" = --inside ]; then
-    "$repo/deploy/up.sh" --dir "$KEELSON_DIR" --no-build --no-sample --addons "$KEELSON_ADDONS" > /dev/null && "${@:2}" && exit
+    "$repo/deploy/up.sh" --dir "$KEELSON_DIR" --no-build --no-sample --addons "$KEELSON_ADDONS" > /dev/null &&
+        wait_until_untainted && "${@:2}" && exit
     tail -n 12 "$KEELSON_DIR"/log/*.log | cut -c 1-400
     exit 1
 fi
