@@ -171,6 +171,12 @@
   at: ^(host/|status/containerStatuses/app/state/waiting/)
   keelson: ^<absent>$
 - kind: bug
+  why: "The pending pod's CSI volume stays published, and a log request says that the container waits."
+  after: *left-pending
+  life: *never-created
+  at: '^(calls/NodeUnpublishVolume inline/|order/inline$|logs/app/)'
+  upstream: '^(<absent>|NodePublishVolume|400 .* is waiting to start: \w+)$'
+- kind: bug
   why: "In a new sandbox upstream starts a container again that had ended for good under its own restart policy."
   after: &started-again {at: '^order/(app|second)/[1-9]$', upstream: ^CreateContainer, keelson: ^<absent>$}
   life: &ended-before-sandbox 'restart-rules.*"do":"(exit|toggle)".*killSandbox'
