@@ -177,6 +177,12 @@
   at: '^(calls/NodeUnpublishVolume inline/|order/inline$|logs/app/)'
   upstream: '^(<absent>|NodePublishVolume|400 .* is waiting to start: \w+)$'
 - kind: bug
+  why: "Upstream unpublishes that volume when the pod is deleted."
+  after: *left-pending
+  life: 'cannot-start app.*policy Never.*killSandbox.*; deletion'
+  at: '^calls/NodeUnpublishVolume inline/'
+  keelson: ^<absent>$
+- kind: bug
   why: "In a new sandbox upstream starts a container again that had ended for good under its own restart policy."
   after: &started-again {at: '^order/(app|second)/[1-9]$', upstream: ^CreateContainer, keelson: ^<absent>$}
   life: &ended-before-sandbox 'restart-rules.*"do":"(exit|toggle)".*killSandbox'
