@@ -62,8 +62,7 @@ build_previous_release() {
 run_test() {
     case $1 in
         swaps) KEELSON_BIN=$shipped tests/swaps.sh ;;
-        upgrade) { [ -n "$previous" ] || build_previous_release; } && tests/machines/upgrade.sh "$previous" "$shipped" ;;
-        rollouts) { [ -n "$previous" ] || build_previous_release; } && tests/machines/rollouts.sh "$previous" "$shipped" ;;
+        upgrade | rollouts) { [ -n "$previous" ] || build_previous_release; } && "tests/machines/$1.sh" "$previous" "$shipped" ;;
         offsite | adopt) "tests/machines/$1.sh" "$shipped" ;;
         restore) tests/machines/ha.sh "$shipped" ;;
         stock-host) tests/vm/run.sh "$shipped" ;;

@@ -141,8 +141,7 @@ changed_objects() {
 undisturbed() {
     local name
     all_ready
-    stop_load
-    say "no request to the application failed, and $(grep -c ^curl "$work/write-errors" || true) API writes did"
+    end_load
     same "no workload container was restarted" "$work/containers" <(workload_containers)
     for name in c1 w1; do
         equals $'kept\nkept\nkept\nfirst-secret' k exec "db-$name-0" -c main -- cat /data/file /part/file /memory/file /secret/text

@@ -152,6 +152,11 @@ stop_load() {
     no_write_is_lost
 }
 
+end_load() {
+    stop_load
+    say "no request to the application failed, and $(grep -c ^curl "$work/write-errors" || true) API writes did"
+}
+
 no_write_is_lost() {
     cut -d' ' -f1 "$work/acknowledged" | sort > "$work/expected"
     [ -s "$work/expected" ]

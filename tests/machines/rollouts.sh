@@ -22,11 +22,6 @@ units() { cat "$work"/[cw]?/etc/systemd/system/{k,cluster}*.service "$work"/[cw]
 status() { machine c1 kubeadm status || true; }
 cordoned() { k get nodes -o jsonpath='{.items[?(@.spec.unschedulable)].metadata.name}'; }
 
-end_load() {
-    stop_load
-    say "no request to the application failed, and $(grep -c ^curl "$work/write-errors" || true) API writes did"
-}
-
 make_old_cluster() {
     local name number=0 join=("$shared/old/kubeadm" join "$first:6443" --token "$token" --discovery-token-unsafe-skip-ca-verification)
     prepare all
