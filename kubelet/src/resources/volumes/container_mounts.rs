@@ -10,7 +10,7 @@ use std::collections::HashMap;
 use std::fs::{self, OpenOptions};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
 /// What a container's mounts are made from.
@@ -297,6 +297,10 @@ fn sub_path(
             .join(name.unwrap_or(volume.0.as_ref()))
             .join(&container.name)
             .join(volume.1.to_string());
+        let identity = |path: &Path| fs::metadata(path).map(|file| (file.dev(), file.ino()));
+        if identity(&target).ok() == Some(identity(&real)?) {
+            return Ok(target);
+        }
         mount::unmount_below(&target)?;
         if real.is_dir() {
             layout::create_private(&target)?;
