@@ -173,6 +173,7 @@ impl Worker {
         self.host.metrics.step("sandbox", started.elapsed());
         self.sandbox_config = Some(config);
         self.sandbox_limits = resources::of_pod(&self.pod);
+        self.created_sandbox = true;
         match sandbox {
             Ok(id) => {
                 self.sandbox_failures = 0;

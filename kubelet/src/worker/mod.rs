@@ -63,6 +63,8 @@ pub struct Worker {
     sandbox_config: Option<PodSandboxConfig>,
     /// The pod's limits as the runtime knows them.
     sandbox_limits: resources::PodLimits,
+    /// Whether this process set up the pod's cgroup. An earlier one may have accepted a resize without applying it.
+    created_sandbox: bool,
     volumes: VolumeState,
     sandbox_failures: u32,
     /// The current wait for the pod network has had its event.
@@ -126,6 +128,7 @@ impl Worker {
         let probes = Probes::with(probes::Inputs::from(&*host), mailbox.clone());
         Worker {
             sandbox_limits: resources::of_pod(&crate::rules::allocation::remembered(&pod)),
+            created_sandbox: false,
             host,
             mailbox,
             pod,

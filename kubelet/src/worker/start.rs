@@ -108,7 +108,7 @@ impl Worker {
         let mut config =
             configured.map_err(|error| self.creation_failed(start, CONFIG_ERROR, &error.to_string()))?;
         self.mount_volume_images(start, container, &volume_images, &mut config)?;
-        if start.restart_count > 0 || self.has_new_limits() {
+        if start.restart_count > 0 || !self.created_sandbox || self.has_new_limits() {
             // The container may have been resized while it was not running.
             self.update_cgroup()
                 .await
