@@ -1,7 +1,7 @@
-//! The spec of a pod during a write that cannot change it.
+//! The spec of a pod during a write that does not change it.
 //!
-//! Most writes of a pod are its binding and its statuses. They parse the spec without its largest fields, and copy its
-//! stored text to their result. Webhooks, policies and error messages get the whole spec.
+//! Most writes of a pod are its binding, its statuses, changes of its metadata and its deletion. They parse the spec without
+//! its largest fields, and copy its stored text to their result. Webhooks, policies and error messages get the whole spec.
 
 use std::ops::Range;
 use std::sync::OnceLock;
@@ -13,8 +13,8 @@ use keelson_schema::types::TypeDef;
 use crate::storage::codec;
 
 /// The fields of a spec and its containers that no default, admission plugin or validation of these writes depends on.
-const OMITTED: [&[u8]; 13] = [
-    b"affinity",
+/// A valid spec stays valid without them.
+const OMITTED: [&[u8]; 12] = [
     b"args",
     b"command",
     b"env",
@@ -24,7 +24,7 @@ const OMITTED: [&[u8]; 13] = [
     b"ports",
     b"readinessProbe",
     b"startupProbe",
-    b"tolerations",
+    b"volumeDevices",
     b"volumeMounts",
     b"volumes",
 ];
@@ -52,6 +52,10 @@ impl FixedSpec {
             parsed: OnceLock::new(),
         };
         (out, spec)
+    }
+
+    pub(crate) fn text(&self) -> &[u8] {
+        &self.whole
     }
 
     /// Gives an encoded pod the stored fields of its spec. A field that the write added, such as `nodeName`, stays.
@@ -103,7 +107,11 @@ fn write_abridged(object: &[u8], out: &mut Vec<u8>) {
     let kept = codec::members(object).filter(|member| !OMITTED.contains(&member.key));
     for (index, member) in kept.enumerate() {
         out.extend((index > 0).then_some(b','));
-        if !matches!(member.key, b"containers" | b"initContainers") || !member.value.starts_with(b"[{") {
+        if !matches!(
+            member.key,
+            b"containers" | b"initContainers" | b"ephemeralContainers"
+        ) || !member.value.starts_with(b"[{")
+        {
             out.extend_from_slice(member.text);
             continue;
         }
@@ -134,7 +142,7 @@ mod tests {
             json!({"name": "a", "env": [{"name": "]}\"", "value": "\\"}], "restartPolicy": "Never"});
         let pod = json!({"metadata": {"labels": {"spec": "env"}}, "status": {}, "spec": {
             "volumes": [{"name": "v"}], "containers": [container, container], "nodeSelector": {"env": "a"},
-            "tolerations": [{"key": "k"}], "priority": 1, "fieldOfLaterRelease": true,
+            "priority": 1, "fieldOfLaterRelease": true,
         }});
         let text = Bytes::from(json::to_vec(&pod, def()));
         let (abridged, spec) = FixedSpec::abridge(&text, codec::member(&text, 0, "spec").unwrap());

@@ -145,6 +145,16 @@ impl<'a> Transaction<'a> {
         self.fixed_spec.as_ref()
     }
 
+    /// Continues with the whole spec. Returns whether it was abridged.
+    pub(crate) fn parse_whole_spec(&mut self) -> bool {
+        if self.fixed_spec.take().is_none() {
+            return false;
+        }
+        let abridged = self.current.take();
+        self.current = abridged.and_then(|pod| Current::parse(pod.json, pod.revision, self.hub));
+        true
+    }
+
     /// An encoded object with its whole spec.
     fn restored(&self, json: Bytes) -> Result<Bytes, Status> {
         let Some(spec) = &self.fixed_spec else {

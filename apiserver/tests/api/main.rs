@@ -44,6 +44,7 @@ mod samples;
 mod security;
 mod services;
 mod takeover;
+mod unchanged_spec;
 mod unreadable;
 mod upstream;
 mod wait;

@@ -14,7 +14,7 @@ const REGISTRATION: &str = "/apis/admissionregistration.k8s.io/v1";
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 
 /// A policy for deployments and its binding.
-async fn enforce(client: &Client, kind: &str, name: &str, spec: Value, actions: Value) {
+pub async fn enforce(client: &Client, kind: &str, name: &str, spec: Value, actions: Value) {
     let mut policy = json!({"metadata": {"name": name}, "spec": {"matchConstraints": {"resourceRules": [{
         "apiGroups": ["apps"], "apiVersions": ["v1"], "operations": ["CREATE", "UPDATE"],
         "resources": ["deployments"]}]}}});

@@ -15,6 +15,7 @@ mod fields;
 pub mod packed;
 mod set;
 mod typed;
+mod unchanged;
 mod versions;
 
 use std::borrow::Cow;
@@ -29,6 +30,7 @@ use entries::Entry;
 use fields::Fields;
 use set::Set;
 use typed::Type;
+pub use unchanged::is_unchanged_by;
 use versions::Changes;
 pub use versions::{Known, Versions};
 
@@ -187,6 +189,8 @@ struct Apply<'a> {
     subresource: &'a str,
     /// The server's time in RFC 3339.
     now: &'a str,
+    /// The part of the configuration that is merged, if the rest is known to change nothing.
+    changes: Option<&'a Value>,
 }
 
 /// Applies a configuration to the live object (`None` creates); the result is fitted to its definition.
@@ -226,6 +230,7 @@ pub fn apply_packed(
         force,
         subresource,
         now,
+        changes: None,
     };
     let config = configuration(applied)?;
     let fields = owned_fields(&config, applied, known.def, subresource)?;
@@ -238,6 +243,39 @@ pub fn apply_packed(
         owners = took(&blank(known.def), &bare, known, owners, writer, now);
     }
     merged(live_object, &config, known, owners, fields, &request)
+}
+
+/// As [`apply_packed`] without a subresource, where all of `applied` outside `changes` [changes nothing](is_unchanged_by).
+/// `live` may lack the fields that `changes` does not name.
+///
+/// Returns `None` if the whole object is needed: it has no owners yet, or the manager gives up a field.
+///
+/// # Errors
+/// As [`apply`].
+pub fn apply_changes(
+    live: &Value,
+    applied: &Value,
+    changes: &Value,
+    def: &TypeDef,
+    manager: &str,
+    force: bool,
+    now: &str,
+) -> Result<Option<Value>, Status> {
+    let request = Apply {
+        manager,
+        force,
+        subresource: "",
+        now,
+        changes: Some(changes),
+    };
+    let config = configuration(applied)?;
+    let fields = owned_fields(&config, applied, def, "")?;
+    let (owners, writer) = (entries::read(live), Entry::new(manager, true, "", ""));
+    let gives_up = |owner: &Entry| owner.is_same(&writer) && !owner.fields.is_within(&fields);
+    if owners.is_empty() || owners.iter().any(gives_up) {
+        return Ok(None);
+    }
+    merged(live, &config, def.into(), owners, fields, &request).map(Some)
 }
 
 /// Merges a configuration into an object as an apply does, without owners: for mutating policies, whose changes nobody
@@ -338,7 +376,7 @@ fn merged(
         .position(|owner| owner.is_same(&writer))
         .map(|at| owners.remove(at));
     writer.fields = fields;
-    let mut whole = typed::merge(live, config, of);
+    let mut whole = typed::merge(live, request.changes.unwrap_or(config), of);
     if whole.get("metadata").is_some() {
         meta::set(&mut whole, "managedFields", Value::Null);
     }

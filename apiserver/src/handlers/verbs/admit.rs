@@ -6,7 +6,7 @@ use keelson_admission::{AdmissionAttributes, Operation, resource_claims};
 use keelson_auth::authz::rbac::escalation;
 use keelson_machinery::{GroupResource, GroupVersionKind, Status, Value};
 
-use super::{Target, rules};
+use super::{Target, rules, unchanged_spec};
 use crate::cache::incomplete;
 use crate::handlers::Api;
 use crate::handlers::admission;
@@ -75,7 +75,10 @@ impl<'a> Write<'a> {
     pub async fn mutate(&self, api: &Api, context: &mut Context, object: &mut Value) -> Result<(), Status> {
         let start = Instant::now();
         let outcome = self.change(api, context, object).await;
-        let (metrics, rejected) = (&api.metrics.admission, outcome.is_err());
+        let rejected = outcome
+            .as_ref()
+            .is_err_and(|status| !unchanged_spec::is_abandoned(status));
+        let metrics = &api.metrics.admission;
         metrics.stepped(self.operation, Step::Admit, rejected, start.elapsed());
         outcome
     }
@@ -96,7 +99,10 @@ impl<'a> Write<'a> {
             let attributes = self.attributes(api, context);
             retry_if_stale(api, || api.admission.mutate(&attributes, object, &*api.reader)).await?;
         }
-        admission::mutate(api, context, self, object).await
+        // Webhooks can be shown the whole spec only while the abridged one is unchanged.
+        unchanged_spec::check(context, self.target, object, self.old)?;
+        admission::mutate(api, context, self, object).await?;
+        unchanged_spec::check(context, self.target, object, self.old)
     }
 
     /// Runs validating admission and charges quota.

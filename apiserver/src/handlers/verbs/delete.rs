@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::admit::Write;
 use super::delete_options::{DeleteOptions, Propagation};
-use super::{Target, rules};
+use super::{Target, rules, unchanged_spec};
 use crate::handlers::Api;
 use crate::handlers::encoding::object;
 use crate::registry::traits;
@@ -42,8 +42,12 @@ pub async fn run(
     evicted: bool,
 ) -> Result<Done, Status> {
     let served = &target.served;
-    let mut transaction = Transaction::begin(api, &served.hub, target.key());
+    let mut transaction = match unchanged_spec::is_pod(target) && !options.dry_run {
+        true => Transaction::begin_with_fixed_spec(api, &served.hub, target.key()),
+        false => Transaction::begin(api, &served.hub, target.key()),
+    };
     loop {
+        unchanged_spec::attach(context, &transaction);
         let decided = match transaction.current() {
             None => Err(target.not_found()),
             Some(current) => decide(api, context, target, current, options, evicted).await,

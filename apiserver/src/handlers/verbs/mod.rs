@@ -15,6 +15,7 @@ pub mod patch;
 mod pod_summary;
 mod privileged;
 pub mod rules;
+mod unchanged_spec;
 pub mod update;
 pub mod watch;
 mod write_options;

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::decode::{check_kind, read_body, strictness};
 use super::update::{Change, Managed, respond};
-use super::{Target, create, owners, rules};
+use super::{Target, create, owners, rules, unchanged_spec};
 use crate::handlers::Api;
 use crate::registry::fixed_spec::FixedSpec;
 use crate::registry::transaction::Transaction;
@@ -62,14 +62,18 @@ struct Patch {
 }
 
 impl Patch {
-    /// Whether it is sent to a pod's status, and can neither read nor write the spec.
-    fn is_of_pod_status(&self, target: &Target) -> bool {
-        let mut keys = self.body.as_object().into_iter().flat_map(|body| body.keys());
-        target.subresource == "status"
-            && target.served.api_version == "v1"
-            && target.served.gvk.kind == "Pod"
-            && matches!(self.form, Form::Merge | Form::Strategic)
-            && keys.all(|key| key == "metadata" || key == "status")
+    /// Whether it is sent to a pod, and is worth trying with an abridged spec.
+    fn may_keep_pod_spec(&self, target: &Target) -> bool {
+        let is_beside_spec = |key: &String| matches!(&**key, "apiVersion" | "kind" | "metadata" | "status");
+        unchanged_spec::is_pod(target)
+            && match (self.form, &*target.subresource) {
+                (Form::Merge | Form::Strategic, "" | "status") => self
+                    .body
+                    .as_object()
+                    .is_some_and(|body| body.keys().all(is_beside_spec)),
+                (Form::Apply, "") => true,
+                _ => false,
+            }
     }
 }
 
@@ -77,16 +81,12 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
     let patch = read(context, target).await?;
     let dry_run = context.dry_run()?;
     let served = &target.served;
-    let mut transaction = match patch.is_of_pod_status(target) {
+    let mut transaction = match patch.may_keep_pod_spec(target) {
         true => Transaction::begin_with_fixed_spec(api, &served.hub, target.key()),
         false => Transaction::begin(api, &served.hub, target.key()),
     };
     loop {
-        // For webhooks, policies and error messages.
-        match transaction.fixed_spec() {
-            Some(spec) => context.parts.extensions.insert(spec.clone()),
-            None => context.parts.extensions.remove(),
-        };
+        unchanged_spec::attach(context, &transaction);
         let decided = match transaction.current() {
             None if patch.form == Form::Apply && target.subresource.is_empty() => {
                 if !transaction.reconsider().await? {
@@ -124,6 +124,7 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
                     return respond(target, &done);
                 }
             }
+            Err(status) if unchanged_spec::is_abandoned(&status) && transaction.parse_whole_spec() => {}
             Err(status) => {
                 if !transaction.reconsider().await? {
                     return Err(status);
@@ -203,8 +204,10 @@ async fn patched(
 ) -> Result<Value, Status> {
     let served = &target.served;
     if patch.form == Form::Apply {
-        let applied = owners::applied(api, context, target, Some(live), &patch.body, patch.force);
-        let mut new = applied.await?;
+        let mut new = match context.parts.extensions.get() {
+            Some(spec) => unchanged_spec::apply(context, target, spec, live, &patch.body, patch.force)?,
+            None => owners::applied(api, context, target, Some(live), &patch.body, patch.force).await?,
+        };
         rules::check_identity(&mut new, target)?;
         note_applied_twice(context, patch)?;
         served.kind.set_defaults(&mut new);
