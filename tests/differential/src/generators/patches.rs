@@ -1,4 +1,4 @@
-//! Random histories of a Deployment: applies by several managers, mixed with the three other patch forms.
+//! Random histories of Deployments and pods: applies by several managers, mixed with other patch forms.
 
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -9,14 +9,64 @@ use crate::case::{self, Case, Request, Suite};
 
 const HISTORY_LENGTH: usize = 8;
 const COLLECTION: &str = "/apis/apps/v1/namespaces/default/deployments";
+const PODS: &str = "/api/v1/namespaces/default/pods";
 
 pub fn suites(random: &mut StdRng, requests: usize) -> Vec<Suite> {
-    let cases = (0..requests / HISTORY_LENGTH).map(|index| history(random, &format!("history-{index}")));
-    vec![Suite {
-        name: "patches".to_owned(),
-        cases: cases.collect(),
+    let mut suite = |name: &str, requests: usize, history: fn(&mut StdRng, &str) -> Case| Suite {
+        name: name.to_owned(),
+        cases: (0..requests / HISTORY_LENGTH)
+            .map(|index| history(random, &format!("history-{index}")))
+            .collect(),
         ..Suite::default()
-    }]
+    };
+    vec![
+        suite("patches", requests, history),
+        suite("pod patches", requests / 2, pod_history),
+    ]
+}
+
+/// Most of these writes leave the spec unchanged, which Keelson handles without parsing all of it.
+fn pod_history(random: &mut StdRng, name: &str) -> Case {
+    let path = format!("{PODS}/{name}");
+    let mut requests = vec![Request::patch(&path, case::APPLY, pod(random, name)).query("fieldManager=one")];
+    for _ in 1..HISTORY_LENGTH {
+        let object = pod(random, name);
+        let request = match random.random_range(0..6) {
+            0 => Request::patch(&path, case::MERGE_PATCH, json!({"metadata": object["metadata"]})),
+            1 | 2 => Request::patch(&path, case::APPLY, object),
+            _ => Request::patch(&path, case::APPLY, object).query("force=true"),
+        };
+        requests.push(request.query(pick(random, &["fieldManager=one", "fieldManager=two"])));
+    }
+    Case::new(name, requests)
+}
+
+fn pod(random: &mut StdRng, name: &str) -> Value {
+    let [a, b] = ["A", "B"].map(|name| json!({"name": name, "value": "1"}));
+    let [own, added] = ["own", "added"].map(|key| json!({"key": key, "operator": "Exists"}));
+    let mut pod = json!({"apiVersion": "v1", "kind": "Pod",
+        "metadata": {"name": name, "labels": {"a": pick(random, &["1", "2"]), "b": "1"}},
+        "spec": {"automountServiceAccountToken": false, "tolerations": [own], "containers": [
+            {"name": "a", "image": "a", "args": ["x", "y"], "env": [a, b], "ports": [{"containerPort": 80}]},
+        ]},
+    });
+    let variations = [
+        ("/metadata/labels", json!({"a": "1"})),
+        ("/spec/tolerations", json!([own, added])),
+        ("/spec/containers/0/image", json!("b")),
+        ("/spec/containers/0/args", json!(["x"])),
+        ("/spec/containers/0/env", json!([a])),
+        ("/spec/containers/0/env", json!([b, a])),
+        (
+            "/spec/containers/0/ports/0",
+            json!({"containerPort": 80, "protocol": "UDP"}),
+        ),
+    ];
+    let (pointer, value) = pick(random, &variations);
+    if let Some(place) = pod.pointer_mut(pointer).filter(|_| random.random_bool(0.4)) {
+        *place = value;
+    }
+    pod
 }
 
 fn history(random: &mut StdRng, name: &str) -> Case {
