@@ -187,6 +187,11 @@ impl Worker {
         result.map_err(|error| {
             let message = format!("Error: {}", error.reason);
             record_event(EventType::Warning, "Failed", message);
+            // Upstream reports the back-off at once only if the sandbox's start causes another sync.
+            let first_init = pod::init_containers(&pod).first();
+            if error.reason == "ErrImagePull" && first_init.is_some_and(|first| first.name != start.name) {
+                return Failure::soon(error.reason, error.message, CREATE_RETRY_S);
+            }
             Failure {
                 reason: error.reason,
                 message: error.message,
