@@ -244,6 +244,18 @@
   at: '^(calls/CreateContainer |status/podIP|host/pod/etc-hosts$|handlers/|events/Warning Unhealthy)'
   ignore: '<sandbox/\d>|10\.8\d\.'
 - kind: bug
+  why: "Init containers and sidecars run again in the new sandbox."
+  after: *killed-the-pod
+  life: *restart-rule
+  at: '^((calls/\w+ |order/|logs/|host/logs/)(init|setup|sidecar|proxy)/|host/logLinks/.*-<(init|setup|sidecar|proxy)/|status/initContainerStatuses/\w+/(containerID|restartCount|state/terminated/containerID|lastState(/.*)?)$)'
+- kind: bug
+  why: "They find their images present."
+  after: *killed-the-pod
+  life: *restart-rule
+  at: '^events/Normal Pulled spec.initContainers'
+  ignore: '^Container image \S+ already present on machine \| '
+- {kind: bug, why: "The pod is Pending meanwhile.", after: *killed-the-pod, life: *restart-rule, at: ^phases$, ignore: ' Pending Running'}
+- kind: bug
   why: "Upstream's events do not name the probes that killed the container."
   after: *killed-the-pod
   life: *restart-rule
