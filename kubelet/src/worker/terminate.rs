@@ -34,7 +34,7 @@ impl Worker {
             tokio::time::sleep(RETRY).await;
             return Next::Again;
         }
-        self.probes.stop_all();
+        self.probes.remove_all();
         if self.seen.runtime.any_running() || self.seen.runtime.sandboxes.iter().any(|s| s.ready) {
             self.adopted = false;
             tokio::time::sleep(RETRY).await;

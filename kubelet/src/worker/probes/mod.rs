@@ -5,7 +5,7 @@ mod run;
 pub mod verdict;
 
 use crate::resources::cri::Cri;
-use crate::resources::metrics::Metrics;
+use crate::resources::metrics::{Metrics, ProbeCounters};
 use crate::rules::plan::Seen;
 use crate::rules::pod::{self, Kind};
 use crate::rules::runtime::state::ContainerState;
@@ -59,6 +59,8 @@ pub struct Probes {
     inputs: Arc<Inputs>,
     mailbox: Arc<Mailbox>,
     running: HashMap<(String, Type), AbortHandle>,
+    /// By container name. The series outlast the instance that a failed probe kills.
+    results: HashMap<(String, Type), Arc<ProbeCounters>>,
 }
 
 impl Probes {
@@ -67,6 +69,7 @@ impl Probes {
             inputs: Arc::new(inputs),
             mailbox,
             running: HashMap::new(),
+            results: HashMap::new(),
         }
     }
 
@@ -107,6 +110,7 @@ impl Probes {
                         kind: member.kind,
                         container: member.container.clone().into_owned(),
                         container_id: latest.id.clone(),
+                        results: self.results_of(pod, &member.container.name, type_),
                         ip,
                         type_,
                         age: latest
@@ -118,6 +122,28 @@ impl Probes {
                 }
             }
         }
+    }
+
+    fn results_of(&mut self, pod: &Pod, container: &str, type_: Type) -> Arc<ProbeCounters> {
+        let create = || {
+            Arc::new(self.inputs.metrics.probe(vec![
+                ("container", container.into()),
+                ("namespace", pod::namespace(pod).into()),
+                ("pod", pod::name(pod).into()),
+                ("pod_uid", pod::uid(pod).into()),
+                ("probe_type", type_.title().into()),
+            ]))
+        };
+        self.results
+            .entry((container.to_owned(), type_))
+            .or_insert_with(create)
+            .clone()
+    }
+
+    /// Ends all probes and removes their metrics.
+    pub(super) fn remove_all(&mut self) {
+        self.stop_all();
+        self.results.clear();
     }
 
     /// Ends the probes of one container.
@@ -157,6 +183,7 @@ struct Target {
     kind: Kind,
     container: Container,
     container_id: String,
+    results: Arc<ProbeCounters>,
     ip: String,
     type_: Type,
     /// How long the container has been running when the task started.
@@ -193,13 +220,6 @@ async fn watch(inputs: Arc<Inputs>, mailbox: Arc<Mailbox>, target: Target) {
     let mut ticks = tokio::time::interval(period);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut counter = Counter::new(&probe);
-    let results = inputs.metrics.probe(vec![
-        ("container", target.container.name.clone()),
-        ("namespace", pod::namespace(&target.pod).into()),
-        ("pod", pod::name(&target.pod).into()),
-        ("pod_uid", pod::uid(&target.pod).into()),
-        ("probe_type", target.type_.title().into()),
-    ]);
     loop {
         ticks.tick().await;
         let started = std::time::Instant::now();
@@ -214,9 +234,9 @@ async fn watch(inputs: Arc<Inputs>, mailbox: Arc<Mailbox>, target: Target) {
         record_event(&inputs, &target, &outcome);
         let success = matches!(outcome, Outcome::Success | Outcome::Warning(_));
         let is_unknown = matches!(outcome, Outcome::Unknown(_));
-        results.count((!is_unknown).then_some(success));
+        target.results.count((!is_unknown).then_some(success));
         if success {
-            results.time(started.elapsed());
+            target.results.time(started.elapsed());
         }
         if let Some(verdict) = counter.count(success, is_unknown) {
             let verdict = Verdict {
