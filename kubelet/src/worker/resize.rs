@@ -135,7 +135,9 @@ impl Worker {
         let linux = self.current_sandbox_config().linux;
         let overhead = linux.and_then(|linux| linux.overhead).unwrap_or_default();
         let mut own = self.host.cgroups.limits(&self.host.cgroups.pod_parent(&self.pod));
-        own.cpu_shares -= overhead.cpu_shares;
+        if overhead.cpu_shares > 0 {
+            own.cpu_shares = resources::shares_without(own.cpu_shares, overhead.cpu_shares);
+        }
         if own.cpu_quota > 0 {
             own.cpu_quota -= overhead.cpu_quota;
         }

@@ -53,6 +53,12 @@ pub fn shares(milli_cpu: i64) -> i64 {
     }
 }
 
+/// A pod's shares without those of its overhead. Shares are rounded, so the requests behind them are subtracted.
+pub(crate) fn shares_without(total: i64, overhead: i64) -> i64 {
+    let milli_cpu = |shares: i64| (shares * 1000 + 1023) / 1024;
+    shares(milli_cpu(total) - milli_cpu(overhead))
+}
+
 /// cgroup v2 weight for the same shares.
 pub fn weight(shares: i64) -> i64 {
     1 + ((shares - 2) * 9999) / 262_142
@@ -220,6 +226,12 @@ mod tests {
     use super::*;
     use k8s_openapi::api::core::v1::PodSpec;
     use serde_json::json;
+
+    #[test]
+    fn shares_without_overhead_keep_the_minimum() {
+        assert_eq!([3, 4, 10].map(|total| shares_without(total, 3)), [2, 2, 7]);
+        assert_eq!(shares_without(shares(250), 0), shares(250));
+    }
 
     fn pod(resources: serde_json::Value) -> Pod {
         let mut container = serde_json::from_value(json!({"name": "c", "resources": resources})).unwrap();
