@@ -79,14 +79,14 @@
   at: '^(calls/UpdatePodSandboxResources|order/sandbox/)'
   life: '"memory":"24Mi"'
   upstream: '^([^R]|.*UpdatePodSandboxResources)'
-  keelson: '^(<absent>|RunPodSandbox(, StopPodSandbox)?)$'
+  keelson: '^(<absent>|RunPodSandbox(, RunPodSandbox)?(, StopPodSandbox)?)$'
 - kind: bug
   why: "It does so too when a container's new CPU limit leaves the pod unlimited, so that nothing has changed."
   after: {at: '^calls/UpdatePodSandboxResources .*/cpu_quota$', upstream: ^-1$, keelson: ^<absent>$}
   at: '^(calls/UpdatePodSandboxResources|order/sandbox/)'
   life: '"cpu":"700m"'
   upstream: '^([^R]|.*UpdatePodSandboxResources)'
-  keelson: '^(<absent>|RunPodSandbox(, StopPodSandbox)?)$'
+  keelson: '^(<absent>|RunPodSandbox(, RunPodSandbox)?(, StopPodSandbox)?)$'
 - kind: bug
   why: "Upstream never updates the pod's cgroup for a container that is resized while it does not run."
   at: '^host/cgroup/cpu\.shares$'
@@ -111,7 +111,7 @@
   life: 'sidecar, (proxy|setup).*resources (sidecar|proxy).*"subresource":"/resize"'
   at: '^(calls/UpdatePodSandboxResources|order/sandbox/)'
   upstream: '^([^R]|.*UpdatePodSandboxResources)'
-  keelson: '^(<absent>|RunPodSandbox(, StopPodSandbox)?)$'
+  keelson: '^(<absent>|RunPodSandbox(, RunPodSandbox)?(, StopPodSandbox)?)$'
 - {kind: bug, why: "That limit also bounds the pod's tmpfs volumes.", at: '^(host|inside/\w+)/mounts/', life: *after-limited-sidecar, ignore: 'size=\d+k'}
 - kind: bug
   why: "Having taken up a rejected pod again, upstream answers as if its containers had existed."
