@@ -87,7 +87,9 @@ impl Context {
 
     /// The cache of pods that the built-in controllers share.
     pub(crate) fn cached_pods(&self) -> Informer<CachedPod> {
-        self.informer()
+        let informer = self.informers.get_with_decoding_thread();
+        self.needs.lock().push(informer.follow());
+        informer
     }
 
     /// A shared cache of pods, without the fields that only nodes need. The built-in controllers use a smaller one.

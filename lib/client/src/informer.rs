@@ -11,6 +11,7 @@ use std::fmt::Debug;
 use std::sync::{Arc, OnceLock};
 
 use futures::StreamExt;
+use futures::stream::BoxStream;
 use kube::runtime::watcher;
 use kube::{Api, Client, Resource};
 use parking_lot::{Mutex, RwLock};
@@ -23,7 +24,7 @@ use crate::projection::{Projected, Projection};
 use crate::store::{Event, IndexFn, Key, Store};
 use crate::subscription::{Shared as Queue, Subscription};
 use crate::watch_failures::WatchFailures;
-use crate::watching;
+use crate::{decoding_thread, watching};
 
 /// What an informer can hold: any k8s-openapi kind.
 pub trait Object:
@@ -79,23 +80,23 @@ pub fn informer<K: Object>(api: Api<K>, config: watcher::Config) -> Informer<K> 
 
 /// As [`informer`]; `trim` drops from each object what its users never read.
 pub fn informer_trimmed<K: Object>(api: Api<K>, config: watcher::Config, trim: fn(&mut K)) -> Informer<K> {
-    start(api, config, without_managed_fields, |object| object, trim)
+    start(watch(api, config, without_managed_fields), |object| object, trim)
 }
 
-/// Starts an informer whose objects are decoded as `W`.
-fn start<W: Object, K: Object>(
-    api: Api<W>,
-    config: watcher::Config,
-    adapt: fn(Client) -> Client,
-    convert: fn(W) -> K,
-    trim: fn(&mut K),
-) -> Informer<K> {
-    let informer = Informer::detached(trim);
+type Watch<K> = BoxStream<'static, watcher::Result<watcher::Event<K>>>;
+
+fn watch<K: Object>(api: Api<K>, config: watcher::Config, adapt: fn(Client) -> Client) -> Watch<K> {
     let config = match config.page_size {
         Some(_) => config,
         None => config.page_size(limits::LIST_PAGE_SIZE),
     };
-    tokio::spawn(feed(informer.clone(), api, config, adapt, convert));
+    watching::watch(api, config, adapt).boxed()
+}
+
+/// Starts an informer whose objects are decoded as `W`.
+fn start<W: Object, K: Object>(watch: Watch<W>, convert: fn(W) -> K, trim: fn(&mut K)) -> Informer<K> {
+    let informer = Informer::detached(trim);
+    tokio::spawn(feed(informer.clone(), watch, convert));
     informer
 }
 
@@ -240,14 +241,7 @@ fn version<K: Object>(object: &K) -> u64 {
     version.and_then(|v| v.parse().ok()).unwrap_or(0)
 }
 
-async fn feed<W: Object, K: Object>(
-    informer: Informer<K>,
-    api: Api<W>,
-    config: watcher::Config,
-    adapt: fn(Client) -> Client,
-    convert: fn(W) -> K,
-) {
-    let mut stream = std::pin::pin!(watching::watch(api, config, adapt));
+async fn feed<W: Object, K: Object>(informer: Informer<K>, mut stream: Watch<W>, convert: fn(W) -> K) {
     let mut failures = WatchFailures::new(K::kind(&()));
     while let Some(next) = stream.next().await {
         match next {
@@ -327,7 +321,16 @@ impl Informers {
 
     /// As `get`; `trim` counts only for the first who asks.
     pub fn get_trimmed<K: Object>(&self, trim: fn(&mut K)) -> Informer<K> {
-        self.get_or_start(|object| object, trim)
+        self.get_or_start(|watch| watch, |object| object, trim)
+    }
+
+    /// As `get`, and another thread decodes the objects. The cache still changes only in a task of the caller's runtime.
+    pub fn get_with_decoding_thread<K: Object>(&self) -> Informer<K> {
+        self.get_or_start(
+            |watch| decoding_thread::spawn(watch).boxed(),
+            |object| object,
+            |_| {},
+        )
     }
 
     /// As `get_trimmed`, and the fields that `P` skips are not decoded.
@@ -335,17 +338,23 @@ impl Informers {
         &self,
         trim: fn(&mut P::Object),
     ) -> Informer<P::Object> {
-        self.get_or_start(|object: Projected<P>| object.0, trim)
+        self.get_or_start(|watch| watch, |object: Projected<P>| object.0, trim)
     }
 
-    fn get_or_start<W: Object, K: Object>(&self, convert: fn(W) -> K, trim: fn(&mut K)) -> Informer<K> {
+    fn get_or_start<W: Object, K: Object>(
+        &self,
+        wrap: fn(Watch<W>) -> Watch<W>,
+        convert: fn(W) -> K,
+        trim: fn(&mut K),
+    ) -> Informer<K> {
         let mut entries = self.entries.lock();
         let entry = entries.entry(TypeId::of::<K>()).or_insert_with(|| {
             let client = self
                 .lean_client
                 .get_or_init(|| without_managed_fields(self.client.clone()));
             let api = Api::all(client.clone());
-            let informer = start(api, watcher::Config::default(), |client| client, convert, trim);
+            let events = watch(api, watcher::Config::default(), |client| client);
+            let informer = start(wrap(events), convert, trim);
             Entry {
                 informer: Box::new(informer.clone()),
                 cache: Arc::new(informer),

@@ -12,6 +12,7 @@ pub mod changes;
 mod config;
 pub mod connection;
 pub mod correlator;
+mod decoding_thread;
 pub mod election;
 pub mod events;
 pub mod informer;

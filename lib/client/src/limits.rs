@@ -40,3 +40,5 @@ pub const RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
 pub const WATCHES_PER_CONNECTION: usize = 64;
 /// Watches whose connection is remembered.
 pub const WATCHED_PATHS_MAX: usize = 4096;
+/// Events that a decoding thread may be ahead of their cache.
+pub(crate) const DECODED_EVENTS_MAX: usize = 512;
