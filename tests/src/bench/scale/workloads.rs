@@ -29,6 +29,9 @@ pub struct Capacity {
     /// Running pods, rounded up to hundreds
     #[arg(long, default_value_t = 150_000)]
     pods: usize,
+    /// Rollouts and restarts on the filled cluster
+    #[arg(long, default_value_t = 3)]
+    rounds: u32,
     #[command(flatten)]
     variety: objects::Variety,
 }
@@ -113,10 +116,28 @@ async fn roll(connection: &Connection, number: usize, revision: u32) -> anyhow::
 pub async fn capacity(programs: &Programs, options: &Capacity) -> anyhow::Result<()> {
     let mut plane = Plane::start(programs).await?;
     let deployments = options.pods.div_ceil(REPLICAS);
-    let (nodes, connection) = populate(&mut plane, options.nodes, deployments, options.variety).await?;
+    let (nodes, _) = populate(&mut plane, options.nodes, deployments, options.variety).await?;
+    for round in 0..options.rounds {
+        roll_and_restart(&mut plane, &nodes, deployments.min(ROLLED), round).await?;
+    }
+    let end = Instant::now() + OBSERVATION;
+    until("the grace period is over", async || {
+        plane.restart_ended().map(|()| Instant::now() > end)
+    })
+    .await?;
+    println!(
+        "{} nodes were marked NotReady: {}",
+        nodes::unready(&plane).await?,
+        plane.usage()?
+    );
+    Ok(())
+}
+
+async fn roll_and_restart(plane: &mut Plane, nodes: &Nodes, rolled: usize, round: u32) -> anyhow::Result<()> {
     nodes.take_latencies();
-    let (rolled, began) = (deployments.min(ROLLED), Instant::now());
-    futures::future::try_join_all((0..rolled).map(|number| roll(&connection, number, 1))).await?;
+    let (bench, began) = (plane.connect().await?, Instant::now());
+    futures::future::try_join_all((0..rolled).map(|number| roll(&bench.connections[0], number, 2 * round)))
+        .await?;
     let sample = nodes.take_latencies();
     let [p50, p99] = [50, 99].map(|percent| millis(percentile(&sample, percent)));
     println!(
@@ -133,20 +154,10 @@ pub async fn capacity(programs: &Programs, options: &Capacity) -> anyhow::Result
     // A restarted controller manager judges no node before its caches are filled, which a rollout proves.
     let bench = plane.connect().await?;
     tokio::select! {
-        rolled = roll(&bench.connections[0], 0, 2) => rolled?,
+        rolled = roll(&bench.connections[0], 0, 2 * round + 1) => rolled?,
         failed = until("the rollout is complete", async || plane.restart_ended().map(|()| false)) => failed?,
     }
     println!("next rollout complete after {} s", began.elapsed().as_secs());
-    let end = Instant::now() + OBSERVATION;
-    until("the grace period is over", async || {
-        plane.restart_ended().map(|()| Instant::now() > end)
-    })
-    .await?;
-    println!(
-        "{} nodes were marked NotReady: {}",
-        nodes::unready(&plane).await?,
-        plane.usage()?
-    );
     Ok(())
 }
 
