@@ -10,6 +10,7 @@ mod frames;
 mod leader;
 mod load;
 mod process;
+mod snapshot;
 mod steady;
 mod table;
 mod watchers;
@@ -91,6 +92,8 @@ pub enum Part {
     Stop,
     /// The leader gets SIGKILL
     Kill,
+    /// Latency while kube-store writes a snapshot
+    Snapshot,
 }
 
 /// Runs the parts and prints the table.
@@ -115,6 +118,9 @@ async fn run_parts(options: &Options, work: &std::path::Path, table: &mut Table)
     }
     if wants(Part::Bulk) {
         bulk::run(options, work, table).await?;
+    }
+    if wants(Part::Snapshot) {
+        snapshot::run(options, work, table).await?;
     }
     for (part, signal) in [
         (Part::Stop, nix::sys::signal::Signal::SIGTERM),

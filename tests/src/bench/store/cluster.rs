@@ -116,6 +116,24 @@ impl Cluster {
         }
     }
 
+    /// Turns kube-store's compression on, as `kubeadm init` does.
+    pub fn compress(&self) -> anyhow::Result<()> {
+        let output = std::process::Command::new(&self.program)
+            .args(["compression", "on", "--endpoints", &self.members[0].url])
+            .output()?;
+        anyhow::ensure!(
+            output.status.success(),
+            "{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        Ok(())
+    }
+
+    /// The directory of the first member's snapshots.
+    pub fn snapshot_dir(&self) -> PathBuf {
+        self.dir.join("m0/member/snap")
+    }
+
     /// Members' addresses.
     pub fn urls(&self) -> Vec<String> {
         self.members.iter().map(|member| member.url.clone()).collect()
