@@ -131,7 +131,7 @@ impl Observer<'_> {
     async fn volume_usage(&self) -> Result<BTreeMap<String, String>> {
         let is_reported = |object: &Value| object["spec"]["csi"]["driver"] == csi::DRIVERS[1];
         let namespace = self.journal.lock().lives.values().find_map(|entry| {
-            let is_running = entry.pod["status"]["phase"] == "Running";
+            let is_running = entry.pod["status"]["phase"] == "Running" && !entry.stuck;
             (is_running && entry.life.objects.iter().any(is_reported)).then(|| entry.life.namespace())
         });
         let mut usage = BTreeMap::new();
