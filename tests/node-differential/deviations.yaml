@@ -154,6 +154,13 @@
   upstream: '^(true|(Pending )?Running|<absent>|ContainersNotReady|containers with unready status: .*)$'
 - {kind: bug, why: "That pod keeps its files and mounts.", after: *left-running, life: *lost-sandbox, at: ^host/, keelson: ^<absent>$}
 - kind: bug
+  why: "It still observes the generation of its deletion, unlike a pod that has ended."
+  after: *left-running
+  life: 'policy Never.*killSandbox.*; deletion'
+  at: '^status/(conditions/\w+/)?observedGeneration$'
+  upstream: ^2$
+  keelson: ^1$
+- kind: bug
   why: "Its CSI volumes are unpublished only when it is deleted."
   after: *left-running
   life: *lost-sandbox
