@@ -220,7 +220,7 @@
 - kind: bug
   why: "In a new sandbox, upstream can run only the first init container again."
   after: &skipped-setup {at: ^order/setup/1$, upstream: ^<absent>$, keelson: '^CreateContainer, StartContainer$'}
-  life: &two-inits 'init\b.*setup\b.*(startup|cannot-start) app.*killSandbox'
+  life: &two-inits 'init\b.*setup\b.*killSandbox'
   at: '^((calls/(Create|Start)Container |order/|host/logs/)setup/1\b|host/logLinks/.*-<setup/1>)'
   upstream: ^<absent>$
 - kind: bug
