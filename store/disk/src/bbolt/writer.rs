@@ -11,6 +11,8 @@ use crate::{DiskError, DiskFile};
 
 /// Bytes collected before they are written to the file.
 const BUFFER_BYTES: usize = 1 << 20;
+/// Bytes written between two syncs. A sync of the log can wait for this much of the file.
+const SYNC_BYTES: u64 = 2 << 20;
 /// Elements a page's 16-bit count can take, with room to spare.
 const ELEMENTS_MAX: usize = 0xFFF0;
 
@@ -219,8 +221,12 @@ impl Writer {
             .map_err(DiskError::io("write", &self.path))?;
         let metas = if self.written == 0 { META_BYTES } else { 0 };
         self.sum.update(&self.buffer[metas..]);
+        let before = self.written;
         self.written += self.buffer.len() as u64;
         self.buffer.clear();
+        if before / SYNC_BYTES != self.written / SYNC_BYTES {
+            self.file.sync().map_err(DiskError::io("sync", &self.path))?;
+        }
         Ok(())
     }
 }
