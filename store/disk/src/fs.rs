@@ -75,7 +75,7 @@ impl Disk for RealDisk {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        std::fs::remove_file(path)
+        crate::removal::remove(path)
     }
 
     fn create_dir(&self, path: &Path) -> io::Result<()> {

@@ -11,6 +11,7 @@ pub mod error;
 pub mod fs;
 pub mod lock;
 pub mod memory_engine;
+mod removal;
 pub mod sled_engine;
 pub mod snapshot;
 pub mod wal;
