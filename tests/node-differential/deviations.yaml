@@ -79,14 +79,20 @@
   at: '^(calls/UpdatePodSandboxResources|order/sandbox/)'
   life: '"memory":"24Mi"'
   upstream: '^([^R]|.*UpdatePodSandboxResources)'
-  keelson: '^(<absent>|RunPodSandbox(, RunPodSandbox)?(, StopPodSandbox)?)$'
+  keelson: '^(<absent>|RunPodSandbox(, StopPodSandbox)?)$'
+- kind: bug
+  why: "The same announcement follows a sandbox whose creation was retried."
+  at: ^order/sandbox/0$
+  life: 'failing-call.*"memory":"24Mi"'
+  keelson: '^RunPodSandbox, RunPodSandbox'
+  ignore: ', UpdatePodSandboxResources'
 - kind: bug
   why: "It does so too when a container's new CPU limit leaves the pod unlimited, so that nothing has changed."
   after: {at: '^calls/UpdatePodSandboxResources .*/cpu_quota$', upstream: ^-1$, keelson: ^<absent>$}
   at: '^(calls/UpdatePodSandboxResources|order/sandbox/)'
   life: '"cpu":"700m"'
   upstream: '^([^R]|.*UpdatePodSandboxResources)'
-  keelson: '^(<absent>|RunPodSandbox(, RunPodSandbox)?(, StopPodSandbox)?)$'
+  keelson: '^(<absent>|RunPodSandbox(, StopPodSandbox)?)$'
 - kind: bug
   why: "Upstream never updates the pod's cgroup for a container that is resized while it does not run."
   at: '^host/cgroup/cpu\.shares$'
@@ -111,7 +117,7 @@
   life: 'sidecar, (proxy|setup).*resources (sidecar|proxy).*"subresource":"/resize"'
   at: '^(calls/UpdatePodSandboxResources|order/sandbox/)'
   upstream: '^([^R]|.*UpdatePodSandboxResources)'
-  keelson: '^(<absent>|RunPodSandbox(, RunPodSandbox)?(, StopPodSandbox)?)$'
+  keelson: '^(<absent>|RunPodSandbox(, StopPodSandbox)?)$'
 - {kind: bug, why: "That limit also bounds the pod's tmpfs volumes.", at: '^(host|inside/\w+)/mounts/', life: *after-limited-sidecar, ignore: 'size=\d+k'}
 - kind: bug
   why: "Having taken up a rejected pod again, upstream answers as if its containers had existed."
@@ -161,10 +167,17 @@
   upstream: ^2$
   keelson: ^1$
 - kind: bug
-  why: "Its CSI volumes are unpublished only when it is deleted."
+  why: "Its CSI volumes stay published."
   after: *left-running
   life: *lost-sandbox
   at: '^(calls/NodeUn(publish|stage)Volume |order/(claim|inline)$)'
+  upstream: '^(<absent>|(NodeStageVolume, )?NodePublishVolume)$'
+- kind: bug
+  why: "They are unpublished when it is deleted."
+  after: *left-running
+  life: 'policy Never.*killSandbox.*; deletion'
+  at: '^calls/NodeUn(publish|stage)Volume '
+  keelson: '^<absent>$'
 - kind: bug
   why: "If such a pod has a container that could not be created, upstream leaves it Pending forever."
   after: &left-pending {at: ^status/phase$, upstream: ^Pending$, keelson: ^Failed$}
@@ -196,10 +209,17 @@
   at: '^((calls/\w+ |order/|host/logs/)(app|second)/[1-9]|host/logLinks/.*-<(app|second)/[1-9]>|events/Normal Killing spec.containers)'
   keelson: ^<absent>$
 - kind: bug
-  why: "That container runs, and so changes the pod's readiness and result."
+  why: "That container runs, so its status and log are those of a later run."
   after: *started-again
   life: *ended-before-sandbox
-  at: '^(phases$|status/(phase$|conditions/(Containers)?Ready/|containerStatuses/\w+/(containerID$|restartCount$|ready$|started$|(state|lastState)(/|$)))|(logs|host/logs)/(app|second)/|host/logLinks/.*-<(app|second)/)'
+  at: '^(status/containerStatuses/(app|second)/(containerID$|restartCount$|ready$|started$|(state|lastState)(/|$))|(logs|host/logs)/(app|second)/|host/logLinks/.*-<(app|second)/)'
+  upstream: '^(<absent>|<time>|true|\d+|Completed|Error)$|<(app|second)/\d>$|attempt \d'
+- kind: bug
+  why: "It changes the pod's readiness and result."
+  after: *started-again
+  life: *ended-before-sandbox
+  at: '^(phases$|status/(phase$|conditions/(Containers)?Ready/))'
+  upstream: '^(<absent>|True|PodCompleted|((Pending|Running) ?)*(Succeeded)?)$'
 - kind: bug
   why: "That container is probed at the new sandbox's address."
   after: *started-again
@@ -214,13 +234,26 @@
   upstream: '^(true|10\.80\.[\d.]+|False|<absent>)$'
 - kind: bug
   why: "If a sandbox dies again during an init container's back-off, upstream skips that container in the next sandbox."
-  after: {at: '^events/Warning BackOff spec.initContainers', upstream: ^Back-off, keelson: ^<absent>$}
-  life: 'killSandbox.*killSandbox'
-  at: '^((calls/\w+ |order/|logs/|host/logs/)(init|setup)/|host/logLinks/.*-<(init|setup)/|status/initContainerStatuses/(init|setup)/(containerID|restartCount|(state|lastState)/.*)$|events/Warning BackOff spec.initContainers)'
+  after: &backed-off {at: '^events/Warning BackOff spec.initContainers', upstream: ^Back-off, keelson: ^<absent>$}
+  life: &two-deaths 'killSandbox.*killSandbox'
+  at: '^((calls/(Create|Start)Container |order/|host/logs/)(init|setup)/[1-9]|host/logLinks/.*-<(init|setup)/[1-9])'
+  upstream: '^<absent>$'
 - kind: bug
-  why: "In a new sandbox, upstream can run only the first init container again."
+  why: "Upstream reports that back-off, and keeps the log of the earlier run."
+  after: *backed-off
+  life: *two-deaths
+  at: '^(events/Warning BackOff spec.initContainers|host/logs/(init|setup)/|host/logLinks/.*-<(init|setup)/)'
+  keelson: '^<absent>$'
+- kind: bug
+  why: "The status and the log that it serves are those of that run."
+  after: *backed-off
+  life: *two-deaths
+  at: '^(logs/(init|setup)/|status/initContainerStatuses/(init|setup)/(restartCount|(state/terminated/)?containerID)$)'
+  ignore: '^\d$|/\d>$|attempt \d'
+- kind: bug
+  why: "In a new sandbox upstream runs only the first init container, because it takes the last one's exit in the old sandbox for the end."
   after: &skipped-setup {at: ^order/setup/1$, upstream: ^<absent>$, keelson: '^CreateContainer, StartContainer$'}
-  life: &two-inits 'init\b.*setup\b.*killSandbox'
+  life: &two-inits ', init, (\w+, )*setup, .*policy (Always|OnFailure).*killSandbox'
   at: '^((calls/(Create|Start)Container |order/|host/logs/)setup/1\b|host/logLinks/.*-<setup/1>)'
   upstream: ^<absent>$
 - kind: bug
@@ -236,6 +269,19 @@
   at: '^status/initContainerStatuses/setup/(restartCount|(state/terminated/)?containerID)$'
   upstream: '^0$|<setup/0>$'
   keelson: '^1$|<setup/1>$'
+- kind: bug
+  why: "It is skipped in a third sandbox too."
+  after: *skipped-setup
+  life: *two-deaths
+  at: '^((calls/(Create|Start)Container |order/|host/logs/)setup/2\b|host/logLinks/.*-<setup/2>)'
+  upstream: '^<absent>$'
+- kind: bug
+  why: "Its status is then two runs behind."
+  after: *skipped-setup
+  life: *two-deaths
+  at: '^status/initContainerStatuses/setup/(restartCount|(state/terminated/)?containerID)$'
+  upstream: '^0$|<setup/0>$'
+  keelson: '^2$|<setup/2>$'
 - kind: bug
   why: "If a probe kills the last container and only a restart rule starts it again, upstream also replaces the sandbox."
   after: &killed-the-pod {at: '^events/Normal Killing spec.containers', upstream: '^Stopping container \w+$', keelson: '^Container \w+ failed (liveness|startup) probe$'}
@@ -254,7 +300,28 @@
   why: "Init containers and sidecars run again in the new sandbox."
   after: *killed-the-pod
   life: *restart-rule
-  at: '^((calls/\w+ |order/|logs/|host/logs/)(init|setup|sidecar|proxy)/|host/logLinks/.*-<(init|setup|sidecar|proxy)/|status/initContainerStatuses/\w+/(containerID|restartCount|state/terminated/containerID|lastState(/.*)?)$)'
+  at: '^((calls/(Create|Start)Container |order/|host/logs/)(init|setup|sidecar|proxy)/1\b|host/logLinks/.*-<(init|setup|sidecar|proxy)/1>|calls/StopContainer (sidecar|proxy)/)'
+  keelson: '^<absent>$'
+- kind: bug
+  why: "Sidecars stop with the first sandbox."
+  after: *killed-the-pod
+  life: *restart-rule
+  at: '^order/(sidecar|proxy)/0$'
+  upstream: '^CreateContainer, StartContainer, StopContainer$'
+  keelson: '^CreateContainer, StartContainer$'
+- kind: bug
+  why: "The log of an init container's first run is removed."
+  after: *killed-the-pod
+  life: *restart-rule
+  at: '^(host/logs/(init|setup)/0\b|host/logLinks/.*-<(init|setup)/0>)'
+  upstream: '^<absent>$'
+- kind: bug
+  why: "Its status and log are those of the second run."
+  after: *killed-the-pod
+  life: *restart-rule
+  at: '^(status/initContainerStatuses/\w+/(restartCount|(state/terminated/)?containerID)$|logs/(init|setup)/)'
+  upstream: '^1$|/1>$|attempt 1\n$'
+  keelson: '^0$|/0>$|attempt 0\n$'
 - kind: bug
   why: "They find their images present."
   after: *killed-the-pod

@@ -384,9 +384,9 @@ mod tests {
     }
 
     #[test]
-    fn every_deviation_has_a_reason_and_a_condition() {
+    fn every_deviation_has_a_reason_and_constrains_a_value() {
         for entry in &*Report::new().unwrap().deviations {
-            let conditions = [&entry.upstream, &entry.keelson, &entry.life, &entry.ignore];
+            let conditions = [&entry.upstream, &entry.keelson, &entry.ignore];
             assert!(
                 !entry.why.is_empty() && conditions.iter().any(|it| it.is_some()),
                 "{}",
