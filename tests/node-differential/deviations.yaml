@@ -194,13 +194,13 @@
   why: "The pending pod's CSI volume stays published, and a log request says that the container waits."
   after: *left-pending
   life: *never-created
-  at: '^(calls/NodeUnpublishVolume inline/|order/inline$|logs/app/)'
+  at: '^(calls/NodeUnpublishVolume (claim|inline)/|order/(claim|inline)$|logs/app/)'
   upstream: '^(<absent>|NodePublishVolume|400 .* is waiting to start: \w+)$'
 - kind: bug
   why: "Upstream unpublishes that volume when the pod is deleted."
   after: *left-pending
   life: 'cannot-start app.*policy Never.*killSandbox.*; deletion'
-  at: '^calls/NodeUnpublishVolume inline/'
+  at: '^calls/NodeUnpublishVolume (claim|inline)/'
   keelson: ^<absent>$
 - kind: bug
   why: "In a new sandbox upstream starts a container again that had ended for good under its own restart policy."
