@@ -24,6 +24,10 @@ pub fn listed(bin_dir: &Path, program: &str) -> Result<BTreeSet<String>> {
             .env_clear()
             .output();
         let output = output.with_context(|| format!("run {program} in {}", bin_dir.display()))?;
+        // An earlier release may lack a hidden command.
+        if !output.status.success() && HIDDEN.contains(&&*command) {
+            continue;
+        }
         ensure!(
             output.status.success(),
             "{command} --help: {}",
@@ -51,8 +55,13 @@ fn flags(help: &str) -> impl Iterator<Item = &str> {
         .lines()
         .filter(|line| line.starts_with("  -") || line.starts_with("      --"));
     let words = rows.flat_map(|line| line.split_whitespace().take_while(|word| word.starts_with('-')));
+    let aliases = help
+        .split("[alias: ")
+        .skip(1)
+        .filter(|rest| rest.starts_with('-'));
     words
-        .filter_map(|word| word.split([',', '[', '=', '.']).next())
+        .chain(aliases)
+        .filter_map(|word| word.split([',', '[', ']', '=', '.']).next())
         .filter(|flag| !["-", "-h", "--help"].contains(flag))
 }
 
@@ -63,8 +72,8 @@ mod tests {
     #[test]
     fn reads_commands_and_flags_from_help() {
         let help = "Commands:\n  init  Creates\n        more text\n  help  Prints\n\nOptions:\n  -v, --v <V>  Level\n      \
-                    --force[=<BOOL>]\n          --no is text\n  -h, --help\n";
+                    --force[=<BOOL>]\n          --no is text [alias: --yes]\n  -h, --help\n";
         assert_eq!(Vec::from_iter(subcommands(help)), ["init"]);
-        assert_eq!(Vec::from_iter(flags(help)), ["-v", "--v", "--force"]);
+        assert_eq!(Vec::from_iter(flags(help)), ["-v", "--v", "--force", "--yes"]);
     }
 }
