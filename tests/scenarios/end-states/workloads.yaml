@@ -103,9 +103,3 @@ kind: Pod
 metadata: {name: oversized}
 spec:
   containers: [{name: main, image: "keelson.local/web:1", resources: {requests: {cpu: 9000}}}]
----
-apiVersion: v1
-kind: ResourceQuota
-metadata: {name: all}
-spec:
-  hard: {pods: 20, services: 9, requests.storage: 9Gi, count/jobs.batch: 9}
