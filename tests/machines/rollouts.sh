@@ -272,6 +272,8 @@ nodes_reboot_in_turn() {
     local name command
     start_load w1
     maintain --node c1,c2,w2 --hook $shared/hook --reboot & command=$!
+    # A shutdown pauses all processes before it kills them. nsenter then pauses too, and its unreaped child keeps the machine up.
+    while sleep 1 && pkill -CONT -P $command; do :; done &
     # systemd-nspawn exits when its machine reboots.
     for name in c2 w2 c1; do
         until_true 300 "$name reboots" is_off $name
