@@ -97,8 +97,10 @@ if [ ${#tests[@]} != 0 ]; then
 fi
 # Tests mostly wait, so two groups run side by side. Those with machines in memory are all in the second.
 run_group swaps stock-host first-steps &
-run_group rollouts adopt offsite upgrade restore
+run_group rollouts adopt offsite restore
 wait
+# This one checks latencies, so it needs the machine to itself.
+run_group upgrade
 failed=()
 for name in "${tests[@]}"; do [ -e "$work/$name.passed" ] || failed+=("$name"); done
 [ ${#failed[@]} = 0 ] || fail "tests failed: ${failed[*]}"
