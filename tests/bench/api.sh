@@ -5,7 +5,7 @@
 #   tests/bench/api.sh bench [DIR] ARGUMENTS...   `bench api` with kubeconfig and process ids filled in
 #   tests/bench/api.sh restart [DIR]   starts the API server anew on the same store
 #   tests/bench/api.sh stop [DIR]      ends both and removes DIR
-#   tests/bench/api.sh all [DIR]       every figure of docs/performance.md, some minutes
+#   tests/bench/api.sh all [DIR]       requests, lists, watchers and memory; some minutes
 # Programs come from KEELSON_BIN (default target/release). API_PORT (default 16443) and the next three are used.
 # API_FLAG is one more flag for the API server.
 set -euo pipefail
