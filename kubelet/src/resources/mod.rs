@@ -3,6 +3,7 @@
 //! Nothing here knows the workers or the pod table.
 
 pub(crate) mod activity;
+pub(crate) mod authorizer_lag;
 pub mod certificates;
 pub mod cgroups;
 mod cni_cache;

@@ -20,7 +20,7 @@ use crate::resources::node_settings::Settings;
 use crate::resources::objects::Objects;
 use crate::resources::throttle::Throttle;
 use crate::resources::volumes::Volumes;
-use crate::resources::{certificates, kernel, runtime_events};
+use crate::resources::{authorizer_lag, certificates, kernel, runtime_events};
 use crate::rules::eviction::pressure::Pressure;
 use crate::rules::node::object;
 use crate::rules::node::pod_range;
@@ -315,8 +315,9 @@ fn assemble(
         .map(|policy| Cpus::load(policy, config.root_dir.clone()));
     let slot: PodsSlot = Arc::default();
     let listener = slot.clone();
+    let pod_client = authorizer_lag::retrying_client(client.clone());
     let objects = Arc::new(Objects::new(
-        client.clone(),
+        pod_client.clone(),
         Arc::new(move |uids| {
             if let Some(pods) = listener.get() {
                 pods.volumes_changed(uids);
@@ -331,20 +332,20 @@ fn assemble(
     let host = Host {
         config: config.clone(),
         devices: DevicePlugins::load(config.root_dir.clone()),
-        claims: Claims::new(config.root_dir.clone(), client.clone()),
+        claims: Claims::new(config.root_dir.clone(), pod_client.clone()),
         cpus: cpus.transpose().context("cannot restore the exclusive CPUs")?,
         shutting_down: watch::Sender::new(false),
         settings,
         images: Images::new(
             config,
             cri.clone(),
-            Providers::new(config.credential_providers.clone(), client.clone()),
+            Providers::new(config.credential_providers.clone(), pod_client.clone()),
         ),
         volumes: Volumes::new(
             config.root_dir.clone(),
             &config.node_name,
             &node,
-            client.clone(),
+            pod_client,
             objects.clone(),
         ),
         sender: StatusSender::new(client.clone()),

@@ -53,3 +53,12 @@ pub const PLUGINS_MAX: usize = 256;
 
 /// Largest file that `fileKeyRef` reads.
 pub const ENV_FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// Delays between the attempts of a request that arrives before the Node authorizer knows its pod.
+pub(crate) const AUTHORIZER_RETRY_DELAYS: [Duration; 3] = [
+    Duration::from_millis(50),
+    Duration::from_millis(200),
+    Duration::from_millis(750),
+];
+/// Largest body of a 403 response to such a request.
+pub(crate) const REFUSAL_BYTES_MAX: usize = 1 << 20;
