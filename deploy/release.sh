@@ -61,12 +61,12 @@ build_previous_release() {
 
 run_test() {
     case $1 in
-        swaps) KEELSON_BIN=$shipped tests/swaps.sh ;;
-        upgrade | rollouts) { [ -n "$previous" ] || build_previous_release; } && "tests/machines/$1.sh" "$previous" "$shipped" ;;
-        offsite | adopt) "tests/machines/$1.sh" "$shipped" ;;
-        restore) tests/machines/ha.sh "$shipped" ;;
-        stock-host) tests/vm/run.sh "$shipped" ;;
-        first-steps) tests/vm/run.sh --blank "$shipped" ;;
+        swaps) KEELSON_BIN=$shipped tests/differential/swaps.sh ;;
+        upgrade | rollouts) { [ -n "$previous" ] || build_previous_release; } && "tests/system/machines/$1.sh" "$previous" "$shipped" ;;
+        offsite | adopt) "tests/system/machines/$1.sh" "$shipped" ;;
+        restore) tests/system/machines/ha.sh "$shipped" ;;
+        stock-host) tests/system/vm/run.sh "$shipped" ;;
+        first-steps) tests/system/vm/run.sh --blank "$shipped" ;;
     esac
 }
 
@@ -91,7 +91,7 @@ unlicensed=$(awk -F'\t' '$3 == "" {print $1}' "$out/dependencies.tsv")
 unpack_programs
 
 if [ ${#tests[@]} != 0 ]; then
-    PATH=$(tests/reference/fetch.sh kubernetes):$PATH
+    PATH=$(tests/harness/reference/fetch.sh kubernetes):$PATH
     # The upgrade test expects its clients beside the programs.
     ln "$target"/debug/{bench,false-worker} "$shipped/"
 fi

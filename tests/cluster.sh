@@ -33,8 +33,8 @@ mkdir -p /var/lib/keelson
 work=$(mktemp -d /var/lib/keelson/test.XXXX)
 trap 'rm -rf --one-file-system "$work"' EXIT
 chmod 755 "$work"
-KEELSON_BIN=${KEELSON_BIN:-${CARGO_TARGET_DIR:-$repo/target}/debug} "$repo/tests/reference/mix.sh" "$work/bin" "${upstream[@]}"
+KEELSON_BIN=${KEELSON_BIN:-${CARGO_TARGET_DIR:-$repo/target}/debug} "$repo/tests/harness/reference/mix.sh" "$work/bin" "${upstream[@]}"
 mkdir "$work/clients"
-ln -s "$("$repo/tests/reference/fetch.sh" kubernetes)"/{kubectl,helm,kustomize,k9s} "$work/clients/"
+ln -s "$("$repo/tests/harness/reference/fetch.sh" kubernetes)"/{kubectl,helm,kustomize,k9s} "$work/clients/"
 export KEELSON_BIN=$work/bin KEELSON_DIR=$work/node KUBECONFIG=$work/node/admin.conf KEELSON_UPSTREAM=${upstream[*]}
-PATH=$work/clients:$PATH "$repo/tests/isolated.sh" "$0" --inside "$@"
+PATH=$work/clients:$PATH "$repo/tests/harness/isolated.sh" "$0" --inside "$@"

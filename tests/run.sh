@@ -47,12 +47,12 @@ command -v cargo-nextest > /dev/null || { say "installing cargo-nextest"; cargo 
 # Upstream's programs, client libraries and the machine image are fetched while we compile.
 prepare() {
     local reference
-    for reference in kubernetes etcd; do tests/reference/fetch.sh $reference; done
+    for reference in kubernetes etcd; do tests/harness/reference/fetch.sh $reference; done
     [ $cluster = yes ] || return 0
-    for reference in etcd-old kubectl-old docker-registry nginx prometheus rsyslog traefik; do tests/reference/fetch.sh $reference; done
-    tests/clients/install.sh
+    for reference in etcd-old kubectl-old docker-registry nginx prometheus rsyslog traefik; do tests/harness/reference/fetch.sh $reference; done
+    tests/fixtures/clients/install.sh
     deploy/kubectl/fetch.sh "$(dpkg --print-architecture)"
-    tests/machines/base.sh "${KEELSON_MACHINES:-/var/lib/keelson/machines}/base"
+    tests/system/machines/base.sh "${KEELSON_MACHINES:-/var/lib/keelson/machines}/base"
 }
 target=${CARGO_TARGET_DIR:-$PWD/target}
 export KEELSON_BIN=$target/programs
@@ -90,8 +90,8 @@ summary() {
     printf 'result %6s %6s %6s\n' wall user system
     cat "$logs/summary"
     [ $ignored = all ] ||
-        echo "skipped: the tests marked \"needs upstream's fixtures\", because $fixtures is missing (see tests/spec/README.md)"
-    [ -d "$gateway_crds" ] || echo "skipped: the Gateway API's tests, because $gateway_crds is missing (see tests/edge/README.md)"
+        echo "skipped: the tests marked \"needs upstream's fixtures\", because $fixtures is missing (see tests/fixtures/spec/README.md)"
+    [ -d "$gateway_crds" ] || echo "skipped: the Gateway API's tests, because $gateway_crds is missing (see tests/differential/edge/README.md)"
     [ $cluster = yes ] || echo "skipped: the tests that start clusters"
     [ ! -e "$logs/failures" ] || { say "last lines of the failed stages" && cat "$logs/failures"; }
     [ $code != 0 ] || say "all tests passed"
@@ -100,7 +100,7 @@ summary() {
 trap summary EXIT
 stop_on_failure() { ! grep -q ^FAILED "$logs/summary" || exit 1; }
 
-lint_scripts() { git ls-files '*.sh' | grep -vxFf tests/shellcheck-exempt.txt | xargs shellcheck --external-sources --source-path=SCRIPTDIR; }
+lint_scripts() { git ls-files '*.sh' | grep -vxFf tests/tidy/shellcheck-exempt.txt | xargs shellcheck --external-sources --source-path=SCRIPTDIR; }
 
 # The tests run the programs as the package arranges them, with one executable under several names.
 collect_programs() {
@@ -120,7 +120,7 @@ stage "rustfmt" cargo fmt --all --check
 stage "shellcheck" lint_scripts
 stage "choice of kubectl" deploy/kubectl/test.sh
 stage "dashboard lints and unit tests" addons/dashboard/tests/check.sh
-stage "lints of the edge tests" tests/edge/lint.sh
+stage "lints of the edge tests" tests/differential/edge/lint.sh
 stage "build" cargo build --workspace --all-targets --locked
 stop_on_failure
 collect_programs
@@ -134,7 +134,7 @@ stage "documentation tests" cargo test --workspace --doc --locked -q
 [ $cluster = yes ] || { wait; stop_on_failure; exit 0; }
 
 mkdir -p "$target/path"
-ln -sf "$(tests/reference/fetch.sh kubernetes)/kubectl" "$target/path/"
+ln -sf "$(tests/harness/reference/fetch.sh kubernetes)/kubectl" "$target/path/"
 export PATH=$target/path:$PATH
 # The stores' elections and etcdctl have timeouts of a few seconds, so no other test runs beside them.
 stage "store transcripts, on kube-store and etcd" "${nextest[@]}" 'package(keelson-tests) & binary(store)'
@@ -146,18 +146,18 @@ wait $!
 
 # The other stages mostly wait, and each has its own namespaces, so two groups run side by side.
 {
-    stage "two machines" tests/machines/two.sh "$KEELSON_BIN"
-    stage "cleanup by down.sh" tests/isolated.sh tests/down.sh
-    stage "add-ons" tests/addons/run.sh load-balancer local-storage metrics worker-writes
+    stage "two machines" tests/system/machines/two.sh "$KEELSON_BIN"
+    stage "cleanup by down.sh" tests/harness/isolated.sh tests/system/down.sh
+    stage "add-ons" tests/scenarios/addons/run.sh load-balancer local-storage metrics worker-writes
     stage "dashboard in Chromium" addons/dashboard/tests/browser.sh
-    stage "README and tutorial" tests/manual.sh
-    stage "upstream's API server among our components" tests/swaps.sh upstream:kube-apiserver
+    stage "README and tutorial" tests/system/manual.sh
+    stage "upstream's API server among our components" tests/differential/swaps.sh upstream:kube-apiserver
 } &
 stage "scenarios and faults" tests/cluster.sh "${nextest[@]}" 'binary(scenarios)' -j 6
-stage "README's installation" tests/machines/first-steps.sh "$KEELSON_BIN"
-[ ! -d "$gateway_crds" ] || stage "Gateway API" tests/edge/gateway.sh
-stage "ingress against nginx" tests/edge/nginx.sh
-stage "our API server among upstream's components" tests/swaps.sh ours:kube-apiserver
+stage "README's installation" tests/system/machines/first-steps.sh "$KEELSON_BIN"
+[ ! -d "$gateway_crds" ] || stage "Gateway API" tests/differential/edge/gateway.sh
+stage "ingress against nginx" tests/differential/edge/nginx.sh
+stage "our API server among upstream's components" tests/differential/swaps.sh ours:kube-apiserver
 stage "watches and lists on etcd 3.4" tests/cluster.sh --upstream etcd-old \
     "${nextest[@]}" 'binary(scenarios) & test(/::(apply|chain|clients|custom-resources)$/)' -j 6
 wait

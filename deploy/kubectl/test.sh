@@ -2,8 +2,8 @@
 # Tests which kubectl ends up on the PATH, and that a download with another checksum is refused. Needs no network.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
-# shellcheck source=tests/machines/assert.sh
-. "$here/../../tests/machines/assert.sh"
+# shellcheck source=tests/system/machines/assert.sh
+. "$here/../../tests/system/machines/assert.sh"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 mkdir "$work"/{local,system,ours,tools}

@@ -9,12 +9,12 @@ repo=$(cd "$(dirname "$0")/../.." && pwd)
 export KEELSON_BIN=${KEELSON_BIN:-${CARGO_TARGET_DIR:-$repo/target}/release}
 if [ "${1:-}" != --inside ]; then
     hash wrk || { echo "install it with: apt-get install wrk" >&2; exit 1; }
-    PATH=$(dirname "$("$repo/tests/reference/fetch.sh" nginx)")/sbin:$PATH
-    for name in kubernetes traefik; do PATH=$("$repo/tests/reference/fetch.sh" $name):$PATH; done
-    exec "$repo/tests/isolated.sh" "$0" --inside
+    PATH=$(dirname "$("$repo/tests/harness/reference/fetch.sh" nginx)")/sbin:$PATH
+    for name in kubernetes traefik; do PATH=$("$repo/tests/harness/reference/fetch.sh" $name):$PATH; done
+    exec "$repo/tests/harness/isolated.sh" "$0" --inside
 fi
-# shellcheck source=tests/edge/proxies.sh
-. "$repo/tests/edge/proxies.sh"
+# shellcheck source=tests/differential/edge/proxies.sh
+. "$repo/tests/differential/edge/proxies.sh"
 port+=([traefik-http]=7080 [traefik-https]=7443)
 proxies=(nginx keelson traefik)
 

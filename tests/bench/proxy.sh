@@ -65,4 +65,4 @@ for name in kube-proxy keelson-network cluster-dns kubelet kube-scheduler kube-c
 done
 fill
 measure ours "$KEELSON_BIN/kube-proxy"
-measure upstream "$("$here/../reference/fetch.sh" kubernetes)/kube-proxy"
+measure upstream "$("$here/../harness/reference/fetch.sh" kubernetes)/kube-proxy"

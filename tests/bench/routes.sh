@@ -8,14 +8,14 @@ repo=$(cd "$(dirname "$0")/../.." && pwd)
 export KEELSON_BIN=${KEELSON_BIN:-${CARGO_TARGET_DIR:-$repo/target}/release}
 if [ "${1:-}" != --inside ]; then
     hash nginx || { echo "install it with: apt-get install nginx" >&2; exit 1; }
-    PATH=$("$repo/tests/reference/fetch.sh" kubernetes):$PATH
+    PATH=$("$repo/tests/harness/reference/fetch.sh" kubernetes):$PATH
     [ $# -gt 0 ] || set -- Ingress HTTPRoute
     status=0
-    for kind; do "$repo/tests/isolated.sh" "$0" --inside "$kind" || status=1; done
+    for kind; do "$repo/tests/harness/isolated.sh" "$0" --inside "$kind" || status=1; done
     exit $status
 fi
-# shellcheck source=tests/edge/proxies.sh
-. "$repo/tests/edge/proxies.sh"
+# shellcheck source=tests/differential/edge/proxies.sh
+. "$repo/tests/differential/edge/proxies.sh"
 
 start_api_server
 if [ "$2" = HTTPRoute ]; then
@@ -25,5 +25,5 @@ fi
 kubectl config view --flatten --output json > $dir/admin.json
 start_nginx backend <<< "server { listen $host:${port[backend]}; return 200; }"
 start_keelson env
-python3 -B "$repo/tests/edge/many_routes.py" "$2" --kubeconfig $dir/admin.json --pid "${pid[keelson]}" --host $host \
+python3 -B "$repo/tests/differential/edge/many_routes.py" "$2" --kubeconfig $dir/admin.json --pid "${pid[keelson]}" --host $host \
     --backend-port "${port[backend]}" --ingress-port "${port[keelson-http]}"

@@ -7,12 +7,12 @@ set -euo pipefail
 repo=$(cd "$(dirname "$0")/../.." && pwd)
 target=${CARGO_TARGET_DIR:-$repo/target}
 if [ "${1:-}" != --inside ]; then
-    OPENSEARCH=${OPENSEARCH:-$(dirname "$("$repo/tests/reference/fetch.sh" opensearch)")}
+    OPENSEARCH=${OPENSEARCH:-$(dirname "$("$repo/tests/harness/reference/fetch.sh" opensearch)")}
     export OPENSEARCH BENCH=${KEELSON_BIN:-$target/debug}/bench
     exec "$repo/tests/cluster.sh" --addons all "$0" --inside
 fi
 
-"$repo/tests/addons/opensearch.sh" > "$KEELSON_DIR/log/opensearch.log" 2>&1 &
+"$repo/tests/scenarios/addons/opensearch.sh" > "$KEELSON_DIR/log/opensearch.log" 2>&1 &
 until curl -sf --noproxy '*' -o /dev/null http://127.0.0.1:9200/_cluster/health; do
     kill -0 $!
     sleep 1

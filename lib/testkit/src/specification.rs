@@ -1,4 +1,4 @@
-//! The interface tables in `tests/spec`, and upstream's fixture files, which are outside the repository.
+//! The interface tables in `tests/fixtures/spec`, and upstream's fixture files, which are outside the repository.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ pub type Row = BTreeMap<String, String>;
 
 /// The directory of the tables.
 pub fn tables() -> PathBuf {
-    crate::repository().join("tests/spec")
+    crate::repository().join("tests/fixtures/spec")
 }
 
 /// The directory that holds upstream's `fixtures/`, if it exists: `KEELSON_SPEC`, or `../shared/spec`.
@@ -23,7 +23,7 @@ pub fn directory() -> Option<PathBuf> {
 /// # Panics
 /// The fixtures are missing.
 pub fn external() -> PathBuf {
-    directory().expect("upstream's fixtures are missing: see tests/spec/README.md")
+    directory().expect("upstream's fixtures are missing: see tests/fixtures/spec/README.md")
 }
 
 /// A table's lines.

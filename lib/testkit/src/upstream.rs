@@ -13,7 +13,7 @@ pub fn program(name: &str) -> PathBuf {
     } else {
         "kubernetes"
     };
-    let script = crate::repository().join("tests/reference/fetch.sh");
+    let script = crate::repository().join("tests/harness/reference/fetch.sh");
     let output = Command::new(script).arg(package).output().expect("run fetch.sh");
     assert!(
         output.status.success(),

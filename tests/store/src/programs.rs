@@ -27,7 +27,7 @@ pub fn kube_store() -> anyhow::Result<PathBuf> {
 
 /// The directory of etcd and etcdctl 3.5, the reference.
 pub fn reference() -> anyhow::Result<PathBuf> {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../reference/fetch.sh");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../harness/reference/fetch.sh");
     let lock = std::env::temp_dir().join("keelson-reference.lock");
     // Tests run side by side: one fetches, the others find it there.
     let output = Command::new("flock")
@@ -35,10 +35,10 @@ pub fn reference() -> anyhow::Result<PathBuf> {
         .arg(script)
         .arg("etcd")
         .output()
-        .context("run tests/reference/fetch.sh")?;
+        .context("run tests/harness/reference/fetch.sh")?;
     if !output.status.success() {
         bail!(
-            "tests/reference/fetch.sh: {}",
+            "tests/harness/reference/fetch.sh: {}",
             String::from_utf8_lossy(&output.stderr).trim()
         );
     }

@@ -1,4 +1,4 @@
-//! Tests of the decisions. `tests/addons/acme.sh` tests the orders against a CA.
+//! Tests of the decisions. `tests/scenarios/addons/acme.sh` tests the orders against a CA.
 
 use k8s_openapi::ByteString;
 use keelson_client::Key;

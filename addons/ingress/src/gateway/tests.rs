@@ -1,6 +1,6 @@
 //! Tests what a cluster cannot show: that updates are incremental and equal a fresh start, and the limits.
 //!
-//! `tests/edge/gateway` covers the specification's behaviour.
+//! `tests/differential/edge/gateway` covers the specification's behaviour.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The committed tables must equal those generated from `tests/spec`. `UPDATE=1` rewrites them.
+//! The committed tables must equal those generated from `tests/fixtures/spec`. `UPDATE=1` rewrites them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;

@@ -1,4 +1,4 @@
-//! Compares the wire definitions and the error table with etcd's interface, as recorded in `tests/spec`.
+//! Compares the wire definitions and the error table with etcd's interface, as recorded in `tests/fixtures/spec`.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::path::Path;
 use keelson_store_mvcc::ApiError;
 
 fn table(name: &str) -> String {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../spec");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fixtures/spec");
     std::fs::read_to_string(dir.join(name)).expect("the table is part of the tree")
 }
 

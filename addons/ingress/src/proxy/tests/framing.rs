@@ -1,4 +1,4 @@
-//! Malformed and interrupted HTTP/1 messages. `tests/edge/nginx.sh` compares many more with nginx.
+//! Malformed and interrupted HTTP/1 messages. `tests/differential/edge/nginx.sh` compares many more with nginx.
 
 use super::*;
 

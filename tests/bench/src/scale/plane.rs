@@ -1,0 +1,256 @@
+//! Starts a store, API server, controller manager and scheduler. Every implementation gets the same flags.
+
+use std::fs::File;
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+
+use anyhow::{Context, ensure};
+use keelson_testkit::upstream;
+
+use super::until;
+use crate::api::Bench;
+use crate::api::connection::JSON;
+use crate::processes::{cpu_us, memory_mib};
+
+pub const NAMES: [&str; 4] = [
+    "kube-store",
+    "kube-apiserver",
+    "kube-controller-manager",
+    "kube-scheduler",
+];
+const STORE: usize = 0;
+const API_SERVER: usize = 1;
+
+/// One figure for each of `NAMES`.
+pub type PerProcess = Vec<f64>;
+
+pub struct Programs {
+    kubeadm: PathBuf,
+    servers: [PathBuf; 4],
+}
+
+impl Programs {
+    pub fn keelson(dir: &Path) -> Self {
+        Self {
+            kubeadm: dir.join("kubeadm"),
+            servers: NAMES.map(|name| dir.join(name)),
+        }
+    }
+
+    /// Upstream's servers, with certificates from our kubeadm.
+    pub fn upstream(&self) -> Self {
+        let servers = NAMES.map(|name| upstream::program(&name.replace("kube-store", "etcd")));
+        Self {
+            kubeadm: self.kubeadm.clone(),
+            servers,
+        }
+    }
+}
+
+struct Process {
+    command: Command,
+    child: Child,
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+/// A running control plane. Dropping it ends the processes and removes their files.
+pub struct Plane {
+    processes: Vec<Process>,
+    dir: tempfile::TempDir,
+}
+
+fn flags(api: u16, client: u16, peer: u16) -> [String; 4] {
+    let [client, peer] = [client, peer].map(|port| format!("https://127.0.0.1:{port}"));
+    let unlimited = "--secure-port=0 --kube-api-qps=100000 --kube-api-burst=100000";
+    [
+        format!(
+            "--name=bench --data-dir=store --listen-client-urls={client} --advertise-client-urls={client} \
+             --listen-peer-urls={peer} --initial-advertise-peer-urls={peer} --initial-cluster=bench={peer} \
+             --cert-file=pki/etcd/server.crt --key-file=pki/etcd/server.key --trusted-ca-file=pki/etcd/ca.crt \
+             --client-cert-auth --peer-cert-file=pki/etcd/peer.crt --peer-key-file=pki/etcd/peer.key \
+             --quota-backend-bytes=8589934592"
+        ),
+        format!(
+            "--secure-port={api} --bind-address=127.0.0.1 --advertise-address=127.0.0.1 \
+             --endpoint-reconciler-type=none --authorization-mode=Node,RBAC --client-ca-file=pki/ca.crt \
+             --etcd-servers={client} --etcd-cafile=pki/etcd/ca.crt --etcd-certfile=pki/apiserver-etcd-client.crt \
+             --etcd-keyfile=pki/apiserver-etcd-client.key --service-account-issuer=https://kubernetes.default.svc \
+             --service-account-key-file=pki/sa.pub --service-account-signing-key-file=pki/sa.key \
+             --service-cluster-ip-range=10.96.0.0/12 --tls-cert-file=pki/apiserver.crt \
+             --tls-private-key-file=pki/apiserver.key --event-ttl=5m"
+        ),
+        format!(
+            "--kubeconfig=controller-manager.conf --use-service-account-credentials \
+             --terminated-pod-gc-threshold=100 {unlimited}"
+        ),
+        format!("--kubeconfig=scheduler.conf {unlimited}"),
+    ]
+}
+
+impl Plane {
+    pub async fn start(programs: &Programs) -> anyhow::Result<Self> {
+        let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0"));
+        let [api, client, peer] = listeners.map(|listener| anyhow::Ok(listener?.local_addr()?.port()));
+        let (api, client, dir) = (api?, client?, tempfile::tempdir()?);
+        for phase in ["certs", "kubeconfig"] {
+            let line = format!(
+                "init phase {phase} --node-name=bench --service-manager=supervisor \
+                 --apiserver-advertise-address=127.0.0.1 --apiserver-bind-port={api} --state-dir"
+            );
+            let output = Command::new(&programs.kubeadm)
+                .args(line.split_whitespace())
+                .arg(dir.path())
+                .output();
+            let output = output.context("cannot run kubeadm")?;
+            ensure!(
+                output.status.success(),
+                "{}",
+                String::from_utf8_lossy(&output.stderr)
+            );
+        }
+        let mut plane = Self {
+            processes: Vec::new(),
+            dir,
+        };
+        for (index, flags) in flags(api, client, peer?).iter().enumerate() {
+            let mut command = Command::new(&programs.servers[index]);
+            command
+                .args(flags.split_whitespace())
+                .current_dir(plane.dir.path())
+                .stderr(File::create(plane.log(index))?);
+            let child = command
+                .spawn()
+                .with_context(|| format!("cannot start {}", NAMES[index]))?;
+            plane.processes.push(Process { command, child });
+            if index != STORE {
+                plane.wait_ready().await?;
+            }
+        }
+        plane.compress(programs, client)?;
+        Ok(plane)
+    }
+
+    /// Turns the store's compression on, as `kubeadm init` does. etcd and older releases have no such command.
+    fn compress(&self, programs: &Programs, port: u16) -> anyhow::Result<()> {
+        let store = &programs.servers[STORE];
+        let help = Command::new(store).arg("--help").output()?;
+        if !String::from_utf8_lossy(&help.stdout).contains("\n  compression ") {
+            return Ok(());
+        }
+        let line = format!(
+            "compression on --endpoints=https://127.0.0.1:{port} --cacert=pki/etcd/ca.crt \
+             --cert=pki/apiserver-etcd-client.crt --key=pki/apiserver-etcd-client.key"
+        );
+        let output = Command::new(store)
+            .args(line.split_whitespace())
+            .current_dir(self.dir.path())
+            .output()?;
+        ensure!(
+            output.status.success(),
+            "{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        Ok(())
+    }
+
+    fn log(&self, index: usize) -> PathBuf {
+        self.dir.path().join(NAMES[index]).with_extension("log")
+    }
+
+    pub fn kubeconfig(&self) -> PathBuf {
+        self.dir.path().join("super-admin.conf")
+    }
+
+    pub async fn connect(&self) -> anyhow::Result<Bench> {
+        Bench::connect(&self.kubeconfig()).await
+    }
+
+    /// Fails with the log of a process that has ended.
+    pub fn check(&mut self) -> anyhow::Result<()> {
+        for (index, name) in NAMES.iter().enumerate().take(self.processes.len()) {
+            let status = self.processes[index].child.try_wait()?;
+            ensure!(
+                status.is_none(),
+                "{name} ended:\n{}",
+                std::fs::read_to_string(self.log(index))?
+            );
+        }
+        Ok(())
+    }
+
+    async fn wait_ready(&mut self) -> anyhow::Result<()> {
+        until("the API server is ready", async || {
+            self.check()?;
+            Ok(self.is_ready().await)
+        })
+        .await
+    }
+
+    async fn is_ready(&self) -> bool {
+        async { self.connect().await?.connections[0].open("/readyz", JSON).await }
+            .await
+            .is_ok()
+    }
+
+    /// Kills the API server. As under systemd, every process that ends before it is ready again is restarted.
+    pub async fn restart_api_server(&mut self) -> anyhow::Result<()> {
+        self.processes[API_SERVER].child.kill()?;
+        self.processes[API_SERVER].child.wait()?;
+        until("the API server is ready", async || {
+            self.restart_ended()?;
+            Ok(self.is_ready().await)
+        })
+        .await
+    }
+
+    pub fn restart_ended(&mut self) -> anyhow::Result<()> {
+        for (process, name) in self.processes.iter_mut().zip(NAMES) {
+            if process.child.try_wait()?.is_some() {
+                println!("restarting {name}");
+                process.child = process.command.spawn()?;
+            }
+        }
+        Ok(())
+    }
+
+    pub fn cpu_ms(&self) -> anyhow::Result<PerProcess> {
+        self.processes
+            .iter()
+            .map(|process| Ok(cpu_us(process.child.id())? as f64 / 1000.0))
+            .collect()
+    }
+
+    pub fn memory_mib(&self) -> anyhow::Result<PerProcess> {
+        let resident =
+            |process: &Process| memory_mib(process.child.id()).map(|(anonymous, file)| anonymous + file);
+        self.processes.iter().map(resident).collect()
+    }
+
+    /// One line with the memory of each process and the store's disk usage.
+    pub fn usage(&self) -> anyhow::Result<String> {
+        let disk = Command::new("du")
+            .args(["-sm", "store"])
+            .current_dir(self.dir.path())
+            .output()?;
+        let disk = String::from_utf8(disk.stdout)?;
+        let disk = disk.split_whitespace().next().context("du printed no size")?;
+        let memory = self.memory_mib()?;
+        let each: Vec<String> = NAMES
+            .iter()
+            .zip(&memory)
+            .map(|(name, mib)| format!("{name} {mib:.0}"))
+            .collect();
+        Ok(format!(
+            "memory {:.0} MiB ({}), disk {disk} MiB",
+            memory.iter().sum::<f64>(),
+            each.join(", ")
+        ))
+    }
+}

@@ -1,0 +1,397 @@
+//! Compares two recordings, and sorts their differences by the entries of `deviations.yaml`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write;
+use std::rc::Rc;
+
+use anyhow::{Context, Result};
+use regex::Regex;
+use serde::{Deserialize, Deserializer};
+
+use crate::life::{CONTAINERS, Life};
+use crate::observe::{Recording, Snapshot, THROTTLED};
+
+/// Stands for the value of a path that one side lacks.
+const ABSENT: &str = "<absent>";
+
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+enum Kind {
+    /// Upstream's behaviour is a bug.
+    Bug,
+    Wording,
+    /// Upstream changed between the reference binary and 1.36.
+    Version,
+    /// Keelson differs on purpose, in what describes a kubelet's own construction.
+    Decision,
+}
+
+struct Pattern(Regex);
+
+impl<'de> Deserialize<'de> for Pattern {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Regex::new(&String::deserialize(deserializer)?)
+            .map(Self)
+            .map_err(serde::de::Error::custom)
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Deviation {
+    kind: Kind,
+    why: String,
+    at: Pattern,
+    upstream: Option<Pattern>,
+    keelson: Option<Pattern>,
+    /// Matches the life's features and replies, the rounds so far, and its phase.
+    life: Option<Pattern>,
+    /// Removed from both values, which must then be equal.
+    ignore: Option<Pattern>,
+    /// The entry applies only once the life has shown this difference.
+    after: Option<Cause>,
+}
+
+/// A difference that has further ones as its effects.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Cause {
+    at: Pattern,
+    upstream: Pattern,
+    keelson: Pattern,
+}
+
+impl Cause {
+    fn is_in(&self, sides: [&Snapshot; 2]) -> bool {
+        let paths = sides.iter().flat_map(|side| side.keys());
+        paths.filter(|path| self.at.0.is_match(path)).any(|path| {
+            let [upstream, keelson] = sides.map(|side| side.get(path).map_or(ABSENT, String::as_str));
+            upstream != keelson && self.upstream.0.is_match(upstream) && self.keelson.0.is_match(keelson)
+        })
+    }
+}
+
+/// What is known about a life in one round.
+#[derive(Default)]
+struct History {
+    description: String,
+    /// The entries whose cause has been seen.
+    caused: BTreeSet<usize>,
+}
+
+struct Difference<'a> {
+    path: &'a str,
+    upstream: &'a str,
+    keelson: &'a str,
+    life: &'a History,
+}
+
+pub struct Report {
+    deviations: Rc<[Deviation]>,
+    /// The lives that each deviation applied to. `None` is the node.
+    explained: BTreeMap<usize, BTreeSet<Option<u16>>>,
+    /// Examples by the shape of their path.
+    unexplained: BTreeMap<String, Vec<String>>,
+    differing: BTreeSet<Option<u16>>,
+    /// Lives that matched only a later recording of upstream.
+    varying: BTreeSet<u16>,
+    lives: usize,
+    values: usize,
+}
+
+impl Report {
+    pub fn new() -> Result<Self> {
+        let path = keelson_testkit::repository().join("tests/differential/kubelet/deviations.yaml");
+        let deviations: Vec<_> = serde_yaml::from_slice(&std::fs::read(path)?).context("deviations.yaml")?;
+        Ok(Self::with(deviations.into()))
+    }
+
+    fn with(deviations: Rc<[Deviation]>) -> Self {
+        Self {
+            deviations,
+            explained: BTreeMap::new(),
+            unexplained: BTreeMap::new(),
+            differing: BTreeSet::new(),
+            varying: BTreeSet::new(),
+            lives: 0,
+            values: 0,
+        }
+    }
+
+    /// Adds a batch. Each life is compared with the one of upstream's recordings that it matches, or else the first.
+    pub fn add(&mut self, lives: &[Life], upstream: &[Recording], keelson: &Recording) -> Result<()> {
+        self.lives += lives.len();
+        let (first, later) = upstream.split_first().context("no recording of upstream")?;
+        self.compare(
+            None,
+            "end",
+            &History::default(),
+            [&first.node, &keelson.node],
+            &mut BTreeSet::new(),
+        );
+        for life in lives {
+            let matching = later
+                .iter()
+                .find(|recording| self.matches(life, recording, keelson));
+            self.varying.extend(matching.map(|_| life.number));
+            self.add_life(life, matching.unwrap_or(first), keelson);
+        }
+        Ok(())
+    }
+
+    /// Whether upstream's recording has this life, and all its differences are explained.
+    pub fn matches(&self, life: &Life, upstream: &Recording, keelson: &Recording) -> bool {
+        let mut trial = Self::with(self.deviations.clone());
+        upstream.has(life.number) && {
+            trial.add_life(life, upstream, keelson);
+            trial.passed()
+        }
+    }
+
+    fn add_life(&mut self, life: &Life, upstream: &Recording, keelson: &Recording) {
+        let (mut history, mut steps) = (life.features.join(", "), life.steps.iter());
+        history += &format!(
+            ", policy {}",
+            life.pod["spec"]["restartPolicy"].as_str().unwrap_or_default()
+        );
+        for reply in life
+            .behaviours
+            .values()
+            .flat_map(|behaviour| behaviour.replies.values())
+        {
+            history += &format!(", reply {reply:?}");
+        }
+        let (mut reported, mut known) = (BTreeSet::new(), History::default());
+        for ((round, theirs), (_, ours)) in upstream.rounds.iter().zip(&keelson.rounds) {
+            match round.starts_with("step").then(|| steps.next()).flatten() {
+                Some(step) => history += &format!("; {}", serde_json::json!(step)),
+                None => history += &format!("; {round}"),
+            }
+            let sides = [&theirs[&life.number], &ours[&life.number]];
+            let phase = sides[1].get("status/phase").map_or("gone", String::as_str);
+            let is_stuck = sides[0].get("stuck").is_some_and(|stuck| stuck == "true");
+            known.description = format!("{}{history}; {phase}", if is_stuck { "stuck, " } else { "" });
+            for (index, entry) in self.deviations.iter().enumerate() {
+                if entry.after.as_ref().is_some_and(|cause| cause.is_in(sides)) {
+                    known.caused.insert(index);
+                }
+            }
+            self.compare(Some(life.number), round, &known, sides, &mut reported);
+        }
+    }
+
+    fn compare(
+        &mut self,
+        number: Option<u16>,
+        round: &str,
+        life: &History,
+        sides: [&Snapshot; 2],
+        reported: &mut BTreeSet<String>,
+    ) {
+        let only_ours = sides[1].keys().filter(|path| !sides[0].contains_key(*path));
+        for path in sides[0].keys().chain(only_ours) {
+            self.values += 1;
+            let [upstream, keelson] = sides.map(|side| side.get(path).map_or(ABSENT, String::as_str));
+            if upstream == keelson || reported.contains(path) {
+                continue;
+            }
+            if is_dropped_event(&self.deviations, life, path, sides) || is_same_json(upstream, keelson) {
+                continue;
+            }
+            let difference = Difference {
+                path,
+                upstream,
+                keelson,
+                life,
+            };
+            if let Some(entries) = explain(&self.deviations, &difference) {
+                for entry in entries {
+                    self.explained.entry(entry).or_default().insert(number);
+                }
+                continue;
+            }
+            reported.insert(path.clone());
+            self.differing.insert(number);
+            let subject = number.map_or("node".to_owned(), |number| format!("life {number}"));
+            let example = format!(
+                "  {subject}, {round}: {path}\n    upstream {upstream:?}\n    keelson  {keelson:?}\n"
+            );
+            self.unexplained.entry(shape(path)).or_default().push(example);
+        }
+    }
+
+    pub fn passed(&self) -> bool {
+        self.unexplained.is_empty()
+    }
+
+    pub fn render(&self, examples: usize) -> String {
+        let mut out = String::new();
+        // Writing to a String cannot fail.
+        for (shape, all) in &self.unexplained {
+            let _ = write!(
+                out,
+                "{} x {shape}\n{}",
+                all.len(),
+                all[..examples.min(all.len())].concat()
+            );
+        }
+        for (index, lives) in &self.explained {
+            let Deviation { kind, why, .. } = &self.deviations[*index];
+            let _ = writeln!(out, "{kind:?} in {} lives: {why}", lives.len());
+        }
+        if !self.varying.is_empty() {
+            let _ = writeln!(
+                out,
+                "Upstream's own runs differ in lives {:?}, and one of them matches",
+                self.varying
+            );
+        }
+        let differing: Vec<_> = self.differing.iter().flatten().collect();
+        let _ = writeln!(
+            out,
+            "{} lives, {} values compared, {} kinds of unexplained differences in {} lives {differing:?}",
+            self.lives,
+            self.values,
+            self.unexplained.len(),
+            differing.len(),
+        );
+        out
+    }
+}
+
+/// Some annotations hold JSON, whose keys may come in any order.
+fn is_same_json(upstream: &str, keelson: &str) -> bool {
+    let [upstream, keelson] =
+        [upstream, keelson].map(|text| serde_json::from_str::<serde_json::Value>(text).ok());
+    upstream.is_some() && upstream == keelson
+}
+
+/// Whether one side lacks some of the other's events after it has reached the limit on their number.
+fn is_dropped_event(deviations: &[Deviation], life: &History, path: &str, sides: [&Snapshot; 2]) -> bool {
+    let Some((kind, reason)) = path
+        .strip_prefix("events/")
+        .and_then(|event| event.split_once(' '))
+    else {
+        return false;
+    };
+    let messages =
+        sides.map(|side| BTreeSet::from_iter(side.get(path).into_iter().flat_map(|all| all.split(" | "))));
+    let is_throttled = |side: usize| sides[side].contains_key(&format!("events/{kind} {THROTTLED}"));
+    let is_known = |side: usize, own: &str| {
+        messages[1 - side].iter().any(|&other| {
+            let [upstream, keelson] = if side == 0 { [own, other] } else { [other, own] };
+            own == other
+                || explain(
+                    deviations,
+                    &Difference {
+                        path,
+                        upstream,
+                        keelson,
+                        life,
+                    },
+                )
+                .is_some()
+        })
+    };
+    reason == THROTTLED
+        || (0..2).any(|side| is_throttled(side) && messages[side].iter().all(|own| is_known(side, own)))
+}
+
+/// The entries that together account for a difference.
+fn explain(deviations: &[Deviation], difference: &Difference) -> Option<Vec<usize>> {
+    let allows = |pattern: &Option<Pattern>, text| pattern.as_ref().is_none_or(|it| it.0.is_match(text));
+    let mut values = [difference.upstream, difference.keelson].map(str::to_owned);
+    let mut used = Vec::new();
+    for (index, entry) in deviations.iter().enumerate() {
+        if !entry.at.0.is_match(difference.path)
+            || !allows(&entry.upstream, difference.upstream)
+            || !allows(&entry.keelson, difference.keelson)
+            || !allows(&entry.life, &difference.life.description)
+            || (entry.after.is_some() && !difference.life.caused.contains(&index))
+        {
+            continue;
+        }
+        let Some(ignore) = &entry.ignore else {
+            return Some(vec![index]);
+        };
+        let rest = values
+            .each_ref()
+            .map(|value| ignore.0.replace_all(value, "").into_owned());
+        if rest != values {
+            used.push(index);
+            values = rest;
+        }
+        // Nothing may remain of a value that the other side lacks.
+        if values[0] == values[1] || (!used.is_empty() && values.concat() == ABSENT) {
+            return Some(used);
+        }
+    }
+    None
+}
+
+/// The path without the names of containers and without numbers, which groups similar differences.
+fn shape(path: &str) -> String {
+    let words = path.split_inclusive(|c: char| !c.is_ascii_alphanumeric());
+    let general = |word: &str| {
+        let name = word.trim_end_matches(|c: char| !c.is_ascii_alphanumeric());
+        match CONTAINERS.contains(&name) || name == "debug" || name.parse::<u32>().is_ok() {
+            true => format!("*{}", &word[name.len()..]),
+            false => word.to_owned(),
+        }
+    };
+    words.map(general).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_entry_explains_only_its_own_difference() {
+        let entries: Vec<Deviation> =
+            serde_yaml::from_str("[{kind: version, why: '', at: ^handlers/, ignore: 'probe/1\\.3[46]'}]")
+                .unwrap();
+        let explained = |path, keelson| {
+            let difference = Difference {
+                path,
+                upstream: "GET / probe/1.34",
+                keelson,
+                life: &History::default(),
+            };
+            explain(&entries, &difference).is_some()
+        };
+        assert!(explained("handlers/app", "GET / probe/1.36"));
+        assert!(!explained("handlers/app", "GET /other probe/1.36"));
+        assert!(!explained("events/app", "GET / probe/1.36"));
+    }
+
+    #[test]
+    fn an_effect_is_explained_only_after_its_cause() {
+        let entry = "[{kind: bug, why: '', at: '', after: {at: ^order/, upstream: Start, keelson: absent}}]";
+        let entries: Vec<Deviation> = serde_yaml::from_str(entry).unwrap();
+        let life = Life::default();
+        let recording = |paths: &[&str], value: &str| {
+            let snapshot = paths.iter().map(|path| ((*path).to_owned(), value.to_owned()));
+            Recording {
+                rounds: vec![("start".into(), [(life.number, snapshot.collect())].into())],
+                ..Recording::default()
+            }
+        };
+        let (report, keelson) = (Report::with(entries.into()), recording(&[], ""));
+        assert!(report.matches(&life, &recording(&["order/app", "phases"], "Start"), &keelson));
+        assert!(!report.matches(&life, &recording(&["order/app", "phases"], "Stop"), &keelson));
+        assert!(!report.matches(&life, &recording(&["phases"], "Start"), &keelson));
+    }
+
+    #[test]
+    fn every_deviation_has_a_reason_and_constrains_a_value() {
+        for entry in &*Report::new().unwrap().deviations {
+            let conditions = [&entry.upstream, &entry.keelson, &entry.ignore];
+            assert!(
+                !entry.why.is_empty() && conditions.iter().any(|it| it.is_some()),
+                "{}",
+                entry.at.0
+            );
+        }
+    }
+}

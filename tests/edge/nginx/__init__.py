@@ -1,1 +1,0 @@
-"""Compares keelson-ingress with nginx on unusual requests and replies. Run it with tests/edge/nginx.sh."""

@@ -1,0 +1,60 @@
+#!/usr/bin/env bash
+# Unpacks reference programs beside the tree, without installing them:
+#   fetch.sh etcd         etcd and etcdctl 3.5 from a newer suite      -> target/reference/etcd/usr/bin
+#   fetch.sh kubectl      kubectl 1.32 or newer from the next suite    -> target/reference/kubectl/usr/bin
+#   fetch.sh kubectl-old  kubectl 1.20 of Debian 12                    -> target/reference/kubectl-old/usr/bin
+#   fetch.sh containerd   containerd 2 from a newer suite              -> target/reference/containerd/usr/bin
+#   fetch.sh etcd-old     etcd 3.4 of Debian 12                        -> target/reference/etcd-old/usr/bin
+#   fetch.sh docker-registry  the registry of Debian 12                -> target/reference/docker-registry/usr/bin
+#   fetch.sh prometheus   Prometheus of Debian 13                      -> target/reference/prometheus/usr/bin
+#   fetch.sh rsyslog      rsyslog of Debian 12                         -> target/reference/rsyslog/usr/sbin
+#   fetch.sh nginx        nginx of Debian 12                           -> target/reference/nginx/usr/sbin
+#   fetch.sh kubernetes   Kubernetes and Helm from conda-forge         -> target/reference/kubernetes/bin
+#   fetch.sh opensearch   OpenSearch from conda-forge, by micromamba   -> target/reference/opensearch/bin
+#   fetch.sh traefik      Traefik from conda-forge                     -> target/reference/traefik/bin
+#   fetch.sh seaweedfs    SeaweedFS from conda-forge                   -> target/reference/seaweedfs/bin
+#   fetch.sh coredns      CoreDNS from conda-forge                     -> target/reference/coredns/bin
+#   fetch.sh age          age of Debian 12                             -> target/reference/age/usr/bin
+# Prints the directory of the programs.
+set -euo pipefail
+name=${1:?usage: fetch.sh etcd|etcd-old|kubectl|kubectl-old|containerd|docker-registry|prometheus|rsyslog|nginx|kubernetes|opensearch|traefik|seaweedfs|coredns|age}
+root=$(cd "$(dirname "$(realpath "$0")")/../../.." && pwd)
+out=${CARGO_TARGET_DIR:-$root/target}/reference
+case $name in
+    kubernetes) exec "$root/tests/harness/reference/conda.sh" "$out/kubernetes" ;;
+    opensearch)
+        [ -d "$out/$name" ] || micromamba create --quiet --yes --prefix "$out/$name" --channel conda-forge opensearch >&2
+        printf '%s\n' "$out/$name/bin"
+        exit
+        ;;
+    traefik | seaweedfs | coredns) exec "$root/tests/harness/reference/conda.sh" "$out/$name" "$root/tests/harness/reference/$name.sha256" ;;
+    etcd) suite=sid packages="etcd-server etcd-client" ;;
+    containerd) suite=sid packages=containerd ;;
+    kubectl) suite=trixie packages=kubectl ;;
+    kubectl-old) suite=bookworm packages=kubernetes-client ;;
+    etcd-old) suite=bookworm packages="etcd-server etcd-client" ;;
+    prometheus) suite=trixie packages="prometheus promtool" ;;
+    rsyslog) suite=bookworm packages="rsyslog rsyslog-openssl libestr0 libfastjson4" ;;
+    age | docker-registry | nginx) suite=bookworm packages=$name ;;
+    *) echo "unknown reference $name" >&2; exit 2 ;;
+esac
+mkdir -p "$out"
+exec 9> "$out/apt.lock"
+flock 9
+if [ ! -e "$out/$name/.done" ]; then
+    apt=$out/apt-$suite
+    mkdir -p "$apt"/{lists/partial,cache/archives/partial} "$out/$name"
+    # The mirror the machine already uses.
+    mirror=$(sed -n 's/^URIs: *\(http[^ ]*debian\.org\/debian\)\/*$/\1/p; s/^deb \(http[^ ]*\/debian\)\/* .*/\1/p' \
+        /etc/apt/sources.list /etc/apt/sources.list.d/* 2> /dev/null | head -1 || true)
+    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] ${mirror:-http://deb.debian.org/debian} $suite main" \
+        > "$apt/sources.list"
+    touch "$apt/status"
+    options=(-o Dir::Etc::sourcelist="$apt/sources.list" -o Dir::Etc::sourceparts=- -o Dir::State::lists="$apt/lists"
+        -o Dir::Cache="$apt/cache" -o Dir::State::status="$apt/status" -o APT::Sandbox::User=root)
+    apt-get -qq "${options[@]}" update >&2
+    (cd "$apt" && apt-get -qq "${options[@]}" download $packages >&2)
+    for deb in "$apt"/*.deb; do dpkg -x "$deb" "$out/$name"; rm "$deb"; done
+    touch "$out/$name/.done"
+fi
+printf '%s\n' "$out/$name/usr/bin"

@@ -1,0 +1,166 @@
+# shellcheck shell=bash disable=SC2154,SC2034
+# What the tests that install packages share; sourced, not run. Expects: here, suite, bin.
+# STEPS="a b" runs only those steps and leaves the machines running; STEPS=machines_down removes them.
+repo=$here/../../..
+state=${KEELSON_MACHINES:-/var/lib/keelson/machines}
+base=$state/base work=$state/$suite programs=$state/$suite/programs poll=1
+token=abcdef.0123456789abcdef
+key=$(printf '%064d' 7)
+# shellcheck source=tests/system/machines/machine.sh
+. "$here/machine.sh"
+# shellcheck source=tests/system/machines/assert.sh
+. "$here/assert.sh"
+
+run_steps() {
+    local step
+    trap finish EXIT
+    for step in ${STEPS:-$*}; do
+        say "== $step"
+        "$step"
+    done
+    say "$suite: passed"
+}
+
+finish() {
+    local code=$? file
+    rm -f "$work/load"
+    wait
+    [ -z "${STEPS:-}" ] || exit $code
+    if [ $code != 0 ]; then
+        for file in "$work"/*.pid; do
+            machine "$(basename "$file" .pid)" timeout 5 journalctl --no-pager -o short-precise -n 40 || true
+        done
+    fi
+    machines_down
+    exit $code
+}
+
+# quietly COMMAND...: shows the output only on failure.
+quietly() { "$@" > "$work/output" 2>&1 || { tail -n 20 "$work/output" >&2; return 1; }; }
+
+# milliseconds_since TIME, which is in microseconds.
+milliseconds_since() { echo $(((${EPOCHREALTIME/./} - $1) / 1000)); }
+
+# timed WHAT COMMAND...
+timed() {
+    local began=${EPOCHREALTIME/./}
+    quietly "${@:2}"
+    say "$1 took $(milliseconds_since "$began") ms"
+}
+
+# The base system, the network and the images.
+prepare_machines() {
+    "$here/base.sh" "$base"
+    machines_up
+    "$repo/deploy/images/build.sh" "$work/images"
+}
+
+# prepare FORMAT: those and the packages, which machines see in /usr/local/bin/packages.
+prepare() {
+    prepare_machines
+    quietly "$repo/deploy/package/build.sh" --bin-dir "$bin" --out "$programs/packages" --no-compress --format "$1"
+}
+
+# new_machine NAME N
+new_machine() {
+    machine_create "$1" "$2"
+    machine_boot "$1"
+    import_image "$1" web
+}
+
+import_image() { machine "$1" ctr -n k8s.io images import - < "$work/images/$2.tar" > /dev/null; }
+install_deb() { quietly machine "$1" sh -c 'dpkg -i /usr/local/bin/packages/*.deb'; }
+use_admin_of() { cp "$work/$1/etc/kubernetes/admin.conf" "$work/admin.conf"; }
+
+# join NAME ADDRESS [FLAG...]
+join() { machine "$1" kubeadm join "$2:6443" --token $token --discovery-token-unsafe-skip-ca-verification "${@:3}"; }
+join_control() { join "$1" "$2" --control-plane --certificate-key "$key" "${@:3}"; }
+upload_keys() { quietly machine "$1" kubeadm init phase upload-certs --upload-certs --certificate-key "$key"; }
+
+healthy() { until_true 180 "kubeadm status on $1 reports a healthy cluster" machine "$1" kubeadm status; }
+
+# warns_about_annotations ADDRESS: that control node's API server reaches its ingress.
+warns_about_annotations() {
+    until_true 60 "the API server at $1 warns about an annotation" shows 'typo is not supported' k --server "https://$1:6443" \
+        create ingress warned --rule 'warned.test/=web:80' --annotation ingress.keelson.io/typo=1 --dry-run=server
+}
+
+voters() {
+    local pki=/etc/kubernetes/pki/etcd
+    machine "$1" kube-store member list --endpoints https://127.0.0.1:2379 --cacert $pki/ca.crt \
+        --cert $pki/healthcheck-client.crt --key $pki/healthcheck-client.key | grep -o '"isLearner": *false' | wc -l
+}
+
+deploy_application() {
+    quietly k apply -f "$repo/deploy/sample/web.yaml"
+    quietly k rollout status deployment/web --timeout=180s
+}
+
+# unchanged NAME WHAT: a machine's inventory is the one saved in NAME.before.
+unchanged() { same "$2" "$work/$1.before" <(inventory "$1"); }
+
+containers() { machine "$1" ctr -n k8s.io tasks list | sort; }
+
+# Whether a new pod starts, resolves a name and reaches the Service.
+new_pod_works() {
+    quietly k run probe --image keelson.local/web:1
+    quietly k wait --for=condition=Ready pod/probe --timeout=120s
+    until_true 60 "a new pod reaches the Service by name" shows "Hello from web" k exec probe -- fetch web
+    quietly k delete pod probe --grace-period=1
+}
+
+# start_load WORKER [DIR]: records API writes through the worker's balancer or $write_server, and requests to the application.
+# Each write reads its token and CA from DIR, if that names a pod's service account volume.
+start_load() {
+    local service bearer curl
+    service=$(k get service web -o jsonpath='{.spec.clusterIP}')
+    quietly k apply -f "$here/writer.yaml"
+    bearer=$(k create --raw /api/v1/namespaces/writes/serviceaccounts/writer/token -f - <<< '{"spec": {}}' |
+        sed 's/.*"token":"\([^"]*\)".*/\1/')
+    curl=(nsenter --net --target "$(machine_leader "$1")" curl --noproxy '*' --silent --show-error --fail --output /dev/null)
+    until_true 60 "the application answers" "${curl[@]}" --max-time 3 "http://$service"
+    touch "$work/load" "$work/acknowledged"
+    : > "$work/write-errors"
+    : > "$work/application-errors"
+    while [ -e "$work/load" ]; do
+        "${curl[@]}" --max-time 10 "http://$service" 2>> "$work/application-errors" || true
+        sleep 0.5
+    done &
+    # One name per attempt, sent without waiting for the previous one: the name is the time it was sent.
+    while [ -e "$work/load" ]; do
+        [ $# = 1 ] || bearer=$(cat "$2/token")
+        write_once "${EPOCHREALTIME/./}" "${curl[@]}" --cacert "${2:-$work/$1/etc/kubernetes/pki}/ca.crt" --oauth2-bearer "$bearer" &
+        sleep 0.5
+    done &
+}
+
+write_once() {
+    "${@:2}" --max-time 10 --json "{\"metadata\": {\"name\": \"$1\"}}" 2>> "$work/write-errors" \
+        "https://${write_server:-127.0.0.1:6444}/api/v1/namespaces/writes/configmaps" || return 0
+    echo "$1 ${EPOCHREALTIME/./}" >> "$work/acknowledged"
+}
+
+# first_write_after TIME: milliseconds until a write sent after TIME was acknowledged; fails if none was.
+first_write_after() {
+    awk -v since="$1" '$1 > since { print int(($2 - since) / 1000); found = 1; exit } END { exit !found }' "$work/acknowledged"
+}
+
+stop_load() {
+    rm "$work/load"
+    wait
+    equals "" cat "$work/application-errors"
+    no_write_is_lost
+}
+
+end_load() {
+    stop_load
+    say "no request to the application failed, and $(grep -c ^curl "$work/write-errors" || true) API writes did"
+}
+
+no_write_is_lost() {
+    cut -d' ' -f1 "$work/acknowledged" | sort > "$work/expected"
+    [ -s "$work/expected" ]
+    k get configmaps -n writes -o name | cut -d/ -f2 | sort > "$work/stored"
+    equals "" comm -23 "$work/expected" "$work/stored"
+    say "all $(wc -l < "$work/expected") acknowledged writes are stored"
+}

@@ -1,0 +1,31 @@
+#!/usr/bin/env bash
+# The README's installation and the manual's first steps on a blank machine; see tests/system/vm/first-steps.sh.
+#   first-steps.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
+# shellcheck disable=SC2317
+set -euo pipefail
+here=$(dirname "$(realpath "$0")")
+suite=first-steps bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
+# shellcheck source=tests/system/machines/cluster.sh
+. "$here/cluster.sh"
+# shellcheck source=tests/system/machines/manual.sh
+. "$here/manual.sh"
+
+first_steps() {
+    local root=$work/blank file
+    prepare deb
+    machine_create blank 1
+    install -D -t "$root/test" "$here"/{assert,manual}.sh "$repo/README.md"
+    install "$here/../vm/first-steps.sh" "$root/test/script"
+    mv "$programs"/packages/*.deb "$root/test/"
+    own_image "$work/images/web.tar" app:1 > "$root/test/app.tar"
+    # The base system has no curl.
+    install "$(command -v curl)" "$root/usr/bin/"
+    ldd "$(command -v curl)" | grep -o '/[^ ]*' | while read -r file; do
+        [ -e "$root$file" ] || install -D "$file" "$root$file"
+    done
+    machine_boot blank
+    machine blank umount /usr/local/bin
+    machine blank timeout 900 /test/script
+}
+
+run_steps first_steps

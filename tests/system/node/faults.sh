@@ -1,0 +1,127 @@
+#!/usr/bin/env bash
+# Disturbs the runtime, the API server and the disk of an isolated one-node cluster: pods keep running and status catches up.
+#   tests/system/node/faults.sh [STEP...]      the programs come from KEELSON_BIN (default target/debug)
+# shellcheck disable=SC2317
+set -uo pipefail
+here=$(dirname "$(realpath "$0")")
+[ "${1:-}" = --inside ] || exec "$here/../../harness/isolated.sh" "$0" --inside "$@"
+shift
+# shellcheck source=tests/system/machines/assert.sh
+. "$here/../machines/assert.sh"
+# shellcheck source=tests/system/node/steps.sh
+. "$here/steps.sh"
+export KEELSON_BIN=${KEELSON_BIN:-${CARGO_TARGET_DIR:-$here/../../../target}/debug}
+dir=/run/cluster out=/run/out disk=/run/disk limit=180 poll=2
+export KUBECONFIG=$dir/admin.conf
+restarts='{.status.containerStatuses[0].restartCount}'
+
+create() { kubectl create --validate=false -f - > /dev/null; }
+
+delete() { kubectl delete --timeout="${limit}s" "$@" > /dev/null; }
+
+field() { kubectl get "$1" -o "jsonpath=$2"; }
+
+# becomes OBJECT JSONPATH VALUE
+becomes() { until_true "$limit" "$1 has $2 = '$3'" equals "$3" field "$1" "$2"; }
+
+node_condition() { becomes node/node1 "{.status.conditions[?(@.type==\"$1\")].status}" "$2"; }
+
+has_event() { until_true "$limit" "$1 has the event '$2'" shows "$2" kubectl get events --field-selector "involvedObject.name=$1"; }
+
+diagnose() { tail -n 25 "$dir/log/kubelet.log"; kubectl --kubeconfig "$KUBECONFIG" get pods,events; }
+
+signal() { kill "-$1" "$(cat "$dir/run/$2.pid")"; }
+
+# The kubelet and the runtime share a small file system; the store is on another.
+start_cluster() {
+    local name
+    mkdir "$out" "$disk"
+    mount -t tmpfs -o size=128m disk "$disk"
+    for name in kubelet containerd/root; do
+        mkdir -p "$disk/$name" "$dir/$name"
+        mount --bind "$disk/$name" "$dir/$name"
+    done
+    "$here/../../../deploy/up.sh" --dir "$dir" --node-name node1 --no-build --no-sample > /dev/null
+    # A local cluster has no disk thresholds; use the defaults.
+    sed -i '/^eviction/d; /^  .*fs\./d; /^  memory\./d' "$dir/kubelet/config.yaml"
+    echo 'evictionPressureTransitionPeriod: 20s' >> "$dir/kubelet/config.yaml"
+    signal TERM kubelet
+    until_true "$limit" "the service account exists" kubectl get serviceaccount default
+    pod steady 'echo alive > /www/index.html; httpd -h /www' | create
+    becomes pod/steady '{.status.phase}' Running
+    field pod/steady '{.status.podIP}' > "$out/address"
+}
+
+steady_answers() { equals alive curl -s --noproxy '*' --max-time 30 "http://$(cat "$out/address")"; }
+
+start_pod() {
+    pod "$1" true | create
+    reports "$1"
+    becomes "pod/$1" '{.status.phase}' Running
+}
+
+end_container() { echo > "$out/$1.exit"; }
+
+# caught_up POD: its one restart is reported, the other pod never restarted, and pods can be deleted and created.
+caught_up() {
+    node_condition Ready True
+    becomes "pod/$1" "$restarts" 1
+    becomes pod/steady "$restarts {.status.conditions[?(@.type==\"Ready\")].status}" '0 True'
+    steady_answers
+    start_pod "after-$1"
+    delete pod "$1" "after-$1"
+}
+
+runtime_restarts() {
+    start_pod restarted
+    signal STOP supervisor
+    signal KILL containerd
+    end_container restarted
+    node_condition Ready False
+    steady_answers
+    signal CONT supervisor
+    caught_up restarted
+}
+
+runtime_hangs() {
+    start_pod hung
+    start_pod leaving
+    signal STOP containerd
+    end_container hung
+    pod arriving true 'nodeName: node1' | create
+    delete pod leaving --wait=false
+    node_condition Ready False
+    # Until calls have exceeded runtimeRequestTimeout.
+    sleep 100
+    steady_answers
+    signal CONT containerd
+    reports arriving
+    delete pod arriving leaving --ignore-not-found
+    caught_up hung
+}
+
+api_server_is_away() {
+    start_pod offline
+    signal STOP supervisor
+    signal KILL kube-apiserver
+    end_container offline
+    until_true "$limit" "the container restarts without the API server" equals 2 grep -c "done" "$out/offline"
+    sleep 180
+    steady_answers
+    signal CONT supervisor
+    caught_up offline
+}
+
+disk_is_full() {
+    start_pod bystander
+    data_pod filler 'cat /dev/zero > /data/file' 'emptyDir: {}' | create
+    reports filler 'No space left'
+    end_container bystander
+    becomes pod/filler '{.status.phase} {.status.reason}' 'Failed Evicted'
+    has_event node1 NodeHasDiskPressure
+    node_condition DiskPressure False
+    caught_up bystander
+}
+
+[ $# -gt 0 ] || set -- runtime_restarts runtime_hangs api_server_is_away disk_is_full
+run_steps start_cluster "$@"

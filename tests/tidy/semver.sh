@@ -1,0 +1,47 @@
+#!/usr/bin/env bash
+# Fails if a public Rust item of a release is gone or has changed incompatibly. Installs cargo-semver-checks if needed.
+#   tests/tidy/semver.sh [COMMIT]      default: the last release
+set -euo pipefail
+cd "$(dirname "$(realpath "$0")")/../.."
+# shellcheck source=deploy/lib/build.sh
+. deploy/lib/build.sh
+release=$(git rev-parse --short "${1:-$last_release}")
+work=$(realpath -m "${CARGO_TARGET_DIR:-target}/semver")
+PATH=$PATH:$work/bin
+command -v cargo-semver-checks > /dev/null || cargo install --locked --root "$work" cargo-semver-checks
+
+# describe TREE OUT: writes one JSON file for each library, except those under tests/. cargo-semver-checks would do
+# this itself, but it compiles the dependencies again for every crate.
+describe() {
+    local excluded
+    mapfile -t excluded < <(cargo metadata --manifest-path "$1/Cargo.toml" --no-deps --format-version 1 |
+        jq -r '(.workspace_root + "/tests/") as $tests | .packages[] | select(.manifest_path | startswith($tests)) | .name')
+    rm -rf "$2" "$work/build/doc"
+    # Both trees share the dependencies' build, but not that of their own crates.
+    cargo metadata --manifest-path "$1/Cargo.toml" --no-deps --format-version 1 | jq -r '"--package=" + .packages[].name' |
+        xargs cargo clean --quiet --manifest-path "$1/Cargo.toml" --target-dir "$work/build"
+    RUSTC_BOOTSTRAP=1 CARGO_INCREMENTAL=0 \
+        RUSTDOCFLAGS='-Z unstable-options --output-format=json --document-private-items --document-hidden-items --cap-lints=allow' \
+        cargo doc --quiet --locked --manifest-path "$1/Cargo.toml" --target-dir "$work/build" --workspace --lib --no-deps \
+        "${excluded[@]/#/--exclude=}"
+    mv "$work/build/doc" "$2"
+}
+
+if [ ! -d "$work/$release" ]; then
+    tree=$(mktemp -d)
+    trap 'rm -rf "$tree"' EXIT
+    git archive "$release" | tar -x -C "$tree"
+    describe "$tree" "$work/$release"
+fi
+describe "$PWD" "$work/current"
+
+broken=()
+for old in "$work/$release"/*.json; do
+    name=$(basename "$old" .json)
+    echo "--- $name"
+    jq -c -n --slurpfile current "$work/current/$name.json" -f tests/tidy/semver-moved.jq "$old" > "$work/baseline.json" &&
+        cargo semver-checks --baseline-rustdoc "$work/baseline.json" --current-rustdoc "$work/current/$name.json" \
+            --release-type minor || broken+=("$name")
+done
+[ ${#broken[@]} = 0 ] || { echo "incompatible with $release: ${broken[*]}" >&2; exit 1; }
+echo "all libraries are compatible with $release"
