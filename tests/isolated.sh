@@ -1,0 +1,1 @@
+harness/isolated.sh
