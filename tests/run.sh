@@ -1,164 +1,117 @@
 #!/usr/bin/env bash
-# Runs formatting, lints and all tests that CI runs. Needs root; installs what is missing with apt.
-#   tests/run.sh [--no-cluster]     --no-cluster leaves out the tests that start clusters
+# Runs the suites that tests/README.md lists. Needs root; installs what is missing with apt.
+#   tests/run.sh                 what CI runs: the tiers quick and ci
+#   tests/run.sh --no-cluster    the same without the suites that start clusters
+#   tests/run.sh quick           formatting and unit tests
+#   tests/run.sh long            the long tier, with a fresh seed unless KEELSON_SEED is set
+#   tests/run.sh NAME...         these suites or tiers
+#   tests/run.sh --list          the name, tier and needs of every suite
 set -euo pipefail
 cd "$(dirname "$0")/.."
-cluster=yes
-[ "${1:-}" != --no-cluster ] || cluster=no
-export CARGO_TERM_COLOR=never
+repo=$PWD target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+logs=$target/stages spec=${KEELSON_SPEC:-../shared/spec} optimized=${KEELSON_OPTIMIZED_BIN:-$target/release}
+export CARGO_TERM_COLOR=never KEELSON_BIN=$target/programs
+ignored=all
+[ -d "$spec/fixtures" ] || ignored=default
+# shellcheck source=deploy/lib/build.sh
+. deploy/lib/build.sh
+# shellcheck source=tests/harness/stages.sh
+. tests/harness/stages.sh
+# shellcheck source=tests/harness/suites.sh
+. tests/harness/suites.sh
 
-say() { printf '\n=== [%4ds] %s\n' "$SECONDS" "$*"; }
+list() { tr -d '`' < tests/README.md | awk -F ' *[|] *' '$3 ~ /^(quick|ci|long)$/ { printf "%-20s %-6s %s\n", $2, $3, $4 }'; }
 
-missing=()
-command -v protoc > /dev/null || missing+=(protobuf-compiler)
-[ -e /usr/include/google/protobuf/descriptor.proto ] || missing+=(libprotobuf-dev)
-command -v gcc > /dev/null || missing+=(build-essential)
-command -v etcd > /dev/null || missing+=(etcd-server)
-command -v etcdctl > /dev/null || missing+=(etcd-client)
-command -v nft > /dev/null || missing+=(nftables)
-command -v conntrack > /dev/null || missing+=(conntrack)
-command -v curl > /dev/null || missing+=(curl)
-command -v ip > /dev/null || missing+=(iproute2)
-command -v mkfs.ext4 > /dev/null || missing+=(e2fsprogs)
-command -v containerd > /dev/null || missing+=(containerd runc)
-command -v crun > /dev/null || missing+=(crun)
-[ -x /usr/lib/cni/bridge ] || missing+=(containernetworking-plugins)
-command -v busybox > /dev/null || missing+=(busybox-static)
-command -v debootstrap > /dev/null || missing+=(debootstrap)
-command -v systemd-nspawn > /dev/null || missing+=(systemd-container)
-command -v openssl > /dev/null || missing+=(openssl)
-command -v iptables > /dev/null || missing+=(iptables)
-command -v unzip > /dev/null || missing+=(unzip)
-command -v zstd > /dev/null || missing+=(zstd)
-command -v jq > /dev/null || missing+=(jq)
-compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' > /dev/null || missing+=(libfaketime)
-command -v shellcheck > /dev/null || missing+=(shellcheck)
-command -v npm > /dev/null || missing+=(nodejs npm)
-command -v chromium > /dev/null || missing+=(chromium fonts-liberation)
-python3 -c 'import ensurepip' 2> /dev/null || missing+=(python3-venv)
-if [ ${#missing[@]} -gt 0 ]; then
-    say "installing ${missing[*]}"
-    export DEBIAN_FRONTEND=noninteractive
-    apt-get -qq update
-    apt-get -qq install -y --no-install-recommends "${missing[@]}" > /dev/null
-fi
-command -v cargo-nextest > /dev/null || { say "installing cargo-nextest"; cargo install --locked cargo-nextest; }
+# rows NAME...: the rows of `list` for these suites and tiers.
+rows() {
+    local name
+    for name; do
+        list | awk -v name="$name" '$1 == name || $2 == name' | grep . || { echo "unknown suite $name (see --list)" >&2; return 2; }
+    done
+}
 
-# Upstream's programs, client libraries and the machine image are fetched while we compile.
-prepare() {
-    local reference
-    for reference in kubernetes etcd; do tests/harness/reference/fetch.sh $reference; done
-    [ $cluster = yes ] || return 0
-    for reference in etcd-old kubectl-old docker-registry nginx prometheus rsyslog traefik; do tests/harness/reference/fetch.sh $reference; done
+case ${1:-} in
+    -h | --help) sed -n '2,8s/^# //p' tests/run.sh && exit ;;
+    --list) list && exit ;;
+    --no-cluster) selected=$(rows quick ci | awk '$3 == "-" || $3 == "build"') ;;
+    '') selected=$(rows quick ci) ;;
+    *) selected=$(rows "$@") ;;
+esac
+
+# selects PATTERN: whether a selected suite has such a tier or need.
+selects() { grep -qE " ($1)\b" <<< "$selected"; }
+
+# in_turn NAME...: runs those of the suites that are selected and have not run.
+in_turn() {
+    local name
+    for name; do
+        if ! grep -q "^$name " <<< "$selected" || [ -e "$logs/$name.log" ]; then continue; fi
+        if grep -q "^$name .*CRDs" <<< "$selected" && [ ! -d "$spec/gateway-api" ]; then
+            touch "$logs/$name.log"
+            skip "$name, because $spec/gateway-api is missing (see tests/differential/edge/README.md)"
+        else
+            stage "$name" run_suite "$name"
+        fi
+    done
+}
+
+# The suites have no network, so everything is fetched beforehand.
+fetch() {
+    local name
+    cargo fetch --locked
+    for name in kubernetes etcd; do tests/harness/reference/fetch.sh $name; done
+    selects 'cluster|machines|qemu' || return 0
+    for name in etcd-old kubectl-old docker-registry nginx prometheus rsyslog traefik; do tests/harness/reference/fetch.sh $name; done
     tests/fixtures/clients/install.sh
     deploy/kubectl/fetch.sh "$(dpkg --print-architecture)"
-    tests/system/machines/base.sh "${KEELSON_MACHINES:-/var/lib/keelson/machines}/base"
+    ! selects machines || tests/system/machines/base.sh "${KEELSON_MACHINES:-/var/lib/keelson/machines}/base"
 }
-target=${CARGO_TARGET_DIR:-$PWD/target}
-export KEELSON_BIN=$target/programs
-mkdir -p "$target"
-prepare > "$target/prepare.log" 2>&1 &
-preparing=$!
-
-fixtures=${KEELSON_SPEC:-../shared/spec}/fixtures
-ignored=all
-[ -d "$fixtures" ] || ignored=default
-gateway_crds=${KEELSON_SPEC:-../shared/spec}/gateway-api
-
-# Always the whole workspace: a selection by package has other features and would compile its dependencies again.
-nextest=(cargo nextest run --workspace --locked --run-ignored "$ignored" -E)
-
-logs=$target/stages
-rm -rf "$logs"
-mkdir -p "$logs"
-
-# stage NAME COMMAND...: runs a command and then prints its output in one piece. A failure is recorded for the summary.
-stage() {
-    local log=$logs/${1//[^a-zA-Z0-9]/-}.log result=passed
-    local TIMEFORMAT='%0R %0U %0S' wall user system
-    { time "${@:2}" > "$log" 2>&1 || result=FAILED; } 2> "$log.time"
-    read -r wall user system < "$log.time"
-    printf '%s %6s %6s %6s  %s\n' "$result" "$wall" "$user" "$system" "$1" >> "$logs/summary"
-    [ $result = passed ] || { printf '\n--- %s\n' "$1" && tail -n 12 "$log" | cut -c 1-300; } >> "$logs/failures"
-    { flock 9 && say "$1: $result" && cat "$log"; } 9> "$logs/lock"
-}
-
-summary() {
-    local code=$?
-    [ -e "$logs/summary" ] || exit $code
-    say "stages, in seconds"
-    printf 'result %6s %6s %6s\n' wall user system
-    cat "$logs/summary"
-    [ $ignored = all ] ||
-        echo "skipped: the tests marked \"needs upstream's fixtures\", because $fixtures is missing (see tests/fixtures/spec/README.md)"
-    [ -d "$gateway_crds" ] || echo "skipped: the Gateway API's tests, because $gateway_crds is missing (see tests/differential/edge/README.md)"
-    [ $cluster = yes ] || echo "skipped: the tests that start clusters"
-    [ ! -e "$logs/failures" ] || { say "last lines of the failed stages" && cat "$logs/failures"; }
-    [ $code != 0 ] || say "all tests passed"
-    exit $code
-}
-trap summary EXIT
-stop_on_failure() { ! grep -q ^FAILED "$logs/summary" || exit 1; }
-
-lint_scripts() { git ls-files '*.sh' | grep -vxFf tests/tidy/shellcheck-exempt.txt | xargs shellcheck --external-sources --source-path=SCRIPTDIR; }
 
 # The tests run the programs as the package arranges them, with one executable under several names.
-collect_programs() {
-    rm -rf "$KEELSON_BIN" && mkdir "$KEELSON_BIN" &&
+build() {
+    cargo build --workspace --all-targets --locked && rm -rf "$KEELSON_BIN" && mkdir "$KEELSON_BIN" &&
         find "$target/debug" -maxdepth 1 -type f -executable -exec ln -t "$KEELSON_BIN" {} + &&
-        (. deploy/lib/build.sh && link_shared_programs "$KEELSON_BIN")
+        link_shared_programs "$KEELSON_BIN"
 }
 
-# Clippy gets the processor time that the tests leave unused. Its own directory keeps it from locking theirs.
-# Test hosts have their own cgroups, which `nice` does not weigh against, so it runs in a session with a low weight too.
-lint_rust() {
-    setsid --wait nice -n 19 bash -c '{ echo 19 > /proc/self/autogroup; } 2> /dev/null; exec "$@"' - \
-        cargo clippy --workspace --all-targets --locked --target-dir "$target/lint" -- -D warnings
+prepare() {
+    fetch > "$logs/fetch.log" 2>&1 &
+    local fetching=$!
+    stage build build
+    if selects optimized && [ -z "${KEELSON_OPTIMIZED_BIN:-}" ]; then stage optimized-build build_release "$optimized"; fi
+    wait $fetching || { cat "$logs/fetch.log"; exit 1; }
+    stop_on_failure
+    mkdir -p "$target/path"
+    ln -sf "$(tests/harness/reference/fetch.sh kubernetes)/kubectl" "$target/path/"
+    PATH=$target/path:$PATH
+    # Unwritten compiler output would delay the stores' own syncs.
+    sync
 }
 
-stage "rustfmt" cargo fmt --all --check
-stage "shellcheck" lint_scripts
-stage "choice of kubectl" deploy/kubectl/test.sh
-stage "dashboard lints and unit tests" addons/dashboard/tests/check.sh
-stage "lints of the edge tests" tests/differential/edge/lint.sh
-stage "build" cargo build --workspace --all-targets --locked
+tests/harness/install.sh
+rm -rf "$logs"
+mkdir -p "$logs"
+trap summary EXIT
+[ "${1:-}" != --no-cluster ] || skip "the tests that start clusters"
+[ $ignored = all ] || skip "the tests marked \"needs upstream's fixtures\", because $spec/fixtures is missing (see tests/fixtures/spec/README.md)"
+if selects long; then
+    export KEELSON_SEED=${KEELSON_SEED:-$((SRANDOM % 1000000000))}
+    say "KEELSON_SEED=$KEELSON_SEED"
+fi
+
+in_turn rustfmt shellcheck kubectl-choice dashboard-checks python-lints
 stop_on_failure
-collect_programs
-stage "reference pages" docs/reference/generate.sh --check
-wait $preparing || { cat "$target/prepare.log"; exit 1; }
-# Unwritten compiler output would delay the stores' own syncs.
-sync
-stage "clippy" lint_rust &
-stage "unit, simulation, API and differential tests" "${nextest[@]}" 'not binary(scenarios) & not binary(store) & not package(keelson-store-tests)'
-stage "documentation tests" cargo test --workspace --doc --locked -q
-[ $cluster = yes ] || { wait; stop_on_failure; exit 0; }
-
-mkdir -p "$target/path"
-ln -sf "$(tests/harness/reference/fetch.sh kubernetes)/kubectl" "$target/path/"
-export PATH=$target/path:$PATH
+if selects 'build|cluster|machines|qemu'; then prepare; fi
+in_turn clippy &
 # The stores' elections and etcdctl have timeouts of a few seconds, so no other test runs beside them.
-stage "store transcripts, on kube-store and etcd" "${nextest[@]}" 'package(keelson-tests) & binary(store)'
-stage "store processes under faults" "${nextest[@]}" 'package(keelson-store-tests)'
-stage "fault campaign" "$KEELSON_BIN/keelson-campaign" --seed 48 --faults 10 --bin-dir "$KEELSON_BIN"
-stage "kubelet against upstream's" "$KEELSON_BIN/keelson-node-differential" run --lives 16 &
-stage "controllers and scheduler against upstream's" "$KEELSON_BIN/keelson-controller-differential"
+in_turn reference-pages unit integration doc-tests store-transcripts store-faults campaign
+in_turn kubelet &
+in_turn controllers
 wait $!
-
-# The other stages mostly wait, and each has its own namespaces, so two groups run side by side.
-{
-    stage "two machines" tests/system/machines/two.sh "$KEELSON_BIN"
-    stage "cleanup by down.sh" tests/harness/isolated.sh tests/system/down.sh
-    stage "add-ons" tests/scenarios/addons/run.sh load-balancer local-storage metrics worker-writes
-    stage "dashboard in Chromium" addons/dashboard/tests/browser.sh
-    stage "README and tutorial" tests/system/manual.sh
-    stage "upstream's API server among our components" tests/differential/swaps.sh upstream:kube-apiserver
-} &
-stage "scenarios and faults" tests/cluster.sh "${nextest[@]}" 'binary(scenarios)' -j 6
-stage "README's installation" tests/system/machines/first-steps.sh "$KEELSON_BIN"
-[ ! -d "$gateway_crds" ] || stage "Gateway API" tests/differential/edge/gateway.sh
-stage "ingress against nginx" tests/differential/edge/nginx.sh
-stage "our API server among upstream's components" tests/differential/swaps.sh ours:kube-apiserver
-stage "watches and lists on etcd 3.4" tests/cluster.sh --upstream etcd-old \
-    "${nextest[@]}" 'binary(scenarios) & test(/::(apply|chain|clients|custom-resources)$/)' -j 6
+# These mostly wait, and each has its own namespaces, so two groups run side by side.
+in_turn two-machines down addons dashboard manual upstream-apiserver &
+in_turn scenarios first-steps gateway nginx our-apiserver old-etcd
 wait
+mapfile -t others < <(cut -d' ' -f1 <<< "$selected")
+in_turn "${others[@]}"
 stop_on_failure

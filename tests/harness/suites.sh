@@ -1,0 +1,76 @@
+# shellcheck shell=bash disable=SC2154
+# The command of each suite in tests/README.md; sourced, not run. Expects: target, logs, ignored, optimized, KEELSON_BIN.
+# A command that makes no network namespace of its own runs under `isolated`.
+
+isolated() { tests/harness/isolated.sh "$@"; }
+
+# Always the whole workspace: a selection by package has other features and would compile its dependencies again.
+nextest=(cargo nextest run --workspace --frozen --run-ignored "$ignored" -E)
+unit_tests='(kind(lib) & !package(keelson-store-tests)) | package(keelson-tidy)'
+
+lint_scripts() {
+    git ls-files --stage '*.sh' | grep -v ^120000 | cut -f2 | grep -vxFf tests/tidy/shellcheck-exempt.txt |
+        xargs shellcheck --external-sources --source-path=SCRIPTDIR
+}
+
+# Clippy gets the processor time that the tests leave unused. Its own directory keeps it from locking theirs.
+# Test hosts have their own cgroups, which `nice` does not weigh against, so it runs in a session with a low weight too.
+lint_rust() {
+    setsid --wait nice -n 19 bash -c '{ echo 19 > /proc/self/autogroup; } 2> /dev/null; exec "$@"' - \
+        cargo clippy --workspace --all-targets --locked --target-dir "$target/lint" -- -D warnings
+}
+
+run_suite() {
+    local seed=${KEELSON_SEED:-1} bin=$KEELSON_BIN edge=tests/differential/edge
+    case $1 in
+        rustfmt) cargo fmt --all --check ;;
+        shellcheck) lint_scripts ;;
+        reference-pages) docs/reference/generate.sh --check ;;
+        unit) isolated "${nextest[@]}" "$unit_tests" ;;
+
+        clippy) lint_rust ;;
+        kubectl-choice) deploy/kubectl/test.sh ;;
+        dashboard-checks) addons/dashboard/tests/check.sh ;;
+        python-lints) $edge/lint.sh ;;
+        integration) isolated "${nextest[@]}" "!($unit_tests | binary(scenarios) | binary(store) | package(keelson-store-tests))" ;;
+        doc-tests) isolated cargo test --workspace --doc --frozen -q ;;
+        store-transcripts) isolated "${nextest[@]}" 'package(keelson-tests) & binary(store)' ;;
+        store-faults) isolated "${nextest[@]}" 'package(keelson-store-tests)' ;;
+        campaign) "$bin/keelson-campaign" --seed 48 --faults 10 --bin-dir "$bin" ;;
+        kubelet) "$bin/keelson-node-differential" run --lives 16 ;;
+        controllers) isolated "$bin/keelson-controller-differential" ;;
+        scenarios) tests/cluster.sh "${nextest[@]}" 'binary(scenarios)' -j 6 ;;
+        addons) tests/scenarios/addons/run.sh load-balancer local-storage metrics worker-writes ;;
+        dashboard) addons/dashboard/tests/browser.sh ;;
+        gateway | nginx) "$edge/$1.sh" ;;
+        two-machines) tests/system/machines/two.sh "$bin" ;;
+        first-steps) tests/system/machines/first-steps.sh "$bin" ;;
+        down) isolated tests/system/down.sh ;;
+        manual | local-nodes) "tests/system/$1.sh" ;;
+        our-apiserver) tests/differential/swaps.sh ours:kube-apiserver ;;
+        upstream-apiserver) tests/differential/swaps.sh upstream:kube-apiserver ;;
+        old-etcd)
+            tests/cluster.sh --upstream etcd-old "${nextest[@]}" 'binary(scenarios) & test(/::(apply|chain|clients|custom-resources)$/)' -j 6
+            ;;
+
+        semver) tests/tidy/semver.sh ;;
+        api-long) isolated "$bin/keelson-differential" --requests 100000 --seed "$seed" ;;
+        kubelet-long) "$bin/keelson-node-differential" run --seed "$seed" --lives 1000 ;;
+        controllers-long) isolated "$bin/keelson-controller-differential" --seed "$seed" --cases 170 ;;
+        gateway-long) $edge/gateway.sh differential --long ;;
+        nginx-long) $edge/nginx.sh --rounds 100 ;;
+        dashboard-long) addons/dashboard/tests/browser.sh --long ;;
+        campaign-long) "$bin/keelson-campaign" --seed "$seed" --bin-dir "$optimized" ;;
+        store-simulation) isolated cargo run --frozen --release -p keelson-store-sim --example seeds "$seed" 10000 ;;
+        policies) KEELSON_POLICY_SEEDS=$seed..$((seed + 300)) isolated "${nextest[@]}" 'test(random_policies)' ;;
+        churn) tests/cluster.sh "$bin/churn" --seed "$seed" mixed 3000 && tests/cluster.sh "$bin/churn" short-lived 1000 ;;
+        fuzz) tests/harness/fuzz.sh store 600 && tests/harness/fuzz.sh apiserver 600 ;;
+        prometheus | logs | opensearch | acme) tests/scenarios/addons/run.sh "$1" ;;
+        node-faults | node-containerd2) "tests/system/node/${1#node-}.sh" ;;
+        node-vm) tests/system/node/vm.sh "$optimized" ;;
+        power-cuts) tests/system/vm/power-cuts.sh "$optimized" ;;
+        first-steps-vm) tests/system/vm/run.sh --blank "$optimized" ;;
+        swaps | upgrade | rollouts | restore | stock-host) deploy/release.sh --only "$1" --bin-dir "$optimized" --out "$logs/$1" ;;
+        *) "tests/system/machines/$1.sh" "$optimized" ;;
+    esac
+}
