@@ -20,6 +20,9 @@ mod daemons;
 // Reads and writes through the API.
 mod operations;
 
+// Plans, their executor and its journal.
+mod engine;
+
 // This machine's services, runtime and files.
 mod host;
 

@@ -13,6 +13,7 @@ pub(crate) mod expiry;
 pub(crate) mod expulsion;
 pub(crate) mod image_transfer;
 pub mod legacy;
+pub(crate) mod machine;
 pub(crate) mod manifests;
 pub(crate) mod registries;
 pub(crate) mod rights;

@@ -254,6 +254,10 @@ fn remove_configuration(layout: &Layout, kubeconfigs: &[&str]) -> anyhow::Result
         .map(|name| layout.conf(name))
         .chain(addons)
         .chain(servers)
+        .chain(crate::engine::journal::paths(
+            &crate::operations::machine::Machine,
+            layout,
+        ))
         .chain(others)
         .try_for_each(|file| remove_file(&file))?;
     if !layout.is_local() {

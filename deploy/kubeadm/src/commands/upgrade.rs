@@ -14,6 +14,7 @@ use kube::Client;
 use self::journal::Journal;
 use crate::certificates::{kubeconfig, pki};
 use crate::commands::init;
+use crate::engine::Engine;
 use crate::host::{certs, release, services};
 use crate::io::output::{say, warn};
 use crate::io::{files, text};
@@ -25,6 +26,7 @@ use crate::model::servers::Servers;
 use crate::model::settings::Settings;
 use crate::model::store::Store;
 use crate::operations::addons::{credentials, manifest};
+use crate::operations::machine::Machine;
 use crate::operations::{api, backup, cluster, compression, encryption, legacy};
 use crate::phases::services::{files_of, install};
 use crate::phases::{self, Run};
@@ -285,9 +287,9 @@ pub async fn roll_back(layout: &crate::model::layout::Layout) -> anyhow::Result<
 pub(crate) fn lock_for_repair(
     layout: &crate::model::layout::Layout,
     dry_run: bool,
-) -> anyhow::Result<Option<std::fs::File>> {
+) -> anyhow::Result<Engine<'static, Machine>> {
     crate::model::adoption::require_finished(layout)?;
-    let lock = (!dry_run).then(|| layout.lock()).transpose()?;
+    let lock = Engine::lock(&Machine, layout, dry_run)?;
     if let Some(journal) = Journal::load(layout)? {
         warn(
             "an upgrade of this node has not finished: a repair first rolls it back, so run it again afterwards",

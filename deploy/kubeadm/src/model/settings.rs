@@ -235,11 +235,15 @@ pub(crate) fn is_assigned(address: IpAddr) -> bool {
         && !UdpSocket::bind((address, 0)).is_err_and(is_foreign)
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("{0} is no longer an address of this machine: run 'kubeadm repair address' first")]
+pub(crate) struct AddressLost(pub(crate) IpAddr);
+
 /// Fails if the machine no longer has the node's address, which its components cannot start without.
 pub(crate) fn require_address(settings: &Settings) -> anyhow::Result<()> {
     let address = settings.node.address;
     if !is_assigned(address) {
-        bail!("{address} is no longer an address of this machine: run 'kubeadm repair address' first");
+        bail!(AddressLost(address));
     }
     Ok(())
 }

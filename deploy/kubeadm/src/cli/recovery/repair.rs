@@ -2,13 +2,16 @@
 
 use std::net::IpAddr;
 
+use anyhow::Context;
 use clap::{Args, Subcommand};
 
 use crate::cli::node::LayoutArgs;
+use crate::commands::repair::{Goal, Repair};
 use crate::commands::{repair, upgrade};
 use crate::model::token::Token;
 use crate::operations::expiry;
-use crate::phases::worker_address;
+use crate::operations::machine::Machine;
+use crate::phases::{ranges, worker_address};
 
 #[derive(Debug, Subcommand)]
 pub enum RepairCommand {
@@ -58,33 +61,36 @@ pub struct RepairArgs {
     paths: LayoutArgs,
 }
 
-impl RepairArgs {
-    fn lock(&self) -> anyhow::Result<Option<std::fs::File>> {
-        upgrade::lock_for_repair(&self.paths.layout(), self.dry_run)
-    }
-}
-
 pub async fn run(command: RepairCommand) -> anyhow::Result<()> {
-    match command {
-        RepairCommand::Quorum { force, common } => {
-            let _lock = common.lock()?;
-            repair::quorum::run(common.paths.control_node()?, force, common.dry_run).await
+    let (RepairCommand::Quorum { common, .. }
+    | RepairCommand::Member { common, .. }
+    | RepairCommand::Certificates { common, .. }
+    | RepairCommand::Address { common, .. }) = &command;
+    let (paths, dry_run) = (&common.paths, common.dry_run);
+    let engine = upgrade::lock_for_repair(&paths.layout(), dry_run)?;
+    let goal = match command {
+        RepairCommand::Quorum { force, .. } => Goal::Quorum { force },
+        RepairCommand::Member { from, force, .. } => Goal::Member { from, force },
+        RepairCommand::Certificates { ref token, .. } => {
+            return expiry::repair(&paths.node()?, token.as_ref(), dry_run).await;
         }
-        RepairCommand::Member { from, force, common } => {
-            let _lock = common.lock()?;
-            repair::member::run(common.paths.control_node()?, from, force, common.dry_run).await
-        }
-        RepairCommand::Certificates { token, common } => {
-            let _lock = common.lock()?;
-            expiry::repair(&common.paths.node()?, token.as_ref(), common.dry_run).await
-        }
-        RepairCommand::Address { address, common } => {
-            let _lock = common.lock()?;
-            let settings = common.paths.node()?;
-            match settings.node.control_plane {
-                true => repair::address::run(settings, address, common.dry_run).await,
-                false => worker_address::change(settings, address, common.dry_run).await,
+        RepairCommand::Address { address, .. } => {
+            let settings = paths.node()?;
+            if !settings.node.control_plane {
+                return worker_address::change(settings, address, dry_run).await;
             }
+            ranges::warn_about_overlaps(&settings);
+            let detect = || repair::address::current(&settings).context("pass --address");
+            Goal::Address(address.map_or_else(detect, Ok)?)
         }
+    };
+    let mut repair = Repair {
+        settings: paths.control_node()?,
+        goal,
+    };
+    engine.run(&mut repair).await?;
+    if !engine.is_dry_run() {
+        repair.report(&Machine);
     }
+    Ok(())
 }

@@ -2,90 +2,58 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 
-use super::PHASE;
-use crate::certificates::pki;
-use crate::host::{certs, services};
-use crate::io::files;
-use crate::io::output::say;
+use super::{Facts, Step};
+use crate::engine::{Host, Plan};
 use crate::model::servers::Servers;
 use crate::model::settings::{Settings, default_address, is_assigned};
 use crate::model::store::Store;
-use crate::operations::api;
-use crate::phases::ranges;
+use crate::operations::machine::Machine;
 use crate::render::units;
 
-/// Moves the node to `address`. By default it keeps its address while the machine has it.
-pub(crate) async fn run(
-    mut settings: Settings,
-    address: Option<IpAddr>,
-    dry_run: bool,
-) -> anyhow::Result<()> {
+pub(super) fn plan(settings: &Settings, facts: &Facts, new: IpAddr) -> anyhow::Result<Plan<Step>> {
     let old = settings.node.address;
-    let new = address.map_or_else(|| current(&settings).context("pass --address"), Ok)?;
-    ensure!(is_assigned(new), "{new} is not an address of this machine");
+    ensure!(facts.has_address, "{new} is not an address of this machine");
     ensure!(
         new.is_ipv4() == old.is_ipv4() && Some(new) != settings.cluster.keelson.virtual_ip.map(IpAddr::from),
         "the new address must be of the same family as {old}, and not the virtual IP"
     );
-    for (file, _) in units::of(&settings)?
-        .iter()
-        .filter_map(|unit| unit.extra_args_from)
-    {
-        let text = files::read(file.as_ref()).unwrap_or_default();
-        let overrides = |line: &str| !line.trim_start().starts_with('#') && line.contains("--node-ip");
-        ensure!(
-            !text.lines().any(overrides),
-            "{file} sets --node-ip: remove it there first"
-        );
+    if let Some(file) = facts.address_override {
+        bail!("{file} sets --node-ip: remove it there first");
     }
-    ranges::warn_about_overlaps(&settings);
-    let steps = [
-        format!("move this control node from {old} to {new}, keeping its settings and data"),
-        "add the address to its certificates, and rewrite its units and kubeconfigs".to_owned(),
-        "restart its components; containers keep running".to_owned(),
-        "update its store member and the cluster's list of control nodes".to_owned(),
-    ];
-    if !super::announce(&settings, dry_run, &steps)? {
-        return Ok(());
-    }
-    super::keep_configuration(&settings, "address");
-    let mut others = Servers::other_control_nodes(&settings);
+    let mut others = facts.others.clone();
     // An interrupted run may have listed the new address already.
     others.retain(|other| other.ip() != new);
-    set_address(&mut settings, new);
-    add_to_certificates(&settings)?;
-    let mut names: Vec<&str> = units::of(&settings)?.iter().map(|unit| unit.name).collect();
-    names.retain(|name| *name != "containerd");
-    // A unit whose file is lost would not be stopped.
-    let mut lost = names.clone();
-    lost.retain(|name| services::is_lost(&settings.layout, name));
-    super::write_units(&settings, &lost)?;
-    say(PHASE, "Stopping the node's components");
-    // The agent goes first, or it would write the old list of servers again.
-    for group in [&[units::AGENT][..], &names] {
-        services::stop(settings.manager, &settings.layout, group)?;
+    let mut plan = Plan::new();
+    plan.prepare(Step::CopyConfiguration("address".to_owned()));
+    plan.then(Step::SetAddress { old, new });
+    plan.then(Step::StopUnits)
+        .progress("Stopping the node's components");
+    plan.then(Step::SaveAddress(others.clone()));
+    plan.then(Step::StartUnits);
+    if settings.has_store() {
+        plan.then(Step::MoveMember(others));
     }
-    let mut servers = Servers::new(&settings, &Default::default());
-    servers.control_nodes.extend(&others);
-    servers.write(&settings.layout)?;
-    settings.save()?;
-    super::retarget_kubeconfigs(&settings)?;
-    super::start(&settings, &names)?;
-    update_member(&settings, &others).await?;
-    super::publish(&settings, false).await?;
-    say(
-        PHASE,
-        format!("This control node now serves {}", settings.api_address()),
-    );
-    super::advise_reconnect(&settings);
-    Ok(())
+    plan.then(Step::Register);
+    Ok(plan)
+}
+
+/// The environment file that sets `--node-ip`, if one does.
+pub(super) fn find_override(host: &impl Host, settings: &Settings) -> anyhow::Result<Option<&'static str>> {
+    let overrides = |line: &str| !line.trim_start().starts_with('#') && line.contains("--node-ip");
+    let mut files = units::of(settings)?
+        .into_iter()
+        .filter_map(|unit| Some(unit.extra_args_from?.0));
+    Ok(files.find(|file| {
+        host.read(file.as_ref())
+            .is_ok_and(|text| text.lines().any(overrides))
+    }))
 }
 
 /// The recorded address while the machine has it, otherwise the one from which it reaches the other control nodes, or
 /// else that of the default route.
-pub(in crate::commands) fn current(settings: &Settings) -> anyhow::Result<IpAddr> {
+pub(crate) fn current(settings: &Settings) -> anyhow::Result<IpAddr> {
     if is_assigned(settings.node.address) {
         return Ok(settings.node.address);
     }
@@ -123,13 +91,6 @@ pub(in crate::commands) fn set_address(settings: &mut Settings, new: IpAddr) {
     settings.inspect_host();
 }
 
-fn add_to_certificates(settings: &Settings) -> anyhow::Result<()> {
-    let _lock = certs::lock(&settings.layout)?;
-    pki::leaves(settings)?
-        .iter()
-        .try_for_each(|leaf| certs::add_missing_names(settings, leaf))
-}
-
 /// Tells the store where this node's member is now. One of several has no quorum until then, so the others are asked first.
 pub(in crate::commands) async fn update_member(
     settings: &Settings,
@@ -138,12 +99,19 @@ pub(in crate::commands) async fn update_member(
     if !settings.has_store() {
         return Ok(());
     }
+    move_member(&Machine, settings, others).await
+}
+
+pub(super) async fn move_member(
+    host: &impl Host,
+    settings: &Settings,
+    others: &[SocketAddr],
+) -> anyhow::Result<()> {
     let node = &settings.node;
     let store = Store::on(settings, others.iter().chain([&settings.api_address()]));
-    let updated = api::retry(node.timeouts.store(), async || {
-        store.move_member(&node.name, node.address)
-    })
-    .await;
+    let updated = host
+        .retry(node.timeouts.store(), async || host.move_member(&store, node))
+        .await;
     updated.context(
         "cannot update this node's store member. If the other members have no quorum without it, run 'kubeadm repair \
          quorum' here, then 'kubeadm repair member --from ADDRESS' on each of them",

@@ -4,73 +4,33 @@ use std::net::{IpAddr, SocketAddr};
 
 use anyhow::bail;
 
-use super::{API_SERVER, PHASE, STORE};
-use crate::host::services;
+use super::{Facts, Step, with_stopped_store};
+use crate::engine::Plan;
 use crate::host::store_client::Probe;
-use crate::io::output::{say, warn};
-use crate::model::servers::Servers;
 use crate::model::settings::Settings;
-use crate::model::store::{self, Store};
-use crate::render::units;
 
-/// Makes this node the only control node. `force` accepts that another survivor has newer data.
-pub(crate) async fn run(mut settings: Settings, force: bool, dry_run: bool) -> anyhow::Result<()> {
-    super::require_store(&settings)?;
-    let others = Servers::other_control_nodes(&settings);
-    let own = super::probe_own_member(&settings)?;
-    let members = own
-        .has_quorum()
-        .then(|| Store::of(&settings).members().ok())
-        .flatten();
-    if members.as_ref().is_some_and(|members| members.len() > 1) {
+pub(super) fn plan(settings: &Settings, facts: &Facts, force: bool) -> anyhow::Result<Plan<Step>> {
+    if facts.members.is_some_and(|members| members > 1) {
         bail!("the store has quorum; remove a lost control node with 'kubeadm remove-control-node NAME'");
     }
     // An interrupted run has come this far.
-    let is_alone = members.is_some();
-    check_survivors(&own, &Store::on(&settings, &others).probe()?, force || is_alone)?;
-    let mut steps = Vec::from_iter((!is_alone).then(|| {
-        format!(
-            "make this node's data a single-member store with a new cluster ID, keeping the old files in {}; writes \
-             that only other members had are lost",
-            settings.store_dir().display()
-        )
-    }));
-    let lost: Vec<IpAddr> = others.iter().map(SocketAddr::ip).collect();
-    steps.push(format!(
-        "take all other control nodes off the cluster's list: {lost:?}"
-    ));
-    if !super::announce(&settings, dry_run, &steps)? {
-        return Ok(());
-    }
-    crate::model::settings::require_address(&settings)?;
-    super::keep_configuration(&settings, "quorum");
+    let is_alone = facts.members.is_some();
+    check_survivors(&facts.own, &facts.peers, force || is_alone)?;
+    let lost: Vec<IpAddr> = facts.others.iter().map(SocketAddr::ip).collect();
+    let mut plan = Plan::new();
+    plan.prepare(Step::CopyConfiguration("quorum".to_owned()));
     if !is_alone {
-        super::stop_store(&settings)?;
-        let peer_url = store::peer_url(settings.node.address);
-        if let Err(error) = super::recover(&settings, &["--drop-other-members", "--peer-urls", &peer_url]) {
-            super::start(&settings, &[STORE, API_SERVER])?;
-            return Err(error.context("cannot recover this node's store data"));
-        }
+        with_stopped_store(
+            &mut plan,
+            Step::DropOtherMembers(settings.store_dir()),
+            "Recovering the store's data",
+        );
     }
-    super::forget_endpoint(&mut settings, &lost);
-    settings.save()?;
-    super::retarget_kubeconfigs(&settings)?;
-    super::start(&settings, &[STORE, API_SERVER])?;
-    super::publish(&settings, true).await?;
-    // The agent has the old endpoint in memory.
-    let agent = services::present(&settings.layout, &[units::AGENT]);
-    services::restart(settings.manager, &settings.layout, &agent)?;
-    Servers::new(&settings, &Default::default()).write(&settings.layout)?;
-    say(PHASE, "This node is now the only control node");
-    super::advise_reconnect(&settings);
-    if !lost.is_empty() {
-        warn(format!(
-            "keep the other control nodes off: together they would serve the old cluster. To bring one back, start it \
-             alone and run 'kubeadm repair member --from {}' on it",
-            settings.node.address
-        ));
-    }
-    Ok(())
+    plan.then(Step::ForgetEndpoint(lost.clone()));
+    plan.then(Step::StartStore);
+    plan.then(Step::RegisterAlone(lost.clone()));
+    plan.then(Step::ForgetServers(lost));
+    Ok(plan)
 }
 
 /// Refuses if the other members that still answer make this repair unnecessary or lossy.
