@@ -6,6 +6,7 @@ pub mod preflight;
 pub(crate) mod ranges;
 pub mod runtime;
 pub mod services;
+pub(crate) mod step;
 pub mod upload;
 pub(crate) mod worker_address;
 
@@ -156,12 +157,25 @@ impl Run {
     /// Runs phases in order and starts the units they wrote.
     pub async fn execute(&mut self, phases: &[&Phase]) -> anyhow::Result<()> {
         for phase in phases {
-            let part = phase.name.rsplit('/').next().unwrap_or(phase.name);
-            (phase.run)(self, part)
-                .await
-                .with_context(|| format!("error execution phase {}", phase.name))?;
+            self.execute_phase(phase).await?;
         }
         self.start_queued()
+    }
+
+    async fn execute_phase(&mut self, phase: &Phase) -> anyhow::Result<()> {
+        let part = phase.name.rsplit('/').next().unwrap_or(phase.name);
+        (phase.run)(self, part)
+            .await
+            .with_context(|| format!("error execution phase {}", phase.name))
+    }
+
+    /// Runs or previews phases that the operator has named. They leave nothing to resume, so they have no journal.
+    pub(crate) async fn execute_alone(&mut self, phases: &[&Phase]) -> anyhow::Result<()> {
+        if self.options.dry_run {
+            self.preview(phases)
+        } else {
+            self.execute(phases).await
+        }
     }
 
     /// Records that a command has begun or, with `None`, finished.

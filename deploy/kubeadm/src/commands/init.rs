@@ -1,6 +1,9 @@
 //! `kubeadm init`: the phases that create the first control node.
 
+use crate::engine::{Engine, Journal, Plan, Procedure, Resume};
 use crate::model::cluster::Cluster;
+use crate::operations::machine::Machine;
+use crate::phases::step::Step;
 use crate::phases::{self, Phase, Run, addons, certs, preflight, services, table, upload};
 
 /// Every phase, in order.
@@ -57,18 +60,64 @@ pub async fn run(run: &mut Run, selected: &[&'static Phase], whole: bool) -> any
     let (checks, steps) = phases::split_preflight(selected);
     crate::render::units::check(&run.settings)?;
     run.execute(checks).await?;
-    if run.options.dry_run {
-        return run.preview(steps);
-    }
     if !whole {
-        return run.execute(steps).await;
+        return run.execute_alone(steps).await;
     }
-    run.record(Some("init"))?;
-    run.execute(steps).await?;
-    if steps.iter().any(|phase| phase.name == "etcd/local") {
-        crate::operations::compression::enable(&run.settings);
+    let engine = Engine::without_lock(&Machine, &run.settings.layout, run.options.dry_run);
+    engine.run(&mut Init { run, phases: steps }).await
+}
+
+struct Init<'a> {
+    run: &'a mut Run,
+    phases: &'a [&'static Phase],
+}
+
+impl Procedure<Machine> for Init<'_> {
+    const NAME: &'static str = "init";
+    const RESUME: Resume = Resume::Replan;
+
+    type Facts = ();
+    type Step = Step;
+
+    fn command(&self) -> String {
+        "kubeadm init".to_owned()
     }
-    run.record(None)
+
+    async fn observe(&mut self, _: &Machine) -> anyhow::Result<()> {
+        // Each phase keeps what it finds, so the plan depends only on the selection.
+        Ok(())
+    }
+
+    fn plan(&self, (): &()) -> anyhow::Result<Plan<Step>> {
+        let mut plan = Plan::new();
+        plan.then(Step::Begin(Self::NAME.to_owned()));
+        for step in Step::of(self.phases) {
+            plan.then(step);
+        }
+        if self.phases.iter().any(|phase| phase.name == "etcd/local") {
+            plan.then(Step::EnableCompression);
+        }
+        plan.then(Step::Finish);
+        Ok(plan)
+    }
+
+    async fn apply(&mut self, _: &Machine, step: &Step) -> anyhow::Result<()> {
+        step.apply(self.run, self.phases).await
+    }
+
+    fn present(&self, _: &Machine, _: &Plan<Step>, dry_run: bool) -> anyhow::Result<()> {
+        if dry_run {
+            self.run.preview(self.phases)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn migrate(&self, _: &Machine, journal: &mut Option<Journal<Step>>) -> anyhow::Result<()> {
+        // An earlier release's reset leaves the journal behind.
+        journal.take_if(|_| !self.run.options.resuming);
+        Ok(())
+    }
 }
 
 #[cfg(test)]

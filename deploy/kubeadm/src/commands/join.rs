@@ -2,17 +2,19 @@
 
 mod checks;
 pub(super) mod control_plane;
+mod procedure;
 
 use anyhow::{Context, bail, ensure};
 
 use crate::certificates::kubeconfig::Target;
-use crate::commands::reset;
+use crate::engine::Engine;
 use crate::io::files;
-use crate::io::output::{say, warn};
+use crate::io::output::say;
 use crate::model::addons;
 use crate::model::settings::Settings;
 use crate::operations::addons::credentials;
 use crate::operations::api;
+use crate::operations::machine::Machine;
 use crate::phases::{self, Found, Phase, Run, services, table, upload};
 use crate::render::units;
 
@@ -44,25 +46,14 @@ pub async fn run(run: &mut Run, selected: &[&'static Phase], whole: bool) -> any
     }
     checks::discover(run).await?;
     units::check(&run.settings)?;
-    if run.options.dry_run {
-        return run.preview(steps);
-    }
     if !whole {
-        return run.execute(steps).await;
+        return run.execute_alone(steps).await;
     }
-    let had_keys = run.settings.layout.pki_file("ca.crt").exists();
-    let had_data = !files::entries(&run.settings.store_dir()).is_empty();
-    run.record(Some("join"))?;
-    if let Err(error) = run.execute(steps).await {
-        if fresh && let Err(cause) = undo(run, had_keys, had_data).await {
-            warn(format!(
-                "cannot undo the join: {cause:#}; run the command again, or 'kubeadm reset'"
-            ));
-        }
-        return Err(error);
+    let engine = Engine::without_lock(&Machine, &run.settings.layout, run.options.dry_run);
+    engine.run(&mut procedure::Join { run, phases: steps }).await?;
+    if engine.is_dry_run() {
+        return Ok(());
     }
-    services::create_manifest_directory(&run.settings)?;
-    run.record(None)?;
     println!(
         "\nThis node has joined the cluster{}:\n* Its kubelet has a client certificate and has registered the node.\n\n\
          Run 'kubectl get nodes' on the control-plane to see this node join the cluster.\n",
@@ -86,16 +77,6 @@ fn refuse_existing_node(settings: &Settings) -> anyhow::Result<()> {
         ),
         None => Ok(()),
     }
-}
-
-async fn undo(run: &Run, had_keys: bool, had_data: bool) -> anyhow::Result<()> {
-    say("join", "Undoing the changes to this machine");
-    if found(run)?.registered {
-        reset::membership::leave(&run.settings).await?;
-    }
-    let mut dirs = Vec::from_iter((!had_keys).then(|| run.settings.layout.pki()));
-    dirs.extend((run.settings.has_store() && !had_data).then(|| run.settings.store_dir()));
-    reset::remove_node(run.settings.manager, &run.settings.layout, &dirs)
 }
 
 fn found(run: &Run) -> anyhow::Result<&Found> {

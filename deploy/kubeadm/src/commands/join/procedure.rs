@@ -1,0 +1,106 @@
+//! The plan of a whole join, and its undo.
+
+use std::fmt;
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use crate::commands::reset;
+use crate::engine::{Host, Journal, Plan, Procedure, Resume};
+use crate::operations::machine::Machine;
+use crate::phases::step::Step as Setup;
+use crate::phases::{Phase, Run};
+
+pub(super) struct Join<'a> {
+    pub(super) run: &'a mut Run,
+    pub(super) phases: &'a [&'static Phase],
+}
+
+/// What the machine had before the join, and keeps if that fails.
+pub(super) struct Facts {
+    has_keys: bool,
+    has_data: bool,
+}
+
+#[derive(Clone, Deserialize, PartialEq, Serialize)]
+pub(super) enum Step {
+    Setup(Setup),
+    /// Also deletes these directories.
+    Leave(Vec<PathBuf>),
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Setup(step) => step.fmt(f),
+            Self::Leave(_) => write!(f, "leave the cluster and remove the node's files"),
+        }
+    }
+}
+
+impl Procedure<Machine> for Join<'_> {
+    const NAME: &'static str = "join";
+    const RESUME: Resume = Resume::Replan;
+    const BACK: Option<&'static str> = Some("kubeadm reset");
+
+    type Facts = Facts;
+    type Step = Step;
+
+    fn command(&self) -> String {
+        "kubeadm join".to_owned()
+    }
+
+    async fn observe(&mut self, host: &Machine) -> anyhow::Result<Facts> {
+        let settings = &self.run.settings;
+        Ok(Facts {
+            has_keys: host.exists(&settings.layout.pki_file("ca.crt")),
+            has_data: !host.entries(&settings.store_dir()).is_empty(),
+        })
+    }
+
+    fn plan(&self, facts: &Facts) -> anyhow::Result<Plan<Step>> {
+        let (settings, mut plan) = (&self.run.settings, Plan::new());
+        let begin = plan.then(Step::Setup(Setup::Begin(Self::NAME.to_owned())));
+        // The quorum may depend on the member of an interrupted join.
+        if !self.run.options.resuming {
+            let mut dirs = Vec::from_iter((!facts.has_keys).then(|| settings.layout.pki()));
+            dirs.extend((settings.has_store() && !facts.has_data).then(|| settings.store_dir()));
+            begin.undo(Step::Leave(dirs));
+        }
+        for step in Setup::of(self.phases) {
+            plan.then(Step::Setup(step));
+        }
+        plan.point_of_no_return();
+        plan.then(Step::Setup(Setup::CreateManifestDirectory));
+        plan.then(Step::Setup(Setup::Finish));
+        Ok(plan)
+    }
+
+    async fn apply(&mut self, host: &Machine, step: &Step) -> anyhow::Result<()> {
+        match step {
+            Step::Setup(step) => step.apply(self.run, self.phases).await,
+            Step::Leave(dirs) => {
+                host.say(Self::NAME, "Undoing the changes to this machine".to_owned());
+                let settings = &self.run.settings;
+                if super::found(self.run)?.registered {
+                    reset::membership::leave(settings).await?;
+                }
+                reset::remove_node(settings.manager, &settings.layout, dirs)
+            }
+        }
+    }
+
+    fn present(&self, _: &Machine, _: &Plan<Step>, dry_run: bool) -> anyhow::Result<()> {
+        if dry_run {
+            self.run.preview(self.phases)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn migrate(&self, _: &Machine, journal: &mut Option<Journal<Step>>) -> anyhow::Result<()> {
+        // An earlier release's reset leaves the journal behind.
+        journal.take_if(|_| !self.run.options.resuming);
+        Ok(())
+    }
+}
