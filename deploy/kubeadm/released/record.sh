@@ -10,3 +10,12 @@ cat "$KEELSON_DIR/keelson-node.json" > "$out/keelson-node.json"
 for name in keelson-addons keelson-encryption; do
     kubectl get configmap -n kube-system "$name" -o json > "$out/$name.json"
 done
+
+recipient=$(sed -n 's/^# public key: //p' "$out/../../testdata/age-key.txt")
+"$KEELSON_BIN/kubeadm" backup --state-dir "$KEELSON_DIR" --recipient "$recipient" "$KEELSON_DIR/recorded.tar.gz.age"
+cat "$KEELSON_DIR/recorded.tar.gz.age" > "$out/backup.tar.gz.age"
+
+kubectl create namespace shop --dry-run=client -o yaml | install -D -m 600 /dev/stdin "$KEELSON_DIR/cluster-manifests/shop.prune.yaml"
+record=secret/keelson-manifests-$(jq -r .node.name "$out/keelson-node.json")
+kubectl wait --for=create -n kube-system "$record" --timeout=120s
+kubectl get -n kube-system "$record" -o json > "$out/manifests-record.json"

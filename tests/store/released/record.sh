@@ -12,6 +12,7 @@ cd "$dir"
 start() {
     "$store" --data-dir "$1" &
     etcdctl --command-timeout 60s endpoint health
+    "$store" compression on
 }
 
 stop() {
@@ -36,10 +37,12 @@ stop() {
     etcdctl role grant-permission reader read leased
     etcdctl user add app --no-password
     etcdctl user grant-role app reader
+    etcdctl put /compressed/in-state "$(printf %04096d 0)"
     stop TERM
-    # The last write is in the log only.
+    # The last writes are in the log only.
     start data
     etcdctl snapshot save saved.db
+    etcdctl put /compressed/in-log "$(printf %04096d 0)"
     printf '\nput in-log four\n\n\n' | etcdctl txn
     stop KILL
 } >&2

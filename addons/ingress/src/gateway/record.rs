@@ -57,3 +57,23 @@ pub fn render_hosts(record: HostRecord) -> BTreeMap<String, String> {
     }
     data
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_the_records_of_0_3() {
+        const UID: &str = "45530840-c67b-4aa0-857c-5451d2f230c2";
+        let [ports, hosts]: [ConfigMap; 2] =
+            serde_json::from_str(include_str!("../../released/0.3.0.json")).unwrap();
+        assert_eq!(ports.metadata.name.as_deref(), Some(PORTS));
+        assert_eq!(hosts.metadata.name, Some(hosts_name("default")));
+        assert_eq!(
+            read_ports(Some(&ports)),
+            PortRecord::from([(format!("{UID}/TCP/80"), 61728)])
+        );
+        let owned = (UID.to_owned(), "shop.example.com".to_owned());
+        assert_eq!(read_hosts(Some(&hosts)), HostRecord::from([(owned, None)]));
+    }
+}

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::ConfigMap;
 
-use super::unpack;
+use super::{encrypted, unpack};
 use crate::io::{files, process};
 use crate::model::addons::optional::INGRESS;
 use crate::model::layout::Layout;
@@ -12,39 +12,61 @@ use crate::model::settings::Settings;
 use crate::operations::addons::placement;
 use crate::operations::{encryption, shared_keys};
 
-fn recorded(name: &str) -> PathBuf {
+const RELEASES: [&str; 2] = ["0.2.0", "0.3.0"];
+
+fn recorded(release: &str, name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("released/0.2.0")
+        .join("released")
+        .join(release)
         .join(name)
 }
 
-fn parse<T: serde::de::DeserializeOwned>(name: &str) -> T {
-    serde_json::from_str(&files::read(&recorded(name)).unwrap()).unwrap()
+fn parse<T: serde::de::DeserializeOwned>(release: &str, name: &str) -> T {
+    serde_json::from_str(&files::read(&recorded(release, name)).unwrap()).unwrap()
 }
 
 #[test]
-fn opens_the_backup_and_encryption_keys_of_0_2() {
+fn opens_the_backup_and_encryption_keys() {
+    for release in RELEASES {
+        let dir = tempfile::tempdir().unwrap();
+        let archive = dir.path().join("backup.tar.gz");
+        std::fs::copy(recorded(release, "backup.tar.gz"), &archive).unwrap();
+        process::output(std::process::Command::new("gunzip").arg(&archive)).unwrap();
+        let manifest = unpack(&archive.with_extension(""), dir.path()).unwrap();
+        let settings = Settings {
+            layout: Layout::new(Some(dir.path().into()), None),
+            ..manifest.settings
+        };
+        shared_keys::write(&settings, &manifest.keys).unwrap();
+        shared_keys::require_present(&settings).unwrap();
+        let published = encryption::unseal(&settings, &parse(release, "keelson-encryption.json")).unwrap();
+        assert_eq!(published, manifest.keys["encryption.yaml"]);
+        assert_eq!(encryption::providers(&published).unwrap().len(), 2);
+    }
+}
+
+#[test]
+fn reads_the_node_record_and_addon_state() {
+    for release in RELEASES {
+        let mut settings: Settings = parse(release, "keelson-node.json");
+        assert!(settings.node.control_plane && settings.has_store() && settings.unfinished.is_none());
+        settings.node.control_plane = false;
+        let addons: ConfigMap = parse(release, "keelson-addons.json");
+        assert_eq!(placement::enabled_here(Some(addons), &settings), [INGRESS]);
+    }
+}
+
+#[test]
+fn opens_the_encrypted_backup_of_0_3() {
     let dir = tempfile::tempdir().unwrap();
-    let archive = dir.path().join("backup.tar.gz");
-    std::fs::copy(recorded("backup.tar.gz"), &archive).unwrap();
-    process::output(std::process::Command::new("gunzip").arg(&archive)).unwrap();
-    let manifest = unpack(&archive.with_extension(""), dir.path()).unwrap();
-    let settings = Settings {
-        layout: Layout::new(Some(dir.path().into()), None),
-        ..manifest.settings
-    };
-    shared_keys::write(&settings, &manifest.keys).unwrap();
-    shared_keys::require_present(&settings).unwrap();
-    let published = encryption::unseal(&settings, &parse("keelson-encryption.json")).unwrap();
-    assert_eq!(published, manifest.keys["encryption.yaml"]);
-    assert_eq!(encryption::providers(&published).unwrap().len(), 2);
-}
-
-#[test]
-fn reads_the_node_record_and_addon_state_of_0_2() {
-    let mut settings: Settings = parse("keelson-node.json");
-    assert!(settings.node.control_plane && settings.has_store() && settings.unfinished.is_none());
-    settings.node.control_plane = false;
-    let addons: ConfigMap = parse("keelson-addons.json");
-    assert_eq!(placement::enabled_here(Some(addons), &settings), [INGRESS]);
+    let key = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/age-key.txt");
+    let identities = encrypted::read_identities(&key).unwrap();
+    let manifest =
+        encrypted::unpack(&recorded("0.3.0", "backup.tar.gz.age"), &identities, dir.path()).unwrap();
+    assert_eq!(
+        encryption::providers(&manifest.keys["encryption.yaml"])
+            .unwrap()
+            .len(),
+        2
+    );
 }
