@@ -54,6 +54,7 @@ run_suite() {
             ;;
 
         semver) tests/tidy/semver.sh ;;
+        served) tests/cluster.sh --addons all tests/tidy/served.sh ;;
         api-long) isolated "$bin/keelson-differential" --requests 100000 --seed "$seed" ;;
         kubelet-long) "$bin/keelson-node-differential" run --seed "$seed" --lives 1000 ;;
         controllers-long) isolated "$bin/keelson-controller-differential" --seed "$seed" --cases 170 ;;
