@@ -3,6 +3,7 @@
 pub mod addons;
 pub(crate) mod adoption;
 pub(crate) mod backup_target;
+pub(crate) mod changes;
 pub mod cluster;
 pub mod configuration;
 pub mod encryption;
@@ -10,6 +11,7 @@ pub(crate) mod hardening;
 pub(crate) mod images;
 pub mod layout;
 pub(crate) mod manifests;
+pub(crate) mod merge;
 pub(crate) mod orders;
 pub mod patches;
 pub(crate) mod registries;

@@ -89,7 +89,7 @@ registries:
 ${2:-}
 END
 }
-apply() { on_one registry apply /root/registries.yaml "$@"; }
+apply() { on_one registry apply --replace /root/registries.yaml "$@"; }
 
 mistakes_change_nothing() {
     setting "username: nodes, password: $password"

@@ -20,6 +20,9 @@ pub enum BackupTargetCommand {
     Set {
         /// A file with a BackupTarget
         file: PathBuf,
+        /// Replace the whole setting, instead of keeping what the file omits.
+        #[arg(long)]
+        replace: bool,
         /// Do not try the bucket from this machine first.
         #[arg(long)]
         no_check: bool,
@@ -50,11 +53,18 @@ pub async fn run(command: BackupTargetCommand) -> anyhow::Result<()> {
     match command {
         BackupTargetCommand::Set {
             file,
+            replace,
             no_check,
             dry_run,
             paths,
         } => {
-            let target = read(&file, no_check).await?;
+            // A dry run works on any machine; otherwise `store` reports one that is no control node.
+            let stored = paths
+                .control_node()
+                .map_or(Ok(None), |node| Ok(target::load(&node)?.target));
+            let stored = stored.or_else(|error| super::node::unless_replaced(error, replace))?;
+            let target = read(&file, stored.as_ref().filter(|_| !replace), no_check).await?;
+            super::node::print_document_changes(stored.as_ref(), Some(&target));
             if dry_run {
                 print!("{}", target.render_public());
             } else {
@@ -62,7 +72,12 @@ pub async fn run(command: BackupTargetCommand) -> anyhow::Result<()> {
             }
         }
         BackupTargetCommand::Show(paths) => print!("{}", installed(&paths)?.render_public()),
-        BackupTargetCommand::Clear(paths) => store(&paths, None).await?,
+        BackupTargetCommand::Clear(paths) => {
+            if let Ok(stored) = installed(&paths) {
+                super::node::print_document_changes(Some(&stored), None);
+            }
+            store(&paths, None).await?;
+        }
         BackupTargetCommand::List {
             target,
             output,
@@ -86,8 +101,8 @@ pub(super) fn installed(paths: &LayoutArgs) -> anyhow::Result<Target> {
         .context(remote::NO_TARGET)
 }
 
-async fn read(file: &Path, no_check: bool) -> anyhow::Result<Target> {
-    let target = Target::read(file)?;
+async fn read(file: &Path, stored: Option<&Target>, no_check: bool) -> anyhow::Result<Target> {
+    let target = Target::read_onto(file, stored)?;
     ensure!(
         !target.recipients.is_empty(),
         "{} has no recipients: create a key with age-keygen",

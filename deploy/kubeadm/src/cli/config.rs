@@ -68,7 +68,7 @@ pub fn run(command: &ConfigCommand) -> anyhow::Result<()> {
             "No images to {action}: components run as units, and the package includes the pause image."
         ),
         ConfigCommand::Validate { config } => {
-            configuration::read(Some(config))?;
+            configuration::check(config)?;
             println!("ok");
         }
     }

@@ -6,7 +6,7 @@ use super::node::{ClusterArgs, NodeArgs, PhaseCommand, WorkflowArgs, control_set
 use crate::commands::init::{self, PHASES};
 use crate::commands::reset::kept;
 use crate::io::output::say;
-use crate::model::configuration::{self, BootstrapToken, Configuration};
+use crate::model::configuration::{BootstrapToken, Configuration};
 use crate::model::settings::Settings;
 use crate::model::token;
 use crate::phases::{self, Options, Run};
@@ -47,7 +47,7 @@ pub struct InitArgs {
 }
 
 pub async fn run(args: InitArgs) -> anyhow::Result<()> {
-    let mut file = configuration::read(args.workflow.config.as_deref())?;
+    let mut file = args.workflow.read_config()?;
     args.workflow.merge_into(&mut file.init);
     let tokens = &mut file.init.bootstrap_tokens;
     tokens.resize_with(tokens.len().max(1), BootstrapToken::default);
@@ -78,7 +78,7 @@ pub async fn run(args: InitArgs) -> anyhow::Result<()> {
         false => paths.existing()?,
     };
     let is_new = whole || base.is_none();
-    let mut settings = control_settings(&args.node, &args.cluster, &mut file, base)?;
+    let mut settings = control_settings(&args.node, &args.cluster, &mut file, base.clone())?;
     if args.hardened {
         crate::model::hardening::enable(&mut settings)?;
     }
@@ -92,6 +92,7 @@ pub async fn run(args: InitArgs) -> anyhow::Result<()> {
             format!("Using Kubernetes version: {}", keelson_base::version::KUBERNETES),
         );
     }
+    super::node::print_changes(base.as_ref(), &settings);
     let options = options(&args, &file, &settings)?;
     let mut run = Run::new(settings, options);
     match kept {

@@ -8,7 +8,7 @@ use clap::Args;
 use super::node::{NodeArgs, PhaseCommand, WorkflowArgs, set};
 use crate::commands::join::{self, PHASES};
 use crate::io::output::say;
-use crate::model::configuration::{self, Discovery, InitConfiguration, JoinConfiguration};
+use crate::model::configuration::{Discovery, InitConfiguration, JoinConfiguration};
 use crate::model::settings::{default_address, source_towards_endpoint};
 use crate::phases::{self, Options, Run};
 
@@ -124,7 +124,7 @@ pub async fn run(mut args: JoinArgs) -> anyhow::Result<()> {
         set(&mut args.endpoint, &name.pop_if(|word| word.contains([':', '.'])));
         only.push(name.join("/"));
     }
-    let mut file = configuration::read(args.workflow.config.as_deref())?;
+    let mut file = args.workflow.read_config()?;
     args.merge_into(&mut file.join.discovery);
     file.init = local_part(file.join.clone());
     args.workflow.merge_into(&mut file.init);
@@ -143,6 +143,14 @@ pub async fn run(mut args: JoinArgs) -> anyhow::Result<()> {
     let mut settings = args.node.settings(&file, base.clone())?;
     settings.node.control_plane |= args.control_plane || file.join.control_plane.is_some();
     set(&mut settings.node.kubelet, &file.kubelet);
+    if let Some(base) = &base {
+        file.merge(
+            "KubeletConfiguration",
+            &base.node.kubelet,
+            &mut settings.node.kubelet,
+        )?;
+    }
+    super::node::print_changes(base.as_ref(), &settings);
     if base.is_none() {
         settings.unfinished = Some("join".to_owned());
     }

@@ -7,13 +7,13 @@ use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
 
 use crate::host::{release, services};
-use crate::io::output::warn;
+use crate::io::output::{say, warn};
 use crate::model::cluster::Cluster;
 use crate::model::configuration::{self, Configuration, InitConfiguration};
 use crate::model::layout::{LOCAL_CLUSTERS, Layout};
-use crate::model::patches;
 use crate::model::service_manager::ServiceManager;
 use crate::model::settings::{Node, Settings, default_address, default_node_name};
+use crate::model::{changes, merge, patches};
 use crate::operations::legacy;
 use crate::phases::runtime;
 use crate::render::units;
@@ -164,12 +164,13 @@ impl NodeArgs {
             },
         };
         settings.manager = self.service_manager.unwrap_or(settings.manager);
-        resolve(&mut settings.node, file.init.clone())?;
+        resolve(&mut settings.node, file)?;
         Ok(settings)
     }
 }
 
-fn resolve(node: &mut Node, local: InitConfiguration) -> anyhow::Result<()> {
+fn resolve(node: &mut Node, file: &Configuration) -> anyhow::Result<()> {
+    let local = file.init.clone();
     let (registration, endpoint) = (local.node_registration, local.local_api_endpoint);
     node.name = registration.name.as_ref().unwrap_or(&node.name).to_lowercase();
     configuration::validate::host(&node.name).context("invalid node name; set --node-name")?;
@@ -177,7 +178,10 @@ fn resolve(node: &mut Node, local: InitConfiguration) -> anyhow::Result<()> {
         node.cri_socket = format!("unix://{}", socket.trim_start_matches("unix://"));
     }
     if !registration.kubelet_extra_args.is_empty() {
-        node.kubelet_extra_args = registration.kubelet_extra_args;
+        let given = registration.kubelet_extra_args;
+        node.kubelet_extra_args
+            .retain(|old| !file.replaces() && given.iter().all(|new| new.name != old.name));
+        node.kubelet_extra_args.extend(given);
     }
     let node_ip = node
         .kubelet_extra_args
@@ -195,10 +199,14 @@ fn resolve(node: &mut Node, local: InitConfiguration) -> anyhow::Result<()> {
         .unwrap_or(node.bind_port);
     set(&mut node.taints, &registration.taints);
     if local.timeouts != configuration::Timeouts::default() {
-        node.timeouts = local.timeouts;
+        let mut given = serde_json::json!(local.timeouts);
+        if !file.replaces() {
+            configuration::drop_unset(&mut given);
+        }
+        node.timeouts = merge::typed(&node.timeouts, &given)?;
     }
     if let Some(dir) = local.patches.directory {
-        node.patches = patches::read(&dir)?;
+        patches::update(&mut node.patches, &dir, file.replaces())?;
     }
     Ok(())
 }
@@ -208,6 +216,9 @@ pub struct WorkflowArgs {
     /// Path to a kubeadm configuration file.
     #[arg(long, global = true)]
     pub config: Option<PathBuf>,
+    /// Replace whole documents and all patches: what --config and --patches omit returns to its default.
+    #[arg(long, global = true)]
+    replace: bool,
     /// Phases to skip.
     #[arg(long, value_delimiter = ',')]
     skip_phases: Vec<String>,
@@ -223,6 +234,10 @@ pub struct WorkflowArgs {
 }
 
 impl WorkflowArgs {
+    pub fn read_config(&self) -> anyhow::Result<Configuration> {
+        Ok(configuration::read(self.config.as_deref())?.replacing(self.replace))
+    }
+
     pub fn merge_into(&self, local: &mut InitConfiguration) {
         local
             .skip_phases
@@ -277,10 +292,11 @@ pub struct ClusterArgs {
 impl ClusterArgs {
     pub fn merge_into(&self, cluster: &mut Cluster) {
         let config = &mut cluster.config;
-        config
-            .api_server
-            .cert_sans
-            .extend_from_slice(&self.apiserver_cert_extra_sans);
+        for name in &self.apiserver_cert_extra_sans {
+            if !config.api_server.cert_sans.contains(name) {
+                config.api_server.cert_sans.push(name.clone());
+            }
+        }
         set(&mut config.control_plane_endpoint, &self.control_plane_endpoint);
         set(&mut config.networking.service_subnet, &self.service_cidr);
         set(&mut config.networking.pod_subnet, &self.pod_network_cidr);
@@ -292,6 +308,29 @@ impl ClusterArgs {
             ("feature-gates", self.feature_gates.is_some()),
         ]);
     }
+}
+
+/// Prints how a command's file and flags change an existing node's settings, if they do.
+pub fn print_changes(old: Option<&Settings>, new: &Settings) {
+    let found = old.map(|old| crate::render::changes::between(old, new));
+    if let Some(found) = found.filter(|found| !found.is_empty()) {
+        say("config", changes::describe(&found));
+    }
+}
+
+/// Prints the changes of a separate setting. They go to standard error, because a dry run prints the setting.
+pub fn print_document_changes<T: serde::Serialize>(old: Option<&T>, new: Option<&T>) {
+    let found = changes::between(&serde_json::json!(old), &serde_json::json!(new));
+    eprintln!("[config] {}", changes::describe(&found));
+}
+
+/// A stored setting that cannot be read may be replaced, but nothing can be merged into it.
+pub fn unless_replaced<T>(error: anyhow::Error, replace: bool) -> anyhow::Result<Option<T>> {
+    ensure!(
+        replace,
+        error.context("cannot merge the file into the stored setting (--replace discards that)")
+    );
+    Ok(None)
 }
 
 /// Warns about each flag that was given.
@@ -308,8 +347,11 @@ pub fn control_settings(
     file: &mut Configuration,
     base: Option<Settings>,
 ) -> anyhow::Result<Settings> {
-    let mut cluster = base.as_ref().map(|base| base.cluster.clone()).unwrap_or_default();
-    cluster.update(file);
+    let mut cluster = Cluster::default();
+    match &base {
+        Some(base) => cluster = base.cluster.with(file)?,
+        None => cluster.update(file),
+    }
     flags.merge_into(&mut cluster);
     file.cluster = cluster.config.clone();
     node.merge_into(&mut file.init);

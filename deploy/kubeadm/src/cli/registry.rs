@@ -14,10 +14,13 @@ use crate::operations::{api, registries};
 
 #[derive(Debug, Subcommand)]
 pub enum RegistryCommand {
-    /// Replace the cluster's mirrors, private CAs, logins and proxy with those in a file
+    /// Change the cluster's mirrors, private CAs, logins and proxy
     Apply {
         /// A file with a RegistryConfiguration; '-' is standard input
         file: PathBuf,
+        /// Replace the whole setting, instead of keeping what the file omits.
+        #[arg(long)]
+        replace: bool,
         /// Do not try the CAs and logins from this machine first.
         #[arg(long)]
         no_check: bool,
@@ -49,15 +52,24 @@ pub async fn run(command: RegistryCommand) -> anyhow::Result<()> {
     match command {
         RegistryCommand::Apply {
             file,
+            replace,
             no_check,
             dry_run,
             change,
         } => {
-            let setting = Registries::read(if file == *"-" {
+            let stored = match dry_run && change.paths.control_node().is_err() {
+                true => None,
+                false => fetch(&change.paths)
+                    .await
+                    .or_else(|error| super::node::unless_replaced(error, replace))?,
+            };
+            let path = if file == *"-" {
                 "/dev/stdin".as_ref()
             } else {
-                &file
-            })?;
+                file.as_path()
+            };
+            let setting = Registries::read_onto(path, stored.as_ref().filter(|_| !replace))?;
+            super::node::print_document_changes(stored.as_ref(), Some(&setting));
             if !no_check {
                 check(&setting).await?;
             }
@@ -68,17 +80,29 @@ pub async fn run(command: RegistryCommand) -> anyhow::Result<()> {
             store(&change, Some(&setting)).await
         }
         RegistryCommand::Show(paths) => {
-            let client = api::any_admin(&paths.control_node()?).await?;
-            let found = registries::secrets(&client).get_opt(SECRET).await;
-            match found.context("read the registry setting")? {
-                Some(secret) => print!("{}", registries::parse(&secret)?.render_public()),
+            match fetch(&paths).await? {
+                Some(setting) => print!("{}", setting.render_public()),
                 None => eprintln!("The cluster has no registry setting."),
             }
             Ok(())
         }
-        RegistryCommand::Clear(change) => store(&change, None).await,
+        RegistryCommand::Clear(change) => {
+            if let Ok(stored) = fetch(&change.paths).await {
+                super::node::print_document_changes(stored.as_ref(), None);
+            }
+            store(&change, None).await
+        }
         RegistryCommand::Refresh(paths) => crate::host::registries::refresh(&paths.node()?),
     }
+}
+
+async fn fetch(paths: &LayoutArgs) -> anyhow::Result<Option<Registries>> {
+    let client = api::any_admin(&paths.control_node()?).await?;
+    let found = registries::secrets(&client)
+        .get_opt(SECRET)
+        .await
+        .context("read the registry setting")?;
+    found.as_ref().map(registries::parse).transpose()
 }
 
 async fn check(setting: &Registries) -> anyhow::Result<()> {

@@ -9,7 +9,7 @@ use keelson_machinery::time::parse_std_duration;
 
 use super::node::LayoutArgs;
 use crate::io::{files, text};
-use crate::model::configuration::{self, Period};
+use crate::model::configuration::Period;
 use crate::model::orders::Maintenance;
 use crate::model::rotation::Phase;
 use crate::operations::drain;
@@ -58,9 +58,12 @@ impl RolloutArgs {
 pub struct UpgradeClusterArgs {
     /// A Debian package or tarball for each kind of node; without any, only settings are rolled out
     packages: Vec<PathBuf>,
-    /// A file whose documents replace the cluster's documents of the same kinds.
+    /// A file with the settings to change; those that it omits are kept.
     #[arg(long)]
     config: Option<PathBuf>,
+    /// Replace whole documents: what --config omits from them returns to its default.
+    #[arg(long, requires = "config")]
+    replace: bool,
     /// Start from this node's settings even if the cluster's ConfigMaps differ.
     #[arg(long)]
     overwrite_config: bool,
@@ -75,23 +78,17 @@ pub struct UpgradeClusterArgs {
 }
 
 pub async fn upgrade(args: &UpgradeClusterArgs) -> anyhow::Result<()> {
-    let config = args.config.as_deref();
-    ensure!(
-        config.is_none_or(Path::is_file),
-        "--config must name a regular file"
-    );
-    super::upgrade::read_config(config)?;
+    let file = super::upgrade::read_config(args.config.as_deref())?.replacing(args.replace);
+    let (rollout, own) = (args.rollout.begin()?, args.rollout.paths.control_node()?);
+    crate::commands::upgrade::reconfigure(&own, &mut own.clone(), &file, None)?;
     let request = upgrade::Request {
         packages: args.packages.clone(),
-        documents: config
-            .map(configuration::read_documents)
-            .transpose()?
-            .unwrap_or_default(),
+        file: args.config.is_some().then_some(file),
         skip: args.skip_nodes.clone(),
         overwrite_config: args.overwrite_config,
         health_timeout: args.health_timeout.map(Period),
     };
-    upgrade::run(&args.rollout.begin()?, &request, || args.rollout.proceed()).await
+    upgrade::run(&rollout, &request, || args.rollout.proceed()).await
 }
 
 #[derive(Args, Debug)]

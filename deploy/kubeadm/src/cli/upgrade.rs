@@ -35,10 +35,13 @@ pub struct UpgradeArgs {
     target: Option<String>,
     #[command(flatten)]
     paths: LayoutArgs,
-    /// A file whose documents replace the cluster's documents of the same kinds.
+    /// A file with the settings to change; those that it omits are kept.
     #[arg(long)]
     config: Option<PathBuf>,
-    /// A directory of patches that replace the recorded ones.
+    /// Replace whole documents and all patches: what --config and --patches omit returns to its default.
+    #[arg(long)]
+    replace: bool,
+    /// A directory of patches that replace the recorded ones of the same components.
     #[arg(long)]
     patches: Option<PathBuf>,
     /// Do not ask for confirmation.
@@ -73,6 +76,16 @@ pub struct UpgradeArgs {
     ordered_settings: Option<PathBuf>,
 }
 
+impl UpgradeArgs {
+    fn file(&self) -> anyhow::Result<configuration::Configuration> {
+        ensure!(
+            !self.replace || self.config.is_some() || self.patches.is_some(),
+            "--replace needs --config or --patches"
+        );
+        Ok(read_config(self.config.as_deref())?.replacing(self.replace))
+    }
+}
+
 pub async fn run(command: &UpgradeCommand) -> anyhow::Result<()> {
     match command {
         UpgradeCommand::Apply(args) => apply(args, true).await,
@@ -80,7 +93,7 @@ pub async fn run(command: &UpgradeCommand) -> anyhow::Result<()> {
         UpgradeCommand::Cluster(args) => super::rollout::upgrade(args).await,
         UpgradeCommand::Plan(args) => {
             let settings = args.paths.node()?;
-            let plan = plan(args, settings.node.control_plane).await?;
+            let plan = plan(args, &args.file()?, settings.node.control_plane).await?;
             if settings.node.control_plane {
                 let mut rows = vec![["NODE", "CURRENT", "TARGET", "SETTINGS"].map(str::to_owned)];
                 let client = api::any_admin(&settings).await?;
@@ -110,7 +123,11 @@ pub async fn run(command: &UpgradeCommand) -> anyhow::Result<()> {
     }
 }
 
-async fn plan(args: &UpgradeArgs, cluster_wide: bool) -> anyhow::Result<Plan> {
+async fn plan(
+    args: &UpgradeArgs,
+    file: &configuration::Configuration,
+    cluster_wide: bool,
+) -> anyhow::Result<Plan> {
     warn_without_effect(&[
         ("certificate-renewal", args.certificate_renewal.is_some()),
         (
@@ -131,7 +148,6 @@ async fn plan(args: &UpgradeArgs, cluster_wide: bool) -> anyhow::Result<Plan> {
         cluster_wide || args.config.is_none(),
         "pass --config to 'kubeadm upgrade apply' on a control node"
     );
-    let file = read_config(args.config.as_deref())?;
     let settings = if cluster_wide {
         args.paths.control_node()?
     } else {
@@ -141,14 +157,15 @@ async fn plan(args: &UpgradeArgs, cluster_wide: bool) -> anyhow::Result<Plan> {
         Some(path) => Some(serde_json::from_str(&crate::io::files::read(path)?)?),
         None => None,
     };
-    let plan = Plan::with_cluster(settings, ordered, &file, args.patches.as_deref(), cluster_wide).await?;
+    let plan = Plan::with_cluster(settings, ordered, file, args.patches.as_deref(), cluster_wide).await?;
     plan.print();
     Ok(plan)
 }
 
 async fn apply(args: &UpgradeArgs, cluster_wide: bool) -> anyhow::Result<()> {
+    let file = args.file()?;
     if args.dry_run {
-        return plan(args, cluster_wide).await?.check_health();
+        return plan(args, &file, cluster_wide).await?.check_health();
     }
     let layout = args.paths.layout();
     let _lock = layout.lock()?;
@@ -157,12 +174,10 @@ async fn apply(args: &UpgradeArgs, cluster_wide: bool) -> anyhow::Result<()> {
     let limit = args
         .health_timeout
         .unwrap_or(or_seconds(node.node.timeouts.upgrade_manifests, 120));
-    if let Some(path) = args.config.as_deref().filter(|_| cluster_wide && args.force) {
-        // The plan prints the file's warnings.
-        let file = configuration::from_documents(configuration::read_documents(path)?)?;
+    if cluster_wide && args.force {
         upgrade::quota::raise_if_exceeded(&node, &file, limit).await?;
     }
-    let plan = plan(args, cluster_wide).await?;
+    let plan = plan(args, &file, cluster_wide).await?;
     if cluster_wide && !args.yes && !args.force {
         super::confirm("upgrade")?;
     }
@@ -174,11 +189,16 @@ async fn apply(args: &UpgradeArgs, cluster_wide: bool) -> anyhow::Result<()> {
 }
 
 pub(super) fn read_config(path: Option<&std::path::Path>) -> anyhow::Result<configuration::Configuration> {
-    let file = configuration::read(path)?;
+    let file = configuration::read_partial(path)?;
     ensure!(
         !file.has("UpgradeConfiguration"),
         "UpgradeConfiguration is not supported; use flags"
     );
+    for kind in ["InitConfiguration", "JoinConfiguration", "ResetConfiguration"] {
+        if file.has(kind) {
+            crate::io::output::warn(format!("{kind} has no effect in an upgrade"));
+        }
+    }
     if file
         .keelson
         .iter()

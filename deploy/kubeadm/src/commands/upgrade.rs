@@ -20,6 +20,7 @@ use crate::io::output::{say, warn};
 use crate::io::{files, text};
 use crate::model::addons;
 use crate::model::addons::optional::INGRESS;
+use crate::model::changes::{self, Change};
 use crate::model::cluster::Cluster;
 use crate::model::configuration::Configuration;
 use crate::model::servers::Servers;
@@ -36,6 +37,7 @@ use crate::render::units::{self, Unit};
 pub struct Plan {
     old: Settings,
     new: Settings,
+    changes: Vec<Change>,
     client: Client,
     /// Whether the cluster-wide objects are updated too, as `upgrade apply` does.
     cluster_wide: bool,
@@ -75,7 +77,12 @@ impl Plan {
         };
         new.cluster = match ordered {
             Some(cluster) => cluster,
-            None => api::retry(Duration::from_secs(15), async || Cluster::fetch(&client).await).await?,
+            None => {
+                let mut fetched =
+                    api::retry(Duration::from_secs(15), async || Cluster::fetch(&client).await).await?;
+                fetched.fill_missing_documents(&old.cluster);
+                fetched
+            }
         };
         ensure!(
             cluster_wide || !new.cluster.agentless,
@@ -84,28 +91,7 @@ impl Plan {
         if old.cluster.agentless {
             legacy::keep_local_settings(&old, &mut new)?;
         }
-        let stored_virtual_ip = new.cluster.keelson.virtual_ip;
-        new.cluster.update(file);
-        let added = new
-            .cluster
-            .keelson
-            .virtual_ip
-            .filter(|ip| ![stored_virtual_ip, old.cluster.keelson.virtual_ip].contains(&Some(*ip)));
-        if let Some(why) = added.and_then(crate::phases::preflight::other_holder) {
-            anyhow::bail!(why);
-        }
-        new.cluster.agentless = false;
-        let endpoint = &mut new.cluster.config.control_plane_endpoint;
-        if endpoint.is_none() && new.cluster.keelson.virtual_ip.is_none() {
-            endpoint.clone_from(&old.cluster.config.control_plane_endpoint);
-        }
-        if let Some(dir) = patches {
-            new.node.patches = crate::model::patches::read(dir)?;
-        }
-        if new.node.control_plane {
-            refuse_unsafe_changes(&old, &new)?;
-        }
-        units::check(&new)?;
+        let changes = reconfigure(&old, &mut new, file, patches)?;
         let mut wanted = units::of(&new)?;
         wanted.extend(running_addons(&new)?);
         let mut remove = services::present(&old.layout, units::ALL);
@@ -115,6 +101,7 @@ impl Plan {
         Ok(Self {
             old,
             new,
+            changes,
             client,
             cluster_wide,
             restart,
@@ -131,6 +118,7 @@ impl Plan {
                 self.new.bin_dir.display()
             ),
         );
+        say("upgrade", changes::describe(&self.changes));
         let restart: Vec<_> = self.restart.iter().map(|unit| unit.name).collect();
         for (what, names) in [("restart", &restart), ("remove", &self.remove)] {
             let names = if names.is_empty() {
@@ -272,6 +260,47 @@ impl Plan {
             release::prune(&new.layout, &[&self.old.bin_dir, &new.bin_dir])
         }
     }
+}
+
+/// Applies the operator's file and patches to `new`, which has the cluster's stored settings, and checks the result.
+/// Returns what changes for the cluster or for this node.
+pub(crate) fn reconfigure(
+    old: &Settings,
+    new: &mut Settings,
+    file: &Configuration,
+    patches: Option<&std::path::Path>,
+) -> anyhow::Result<Vec<Change>> {
+    let endpoint = &mut new.cluster.config.control_plane_endpoint;
+    if endpoint.is_none() && new.cluster.keelson.virtual_ip.is_none() {
+        endpoint.clone_from(&old.cluster.config.control_plane_endpoint);
+    }
+    let stored = new.clone();
+    new.cluster = stored.cluster.with(file)?;
+    new.cluster.agentless = false;
+    let held = [&stored, old].map(|settings| settings.cluster.keelson.virtual_ip);
+    let added = new
+        .cluster
+        .keelson
+        .virtual_ip
+        .filter(|ip| !held.contains(&Some(*ip)));
+    if let Some(why) = added.and_then(crate::phases::preflight::other_holder) {
+        anyhow::bail!(why);
+    }
+    if let Some(dir) = patches {
+        crate::model::patches::update(&mut new.node.patches, dir, file.replaces())?;
+    }
+    if new.node.control_plane {
+        refuse_unsafe_changes(old, new)?;
+    }
+    units::check(new)?;
+    let mut all = Vec::from_iter(
+        [&stored, old]
+            .into_iter()
+            .flat_map(|base| crate::render::changes::between(base, new)),
+    );
+    all.sort_by(|a, b| a.path.cmp(&b.path));
+    all.dedup_by(|a, b| a.path == b.path);
+    Ok(all)
 }
 
 /// Undoes an upgrade that was interrupted. Returns whether there was one.

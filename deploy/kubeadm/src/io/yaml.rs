@@ -26,3 +26,27 @@ pub(crate) fn only_document(bytes: &[u8], kind: &str) -> anyhow::Result<Value> {
     ensure!(document.is_object(), "it must hold a {kind}");
     Ok(document)
 }
+
+/// Splits at the markers, which YAML allows nowhere else at the start of a line. Returns each document that is not
+/// empty, from its first line with content, and the number of that line.
+pub(crate) fn split(text: &str) -> Vec<(usize, String)> {
+    let (mut parts, mut is_open) = (Vec::new(), false);
+    for (index, line) in text.split_inclusive('\n').enumerate() {
+        // Files that were joined may each have had a byte order mark.
+        let line = line.trim_start_matches('\u{feff}');
+        let mut markers = ["---", "..."]
+            .iter()
+            .filter_map(|marker| line.strip_prefix(marker));
+        let after_marker = markers.find(|rest| rest.is_empty() || rest.starts_with(char::is_whitespace));
+        is_open &= after_marker.is_none();
+        let content = after_marker.unwrap_or(line).trim();
+        if !is_open && !content.is_empty() && !content.starts_with(['#', '%']) {
+            is_open = true;
+            parts.push((index + 1, String::new()));
+        }
+        if let Some((_, part)) = parts.last_mut().filter(|_| is_open) {
+            part.push_str(line);
+        }
+    }
+    parts
+}

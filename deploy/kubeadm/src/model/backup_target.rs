@@ -37,21 +37,32 @@ pub(crate) struct Target {
     pub secret_access_key: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ca: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "super::configuration::count"
+    )]
     keep: Option<NonZeroUsize>,
 }
 
 impl Target {
     pub(crate) fn read(path: &Path) -> anyhow::Result<Self> {
-        Self::parse(&files::read_at_most(path, BYTES_MAX)?).with_context(|| path.display().to_string())
+        Self::read_onto(path, None)
     }
 
-    fn parse(bytes: &[u8]) -> anyhow::Result<Self> {
-        let document = yaml::only_document(bytes, KIND)?;
+    /// Reads a file, and takes what it omits from `stored`.
+    pub(crate) fn read_onto(path: &Path, stored: Option<&Self>) -> anyhow::Result<Self> {
+        Self::parse(&files::read_at_most(path, BYTES_MAX)?, stored)
+            .with_context(|| path.display().to_string())
+    }
+
+    fn parse(bytes: &[u8], stored: Option<&Self>) -> anyhow::Result<Self> {
+        let given = yaml::only_document(bytes, KIND)?;
         ensure!(
-            document["apiVersion"] == API_VERSION && document["kind"] == KIND,
+            given["apiVersion"] == API_VERSION && given["kind"] == KIND,
             "it must begin with 'apiVersion: {API_VERSION}' and 'kind: {KIND}'"
         );
+        let mut document = serde_json::json!(stored);
+        super::merge::apply(&mut document, &given);
         // The decoder's messages would quote these values.
         ensure!(
             document.get("recipients").is_none_or(Value::is_array),
@@ -142,7 +153,7 @@ pub(crate) mod tests {
             "accessKeyID": "id", "secretAccessKey": "s3cret",
         });
         crate::model::configuration::overlay(&mut document, fields);
-        Target::parse(document.to_string().as_bytes())
+        Target::parse(document.to_string().as_bytes(), None)
     }
 
     #[test]

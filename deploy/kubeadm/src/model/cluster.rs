@@ -1,12 +1,16 @@
 //! The cluster model: settings that all nodes share, and the list of control nodes, both kept in ConfigMaps.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use anyhow::Context;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::model::configuration::{ClusterConfiguration, Configuration, KeelsonConfiguration};
+use crate::model::configuration::{ClusterConfiguration, Configuration, KeelsonConfiguration, validate};
 
 /// The ConfigMap that maps each control node's name to its API server address.
 pub const CONTROL_NODES: &str = "keelson-control-nodes";
@@ -35,6 +39,65 @@ impl Cluster {
         }
         self.kubelet = file.kubelet.clone().or(self.kubelet.take());
         self.proxy = file.proxy.clone().or(self.proxy.take());
+    }
+
+    /// These settings after an operator's file has been applied to them.
+    pub(crate) fn with(&self, file: &Configuration) -> anyhow::Result<Self> {
+        let mut new = self.clone();
+        new.update(file);
+        file.merge("ClusterConfiguration", &self.config, &mut new.config)?;
+        file.merge("KeelsonConfiguration", &self.keelson, &mut new.keelson)?;
+        file.merge("KubeletConfiguration", &self.kubelet, &mut new.kubelet)?;
+        file.merge("KubeProxyConfiguration", &self.proxy, &mut new.proxy)?;
+        if file.cluster.control_plane_endpoint.is_none() {
+            new.follow_virtual_ip(self)?;
+        }
+        let mut merged = file.clone();
+        (merged.cluster, merged.keelson) = (new.config.clone(), Some(new.keelson.clone()));
+        validate::validate(&merged).context("invalid configuration")?;
+        Ok(new)
+    }
+
+    /// Keeps the endpoint from naming an address that no node holds any more.
+    fn follow_virtual_ip(&mut self, old: &Self) -> anyhow::Result<()> {
+        let endpoint = &mut self.config.control_plane_endpoint;
+        if endpoint.is_none() && self.keelson.virtual_ip.is_none() {
+            endpoint.clone_from(&old.config.control_plane_endpoint);
+        }
+        let Some(former) = old.keelson.virtual_ip.map(|address| address.to_string()) else {
+            return Ok(());
+        };
+        if endpoint
+            .as_ref()
+            .is_none_or(|text| text.split(':').next() == Some(&former))
+        {
+            let address = self.keelson.virtual_ip.with_context(|| {
+                format!(
+                    "this would remove virtualIP {former}, which is the cluster's endpoint: keep it, or also set \
+                     controlPlaneEndpoint in a ClusterConfiguration"
+                )
+            })?;
+            *endpoint = endpoint
+                .take()
+                .map(|text| text.replace(&former, &address.to_string()));
+        }
+        Ok(())
+    }
+
+    /// Takes the documents that the ConfigMaps have lost from a node's own settings.
+    pub(crate) fn fill_missing_documents(&mut self, own: &Self) {
+        if own.agentless {
+            return;
+        }
+        if self.config == ClusterConfiguration::default() {
+            self.config = own.config.clone();
+        }
+        // Without a KeelsonConfiguration, the kubelet's settings were read as those of 0.1.
+        if std::mem::take(&mut self.agentless) {
+            (self.keelson, self.kubelet) = (own.keelson.clone(), None);
+        }
+        self.kubelet = self.kubelet.take().or_else(|| own.kubelet.clone());
+        self.proxy = self.proxy.take().or_else(|| own.proxy.clone());
     }
 
     pub fn name(&self) -> &str {

@@ -4,12 +4,15 @@ mod migrate;
 mod types;
 pub mod validate;
 
+use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
 use keelson_machinery::yaml;
 use serde_json::{Value, json};
+
+use super::merge;
 
 pub use migrate::to_current;
 pub use types::*;
@@ -55,27 +58,54 @@ pub struct Configuration {
     pub keelson: Option<KeelsonConfiguration>,
     pub kubelet: Option<Value>,
     pub proxy: Option<Value>,
-    kinds: Vec<String>,
+    /// The fields that the file names, by kind.
+    documents: BTreeMap<String, Value>,
+    replaces: bool,
     without_effect: Vec<String>,
 }
 
 impl Configuration {
     /// Whether the file has a document of this kind.
     pub fn has(&self, kind: &str) -> bool {
-        self.kinds.iter().any(|one| one == kind)
+        self.documents.contains_key(kind)
+    }
+
+    /// Makes each document replace the stored one of its kind, instead of being merged into it.
+    pub(crate) fn replacing(self, replaces: bool) -> Self {
+        Self { replaces, ..self }
+    }
+
+    pub(crate) fn replaces(&self) -> bool {
+        self.replaces
+    }
+
+    /// Sets `target` to the stored document with the file's merged in, unless the file has none or replaces it.
+    pub(crate) fn merge<T>(&self, kind: &'static str, stored: &T, target: &mut T) -> anyhow::Result<()>
+    where
+        T: serde::Serialize + serde::de::DeserializeOwned,
+    {
+        if let Some(patch) = self.documents.get(kind).filter(|_| !self.replaces) {
+            *target = merge::typed(stored, patch).context(kind)?;
+        }
+        Ok(())
     }
 
     fn add(&mut self, kind: &str, mut value: Value) -> anyhow::Result<()> {
         ensure!(!self.has(kind), "the kind is specified twice");
-        self.kinds.push(kind.to_owned());
-        if !kind.starts_with("Kube") {
-            drop_unset(&mut value);
+        let is_typed = !kind.starts_with("Kube");
+        if is_typed {
+            drop_fields(&mut value, |field| *field == "");
             take(&mut value, "/metadata");
             let ignored = WITHOUT_EFFECT
                 .iter()
-                .filter(|pointer| take(&mut value, pointer).is_some());
+                .filter(|pointer| take(&mut value, pointer).is_some_and(|field| !field.is_null()));
             self.without_effect
                 .extend(ignored.map(|pointer| pointer[1..].replace('/', ".")));
+        }
+        self.documents.insert(kind.to_owned(), value.clone());
+        let mut value = merge::without_deletions(value);
+        if is_typed {
+            drop_unset(&mut value);
         }
         match kind {
             "InitConfiguration" => self.init = yaml::from_value(value)?,
@@ -100,19 +130,51 @@ impl Configuration {
 
 /// Reads and validates a file; no file is an empty configuration.
 pub fn read(path: Option<&Path>) -> anyhow::Result<Configuration> {
+    let all = read_partial(path)?;
+    path.map_or(Ok(()), |path| {
+        validate::validate(&all).with_context(|| invalid(path))
+    })?;
+    Ok(all)
+}
+
+/// As [`read`], but a repeated key is an error instead of a warning.
+pub(crate) fn check(path: &Path) -> anyhow::Result<()> {
+    let (documents, repeated) = read_with_repeated_keys(path)?;
+    ensure!(repeated.is_empty(), "{}: {}", invalid(path), repeated.join("\n"));
+    warn_without_effect(&from_documents(documents).with_context(|| invalid(path))?);
+    Ok(())
+}
+
+/// Reads a file that is validated only together with the settings that it changes.
+pub(crate) fn read_partial(path: Option<&Path>) -> anyhow::Result<Configuration> {
     let Some(path) = path else {
         return Ok(Configuration::default());
     };
-    let all = from_documents(read_documents(path)?)
-        .with_context(|| format!("invalid configuration file {}", path.display()))?;
+    let all = convert(read_documents(path)?).with_context(|| invalid(path))?;
+    warn_without_effect(&all);
+    Ok(all)
+}
+
+fn invalid(path: &Path) -> String {
+    format!("invalid configuration file {}", path.display())
+}
+
+fn warn_without_effect(all: &Configuration) {
     for field in all.without_effect.iter().chain(all.cluster.feature_gates.keys()) {
         crate::io::output::warn(format!("{field} has no effect in Keelson"));
     }
-    Ok(all)
 }
 
 /// Reads the YAML documents of a file of bounded size.
 pub fn read_documents(path: &Path) -> anyhow::Result<Vec<Value>> {
+    let (documents, repeated) = read_with_repeated_keys(path)?;
+    for key in repeated {
+        crate::io::output::warn(format!("{}: {key}; only the last counts", path.display()));
+    }
+    Ok(documents)
+}
+
+fn read_with_repeated_keys(path: &Path) -> anyhow::Result<(Vec<Value>, Vec<String>)> {
     let mut bytes = Vec::new();
     std::fs::File::open(path)
         .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
@@ -122,7 +184,21 @@ pub fn read_documents(path: &Path) -> anyhow::Result<Vec<Value>> {
         "{} is too large: at most {FILE_BYTES_MAX} bytes are allowed",
         path.display()
     );
-    yaml::documents(&bytes).with_context(|| format!("{} is not YAML", path.display()))
+    let documents = yaml::documents(&bytes).with_context(|| format!("{} is not YAML", path.display()))?;
+    let mut repeated = Vec::new();
+    for (first, part) in crate::io::yaml::split(&crate::io::text::decode(&bytes).unwrap_or_default()) {
+        for key in yaml::document_with_duplicates(part.as_bytes())
+            .unwrap_or_default()
+            .1
+        {
+            repeated.push(format!(
+                "line {}: {} occurs twice",
+                first - 1 + key.line as usize,
+                key.path
+            ));
+        }
+    }
+    Ok((documents, repeated))
 }
 
 /// Parses and validates a stream of documents.
@@ -131,7 +207,13 @@ pub fn parse(text: &str) -> anyhow::Result<Configuration> {
 }
 
 /// Converts and validates parsed documents.
-pub fn from_documents(mut documents: Vec<Value>) -> anyhow::Result<Configuration> {
+pub fn from_documents(documents: Vec<Value>) -> anyhow::Result<Configuration> {
+    let all = convert(documents)?;
+    validate::validate(&all)?;
+    Ok(all)
+}
+
+fn convert(mut documents: Vec<Value>) -> anyhow::Result<Configuration> {
     to_current(&mut documents);
     let mut all = Configuration::default();
     for mut value in documents {
@@ -145,7 +227,6 @@ pub fn from_documents(mut documents: Vec<Value>) -> anyhow::Result<Configuration
             ),
         }
     }
-    validate::validate(&all)?;
     Ok(all)
 }
 
@@ -159,13 +240,17 @@ pub fn document(kind: &str, fields: &impl serde::Serialize) -> Value {
 }
 
 /// Go treats null and the empty string like an absent field.
-fn drop_unset(value: &mut Value) {
+pub(crate) fn drop_unset(value: &mut Value) {
+    drop_fields(value, |field| field.is_null() || *field == "");
+}
+
+fn drop_fields(value: &mut Value, is_unset: fn(&Value) -> bool) {
     match value {
         Value::Object(fields) => {
-            fields.retain(|_, field| !field.is_null() && *field != "");
-            fields.values_mut().for_each(drop_unset);
+            fields.retain(|_, field| !is_unset(field));
+            fields.values_mut().for_each(|field| drop_fields(field, is_unset));
         }
-        Value::Array(items) => items.iter_mut().for_each(drop_unset),
+        Value::Array(items) => items.iter_mut().for_each(|item| drop_fields(item, is_unset)),
         _ => {}
     }
 }
@@ -302,5 +387,24 @@ mod tests {
         assert_eq!(all.cluster.etcd.local.data_dir, Some("/var/lib/etcd".into()));
         assert!(all.init.node_registration.taints.unwrap().is_empty());
         assert_eq!(all.proxy, Some(json!({"mode": "nftables"})));
+    }
+
+    #[test]
+    fn check_explains_repeated_keys_durations_and_counts() {
+        let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
+        let first = format!("{{apiVersion: {API_VERSION}, kind: ClusterConfiguration}}\n---\n");
+        for (body, expected) in [
+            ("backup: {keep: 1}\nbackup: {}", "line 6: backup occurs twice"),
+            ("backup: {interval: 1d}", "such as 90s, 30m or 24h"),
+            ("backup: {interval: '0 3 * * *'}", "such as 90s, 30m or 24h"),
+            ("backup: {keep: '28'}", "backup.keep: must be a whole number"),
+            ("backup: {keep: 0}", "at least 1"),
+        ] {
+            let text =
+                format!("{first}apiVersion: {KEELSON_API_VERSION}\nkind: KeelsonConfiguration\n{body}");
+            std::fs::write(&path, text).unwrap();
+            let error = format!("{:#}", check(&path).unwrap_err());
+            assert!(error.contains(expected), "{error}");
+        }
     }
 }

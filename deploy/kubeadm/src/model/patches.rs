@@ -90,6 +90,25 @@ pub fn read(dir: &Path) -> anyhow::Result<Vec<Patch>> {
     Ok(patches)
 }
 
+/// Takes a directory's patches. Unless `replace` is set, a target without any keeps its recorded ones.
+pub(crate) fn update(recorded: &mut Vec<Patch>, dir: &Path, replace: bool) -> anyhow::Result<()> {
+    let given = read(dir)?;
+    recorded.retain(|old| !replace && given.iter().all(|new| new.target != old.target));
+    recorded.extend(given);
+    Ok(())
+}
+
+/// The patches' documents by target.
+pub(crate) fn by_target(patches: &[Patch]) -> Value {
+    let of = |target| {
+        patches
+            .iter()
+            .filter(move |patch| patch.target == target)
+            .map(|patch| patch.body.clone())
+    };
+    Value::from_iter(TARGETS.map(|target| (target, Value::from_iter(of(target)))))
+}
+
 /// Applies the patches for one target.
 pub fn apply(patches: &[Patch], target: &str, mut object: Value) -> anyhow::Result<Value> {
     for Patch { kind, body, .. } in patches.iter().filter(|patch| patch.target == target) {

@@ -150,21 +150,23 @@ impl Registry {
 }
 
 impl Registries {
-    /// Reads an administrator's file, and the files that it names.
-    pub(crate) fn read(path: &Path) -> anyhow::Result<Self> {
+    /// Reads an administrator's file, and the files that it names. What it omits comes from `stored`.
+    pub(crate) fn read_onto(path: &Path, stored: Option<&Self>) -> anyhow::Result<Self> {
         let dir = path
             .parent()
             .filter(|_| path.is_file() && !path.starts_with("/dev"));
-        Self::parse(
-            &files::read_at_most(path, BYTES_MAX)?,
-            dir.or(Some(Path::new(""))),
-        )
-        .with_context(|| path.display().to_string())
+        only_document(&files::read_at_most(path, BYTES_MAX)?)
+            .and_then(|given| Self::from_document(merged(stored, given)?, dir.or(Some(Path::new("")))))
+            .with_context(|| path.display().to_string())
     }
 
     /// Parses and validates a setting. Files that it names are relative to `dir`.
     pub(crate) fn parse(bytes: &[u8], dir: Option<&Path>) -> anyhow::Result<Self> {
-        let mut setting: Self = keelson_machinery::yaml::from_value(only_document(bytes)?)?;
+        Self::from_document(only_document(bytes)?, dir)
+    }
+
+    fn from_document(document: Value, dir: Option<&Path>) -> anyhow::Result<Self> {
+        let mut setting: Self = keelson_machinery::yaml::from_value(document)?;
         ensure!(
             (setting.api_version.as_str(), setting.kind.as_str()) == (API_VERSION, KIND),
             "it must begin with 'apiVersion: {API_VERSION}' and 'kind: {KIND}'"
@@ -296,6 +298,21 @@ impl Proxy {
     }
 }
 
+/// The stored setting with a file's document merged in. The header must come from the file.
+fn merged(stored: Option<&Registries>, given: Value) -> anyhow::Result<Value> {
+    let mut stored = stored.cloned().unwrap_or_default();
+    for (name, fields) in given["registries"].as_object().into_iter().flatten() {
+        if let Some(mut registry) = stored.registries.remove(&parse_host(name)?) {
+            registry.ca.take_if(|_| fields["caFile"].is_string());
+            registry.password.take_if(|_| fields["passwordFile"].is_string());
+            stored.registries.insert(name.clone(), registry);
+        }
+    }
+    let mut document = serde_json::json!({"registries": stored.registries, "proxy": stored.proxy});
+    super::merge::apply(&mut document, &given);
+    Ok(document)
+}
+
 /// Refuses what the typed reader would silently drop, change, or quote in its error.
 fn only_document(bytes: &[u8]) -> anyhow::Result<Value> {
     let mut document = crate::io::yaml::only_document(bytes, KIND)?;
@@ -309,7 +326,7 @@ fn only_document(bytes: &[u8]) -> anyhow::Result<Value> {
         for field in ["username", "password"] {
             // YAML reads 0123 as 83, and no as false.
             ensure!(
-                registry.get(field).is_none_or(Value::is_string),
+                registry[field].is_null() || registry[field].is_string(),
                 "registry {host:?}: the {field} must be text: put it in quotes"
             );
         }
@@ -418,7 +435,9 @@ pub(crate) mod tests {
         );
         std::fs::write(dir.path().join("r.yaml"), text).unwrap();
         std::fs::write(dir.path().join("p"), "\u{feff}0123 \r\n").unwrap();
-        let stored = Registries::read(&dir.path().join("r.yaml")).unwrap().render();
+        let stored = Registries::read_onto(&dir.path().join("r.yaml"), None)
+            .unwrap()
+            .render();
         let registry = Registries::parse(stored.as_bytes(), None)
             .unwrap()
             .of("a.example");

@@ -111,18 +111,22 @@ pub fn config_map(name: &str, data: &Value) -> Value {
 }
 
 impl Cluster {
-    /// The `kubeadm-config` ConfigMap, with defaults filled in for the tools that read it.
-    pub fn config_map(&self, endpoint: &str) -> Value {
-        let mut config = configuration::document("ClusterConfiguration", &self.config);
-        let resolved = json!({
+    /// The fields of the ClusterConfiguration that have a value even if none was set.
+    pub(super) fn resolved(&self, endpoint: &str) -> Value {
+        json!({
             "kubernetesVersion": keelson_base::version::KUBERNETES,
             "clusterName": self.name(),
             "controlPlaneEndpoint": endpoint,
             "networking": {
                 "dnsDomain": self.dns_domain(), "podSubnet": self.pod_cidr(), "serviceSubnet": self.service_cidr(),
             },
-        });
-        configuration::overlay(&mut config, &resolved);
+        })
+    }
+
+    /// The `kubeadm-config` ConfigMap, with defaults filled in for the tools that read it.
+    pub fn config_map(&self, endpoint: &str) -> Value {
+        let mut config = configuration::document("ClusterConfiguration", &self.config);
+        configuration::overlay(&mut config, &self.resolved(endpoint));
         if !self.is_stacked() {
             configuration::take(&mut config, "/etcd/local");
         }

@@ -28,11 +28,13 @@ const ADVICE: &str = "this member has the new quota, but the store is still full
 /// The node's settings with the file's quota and no other change; `None` if that is the quota it has.
 fn with_quota_of(old: &Settings, file: &Configuration) -> Option<Settings> {
     let mut new = old.clone();
-    let (own, wanted) = (&mut new.cluster.config.etcd.local, &file.cluster.etcd.local);
+    // The plan reports an invalid file.
+    let merged = old.cluster.with(file).ok()?;
+    let (own, wanted) = (&mut new.cluster.config.etcd.local, &merged.config.etcd.local);
     let named =
         |args: &[Arg], name: &str| Vec::from_iter(args.iter().filter(|arg| arg.name == name).cloned());
     let quota = |etcd: &LocalEtcd| (named(&etcd.extra_args, FLAG), named(&etcd.extra_envs, VARIABLE));
-    if !old.has_store() || !file.has("ClusterConfiguration") || quota(own) == quota(wanted) {
+    if !old.has_store() || quota(own) == quota(wanted) {
         return None;
     }
     let (flags, variables) = quota(wanted);
@@ -133,6 +135,7 @@ mod tests {
             raising.cluster.etcd.local.extra_args[1..]
         );
         assert_eq!(new.cluster.name(), old.cluster.name());
+        assert!(with_quota_of(&new, &file("{name: log-level, value: debug}")).is_none());
         assert!(with_quota_of(&new, &raising).is_none());
         assert!(with_quota_of(&new, &Configuration::default()).is_none());
     }

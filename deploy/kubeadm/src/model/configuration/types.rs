@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Taint;
 use keelson_machinery::time;
-use serde::{Deserialize, Serialize};
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serialize};
 
 /// Declares structs whose fields are all optional, in camel case, and that reject unknown fields.
 macro_rules! sections {
@@ -236,9 +238,16 @@ sections! {
     pub struct BackupSchedule {
         pub disabled: bool,
         pub interval: Option<Period>,
-        pub keep: Option<std::num::NonZeroUsize>,
+        #[serde(deserialize_with = "count")]
+        pub keep: Option<NonZeroUsize>,
         pub directory: Option<PathBuf>,
     }
+}
+
+/// Reads a positive number, with an error that names no Rust type.
+pub(crate) fn count<'de, D: Deserializer<'de>>(input: D) -> Result<Option<NonZeroUsize>, D::Error> {
+    Option::deserialize(input)
+        .map_err(|_| D::Error::custom("must be a whole number of at least 1, without quotes, such as 28"))
 }
 
 /// The type of generated keys.
@@ -258,9 +267,16 @@ pub enum KeyAlgorithm {
 }
 
 /// A duration in Go's syntax.
-#[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
-#[serde(try_from = "String", into = "String")]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+#[serde(into = "String")]
 pub struct Period(pub Duration);
+
+impl<'de> Deserialize<'de> for Period {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
+        Self::try_from(String::deserialize(input)?)
+            .map_err(|error| D::Error::custom(format!("{error}; use a duration such as 90s, 30m or 24h")))
+    }
+}
 
 impl TryFrom<String> for Period {
     type Error = time::DurationError;

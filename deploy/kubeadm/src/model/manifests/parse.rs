@@ -5,6 +5,7 @@ use serde_json::Value;
 
 use super::{Key, Mistake, Object};
 use crate::io::text::decode;
+use crate::io::yaml::split;
 
 /// The objects of a file, or its first mistake.
 pub(crate) fn objects(bytes: &[u8]) -> Result<Vec<Object>, Mistake> {
@@ -70,30 +71,6 @@ fn true_line(line: Option<u64>, problem: &str) -> usize {
     ];
     let is_one_less = from_parser.iter().any(|start| problem.starts_with(start));
     line.map_or(1, |line| line as usize + usize::from(is_one_less))
-}
-
-/// Splits at the markers, which YAML allows nowhere else at the start of a line. Returns each document that is not
-/// empty, from its first line with content, and the number of that line.
-fn split(text: &str) -> Vec<(usize, String)> {
-    let (mut parts, mut is_open) = (Vec::new(), false);
-    for (index, line) in text.split_inclusive('\n').enumerate() {
-        // Files that were joined may each have had a byte order mark.
-        let line = line.trim_start_matches('\u{feff}');
-        let mut markers = ["---", "..."]
-            .iter()
-            .filter_map(|marker| line.strip_prefix(marker));
-        let after_marker = markers.find(|rest| rest.is_empty() || rest.starts_with(char::is_whitespace));
-        is_open &= after_marker.is_none();
-        let content = after_marker.unwrap_or(line).trim();
-        if !is_open && !content.is_empty() && !content.starts_with(['#', '%']) {
-            is_open = true;
-            parts.push((index + 1, String::new()));
-        }
-        if let Some((_, part)) = parts.last_mut().filter(|_| is_open) {
-            part.push_str(line);
-        }
-    }
-    parts
 }
 
 /// Adds a document's object, or the items of its list.

@@ -15,14 +15,16 @@ use crate::host::package::{self, Unpacked};
 use crate::host::scratch::Scratch;
 use crate::io::output::{say, warn};
 use crate::io::{files, stream};
-use crate::model::configuration::Period;
+use crate::model::cluster::Cluster;
+use crate::model::configuration::{Configuration, Period};
 use crate::model::orders::{Action, CATCH_UP_LIFETIME, PORT, Package, Upgrade};
 use crate::model::settings::Settings;
 use crate::operations::status::{local, observe};
+use crate::render::changes;
 
 pub(crate) struct Request {
     pub packages: Vec<PathBuf>,
-    pub documents: Vec<Value>,
+    pub file: Option<Configuration>,
     pub skip: Vec<String>,
     pub overwrite_config: bool,
     pub health_timeout: Option<Period>,
@@ -66,9 +68,25 @@ async fn check_and_upgrade(
             members::names(&select(rollout, request, &packages).await?)
         ),
     );
+    print_changes(rollout, request).await?;
     if proceed()? {
         rollout.exclusively(upgrade(rollout, request, &packages)).await?;
     }
+    Ok(())
+}
+
+async fn print_changes(rollout: &Rollout, request: &Request) -> anyhow::Result<()> {
+    let (mut old, mut new) = (rollout.settings.clone(), rollout.settings.clone());
+    if let Some(file) = &request.file {
+        new.cluster = old.cluster.with(file)?;
+    }
+    // The option is also the way out of unreadable ConfigMaps.
+    if request.overwrite_config
+        && let Ok(stored) = Cluster::fetch(&rollout.client().await?).await
+    {
+        old.cluster = stored;
+    }
+    say("rollout", changes::describe(&old, &new));
     Ok(())
 }
 
@@ -185,9 +203,14 @@ async fn upgrade(rollout: &Rollout, request: &Request, packages: &[Package]) -> 
 fn action_for(settings: &Settings, request: &Request, member: &Member) -> anyhow::Result<Action> {
     let record: Value =
         files::read_json(&settings.layout.record())?.context("this node's record is missing")?;
+    let (mut cluster, is_first) = (record["cluster"].clone(), member.name == settings.node.name);
+    // The order holds the result, because the package's kubeadm may be one that replaces documents.
+    if let Some(file) = request.file.as_ref().filter(|_| is_first) {
+        cluster = serde_json::to_value(serde_json::from_value::<Cluster>(cluster)?.with(file)?)?;
+    }
     Ok(Action::Upgrade(Upgrade {
-        cluster: record["cluster"].clone(),
-        documents: (member.name == settings.node.name).then(|| request.documents.clone()),
+        cluster,
+        documents: is_first.then(Vec::new),
         health_timeout: request.health_timeout,
     }))
 }

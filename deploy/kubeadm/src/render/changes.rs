@@ -1,0 +1,32 @@
+//! Compares two versions of a node's settings with their defaults filled in, so that only real changes show.
+
+use serde_json::{Value, json};
+
+use super::objects;
+use crate::model::changes::{self, Change};
+use crate::model::configuration::overlay;
+use crate::model::patches;
+use crate::model::settings::Settings;
+
+pub(crate) fn between(old: &Settings, new: &Settings) -> Vec<Change> {
+    changes::between(&documents(old), &documents(new))
+}
+
+/// The changes as text for the operator.
+pub(crate) fn describe(old: &Settings, new: &Settings) -> String {
+    changes::describe(&between(old, new))
+}
+
+fn documents(settings: &Settings) -> Value {
+    let cluster = &settings.cluster;
+    let (mut config, mut node) = (json!(cluster.config), json!(settings.node));
+    overlay(&mut config, &cluster.resolved(&settings.endpoint()));
+    node["patches"] = patches::by_target(&settings.node.patches);
+    json!({
+        "ClusterConfiguration": config,
+        "KeelsonConfiguration": cluster.keelson,
+        "KubeletConfiguration": objects::kubelet_configuration(settings).ok(),
+        "KubeProxyConfiguration": cluster.proxy,
+        "node": node,
+    })
+}
