@@ -22,6 +22,8 @@ const BYTES_MAX: u64 = 512 << 10;
 const REGISTRIES_MAX: usize = 128;
 const MIRRORS_MAX: usize = 8;
 const HIDDEN: &str = "HIDDEN";
+/// The entry whose mirrors serve every registry that has none of its own.
+pub(crate) const ALL: &str = "*";
 pub(crate) const DOCKER_HUB: &str = "docker.io";
 const DOCKER_HUB_SERVER: &str = "registry-1.docker.io";
 
@@ -96,6 +98,10 @@ impl Endpoint {
 }
 
 impl Registry {
+    pub(crate) fn has_transport_options(&self) -> bool {
+        self.ca.is_some() || self.insecure_skip_verify || self.plain_http
+    }
+
     pub(crate) fn login(&self) -> Option<(&str, &str)> {
         self.username.as_deref().zip(self.password.as_deref())
     }
@@ -176,7 +182,7 @@ impl Registries {
             "it has more than {REGISTRIES_MAX} registries"
         );
         for (name, mut registry) in std::mem::take(&mut setting.registries) {
-            let host = parse_host(&name)?;
+            let host = parse_key(&name)?;
             registry
                 .read_files(dir)
                 .and_then(|()| registry.validate())
@@ -186,6 +192,11 @@ impl Registries {
                 "registry {host} occurs twice"
             );
         }
+        let all = setting.of(ALL);
+        ensure!(
+            !all.has_transport_options() && all.login().is_none(),
+            "registry \"*\" takes only mirrors: put a mirror's CA and login into its own entry"
+        );
         for host in setting.registries.keys() {
             setting
                 .mirrors(host)
@@ -268,7 +279,16 @@ impl Registries {
             }
             Ok(endpoint)
         };
-        self.of(host).mirrors.iter().map(parse).collect()
+        let own = self.of(host).mirrors;
+        if own.is_empty() && host != ALL {
+            let shared = self.mirrors(ALL)?;
+            return Ok(if shared.iter().any(|mirror| mirror.host == host) {
+                Vec::new()
+            } else {
+                shared
+            });
+        }
+        own.iter().map(parse).collect()
     }
 }
 
@@ -302,7 +322,7 @@ impl Proxy {
 fn merged(stored: Option<&Registries>, given: Value) -> anyhow::Result<Value> {
     let mut stored = stored.cloned().unwrap_or_default();
     for (name, fields) in given["registries"].as_object().into_iter().flatten() {
-        if let Some(mut registry) = stored.registries.remove(&parse_host(name)?) {
+        if let Some(mut registry) = stored.registries.remove(&parse_key(name)?) {
             registry.ca.take_if(|_| fields["caFile"].is_string());
             registry.password.take_if(|_| fields["passwordFile"].is_string());
             stored.registries.insert(name.clone(), registry);
@@ -332,6 +352,14 @@ fn only_document(bytes: &[u8]) -> anyhow::Result<Value> {
         }
     }
     Ok(document)
+}
+
+fn parse_key(text: &str) -> anyhow::Result<String> {
+    if text == ALL {
+        Ok(ALL.to_owned())
+    } else {
+        parse_host(text)
+    }
 }
 
 /// `HOST[:PORT]` in lower case, with one name for Docker Hub.
@@ -403,6 +431,10 @@ pub(crate) mod tests {
                 "must be a URL",
             ),
             ("proxy: {url: 'http://p.example', noProxy: ['a b']}", "noProxy"),
+            (
+                "registries: {'*': {username: u, password: hunter2}}",
+                "takes only mirrors",
+            ),
             ("---\nkind: Other", "2 documents"),
         ] {
             let error = format!("{:#}", parse(body).err().expect(body));

@@ -13,7 +13,7 @@ use toml::{Table, Value};
 
 use super::units::argument;
 use crate::model::layout::Layout;
-use crate::model::registries::{Endpoint, Registries};
+use crate::model::registries::{ALL, Endpoint, Registries};
 use crate::model::settings::Settings;
 
 const HEADER: &str =
@@ -69,13 +69,10 @@ pub(crate) fn for_containerd(
         );
         let mirrors = setting.mirrors(host)?;
         // An entry with only a login leaves the administrator's file for that host in effect.
-        if !mirrors.is_empty()
-            || registry.ca.is_some()
-            || registry.insecure_skip_verify
-            || registry.plain_http
-        {
+        if !mirrors.is_empty() || registry.has_transport_options() {
             let text = hosts_toml(setting, &setting.endpoint(host), &mirrors, &hosts);
-            files.insert(hosts.join(host).join("hosts.toml"), text);
+            let name = if host == ALL { "_default" } else { host };
+            files.insert(hosts.join(name).join("hosts.toml"), text);
         }
     }
     let environment = proxy_environment(settings, setting, &mut files);
@@ -167,12 +164,9 @@ fn hosts_toml(setting: &Registries, own: &Endpoint, mirrors: &[Endpoint], hosts:
                 ""
             }
     };
+    let server = (own.host != ALL).then(|| format!("server = {}\n", quoted(own.origin())));
     // containerd 1.6 rejects a file without the table `host`.
-    let mut text = format!(
-        "{HEADER}server = {}\n{}\n[host]\n",
-        quoted(own.origin()),
-        tls(own)
-    );
+    let mut text = format!("{HEADER}{}{}\n[host]\n", server.unwrap_or_default(), tls(own));
     let mut seen = BTreeSet::new();
     for mirror in mirrors.iter().filter(|mirror| seen.insert(*mirror)) {
         text += &format!(
@@ -185,6 +179,10 @@ fn hosts_toml(setting: &Registries, own: &Endpoint, mirrors: &[Endpoint], hosts:
 }
 
 pub(crate) fn for_crio(settings: &Settings, setting: &Registries) -> anyhow::Result<Files> {
+    ensure!(
+        !setting.registries.contains_key(ALL),
+        "CRI-O has no mirrors for \"*\": name each registry"
+    );
     let (mut files, mut text, mut logins) = (Files::new(), HEADER.to_owned(), serde_json::Map::new());
     let location = |endpoint: &Endpoint| {
         let insecure = endpoint.plain_http || setting.of(&endpoint.host).insecure_skip_verify;
@@ -355,5 +353,24 @@ proxy: {url: "http://u:hunter2@p.example:3128", noProxy: [z.example]}"#;
                 );
             }
         }
+    }
+
+    #[test]
+    fn wildcard_mirrors_serve_registries_without_their_own() {
+        let text = "registries: {'*': {mirrors: [all.example]}, a.example: {plainHTTP: true}, b.example: {mirrors: [c]}}";
+        let setting = parse(text).unwrap();
+        let found = Containerd {
+            command: Vec::new(),
+            dump: "version = 2".to_owned(),
+        };
+        let files = for_containerd(&sample(), &setting, &found).unwrap();
+        let hosts = ["_default", "a.example", "b.example"]
+            .map(|name| file(&files, &format!("/x/registries/hosts/{name}/hosts.toml")));
+        assert_eq!(
+            hosts.map(|text| text.contains("all.example")),
+            [true, true, false]
+        );
+        assert!(!hosts[0].contains("server ="));
+        assert!(for_crio(&sample(), &setting).is_err());
     }
 }
