@@ -44,7 +44,7 @@ until_true 60 "the status has the broken file and line" shows "$dir/moved.yaml:6
 until_true 60 "so has an event" shows "$dir/moved.yaml:6: " events ManifestFailed
 until_true 60 "the other file is applied" equals 'a=2 b=1 c=1 ' widgets
 widget d 1 b '2, colour: red' > moved.yaml
-until_true 60 "a rejected object is named" shows "$dir/moved.yaml:7: Widget shop/b: " status
+until_true 60 "a rejected object is named" shows "$dir/moved.yaml:7: Widget shop/b: the field spec.colour is unknown" status
 kubectl patch widget a -n shop --type merge -p '{"spec": {"size": 9}}' > /dev/null
 kill -KILL "$(cat "$KEELSON_DIR/run/keelson-agent.pid")"
 # Longer than the delay before pruning.
@@ -57,3 +57,14 @@ until_true 120 "after the fix, only the object that left the pruning file is del
 until_true 60 "the status has no failure" no_failure
 rm a.prune.yaml moved.yaml
 until_true 60 "deleting the files prunes only on request" equals 'b=2 d=1 ' widgets
+
+cd ..
+widget e 1 f 1 > "$dir/a.prune.yaml"
+until_true 60 "a new file is applied" equals 'b=2 d=1 e=1 f=1 ' widgets
+cp -a "$dir" "$dir.copy"
+widget e 1 > "$dir.copy/a.prune.yaml"
+mv "$dir" "$dir.old" && mv -T "$dir.copy" "$dir"
+until_true 60 "a replaced directory prunes nothing" shows 'Widget shop/f' events ManifestKept
+rm -r "$dir"
+until_true 60 "nor does a deleted one" shows 'Widget shop/e' events ManifestKept
+equals 'b=2 d=1 e=1 f=1 ' widgets

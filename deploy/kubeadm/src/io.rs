@@ -4,6 +4,7 @@ pub(crate) mod age;
 pub mod files;
 pub(crate) mod https;
 pub mod output;
+pub(crate) mod ownership;
 pub mod process;
 pub(crate) mod progress;
 pub(crate) mod stream;

@@ -166,7 +166,7 @@ fn service_owner(path: &Path) -> Option<(u32, u32)> {
 }
 
 /// Whether only root and the caller can create and rename entries in a directory.
-fn is_exclusive(dir: &Path) -> bool {
+pub(super) fn is_exclusive(dir: &Path) -> bool {
     fs::metadata(dir).is_ok_and(|dir| {
         let others = if dir.gid() == 0 { 0o002 } else { 0o022 };
         [0, nix::unistd::geteuid().as_raw()].contains(&dir.uid()) && dir.mode() & others == 0

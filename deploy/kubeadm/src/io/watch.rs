@@ -1,6 +1,8 @@
 //! Lists a directory that people edit, and waits for its next change.
 
+use std::collections::BTreeMap;
 use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -19,6 +21,8 @@ const ENTRIES_MAX: usize = 4096;
 pub(crate) struct Listing {
     /// Sorted, without hidden files and editors' temporary files. A dangling link is included.
     pub files: Vec<PathBuf>,
+    /// The [`identity`] of the directory and its subdirectories.
+    pub directories: BTreeMap<PathBuf, String>,
     inotify: Inotify,
     readiness: AsyncFd<OwnedFd>,
 }
@@ -31,54 +35,35 @@ impl Listing {
             .with_context(|| format!("watch {}", dir.display()))?;
         #[expect(deprecated, reason = "its replacement is unsafe, and an OwnedFd stays valid")]
         let readiness = AsyncFd::new(inotify.as_fd().try_clone_to_owned()?)?;
-        let mut listing = Self {
-            files: Vec::new(),
-            inotify,
-            readiness,
-        };
-        listing
-            .add_dir(dir, 0, &mut 0)
-            .with_context(|| format!("list {}", dir.display()))?;
-        listing.files.sort();
-        Ok(listing)
-    }
-
-    fn watch(&self, path: &Path) -> nix::Result<()> {
-        let changes = AddWatchFlags::IN_MODIFY
-            | AddWatchFlags::IN_ATTRIB
-            | AddWatchFlags::IN_CREATE
-            | AddWatchFlags::IN_DELETE
-            | AddWatchFlags::IN_MOVE
-            | AddWatchFlags::IN_DELETE_SELF
-            | AddWatchFlags::IN_MOVE_SELF;
-        self.inotify.add_watch(path, changes).map(drop)
-    }
-
-    fn add_dir(&mut self, dir: &Path, depth: usize, count: &mut usize) -> anyhow::Result<()> {
-        ensure!(
-            depth <= DEPTH_MAX,
-            "it has more than {DEPTH_MAX} levels of directories"
-        );
-        self.watch(dir)?;
-        for entry in std::fs::read_dir(dir)? {
-            let entry = entry?;
-            *count += 1;
-            ensure!(*count <= ENTRIES_MAX, "it has more than {ENTRIES_MAX} entries");
-            let path = entry.path();
-            if is_temporary(&entry.file_name().to_string_lossy()) {
-                continue;
-            }
-            if path.is_dir() {
-                self.add_dir(&path, depth + 1, count)?;
-                continue;
+        let (mut files, mut directories) = (Vec::new(), BTreeMap::new());
+        walk(dir, 0, &mut 0, &mut |path, is_dir| {
+            if is_dir {
+                watch(&inotify, path)?;
+                directories.extend(identity(path).map(|identity| (path.to_owned(), identity)));
+                return Ok(());
             }
             if path.is_symlink() {
                 // This fails for a dangling link, which the caller reports when it reads it.
-                _ = self.watch(&path);
+                _ = watch(&inotify, path);
             }
-            self.files.push(path);
-        }
-        Ok(())
+            files.push(path.to_owned());
+            Ok(())
+        })
+        .with_context(|| format!("list {}", dir.display()))?;
+        files.sort();
+        Ok(Self {
+            files,
+            directories,
+            inotify,
+            readiness,
+        })
+    }
+
+    /// Whether a directory has been exchanged. A new mount does that without an event.
+    pub(crate) fn is_displaced(&self) -> bool {
+        self.directories
+            .iter()
+            .any(|(dir, known)| identity(dir).as_ref() != Some(known))
     }
 
     /// Waits for a change, or at most for `limit`. After a change, it also waits until the writing has stopped.
@@ -107,6 +92,60 @@ impl Listing {
             }
         }
     }
+}
+
+/// The files of a [`Listing`], without watching them.
+pub(crate) fn files_below(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
+    walk(dir, 0, &mut 0, &mut |path, is_dir| {
+        files.extend((!is_dir).then(|| path.to_owned()));
+        Ok(())
+    })?;
+    Ok(files)
+}
+
+/// Tells a directory from a copy, a successor with the same inode, and what is mounted over it. `None` if the file
+/// system records no creation times.
+fn identity(dir: &Path) -> Option<String> {
+    let found = dir.metadata().ok()?;
+    let created = found.created().ok()?.duration_since(std::time::UNIX_EPOCH).ok()?;
+    Some(format!("{}-{}", found.ino(), created.as_nanos()))
+}
+
+fn watch(inotify: &Inotify, path: &Path) -> nix::Result<()> {
+    let changes = AddWatchFlags::IN_MODIFY
+        | AddWatchFlags::IN_ATTRIB
+        | AddWatchFlags::IN_CREATE
+        | AddWatchFlags::IN_DELETE
+        | AddWatchFlags::IN_MOVE
+        | AddWatchFlags::IN_DELETE_SELF
+        | AddWatchFlags::IN_MOVE_SELF;
+    inotify.add_watch(path, changes).map(drop)
+}
+
+/// Visits a directory, with `true`, before it reads its entries.
+fn walk(
+    dir: &Path,
+    depth: usize,
+    count: &mut usize,
+    visit: &mut impl FnMut(&Path, bool) -> nix::Result<()>,
+) -> anyhow::Result<()> {
+    ensure!(
+        depth <= DEPTH_MAX,
+        "it has more than {DEPTH_MAX} levels of directories"
+    );
+    visit(dir, true)?;
+    for entry in std::fs::read_dir(dir)? {
+        let entry = entry?;
+        *count += 1;
+        ensure!(*count <= ENTRIES_MAX, "it has more than {ENTRIES_MAX} entries");
+        match entry.path() {
+            _ if is_temporary(&entry.file_name().to_string_lossy()) => {}
+            path if path.is_dir() => walk(&path, depth + 1, count, visit)?,
+            path => visit(&path, false)?,
+        }
+    }
+    Ok(())
 }
 
 /// Hidden files, and the lock, backup and autosave files of editors.

@@ -170,6 +170,11 @@ impl Layout {
         self.conf_dir().join("cluster-manifests")
     }
 
+    /// The checksum of the record of applied manifests that this node wrote last.
+    pub(crate) fn manifests_checksum(&self) -> PathBuf {
+        self.kubelet().join("keelson-manifests.sha256")
+    }
+
     /// Unit files.
     pub fn units(&self) -> PathBuf {
         self.pick("units", "/etc/systemd/system")

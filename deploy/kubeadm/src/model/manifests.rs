@@ -1,12 +1,20 @@
 //! The manifests directory of a control node: its objects, the record of what was applied, and what to prune.
+//!
+//! An object is pruned only while the very directory in which this node saw it is still there.
 
 pub(crate) mod parse;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use anyhow::{bail, ensure};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+
+use crate::io::{files, ownership};
+use crate::model::layout::Layout;
+
+pub(crate) const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// Names an object.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
@@ -86,6 +94,9 @@ pub(crate) struct Applied {
     #[serde(flatten)]
     pub key: Key,
     pub uid: String,
+    /// The identity of the directory in which this node saw its file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seen_in: Option<String>,
 }
 
 /// What a node has applied of one file.
@@ -115,6 +126,19 @@ pub(crate) fn is_manifest(path: &Path) -> bool {
     })
 }
 
+/// Reads a file, unless someone could have written it who cannot also replace `admin.conf`.
+pub(crate) fn read(path: &Path, layout: &Layout) -> anyhow::Result<Vec<u8>> {
+    // Opening a pipe would block the agent.
+    ensure!(path.metadata()?.is_file(), "it is not a regular file");
+    if let Some(open) = ownership::controlled_by_others(path, &layout.conf_dir())? {
+        bail!(
+            "another user can change {}: let only root own and write it",
+            open.display()
+        );
+    }
+    files::read_at_most(path, FILE_BYTES_MAX)
+}
+
 /// `NAME.prune.yaml` asks for pruning.
 fn asks_for_pruning(file: &str) -> bool {
     let marker = Path::new(file)
@@ -124,7 +148,58 @@ fn asks_for_pruning(file: &str) -> bool {
     marker.is_some_and(|marker| marker.eq_ignore_ascii_case("prune"))
 }
 
+impl FileRecord {
+    /// Notes that an unchanged file is in a directory. Only the objects that it really has can be pruned later.
+    pub(crate) fn confirm(&mut self, directory: Option<&str>, objects: &[Object]) {
+        let name = |key: &Key| {
+            let namespace = if key.namespace.is_empty() {
+                "default"
+            } else {
+                &key.namespace
+            };
+            [&key.api_version, &key.kind, namespace, &key.name].map(str::to_owned)
+        };
+        // The API drops the namespace of a cluster-wide object.
+        let unscoped = |key: &Key| {
+            [
+                key.api_version.clone(),
+                key.kind.clone(),
+                String::new(),
+                key.name.clone(),
+            ]
+        };
+        let held = BTreeSet::from_iter(
+            objects
+                .iter()
+                .flat_map(|object| [name(&object.key), unscoped(&object.key)]),
+        );
+        self.objects.retain(|Applied { key, .. }| {
+            held.contains(&if key.namespace.is_empty() {
+                unscoped(key)
+            } else {
+                name(key)
+            })
+        });
+        for object in &mut self.objects {
+            object.seen_in = directory.map(str::to_owned);
+        }
+    }
+
+    pub(crate) fn is_from(&self, directory: Option<&str>) -> bool {
+        self.objects
+            .iter()
+            .all(|object| object.seen_in.as_deref() == directory)
+    }
+}
+
 impl Record {
+    /// For a record that is not this node's latest: it still says what was applied, but permits no pruning.
+    pub(crate) fn distrust(&mut self) {
+        let held = self.files.values_mut().flat_map(|file| &mut file.objects);
+        held.chain(&mut self.removed)
+            .for_each(|object| object.seen_in = None);
+    }
+
     /// Records a version of a file. Without `sha256` it has failed in part, and its earlier objects stay its own.
     pub(crate) fn update(&mut self, file: &str, sha256: Option<String>, mut objects: Vec<Applied>) {
         let mut left = self.files.remove(file).unwrap_or_default().objects;
@@ -141,8 +216,12 @@ impl Record {
     }
 
     /// Drops the files that are gone, and spares the removed objects that some file holds. Call it only if no file is
-    /// broken, because an object may have moved there.
-    pub(crate) fn settle(&mut self, present: &BTreeSet<String>) {
+    /// broken, because an object may have moved there. Returns those that stay for being from none of `directories`.
+    pub(crate) fn settle(
+        &mut self,
+        present: &BTreeSet<String>,
+        directories: &BTreeSet<&str>,
+    ) -> Vec<Applied> {
         for (file, record) in self.files.extract_if(.., |file, _| !present.contains(file)) {
             self.removed
                 .extend(record.objects.into_iter().filter(|_| asks_for_pruning(&file)));
@@ -152,6 +231,13 @@ impl Record {
         self.removed.retain(|object| seen.insert(object.uid.clone()));
         self.removed
             .sort_by_key(|object| std::cmp::Reverse(object.key.rank()));
+        let is_foreign = |object: &mut Applied| {
+            object
+                .seen_in
+                .as_deref()
+                .is_none_or(|dir| !directories.contains(dir))
+        };
+        self.removed.extract_if(.., is_foreign).collect()
     }
 }
 
@@ -171,6 +257,7 @@ mod tests {
                     name: name.into(),
                 },
                 uid: name.into(),
+                seen_in: Some(if name == 'X' { "elsewhere" } else { "here" }.into()),
             };
             record.update(
                 file,
@@ -178,7 +265,10 @@ mod tests {
                 names.chars().map(object).collect(),
             );
         }
-        record.settle(&present.iter().map(|file| (*file).to_owned()).collect());
+        record.settle(
+            &present.iter().map(|file| (*file).to_owned()).collect(),
+            &["here"].into(),
+        );
         record.removed.iter().map(|object| object.uid.as_str()).collect()
     }
 
@@ -217,5 +307,31 @@ mod tests {
             ),
             "cb"
         );
+    }
+
+    #[test]
+    fn spares_objects_that_were_seen_in_another_directory() {
+        let file = "a.prune.yaml";
+        assert_eq!(pruned(&[(file, true, "aX")], &[]), "a");
+        assert_eq!(pruned(&[(file, true, "aX"), (file, true, "a")], &[file]), "");
+    }
+
+    #[test]
+    fn distrusted_record_prunes_only_what_a_file_has_confirmed() {
+        let object = |name| serde_json::json!({"apiVersion": "v1", "kind": "Namespace", "name": name, "uid": name, "seen_in": "here"});
+        let stored = serde_json::json!({
+            "files": {"a.prune.yaml": {"objects": [object("a"), object("b")]}, "c.prune.yaml": {"objects": [object("c")]}},
+            "removed": [object("d")],
+        });
+        let mut record: Record = serde_json::from_value(stored).unwrap();
+        record.distrust();
+        let objects = parse::objects(b"{apiVersion: v1, kind: Namespace, metadata: {name: a}}").unwrap();
+        record
+            .files
+            .get_mut("a.prune.yaml")
+            .unwrap()
+            .confirm(Some("here"), &objects);
+        assert_eq!(record.settle(&BTreeSet::new(), &["here"].into()).len(), 2);
+        assert!(matches!(&record.removed[..], [only] if only.uid == "a"));
     }
 }

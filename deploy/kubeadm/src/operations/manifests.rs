@@ -1,19 +1,27 @@
 //! Applies and deletes the objects of the manifests directory, and stores the record of them.
 //!
-//! The record is in the cluster, so that it is backed up, restored and reset with the objects that it describes.
+//! The record is in the cluster, so that it is backed up, restored and reset with the objects that it describes. Its
+//! checksum stays on the node, in no backup. A record that is forged, restored, or newer than the node's disk does not
+//! match that, and permits no pruning.
+
+pub(crate) mod rejection;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
 use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Secret;
 use kube::api::{DeleteParams, DynamicObject, Patch, PatchParams, Preconditions};
 use kube::core::{ApiResource, GroupVersionKind};
 use kube::discovery::{Scope, pinned_kind};
 use kube::{Api, Client, ResourceExt};
 use serde_json::json;
+use sha2::{Digest, Sha256};
 
+use crate::io::files;
 use crate::model::manifests::{Applied, Key, Object, Record};
+use crate::model::settings::Settings;
 use crate::operations::{api, registries::secrets};
 
 const FIELD_MANAGER: &str = "keelson-manifests";
@@ -27,32 +35,44 @@ fn record_name(node: &str) -> String {
     format!("keelson-manifests-{node}")
 }
 
-pub(crate) async fn load_record(client: &Client, node: &str) -> anyhow::Result<Record> {
-    let name = record_name(node);
+pub(crate) async fn load_record(client: &Client, settings: &Settings) -> anyhow::Result<Record> {
+    let name = record_name(&settings.node.name);
     let found = secrets(client)
         .get_opt(&name)
         .await
         .context("read the record of applied manifests")?;
-    let Some(ByteString(bytes)) = found.and_then(|secret| secret.data?.remove(RECORD_KEY)) else {
-        return Ok(Record::default());
-    };
-    let parse = || {
-        let text = std::io::Read::take(zstd::Decoder::new(&*bytes)?, RECORD_BYTES_MAX as u64);
-        anyhow::Ok(serde_json::from_reader(std::io::BufReader::new(text))?)
-    };
-    parse().with_context(|| {
+    let own = files::read(&settings.layout.manifests_checksum()).unwrap_or_default();
+    open_record(found.unwrap_or_default(), &own).with_context(|| {
         format!("the Secret kube-system/{name} is damaged: delete it to apply every file again")
     })
 }
 
+fn open_record(secret: Secret, own_checksum: &str) -> anyhow::Result<Record> {
+    let Some(ByteString(bytes)) = secret.data.unwrap_or_default().remove(RECORD_KEY) else {
+        return Ok(Record::default());
+    };
+    let text = std::io::Read::take(zstd::Decoder::new(&*bytes)?, RECORD_BYTES_MAX as u64);
+    let mut record: Record = serde_json::from_reader(std::io::BufReader::new(text))?;
+    if checksum(&bytes) != own_checksum {
+        record.distrust();
+    }
+    Ok(record)
+}
+
+fn checksum(bytes: &[u8]) -> String {
+    format!("{:x}", Sha256::digest(bytes))
+}
+
 /// A Secret, because it has the hashes of files that may hold passwords.
-pub(crate) async fn save_record(client: &Client, node: &str, record: &Record) -> anyhow::Result<()> {
+pub(crate) async fn save_record(client: &Client, settings: &Settings, record: &Record) -> anyhow::Result<()> {
+    let bytes = ByteString(zstd::bulk::compress(&serde_json::to_vec(record)?, 1)?);
     let secret = json!({
         "apiVersion": "v1", "kind": "Secret",
-        "metadata": {"name": record_name(node), "namespace": "kube-system"},
-        "data": {RECORD_KEY: ByteString(zstd::bulk::compress(&serde_json::to_vec(record)?, 1)?)},
+        "metadata": {"name": record_name(&settings.node.name), "namespace": "kube-system"},
+        "data": {RECORD_KEY: bytes},
     });
-    api::ensure(client, &secret).await
+    api::ensure(client, &secret).await?;
+    files::write_secret(&settings.layout.manifests_checksum(), &checksum(&bytes.0))
 }
 
 /// Writes objects of any kind. It remembers discovery, so each pass over the directory uses a new one.
@@ -134,7 +154,11 @@ impl<'a> Writer<'a> {
                 .extend(object.body["spec"]["names"]["kind"].as_str().map(str::to_owned));
         }
         let uid = stored.uid().context("the API server has given it no UID")?;
-        Ok(Applied { key, uid })
+        Ok(Applied {
+            key,
+            uid,
+            seen_in: None,
+        })
     }
 
     /// Deletes an object, unless it is gone or another one has taken its name. Returns whether it did.

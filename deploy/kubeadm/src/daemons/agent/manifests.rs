@@ -1,10 +1,9 @@
 //! Applies a control node's manifests directory whenever a file changes, and prunes the objects that have left it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::ensure;
 use k8s_openapi::api::core::v1::ObjectReference;
 use keelson_client::{EventType, Recorder};
 use kube::Client;
@@ -14,13 +13,13 @@ use super::findings::Findings;
 use crate::io::files;
 use crate::io::text::{describe, printable};
 use crate::io::watch::Listing;
-use crate::model::manifests::{Applied, Mistake, Object, Record, is_manifest, parse};
+use crate::model::layout::Layout;
+use crate::model::manifests::{Applied, Mistake, Object, Record, is_manifest, parse, read};
 use crate::model::settings::Settings;
-use crate::operations::manifests::{Writer, load_record, save_record};
+use crate::operations::manifests::{Writer, load_record, rejection, save_record};
 use crate::render::units;
 
 const TASK: &str = "manifests";
-const FILE_BYTES_MAX: u64 = 16 << 20;
 /// The changed files of one pass. The rest follow in the next.
 const PASS_BYTES_MAX: usize = 64 << 20;
 const MESSAGE_BYTES_MAX: usize = 1000;
@@ -41,7 +40,7 @@ struct Changed {
 
 struct Directory<'a> {
     client: &'a Client,
-    node: &'a str,
+    settings: &'a Settings,
     dir: PathBuf,
     /// Created with the first event, as most nodes have no manifests.
     recorder: Option<Recorder>,
@@ -65,12 +64,12 @@ pub(super) async fn follow(client: &Client, settings: &Settings, findings: &Find
 }
 
 async fn run(client: &Client, settings: &Settings, findings: &Findings) -> anyhow::Result<()> {
-    let (dir, node) = (settings.layout.cluster_manifests(), &settings.node.name);
+    let dir = settings.layout.cluster_manifests();
     files::create_private_dir(&dir)?;
-    let record = load_record(client, node).await?;
+    let record = load_record(client, settings).await?;
     let mut directory = Directory {
         client,
-        node,
+        settings,
         dir,
         recorder: None,
         saved: record.clone(),
@@ -82,7 +81,7 @@ async fn run(client: &Client, settings: &Settings, findings: &Findings) -> anyho
         let listing = Listing::of(&directory.dir)?;
         let mut failures = directory.apply(&listing).await?;
         if failures.is_empty() && !directory.record.removed.is_empty() {
-            if listing.changes_within(PRUNE_DELAY).await? {
+            if listing.changes_within(PRUNE_DELAY).await? || listing.is_displaced() {
                 continue;
             }
             failures = directory.prune().await?;
@@ -111,9 +110,12 @@ impl Directory<'_> {
         let present: BTreeSet<String> = paths.map(name).collect();
         let (mut unread, mut writer) = (present.iter().peekable(), Writer::new(self.client));
         while unread.peek().is_some() {
-            let mut changed = self.read_changed(&mut unread).await?;
+            let mut changed = self.read_changed(listing, &mut unread).await?;
             self.write(&mut writer, &mut changed).await;
-            for file in changed {
+            for mut file in changed {
+                for object in &mut file.applied {
+                    object.seen_in = self.identity(listing, &file.name).map(str::to_owned);
+                }
                 let is_complete = !self.mistakes.contains_key(&file.name);
                 if is_complete {
                     let message = format!(
@@ -128,7 +130,9 @@ impl Directory<'_> {
             }
         }
         if self.mistakes.is_empty() {
-            self.record.settle(&present);
+            let directories = listing.directories.values().map(String::as_str).collect();
+            let kept = self.record.settle(&present, &directories);
+            self.report_kept(&kept);
         }
         self.save().await?;
         let describe = |(name, mistake): (String, Mistake)| {
@@ -141,23 +145,50 @@ impl Directory<'_> {
             .collect())
     }
 
+    /// The identity of the directory that holds a file.
+    fn identity<'l>(&self, listing: &'l Listing, file: &str) -> Option<&'l str> {
+        listing
+            .directories
+            .get(self.dir.join(file).parent()?)
+            .map(String::as_str)
+    }
+
+    fn report_kept(&mut self, kept: &[Applied]) {
+        if !kept.is_empty() {
+            let names = Vec::from_iter(kept.iter().rev().map(|object| object.key.to_string())).join(", ");
+            let message =
+                format!("Not pruned, because this node did not see them leave the directory: {names}");
+            self.event(EventType::Warning, "ManifestKept", &message);
+        }
+    }
+
     async fn read_changed(
         &mut self,
+        listing: &Listing,
         names: &mut impl Iterator<Item = &String>,
     ) -> anyhow::Result<Vec<Changed>> {
         let (mut changed, mut total) = (Vec::new(), 0);
         while total < PASS_BYTES_MAX
             && let Some(name) = names.next()
         {
-            let known = self.record.files.get(name).map(|file| file.sha256.clone());
-            let (dir, own) = (self.dir.clone(), name.clone());
+            let directory = self.identity(listing, name);
+            let recorded = self.record.files.get_mut(name);
+            let known = recorded
+                .as_ref()
+                .filter(|file| file.is_from(directory))
+                .map(|file| file.sha256.clone());
+            let (layout, own) = (self.settings.layout.clone(), name.clone());
             // A large file must not delay the agent's other tasks, such as holding the virtual IP.
-            match tokio::task::spawn_blocking(move || read_if_changed(&dir, own, known.as_deref())).await? {
+            match tokio::task::spawn_blocking(move || read_if_changed(&layout, own, known.as_deref())).await?
+            {
                 Ok(None) => {}
-                Ok(Some(file)) => {
-                    total += file.bytes;
-                    changed.push(file);
-                }
+                Ok(Some(file)) => match recorded.filter(|old| old.sha256 == file.sha256) {
+                    Some(unchanged) => unchanged.confirm(directory, &file.objects),
+                    None => {
+                        total += file.bytes;
+                        changed.push(file);
+                    }
+                },
                 Err(mistake) => _ = self.mistakes.insert(name.clone(), mistake),
             }
         }
@@ -178,7 +209,7 @@ impl Directory<'_> {
                 Err(error) => {
                     let mistake = Mistake::at(
                         object.line,
-                        format!("{}: {}", object.key, rejection(&object, &error)),
+                        format!("{}: {}", object.key, rejection::explain(&error)),
                     );
                     self.mistakes.entry(file.name.clone()).or_insert(mistake);
                 }
@@ -210,7 +241,7 @@ impl Directory<'_> {
 
     async fn save(&mut self) -> anyhow::Result<()> {
         if self.record != self.saved {
-            save_record(self.client, self.node, &self.record).await?;
+            save_record(self.client, self.settings, &self.record).await?;
             self.saved.clone_from(&self.record);
         }
         Ok(())
@@ -218,14 +249,15 @@ impl Directory<'_> {
 
     fn event(&mut self, kind: EventType, reason: &str, message: &str) {
         // As in the kubelet's events, the name stands for the UID, which 'kubectl describe node' relies on.
+        let name = &self.settings.node.name;
         let node = ObjectReference {
             kind: Some("Node".to_owned()),
             api_version: Some("v1".to_owned()),
-            name: Some(self.node.to_owned()),
-            uid: Some(self.node.to_owned()),
+            name: Some(name.clone()),
+            uid: Some(name.clone()),
             ..ObjectReference::default()
         };
-        let new = || Recorder::new(self.client.clone(), units::AGENT, Some(self.node));
+        let new = || Recorder::new(self.client.clone(), units::AGENT, Some(name.as_str()));
         self.recorder.get_or_insert_with(new).event_on(
             node,
             kind,
@@ -235,8 +267,9 @@ impl Directory<'_> {
     }
 }
 
-fn read_if_changed(dir: &Path, name: String, known: Option<&str>) -> Result<Option<Changed>, Mistake> {
-    let bytes = read(&dir.join(&name)).map_err(|error| Mistake::at(0, describe(&error)))?;
+fn read_if_changed(layout: &Layout, name: String, known: Option<&str>) -> Result<Option<Changed>, Mistake> {
+    let bytes = read(&layout.cluster_manifests().join(&name), layout)
+        .map_err(|error| Mistake::at(0, describe(&error)))?;
     let sha256 = format!("{:x}", Sha256::digest(&bytes));
     if known == Some(&sha256) {
         return Ok(None);
@@ -248,23 +281,4 @@ fn read_if_changed(dir: &Path, name: String, known: Option<&str>) -> Result<Opti
         objects: parse::objects(&bytes)?,
         applied: Vec::new(),
     }))
-}
-
-fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
-    // Opening a pipe would block the agent.
-    ensure!(path.metadata()?.is_file(), "it is not a regular file");
-    files::read_at_most(path, FILE_BYTES_MAX)
-}
-
-/// The API server may quote the value that it rejects, and nodes and tenants can read the status and the events.
-fn rejection(object: &Object, error: &anyhow::Error) -> String {
-    match error.downcast_ref() {
-        Some(kube::Error::Api(status))
-            if object.key.kind == "Secret" && matches!(status.code, 400 | 422 | 500) =>
-        {
-            "the API server rejects it; 'kubectl apply --server-side --dry-run=server -f FILE' says why"
-                .to_owned()
-        }
-        _ => describe(error),
-    }
 }

@@ -48,7 +48,12 @@ fn yaml_documents(text: &str) -> Result<Vec<(usize, Value)>, Mistake> {
             yaml::Error::Syntax { line, problem } => {
                 Mistake::at(first - 1 + true_line(line, &problem), problem)
             }
-            other => Mistake::at(first, other),
+            // These errors quote the text, which may be a password.
+            _ => Mistake::at(
+                first,
+                "this document is too complex, or has a bad alias, tag, key or number: \
+                put values that begin with *, & or ! in quotes",
+            ),
         })?;
         let (_, duplicates) = yaml::document_with_duplicates(part.as_bytes()).unwrap_or_default();
         if let Some(duplicate) = duplicates.first() {
@@ -226,5 +231,20 @@ mod tests {
                 .line,
             3
         );
+    }
+
+    #[test]
+    fn mistakes_quote_no_value() {
+        for value in [
+            "*hunter2",
+            "!!int hunter2",
+            "{[hunter2]: 1}",
+            "@hunter2",
+            "\"hunter2",
+            "!hunter2!x y",
+        ] {
+            let mistake = objects(format!("{A}password: {value}\n").as_bytes()).expect_err(value);
+            assert!(!mistake.problem.contains("hunter2"), "{mistake:?}");
+        }
     }
 }
