@@ -72,7 +72,7 @@ pub struct RestoreArgs {
     /// A new virtual IP.
     #[arg(long)]
     virtual_ip: Option<std::net::Ipv4Addr>,
-    /// Only verify the backup.
+    /// Only verify the backup, and print the settings that would change.
     #[arg(long)]
     dry_run: bool,
 }
@@ -89,26 +89,17 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<()> {
             manifest.settings.node.name
         ),
     );
+    restore::warn_about_gaps(&manifest);
+    let mut file = Configuration::default();
+    let settings = settings(&args, &manifest, &mut file);
+    if let Ok(settings) = &settings {
+        super::node::print_changes(Some(&manifest.settings), settings);
+    }
+    // A backup can also be verified on a machine that could not be a node.
     if args.dry_run {
         return Ok(());
     }
-    let _lock = layout.lock()?;
-    let mut cluster = restore::cluster_of(&manifest);
-    if args.control_plane_endpoint.is_some() || args.virtual_ip.is_some() {
-        cluster.config.control_plane_endpoint = args.control_plane_endpoint;
-        cluster.keelson.virtual_ip = args.virtual_ip;
-    }
-    let (mut file, old) = (Configuration::default(), &manifest.settings.node);
-    file.cluster = cluster.config.clone();
-    file.init.local_api_endpoint.bind_port = Some(old.bind_port);
-    set(&mut file.init.node_registration.taints, &old.taints);
-    args.node.merge_into(&mut file.init);
-    let mut settings = Settings {
-        cluster,
-        ..args.node.settings(&file, None)?
-    };
-    settings.node.control_plane = true;
-    settings.node.patches.clone_from(&old.patches);
+    let (_lock, settings) = (layout.lock()?, settings?);
     // Only a restore of the same backup can be resumed.
     let command = format!(
         "restore {}",
@@ -126,6 +117,31 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<()> {
         &command,
     )
     .await
+}
+
+fn settings(
+    args: &RestoreArgs,
+    manifest: &backup::Manifest,
+    file: &mut Configuration,
+) -> anyhow::Result<Settings> {
+    let (mut cluster, old) = (restore::cluster_of(manifest), &manifest.settings.node);
+    if args.control_plane_endpoint.is_some() || args.virtual_ip.is_some() {
+        cluster
+            .config
+            .control_plane_endpoint
+            .clone_from(&args.control_plane_endpoint);
+        cluster.keelson.virtual_ip = args.virtual_ip;
+    }
+    file.cluster = cluster.config.clone();
+    file.init.local_api_endpoint.bind_port = Some(old.bind_port);
+    set(&mut file.init.node_registration.taints, &old.taints);
+    args.node.merge_into(&mut file.init);
+    let mut settings = Settings {
+        cluster,
+        ..args.node.settings(file, None)?
+    };
+    restore::inherit(&mut settings.node, old);
+    Ok(settings)
 }
 
 async fn unpack(args: &RestoreArgs, dir: &Path) -> anyhow::Result<backup::Manifest> {

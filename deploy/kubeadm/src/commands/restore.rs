@@ -10,7 +10,7 @@ use crate::io::output::{say, warn};
 use crate::io::process;
 use crate::model::cluster::Cluster;
 use crate::model::servers::Servers;
-use crate::model::settings::Settings;
+use crate::model::settings::{Node, Settings};
 use crate::model::store;
 use crate::operations::backup::Manifest;
 use crate::operations::{api, cluster, shared_keys};
@@ -35,6 +35,46 @@ pub fn cluster_of(manifest: &Manifest) -> Cluster {
     cluster
 }
 
+/// Gives a new machine the backed-up node's settings, apart from the kubelet flags that identify a machine.
+pub(crate) fn inherit(node: &mut Node, old: &Node) {
+    let identifying = [
+        "node-ip",
+        "address",
+        "hostname-override",
+        "provider-id",
+        "container-runtime-endpoint",
+    ];
+    let is_same = (&node.name, node.address) == (&old.name, old.address);
+    node.control_plane = true;
+    node.patches.clone_from(&old.patches);
+    node.kubelet.clone_from(&old.kubelet);
+    node.timeouts.clone_from(&old.timeouts);
+    node.kubelet_extra_args.clone_from(&old.kubelet_extra_args);
+    node.kubelet_extra_args
+        .retain(|arg| is_same || !identifying.contains(&arg.name.as_str()));
+    if let Some(kubelet) = node
+        .kubelet
+        .as_mut()
+        .and_then(|all| all.as_object_mut())
+        .filter(|_| !is_same)
+    {
+        kubelet.retain(|field, _| !["address", "providerID", "cgroupDriver"].contains(&field.as_str()));
+    }
+}
+
+/// Names what the operator has to put back.
+pub(crate) fn warn_about_gaps(manifest: &Manifest) {
+    match &manifest.files {
+        Some(files) => files
+            .omitted
+            .iter()
+            .for_each(|why| warn(format!("the backup lacks {why}"))),
+        None => {
+            warn("this backup of an earlier release has no manifests, static pods or files that flags name")
+        }
+    }
+}
+
 /// Makes this blank machine the only control node.
 pub async fn run(run: &mut Run, manifest: &Manifest, snapshot: &Path, command: &str) -> anyhow::Result<()> {
     let layout = run.settings.layout.clone();
@@ -52,6 +92,9 @@ pub async fn run(run: &mut Run, manifest: &Manifest, snapshot: &Path, command: &
     run.execute(checks).await?;
     run.record(Some(command))?;
     shared_keys::write(&run.settings, &manifest.keys)?;
+    if let Some(files) = &manifest.files {
+        files.restore(&manifest.settings.layout, &layout)?;
+    }
     if services::present(&layout, &["kube-store"]).is_empty() {
         say("restore", "Restoring the store");
         restore_store(&run.settings, snapshot)?;

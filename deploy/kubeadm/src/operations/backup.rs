@@ -1,10 +1,12 @@
-//! Backups: a tar file with a store snapshot, the shared keys and settings, and checksums. Also their schedule.
+//! Backups: a tar file with a store snapshot, keys, settings, the operator's files and checksums. Also their schedule.
 
 mod bucket;
 pub(crate) mod encrypted;
+mod node_files;
 #[cfg(test)]
 mod released;
 pub(crate) mod remote;
+mod sources;
 pub(crate) mod target;
 
 use std::fs::File;
@@ -17,6 +19,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use self::node_files::NodeFiles;
 use crate::host::scratch::Scratch;
 use crate::io::{age, files, stream};
 use crate::model::configuration::or_seconds;
@@ -43,6 +46,8 @@ pub struct Manifest {
     pub settings: Settings,
     pub servers: Servers,
     pub keys: SharedKeys,
+    /// `None` in the backups of releases before 0.4.
+    pub(crate) files: Option<NodeFiles>,
 }
 
 /// The start of this node's file names. With the CA's hash in it, a new cluster never prunes an old one's backups.
@@ -150,6 +155,7 @@ pub fn take(settings: &Settings, path: &Path) -> anyhow::Result<()> {
             settings: settings.clone(),
             servers,
             keys,
+            files: Some(NodeFiles::collect(settings)),
         },
         &dir.path,
         path,
@@ -241,6 +247,7 @@ mod tests {
             settings: crate::model::settings::tests::sample(),
             servers: Servers::default(),
             keys,
+            files: None,
         };
         pack(&manifest, dir.path(), &path).unwrap();
         let good = files::read(&path).unwrap();

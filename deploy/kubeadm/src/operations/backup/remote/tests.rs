@@ -120,6 +120,7 @@ impl Fixture {
             settings: self.settings.clone(),
             servers: Default::default(),
             keys: Default::default(),
+            files: None,
         };
         backup::pack(&manifest, self.dir.path(), &path).unwrap();
         path

@@ -1,0 +1,180 @@
+//! The operator's files in a backup. They are part of `cluster.json`, so that earlier releases can still open it.
+
+use std::io::Write;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+use k8s_openapi::ByteString;
+use serde::{Deserialize, Serialize};
+
+use super::sources;
+use crate::io::output::{say, warn};
+use crate::io::{files, text, watch};
+use crate::model::layout::Layout;
+use crate::model::manifests::{self, FILE_BYTES_MAX};
+use crate::model::settings::Settings;
+
+/// After compression. With base64, this stays below the limit of `cluster.json`.
+const TOTAL_BYTES_MAX: usize = 10 << 20;
+
+#[derive(Default, Deserialize, Serialize)]
+pub(crate) struct NodeFiles {
+    saved: Vec<SavedFile>,
+    /// Each path that the backup lacks, with the reason.
+    pub omitted: Vec<String>,
+}
+
+#[derive(Deserialize, Serialize)]
+struct SavedFile {
+    path: String,
+    mode: u32,
+    zstd: ByteString,
+}
+
+impl NodeFiles {
+    /// A file that cannot be saved must not cost the cluster its backup, so it is only reported.
+    pub(super) fn collect(settings: &Settings) -> Self {
+        let (mut all, layout) = (Self::default(), &settings.layout);
+        let named = sources::named(settings).inspect_err(|error| all.omit(&layout.conf_dir(), error));
+        for path in named.unwrap_or_default() {
+            all.add(&path, files::read_at_most(&path, FILE_BYTES_MAX));
+        }
+        let dir = layout.cluster_manifests();
+        if dir.symlink_metadata().is_ok() {
+            let listed = watch::files_below(&dir).inspect_err(|error| all.omit(&dir, error));
+            for path in listed
+                .iter()
+                .flatten()
+                .filter(|path| manifests::is_manifest(path))
+            {
+                all.add(path, manifests::read(path, layout));
+            }
+        }
+        all.omitted
+            .extend(sources::drop_ins(settings).map(|path| format!("{}: it is a drop-in", path.display())));
+        all
+    }
+
+    fn add(&mut self, path: &Path, content: anyhow::Result<Vec<u8>>) {
+        let used: usize = self
+            .saved
+            .iter()
+            .map(|file| file.zstd.0.len() + file.path.len())
+            .sum();
+        let file = content.and_then(|bytes| {
+            let zstd = ByteString(zstd::bulk::compress(&bytes, 3)?);
+            ensure!(
+                used + zstd.0.len() <= TOTAL_BYTES_MAX,
+                "the files exceed {TOTAL_BYTES_MAX} compressed bytes"
+            );
+            Ok(SavedFile {
+                path: path.to_str().context("its name is not UTF-8")?.to_owned(),
+                mode: mode_of(path)?,
+                zstd,
+            })
+        });
+        match file {
+            Ok(file) => self.saved.push(file),
+            Err(error) => self.omit(path, &error),
+        }
+    }
+
+    fn omit(&mut self, path: &Path, error: &anyhow::Error) {
+        let why = format!("{}: {}", path.display(), error.root_cause());
+        warn(format!("the backup lacks {why}"));
+        self.omitted.push(why);
+    }
+
+    /// Writes the files that this machine lacks. `old` is the layout of the node that they come from.
+    pub(crate) fn restore(&self, old: &Layout, new: &Layout) -> anyhow::Result<()> {
+        for file in &self.saved {
+            let moved = [Layout::cluster_manifests, Layout::manifests]
+                .iter()
+                .find_map(|dir| Some(dir(new).join(Path::new(&file.path).strip_prefix(dir(old)).ok()?)));
+            let path = moved.unwrap_or_else(|| PathBuf::from(&file.path));
+            let name = text::message(&path.to_string_lossy());
+            let bytes = zstd::bulk::decompress(&file.zstd.0, FILE_BYTES_MAX as usize)?;
+            if path.symlink_metadata().is_err() {
+                if path.starts_with(new.cluster_manifests()) {
+                    files::create_private_dir(&new.cluster_manifests())?;
+                }
+                files::replace(&path, file.mode & 0o755, |out| Ok(out.write_all(&bytes)?))?;
+                say("restore", format!("Restored {name}"));
+            } else if !path.is_file() || files::read_at_most(&path, FILE_BYTES_MAX).ok() != Some(bytes) {
+                warn(format!(
+                    "keeping this machine's {name}, which differs from the backup's"
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A file that only its directory kept private stays private.
+fn mode_of(path: &Path) -> std::io::Result<u32> {
+    let is_open = |dir: &Path| dir.metadata().is_ok_and(|dir| dir.mode() & 0o001 != 0);
+    let mask = if path.canonicalize()?.ancestors().skip(1).all(is_open) {
+        0o755
+    } else {
+        0o700
+    };
+    Ok(path.metadata()?.mode() & mask)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn restores_manifests_and_named_files_but_no_logs_or_credentials() {
+        let (dir, mut settings) = crate::host::sealed::tests::control_node();
+        let at = |name: &str| dir.path().join(name);
+        let api_server = json!({
+            "extraArgs": [
+                {"name": "admission-control-config-file", "value": "/mounted/admission.yaml"},
+                {"name": "audit-log-path", "value": at("audit.log")},
+                {"name": "tls-cert-file", "value": at("pki/apiserver.crt")},
+            ],
+            "extraVolumes": [{"hostPath": at("own"), "mountPath": "/mounted"}],
+        });
+        settings.cluster.config.api_server = serde_json::from_value(api_server).unwrap();
+        let flag = format!("--config={}", at("patched").display());
+        settings.node.patches = vec![crate::model::patches::Patch::adding_arguments(
+            "kube-scheduler",
+            &[flag],
+        )];
+        let needed = [
+            "cluster-manifests/a/b.yaml",
+            "manifests/vip.yaml",
+            "own/admission.yaml",
+            "own/nested",
+            "patched",
+        ];
+        let all = [
+            &needed[..],
+            &["audit.log", "pki/apiserver.crt", "manifests/etcd.yaml"],
+        ]
+        .concat();
+        files::create_private_dir(&at("own")).unwrap();
+        all.iter()
+            .for_each(|name| files::write_public(&at(name), "path: nested").unwrap());
+        std::os::unix::fs::symlink("nowhere", at("cluster-manifests/broken.yaml")).unwrap();
+
+        let saved: NodeFiles = serde_json::from_value(json!(NodeFiles::collect(&settings))).unwrap();
+        std::fs::remove_dir_all(dir.path()).unwrap();
+        files::write_public(&at("manifests/vip.yaml"), "newer").unwrap();
+        saved.restore(&settings.layout, &settings.layout).unwrap();
+
+        assert_eq!(
+            Vec::from_iter(all.into_iter().filter(|name| at(name).exists())),
+            needed
+        );
+        assert_eq!(files::read(&at("manifests/vip.yaml")).unwrap(), "newer");
+        assert_eq!(files::read(&at("own/nested")).unwrap(), "path: nested");
+        assert_eq!(at("own/nested").metadata().unwrap().mode() & 0o777, 0o600);
+        assert!(matches!(&saved.omitted[..], [one] if one.contains("broken.yaml")));
+    }
+}
