@@ -169,7 +169,7 @@ pub(crate) mod tests {
             ),
             (json!({"endpoint": "s3.example:9000"}), "must be a URL"),
             (json!({"prefix": "a/../b"}), "prefix"),
-            (json!({"keep": 0}), "nonzero"),
+            (json!({"keep": 0}), "at least 1"),
             (json!({"ca": "text"}), "PEM"),
             (json!({"buckt": "b"}), "buckt"),
         ] {
