@@ -47,6 +47,16 @@ impl Patch {
         }
     }
 
+    /// Appends variables to the environment of a control plane component.
+    pub(crate) fn adding_variables(target: &str, variables: &[super::configuration::Arg]) -> Self {
+        let add = |variable| serde_json::json!({"op": "add", "path": "/spec/containers/0/env/-", "value": variable});
+        Self {
+            target: target.to_owned(),
+            kind: Kind::Json,
+            body: variables.iter().map(add).collect(),
+        }
+    }
+
     /// A merge patch of the KubeletConfiguration.
     pub(crate) fn for_kubelet(body: Value) -> Self {
         Self {

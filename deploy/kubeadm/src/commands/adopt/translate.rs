@@ -168,6 +168,10 @@ pub(super) fn control_plane(
         settings.node.patches.extend(
             (!local.is_empty()).then(|| Patch::adding_arguments(name, &with_extra_args(Vec::new(), &local))),
         );
+        settings
+            .node
+            .patches
+            .extend(take_variables(name, &mut own, &published, findings));
         if name == ETCD {
             check_etcd(spec, container, &own, &plain.store_dir(), findings);
         }
@@ -184,6 +188,26 @@ pub(super) fn control_plane(
         }
     }
     Ok(())
+}
+
+/// Every node can read the cluster's settings, so variables that these do not have yet become a patch of this node.
+fn take_variables(
+    name: &str,
+    own: &mut Component,
+    published: &Component,
+    findings: &mut Findings,
+) -> Option<Patch> {
+    let local = Vec::from_iter(
+        own.extra_envs
+            .extract_if(.., |variable| !published.extra_envs.contains(variable)),
+    );
+    for variable in &local {
+        findings.change(format!(
+            "{name}: ${} stays on this node; control nodes that join later do not get it",
+            variable.name
+        ));
+    }
+    (!local.is_empty()).then(|| Patch::adding_variables(name, &local))
 }
 
 /// Returns the previous additions of a unit.
@@ -413,6 +437,35 @@ mod tests {
         let own = additions(&spec, &spec.containers[0], &[], &mut findings);
         assert_eq!(findings.blockers["StaticPod"].1, 4, "{findings:?}");
         assert_eq!(differences(&own, &Component::default()), ["$A", "--a", "/a"]);
+    }
+
+    #[test]
+    fn keeps_environment_values_out_of_the_cluster_settings() {
+        let pod = |name: &str| {
+            let container =
+                json!({"name": name, "env": [{"name": "HTTPS_PROXY", "value": "http://a:hunter2@proxy"}]});
+            let pod = serde_json::from_value(json!({"spec": {"containers": [container]}})).unwrap();
+            (name.to_owned(), (name.into(), pod))
+        };
+        let found = Installation {
+            kubelet_flags: Vec::new(),
+            default_file_flags: Vec::new(),
+            kubelet_config: json!({}),
+            drop_ins: Vec::new(),
+            static_pods: [
+                ETCD,
+                "kube-apiserver",
+                "kube-controller-manager",
+                "kube-scheduler",
+            ]
+            .map(pod)
+            .into(),
+        };
+        let (mut settings, mut findings) = (crate::model::settings::tests::sample(), Findings::default());
+        control_plane(&found, &mut settings, true, &mut findings).unwrap();
+        assert!(!format!("{} {findings:?}", json!(settings.cluster)).contains("hunter2"));
+        let rendered: String = units::of(&settings).unwrap().iter().map(units::render).collect();
+        assert_eq!(rendered.matches("hunter2").count(), 4);
     }
 
     #[test]
