@@ -19,6 +19,7 @@ mod reset;
 mod rollout;
 mod status;
 mod token;
+mod unit_access;
 mod upgrade;
 mod version;
 
@@ -116,6 +117,9 @@ enum Command {
     /// Run the keelson-order service
     #[command(hide = true)]
     RunOrder(LayoutArgs),
+    /// Grant or check access to a unit's files
+    #[command(hide = true)]
+    UnitAccess(unit_access::UnitAccessArgs),
     /// Write the manual pages to a directory
     #[command(hide = true)]
     ManPages { directory: std::path::PathBuf },
@@ -183,6 +187,7 @@ async fn dispatch(command: Command) -> anyhow::Result<()> {
         Command::Upgrade(command) => upgrade::run(&command).await,
         Command::Maintain(args) => rollout::maintain(args).await,
         Command::RunOrder(paths) => crate::commands::order::run(&paths.node()?).await,
+        Command::UnitAccess(args) => unit_access::run(args),
         Command::Recovery(command) => recovery::run(command).await,
         Command::Access(command) => access::run(command).await,
         Command::Kubeconfig(command) => certs::user(command),

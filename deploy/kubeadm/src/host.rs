@@ -1,5 +1,6 @@
 //! Operations on this machine: its services, container runtime, binaries, certificate files and store member.
 
+pub(crate) mod access;
 pub mod certs;
 pub(crate) mod copies;
 pub mod cri;
@@ -19,3 +20,4 @@ pub mod scratch;
 pub(crate) mod sealed;
 pub mod services;
 pub mod store_client;
+pub(crate) mod trial;

@@ -3,6 +3,7 @@
 pub(crate) mod age;
 pub mod files;
 pub(crate) mod https;
+pub(crate) mod inode;
 pub mod output;
 pub(crate) mod ownership;
 pub mod process;

@@ -14,6 +14,7 @@ pub(crate) mod manifests;
 pub(crate) mod merge;
 pub(crate) mod orders;
 pub mod patches;
+pub(crate) mod permissions;
 pub(crate) mod registries;
 pub(crate) mod rotation;
 pub mod sealing;

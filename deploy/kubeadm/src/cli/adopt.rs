@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 
 use crate::commands::adopt::{apply, finish, plan, rollback};
 use crate::io::output::say;
-use crate::model::adoption::Adoption;
+use crate::model::adoption::{self, Adoption};
 use crate::model::layout::Layout;
 
 #[derive(Debug, Subcommand)]
@@ -69,7 +69,8 @@ fn confirm_unless(yes: bool) -> anyhow::Result<()> {
 pub async fn run(command: AdoptCommand) -> anyhow::Result<()> {
     ensure!(nix::unistd::geteuid().is_root(), "this command needs root");
     let layout = Layout::default();
-    let _lock = (!matches!(command, AdoptCommand::Plan(_)))
+    // A plan lends access to files while it tries the units.
+    let _lock = (!matches!(command, AdoptCommand::Plan(_)) || !adoption::is_unfinished(&layout))
         .then(|| layout.lock())
         .transpose()?;
     match (command, Adoption::load(&layout)?) {

@@ -11,7 +11,7 @@ use serde_json::json;
 use super::node::{ClusterArgs, LayoutArgs, NodeArgs, control_settings};
 use crate::certificates::kubeconfig::{self, Target};
 use crate::certificates::pki::{self, Leaf, Policy, Subject};
-use crate::host::certs;
+use crate::host::{access, certs};
 use crate::io::files;
 use crate::model::configuration;
 use crate::model::settings::Settings;
@@ -70,6 +70,9 @@ pub async fn run(command: CertsCommand) -> anyhow::Result<()> {
         CertsCommand::Renew { name, paths } => {
             let had_group = !certs::overprivileged(&paths.layout()).is_empty();
             let renewed = certs::renew(&paths.layout(), &name);
+            if let Ok(Some(settings)) = paths.existing() {
+                access::refresh(&access::installed_units(&settings)?)?;
+            }
             if had_group {
                 crate::operations::rights::bind_after_renewal(&paths.layout()).await;
             }

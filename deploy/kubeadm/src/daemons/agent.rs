@@ -4,6 +4,7 @@
 //! applies the registry setting, accepts signed orders and reports status. On
 //! control nodes it also signs add-on certificates, installs encryption keys, applies the manifests directory, takes backups and may hold the virtual IP.
 
+mod access;
 mod addon_units;
 mod backups;
 mod findings;
@@ -109,6 +110,7 @@ pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
             report(client, settings, problems.subscribe(), failures, findings, inbox).await
         })
         .boxed_local(),
+        access::run(settings, failures).boxed_local(),
         image_tasks(client, settings, findings).boxed_local(),
         orders::run(settings, inbox, failures, findings).boxed_local(),
     ];

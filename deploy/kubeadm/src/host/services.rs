@@ -24,11 +24,11 @@ pub fn unit_file(layout: &Layout, name: &str) -> PathBuf {
     layout.units().join(format!("{name}.service"))
 }
 
-/// Creates the users and directories that the units' sandboxes name.
+/// Creates the users and directories that the units' sandboxes name, and lets the users read their files.
 pub fn prepare(manager: ServiceManager, units: &[Unit]) -> anyhow::Result<()> {
     let mut users = std::collections::BTreeSet::new();
     for sandbox in units.iter().filter_map(|unit| unit.sandbox.as_ref()) {
-        users.extend(sandbox.user.map(|user| format!("u {user} - Keelson")));
+        users.extend(sandbox.user);
         let volumes = |kind| {
             sandbox
                 .volumes
@@ -52,11 +52,23 @@ pub fn prepare(manager: ServiceManager, units: &[Unit]) -> anyhow::Result<()> {
             files::write_secret(&file, "")?;
         }
     }
-    if manager == ServiceManager::Systemd && !users.is_empty() {
-        process::output(Command::new("systemd-sysusers").arg("--inline").args(users))?;
-        files::sync_entry("/etc/passwd".as_ref())?;
+    if manager != ServiceManager::Systemd {
+        return Ok(());
+    }
+    if !users.is_empty() {
+        create_users(users)?;
+    }
+    // Each start does this too, unless the unit still runs the programs of a release before 0.4.
+    if let Err(error) = super::access::refresh(units) {
+        crate::io::output::warn(crate::io::text::describe(&error.into()));
     }
     Ok(())
+}
+
+pub(super) fn create_users<'a>(names: impl IntoIterator<Item = &'a str>) -> anyhow::Result<()> {
+    let lines = names.into_iter().map(|user| format!("u {user} - Keelson"));
+    process::output(Command::new("systemd-sysusers").arg("--inline").args(lines))?;
+    files::sync_entry("/etc/passwd".as_ref())
 }
 
 /// Enables units and starts them from their current files, without waiting for readiness.

@@ -31,10 +31,9 @@ impl Listing {
     /// Creates the directory for root alone if it is missing.
     pub(crate) fn of(dir: &Path) -> anyhow::Result<Self> {
         files::create_private_dir(dir)?;
-        let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)
-            .with_context(|| format!("watch {}", dir.display()))?;
-        #[expect(deprecated, reason = "its replacement is unsafe, and an OwnedFd stays valid")]
-        let readiness = AsyncFd::new(inotify.as_fd().try_clone_to_owned()?)?;
+        let Self {
+            inotify, readiness, ..
+        } = Self::empty().with_context(|| format!("watch {}", dir.display()))?;
         let (mut files, mut directories) = (Vec::new(), BTreeMap::new());
         walk(dir, 0, &mut 0, &mut |path, is_dir| {
             if is_dir {
@@ -66,6 +65,29 @@ impl Listing {
             .any(|(dir, known)| identity(dir).as_ref() != Some(known))
     }
 
+    /// Lists nothing. It notices new owners, modes and directory entries of those paths that exist.
+    pub(crate) fn of_permissions<'a>(paths: impl IntoIterator<Item = &'a Path>) -> anyhow::Result<Self> {
+        let listing = Self::empty()?;
+        let changes = AddWatchFlags::IN_ATTRIB | AddWatchFlags::IN_CREATE | AddWatchFlags::IN_MOVED_TO;
+        for path in paths.into_iter().filter(|path| path.exists()) {
+            let added = listing.inotify.add_watch(path, changes);
+            added.with_context(|| format!("watch {}", path.display()))?;
+        }
+        Ok(listing)
+    }
+
+    fn empty() -> std::io::Result<Self> {
+        let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
+        #[expect(deprecated, reason = "its replacement is unsafe, and an OwnedFd stays valid")]
+        let readiness = AsyncFd::new(inotify.as_fd().try_clone_to_owned()?)?;
+        Ok(Self {
+            files: Vec::new(),
+            directories: BTreeMap::new(),
+            inotify,
+            readiness,
+        })
+    }
+
     /// Waits for a change, or at most for `limit`. After a change, it also waits until the writing has stopped.
     /// Returns whether something changed.
     pub(crate) async fn changes_within(&self, limit: Duration) -> std::io::Result<bool> {
@@ -77,7 +99,7 @@ impl Listing {
         Ok(changed)
     }
 
-    async fn next_event(&self) -> std::io::Result<()> {
+    pub(crate) async fn next_event(&self) -> std::io::Result<()> {
         loop {
             let read = |_: &OwnedFd| Ok(self.inotify.read_events()?);
             let events = self

@@ -2,6 +2,7 @@
 //!
 //! Components with an upstream name get upstream's flags only, so upstream's binaries can replace them.
 
+pub(crate) mod access;
 mod control_plane;
 mod node;
 pub mod optional;
@@ -14,6 +15,7 @@ use crate::model::addons;
 use crate::model::configuration::{Arg, Volume};
 use crate::model::settings::Settings;
 
+pub(crate) use render::render_trial;
 pub use render::{HEADER, argument, render};
 
 pub const AGENT: &str = "keelson-agent";

@@ -1,7 +1,6 @@
-//! Has each of Keelson's components check the flags and files that it would get, without starting.
+//! Tries the units that the node will have after `finish`, as their users and in their sandboxes, without starting them.
 
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::Context;
 use keelson_base::settings::CHECK_VARIABLE;
@@ -9,91 +8,100 @@ use serde_json::Value;
 
 use super::findings::Findings;
 use super::installation::parse_flags;
-use crate::io::{files, process};
+use crate::host::trial;
+use crate::io::files;
 use crate::model::configuration::{Arg, with_extra_args};
 use crate::model::settings::Settings;
 use crate::model::{encryption, layout};
 use crate::phases::services::files_of;
 use crate::render::units::{self, Unit};
 
-const CHECK_LIMIT: Duration = Duration::from_secs(60);
+#[derive(Debug, thiserror::Error)]
+#[error("the final units would not start, so etcd stays in use: {0}")]
+struct WouldNotStart(String);
+
+/// Fails unless the units that `finish` starts pass.
+pub(super) fn require(settings: &Settings) -> anyhow::Result<()> {
+    let mut findings = Findings::default();
+    check(settings, &units::CONTROL_PLANE, &[], &mut findings)?;
+    match findings.blockers.into_values().next() {
+        Some((reasons, _)) => Err(WouldNotStart(reasons.join("; ")).into()),
+        None => Ok(()),
+    }
+}
 
 /// `kubelet_flags` are those that its unit takes from the environment.
 pub(super) fn check(
     settings: &Settings,
+    names: &[&str],
     kubelet_flags: &[Arg],
     findings: &mut Findings,
 ) -> anyhow::Result<()> {
-    let scratch = tempfile::tempdir().context("create a temporary directory")?;
     for unit in units::of(settings)?
-        .iter()
-        .filter(|unit| unit.name.starts_with("kube"))
+        .into_iter()
+        .filter(|unit| names.contains(&unit.name))
     {
-        let mut flags = flags_on_host(settings, unit, scratch.path())?;
-        if unit.name == "kubelet" {
-            flags.extend_from_slice(kubelet_flags);
-        }
-        let output = process::limited(&layout::bin_dir()?.join(unit.name), CHECK_LIMIT)
-            .args(with_extra_args(Vec::new(), &flags))
-            .arg(if unit.name == "kube-store" {
-                "--log-format=json"
-            } else {
-                "--logging-format=json"
-            })
-            .envs(
-                unit.environment
-                    .iter()
-                    .map(|variable| (&variable.name, &variable.value)),
-            )
-            .envs([(CHECK_VARIABLE, "1"), ("RUST_LOG", "warn")])
-            .output()
-            .with_context(|| format!("run {}", unit.name))?;
-        let (warnings, error) = parse_log(&String::from_utf8_lossy(&output.stderr));
+        let scratch = tempfile::tempdir_in("/run").context("create a temporary directory")?;
+        let extra = if unit.name == "kubelet" {
+            kubelet_flags
+        } else {
+            &[]
+        };
+        let checker = unit
+            .name
+            .starts_with("kube")
+            .then(|| checker(settings, &unit, extra, scratch.path()));
+        let outcome = trial::run(&unit, checker.transpose()?.as_ref())?;
+        let (warnings, error) = parse_log(&outcome.log);
         for warning in warnings {
             findings.change(format!("{}: {warning}", unit.name));
         }
-        if !output.status.success() {
-            findings.block(
-                "ComponentSettings",
-                format!(
-                    "{}: {}",
-                    unit.name,
-                    error.unwrap_or_else(|| output.status.to_string())
-                ),
-            );
+        if !outcome.has_passed {
+            let error = error.as_deref().unwrap_or("it crashed or timed out");
+            findings.block("ComponentSettings", format!("{}: {error}", unit.name));
         }
     }
     Ok(())
 }
 
-/// A unit's flags, with its files where they are now and without those that it would write.
-fn flags_on_host(settings: &Settings, unit: &Unit, scratch: &Path) -> anyhow::Result<Vec<Arg>> {
+/// A variant of a unit that checks its settings and exits. What it writes, and its configuration, are in `scratch`.
+fn checker(settings: &Settings, unit: &Unit, extra: &[Arg], scratch: &Path) -> anyhow::Result<Unit> {
+    let text = |path: &Path| path.display().to_string();
     let mut flags = parse_flags(unit.command.iter().skip(1));
-    let is_managed = encryption::is_managed(&settings.cluster);
+    let is_unwritten =
+        encryption::is_managed(&settings.cluster) && !settings.layout.pki_file(encryption::FILE).exists();
     flags.retain(|arg| {
-        arg.name != "log-outputs" && !(is_managed && arg.name.starts_with("encryption-provider-config"))
+        arg.name != "log-outputs" && !(is_unwritten && arg.name.starts_with("encryption-provider-config"))
     });
     let own_files = files_of(settings, unit)?;
     for arg in &mut flags {
-        let path = Path::new(&arg.value);
-        let volumes = unit.sandbox.iter().flat_map(|sandbox| &sandbox.volumes);
-        let mounted = volumes
-            .filter(|volume| path.starts_with(&volume.mount_path))
-            .max_by_key(|volume| volume.mount_path.len());
         if arg.name == "audit-log-path" {
-            arg.value = scratch.join("audit.log").display().to_string();
-        } else if let Some((_, text)) = own_files.iter().find(|(file, _)| file == path) {
-            files::write_secret(&scratch.join(unit.name), text)?;
-            arg.value = scratch.join(unit.name).display().to_string();
-        } else if let Some(volume) = mounted {
-            arg.value = arg.value.replacen(
-                volume.mount_path.trim_end_matches('/'),
-                volume.host_path.trim_end_matches('/'),
-                1,
-            );
+            arg.value = text(&scratch.join("audit.log"));
+        } else if let Some((_, content)) = own_files.iter().find(|(file, _)| file == Path::new(&arg.value)) {
+            files::write_secret(&scratch.join(unit.name), content)?;
+            arg.value = text(&scratch.join(unit.name));
         }
     }
-    Ok(flags)
+    flags.extend_from_slice(extra);
+    let mut checker = unit.clone();
+    checker.command = with_extra_args(vec![text(&layout::bin_dir()?.join(unit.name))], &flags);
+    let format = if unit.name == "kube-store" {
+        "log-format"
+    } else {
+        "logging-format"
+    };
+    checker.command.push(format!("--{format}=json"));
+    for (name, value) in [(CHECK_VARIABLE, "1"), ("RUST_LOG", "warn")] {
+        checker.environment.push(Arg {
+            name: name.to_owned(),
+            value: value.to_owned(),
+        });
+    }
+    if let Some(sandbox) = &mut checker.sandbox {
+        sandbox.owns.push(text(scratch));
+        sandbox.writes.push(text(scratch));
+    }
+    Ok(checker)
 }
 
 /// The warnings and the first error. An invalid command line is reported as plain text.

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 
-use super::{CONTROL_PLANE, ETCD, PHASE, apply, call_api, shared};
+use super::{CONTROL_PLANE, ETCD, PHASE, apply, call_api, components, shared};
 use crate::certificates::kubeconfig;
 use crate::commands::upgrade::gate::Gate;
 use crate::commands::{init, join, reset, restore};
@@ -47,6 +47,9 @@ pub(crate) async fn run(
         adoption.stage.advice()
     );
     let rollout = Rollout::new(settings.clone(), WORKERS_AT_ONCE, NODE_LIMIT)?;
+    if settings.has_store() && matches!(adoption.stage, Stage::Adopted | Stage::Coordinating) {
+        components::require(settings)?;
+    }
     if adoption.stage == Stage::Adopted {
         check(&rollout, settings).await?;
     }
@@ -254,6 +257,7 @@ pub(crate) async fn follow(recorded: &Settings, step: &Step) -> anyhow::Result<(
                 [&Stage::Adopted, &paused].contains(&&adoption.stage),
                 adoption.stage.advice()
             );
+            components::require(&adoption.settings)?;
             apply::take_backup(&adoption.settings)?;
             adoption.enter(paused)?;
             services::stop(recorded.manager, &recorded.layout, CONTROL_PLANE)

@@ -27,6 +27,7 @@ use crate::model::store::Store;
 use crate::model::{encryption, servers};
 use crate::operations::{api, cluster};
 use crate::phases::preflight;
+use crate::render::units;
 
 /// Before 1.31, kubelets hashed containers differently, so that all would restart.
 const MINOR_VERSIONS: RangeInclusive<u32> = 31..=36;
@@ -63,7 +64,7 @@ pub(crate) async fn run(request: &Request) -> anyhow::Result<Adoption> {
 
     check_node(&found, &node, &settings, &mut findings);
     check_proxy(&settings, &mut findings);
-    components::check(&settings, &found.default_file_flags, &mut findings)?;
+    components::check(&settings, units::ALL, &found.default_file_flags, &mut findings)?;
     let has_exclusive_cpus =
         found.kubelet_setting("cpu-manager-policy", "cpuManagerPolicy") == Some("static");
     inventory::check_node(&client, &name, has_exclusive_cpus, &mut findings).await?;

@@ -10,7 +10,7 @@ use serde_json::json;
 use super::{CONTROL_PLANE, PHASE, apply, call_api, shared};
 use crate::certificates::kubeconfig;
 use crate::commands::reset;
-use crate::host::{proxy_rules, services};
+use crate::host::{access, proxy_rules, services};
 use crate::io::files;
 use crate::io::output::{say, warn};
 use crate::model::addons::PROXY;
@@ -167,6 +167,9 @@ async fn restore_proxy(adoption: &Adoption, limit: Duration) -> anyhow::Result<(
 fn remove_traces(settings: &Settings) -> anyhow::Result<()> {
     let layout = &settings.layout;
     services::remove(settings.manager, layout, &[units::BALANCER])?;
+    access::revoke(&units::of(settings)?)?;
+    // This fails if the operator has put files there.
+    _ = std::fs::remove_dir(layout.cluster_manifests());
     let id_file = store::id_file(layout);
     let dirs = [
         layout.orders(),

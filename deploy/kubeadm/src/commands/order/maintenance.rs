@@ -24,6 +24,8 @@ pub(super) async fn run(settings: &Settings, work: &Maintenance, job: &Job) -> a
     }
     let boot = files::read("/proc/sys/kernel/random/boot_id".as_ref())?;
     if work.reboot && job.reboot_from.as_ref().is_none_or(|earlier| *earlier == boot) {
+        crate::host::trial::require_access(settings, &crate::render::units::CONTROL_PLANE)
+            .context("the machine was not rebooted")?;
         orders::update(&settings.layout, |state| {
             state.job = Some(Job {
                 reboot_from: Some(boot),

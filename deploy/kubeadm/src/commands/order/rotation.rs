@@ -15,6 +15,9 @@ use crate::render::units;
 
 pub(super) async fn run(settings: &Settings, step: &RotationStep) -> anyhow::Result<()> {
     let (layout, progress) = (&settings.layout, step.public.progress);
+    if progress.phase == Phase::Trust {
+        crate::host::trial::require_access(settings, &units::CONTROL_PLANE)?;
+    }
     rotation::install(settings, &keys(settings, step)?)?;
     if !settings.node.control_plane
         && progress.phase >= Phase::Renew

@@ -164,7 +164,13 @@ pub fn agent(settings: &Settings) -> Unit {
             .state_dir()
             .map(|dir| format!("--state-dir={}", text(dir))),
     );
-    let capabilities = vec!["CAP_CHOWN", "CAP_DAC_OVERRIDE", "CAP_NET_ADMIN", "CAP_NET_RAW"];
+    let capabilities = vec![
+        "CAP_CHOWN",
+        "CAP_DAC_OVERRIDE",
+        "CAP_FOWNER",
+        "CAP_NET_ADMIN",
+        "CAP_NET_RAW",
+    ];
     // The sandbox makes these read-only.
     let backups = settings.backup_dir();
     let is_protected = ["/home", "/root", "/usr"]

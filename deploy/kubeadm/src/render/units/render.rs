@@ -1,6 +1,8 @@
 //! The text of a unit file: quoting, restart policy and sandbox.
 
-use super::{Sandbox, Unit};
+use std::path::Path;
+
+use super::{Sandbox, Unit, access};
 use crate::model::store;
 
 /// The start of every unit file.
@@ -35,16 +37,7 @@ UMask=0077";
 pub fn render(unit: &Unit) -> String {
     let after: String = unit.after.iter().map(|name| format!(" {name}.service")).collect();
     let mut command: Vec<String> = unit.command.iter().map(|word| argument(word)).collect();
-    let mut lines: Vec<String> = unit
-        .environment
-        .iter()
-        .map(|variable| {
-            format!(
-                "Environment={}",
-                quote(&format!("{}={}", variable.name, variable.value))
-            )
-        })
-        .collect();
+    let mut lines = environment(unit);
     if let Some((file, variable)) = unit.extra_args_from {
         lines.push(format!("EnvironmentFile=-{file}"));
         command.push(format!("${variable}"));
@@ -65,11 +58,11 @@ pub fn render(unit: &Unit) -> String {
         }
         .to_owned(),
     );
-    lines.extend(
-        unit.sandbox
-            .iter()
-            .flat_map(|confined| sandbox(confined, id_dir(unit))),
-    );
+    if let Some(confined) = &unit.sandbox {
+        lines.extend(hand_over(confined, id_dir(unit)));
+        lines.extend(grant_access(unit));
+        lines.extend(sandbox(confined, id_dir(unit)));
+    }
     format!(
         "{HEADER} Put local changes in a drop-in.\n\
          [Unit]\nDescription={}\nDocumentation=man:kubeadm(1)\nWants=network-online.target\n\
@@ -78,6 +71,37 @@ pub fn render(unit: &Unit) -> String {
         unit.description,
         lines.join("\n"),
     )
+}
+
+/// Renders a unit file that runs `commands` once, with the user, environment and sandbox of `unit`.
+pub(crate) fn render_trial(unit: &Unit, commands: &[Vec<String>], log: &Path) -> String {
+    let mut lines = environment(unit);
+    for command in commands {
+        let words = Vec::from_iter(command.iter().map(|word| argument(word)));
+        lines.push(format!("ExecStart={}", words.join(" ")));
+    }
+    lines.extend(
+        unit.sandbox
+            .iter()
+            .flat_map(|confined| sandbox(confined, id_dir(unit))),
+    );
+    format!(
+        "[Unit]\nDescription=Trial of {}\nCollectMode=inactive-or-failed\n\n\
+         [Service]\nType=oneshot\nTimeoutStartSec=120s\nStandardError=append:{}\n{}\n",
+        unit.name,
+        log.display(),
+        lines.join("\n"),
+    )
+}
+
+fn environment(unit: &Unit) -> Vec<String> {
+    let assignments = unit
+        .environment
+        .iter()
+        .map(|variable| format!("{}={}", variable.name, variable.value));
+    assignments
+        .map(|text| format!("Environment={}", quote(&text)))
+        .collect()
 }
 
 /// The directory of the store's ID file, if the unit writes it.
@@ -105,30 +129,52 @@ fn create_directories(sandbox: &Sandbox, id_dir: &str) -> Vec<String> {
     sandbox.writes.iter().map(create).collect()
 }
 
+/// Makes the user the owner of its private files.
+fn hand_over(sandbox: &Sandbox, id_dir: Option<&str>) -> Vec<String> {
+    let mut lines = Vec::new();
+    let Some(user) = sandbox.user else { return lines };
+    lines.extend(
+        id_dir
+            .into_iter()
+            .flat_map(|dir| create_directories(sandbox, dir)),
+    );
+    if !sandbox.owns.is_empty() {
+        let paths: Vec<String> = sandbox.owns.iter().map(|path| argument(path)).collect();
+        lines.push(format!(
+            "ExecStartPre=-+chown {user} \\\n    {}",
+            paths.join(" \\\n    ")
+        ));
+    }
+    // With -R, chown does not follow links that the service may have put in its directory.
+    for dir in sandbox.owns.iter().filter(|path| sandbox.writes.contains(path)) {
+        lines.push(format!(
+            "ExecStartPre=-+chown -R {user} {}",
+            argument(&format!("{dir}/"))
+        ));
+    }
+    lines
+}
+
+/// A failure is ignored: the program then names the file that it cannot read.
+fn grant_access(unit: &Unit) -> Option<String> {
+    let kubeadm = Path::new(unit.command.first()?).with_file_name("kubeadm");
+    let flags = Vec::from_iter(access::grants(unit).iter().map(|need| argument(&need.flag())));
+    (!flags.is_empty()).then(|| {
+        format!(
+            "ExecStartPre={} {} --grant={} \\\n    {}",
+            argument(&format!("-+{}", kubeadm.display())),
+            access::COMMAND,
+            access::user(unit),
+            flags.join(" \\\n    ")
+        )
+    })
+}
+
 fn sandbox(sandbox: &Sandbox, id_dir: Option<&str>) -> Vec<String> {
     let capabilities = sandbox.capabilities.join(" ");
     let mut lines = vec![String::new(), format!("CapabilityBoundingSet={capabilities}")];
     if let Some(user) = sandbox.user {
         lines.push(format!("AmbientCapabilities={capabilities}\nUser={user}"));
-        lines.extend(
-            id_dir
-                .into_iter()
-                .flat_map(|dir| create_directories(sandbox, dir)),
-        );
-        if !sandbox.owns.is_empty() {
-            let paths: Vec<String> = sandbox.owns.iter().map(|path| argument(path)).collect();
-            lines.push(format!(
-                "ExecStartPre=-+chown {user} \\\n    {}",
-                paths.join(" \\\n    ")
-            ));
-        }
-        // With -R, chown does not follow links that the service may have put in its directory.
-        for dir in sandbox.owns.iter().filter(|path| sandbox.writes.contains(path)) {
-            lines.push(format!(
-                "ExecStartPre=-+chown -R {user} {}",
-                argument(&format!("{dir}/"))
-            ));
-        }
         lines.push(UNPRIVILEGED.to_owned());
         if sandbox.capabilities.contains(&"CAP_SYS_ADMIN") {
             lines.push("SystemCallFilter=quotactl_fd".to_owned());

@@ -1,0 +1,108 @@
+#!/usr/bin/env bash
+# Units read their files whatever the owners and modes: in the adoption of a one-node upstream cluster without options,
+# and on a node of Keelson's own through renewals and reboots.
+#   file-access.sh [BIN_DIR]      default target/release
+# shellcheck disable=SC2317,SC2016
+set -euo pipefail
+here=$(dirname "$(realpath "$0")")
+suite="file-access"
+bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
+# shellcheck source=tests/system/machines/cluster.sh
+. "$here/cluster.sh"
+# shellcheck source=tests/system/machines/upstream.sh
+. "$here/upstream.sh"
+ours=/usr/local/bin/ours/kubeadm pki=/etc/kubernetes/pki
+
+adopt() { machine c1 $ours adopt "$@"; }
+is_healthy() { until_true 240 "$1 is healthy" machine "$1" $ours status; }
+permissions() { machine c1 find /etc/kubernetes /var/lib/etcd -name member -prune -o ! -name apiserver.crt -printf '%p %U %m\n' | sort; }
+reads() { machine own setpriv --reuid "$1" --regid nogroup --clear-groups head -c 0 "$2"; }
+
+copy_programs() {
+    mkdir -p "$programs/ours"
+    cp -L --preserve=links --remove-destination "$bin"/{kubeadm,kubelet,cluster-dns,keelson-{network,metrics,local-storage}} \
+        "$bin"/kube-{store,apiserver,controller-manager,scheduler,proxy} "$programs/ours/"
+}
+
+# The remaining settings are those that a container without a registry needs.
+make_upstream_cluster() {
+    build_upstream_images
+    build_upstream_package
+    upstream_machine c1 1
+    bridge_network c1 1
+    sed "/^apiServer:/,/extraVolumes/d; /@TOKEN@\|@KEY@\|^controlPlaneEndpoint/d; s/@DRIVER@/cgroupfs/
+        s/@VERSION@/$("$reference/kubeadm" version -o short)/" "$here/adopt/kubeadm.yaml" > "$programs/kubeadm.yaml"
+    quietly machine c1 kubeadm init --config /usr/local/bin/kubeadm.yaml
+    use_admin_of c1
+    quietly k wait --for=condition=Ready node/c1 --timeout=120s
+    quietly k create configmap kept --from-literal a=b
+}
+
+strict_modes_survive_plan_and_rollback() {
+    machine c1 sh -c "chmod 600 $pki/*.crt $pki/etcd/*.crt && chmod 700 $pki"
+    permissions > "$work/permissions"
+    adopt plan
+    same "the plan changed no owner or mode" "$work/permissions" <(permissions)
+    equals 0 grep -c keelson "$work/c1/etc/passwd" || return
+    timed adoption adopt apply --yes
+    timed rollback adopt rollback --yes
+    same "the rollback restored owners and modes" "$work/permissions" <(permissions)
+    machine c1 sh -c "chmod 644 $pki/*.crt $pki/etcd/*.crt && chmod 755 $pki"
+}
+
+# On a read-only mount, no access can be granted.
+refuses_unreadable_key() {
+    machine c1 mount --bind -o ro $pki/etcd/peer.key $pki/etcd/peer.key
+    fails_with "cannot use $pki/etcd/peer.key: Permission denied" adopt "$@"
+    machine c1 umount $pki/etcd/peer.key
+}
+
+plain_cluster_is_adopted() {
+    refuses_unreadable_key plan
+    timed adoption adopt apply --yes
+    refuses_unreadable_key finish --yes
+    adopt finish --yes
+    equals b k get configmap kept -o jsonpath='{.data.a}'
+    equals "" machine c1 pidof etcd || return
+    machine_off c1
+}
+
+make_own_cluster() {
+    new_machine own 2
+    import_image own pause
+    quietly machine own $ours init --addons metrics,local-storage
+    is_healthy own
+}
+
+restrict() {
+    machine own sh -c 'chown -R daemon /etc/kubernetes /etc/cni && chmod -R go= /etc/kubernetes /etc/cni /var/lib/keelson'
+}
+
+strict_modes_survive_a_reboot() {
+    # Without the agent, only each unit's own start can grant access.
+    quietly machine own systemctl disable --now keelson-agent
+    restrict
+    machine_off own
+    machine_boot own
+    until_true 180 "all units have started" equals "" machine own systemctl list-units --no-legend --state activating,inactive,failed \
+        'kube*' 'keelson-[blmn]*' 'cluster-dns*'
+    quietly machine own $ours certs renew all
+    reads keelson-control /etc/kubernetes/controller-manager.conf
+    quietly machine own systemctl enable --now keelson-agent
+    is_healthy own
+    fails_with denied reads nobody $pki/ca.crt
+    fails_with denied reads keelson-balancer $pki/ca.key
+    fails_with denied reads keelson-control /etc/kubernetes/admin.conf
+}
+
+running_units_keep_their_access() {
+    restrict
+    until_true 30 "the balancer reads the CA again" reads keelson-balancer $pki/ca.crt
+    until_true 30 "the scheduler reads its kubeconfig again" reads keelson-scheduler /etc/kubernetes/scheduler.conf
+    is_healthy own
+    timed rotation machine own $ours certs rotate-ca --yes --grace-period 1s
+    is_healthy own
+}
+
+run_steps prepare_machines copy_programs make_upstream_cluster strict_modes_survive_plan_and_rollback plain_cluster_is_adopted \
+    make_own_cluster strict_modes_survive_a_reboot running_units_keep_their_access
