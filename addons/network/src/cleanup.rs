@@ -31,6 +31,7 @@ pub(crate) async fn withdraw(cni_conf_dir: &Path) -> Result<()> {
     forwarding::remove().await;
     cni::remove_conf(cni_conf_dir)
         .and(netlink.retain_routes(|_, _| false).await)
+        .and(netlink.apply_fallbacks([].into()).await)
         .and(netlink.delete_link(render::VXLAN).await)
         .and(nft::apply(&render::nft_delete()).await.map_err(Into::into))
         .and(policy::remove(cni_conf_dir).await)

@@ -1,5 +1,6 @@
 //! Our file in the CNI configuration directory. Service meshes append their plugins to it.
 
+use std::collections::BTreeMap;
 use std::io::{ErrorKind, Write};
 use std::path::Path;
 
@@ -51,6 +52,23 @@ pub fn configured_ranges(dir: &Path) -> Vec<IpNet> {
     ranges
         .filter_map(|set| set[0]["subnet"].as_str()?.parse().ok())
         .collect()
+}
+
+/// The host's interfaces in the runtime's cached results for this network, with their MAC addresses.
+pub fn host_interfaces(state_dir: &Path) -> BTreeMap<String, Vec<u8>> {
+    let (dir, mut found) = (state_dir.join("results"), BTreeMap::new());
+    for file in file_names(&dir).iter().filter(|file| file.starts_with(NETWORK)) {
+        let bytes = std::fs::read(dir.join(file)).unwrap_or_default();
+        let cached: Value = serde_json::from_slice(&bytes).unwrap_or_default();
+        for interface in items(&cached["result"]["interfaces"]) {
+            if let (Some(name), None) = (interface["name"].as_str(), interface.get("sandbox")) {
+                let octets = interface["mac"].as_str().unwrap_or_default().split(':');
+                let mac = octets.filter_map(|octet| u8::from_str_radix(octet, 16).ok());
+                found.insert(name.to_owned(), mac.collect());
+            }
+        }
+    }
+    found
 }
 
 /// `Null` if the file is missing or damaged.

@@ -1,10 +1,12 @@
 //! The host's own addresses and routes, and which pod ranges and node addresses conflict with them. Pure.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 use keelson_hostnet::ranges::overlap;
 
+use crate::plan::Member;
 use crate::problem::Fault;
 
 /// The default value conflicts with nothing.
@@ -42,6 +44,15 @@ impl Host {
             warning = Some(Fault::HidesHostNetwork { range, network });
         }
         Ok(warning)
+    }
+
+    /// The ranges that only pods use. Where the cluster's range overlaps a network of the host, that is only `own`.
+    pub fn pod_only_ranges(&self, own: &Member, cluster_cidrs: &[IpNet]) -> BTreeSet<IpNet> {
+        let choose = |all: &IpNet| match self.check_range(*all, &own.addresses) {
+            Ok(None) => Some(all.trunc()),
+            _ => own.pod_cidrs.iter().copied().find(|range| all.contains(range)),
+        };
+        cluster_cidrs.iter().filter_map(choose).collect()
     }
 
     /// Whether `address` is this host's own, or the network or broadcast address of one of its networks.

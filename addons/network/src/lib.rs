@@ -7,20 +7,23 @@
 pub mod run;
 
 pub mod cleanup;
-mod readiness;
 mod routing;
 mod takeover;
+
+mod readiness;
 
 mod forwarding;
 pub mod host_ports;
 mod policy;
 mod sysctl;
 
+mod netlink;
+mod peers;
+
 mod cni;
 mod directory_watch;
 pub mod flags;
 mod members;
-mod netlink;
 mod table;
 mod wake;
 

@@ -3,6 +3,8 @@
 //! Routes are only ever added exclusively, so the kernel refuses to replace another program's.
 //! Only differences are written, because every write causes a notification and with it another pass.
 
+pub mod bridge;
+
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
@@ -14,7 +16,7 @@ use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
 use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
 use rtnetlink::packet_route::neighbour::NeighbourFlags;
-use rtnetlink::packet_route::route::{RouteAttribute, RouteProtocol, RouteScope};
+use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteProtocol, RouteScope, RouteType};
 use rtnetlink::{Handle, LinkUnspec, LinkVxlan, RouteMessageBuilder};
 
 use crate::host::Host;
@@ -26,6 +28,8 @@ const VXLAN_PORT: u16 = 8472;
 const VXLAN_ID: u32 = 75;
 /// Loopback reports an MTU that a veth device does not accept.
 const MTU_MAX: u32 = 65_000;
+/// The metric of the unreachable routes. Any other route to the same range wins.
+const FALLBACK_METRIC: u32 = 1 << 30;
 
 /// An rtnetlink connection.
 pub struct Netlink(Handle);
@@ -272,10 +276,35 @@ impl Netlink {
         }
     }
 
-    /// Deletes our routes unless `keep` accepts their destination and gateway. Returns the remaining destinations.
+    /// Makes `ranges` unreachable where they have no better route, so that they never follow the default route.
+    pub async fn apply_fallbacks(&self, mut ranges: BTreeSet<IpNet>) -> Result<()> {
+        for route in routes::main_table(&self.0).await?.into_iter().filter(is_fallback) {
+            if !routes::destination(&route).is_some_and(|range| ranges.remove(&range)) {
+                self.0
+                    .route()
+                    .del(route)
+                    .execute()
+                    .await
+                    .context("cannot delete a route")?;
+            }
+        }
+        for range in ranges {
+            let route = RouteMessageBuilder::<IpAddr>::new()
+                .destination_prefix(range.addr(), range.prefix_len())?
+                .kind(RouteType::Unreachable)
+                .priority(FALLBACK_METRIC)
+                .protocol(PROTOCOL.into());
+            let added = self.0.route().add(route.build()).execute().await;
+            added.with_context(|| format!("cannot add the unreachable route for {range}"))?;
+        }
+        Ok(())
+    }
+
+    /// Deletes our routes to nodes unless `keep` accepts their destination and gateway. Returns those that remain.
     pub async fn retain_routes(&self, keep: impl Fn(IpNet, IpAddr) -> bool) -> Result<BTreeSet<IpNet>> {
         let mut kept = BTreeSet::new();
-        for route in routes::with_protocol(&self.0, PROTOCOL).await? {
+        let ours = routes::with_protocol(&self.0, PROTOCOL).await?;
+        for route in ours.into_iter().filter(|route| !is_fallback(route)) {
             let (destination, gateway) = (routes::destination(&route), routes::gateway(&route));
             if destination
                 .zip(gateway)
@@ -304,6 +333,12 @@ impl Netlink {
         let Some((net, index)) = present.into_iter().find(is_connected) else {
             return Ok(());
         };
+        self.add_connected_route(net, index).await
+    }
+
+    /// Adds the route that the kernel adds with the address `net`.
+    async fn add_connected_route(&self, net: IpNet, index: u32) -> Result<()> {
+        let network = net.trunc();
         let route = RouteMessageBuilder::<IpAddr>::new()
             .destination_prefix(network.addr(), network.prefix_len())?
             .pref_source(net.addr())?
@@ -315,6 +350,10 @@ impl Netlink {
             outcome => outcome.with_context(|| format!("cannot restore the route to {network}")),
         }
     }
+}
+
+fn is_fallback(route: &RouteMessage) -> bool {
+    u8::from(route.header.protocol) == PROTOCOL && route.header.kind == RouteType::Unreachable
 }
 
 fn mtu(link: &LinkMessage) -> Option<u32> {

@@ -1,38 +1,43 @@
-//! The health port. `/readyz/NAME` gives the reason of a failed check in one line.
+//! The health port. `/readyz/NAME` gives the reason of a failed check in one line, and `/peers` the probes to try.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use keelson_base::Shutdown;
 use keelson_base::health::{self, Checks, Condition};
+use keelson_base::listener::{self, Policy};
 use keelson_base::metrics::Registry;
 use tokio::net::TcpListener;
+use tokio::sync::watch;
+
+/// Probe addresses by node; `None` until the Nodes are known.
+type Peers = Option<BTreeMap<String, Vec<IpAddr>>>;
 
 pub struct Readiness {
     /// Whether the runtime uses our CNI configuration.
     pub precedence: Condition,
     pub routing: Condition,
     pub policy: Condition,
+    pub sysctls: Condition,
+    pub peers: watch::Sender<Peers>,
 }
 
 impl Readiness {
     /// Serves the checks on loopback. The pod network does not depend on the port, so a failure is only logged.
     pub async fn serve(port: u16, shutdown: &Shutdown) -> Self {
-        let [precedence, routing, policy] = std::array::from_fn(|_| Condition::default());
+        let [precedence, routing, policy, sysctls] = std::array::from_fn(|_| Condition::default());
+        let peers = watch::Sender::new(None);
         routing.fail("waiting for the API server to list Nodes and NetworkPolicies");
         let (has_precedence, is_routed) = (precedence.check(), routing.check());
         let checks = Checks::default()
             .ready("pod-network", move || has_precedence().and_then(|()| is_routed()))
+            .ready("sysctls", sysctls.check())
             .ready("network-policy", policy.check());
         if port != 0 {
             let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
             match TcpListener::bind(address).await {
                 Ok(listener) => {
-                    tokio::spawn(health::serve(
-                        listener,
-                        checks,
-                        Registry::default(),
-                        shutdown.clone(),
-                    ));
+                    tokio::spawn(serve(listener, checks, peers.subscribe(), shutdown.clone()));
                 }
                 Err(error) => tracing::warn!(%address, %error, "cannot open the health port"),
             }
@@ -41,6 +46,27 @@ impl Readiness {
             precedence,
             routing,
             policy,
+            sysctls,
+            peers,
         }
     }
+}
+
+async fn serve(port: TcpListener, checks: Checks, peers: watch::Receiver<Peers>, shutdown: Shutdown) {
+    let respond = move |request: http::Request<_>| {
+        std::future::ready(match request.uri().path() {
+            "/peers" => http::Response::new(serde_json::json!(*peers.borrow()).to_string().into()),
+            path => health::answer(path, request.uri().query(), &checks, &Registry::default()),
+        })
+    };
+    listener::accept(
+        port,
+        Policy::new(health::CONNECTIONS_MAX),
+        shutdown,
+        |stream, connection| {
+            let respond = respond.clone();
+            async move { connection.serve_http(stream, respond).await }
+        },
+    )
+    .await;
 }

@@ -1,4 +1,4 @@
-//! Keeps routes, masquerading, the bridge's address and the CNI configuration in line with the Nodes.
+//! Keeps routes, masquerading, the bridge and the CNI configuration in line with the Nodes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use k8s_openapi::api::core::v1::Node;
-use keelson_base::health::Condition;
 use keelson_client::{EventType, Informer, Recorder};
 use keelson_hostnet::monitor::Monitor;
 use keelson_hostnet::nft::Family;
@@ -16,10 +15,12 @@ use crate::flags::Flags;
 use crate::host::{Host, bridge_address};
 use crate::members::{Checker, Members};
 use crate::netlink::Netlink;
+use crate::netlink::bridge::LastSeen;
 use crate::plan::{self, Desired, Member};
 use crate::problem::{Fault, Problem};
+use crate::readiness::Readiness;
 use crate::table::Table;
-use crate::{cni, render, wake};
+use crate::{cni, peers, render, wake};
 
 const RETRY: Duration = Duration::from_secs(2);
 /// Minimum time between passes. Every pod start causes a burst of link notifications.
@@ -34,6 +35,7 @@ pub struct Router<'a> {
     netlink: Netlink,
     /// Indexed by whether the family is IPv6.
     masquerade: [Table; 2],
+    bridge: LastSeen,
     members: Members,
     applied: Option<Desired>,
     reported: BTreeSet<Problem>,
@@ -54,6 +56,7 @@ impl<'a> Router<'a> {
             netlink: Netlink::connect()?,
             masquerade: [Family::Ip, Family::Ip6]
                 .map(|family| Table::new(family, render::TABLE, "postrouting")),
+            bridge: LastSeen::default(),
             members: Members::default(),
             applied: None,
             reported: BTreeSet::new(),
@@ -61,7 +64,7 @@ impl<'a> Router<'a> {
     }
 
     /// Reconciles after every change of the Nodes or the kernel's state, and whenever `changed` is notified.
-    pub async fn run(mut self, changed: &Arc<Notify>, ready: &Condition) -> Result<()> {
+    pub async fn run(mut self, changed: &Arc<Notify>, ready: &Readiness) -> Result<()> {
         let (rules, routes) = (Monitor::nftables()?, Monitor::routes()?);
         wake::on_change(self.nodes, changed);
         self.nodes.synced().await;
@@ -69,13 +72,24 @@ impl<'a> Router<'a> {
         loop {
             let error = self.reconcile().await.err().map(|error| format!("{error:#}"));
             self.report();
+            let reported = |name: &str| {
+                self.nodes
+                    .get("", name)
+                    .map(|node| peers::addresses(&node))
+                    .unwrap_or_default()
+            };
+            ready.peers.send_replace(
+                self.applied
+                    .is_some()
+                    .then(|| peers::choose(self.name, &self.members.all, reported)),
+            );
             if let Some(error) = error.as_ref().filter(|_| error != last_error) {
                 tracing::warn!("cannot set up the pod network; retrying: {error}");
             }
             let problem = self.reported.iter().find(|problem| problem.breaks(self.name));
             match problem.map(Problem::to_string).or_else(|| error.clone()) {
-                Some(reason) => ready.fail(reason),
-                None => ready.pass(),
+                Some(reason) => ready.routing.fail(reason),
+                None => ready.routing.pass(),
             }
             last_error = error;
             if self.applied.is_some() || last_error.is_none() {
@@ -113,6 +127,8 @@ impl<'a> Router<'a> {
         if is_refused {
             cni::remove_conf(&self.flags.cni_conf_dir)?;
         }
+        let ranges = host.pod_only_ranges(&own, &self.flags.cluster_cidr);
+        let closed = self.netlink.apply_fallbacks(ranges).await;
         self.renumber_bridge(&own, &host).await?;
         let links = self.netlink.links_of(&own.addresses).await?;
         let mut desired =
@@ -134,6 +150,11 @@ impl<'a> Router<'a> {
             .netlink
             .apply_routes(&desired, self.applied.as_ref(), device)
             .await;
+        let bridged = if is_refused {
+            Ok(())
+        } else {
+            self.restore_bridge(&desired).await
+        };
         // Written last, because it makes the node Ready. One Node whose route fails must not prevent that.
         if !is_refused {
             cni::update_conf(&self.flags.cni_conf_dir, &render::cni_conf(&desired))?;
@@ -142,7 +163,20 @@ impl<'a> Router<'a> {
             tracing::info!(pod_cidrs = ?desired.pod_cidrs, routes = desired.routes.len(), "the pod network is set up");
         }
         self.applied = Some(desired);
-        routed
+        routed.and(bridged).and(closed)
+    }
+
+    async fn restore_bridge(&mut self, desired: &Desired) -> Result<()> {
+        let is_foreign = |problem: &Problem| matches!(problem.fault, Fault::ForeignBridgeAddress(_));
+        if self.members.problems.iter().any(is_foreign) {
+            return Ok(());
+        }
+        let applied = self
+            .netlink
+            .apply_bridge(desired, &self.flags.cni_state_dir, &mut self.bridge);
+        applied
+            .await
+            .with_context(|| format!("cannot set up {}", render::BRIDGE))
     }
 
     /// The bridge plugin refuses to attach pods while the bridge has the address of another range.

@@ -13,10 +13,11 @@ use kube::runtime::watcher;
 use tokio::sync::Notify;
 
 use crate::flags::{CommandLine, Flags, HEALTH_PORT};
+use crate::netlink::Netlink;
 use crate::policy::Enforcer;
 use crate::readiness::Readiness;
 use crate::routing::Router;
-use crate::{cleanup, forwarding, plan, sysctl, takeover};
+use crate::{cleanup, cni, forwarding, peers, plan, sysctl, takeover};
 
 /// [`run_command`] with the default health port.
 pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
@@ -49,7 +50,11 @@ pub async fn run_command(command: CommandLine, shutdown: Shutdown) -> Result<()>
     ready.precedence.fail(format!(
         "withdrawn: the CNI configuration {file} takes precedence; to return, remove it and restart keelson-network"
     ));
+    let owns_bridge = !cni::configured_ranges(&flags.cni_conf_dir).is_empty();
     cleanup::withdraw(&flags.cni_conf_dir).await?;
+    if owns_bridge {
+        Netlink::connect()?.delete_unused_bridge().await?;
+    }
     // Only a restart resumes, because the other network may remove its file briefly during an upgrade.
     keelson_base::notify::ready();
     shutdown.wait().await;
@@ -73,15 +78,16 @@ async fn serve(flags: &Flags, changed: &Arc<Notify>, ready: &Readiness) -> Resul
     let pods_may_start = Notify::new();
     let routing = async {
         pods_may_start.notified().await;
-        router.run(changed, &ready.routing).await
+        router.run(changed, ready).await
     };
     let policy = enforcer.run(client, &nodes, &pods_may_start, &ready.policy);
-    tokio::try_join!(policy, routing, forwarding::run(&flags.cluster_cidr)).map(drop)
+    let sysctls = sysctl::keep(&flags.cluster_cidr, &ready.sysctls);
+    tokio::try_join!(policy, routing, sysctls, forwarding::run(&flags.cluster_cidr)).map(drop)
 }
 
-/// Only what `Member` reads stays in memory.
+/// Only what `Member` and `peers` read stays in memory.
 fn trim(node: &mut Node) {
-    node.metadata.annotations = None;
+    node.metadata.annotations = peers::trimmed_annotations(node);
     node.metadata.labels = None;
     node.metadata.finalizers = None;
     let spec = node.spec.take().unwrap_or_default();

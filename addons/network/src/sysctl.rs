@@ -1,30 +1,58 @@
 //! Enables forwarding, and netfilter for traffic between pods on the bridge, which Services and policies depend on.
 
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use ipnet::IpNet;
+use keelson_base::health::Condition;
 use keelson_hostnet::command;
 
 use crate::render::{BRIDGE, VXLAN};
 
 const ROOT: &str = "/proc/sys/net";
+const FILTER_IPV6: &str = "bridge/bridge-nf-call-ip6tables";
+/// The kernel does not announce changes of the bridge's settings.
+const INTERVAL: Duration = Duration::from_secs(3);
 
 pub async fn prepare(cluster_cidrs: &[IpNet]) -> Result<()> {
+    apply(cluster_cidrs).await?;
+    if let Err(error) = set(FILTER_IPV6, "1") {
+        tracing::warn!("NetworkPolicy will not cover IPv6 link-local traffic: {error:#}");
+    }
+    Ok(())
+}
+
+/// Restores the settings when another program changes them.
+pub async fn keep(cluster_cidrs: &[IpNet], ready: &Condition) -> Result<()> {
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        match apply(cluster_cidrs).await {
+            Ok(()) => ready.pass(),
+            Err(error) => ready.fail(format!("{error:#}")),
+        }
+    }
+}
+
+async fn apply(cluster_cidrs: &[IpNet]) -> Result<()> {
     if !Path::new(ROOT).join("bridge").exists() {
         // If this fails, the write below reports it.
         _ = command::run("modprobe", &["br_netfilter"], "").await;
     }
     set("bridge/bridge-nf-call-iptables", "1").context("the br_netfilter kernel module is required")?;
     // Pods have IPv6 link-local addresses even in an IPv4 cluster, and those must not bypass policies.
-    let filters_ipv6 = set("bridge/bridge-nf-call-ip6tables", "1");
+    let filters_ipv6 = set(FILTER_IPV6, "1");
     set("ipv4/ip_forward", "1")?;
+    for device in [BRIDGE, VXLAN] {
+        // The device may not exist.
+        _ = set(&format!("ipv4/conf/{device}/forwarding"), "1");
+    }
     if cluster_cidrs.iter().any(|cidr| cidr.addr().is_ipv6()) {
         filters_ipv6?;
-        keep_router_advertisements()?;
-        set("ipv6/conf/all/forwarding", "1")?;
-    } else if let Err(error) = filters_ipv6 {
-        tracing::warn!("NetworkPolicy will not cover IPv6 link-local traffic: {error:#}");
+        if !is("ipv6/conf/all/forwarding", "1") {
+            keep_router_advertisements()?;
+            set("ipv6/conf/all/forwarding", "1")?;
+        }
     }
     Ok(())
 }
@@ -54,5 +82,7 @@ fn set(key: &str, value: &str) -> Result<()> {
     if is(key, value) {
         return Ok(());
     }
-    std::fs::write(Path::new(ROOT).join(key), value).with_context(|| format!("cannot set {ROOT}/{key}"))
+    std::fs::write(Path::new(ROOT).join(key), value).with_context(|| format!("cannot set {ROOT}/{key}"))?;
+    tracing::info!("set {ROOT}/{key} to {value}, which the pod network needs");
+    Ok(())
 }

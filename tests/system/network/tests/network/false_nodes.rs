@@ -167,7 +167,7 @@ fn reports_ignored_ranges_and_addresses_and_still_starts() {
     let _network = host.network(&[DUAL_STACK]);
     eventually(true, || host.conf().exists());
     assert_eq!(
-        host.netns.sh("ip route show proto 75").trim(),
+        host.netns.sh("ip route show proto 75 type unicast").trim(),
         "10.244.2.0/24 via 192.0.2.2 dev eth0"
     );
     for (name, _, _, reason) in cases {

@@ -11,6 +11,9 @@ fn with_ranges(node: &Node, ranges: &[&str]) -> Value {
     object
 }
 
+/// The routes of the first node, except those for its own pods.
+const OTHER_ROUTES: &str = "ip route | grep -vF 192.0.3.0/24";
+
 fn conf(node: &Node) -> Value {
     serde_json::from_slice(&std::fs::read(node.conf()).unwrap_or_default()).unwrap_or_default()
 }
@@ -22,10 +25,10 @@ fn refuses_a_pod_range_that_overlaps_the_hosts_network() {
         let [first, second] = &bed.nodes;
         bed.api.apply("nodes", with_ranges(first, &["192.0.3.0/24"]));
         bed.api.apply("nodes", with_ranges(second, &[range]));
-        let before = first.netns.sh("ip route");
+        let before = first.netns.sh(OTHER_ROUTES);
         let _networks = bed.networks(&["--cluster-cidr=192.0.2.0/23"]);
         eventually(true, || first.conf().exists());
-        assert_eq!(first.netns.sh("ip route"), before);
+        assert_eq!(first.netns.sh(OTHER_ROUTES), before);
         for node in &bed.nodes {
             node.wait_unready("overlaps this host's network 192.0.2.0/24");
         }
@@ -40,7 +43,7 @@ fn undoes_an_overlap_left_by_an_earlier_release() {
     let [first, second] = &bed.nodes;
     bed.api.apply("nodes", with_ranges(first, &["192.0.3.0/24"]));
     bed.api.apply("nodes", with_ranges(second, &["192.0.2.0/24"]));
-    let before = first.netns.sh("ip route");
+    let before = first.netns.sh(OTHER_ROUTES);
     first
         .netns
         .sh("ip route replace 192.0.2.0/24 via 192.0.2.2 proto 75");
@@ -53,7 +56,7 @@ fn undoes_an_overlap_left_by_an_earlier_release() {
         &json!({"name": "keelson", "plugins": [plugin]}),
     );
     let _networks = bed.networks(&["--cluster-cidr=192.0.2.0/23"]);
-    eventually(before, || first.netns.sh("ip route"));
+    eventually(before, || first.netns.sh(OTHER_ROUTES));
     eventually("", || second.netns.sh("ip -4 address show cni0"));
     assert!(!second.conf().exists());
 }

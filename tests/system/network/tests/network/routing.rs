@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::bed::{Bed, DUAL_STACK, OUTSIDE, host_ips};
+use crate::bed::{Bed, DUAL_STACK, OUTSIDE, host_ips, ips};
 use crate::eventually;
 
 /// Checks pod to pod, node to pod and pod to outside, at first and after each kind of damage.
@@ -32,6 +32,68 @@ fn restores_direct_routes_and_masquerading() {
         &[FLUSH, "nft flush table ip keelson-network"],
     );
     assert!(!bed.nodes[0].netns.sh("ip link").contains("vxlan"));
+}
+
+#[test]
+fn restores_sysctls() {
+    let bed = Bed::new();
+    let node = &bed.nodes[0];
+    let _network = node.network(&[DUAL_STACK]);
+    eventually(true, || node.conf().exists());
+    let keys = "ipv4/ip_forward ipv6/conf/all/forwarding bridge/bridge-nf-call-ip*tables";
+    node.netns.sh(&format!("cd /proc/sys/net; echo 0 | tee {keys}"));
+    eventually("1\n".repeat(4), || {
+        node.netns.sh(&format!("cd /proc/sys/net; cat {keys}"))
+    });
+}
+
+#[test]
+fn restores_the_bridge() {
+    let bed = Bed::new();
+    let without_records = format!(
+        "rm -r {}/cni; ip link del cni0",
+        bed.nodes[0].dir.path().display()
+    );
+    let damage = [
+        "ip link del cni0",
+        "ip link set cni0 down",
+        "ip address flush cni0 scope global",
+        "ip route del 10.244.1.0/24; ip route del fd00:244:0:1::/64",
+        &without_records,
+    ];
+    check(&bed, &[DUAL_STACK], &damage);
+}
+
+#[test]
+fn reconnects_only_its_own_pods_after_a_restart() {
+    let bed = Bed::new();
+    let node = &bed.nodes[0];
+    let network = node.network(&[DUAL_STACK]);
+    let pod = node.pod("x", "p");
+    drop(network);
+    node.netns.sh("ip link del cni0; ip link add vethother type veth");
+    let _network = node.network(&[DUAL_STACK]);
+    eventually([true; 2], || node.netns.reaches(&pod.ips, 80));
+    eventually("ok", || node.readiness());
+    let ports = node.netns.sh("bridge -d link");
+    assert!(
+        ports.contains("hairpin on") && !ports.contains("vethother"),
+        "{ports}"
+    );
+}
+
+#[test]
+fn pod_addresses_never_follow_the_default_route() {
+    let bed = Bed::new();
+    let node = &bed.nodes[0];
+    let network = node.network(&[DUAL_STACK]);
+    let pod = node.pod("x", "p");
+    drop(network);
+    node.netns.sh("ip link del cni0");
+    for address in [pod.ips, ips("10.244.7.2", "fd00:244:0:7::2")].concat() {
+        let route = node.netns.sh(&format!("ip route get {address} 2>&1 || true"));
+        assert!(route.contains("No route to host"), "{route}");
+    }
 }
 
 #[test]
@@ -96,7 +158,7 @@ fn removes_routes_of_deleted_nodes_and_yields_to_another_cni() {
     let _network = node.network(&[DUAL_STACK, "--backend=vxlan"]);
     let routes = || {
         node.netns
-            .sh("ip route show table all")
+            .sh("ip route show table all type unicast")
             .matches("proto 75")
             .count()
     };
@@ -107,4 +169,5 @@ fn removes_routes_of_deleted_nodes_and_yields_to_another_cni() {
     eventually(false, || {
         node.conf().exists() || node.netns.sh("nft list tables; ip link").contains("keelson")
     });
+    eventually("", || node.netns.sh("ip route show root 10.244.0.0/16"));
 }
