@@ -4,6 +4,7 @@ pub mod addons;
 pub(crate) mod adoption;
 pub(crate) mod backup_target;
 pub(crate) mod changes;
+pub(crate) mod checks;
 pub mod cluster;
 pub mod configuration;
 pub mod encryption;

@@ -22,11 +22,11 @@ const QUIET: Duration = Duration::from_secs(5);
 const LIST_NODE_RESOURCES: &str = r#"
     set -e
     ctr -a "$1/run/containerd/containerd.sock" -n k8s.io containers list -q
-    # The first pod creates the bridge and the namespace directory, which stay.
+    # The bridge, the agent's probe and the namespace directory stay.
     findmnt -rno TARGET | grep -vx /run/netns
-    ls /sys/class/net | grep -vx cni0
+    ls /sys/class/net | grep -vx -e cni0 -e keelson.probe
     find "$1/kubelet" -maxdepth 2 -path '*/pods/*'
-    find /var/lib/cni /run/cni* /run/keelson* "$1/cni" -name '[0-9]*.*.*.*' 2> /dev/null || true
+    find /var/lib/cni /run/cni* /run/keelson* "$1/cni" -name '[0-9]*.*.*.*' ! -exec grep -q keelson-probe {} ';' -print 2> /dev/null || true
 "#;
 
 pub fn node_resources(dir: &Path) -> anyhow::Result<BTreeSet<String>> {

@@ -25,6 +25,9 @@ pub struct StatusArgs {
     /// How long to wait for a healthy cluster first.
     #[arg(long, default_value = "0s", value_parser = keelson_machinery::time::parse_std_duration)]
     wait: Duration,
+    /// List every node, component and check, also the healthy ones.
+    #[arg(long)]
+    all: bool,
     /// Output format.
     #[arg(short, long, value_enum, default_value = "text")]
     output: Output,
@@ -37,14 +40,16 @@ pub async fn run(args: StatusArgs) -> anyhow::Result<()> {
             Some(path) => observe::through_api(&api::connect(path, None).await?).await,
             None => observe::from_node(&args.paths.node()?).await,
         };
-        if began.elapsed() >= args.wait || seen.as_ref().is_ok_and(|seen| Verdict::of(seen).is_healthy()) {
+        let is_settled = |verdict: Verdict| verdict.is_healthy() && !verdict.is_pending();
+        if began.elapsed() >= args.wait || seen.as_ref().map(Verdict::of).is_ok_and(is_settled) {
             break seen?;
         }
         tokio::time::sleep(RECHECK_INTERVAL).await;
     };
     let verdict = Verdict::of(&seen);
     match args.output {
-        Output::Text => print!("{}", verdict.render(seen.now)),
+        Output::Text if args.all => print!("{}", verdict.render(seen.now)),
+        Output::Text => print!("{}", verdict.summarize(seen.now)),
         Output::Json => println!("{:#}", verdict.to_json()),
         Output::Yaml => print!("{}", yaml::render(&verdict.to_json())),
     }

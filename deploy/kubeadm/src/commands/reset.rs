@@ -162,6 +162,9 @@ async fn remove_pods(reset: &Reset<'_>) -> anyhow::Result<Vec<String>> {
 
 /// Has an add-on remove the rules, routes and files that it created.
 pub fn clean_up_after(unit: &str, bin_dir: &Path, layout: &Layout) -> anyhow::Result<()> {
+    if unit == crate::render::units::AGENT {
+        return crate::host::probe::guard::remove_all();
+    }
     let binary = bin_dir.join(unit);
     if !matches!(unit, "kube-proxy" | "keelson-network") || !binary.exists() {
         return Ok(());

@@ -222,7 +222,7 @@ impl Plan {
         {
             kubeconfig::retarget(new, identity.file)?;
         }
-        let mut gate = gate::Gate::new(new, limit);
+        let mut gate = gate::Gate::new(new, limit).with_checks().await;
         for unit in self.restart.iter().filter(|unit| unit.name != units::AGENT) {
             install(new, unit)?;
             gate.restart(unit.name).await?;

@@ -7,6 +7,7 @@
 mod access;
 mod addon_units;
 mod backups;
+mod checks;
 mod findings;
 mod images;
 mod manifests;
@@ -32,6 +33,7 @@ use tokio::task::spawn_blocking;
 
 use self::findings::Findings;
 use crate::certificates::pki::Policy;
+use crate::host::probe::{Owner, guard};
 use crate::host::{certs, damage, kubelet_certificate};
 use crate::io::text::describe;
 use crate::model::addons::optional;
@@ -111,6 +113,7 @@ pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
         })
         .boxed_local(),
         access::run(settings, failures).boxed_local(),
+        check_tasks(settings, findings).boxed_local(),
         image_tasks(client, settings, findings).boxed_local(),
         orders::run(settings, inbox, failures, findings).boxed_local(),
     ];
@@ -138,7 +141,8 @@ pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
             "cannot withdraw the status report; it will expire"
         );
     }
-    ended
+    // A check that is still running keeps its table from being dropped.
+    ended.and(guard::remove(Owner::Agent))
 }
 
 /// Marks the Node's report as expired, since nothing keeps it current from now on.
@@ -146,11 +150,23 @@ async fn withdraw_report(client: &Client, settings: &Settings) -> anyhow::Result
     let (nodes, name) = (kube::Api::<Node>::all(client.clone()), &settings.node.name);
     let withdraw = async {
         match Published::of(&nodes.get(name).await?) {
-            Some(report) => report.publish(&nodes, name, Timestamp::UNIX_EPOCH).await,
+            Some(mut report) => {
+                report.facts.probe_addresses.clear();
+                report.publish(&nodes, name, Timestamp::UNIX_EPOCH).await
+            }
             None => Ok(()),
         }
     };
     tokio::time::timeout(WITHDRAW_TIMEOUT, withdraw).await?
+}
+
+async fn check_tasks(settings: &Arc<Settings>, findings: &Findings) {
+    tokio::join!(
+        findings.checks.measure(settings, || findings.request_report()),
+        repeat("serve metrics", RETRY_DELAY * 5, async || {
+            findings.checks.serve_metrics(settings).await
+        }),
+    );
 }
 
 async fn image_tasks(client: &Client, settings: &Settings, findings: &Findings) {

@@ -17,6 +17,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 const START_LIMIT: Duration = Duration::from_secs(30);
 /// How long a container may take to exit before it is killed.
 const GRACE_PERIOD_S: i64 = 10;
+const STATUS_LIMIT: Duration = Duration::from_secs(5);
 /// Attempts to remove one pod.
 const ATTEMPTS: u32 = 5;
 /// The maximum response size.
@@ -72,6 +73,18 @@ pub(crate) async fn ready_sandboxes(socket: &str) -> anyhow::Result<Vec<pb::PodS
     let mut sandboxes = listed?.context("list the runtime's pods")?.into_inner().items;
     sandboxes.retain(|sandbox| sandbox.state() == pb::PodSandboxState::SandboxReady);
     Ok(sandboxes)
+}
+
+/// The runtime's own details in its verbose status.
+pub(crate) async fn status_info(socket: &str) -> anyhow::Result<std::collections::BTreeMap<String, String>> {
+    let ask = async {
+        let mut runtime = connect(socket.trim_start_matches("unix://").into()).await?;
+        let status = runtime.status(pb::StatusRequest { verbose: true }).await?;
+        Ok(status.into_inner().info.into_iter().collect())
+    };
+    tokio::time::timeout(STATUS_LIMIT, ask)
+        .await
+        .context("the container runtime does not respond")?
 }
 
 /// Stops a pod's containers gracefully, and then its sandbox.

@@ -42,7 +42,7 @@ pub(crate) fn command_line(pid: u32) -> Vec<String> {
 }
 
 /// The last value of a flag, written as `--name=value` or `--name value`.
-fn flag<'a>(command: &'a [String], name: &str) -> Option<&'a str> {
+pub(crate) fn flag<'a>(command: &'a [String], name: &str) -> Option<&'a str> {
     command.iter().enumerate().rev().find_map(|(index, word)| {
         match word.strip_prefix("--")?.strip_prefix(name)? {
             "" => command.get(index + 1).map(String::as_str),
@@ -144,7 +144,7 @@ impl Endpoint {
     }
 
     /// Sends one request, and returns whatever the server responds.
-    async fn get(self, path: &str) -> anyhow::Result<(StatusCode, String)> {
+    pub(crate) async fn get(self, path: &str) -> anyhow::Result<(StatusCode, String)> {
         let request = http::Request::get(path)
             .header("host", self.address.to_string())
             .body(Empty::new())?;

@@ -198,11 +198,19 @@ impl Rollout {
         package: Option<&Package>,
     ) -> anyhow::Result<()> {
         let id = self.deliver(member, action, package).await?;
+        let regression = std::cell::Cell::new(None);
         let after = self
             .wait(member, self.node_limit, "the node to finish", |now| {
+                regression.set(now.require_checks(member).err());
                 now.has_finished(&id, member)
             })
-            .await?;
+            .await
+            .inspect_err(|_| {
+                regression
+                    .take()
+                    .into_iter()
+                    .for_each(|cause| warn(format!("{}: {cause}", member.name)))
+            })?;
         after
             .history()
             .error

@@ -2,8 +2,10 @@
 
 mod advice;
 mod causes;
+pub(crate) mod checks;
 pub(crate) mod local;
 pub(crate) mod observe;
+mod summary;
 mod tables;
 pub(crate) mod verdict;
 
@@ -21,6 +23,7 @@ use self::verdict::Verdict;
 use crate::host::health::Disk;
 use crate::host::{certs, services};
 use crate::io::text::{printable, word};
+use crate::model::checks::Checks;
 use crate::model::orders::Receipt;
 use crate::model::settings::Settings;
 use crate::operations::{api, backup, cluster};
@@ -133,6 +136,11 @@ pub(crate) struct Facts {
     pub store_disk: Option<Disk>,
     /// What deserves attention in a healthy unit.
     pub notices: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub checks: Checks,
+    /// Where other nodes try this node's pod network. keelson-network reads this field.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub probe_addresses: Vec<std::net::IpAddr>,
 }
 
 /// The content of a Node's annotation.
@@ -178,6 +186,8 @@ impl Published {
                 registries_version: facts.registries_version.as_deref().map(word),
                 notices: lines(facts.notices),
                 orders: facts.orders.map(Receipt::sanitized),
+                checks: crate::model::checks::sanitized(facts.checks),
+                probe_addresses: facts.probe_addresses.into_iter().take(2).collect(),
                 ..facts
             },
         }

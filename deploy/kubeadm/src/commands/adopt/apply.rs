@@ -73,7 +73,7 @@ async fn convert(adoption: &mut Adoption, limit: Duration) -> anyhow::Result<()>
         adoption.enter(Stage::Converting)?;
     }
     settings.save()?;
-    let mut gate = Gate::new(settings, limit).in_phase(PHASE);
+    let mut gate = Gate::new(settings, limit).in_phase(PHASE).with_checks().await;
     if settings.node.control_plane {
         for name in CONTROL_PLANE {
             stop_static_pod(adoption, name).await?;
@@ -108,6 +108,7 @@ async fn convert(adoption: &mut Adoption, limit: Duration) -> anyhow::Result<()>
     if has_proxy {
         say(PHASE, "Removing the rules of upstream's kube-proxy");
         proxy_rules::remove_from_iptables()?;
+        gate.confirm_checks().await?;
     }
     adoption.enter(Stage::Adopted)
 }

@@ -32,7 +32,9 @@ pub(super) async fn run(settings: &Settings, step: &RotationStep) -> anyhow::Res
     let mut gate = Gate::new(
         settings,
         or_seconds(settings.node.timeouts.upgrade_manifests, 120),
-    );
+    )
+    .with_checks()
+    .await;
     for unit in services::present(layout, units::ALL)
         .into_iter()
         .rev()

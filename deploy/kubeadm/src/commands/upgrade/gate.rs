@@ -1,27 +1,34 @@
-//! The health gate of an upgrade: a restarted unit must come up, do its job, and stay up.
+//! The health gate of an upgrade: a restarted unit must come up, do its job, and stay up. The status checks that
+//! passed before must pass again.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 
 use crate::host::health::{self, Endpoint};
+use crate::host::probe::Owner;
 use crate::host::services;
 use crate::io::output::say;
 use crate::model::addons;
+use crate::model::checks::{self, Checks, State};
 use crate::model::settings::{Settings, require_address};
 use crate::model::store::Store;
 use crate::operations::api;
+use crate::operations::status::checks::Checker;
 
 /// How long the units must run without a crash after the last restart.
 const SETTLE: Duration = Duration::from_secs(5);
+const RECHECK: Duration = Duration::from_secs(1);
 
 pub struct Gate<'a> {
     settings: &'a Settings,
     limit: Duration,
     phase: &'static str,
     passed: Vec<(&'a str, u32)>,
+    /// The results of the checks before the change.
+    before: Checks,
 }
 
 impl<'a> Gate<'a> {
@@ -31,12 +38,40 @@ impl<'a> Gate<'a> {
             limit,
             phase: "upgrade",
             passed: Vec::new(),
+            before: Checks::new(),
         }
     }
 
     /// Sets the prefix of the progress lines.
     pub(crate) fn in_phase(self, phase: &'static str) -> Self {
         Self { phase, ..self }
+    }
+
+    /// Notes which checks pass. Call this before anything changes.
+    pub(crate) async fn with_checks(self) -> Self {
+        let before = Box::pin(self.checker().round()).await;
+        Self { before, ..self }
+    }
+
+    fn checker(&self) -> Checker {
+        Checker::new(self.settings.clone().into(), Owner::Gate)
+    }
+
+    /// Waits until the checks that passed before pass again.
+    pub(crate) async fn confirm_checks(&self) -> anyhow::Result<()> {
+        let Some(bridge) = self.before.get(checks::BRIDGE) else {
+            return Ok(());
+        };
+        let (mut checker, began) = (self.checker(), Instant::now());
+        // What the host has reached says nothing about pods.
+        checker.host_only = bridge.state != State::Passed;
+        loop {
+            let outcome = checks::require_no_regression(&self.before, &Box::pin(checker.round()).await);
+            if outcome.is_ok() || began.elapsed() >= self.limit {
+                return Ok(outcome?);
+            }
+            tokio::time::sleep(RECHECK).await;
+        }
     }
 
     fn pid(&self, unit: &str) -> anyhow::Result<Option<u32>> {
@@ -121,7 +156,7 @@ impl<'a> Gate<'a> {
         gate.confirm_stable().await
     }
 
-    /// Catches a unit that starts and then crashes.
+    /// Catches a unit that starts and then crashes, or that breaks a check.
     pub async fn confirm_stable(&self) -> anyhow::Result<()> {
         if !self.passed.is_empty() {
             tokio::time::sleep(SETTLE).await;
@@ -133,6 +168,6 @@ impl<'a> Gate<'a> {
                 self.settings.log_of(unit)
             );
         }
-        Ok(())
+        self.confirm_checks().await
     }
 }

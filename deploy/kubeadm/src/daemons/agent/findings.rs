@@ -1,4 +1,4 @@
-//! What the agent's tasks for images, registries and manifests add to the node's report.
+//! What the agent's checks and its tasks for images, registries and manifests add to the node's report.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,10 @@ pub(super) struct Entries {
 }
 
 #[derive(Default)]
-pub(super) struct Findings(watch::Sender<Entries>);
+pub(super) struct Findings {
+    entries: watch::Sender<Entries>,
+    pub checks: super::checks::Results,
+}
 
 impl Findings {
     /// Replaces a task's rows with one for each failed item, and logs those that are new.
@@ -42,7 +45,7 @@ impl Findings {
     }
 
     fn set(&self, task: &'static str, rows: Problems) {
-        self.0.send_if_modified(|entries| {
+        self.entries.send_if_modified(|entries| {
             let before = entries.problems.entry(task).or_default();
             for (row, cause) in rows.iter().filter(|(row, cause)| before.get(*row) != Some(cause)) {
                 tracing::warn!(row, cause, "reporting a failure");
@@ -53,20 +56,22 @@ impl Findings {
 
     /// Records which version of the registry setting this node has handled.
     pub(super) fn set_registries_version(&self, version: Option<String>) {
-        self.0.send_modify(|entries| entries.registries_version = version);
+        self.entries
+            .send_modify(|entries| entries.registries_version = version);
     }
 
     /// Has the node measured again now.
     pub(super) fn request_report(&self) {
-        self.0.send_modify(|_| {});
+        self.entries.send_modify(|_| {});
     }
 
     pub(super) fn subscribe(&self) -> watch::Receiver<Entries> {
-        self.0.subscribe()
+        self.entries.subscribe()
     }
 
     pub(super) fn add_to(&self, published: &mut Published) {
-        let entries = self.0.borrow();
+        self.checks.add_to(published);
+        let entries = self.entries.borrow();
         published.report.problems.extend(
             entries
                 .problems

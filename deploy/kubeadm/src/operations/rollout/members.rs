@@ -8,6 +8,7 @@ use kube::ResourceExt;
 
 use super::Error;
 use crate::certificates::signed_order;
+use crate::model::checks::{self, Checks, Regression};
 use crate::model::cluster::ControlNodes;
 use crate::model::orders::{ANNOTATION, History, Receipt};
 use crate::operations::api;
@@ -23,6 +24,7 @@ pub(super) struct Member {
     pub order: Option<String>,
     is_ready: bool,
     unhealthy: BTreeSet<String>,
+    checks: Checks,
     receipt: Option<Receipt>,
 }
 
@@ -38,6 +40,12 @@ impl Member {
             order: node.annotations().get(ANNOTATION).cloned(),
             is_ready: api::is_ready(node),
             unhealthy: report.components.into_keys().collect(),
+            // A drained node may have run the pods of a replaced add-on.
+            checks: facts
+                .checks
+                .into_iter()
+                .filter(|(_, check)| !check.external)
+                .collect(),
             receipt: facts.orders,
         }
     }
@@ -68,11 +76,16 @@ impl Member {
         self.receipt().map(drop)
     }
 
+    pub(super) fn require_checks(&self, before: &Self) -> Result<(), Regression> {
+        checks::require_no_regression(&before.checks, &self.checks)
+    }
+
     /// Whether an order has failed, or has succeeded and left the node as healthy as it was.
     pub(super) fn has_finished(&self, id: &str, before: &Self) -> bool {
         let history = self.history();
-        let has_recovered =
-            (self.is_ready || !before.is_ready) && self.unhealthy.is_subset(&before.unhealthy);
+        let has_recovered = (self.is_ready || !before.is_ready)
+            && self.unhealthy.is_subset(&before.unhealthy)
+            && self.require_checks(before).is_ok();
         !history.running && (history.error.is_some() || (history.has_accepted(id) && has_recovered))
     }
 }

@@ -14,12 +14,13 @@ use kube::api::{Api, ListParams};
 use kube::{Client, ResourceExt};
 use serde_json::json;
 
-use super::local;
 use super::verdict::{ControlNode, LEASES, Member, Observations};
+use super::{checks, local};
 use crate::host::health::Endpoint;
 use crate::host::store_client;
 use crate::io::process;
 use crate::io::text::describe;
+use crate::model::checks::ENDPOINT;
 use crate::model::cluster::{Cluster, ControlNodes};
 use crate::model::servers::Servers;
 use crate::model::settings::Settings;
@@ -119,20 +120,39 @@ pub(crate) async fn from_node(settings: &Settings) -> anyhow::Result<Observation
     } else if client.is_some() {
         return Ok(seen);
     }
+    Ok(add_probes(settings, client, &control_nodes, seen).await)
+}
+
+/// Probes the control plane, the kubelets and the cluster's endpoint directly.
+async fn add_probes(
+    settings: &Settings,
+    client: Option<Client>,
+    control_nodes: &ControlNodes,
+    mut seen: Observations,
+) -> Observations {
     let write = async { write_probe(client.as_ref()?).await.err() };
-    let (control, write, kubelets, external) = tokio::join!(
-        control_plane(settings, &control_nodes),
+    // The agent cannot report that admin.conf has lost its rights.
+    let endpoint = async {
+        client.as_ref()?;
+        checks::endpoint(settings).await
+    };
+    let (endpoint, control, write, kubelets, external) = tokio::join!(
+        endpoint,
+        control_plane(settings, control_nodes),
         write,
         unreachable_kubelets(&seen.nodes),
         external_members(settings)
     );
-    Ok(Observations {
+    if let Some(((_, own), check)) = seen.own.as_mut().zip(endpoint) {
+        own.facts.checks.insert(ENDPOINT.to_owned(), check);
+    }
+    Observations {
         control_nodes: control,
         write_error: write.as_ref().map(describe),
         unreachable_kubelets: kubelets,
         external_members: external,
         ..seen
-    })
+    }
 }
 
 /// The hash that a node has once it runs with the cluster's current settings.

@@ -9,6 +9,7 @@ use super::verdict::{Details, Verdict};
 use super::{Health, NodeStatus, Status};
 use crate::host::health::Disk;
 use crate::io::output::{short_duration, table};
+use crate::model::checks::State;
 use crate::model::configuration::overlay;
 
 impl Verdict {
@@ -50,6 +51,49 @@ pub(super) fn render(
     partial: bool,
     now: Timestamp,
 ) -> String {
+    let none = Details::default();
+    let rows = status.iter().flat_map(|(name, node)| {
+        let details = details.get(name).unwrap_or(&none);
+        component_rows(name, node, details)
+            .into_iter()
+            .chain(check_rows(name, details))
+    });
+    nodes_and_members(status.iter(), details, partial, now) + &components(rows.collect())
+}
+
+pub(super) fn components(mut rows: Vec<[String; 5]>) -> String {
+    rows.insert(
+        0,
+        ["NODE", "COMPONENT", "HEALTH", "LEADER", "CAUSE AND NEXT STEP"].map(str::to_owned),
+    );
+    table(&rows)
+}
+
+/// The checks that have not failed. The others are among the node's problems.
+fn check_rows(node: &str, details: &Details) -> impl Iterator<Item = [String; 5]> {
+    let shown = details
+        .facts
+        .checks
+        .iter()
+        .filter(|(_, check)| check.state != State::Failed);
+    shown.map(|(name, check)| {
+        [
+            node.to_owned(),
+            format!("check/{name}"),
+            format!("{:?}", check.state),
+            String::new(),
+            check.detail.clone(),
+        ]
+    })
+}
+
+/// Each table is followed by an empty line.
+pub(super) fn nodes_and_members<'a>(
+    status: impl Iterator<Item = (&'a String, &'a NodeStatus)>,
+    details: &BTreeMap<String, Details>,
+    partial: bool,
+    now: Timestamp,
+) -> String {
     let mut nodes = vec![
         [
             "NODE",
@@ -63,8 +107,6 @@ pub(super) fn render(
         .map(str::to_owned),
     ];
     let mut members = vec![["NODE", "STORE CLUSTER ID", "QUOTA USED", "DISK FREE"].map(str::to_owned)];
-    let mut components =
-        vec![["NODE", "COMPONENT", "HEALTH", "LEADER", "CAUSE AND NEXT STEP"].map(str::to_owned)];
     let time = |text: &Option<String>| text.as_ref()?.parse::<Timestamp>().ok();
     let none = Details::default();
     for (name, node) in status {
@@ -94,19 +136,13 @@ pub(super) fn render(
                 free(details.facts.store_disk),
             ]
         }));
-        components.extend(component_rows(name, node, details));
     }
     let members = (members.len() > 1).then(|| table(&members) + "\n");
-    format!(
-        "{}\n{}{}",
-        table(&nodes),
-        members.unwrap_or_default(),
-        table(&components)
-    )
+    format!("{}\n{}", table(&nodes), members.unwrap_or_default(),)
 }
 
 /// One row for each component, and one for each problem that belongs to none.
-fn component_rows(name: &str, node: &NodeStatus, details: &Details) -> Vec<[String; 5]> {
+pub(super) fn component_rows(name: &str, node: &NodeStatus, details: &Details) -> Vec<[String; 5]> {
     let report = &node.report;
     let mut rows: BTreeMap<_, _> = report
         .problems

@@ -14,6 +14,7 @@ use super::{Facts, Health, NodeStatus, PROBLEM_BYTES_MAX, Published, Status, adv
 use crate::host::health::Disk;
 use crate::io::output::short_duration;
 use crate::io::text::{printable, word};
+use crate::model::checks::State;
 use crate::operations::backup::remote;
 use crate::render::units;
 
@@ -135,6 +136,7 @@ impl Verdict {
         }
         verdict.apply_probes(&seen.control_nodes, seen.write_error.as_deref());
         verdict.apply_leaders(seen);
+        verdict.apply_checks();
         for (name, node) in &mut verdict.nodes {
             let details = verdict.details.entry(name.clone()).or_default();
             apply_details(node, details, seen);
@@ -145,6 +147,40 @@ impl Verdict {
 
     pub(crate) fn is_healthy(&self) -> bool {
         !self.nodes.is_empty() && self.nodes.values().all(NodeStatus::is_healthy)
+    }
+
+    /// Whether a check has no result yet.
+    pub(crate) fn is_pending(&self) -> bool {
+        let mut checks = self
+            .details
+            .values()
+            .flat_map(|details| details.facts.checks.values());
+        checks.any(|check| check.state == State::Pending)
+    }
+
+    /// Makes a problem of each failed check, unless the row of a silent node explains it.
+    fn apply_checks(&mut self) {
+        let is_silent = |nodes: &Status, name: &str| {
+            nodes
+                .get(name)
+                .is_some_and(|node| node.report.components.get(units::AGENT) == Some(&Health::Unknown))
+        };
+        for (name, details) in &mut self.details {
+            if is_silent(&self.nodes, name) {
+                details.facts.checks.clear();
+            }
+            for (kind, check) in &mut details.facts.checks {
+                if !check.peers.is_empty() && check.peers.iter().all(|peer| is_silent(&self.nodes, peer)) {
+                    check.state = State::NotMeasured;
+                    check.detail = format!("no report from {}", check.peers.join(", "));
+                } else if check.state == State::Failed {
+                    let report = &mut self.nodes.entry(name.clone()).or_default().report;
+                    report
+                        .problems
+                        .insert(format!("check/{kind}"), check.detail.clone());
+                }
+            }
+        }
     }
 
     fn add_node(&mut self, node: &Node, seen: &Observations) {
@@ -191,9 +227,15 @@ impl Verdict {
         );
     }
 
-    /// Replaces this machine's report, keeping what only its agent knows: the failures of its tasks.
+    /// Replaces this machine's report, keeping what only its agent knows: its checks and the failures of its tasks.
     fn add_own(&mut self, name: &str, own: Published, seen: &Observations) {
-        let Published { mut report, facts } = own.sanitized();
+        let Published {
+            mut report,
+            mut facts,
+        } = own.sanitized();
+        let reported = self.details.remove(name).unwrap_or_default().facts;
+        facts.checks = reported.checks.into_iter().chain(facts.checks).collect();
+        facts.probe_addresses = reported.probe_addresses;
         let registered = self.nodes.contains_key(name);
         let node = self.nodes.entry(name.to_owned()).or_default();
         for (task, problem) in std::mem::take(&mut node.report.problems) {

@@ -164,12 +164,14 @@ pub fn agent(settings: &Settings) -> Unit {
             .state_dir()
             .map(|dir| format!("--state-dir={}", text(dir))),
     );
+    // The status checks need CAP_SYS_ADMIN for their network namespaces.
     let capabilities = vec![
         "CAP_CHOWN",
         "CAP_DAC_OVERRIDE",
         "CAP_FOWNER",
         "CAP_NET_ADMIN",
         "CAP_NET_RAW",
+        "CAP_SYS_ADMIN",
     ];
     // The sandbox makes these read-only.
     let backups = settings.backup_dir();

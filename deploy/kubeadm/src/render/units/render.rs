@@ -185,7 +185,14 @@ fn sandbox(sandbox: &Sandbox, id_dir: Option<&str>) -> Vec<String> {
     } else {
         lines.push("ProtectSystem=yes".to_owned());
     }
-    lines.push(CONFINED.to_owned());
+    if sandbox.user.is_none() && sandbox.capabilities.contains(&"CAP_SYS_ADMIN") {
+        lines.push(CONFINED.replace(
+            "RestrictNamespaces=yes",
+            "RestrictNamespaces=net\nSystemCallFilter=~@mount",
+        ));
+    } else {
+        lines.push(CONFINED.to_owned());
+    }
     // The agent must start even if its backup directory was deleted, and so must the commands that create directories.
     let optional = if sandbox.user.is_none() || id_dir.is_some() {
         "-"

@@ -319,3 +319,65 @@ fn corruption_alarm_names_a_command_that_replaces_a_running_member() {
         &["repair member --force", "alarm disarm"],
     );
 }
+
+fn with_checks(checks: Value) -> Value {
+    let mut report = report();
+    report["checks"] = checks;
+    report
+}
+
+#[test]
+fn only_a_failed_check_is_a_problem() {
+    let mut seen = cluster();
+    let report = with_checks(json!({
+        "dns": {"state": "Failed", "detail": "open port 53"},
+        "service": {"state": "Pending"},
+        "pods": {"state": "NotMeasured", "detail": "no probe"},
+    }));
+    (seen.nodes[0], seen.nodes[3]) = (ready("c1", &report), ready("w", &report));
+    assert_bad(&seen, &["c1 check/dns", "w check/dns"], &["open port 53"]);
+    let text = Verdict::of(&seen).summarize(seen.now);
+    assert!(
+        text.contains("Not measured: pods on c1 and 1 more: no probe"),
+        "{text}"
+    );
+    assert!(text.contains("on c2 and 1 more: the agent is too old"), "{text}");
+}
+
+#[test]
+fn healthy_cluster_fits_on_one_screen() {
+    for workers in [4, 500] {
+        let mut seen = cluster();
+        let report = with_checks(json!({"dns": {"state": "Passed"}}));
+        seen.nodes
+            .extend((0..workers).map(|number| ready(&format!("w{number}"), &report)));
+        let text = Verdict::of(&seen).summarize(seen.now);
+        assert!(
+            text.lines().count() < 24 && text.contains(&format!("dns {workers}/{workers}")),
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn dead_control_node_takes_one_row() {
+    let mut seen = cluster();
+    seen.nodes[1] = node("c2", &report(), json!([{"type": "Ready", "status": "Unknown"}]));
+    seen.nodes[3] = ready(
+        "w",
+        &with_checks(json!({"pods": {"state": "Failed", "detail": "lost", "peers": ["c2"]}})),
+    );
+    *member(&mut seen, "c2") = Member::default();
+    seen.control_nodes.get_mut("c2").unwrap().api_error = Some("no route".into());
+    let rows = |seen: &Observations| {
+        let text = Verdict::of(seen).summarize(seen.now);
+        Vec::from_iter(
+            text.lines()
+                .filter(|line| line.contains(" Un"))
+                .map(str::to_owned),
+        )
+    };
+    assert!(matches!(&rows(&seen)[..], [row] if row.starts_with("c2") && row.contains("no heartbeat")));
+    member(&mut seen, "c2").cluster_id = Some("bb".into());
+    assert!(rows(&seen).concat().contains("belongs to cluster bb"));
+}

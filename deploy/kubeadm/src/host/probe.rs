@@ -1,0 +1,41 @@
+//! The means of the status checks: a pod without containers, its traffic, and a trial of the CNI plugins.
+//!
+//! Everything here blocks. The kernel then keeps the timeouts, so a starved process still finds the answers that came.
+
+pub(crate) mod cni;
+pub(crate) mod guard;
+pub(crate) mod namespace;
+pub(crate) mod pod;
+pub(crate) mod traffic;
+
+use std::process::Command;
+
+use crate::io::process;
+
+/// A health gate has a probe of its own, because the agent may be absent, old or restarting.
+#[derive(Clone, Copy)]
+pub(crate) enum Owner {
+    Agent,
+    Gate,
+}
+
+impl Owner {
+    /// The name of its nftables table, and its container ID in the CNI's records.
+    fn id(self) -> &'static str {
+        match self {
+            Self::Agent => "keelson-probe",
+            Self::Gate => "keelson-gate",
+        }
+    }
+
+    /// Its port on the bridge. keelson-network knows these names.
+    fn link(self) -> String {
+        self.id().replace('-', ".")
+    }
+}
+
+/// Runs `ip` or `nft`. The line must consist of constants and parsed values.
+fn run(program: &str, line: &str) -> anyhow::Result<String> {
+    let path = process::find(program).unwrap_or_else(|| program.into());
+    process::output(Command::new(path).args(line.split(' ')))
+}

@@ -1,0 +1,226 @@
+//! The results of trying what users need, as nodes report them, and the rules that turn attempts into results.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+
+use crate::io::text::{printable, word};
+
+pub(crate) const CNI: &str = "cni";
+pub(crate) const BRIDGE: &str = "bridge";
+pub(crate) const PODS: &str = "pods";
+pub(crate) const DNS: &str = "dns";
+pub(crate) const SERVICE: &str = "service";
+pub(crate) const ENDPOINT: &str = "endpoint";
+pub(crate) const INGRESS: &str = "ingress";
+pub(crate) const ALL: [&str; 7] = [CNI, BRIDGE, PODS, DNS, SERVICE, ENDPOINT, INGRESS];
+
+/// How many other nodes one node tries.
+pub(crate) const PEERS_MAX: usize = 3;
+const DETAIL_BYTES_MAX: usize = 400;
+/// How long attempts must keep failing to count. Restarts and overloaded machines cause shorter gaps.
+const CONFIRMATION: Duration = Duration::from_secs(15);
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Deserialize, Serialize)]
+pub(crate) enum State {
+    Passed,
+    Failed,
+    /// No current result, or a failure that is not confirmed yet.
+    Pending,
+    #[default]
+    #[serde(other)]
+    NotMeasured,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Check {
+    pub state: State,
+    /// The broken hop and the next step, or why nothing was measured.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub detail: String,
+    /// The nodes that did not answer.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub peers: Vec<String>,
+    /// The path includes a part that Keelson does not run, which may be absent or may refuse the probe on purpose.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub external: bool,
+}
+
+/// By name. Checks that do not apply to a node are missing.
+pub(crate) type Checks = BTreeMap<String, Check>;
+
+impl Check {
+    pub(crate) fn new(state: State, detail: impl Into<String>) -> Self {
+        Self {
+            state,
+            detail: detail.into(),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn passed() -> Self {
+        Self::new(State::Passed, "")
+    }
+
+    pub(crate) fn failed(detail: impl Into<String>) -> Self {
+        Self::new(State::Failed, detail)
+    }
+
+    pub(crate) fn not_measured(why: impl Into<String>) -> Self {
+        Self::new(State::NotMeasured, why)
+    }
+}
+
+/// Drops unknown checks, and escapes and shortens the texts, which a node chooses.
+pub(crate) fn sanitized(mut checks: Checks) -> Checks {
+    checks.retain(|name, _| ALL.contains(&name.as_str()));
+    for check in checks.values_mut() {
+        check.detail = printable(&check.detail, DETAIL_BYTES_MAX);
+        check.peers = check
+            .peers
+            .iter()
+            .take(PEERS_MAX)
+            .map(|name| word(name))
+            .collect();
+    }
+    checks
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("the {name} check passed before, but not now: {detail}")]
+pub(crate) struct Regression {
+    name: &'static str,
+    detail: String,
+}
+
+/// The rule of every health gate. An earlier failure does not count, since the change may be its cure.
+pub(crate) fn require_no_regression(before: &Checks, after: &Checks) -> Result<(), Regression> {
+    for name in ALL {
+        if let Some((before, after)) = before.get(name).zip(after.get(name))
+            && before.state == State::Passed
+            && matches!(after.state, State::Failed | State::Pending)
+        {
+            return Err(Regression {
+                name,
+                detail: after.detail.clone(),
+            });
+        }
+    }
+    Ok(())
+}
+
+#[derive(Default)]
+struct Past {
+    has_passed: bool,
+    failing_since: Option<Instant>,
+}
+
+/// Holds failures back until they last.
+#[derive(Default)]
+pub(crate) struct Confirmer(BTreeMap<String, Past>);
+
+impl Confirmer {
+    /// The results to report for the attempts that began at `began`.
+    pub(crate) fn confirm(&mut self, mut attempts: Checks, began: Instant) -> Checks {
+        self.0.retain(|name, _| attempts.contains_key(name));
+        for (name, check) in &mut attempts {
+            let past = self.0.entry(name.clone()).or_default();
+            past.has_passed |= check.state == State::Passed;
+            if check.state != State::Failed {
+                past.failing_since = None;
+            } else if check.external && !past.has_passed {
+                check.state = State::NotMeasured;
+                check.detail = format!(
+                    "it depends on a replaced add-on, and has not passed yet: {}",
+                    check.detail
+                );
+            } else if began.duration_since(*past.failing_since.get_or_insert(began)) < CONFIRMATION {
+                check.state = State::Pending;
+            }
+        }
+        attempts
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::State::{Failed, NotMeasured, Passed, Pending};
+    use super::*;
+
+    fn dns(state: State, external: bool) -> Checks {
+        [(
+            DNS.to_owned(),
+            Check {
+                state,
+                external,
+                ..Check::default()
+            },
+        )]
+        .into()
+    }
+
+    fn assert_reports(external: bool, steps: &[(u64, State, State)]) {
+        let (mut confirmer, start) = (Confirmer::default(), Instant::now());
+        for (second, attempt, expected) in steps {
+            let reported = confirmer.confirm(dns(*attempt, external), start + Duration::from_secs(*second));
+            assert_eq!(reported[DNS].state, *expected, "at {second} s");
+        }
+    }
+
+    #[test]
+    fn only_a_lasting_failure_counts() {
+        assert_reports(
+            false,
+            &[
+                (0, Failed, Pending),
+                (9, Passed, Passed),
+                (90, Failed, Pending),
+                (104, Failed, Pending),
+                (105, Failed, Failed),
+                (106, Passed, Passed),
+            ],
+        );
+    }
+
+    #[test]
+    fn replaced_addon_fails_only_after_it_has_worked() {
+        assert_reports(
+            true,
+            &[
+                (0, Failed, NotMeasured),
+                (60, Failed, NotMeasured),
+                (61, Passed, Passed),
+                (62, Failed, Pending),
+                (80, Failed, Failed),
+            ],
+        );
+    }
+
+    #[test]
+    fn gate_waits_only_for_what_passed_before() {
+        for (before, after, opens) in [
+            (Passed, Passed, true),
+            (Passed, Failed, false),
+            (Passed, Pending, false),
+            (Passed, NotMeasured, true),
+            (Failed, Failed, true),
+        ] {
+            assert_eq!(
+                require_no_regression(&dns(before, false), &dns(after, false)).is_ok(),
+                opens
+            );
+        }
+        require_no_regression(&dns(Passed, false), &Checks::new()).unwrap();
+    }
+
+    #[test]
+    fn accepts_unknown_states_and_bounds_a_nodes_text() {
+        let report =
+            serde_json::json!({"dns": {"state": "Later", "detail": "\x1b".repeat(999)}, "other": {}});
+        let checks = sanitized(serde_json::from_value(report).unwrap());
+        assert_eq!((checks.len(), checks[DNS].state), (1, NotMeasured));
+        assert!(checks[DNS].detail.len() <= DETAIL_BYTES_MAX && !checks[DNS].detail.contains('\x1b'));
+    }
+}
