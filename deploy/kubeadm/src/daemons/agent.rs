@@ -8,6 +8,7 @@ mod access;
 mod addon_units;
 mod backups;
 mod checks;
+mod endpoint;
 mod findings;
 mod images;
 mod manifests;
@@ -163,6 +164,10 @@ async fn withdraw_report(client: &Client, settings: &Settings) -> anyhow::Result
 async fn check_tasks(settings: &Arc<Settings>, findings: &Findings) {
     tokio::join!(
         findings.checks.measure(settings, || findings.request_report()),
+        repeat("follow the cluster's endpoint", RETRY_DELAY * 5, async || {
+            findings.checks.endpoint_failed.notified().await;
+            tokio::time::timeout(REPORT_INTERVAL, endpoint::follow(settings)).await?
+        }),
         repeat("serve metrics", RETRY_DELAY * 5, async || {
             findings.checks.serve_metrics(settings).await
         }),

@@ -38,6 +38,7 @@ struct Round {
 pub(super) struct Results {
     last: RefCell<Option<Round>>,
     outdated: Notify,
+    pub endpoint_failed: Notify,
     states: Family<[(&'static str, &'static str); 2], Gauge>,
     time: Gauge,
 }
@@ -66,6 +67,12 @@ impl Results {
                     .values()
                     .all(|check| matches!(check.state, State::Passed | State::NotMeasured));
             self.export(&checks);
+            if checks
+                .get(checks::ENDPOINT)
+                .is_some_and(|check| check.state == State::Failed)
+            {
+                self.endpoint_failed.notify_waiters();
+            }
             let round = Some(Round {
                 checks,
                 addresses: checker.addresses(),
