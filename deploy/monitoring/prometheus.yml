@@ -2,6 +2,7 @@
 # The files kubeconfig, token and ca.crt must be in this file's directory.
 global:
   scrape_interval: 30s
+rule_files: [alerts*.yml]
 
 scrape_configs:
   - job_name: etcd
@@ -60,6 +61,9 @@ scrape_configs:
   - job_name: kube-dns
     kubernetes_sd_configs: *nodes
     relabel_configs: [*node, {<<: *port, replacement: "$1:9153"}]
+  - job_name: keelson-agent
+    kubernetes_sd_configs: *nodes
+    relabel_configs: [*node, {<<: *port, replacement: "$1:10269"}]
 
   # Add-ons. Remove those that are disabled.
   - job_name: keelson-metrics

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Creates an identity for Prometheus in kubectl's current cluster, and writes a configuration and credentials to DIR.
 #   deploy/monitoring/setup.sh DIR
-# An existing DIR/prometheus.yml is kept.
+# An existing DIR/prometheus.yml or DIR/alerts.yml is kept.
 set -euo pipefail
 out=${1:?usage: setup.sh DIR}
 here=$(dirname "$0")
@@ -23,3 +23,4 @@ clusters: [{name: keelson, cluster: {server: "$server", certificate-authority: c
 users: [{name: prometheus, user: {tokenFile: token}}]
 END
 [ -e "$out/prometheus.yml" ] || cp "$here/prometheus.yml" "$out/"
+[ -e "$out/alerts.yml" ] || cp "$here/alerts.yml" "$out/"
