@@ -40,6 +40,9 @@ pub(crate) struct Check {
     /// The broken hop and the next step, or why nothing was measured.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub detail: String,
+    /// What was tried, if a change of the settings can move it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub target: Option<String>,
     /// The nodes that did not answer.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub peers: Vec<String>,
@@ -78,6 +81,7 @@ pub(crate) fn sanitized(mut checks: Checks) -> Checks {
     checks.retain(|name, _| ALL.contains(&name.as_str()));
     for check in checks.values_mut() {
         check.detail = printable(&check.detail, DETAIL_BYTES_MAX);
+        check.target = check.target.as_deref().map(word);
         check.peers = check
             .peers
             .iter()
@@ -95,11 +99,13 @@ pub(crate) struct Regression {
     detail: String,
 }
 
-/// The rule of every health gate. An earlier failure does not count, since the change may be its cure.
+/// The rule of every health gate. An earlier failure does not count, since the change may be its cure. Nor does
+/// a new target, which may work only once all nodes have changed.
 pub(crate) fn require_no_regression(before: &Checks, after: &Checks) -> Result<(), Regression> {
     for name in ALL {
         if let Some((before, after)) = before.get(name).zip(after.get(name))
             && before.state == State::Passed
+            && (after.target.is_none() || after.target == before.target)
             && matches!(after.state, State::Failed | State::Pending)
         {
             return Err(Regression {
@@ -213,6 +219,22 @@ mod tests {
             );
         }
         require_no_regression(&dns(Passed, false), &Checks::new()).unwrap();
+    }
+
+    #[test]
+    fn gate_ignores_a_new_endpoint() {
+        let at = |state, target: &str| {
+            Checks::from([(
+                ENDPOINT.to_owned(),
+                Check {
+                    state,
+                    target: Some(target.to_owned()),
+                    ..Check::default()
+                },
+            )])
+        };
+        require_no_regression(&at(Passed, "old"), &at(Failed, "new")).unwrap();
+        require_no_regression(&at(Passed, "old"), &at(Failed, "old")).unwrap_err();
     }
 
     #[test]

@@ -24,18 +24,25 @@ pub(crate) async fn endpoint(settings: &Settings) -> Option<Check> {
     if !settings.node.control_plane {
         return None;
     }
-    let mut server = settings.server();
+    let mut server = settings.server() + "/";
     let list = async {
         let config = keelson_client::load_config_at(Some(&settings.layout.conf("admin")), None).await?;
         server = config.cluster_url.to_string();
         let nodes = Api::<Node>::all(keelson_client::connect_config(config, "kubeadm")?);
         anyhow::Ok(nodes.list_metadata(&ListParams::default().limit(1)).await?)
     };
-    let error = match tokio::time::timeout(TIMEOUT, list).await {
-        Ok(Ok(_)) => return Some(Check::passed()),
-        Ok(Err(error)) => error,
-        Err(_) => anyhow::anyhow!("no response"),
+    let outcome = tokio::time::timeout(TIMEOUT, list).await;
+    let check = match outcome.unwrap_or_else(|_| Err(anyhow::anyhow!("no response"))) {
+        Ok(_) => Check::passed(),
+        Err(error) => broken_endpoint(settings, &server, &error),
     };
+    Some(Check {
+        target: Some(server),
+        ..check
+    })
+}
+
+fn broken_endpoint(settings: &Settings, server: &str, error: &anyhow::Error) -> Check {
     let step = match error.downcast_ref() {
         Some(kube::Error::Api(status)) if status.code == 403 => {
             "restore the ClusterRoleBinding kubeadm:cluster-admins with super-admin.conf"
@@ -49,11 +56,11 @@ pub(crate) async fn endpoint(settings: &Settings) -> Option<Check> {
         }
         _ => "check the machine, load balancer or DNS name behind controlPlaneEndpoint",
     };
-    let error = printable(&describe(&error), ERROR_BYTES_MAX);
-    Some(Check::failed(format!(
+    let error = printable(&describe(error), ERROR_BYTES_MAX);
+    Check::failed(format!(
         "admin.conf cannot list nodes at {}: {error}; {step}",
         server.trim_end_matches('/')
-    )))
+    ))
 }
 
 /// Tries both ports of the ingress that runs as the process `pid`, at the node's address.
