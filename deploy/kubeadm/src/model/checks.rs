@@ -20,7 +20,7 @@ pub(crate) const ALL: [&str; 7] = [CNI, BRIDGE, PODS, DNS, SERVICE, ENDPOINT, IN
 pub(crate) const PEERS_MAX: usize = 3;
 const DETAIL_BYTES_MAX: usize = 400;
 /// How long attempts must keep failing to count. Restarts and overloaded machines cause shorter gaps.
-const CONFIRMATION: Duration = Duration::from_secs(15);
+const CONFIRMATION: Duration = Duration::from_secs(12);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Deserialize, Serialize)]
 pub(crate) enum State {
@@ -183,8 +183,8 @@ mod tests {
                 (0, Failed, Pending),
                 (9, Passed, Passed),
                 (90, Failed, Pending),
-                (104, Failed, Pending),
-                (105, Failed, Failed),
+                (101, Failed, Pending),
+                (102, Failed, Failed),
                 (106, Passed, Passed),
             ],
         );
