@@ -26,7 +26,8 @@ const LIST_NODE_RESOURCES: &str = r#"
     findmnt -rno TARGET | grep -vx /run/netns
     ls /sys/class/net | grep -vx -e cni0 -e keelson.probe
     find "$1/kubelet" -maxdepth 2 -path '*/pods/*'
-    find /var/lib/cni /run/cni* /run/keelson* "$1/cni" -name '[0-9]*.*.*.*' ! -exec grep -q keelson-probe {} ';' -print 2> /dev/null || true
+    find /var/lib/cni /run/cni* /run/keelson* "$1/cni" -name '[0-9]*.*.*.*' \
+        ! -exec grep -q keelson-probe {} ';' -print 2> /dev/null || true
 "#;
 
 pub fn node_resources(dir: &Path) -> anyhow::Result<BTreeSet<String>> {

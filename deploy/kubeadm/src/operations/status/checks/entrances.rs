@@ -85,8 +85,8 @@ pub(super) async fn ingress(settings: &Settings, pid: Option<u32>) -> Option<Che
             if let Err(error) = persist(|timeout| knock(address, timeout)) {
                 let log = advice::log(INGRESS.unit);
                 return Ok(Check::failed(format!(
-                    "the ingress does not answer at {address} ({error}); look for a firewall rule or a hostPort on that \
-                    port, then {log}"
+                    "the ingress does not answer at {address} ({error}); look for a firewall rule or a \
+                    hostPort on that port, then {log}"
                 )));
             }
         }
