@@ -6,6 +6,7 @@ use clap::Subcommand;
 
 use super::node::LayoutArgs;
 use super::{backup, backup_target};
+use crate::operations::machine::Machine;
 
 #[derive(Debug, Subcommand)]
 pub enum RecoveryCommand {
@@ -42,7 +43,7 @@ pub async fn run(command: RecoveryCommand) -> anyhow::Result<()> {
         RecoveryCommand::Restore(args) => backup::restore(*args).await,
         RecoveryCommand::Repair(command) => repair::run(command).await,
         RecoveryCommand::Reconnect { endpoint, paths } => {
-            let _lock = crate::commands::upgrade::lock_for_repair(&paths.layout(), false)?;
+            let _lock = crate::commands::upgrade::lock_for_repair(&Machine, &paths.layout(), false).await?;
             crate::commands::restore::reconnect(paths.node()?, &endpoint).await
         }
         RecoveryCommand::RemoveControlNode { name, paths } => {

@@ -165,7 +165,7 @@ async fn plan(
 async fn apply(args: &UpgradeArgs, cluster_wide: bool) -> anyhow::Result<()> {
     let file = args.file()?;
     if args.dry_run {
-        return plan(args, &file, cluster_wide).await?.check_health();
+        return plan(args, &file, cluster_wide).await?.dry_run().await;
     }
     let layout = args.paths.layout();
     let _lock = layout.lock()?;

@@ -67,7 +67,7 @@ pub async fn run(command: RepairCommand) -> anyhow::Result<()> {
     | RepairCommand::Certificates { common, .. }
     | RepairCommand::Address { common, .. }) = &command;
     let (paths, dry_run) = (&common.paths, common.dry_run);
-    let engine = upgrade::lock_for_repair(&paths.layout(), dry_run)?;
+    let engine = upgrade::lock_for_repair(&Machine, &paths.layout(), dry_run).await?;
     let goal = match command {
         RepairCommand::Quorum { force, .. } => Goal::Quorum { force },
         RepairCommand::Member { from, force, .. } => Goal::Member { from, force },

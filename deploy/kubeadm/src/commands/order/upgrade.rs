@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, ensure};
 
 use crate::commands::upgrade::gate::Gate;
-use crate::commands::upgrade::journal::Journal;
+use crate::commands::upgrade::snapshot::Snapshot;
 use crate::host::package::Unpacked;
 use crate::host::release;
 use crate::host::scratch::Scratch;
@@ -17,6 +17,7 @@ use crate::io::{files, process, stream, yaml};
 use crate::model::layout::Layout;
 use crate::model::orders::{Package, Upgrade};
 use crate::model::settings::Settings;
+use crate::operations::machine::Machine;
 use crate::operations::{api, transfer};
 use crate::render::units;
 
@@ -51,15 +52,17 @@ pub(super) async fn run(
     })
     .await
     .context("nothing was changed, because the API is not ready")?;
-    let (before, record) = (Journal::capture(settings)?, files::read(&layout.record())?);
+    let (before, record) = (
+        Snapshot::capture(&Machine, settings)?,
+        files::read(&layout.record())?,
+    );
     drop(lock);
     if let Err(mut error) = switch(settings, action, &dir, scratch.path()).await {
         let _lock = layout.lock()?;
         // The new kubeadm has rolled back, unless it crashed or failed after its commit.
         if layout.rollback().exists() || files::read(&layout.record())? != record {
-            before.save()?;
-            before
-                .roll_back()
+            before.save(&Machine)?;
+            crate::commands::upgrade::roll_back(layout)
                 .await
                 .with_context(|| format!("{error:#}; the rollback failed too"))?;
             error = error.context("the node was rolled back after the new kubeadm ended with this error");

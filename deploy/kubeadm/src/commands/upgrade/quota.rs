@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
 
-use super::journal::Journal;
+use super::procedure::Upgrade;
+use super::target::{Scope, Target};
+use crate::engine::Engine;
 use crate::host::{services, store_client};
 use crate::io::output::say;
 use crate::io::process;
@@ -12,6 +14,7 @@ use crate::model::configuration::{Arg, Configuration, LocalEtcd};
 use crate::model::settings::Settings;
 use crate::model::store::Store;
 use crate::operations::api;
+use crate::operations::machine::Machine;
 use crate::operations::status::observe;
 use crate::operations::status::verdict::Member;
 use crate::phases::services::install;
@@ -68,16 +71,15 @@ pub(crate) async fn raise_if_exceeded(
         "upgrade",
         "The store is at its quota; restarting kube-store with the new one first",
     );
-    let journal = Journal::begin(old)?;
-    if let Err(error) = restart_store(&new, limit).await {
-        journal
-            .roll_back()
-            .await
-            .context("the rollback failed; retry with 'kubeadm upgrade rollback'")?;
-        return Err(error.context("the store does not start with the new quota, so the old one was put back"));
-    }
-    new.save()?;
-    journal.commit()?;
+    let target = Target {
+        old: old.clone(),
+        new: new.clone(),
+        changes: Vec::new(),
+        scope: Scope::Quota,
+    };
+    Engine::without_lock(&Machine, &old.layout, false)
+        .run(&mut Upgrade::to(&target, limit, true))
+        .await?;
     let client = api::admin(&new).await?;
     api::retry(WRITE_LIMIT, async || {
         // Before 0.3, the alarm did not clear by itself. If this fails, so does the write.
@@ -100,7 +102,7 @@ pub(crate) async fn raise_if_exceeded(
     }
 }
 
-async fn restart_store(new: &Settings, limit: Duration) -> anyhow::Result<()> {
+pub(super) async fn restart_store(new: &Settings, limit: Duration) -> anyhow::Result<()> {
     let pid = || anyhow::Ok(services::running(new.manager, &new.layout)?.get(STORE).copied());
     let before = pid()?;
     for unit in units::of(new)?.iter().filter(|unit| unit.name == STORE) {

@@ -1,0 +1,191 @@
+//! The effects that only upgrades need, and their implementation on the real machine.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::Result;
+
+use super::gate::Gate;
+use super::target::{Scope, Target};
+use crate::certificates::pki;
+use crate::commands::{init, reset};
+use crate::engine::Host;
+use crate::host::{certs, plugin_link, release, services};
+use crate::io::{files, process};
+use crate::model::addons;
+use crate::model::addons::optional::INGRESS;
+use crate::model::cluster::Cluster;
+use crate::model::layout::Layout;
+use crate::model::servers::Servers;
+use crate::model::settings::Settings;
+use crate::model::store::Store;
+use crate::operations::addons::{credentials, manifest};
+use crate::operations::machine::Machine;
+use crate::operations::{api, backup, cluster, encryption, legacy};
+use crate::phases::{self, Run};
+use crate::render::units::Unit;
+
+pub(crate) trait UpgradeHost: Host {
+    type Gate<'a>;
+
+    async fn open_gate<'a>(&self, settings: &'a Settings, limit: Duration) -> Self::Gate<'a>;
+    /// Restarts a unit and waits until it is healthy.
+    async fn restart(&self, gate: &mut Self::Gate<'_>, unit: &'static str) -> Result<()>;
+    async fn confirm_stable(&self, gate: &Self::Gate<'_>) -> Result<()>;
+    /// Restarts a member that cannot be healthy yet, because the store is at its quota.
+    async fn restart_full_store(&self, settings: &Settings, limit: Duration) -> Result<()>;
+    /// Where this kubeadm's binaries are installed.
+    fn release_dir(&self, layout: &Layout) -> Result<PathBuf>;
+    async fn fetch_cluster(&self, settings: &Settings) -> Result<Cluster>;
+    async fn upload_cluster(&self, settings: &Settings) -> Result<()>;
+    fn require_healthy_voters(&self, settings: &Settings) -> Result<()>;
+    fn back_up(&self, settings: &Settings) -> Result<PathBuf>;
+    /// Updates the credentials and objects that the new units need. The old units work with them too.
+    async fn prepare_upgrade(&self, target: &Target, restart: &[Unit]) -> Result<()>;
+    fn install(&self, settings: &Settings, unit: &Unit) -> Result<()>;
+    fn remove_units(&self, settings: &Settings, names: &[&str]) -> Result<()>;
+    /// Removes the rules and routes of a removed unit.
+    fn clean_up_after(&self, settings: &Settings, unit: &str) -> Result<()>;
+    /// Creates the directories and links that earlier releases lacked.
+    fn complete_layout(&self, settings: &Settings) -> Result<()>;
+    fn prune_releases(&self, target: &Target) -> Result<()>;
+    fn server_of(&self, kubeconfig: &Path) -> Result<String>;
+    /// The name of a process's program, if its file has been overwritten or removed.
+    fn replaced_program(&self, pid: u32) -> Option<String>;
+    fn copy_program(&self, pid: u32, to: &Path) -> Result<()>;
+    /// Deletes the NetworkPolicy table if it exists.
+    fn delete_policy_table(&self);
+}
+
+impl UpgradeHost for Machine {
+    type Gate<'a> = Gate<'a>;
+
+    async fn open_gate<'a>(&self, settings: &'a Settings, limit: Duration) -> Self::Gate<'a> {
+        Gate::new(settings, limit).with_checks().await
+    }
+
+    async fn restart(&self, gate: &mut Self::Gate<'_>, unit: &'static str) -> Result<()> {
+        gate.restart(unit).await
+    }
+
+    async fn confirm_stable(&self, gate: &Self::Gate<'_>) -> Result<()> {
+        gate.confirm_stable().await
+    }
+
+    async fn restart_full_store(&self, settings: &Settings, limit: Duration) -> Result<()> {
+        super::quota::restart_store(settings, limit).await
+    }
+
+    fn release_dir(&self, layout: &Layout) -> Result<PathBuf> {
+        release::directory(layout)
+    }
+
+    async fn fetch_cluster(&self, settings: &Settings) -> Result<Cluster> {
+        let client = connect(settings).await?;
+        api::retry(Duration::from_secs(15), async || Cluster::fetch(&client).await).await
+    }
+
+    async fn upload_cluster(&self, settings: &Settings) -> Result<()> {
+        let uploads = phases::select(
+            init::PHASES,
+            &["upload-config", "bootstrap-token"].map(str::to_owned),
+            &[],
+        )?;
+        Run::new(settings.clone(), phases::Options::default())
+            .execute(&uploads)
+            .await
+    }
+
+    fn require_healthy_voters(&self, settings: &Settings) -> Result<()> {
+        Store::of(settings).voters()?.require_healthy()
+    }
+
+    fn back_up(&self, settings: &Settings) -> Result<PathBuf> {
+        backup::take_and_prune(settings, "upgrade")
+    }
+
+    async fn prepare_upgrade(&self, target: &Target, restart: &[Unit]) -> Result<()> {
+        let (new, client) = (&target.new, connect(&target.old).await?);
+        Servers::record(new, &cluster::control_nodes(&client).await?)?;
+        if new.node.control_plane {
+            // Without a key, so that the previous version can still read everything.
+            encryption::ensure_file(new, false)?;
+            crate::operations::rights::reduce(&client, new).await?;
+            if !new.node.external_ca {
+                pki::leaves(new)?
+                    .iter()
+                    .try_for_each(|leaf| certs::add_missing_names(new, leaf))?;
+                // The key must exist when the unit starts, which hands it to the add-on's user.
+                if restart.iter().any(|unit| unit.name == INGRESS.unit) {
+                    certs::ensure_serving(new, &INGRESS.serving_leaf(new)?)?;
+                }
+            }
+        } else {
+            credentials::refresh_credentials(&client, new).await?;
+            credentials::shorten(&client, new).await;
+        }
+        if target.scope == Scope::Cluster {
+            for addon in crate::operations::addons::selection::fetch(&client)
+                .await?
+                .unwrap_or_default()
+            {
+                manifest::apply(&client, new, &addon).await?;
+            }
+            let shared = legacy::rights_are_shared(&client).await?;
+            for addon in addons::enabled(&new.cluster) {
+                addon.install(&client, new, shared).await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn install(&self, settings: &Settings, unit: &Unit) -> Result<()> {
+        phases::services::install(settings, unit)
+    }
+
+    fn remove_units(&self, settings: &Settings, names: &[&str]) -> Result<()> {
+        services::remove(settings.manager, &settings.layout, names)
+    }
+
+    fn clean_up_after(&self, settings: &Settings, unit: &str) -> Result<()> {
+        reset::clean_up_after(unit, &settings.bin_dir, &settings.layout)
+    }
+
+    fn complete_layout(&self, settings: &Settings) -> Result<()> {
+        plugin_link::create(&settings.layout);
+        phases::services::create_manifest_directory(settings)
+    }
+
+    fn prune_releases(&self, target: &Target) -> Result<()> {
+        release::prune(&target.new.layout, &[&target.old.bin_dir, &target.new.bin_dir])
+    }
+
+    fn server_of(&self, kubeconfig: &Path) -> Result<String> {
+        let server = keelson_base::kubeconfig::Kubeconfig::load(kubeconfig)?
+            .cluster
+            .server;
+        Ok(server.trim_end_matches('/').to_owned())
+    }
+
+    fn replaced_program(&self, pid: u32) -> Option<String> {
+        let path = std::fs::read_link(format!("/proc/{pid}/exe")).ok()?;
+        files::name(&path).strip_suffix(" (deleted)").map(str::to_owned)
+    }
+
+    fn copy_program(&self, pid: u32, to: &Path) -> Result<()> {
+        release::copy_program(format!("/proc/{pid}/exe").as_ref(), to)
+    }
+
+    fn delete_policy_table(&self) {
+        _ = process::output(Command::new("nft").args(["delete", "table", "inet", "keelson-policy"]));
+    }
+}
+
+async fn connect(settings: &Settings) -> Result<kube::Client> {
+    if settings.node.control_plane {
+        api::any_admin(settings).await
+    } else {
+        api::kubelet(settings).await
+    }
+}

@@ -1,0 +1,215 @@
+//! The plan and the steps of a node's upgrade.
+
+use std::fmt;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use serde::{Deserialize, Serialize};
+
+use super::host::UpgradeHost;
+use super::snapshot::Snapshot;
+use super::target::{OutdatedUnits, Scope, Target};
+use crate::engine::{Journal, Plan, Procedure, Resume};
+use crate::model::layout::Layout;
+use crate::render::units;
+
+pub(crate) struct Upgrade<'a, H: UpgradeHost> {
+    layout: &'a Layout,
+    /// A rollback needs none.
+    target: Option<&'a Target>,
+    /// How long each unit has to become healthy.
+    limit: Duration,
+    force: bool,
+    /// Whether a rollback waits until the node works again.
+    waits: bool,
+    outdated: OutdatedUnits,
+    gate: Option<H::Gate<'a>>,
+}
+
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+pub(crate) enum Step {
+    BackUp,
+    SaveSnapshot,
+    RestoreSnapshot,
+    Prepare,
+    Restart(String),
+    RestartFullStore,
+    ConfirmStable,
+    Upload,
+    Commit,
+    CompleteLayout,
+    Remove(String),
+    PruneReleases,
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::BackUp => write!(f, "check the store's members and take a backup"),
+            Self::SaveSnapshot => write!(f, "save the node's files for a rollback"),
+            Self::RestoreSnapshot => write!(f, "put the node's previous files back"),
+            Self::Prepare => write!(f, "update credentials and add-ons"),
+            Self::Restart(unit) => write!(f, "restart {unit}"),
+            Self::RestartFullStore => write!(f, "restart kube-store with the new quota"),
+            Self::ConfirmStable => write!(f, "check that the node stays healthy"),
+            Self::Upload => write!(f, "upload the cluster's configuration"),
+            Self::Commit => write!(f, "record the new settings; after this there is no rollback"),
+            Self::CompleteLayout => write!(f, "create missing directories and links"),
+            Self::Remove(unit) => write!(f, "remove {unit}"),
+            Self::PruneReleases => write!(f, "delete all releases but this one and the previous one"),
+        }
+    }
+}
+
+impl<'a, H: UpgradeHost> Upgrade<'a, H> {
+    pub(crate) fn to(target: &'a Target, limit: Duration, force: bool) -> Self {
+        Self {
+            target: Some(target),
+            limit,
+            force,
+            ..Self::unfinished(&target.old.layout, true)
+        }
+    }
+
+    /// Whichever upgrade the node has begun, for a rollback.
+    pub(crate) fn unfinished(layout: &'a Layout, waits: bool) -> Self {
+        Self {
+            layout,
+            target: None,
+            limit: Duration::ZERO,
+            force: false,
+            waits,
+            outdated: OutdatedUnits::default(),
+            gate: None,
+        }
+    }
+
+    fn target(&self) -> Result<&'a Target> {
+        self.target.context("the upgrade has no target")
+    }
+
+    fn gate(&mut self) -> Result<&mut H::Gate<'a>> {
+        self.gate.as_mut().context("the upgrade has not been prepared")
+    }
+
+    /// Restarting a store member while another is down could cost the quorum.
+    fn back_up(&self, host: &H) -> Result<()> {
+        let old = &self.target()?.old;
+        match host.require_healthy_voters(old).and_then(|()| host.back_up(old)) {
+            Ok(path) => host.say(Self::NAME, format!("Saved a backup to {}", path.display())),
+            Err(error) if self.force => host.warn(format!("{error:#}")),
+            Err(error) => return Err(error.context("nothing was changed; pass --force to upgrade anyway")),
+        }
+        Ok(())
+    }
+
+    async fn restart(&mut self, host: &H, name: &str) -> Result<()> {
+        let unit = self.outdated.restart.iter().find(|unit| unit.name == name);
+        let unit = unit.with_context(|| format!("this node has no unit {name}"))?;
+        host.install(&self.target()?.new, unit)?;
+        let name = unit.name;
+        host.restart(self.gate()?, name).await
+    }
+}
+
+impl<H: UpgradeHost> Procedure<H> for Upgrade<'_, H> {
+    const NAME: &'static str = "upgrade";
+    const RESUME: Resume = Resume::RollBack;
+    const BACK: Option<&'static str> = Some("kubeadm upgrade rollback");
+
+    type Facts = OutdatedUnits;
+    type Step = Step;
+
+    fn command(&self) -> String {
+        match self.target.map(|target| target.scope) {
+            Some(Scope::Cluster | Scope::Quota) => "kubeadm upgrade apply",
+            Some(Scope::Node) => "kubeadm upgrade node",
+            None => "kubeadm upgrade",
+        }
+        .to_owned()
+    }
+
+    async fn observe(&mut self, host: &H) -> Result<OutdatedUnits> {
+        self.outdated = self.target()?.outdated_units(host)?;
+        Ok(self.outdated.clone())
+    }
+
+    fn plan(&self, outdated: &OutdatedUnits) -> Result<Plan<Step>> {
+        let (target, mut plan) = (self.target()?, Plan::new());
+        plan.then(Step::SaveSnapshot).undo(Step::RestoreSnapshot);
+        if target.scope == Scope::Quota {
+            plan.then(Step::RestartFullStore);
+            plan.then(Step::Commit);
+            return Ok(plan);
+        }
+        if target.old.has_store() {
+            plan.prepare(Step::BackUp);
+        }
+        plan.then(Step::Prepare);
+        for unit in outdated.restart.iter().filter(|unit| unit.name != units::AGENT) {
+            plan.then(Step::Restart(unit.name.to_owned()));
+        }
+        plan.then(Step::ConfirmStable);
+        if target.scope == Scope::Cluster {
+            plan.then(Step::Upload);
+        }
+        plan.then(Step::Commit);
+        plan.point_of_no_return();
+        plan.then(Step::CompleteLayout);
+        for name in &outdated.remove {
+            plan.then(Step::Remove((*name).to_owned()));
+        }
+        // The agent comes last: its report tells the control plane that this node is upgraded.
+        plan.then(Step::Restart(units::AGENT.to_owned()));
+        if target.old.bin_dir != target.new.bin_dir {
+            plan.then(Step::PruneReleases);
+        }
+        Ok(plan)
+    }
+
+    async fn apply(&mut self, host: &H, step: &Step) -> Result<()> {
+        match step {
+            Step::BackUp => self.back_up(host),
+            Step::SaveSnapshot => Snapshot::capture(host, &self.target()?.old)?.save(host),
+            Step::RestoreSnapshot => match Snapshot::load(host, self.layout)? {
+                Some(snapshot) => snapshot.restore(host, self.waits).await,
+                None => Ok(()),
+            },
+            Step::Prepare => {
+                let target = self.target()?;
+                host.prepare_upgrade(target, &self.outdated.restart).await?;
+                host.retarget_kubeconfigs(&target.new)?;
+                self.gate = Some(host.open_gate(&target.new, self.limit).await);
+                Ok(())
+            }
+            Step::Restart(name) => self.restart(host, name).await,
+            Step::RestartFullStore => {
+                let restarted = host.restart_full_store(&self.target()?.new, self.limit).await;
+                restarted.context("the store does not start with the new quota")
+            }
+            Step::ConfirmStable => host.confirm_stable(self.gate()?).await,
+            Step::Upload => host.upload_cluster(&self.target()?.new).await,
+            Step::Commit => {
+                host.save_settings(&self.target()?.new)?;
+                host.remove(&self.layout.rollback())
+            }
+            Step::CompleteLayout => host.complete_layout(&self.target()?.new),
+            Step::Remove(name) => {
+                host.remove_units(&self.target()?.new, &[name])?;
+                host.clean_up_after(&self.target()?.new, name)
+            }
+            Step::PruneReleases => host.prune_releases(self.target()?),
+        }
+    }
+
+    /// An earlier release leaves only the snapshot, and removes only that when it rolls back.
+    fn migrate(&self, host: &H, journal: &mut Option<Journal<Step>>) -> Result<()> {
+        if host.exists(&self.layout.rollback()) {
+            let journal = journal.get_or_insert_with(|| Journal::new(self.command()));
+            (journal.undo, journal.is_committed) = (vec![Step::RestoreSnapshot], false);
+        } else if let Some(journal) = journal {
+            journal.undo.clear();
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,198 @@
+//! What an upgrade leads to: the node's new settings, and the units that differ from them.
+
+use std::path::Path;
+
+use anyhow::ensure;
+
+use super::host::UpgradeHost;
+use crate::model::addons::optional;
+use crate::model::changes::Change;
+use crate::model::cluster::Cluster;
+use crate::model::configuration::Configuration;
+use crate::model::settings::Settings;
+use crate::operations::legacy;
+use crate::phases::services::files_of;
+use crate::render::units::{self, Unit};
+
+pub(crate) struct Target {
+    pub(crate) old: Settings,
+    pub(crate) new: Settings,
+    pub(crate) changes: Vec<Change>,
+    pub(crate) scope: Scope,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Scope {
+    Node,
+    /// The node and the cluster-wide objects, as in `upgrade apply`.
+    Cluster,
+    /// Only the quota of the node's store member.
+    Quota,
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct OutdatedUnits {
+    pub(super) restart: Vec<Unit>,
+    pub(super) remove: Vec<&'static str>,
+}
+
+impl Target {
+    /// The settings of a signed order replace those in the API.
+    pub(crate) async fn observe(
+        host: &impl UpgradeHost,
+        old: Settings,
+        ordered: Option<Cluster>,
+        file: &Configuration,
+        patches: Option<&Path>,
+        scope: Scope,
+    ) -> anyhow::Result<Self> {
+        let mut new = Settings {
+            bin_dir: host.release_dir(&old.layout)?,
+            unfinished: None,
+            ..old.clone()
+        };
+        new.cluster = match ordered {
+            Some(cluster) => cluster,
+            None => {
+                let mut fetched = host.fetch_cluster(&old).await?;
+                fetched.fill_missing_documents(&old.cluster);
+                fetched
+            }
+        };
+        ensure!(
+            scope == Scope::Cluster || !new.cluster.agentless,
+            "run 'kubeadm upgrade apply' on the control node first"
+        );
+        if old.cluster.agentless {
+            legacy::keep_local_settings(&old, &mut new)?;
+        }
+        let changes = reconfigure(&old, &mut new, file, patches)?;
+        Ok(Self {
+            old,
+            new,
+            changes,
+            scope,
+        })
+    }
+
+    /// The units whose files or binaries differ from what is running.
+    pub(super) fn outdated_units(&self, host: &impl UpgradeHost) -> anyhow::Result<OutdatedUnits> {
+        let Self { old, new, .. } = self;
+        let (running, mut remove) = (host.running(old)?, host.installed(&old.layout, units::ALL));
+        let mut wanted = units::of(new)?;
+        // Running add-ons pass the health gate too. One that is down must not block an upgrade; the agent updates it.
+        let addons = optional::ALL
+            .iter()
+            .filter(|addon| running.contains_key(addon.unit) && remove.contains(&addon.unit));
+        wanted.extend(addons.map(|addon| units::optional::unit(new, addon)));
+        remove
+            .retain(|name| !units::optional::is_unit(name) && !wanted.iter().any(|unit| unit.name == *name));
+        let mut restart = Vec::new();
+        for unit in wanted.into_iter().filter(|unit| unit.name != "containerd") {
+            let same_files = files_of(new, &unit)?
+                .iter()
+                .all(|(path, text)| host.read(path).is_ok_and(|old| old == *text));
+            let same_binary = running
+                .get(unit.name)
+                .is_some_and(|pid| host.replaced_program(*pid).is_none());
+            if !same_files || !same_binary || unit.name == units::AGENT || old.cluster.agentless {
+                restart.push(unit);
+            }
+        }
+        Ok(OutdatedUnits { restart, remove })
+    }
+}
+
+/// Applies the operator's file and patches to `new`, which has the cluster's stored settings, and checks the result.
+/// Returns what changes for the cluster or for this node.
+pub(crate) fn reconfigure(
+    old: &Settings,
+    new: &mut Settings,
+    file: &Configuration,
+    patches: Option<&Path>,
+) -> anyhow::Result<Vec<Change>> {
+    let endpoint = &mut new.cluster.config.control_plane_endpoint;
+    if endpoint.is_none() && new.cluster.keelson.virtual_ip.is_none() {
+        endpoint.clone_from(&old.cluster.config.control_plane_endpoint);
+    }
+    let stored = new.clone();
+    new.cluster = stored.cluster.with(file)?;
+    new.cluster.agentless = false;
+    let held = [&stored, old].map(|settings| settings.cluster.keelson.virtual_ip);
+    let added = new
+        .cluster
+        .keelson
+        .virtual_ip
+        .filter(|ip| !held.contains(&Some(*ip)));
+    if let Some(why) = added.and_then(crate::phases::preflight::other_holder) {
+        anyhow::bail!(why);
+    }
+    if let Some(dir) = patches {
+        crate::model::patches::update(&mut new.node.patches, dir, file.replaces())?;
+    }
+    if new.node.control_plane {
+        refuse_unsafe_changes(old, new)?;
+    }
+    units::check(new)?;
+    let mut all = Vec::from_iter(
+        [&stored, old]
+            .into_iter()
+            .flat_map(|base| crate::render::changes::between(base, new)),
+    );
+    all.sort_by(|a, b| a.path.cmp(&b.path));
+    all.dedup_by(|a, b| a.path == b.path);
+    Ok(all)
+}
+
+/// These changes could pass the health gate and still lose data or break every pod.
+fn refuse_unsafe_changes(old: &Settings, new: &Settings) -> anyhow::Result<()> {
+    let fixed = |settings: &Settings| {
+        let cluster = &settings.cluster;
+        let primary = |list: &str| list.split(',').next().unwrap_or_default().to_owned();
+        [
+            ("networking.podSubnet", primary(cluster.pod_cidr())),
+            ("networking.serviceSubnet", primary(cluster.service_cidr())),
+            ("networking.dnsDomain", cluster.dns_domain().to_owned()),
+            (
+                "etcd",
+                if cluster.is_stacked() {
+                    settings.store_dir().display().to_string()
+                } else {
+                    "external".to_owned()
+                },
+            ),
+        ]
+    };
+    for ((field, was), (_, is)) in fixed(old).into_iter().zip(fixed(new)) {
+        ensure!(
+            was == is,
+            "{field} cannot change from {was} to {is} in an upgrade"
+        );
+    }
+    let own_keys = !old.cluster.agentless && !crate::model::encryption::is_managed(&old.cluster);
+    ensure!(
+        !(own_keys && crate::model::encryption::is_managed(&new.cluster)),
+        "dropping encryption-provider-config would make Secrets unreadable"
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refuses_to_move_the_store() {
+        let mut old = crate::model::settings::tests::sample();
+        old.layout = crate::model::layout::Layout::default();
+        let new = old.clone();
+        assert!(refuse_unsafe_changes(&old, &new).is_ok());
+        old.cluster.config.etcd.local.data_dir = Some("/data".into());
+        assert!(
+            refuse_unsafe_changes(&old, &new)
+                .unwrap_err()
+                .to_string()
+                .starts_with("etcd cannot change")
+        );
+    }
+}
