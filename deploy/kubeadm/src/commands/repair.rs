@@ -6,6 +6,7 @@
 pub(crate) mod address;
 pub(crate) mod host;
 mod member;
+mod membership;
 mod quorum;
 mod step;
 
@@ -16,6 +17,7 @@ use anyhow::ensure;
 
 use self::host::RepairHost;
 pub(super) use self::host::drop_signatures;
+use self::membership::Membership;
 use self::step::Step;
 use crate::engine::{Plan, Procedure, Resume};
 use crate::host::store_client::Probe;
@@ -55,8 +57,8 @@ pub(crate) struct Facts {
     /// Their store members.
     peers: Vec<Probe>,
     own: Probe,
-    /// The number of members, if this node's has quorum.
-    members: Option<usize>,
+    /// Known only if this node's member has quorum.
+    membership: Option<Membership>,
     /// An environment file that sets `--node-ip`.
     address_override: Option<&'static str>,
 }
@@ -84,7 +86,13 @@ impl<H: RepairHost> Procedure<H> for Repair {
             _ => host.other_control_nodes(settings),
         };
         if let Goal::Address(new) = self.goal {
+            let own = settings
+                .has_store()
+                .then(|| host.probe(&Store::of(settings)).ok()?.pop());
             return Ok(Facts {
+                membership: own
+                    .flatten()
+                    .and_then(|own| Membership::observe(host, settings, &own)),
                 has_address: host.has_address(new),
                 others,
                 address_override: address::find_override(host, settings)?,
@@ -102,13 +110,12 @@ impl<H: RepairHost> Procedure<H> for Repair {
             let recorded = host.read(&store::id_file(&settings.layout));
             own.cluster_id = recorded.unwrap_or_default().trim().to_owned();
         }
-        let members = own.has_quorum().then(|| host.members(&store).ok()).flatten();
         Ok(Facts {
             has_address: host.has_address(settings.node.address),
             peers: host.probe(&Store::on(settings, &others))?,
             others,
+            membership: Membership::observe(host, settings, &own),
             own,
-            members: members.map(|members| members.len()),
             address_override: None,
         })
     }

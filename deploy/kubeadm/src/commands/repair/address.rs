@@ -22,6 +22,10 @@ pub(super) fn plan(settings: &Settings, facts: &Facts, new: IpAddr) -> anyhow::R
     if let Some(file) = facts.address_override {
         bail!("{file} sets --node-ip: remove it there first");
     }
+    // One or two voters lose their quorum in any restart.
+    if let Some(membership) = facts.membership.filter(|membership| membership.voters > 2) {
+        membership.require_quorum_without_own()?;
+    }
     let mut others = facts.others.clone();
     // An interrupted run may have listed the new address already.
     others.retain(|other| other.ip() != new);

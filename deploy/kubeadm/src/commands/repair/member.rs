@@ -41,6 +41,14 @@ pub(super) fn plan(
             );
         }
         Repair::Replace(peers) => {
+            // The quorum of a cluster that this node is leaving does not matter.
+            let stays = facts
+                .peers
+                .iter()
+                .any(|peer| peer.has_quorum() && peer.cluster_id == facts.own.cluster_id);
+            if let Some(membership) = facts.membership.filter(|_| stays) {
+                membership.require_quorum_without_own()?;
+            }
             plan.prepare(Step::CopyConfiguration("member".to_owned()));
             plan.prepare(Step::CheckDiskSpace);
             // This fails if the others had their quorum only together with this member.

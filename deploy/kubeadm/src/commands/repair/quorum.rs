@@ -10,11 +10,11 @@ use crate::host::store_client::Probe;
 use crate::model::settings::Settings;
 
 pub(super) fn plan(settings: &Settings, facts: &Facts, force: bool) -> anyhow::Result<Plan<Step>> {
-    if facts.members.is_some_and(|members| members > 1) {
+    if facts.membership.is_some_and(|membership| membership.members > 1) {
         bail!("the store has quorum; remove a lost control node with 'kubeadm remove-control-node NAME'");
     }
     // An interrupted run has come this far.
-    let is_alone = facts.members.is_some();
+    let is_alone = facts.membership.is_some();
     check_survivors(&facts.own, &facts.peers, force || is_alone)?;
     let lost: Vec<IpAddr> = facts.others.iter().map(SocketAddr::ip).collect();
     let mut plan = Plan::new();
