@@ -5,6 +5,10 @@
 
 mod compat;
 
+// Procedures on simulated machines.
+#[cfg(test)]
+mod sim;
+
 // Flags and dispatch.
 pub mod cli;
 

@@ -95,7 +95,8 @@ pub(in crate::commands) fn set_address(settings: &mut Settings, new: IpAddr) {
     settings.inspect_host();
 }
 
-/// Tells the store where this node's member is now. One of several has no quorum until then, so the others are asked first.
+/// Tells the store where this node's member is now. One of several has no quorum until then, so the others are
+/// asked first.
 pub(in crate::commands) async fn update_member(
     settings: &Settings,
     others: &[SocketAddr],

@@ -78,9 +78,9 @@ fn choose(own: &Probe, others: &[Probe], force: bool, chosen: bool) -> anyhow::R
             (true, _) => Ok(Repair::Nothing),
             (false, true) => Ok(Repair::Recover),
             (false, false) => bail!(
-                "no other store member has quorum. Start the other control nodes, or name one with --from. If a majority \
-                 is lost for good, run 'kubeadm repair quorum' on the node with the best data, then this command on \
-                 the others"
+                "no other store member has quorum. Start the other control nodes, or name one with --from. If a \
+                 majority is lost for good, run 'kubeadm repair quorum' on the node with the best data, then this \
+                 command on the others"
             ),
         };
     };
@@ -93,8 +93,8 @@ fn choose(own: &Probe, others: &[Probe], force: bool, chosen: bool) -> anyhow::R
     if !agree || (!chosen && sources.len() < 2 && others.iter().chain([own]).any(is_disputed)) {
         bail!(
             "the control nodes belong to different store clusters. On each node with the wrong data, run 'systemctl \
-             stop kube-store', which lets the other members start, and then 'kubeadm repair member --from ADDRESS' with \
-             the address of a node that has the right data"
+             stop kube-store', which lets the other members start, and then 'kubeadm repair member --from ADDRESS' \
+             with the address of a node that has the right data"
         );
     }
     Ok(Repair::Replace(

@@ -1,0 +1,44 @@
+//! A deterministic simulation of kubeadm: seeded histories of commands, faults and mistakes on machines in memory.
+//!
+//! `docs/decisions/0014-procedure-engine.md` says which product code runs here and which is replaced.
+
+mod command;
+mod engine_tests;
+mod history;
+mod host;
+mod invariants;
+mod machine;
+mod manifests;
+mod repair_host;
+mod service;
+mod setup;
+mod store;
+mod upgrade_host;
+mod world;
+
+use std::collections::BTreeMap;
+
+/// `KEELSON_SIM_SEEDS=1..=10000` selects other seeds. The first history with a violation is printed.
+#[test]
+fn histories_keep_the_invariants() {
+    let seeds = std::env::var("KEELSON_SIM_SEEDS").unwrap_or("1..=40".to_owned());
+    let (first, last) = seeds.split_once("..=").unwrap_or((&seeds, &seeds));
+    let (mut failed, mut counts) = (Vec::new(), BTreeMap::<String, u32>::new());
+    let mut starts = setup::Starts::default();
+    for seed in first.parse().unwrap()..=last.parse().unwrap() {
+        let world = history::run(seed, &mut starts);
+        if let Some(violation) = &world.violation {
+            if failed.is_empty() {
+                println!("{}", world.log.join("\n"));
+            }
+            println!("seed {seed}: {violation}");
+            failed.push(seed);
+        }
+        for outcome in world.outcomes {
+            *counts.entry(outcome).or_default() += 1;
+        }
+    }
+    println!("{counts:#?}");
+    assert!(!counts.is_empty(), "no command ran");
+    assert!(failed.is_empty(), "{} seeds have violations", failed.len());
+}

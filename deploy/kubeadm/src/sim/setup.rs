@@ -1,0 +1,302 @@
+//! Starting clusters and restored ones. Their settings and units are the product's; their keys are empty files.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::rc::Rc;
+
+use serde_json::json;
+
+use super::host::{Fault, SimHost};
+use super::invariants::leaves;
+use super::machine::Machine;
+use super::store::Data;
+use super::world::World;
+use crate::certificates::{kubeconfig, pki};
+use crate::commands::restore;
+use crate::commands::upgrade::host::UpgradeHost;
+use crate::engine::{Host, UnitAction};
+use crate::model::adoption::Adoption;
+use crate::model::cluster::Cluster;
+use crate::model::layout::Layout;
+use crate::model::servers::Servers;
+use crate::model::service_manager::ServiceManager;
+use crate::model::settings::{self, Settings};
+use crate::model::{encryption, hardening};
+use crate::operations::backup::Manifest;
+use crate::render::{objects, units};
+
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) enum Kind {
+    Plain,
+    VirtualIp,
+    Hardened,
+    Adopted,
+    ExternalEtcd,
+    OtherNetwork,
+}
+
+/// Builds each starting cluster once.
+#[derive(Default)]
+pub(super) struct Starts(BTreeMap<(Kind, u8), World>);
+
+pub(super) struct Backup {
+    settings: Settings,
+    servers: Servers,
+    data: Rc<Data>,
+    manifests: Vec<(PathBuf, String)>,
+}
+
+impl Starts {
+    pub fn get(&mut self, kind: Kind, control_nodes: u8) -> World {
+        self.0
+            .entry((kind, control_nodes))
+            .or_insert_with(|| create(kind, control_nodes))
+            .clone()
+    }
+}
+
+pub(super) fn address(number: u8) -> IpAddr {
+    [192, 0, 2, number].into()
+}
+
+fn founder(kind: Kind) -> Settings {
+    let mut settings = settings::tests::sample();
+    (settings.layout, settings.manager) = (Layout::default(), ServiceManager::Systemd);
+    settings.bin_dir = settings.layout.releases().join("first");
+    settings.node.address = address(1);
+    match kind {
+        Kind::Plain => {}
+        Kind::VirtualIp => settings.cluster.keelson.virtual_ip = Some([192, 0, 2, 200].into()),
+        Kind::Hardened => hardening::enable(&mut settings).unwrap(),
+        Kind::Adopted | Kind::OtherNetwork => settings.cluster.keelson.network.disabled = true,
+        Kind::ExternalEtcd => {
+            let file = |name| settings.layout.pki_file(name);
+            settings.cluster.config.etcd.external = serde_json::from_value(json!({
+                "endpoints": ["https://etcd.example:2379"], "caFile": file("etcd/ca.crt"),
+                "certFile": file("external.crt"), "keyFile": file("external.key"),
+            }))
+            .unwrap();
+        }
+    }
+    settings
+}
+
+/// The control nodes and one worker.
+fn create(kind: Kind, control_nodes: u8) -> World {
+    let mut world = World {
+        has_external_etcd: kind == Kind::ExternalEtcd,
+        release: "first".into(),
+        ..World::default()
+    };
+    let mut settings = founder(kind);
+    world.commit(0, |data| data.upload(&settings));
+    let stored = world.stores[&0].cluster().unwrap();
+    world.expected.settings = Rc::new([&settings.cluster, &stored].map(leaves));
+    for node in 0..=control_nodes {
+        let machine = Machine::blank(
+            format!("n{node}"),
+            address(node + 1),
+            node < control_nodes,
+            world.next_id(),
+        );
+        (settings.node.name, settings.node.address) = (machine.name.clone(), machine.address);
+        settings.node.control_plane = machine.is_control;
+        world.machines.push(machine);
+        let node = usize::from(node);
+        if settings.has_store() {
+            let id = world.add_member(0, node, false);
+            world.write_data(node, id);
+        }
+        // Upstream's kubeadm keeps sa.pub private.
+        write_credentials(
+            &mut world.machines[node],
+            &settings,
+            if kind == Kind::Adopted { 0o600 } else { 0o644 },
+        );
+        if kind == Kind::Adopted {
+            world.install(node, &adoption(&settings).interim_settings());
+        }
+        world.install(node, &settings);
+        world.record(node, &settings);
+        settings.cluster = stored.clone();
+        settings.node.initial_cluster = Some("peers".to_owned());
+    }
+    world.run_agents();
+    world
+}
+
+fn adoption(settings: &Settings) -> Adoption {
+    serde_json::from_value(json!({
+        "stage": "Adopted", "settings": settings, "shared": {"cluster": settings.cluster, "controlNodes": []},
+        "kubeletServer": "", "manifests": {}, "dropInMasks": [], "replaced": {},
+    }))
+    .unwrap()
+}
+
+fn write_credentials(machine: &mut Machine, settings: &Settings, public_key_mode: u32) {
+    let layout = &settings.layout;
+    let leaves = pki::leaves(settings).unwrap();
+    let names = leaves.iter().map(|leaf| leaf.file);
+    for name in names.chain(["ca", "front-proxy-ca", "etcd/ca", "external"]) {
+        machine.write(&layout.pki_file(&format!("{name}.crt")), "", 0o644);
+        machine.write(&layout.pki_file(&format!("{name}.key")), "", 0o600);
+    }
+    for (name, mode) in [
+        ("sa.pub", public_key_mode),
+        ("sa.key", 0o600),
+        (encryption::FILE, 0o600),
+    ] {
+        machine.write(&layout.pki_file(name), "", mode);
+    }
+    for (_, path, _) in hardening::files(layout) {
+        machine.write(&path, "", 0o600);
+    }
+    for identity in kubeconfig::identities(settings) {
+        machine.write(
+            &layout.conf(identity.file),
+            &kubeconfig::server_for(settings, identity.file),
+            0o600,
+        );
+    }
+}
+
+impl Data {
+    pub fn upload(&mut self, settings: &Settings) {
+        self.apply_config_map(&settings.cluster.config_map(&settings.endpoint()));
+        self.apply_config_map(&objects::kubelet_config_map(
+            &objects::kubelet_configuration(settings).unwrap(),
+        ));
+    }
+
+    pub fn apply_config_map(&mut self, config_map: &serde_json::Value) {
+        let documents: BTreeMap<String, String> = serde_json::from_value(config_map["data"].clone()).unwrap();
+        Rc::make_mut(&mut self.documents).extend(documents);
+    }
+
+    pub fn cluster(&self) -> anyhow::Result<Cluster> {
+        thread_local!(static PARSED: std::cell::RefCell<BTreeMap<Vec<String>, Cluster>> = Default::default());
+        let documents = Vec::from_iter(self.documents.values().cloned());
+        PARSED.with_borrow_mut(|parsed| {
+            if !parsed.contains_key(&documents) {
+                parsed.insert(documents.clone(), Cluster::from_uploaded(&documents)?);
+            }
+            Ok(parsed[&documents].clone())
+        })
+    }
+}
+
+impl World {
+    fn install(&mut self, node: usize, settings: &Settings) {
+        let host = SimHost::new(self, node, Fault::None);
+        for unit in units::of(settings).unwrap() {
+            host.install(settings, &unit).unwrap();
+            host.control(settings, UnitAction::Start, &[unit.name]).unwrap();
+        }
+    }
+
+    fn record(&mut self, node: usize, settings: &Settings) {
+        let host = SimHost::new(self, node, Fault::None);
+        host.save_settings(settings).unwrap();
+        host.save_servers(&settings.layout, &Servers::new(settings, &Default::default()))
+            .unwrap();
+        if settings.node.control_plane {
+            self.commit(self.store_id, |data| {
+                _ = data
+                    .control_nodes
+                    .insert(settings.node.name.clone(), settings.api_address())
+            });
+        }
+    }
+
+    /// Each agent follows the list of control nodes, and that of the first control node its manifests.
+    pub fn run_agents(&mut self) {
+        let Ok(store) = self.any_api() else { return };
+        let servers = Servers {
+            control_nodes: self.stores[&store].control_nodes.values().copied().collect(),
+            endpoint: String::new(),
+        };
+        let (path, text) = (
+            Layout::default().api_servers(),
+            serde_json::to_string(&servers).unwrap(),
+        );
+        for machine in &mut self.machines {
+            if machine.running.contains_key(units::AGENT) && machine.read(&path) != Some(&text) {
+                machine.write(&path, &text, 0o644);
+            }
+        }
+        self.apply_manifests(self.control_nodes()[0]);
+    }
+
+    /// Takes a backup, which the operator copies off the machine. Those of 0.3.0 hold no manifests.
+    pub fn back_up(&mut self, node: usize, with_manifests: bool) -> anyhow::Result<PathBuf> {
+        let (data, id) = (self.stores[&self.api(node)?].clone(), self.next_id());
+        let machine = &mut self.machines[node];
+        let settings = machine.settings();
+        let path = settings.backup_dir().join(format!("backup-{id}.tar"));
+        machine.write(&path, "", 0o600);
+        self.expected.backups.push((node, path.display().to_string()));
+        let files = machine
+            .below(&settings.layout.cluster_manifests())
+            .into_iter()
+            .filter(|_| with_manifests);
+        self.backup = Some(Rc::new(Backup {
+            manifests: files
+                .map(|path| (path.clone(), machine.read(&path).unwrap().to_owned()))
+                .collect(),
+            servers: serde_json::from_str(machine.read(&settings.layout.api_servers()).unwrap())?,
+            settings,
+            data,
+        }));
+        Ok(path)
+    }
+
+    /// Loses every control node, and restores the backup on a blank machine with the name of the one that took it.
+    pub fn restore(&mut self, backup: &Backup) {
+        self.lose(&self.control_nodes());
+        let mut settings = backup.settings.clone();
+        let manifest: Manifest = serde_json::from_value(json!({
+            "format": 1, "settings": settings, "servers": backup.servers, "keys": {},
+        }))
+        .unwrap();
+        settings.cluster = restore::cluster_of(&manifest);
+        settings.node.initial_cluster = None;
+        settings.bin_dir = settings.layout.releases().join("first");
+        let mut machine = Machine::blank(
+            settings.node.name.clone(),
+            settings.node.address,
+            true,
+            self.next_id(),
+        );
+        write_credentials(&mut machine, &settings, 0o644);
+        for (path, text) in &backup.manifests {
+            machine.write(path, text, 0o600);
+        }
+        let node = self.machines.len();
+        self.machines.push(machine);
+        self.store_id = self.found_store(node, backup.data.clone());
+        self.expected.objects = backup.data.objects.clone();
+        self.commit(self.store_id, |data| {
+            data.control_nodes.clear();
+            data.upload(&settings);
+        });
+        self.install(node, &settings);
+        self.record(node, &settings);
+        self.outcomes.push("restore: done".to_owned());
+    }
+
+    pub fn lose(&mut self, nodes: &[usize]) {
+        self.allow_new_endpoint();
+        for node in nodes {
+            self.machines[*node].switch_off();
+            self.machines[*node].is_lost = true;
+        }
+    }
+
+    /// An endpoint that is a node's address has to follow the nodes.
+    pub fn allow_new_endpoint(&mut self) {
+        if !self.expected.settings[0].contains_key("/keelson/virtualIP") {
+            self.expected.changed.insert("/config/controlPlaneEndpoint");
+        }
+    }
+}
