@@ -132,7 +132,11 @@ impl<'a, H: Host> Engine<'a, H> {
             }
             return Err(cause.context(failure));
         }
-        journal::remove(self.host, &self.layout, P::NAME)
+        if let Err(error) = journal::remove(self.host, &self.layout, P::NAME) {
+            self.host
+                .warn(format!("the {} is done; delete its journal: {error:#}", P::NAME));
+        }
+        Ok(())
     }
 
     /// Undoes an unfinished run. Returns whether there was one that could be undone.
