@@ -164,6 +164,8 @@ impl<'a, H: Host> Engine<'a, H> {
     ) -> anyhow::Result<()> {
         journal.position.steps = journal.done.len() + plan.entries.len();
         for entry in &plan.entries {
+            // The previous step may have discarded what a rollback needs, so this holds even if the save fails.
+            journal.is_committed |= entry.is_committed;
             let begun = journal.with_begun(entry);
             self.save::<P>(&begun)?;
             *journal = begun;

@@ -76,7 +76,6 @@ impl<S: Clone + Display + PartialEq + Serialize + DeserializeOwned> Journal<S> {
         let mut next = self.clone();
         next.position.step = entry.step.to_string();
         next.position.number = self.done.len() + 1;
-        next.is_committed |= entry.is_committed;
         // An interrupted attempt at this step has recorded its undo already.
         next.undo
             .extend(entry.undo.clone().filter(|undo| self.undo.last() != Some(undo)));
