@@ -1,6 +1,6 @@
 //! A deterministic simulation of kubeadm: seeded histories of commands, faults and mistakes on machines in memory.
 //!
-//! `docs/decisions/0014-procedure-engine.md` says which product code runs here and which is replaced.
+//! `docs/decisions/0015-procedure-engine.md` says which product code runs here and which is replaced.
 
 mod command;
 mod engine_tests;
