@@ -69,6 +69,11 @@ impl Objects {
         }
     }
 
+    /// Has these pods set up their volumes again, without waiting for their back-off.
+    pub(crate) fn notify(&self, pod_uids: &HashSet<String>) {
+        (self.config_maps.changed)(pod_uids);
+    }
+
     /// Ends the watches only this pod needed.
     pub fn release(&self, pod_uid: &str) {
         self.config_maps.release(pod_uid);

@@ -5,8 +5,10 @@ use super::nfs::Export;
 use crate::resources::volumes::csi::source::Source;
 use crate::rules::pod;
 use k8s_openapi::api::core::v1::{
-    HostPathVolumeSource, PersistentVolume, PersistentVolumeClaim, Pod, Volume,
+    HostPathVolumeSource, Node, PersistentVolume, PersistentVolumeClaim, Pod, Volume,
 };
+use keelson_rules::node_affinity;
+use kube::ResourceExt;
 
 /// Why a pod cannot use a claim.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -107,6 +109,28 @@ pub(crate) fn backend(
         })),
         _ => Err(Error::Unsupported(name.into())),
     }
+}
+
+/// Whether the node satisfies the volume's `nodeAffinity`.
+pub(super) fn is_reachable_from(volume: &PersistentVolume, node: &Node) -> bool {
+    let affinity = volume.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref());
+    let required = affinity.and_then(|affinity| affinity.required.as_ref());
+    let label = |key: &str| node.labels().get(key).map(String::as_str);
+    required.is_none_or(|required| node_affinity::selects(required, &node.name_any(), label))
+}
+
+/// Whether only one pod may use the volume.
+pub(super) fn is_exclusive(volume: &PersistentVolume) -> bool {
+    let mut modes = volume.spec.iter().flat_map(|spec| &spec.access_modes).flatten();
+    modes.any(|mode| mode == "ReadWriteOncePod")
+}
+
+pub(super) fn mount_options(volume: &PersistentVolume) -> &[String] {
+    let options = volume
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.mount_options.as_deref());
+    options.unwrap_or_default()
 }
 
 /// The group that the volume's annotation gives to the pods that use it.

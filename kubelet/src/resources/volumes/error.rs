@@ -32,6 +32,16 @@ pub(crate) enum Error {
     UnsupportedProjection,
     #[error("hostPath type check failed: {0} is not {1}")]
     HostPathType(String, &'static str),
+    #[error("no matching NodeSelectorTerms")]
+    NodeAffinity,
+    #[error("mount options are not supported for this volume type")]
+    MountOptions,
+    #[error("path {0:?} does not exist")]
+    MissingPath(String),
+    #[error("{0} is a device: mount it on the node and use that directory, or set volumeMode to Block")]
+    LocalDevice(String),
+    #[error(transparent)]
+    Program(#[from] crate::system::program::Error),
     #[error("applyFSGroup failed for vol {0}: {1}")]
     FsGroup(String, io::Error),
     #[error("{}: {}", .0.display(), .1)]

@@ -22,6 +22,7 @@ pub mod payload;
 mod persistent;
 pub mod setup;
 pub mod tokens;
+mod users;
 
 pub(crate) use error::Error;
 pub use setup::{MountError, Volumes};

@@ -1,9 +1,13 @@
 //! tmpfs and bind mounts of volumes, and their removal.
 
+use crate::system::program;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use std::fs;
 use std::io;
 use std::path::Path;
+use std::time::Duration;
+
+const REMOUNT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Mounts a tmpfs on `dir` unless one is there.
 pub fn tmpfs(dir: &Path, size_bytes: Option<i64>) -> io::Result<()> {
@@ -59,8 +63,10 @@ pub fn ensure_bound(source: &Path, target: &Path, read_only: bool) -> io::Result
 }
 
 /// Creates `target` and bind-mounts `source` on it, unless that is done. Unmounting below `target` leaves `source` as it is.
-pub(super) fn ensure_bound_as_slave(source: &Path, target: &Path) -> io::Result<()> {
-    if mounts_below(target)?.is_empty() {
+/// Returns whether the mount is new.
+pub(super) fn ensure_bound_as_slave(source: &Path, target: &Path) -> io::Result<bool> {
+    let is_new = mounts_below(target)?.is_empty();
+    if is_new {
         super::layout::create_private(target)?;
         bind(source, target)?;
         for propagation in [MsFlags::MS_SLAVE, MsFlags::MS_SHARED] {
@@ -72,6 +78,20 @@ pub(super) fn ensure_bound_as_slave(source: &Path, target: &Path) -> io::Result<
                 None::<&str>,
             )?;
         }
+    }
+    Ok(is_new)
+}
+
+/// Adds options such as `noexec` to a bind mount. The file system's other mounts keep theirs.
+pub(super) async fn add_bind_options(target: &Path, options: &[String]) -> Result<(), program::Error> {
+    if !options.is_empty() {
+        let options = format!("remount,bind,{}", options.join(","));
+        program::run(
+            "mount",
+            &["-o", &options, &target.to_string_lossy()],
+            REMOUNT_TIMEOUT,
+        )
+        .await?;
     }
     Ok(())
 }

@@ -4,17 +4,19 @@ use super::claim_paths::{self, DISPLACED, LOCAL};
 use super::claims::{self, Backend};
 use super::csi::names;
 use super::setup::{check_host_path_off_thread, group};
+use super::users::Request;
 use super::{Error, MountError, Volumes, iscsi, mount, nfs, ownership};
 use crate::rules::pod;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Volume, VolumeMount};
 use kube::{Api, ResourceExt};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 /// The annotation that the volumes of the default StorageClass have.
 const DEFAULT_CLASS: (&str, &str) = ("pv.kubernetes.io/provisioned-by", "keelson.io/local-path");
+const HOST_PATH: &str = "kubernetes.io~host-path";
 
 /// A claim as one pod uses it.
 struct Claim<'a> {
@@ -23,6 +25,30 @@ struct Claim<'a> {
     volume: PersistentVolume,
     backend: Backend,
     read_only: bool,
+}
+
+impl Claim<'_> {
+    fn request(&self) -> Request {
+        let name = self.volume.name_any();
+        let (id, aliases) = match &self.backend {
+            Backend::Driver(source) => (names::volume(&source.driver, &source.handle), vec![name]),
+            Backend::Directory(source) => (name, vec![source.path.clone()]),
+            Backend::Nfs(_) | Backend::Iscsi(_) => (name, Vec::new()),
+        };
+        Request {
+            id,
+            aliases,
+            is_exclusive: claims::is_exclusive(&self.volume),
+        }
+    }
+
+    fn failed(&self, step: &'static str, error: impl std::error::Error) -> MountError {
+        MountError {
+            step,
+            volume: self.volume.name_any(),
+            why: error.to_string(),
+        }
+    }
 }
 
 impl Volumes {
@@ -40,6 +66,7 @@ impl Volumes {
             return Ok(None);
         }
         let claim = self.resolve(pod, users, name).await.map_err(failed)?;
+        self.acquire(pod, &claim).await?;
         if let Some(group) = claims::group(&claim.volume) {
             self.claim_groups
                 .lock()
@@ -85,6 +112,30 @@ impl Volumes {
             linked.map_err(|error| failed(Error::Path(link, error)))?;
         }
         Ok(again)
+    }
+
+    /// Makes the checks that precede a pod's first mount of a volume. The pod may have bypassed the scheduler.
+    async fn acquire(&self, pod: &Pod, claim: &Claim<'_>) -> Result<(), MountError> {
+        let (uid, request) = (pod::uid(pod), claim.request());
+        if self.users.lock().has_acquired(uid, &request) {
+            return Ok(());
+        }
+        let node_name = pod::spec(pod).node_name.as_deref().unwrap_or_default();
+        let node = self.node.get("", node_name).unwrap_or_default();
+        if !claims::is_reachable_from(&claim.volume, &node) {
+            return Err(claim.failed("NodeAffinity check", Error::NodeAffinity));
+        }
+        let checked = check_local_path(&claim.volume).await;
+        checked.map_err(|error| claim.failed("NewMounter initialization", error))?;
+        let mut users = self.users.lock();
+        // Releases before 0.4 ignored these options, and their pods keep working.
+        let has_options = !claims::mount_options(&claim.volume).is_empty();
+        if plugin(claim) == HOST_PATH && has_options && !users.uses(uid, &request) {
+            return Err(claim.failed("MountOptionSupport check", Error::MountOptions));
+        }
+        users
+            .acquire(uid, &request)
+            .map_err(|error| claim.failed("SetUp", error))
     }
 
     /// The groups that the pod's PersistentVolumes add to its own supplemental groups.
@@ -149,13 +200,20 @@ impl Volumes {
             let is_done = root_group == group && applies_group_once(pod, &claim.volume);
             // As upstream, only the first mount applies `fsGroup`.
             if !is_in_use && !is_done {
-                let applied = ownership::apply_for_pod(pod, source.clone(), group).await;
+                // The administrator's path may be a link. Links inside the volume are never followed.
+                let directory = tokio::fs::canonicalize(&source).await?;
+                let applied = ownership::apply_for_pod(pod, directory, group).await;
                 applied.map_err(|error| Error::FsGroup(claim.volume.name_any(), error))?;
             }
         }
         let (from, to) = (source.clone(), target.clone());
         let bound = tokio::task::spawn_blocking(move || mount::ensure_bound_as_slave(&from, &to)).await?;
-        bound.map_err(|error| Error::Path(target.clone(), error))?;
+        let is_new = bound.map_err(|error| Error::Path(target.clone(), error))?;
+        // The link is made last. A running pod's mount is left as it is, unless it had to be made again.
+        let is_linked = |user: &&Volume| claim_paths::link(&self.root, pod, &user.name).is_symlink();
+        if is_new || !claim.users.iter().any(is_linked) {
+            mount::add_bind_options(&target, claims::mount_options(&claim.volume)).await?;
+        }
         // A slave does not pass a container's mounts back to the directory.
         let is_bidirectional = |mount: &VolumeMount| {
             mount.mount_propagation.as_deref() == Some("Bidirectional")
@@ -187,6 +245,21 @@ impl Volumes {
     }
 }
 
+async fn check_local_path(volume: &PersistentVolume) -> Result<(), Error> {
+    let Some(local) = volume.spec.as_ref().and_then(|spec| spec.local.as_ref()) else {
+        return Ok(());
+    };
+    let path = local.path.clone();
+    match tokio::fs::metadata(&path).await {
+        Ok(meta) if meta.file_type().is_block_device() && !claims::is_block(volume) => {
+            Err(Error::LocalDevice(path))
+        }
+        Ok(_) => Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Err(Error::MissingPath(path)),
+        Err(error) => Err(Error::Path(path.into(), error)),
+    }
+}
+
 /// Whether a volume that already has the pod's `fsGroup` is left as it is.
 ///
 /// Databases refuse group-writable data, so this is the default on the default StorageClass.
@@ -209,7 +282,7 @@ fn plugin(claim: &Claim<'_>) -> &'static str {
         .is_some_and(|spec| spec.local.is_some());
     match claim.backend {
         Backend::Directory(_) if is_local => LOCAL,
-        Backend::Directory(_) => "kubernetes.io~host-path",
+        Backend::Directory(_) => HOST_PATH,
         Backend::Nfs(_) => nfs::DIRECTORY,
         Backend::Iscsi(_) => iscsi::DIRECTORY,
         Backend::Driver(_) => names::DIRECTORY,

@@ -8,6 +8,7 @@ use super::metrics::Metrics;
 use super::nfs::{self, Export};
 use super::payload::{self, Payload, Select};
 use super::tokens::Tokens;
+use super::users::{self, Users};
 use super::{claim_paths, claims};
 use super::{host_path, mount, ownership, pod_dir};
 use crate::resources::objects::{Missing, Objects};
@@ -32,7 +33,7 @@ use std::time::Instant;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("MountVolume.{step} failed for volume \"{volume}\" : {why}")]
 pub struct MountError {
-    /// `WaitForAttach`, `MountDevice`, `SetUp` or `NodeExpandVolume`.
+    /// A check, or `WaitForAttach`, `MountDevice`, `SetUp` or `NodeExpandVolume`.
     pub step: &'static str,
     pub volume: String,
     pub why: String,
@@ -62,6 +63,8 @@ pub struct Volumes {
     pub(super) root: PathBuf,
     pub(super) client: kube::Client,
     pub(super) metrics: Arc<Metrics>,
+    pub(super) node: Informer<Node>,
+    pub(super) users: Arc<parking_lot::Mutex<Users>>,
     objects: Arc<Objects>,
     tokens: Arc<Tokens>,
     pub csi: Arc<Csi>,
@@ -84,6 +87,8 @@ impl Volumes {
         let csi = Csi::new(root.clone(), node_name, client.clone(), node, tokens.clone());
         Volumes {
             iscsi: Iscsi::new(root.clone()),
+            node: node.clone(),
+            users: Arc::new(Users::load(&root).into()),
             iscsi_paths: Default::default(),
             claim_groups: Default::default(),
             metrics: Arc::default(),
@@ -135,6 +140,7 @@ impl Volumes {
             }
         }
         if errors.is_empty() {
+            self.users.lock().confirm(pod::uid(pod));
             Ok(refresh)
         } else {
             Err(errors)
@@ -161,16 +167,14 @@ impl Volumes {
         };
         off_thread(unmount_pod).await??;
         self.iscsi.release(pod_uid).await?;
+        let waiting = self.users.lock().release(pod_uid);
+        self.objects.notify(&waiting);
         Ok(off_thread(remove_tree).await??)
     }
 
     /// Uids of the pods that have a directory here.
     pub fn pods(&self) -> Vec<String> {
-        let entries = fs::read_dir(self.root.join("pods"))
-            .into_iter()
-            .flatten()
-            .flatten();
-        entries.filter_map(|e| e.file_name().into_string().ok()).collect()
+        users::file_names(&self.root.join("pods"))
     }
 
     async fn ensure_one(
