@@ -16,7 +16,7 @@ use crate::rules::{pod, preemption};
 use crate::settings::limits;
 use crate::worker::{Eviction, Host, Mailbox, Worker};
 use k8s_openapi::api::core::v1::Pod;
-use keelson_client::EventType;
+use keelson_client::{Event, EventType, Informer};
 use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -52,6 +52,36 @@ impl Pods {
             workers: Mutex::default(),
             adopted: found.keys().cloned().collect(),
         })
+    }
+
+    /// Takes the pods of a watch from now on. Returns when the first list is in.
+    pub(crate) async fn follow(self: &Arc<Self>, watched: &Informer<Pod>) {
+        let first_list = Arc::new(Mutex::new(Some(Vec::new())));
+        let (pods, collected) = (self.clone(), first_list.clone());
+        watched.on(move |event| match collected.lock().as_mut() {
+            Some(events) => events.push(event.clone()),
+            None => pods.apply(event),
+        });
+        watched.synced().await;
+        // Later events wait for this lock.
+        let mut first_list = first_list.lock();
+        let mut events = first_list.take().unwrap_or_default();
+        // Admission must see the pods that already run. Of the others, the oldest wins.
+        events.sort_by_key(|event| {
+            let pod = event.object();
+            (
+                !self.adopted.contains(pod::uid(pod)),
+                pod.metadata.creation_timestamp.clone(),
+            )
+        });
+        events.iter().for_each(|event| self.apply(event));
+    }
+
+    fn apply(self: &Arc<Self>, event: &Event<Pod>) {
+        match event {
+            Event::Added(pod) | Event::Modified { new: pod, .. } => self.put(pod),
+            Event::Deleted(pod) => self.gone(pod),
+        }
     }
 
     /// A pod was added or changed.
@@ -314,6 +344,7 @@ impl Pods {
                 message: "Pod was rejected as the node is shutting down.".into(),
             });
         }
+        admission::check_apparmor(pod, crate::system::machine::has_apparmor)?;
         if let Some(cpus) = &self.host.cpus {
             cpus.policy.admit(pod)?;
         }

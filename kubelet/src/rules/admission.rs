@@ -4,7 +4,7 @@ use crate::rules::eviction::pressure::Conditions;
 use crate::rules::eviction::rank;
 use crate::rules::runtime::resources::{self, Qos};
 use crate::rules::{pod, sysctls};
-use k8s_openapi::api::core::v1::{Pod, Taint};
+use k8s_openapi::api::core::v1::{AppArmorProfile, Pod, Taint};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use keelson_rules::{node_affinity, taints};
 use std::collections::BTreeMap;
@@ -108,6 +108,25 @@ fn check_platform(pod: &Pod, node: &NodeView<'_>) -> Result<(), Refusal> {
         );
     }
     Ok(())
+}
+
+/// Refuses a pod that asks for an AppArmor profile on a host that cannot enforce it.
+pub(crate) fn check_apparmor(pod: &Pod, is_enabled: impl FnOnce() -> bool) -> Result<(), Refusal> {
+    let confines =
+        |profile: &Option<AppArmorProfile>| profile.iter().any(|profile| profile.type_ != "Unconfined");
+    let mut of_pod = pod::spec(pod).security_context.iter();
+    let is_required = of_pod.any(|context| confines(&context.app_armor_profile))
+        || pod::members(pod).any(|member| {
+            let context = member.container.security_context.as_ref();
+            context.is_some_and(|context| confines(&context.app_armor_profile))
+        });
+    if !is_required || is_enabled() {
+        return Ok(());
+    }
+    Err(Refusal {
+        reason: "AppArmor".into(),
+        message: "Cannot enforce AppArmor: AppArmor is not enabled on the host".into(),
+    })
 }
 
 /// Checks that the pod's requests fit. Extended resources that the node does not have are cluster-level ones and pass.
@@ -329,6 +348,21 @@ pub(crate) mod tests {
                     .as_deref(),
                 reason
             );
+        }
+    }
+
+    #[test]
+    fn apparmor_profile_needs_a_host_with_apparmor() {
+        for (profile, is_enabled, is_admitted) in [
+            ("RuntimeDefault", false, false),
+            ("Localhost", true, true),
+            ("Unconfined", false, true),
+        ] {
+            let confined = json!({"securityContext": {"appArmorProfile": {"type": profile}}});
+            for spec in [json!({"initContainers": [confined]}), confined] {
+                let pod = serde_json::from_value(json!({"spec": spec})).unwrap();
+                assert_eq!(check_apparmor(&pod, || is_enabled).is_ok(), is_admitted, "{spec}");
+            }
         }
     }
 }

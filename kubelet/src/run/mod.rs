@@ -177,12 +177,7 @@ async fn feed(host: &Arc<Host>, pods: &Arc<Pods>) {
         crate::rules::pod::annotate_source(pod);
         *pod = Pod::clone(pod);
     });
-    let feed = pods.clone();
-    watched.on(move |event| match event {
-        Event::Added(pod) | Event::Modified { new: pod, .. } => feed.put(pod),
-        Event::Deleted(pod) => feed.gone(pod),
-    });
-    watched.synced().await;
+    pods.follow(&watched).await;
 }
 
 /// Starts the background tasks.

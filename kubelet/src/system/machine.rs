@@ -169,3 +169,8 @@ pub fn threads() -> (i64, i64) {
         limit("/proc/sys/kernel/pid_max").min(limit("/proc/sys/kernel/threads-max")),
     )
 }
+
+/// Whether the kernel enforces AppArmor profiles.
+pub(crate) fn has_apparmor() -> bool {
+    std::fs::read("/sys/module/apparmor/parameters/enabled").is_ok_and(|value| value.starts_with(b"Y"))
+}
