@@ -7,5 +7,6 @@ pub mod lease;
 pub mod log_rotation;
 pub mod node_status;
 pub mod plugins;
+pub(crate) mod resource_slices;
 pub mod shutdown;
 pub mod volume_expansion;

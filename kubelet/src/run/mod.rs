@@ -189,6 +189,11 @@ fn start_loops(config: &Config, host: &Arc<Host>, pods: &Arc<Pods>) {
     tokio::spawn(image_gc::run(host.as_ref().into(), pods.clone()));
     let registry = config.root_dir.join(PLUGINS_REGISTRY);
     tokio::spawn(plugins::follow(registry, host.as_ref().into()));
+    tokio::spawn(crate::loops::resource_slices::run(
+        host.client.clone(),
+        config.node_name.clone(),
+        host.claims.reachable(),
+    ));
     if let Err(error) = serve_device_plugins(&host.devices)
         .and_then(|()| pod_resources::serve(&config.root_dir, host.as_ref().into(), pods.clone()))
     {

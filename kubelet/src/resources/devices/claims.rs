@@ -1,23 +1,23 @@
 //! Dynamic resource allocation: has drivers prepare a pod's ResourceClaims, and unprepare them after their last pod.
 
+use super::connection::{Client, Connection, Reachable};
 use super::{Error, TIMEOUT};
 use crate::resources::volumes::pod_dir;
 use crate::rules::pod;
 use crate::system::checkpoint;
-use crate::system::socket::{self, request};
+use crate::system::socket::request;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use keelson_proto::cri::v1::CdiDevice;
-use keelson_proto::dra::{self as pb, dra_plugin_client::DraPluginClient};
+use keelson_proto::dra as pb;
 use keelson_rules::devices::{self, ClaimName};
 use kube::Api;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
-use tonic::transport::Channel;
+use tokio::sync::watch;
 
-const VERSION: &str = "v1.DRAPlugin";
 const FILE: &str = "claims.json";
 
 /// One driver's part of one claim.
@@ -60,16 +60,14 @@ impl Prepared {
     }
 }
 
-/// A driver's name and its connection.
-type Driver = (String, DraPluginClient<Channel>);
-
 /// The DRA drivers of the node; clones share them.
 #[derive(Clone)]
 pub struct Claims {
     root: PathBuf,
     client: kube::Client,
-    /// By registration. During a rolling update a driver has two, and the newer one is used.
-    drivers: Arc<parking_lot::Mutex<BTreeMap<u64, Driver>>>,
+    /// By registration. During a rolling update a driver has two, and the newest that answers is used.
+    drivers: Arc<parking_lot::Mutex<BTreeMap<u64, Connection>>>,
+    reachable: Reachable,
     /// Keeps a shared claim from being unprepared while another pod begins to use it.
     changing: Arc<tokio::sync::Mutex<()>>,
 }
@@ -80,6 +78,7 @@ impl Claims {
             root,
             client,
             drivers: Default::default(),
+            reachable: Default::default(),
             changing: Default::default(),
         }
     }
@@ -91,13 +90,8 @@ impl Claims {
         endpoint: PathBuf,
         versions: &[String],
     ) -> Result<(), Error> {
-        if !versions.iter().any(|version| version == VERSION) {
-            return Err(Error::Version(VERSION));
-        }
-        self.drivers.lock().insert(
-            registration,
-            (name.into(), DraPluginClient::new(socket::channel(endpoint))),
-        );
+        let connection = Connection::new(registration, name, endpoint, versions, self.reachable.clone())?;
+        self.drivers.lock().insert(registration, connection);
         tracing::info!(driver = name, "DRA driver registered");
         Ok(())
     }
@@ -106,13 +100,20 @@ impl Claims {
         self.drivers.lock().remove(&registration);
     }
 
-    fn driver(&self, name: &str) -> Result<DraPluginClient<Channel>, Error> {
+    /// The names of the drivers that accept connections, by registration.
+    pub(crate) fn reachable(&self) -> watch::Receiver<BTreeMap<u64, String>> {
+        self.reachable.subscribe()
+    }
+
+    fn driver(&self, name: &str) -> Result<Client, Error> {
+        let reachable = self.reachable.borrow().clone();
         let found = self
             .drivers
             .lock()
-            .values()
-            .rfind(|(driver, _)| driver == name)
-            .map(|(_, client)| client.clone());
+            .iter()
+            .filter(|(_, driver)| driver.name == name)
+            .max_by_key(|(registration, _)| reachable.contains_key(registration))
+            .map(|(_, driver)| driver.client.clone());
         found.ok_or_else(|| Error::NotRegistered(name.into()))
     }
 
@@ -147,6 +148,7 @@ impl Claims {
             .collect::<Result<_, _>>()?;
         let path = self.path(pod::uid(pod));
         let guard = self.changing.lock().await;
+        self.check_predecessors(&parts)?;
         checkpoint::write(&path, &parts)?;
         drop(guard);
         for (part, mut driver) in parts.iter_mut().zip(drivers) {
@@ -176,6 +178,24 @@ impl Claims {
                 .collect();
         }
         Ok(checkpoint::write(&path, &parts)?)
+    }
+
+    /// A deleted claim of the same name may still have the devices that were allocated to the new one.
+    fn check_predecessors(&self, parts: &[Prepared]) -> Result<(), Error> {
+        let all = checkpoint::read_all_pods::<Vec<Prepared>>(&self.root, FILE)?;
+        for old in all.into_iter().flat_map(|(_, parts)| parts) {
+            if parts
+                .iter()
+                .any(|new| new.namespace == old.namespace && new.name == old.name && new.uid != old.uid)
+            {
+                let why = format!(
+                    "old ResourceClaim with same name {} and different UID {} still exists",
+                    old.name, old.uid
+                );
+                return Err(Error::Claim(old.name, why));
+            }
+        }
+        Ok(())
     }
 
     /// Fetches the pod's claims and checks that it may use them.

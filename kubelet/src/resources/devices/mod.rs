@@ -4,6 +4,7 @@
 
 pub mod assignment;
 pub mod claims;
+mod connection;
 pub mod plugins;
 
 /// The deadline of a call to a plugin.
