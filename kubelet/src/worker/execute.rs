@@ -2,6 +2,7 @@
 
 use super::{Next, Worker};
 use crate::resources::activity::{self, ACTIVITY};
+use crate::resources::volumes::MountError;
 use crate::resources::volumes::setup::Context;
 use crate::resources::{cri, user_namespaces};
 use crate::rules::plan::actions::{KillReason, PodAction};
@@ -357,10 +358,7 @@ impl Worker {
         }
     }
 
-    fn note_volumes(
-        &mut self,
-        result: Result<Option<Timestamp>, Vec<crate::resources::volumes::MountError>>,
-    ) -> bool {
+    fn note_volumes(&mut self, result: Result<Option<Timestamp>, Vec<MountError>>) -> bool {
         match result {
             Ok(refresh_at) => {
                 self.volumes = super::VolumeState {
@@ -372,6 +370,13 @@ impl Worker {
             }
             Err(errors) => {
                 for error in errors {
+                    if error.step == MountError::ATTACHMENT_LIMIT && self.seen.runtime.sandboxes.is_empty() {
+                        self.fail(
+                            "VolumeAttachmentLimitExceeded",
+                            &format!("Pod was rejected: {}", error.why),
+                        );
+                        return false;
+                    }
                     self.host
                         .pod_event(&self.pod, EventType::Warning, "FailedMount", error.to_string());
                 }

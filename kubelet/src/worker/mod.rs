@@ -323,6 +323,7 @@ impl Worker {
         let next = self.execute(plan.actions).await;
         self.executing = false;
         match next {
+            _ if self.phase != Phase::Syncing => Next::Again,
             Next::Wait(until) => Next::Wait(until.into_iter().chain(self.deadline()).min()),
             next => next,
         }

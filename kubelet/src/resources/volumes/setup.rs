@@ -40,6 +40,9 @@ pub struct MountError {
 }
 
 impl MountError {
+    /// The step that fails a pod that has not started, so that its owner replaces it.
+    pub(crate) const ATTACHMENT_LIMIT: &str = "AttachmentLimit check";
+
     pub(super) fn set_up(volume: &Volume, error: &Error) -> Self {
         MountError {
             step: "SetUp",

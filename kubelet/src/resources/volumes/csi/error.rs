@@ -51,6 +51,8 @@ pub(crate) enum Error {
     },
     #[error("volume attachment {0} is not attached")]
     AttachmentPending(String),
+    #[error("Node has reached its volume attachment limit, rejecting pod")]
+    AttachmentLimit,
     #[error("volume attachment is being deleted")]
     AttachmentDeleted,
     #[error("fetching {field} {secret} failed: {source}")]
@@ -73,4 +75,15 @@ pub(crate) enum Error {
     Clean(PathBuf, io::Error),
     #[error("UnmountVolume.TearDown failed for volume {0:?} : {1}")]
     TearDown(String, Box<Error>),
+}
+
+/// Whether the driver has given up on a call. After other errors it may still be working on it.
+pub(super) fn is_final(failure: &tonic::Status) -> bool {
+    use tonic::Code::{Aborted, Cancelled, DeadlineExceeded, ResourceExhausted, Unavailable};
+    // An error with a source comes from the connection, not from the driver.
+    std::error::Error::source(failure).is_none()
+        && !matches!(
+            failure.code(),
+            Aborted | Cancelled | DeadlineExceeded | ResourceExhausted | Unavailable
+        )
 }

@@ -53,14 +53,14 @@ fn status(growth: &Growth) -> Value {
 /// The resizer resets this state when the user asks for another size.
 const INFEASIBLE: &str = "NodeResizeInfeasible";
 
-fn is_infeasible(claim: &PersistentVolumeClaim) -> bool {
+fn has_state(claim: &PersistentVolumeClaim, wanted: &str) -> bool {
     let states = claim
         .status
         .as_ref()
         .and_then(|status| status.allocated_resource_statuses.as_ref());
     states
         .and_then(|states| states.get("storage"))
-        .is_some_and(|state| state == INFEASIBLE)
+        .is_some_and(|state| state == wanted)
 }
 
 /// The status patch for a failed expansion; `None` if the driver may still be working on it.
@@ -70,18 +70,13 @@ fn failure_status(failure: &Status, now: Timestamp) -> Option<Value> {
         "message": format!("failed to expand pvc with {}", describe(failure)),
     });
     let mut patch = json!({"status": {"conditions": [condition]}});
-    match failure.code() {
-        Code::Cancelled
-        | Code::DeadlineExceeded
-        | Code::Unavailable
-        | Code::ResourceExhausted
-        | Code::Aborted => return None,
-        Code::InvalidArgument | Code::OutOfRange | Code::NotFound => {
-            patch["status"]["allocatedResourceStatuses"] = json!({"storage": INFEASIBLE})
-        }
-        _ => {}
+    if matches!(
+        failure.code(),
+        Code::InvalidArgument | Code::OutOfRange | Code::NotFound
+    ) {
+        patch["status"]["allocatedResourceStatuses"] = json!({"storage": INFEASIBLE});
     }
-    Some(patch)
+    super::error::is_final(failure).then_some(patch)
 }
 
 impl Csi {
@@ -110,8 +105,14 @@ impl Csi {
             // Another pod's worker has expanded it meanwhile.
             return Ok(());
         }
-        if is_infeasible(&claim) {
+        if has_state(&claim, INFEASIBLE) {
             return Ok(());
+        }
+        if has_state(&claim, "NodeResizePending") {
+            let patch = json!({"status": {"allocatedResourceStatuses": {"storage": "NodeResizeInProgress"}}});
+            claims
+                .patch_status(&growth.claim, &PatchParams::default(), &Patch::Strategic(patch))
+                .await?;
         }
         let range = CapacityRange {
             required_bytes: quantity::value(&growth.capacity),
@@ -199,7 +200,7 @@ mod tests {
             failure_status(&Status::new(code, "no"), Timestamp::UNIX_EPOCH).map(read::<PersistentVolumeClaim>)
         };
         assert_eq!(claim(Code::Unavailable), None);
-        assert!(is_infeasible(&claim(Code::OutOfRange).unwrap()));
-        assert!(!is_infeasible(&claim(Code::FailedPrecondition).unwrap()));
+        assert!(has_state(&claim(Code::OutOfRange).unwrap(), INFEASIBLE));
+        assert!(!has_state(&claim(Code::FailedPrecondition).unwrap(), INFEASIBLE));
     }
 }

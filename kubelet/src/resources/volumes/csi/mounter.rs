@@ -20,6 +20,7 @@ use keelson_proto::csi::v1::{
     NodePublishVolumeRequest, NodeStageVolumeRequest, NodeUnpublishVolumeRequest, NodeUnstageVolumeRequest,
 };
 use kube::Api;
+use kube::runtime::wait::await_condition;
 use parking_lot::Mutex;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -133,7 +134,13 @@ impl Csi {
         let attaches = !source.is_inline && spec.attach_required != Some(false);
         let lock = self.held.hold(&id, pod::uid(pod), attaches);
         let context = match attaches {
-            true => self.attachment(&id).await.map_err(failed("WaitForAttach"))?,
+            true => self
+                .attachment(&id, pod, &spec)
+                .await
+                .map_err(|error| match error {
+                    Error::AttachmentLimit => failed(MountError::ATTACHMENT_LIMIT)(error),
+                    _ => failed("WaitForAttach")(error),
+                })?,
             false => Texts::new(),
         };
         let driver = (self.drivers.wait_for(&source.driver).await).map_err(failed("SetUp"))?;
@@ -221,9 +228,6 @@ impl Csi {
             handle: id.handle.clone(),
             ..Saved::default()
         };
-        self.held.staged(id);
-        write(&saved, &directory)?;
-        std::fs::create_dir_all(&place).map_err(|error| Error::Path(place.clone(), error))?;
         let request = NodeStageVolumeRequest {
             volume_id: id.handle.clone(),
             publish_context: context.clone(),
@@ -234,7 +238,17 @@ impl Csi {
                 .await?,
             volume_context: source.attributes(),
         };
-        driver.node_stage(request).await?;
+        let is_first_attempt = Saved::read(&directory).is_none();
+        self.held.staged(id);
+        write(&saved, &directory)?;
+        std::fs::create_dir_all(&place).map_err(|error| Error::Path(place.clone(), error))?;
+        let staged = driver.node_stage(request).await;
+        let is_refused = matches!(&staged, Err(Error::Rpc(failure)) if super::error::is_final(failure));
+        // The removal fails if the driver has left a mount, which it must then unstage.
+        if is_refused && is_first_attempt && Saved::remove(&directory, STAGED).is_ok() {
+            self.held.unstaged(id);
+        }
+        staged?;
         self.done.lock().insert(place.clone());
         Ok(place)
     }
@@ -329,18 +343,33 @@ impl Csi {
     }
 
     /// Waits until the volume is attached, and returns its publish context.
-    async fn attachment(&self, id: &Id) -> Result<Texts, Error> {
-        self.wait_attached(&names::volume(&id.driver, &id.handle)).await?;
+    async fn attachment(&self, id: &Id, pod: &Pod, spec: &CSIDriverSpec) -> Result<Texts, Error> {
+        let volume = names::volume(&id.driver, &id.handle);
+        let needs_none = |driver: Option<&CSIDriver>| {
+            driver.is_some_and(|driver| driver.spec.attach_required == Some(false))
+        };
+        let attached = tokio::select! {
+            biased;
+            attached = self.wait_attached(&volume) => attached,
+            // The CSIDriver may be created or replaced after the pod.
+            Ok(_) = Box::pin(await_condition(Api::all(self.client.clone()), &id.driver, needs_none)) => {
+                self.held.hold(id, pod::uid(pod), false);
+                return Ok(Texts::new());
+            }
+        };
         let name = names::attachment(&id.driver, &id.handle, &self.node_name);
         let attachments: Api<VolumeAttachment> = Api::all(self.client.clone());
-        let found = attachments
-            .get(&name)
-            .await
-            .map_err(|source| Error::AttachmentUnreadable {
-                volume: id.handle.clone(),
-                name: name.clone(),
-                source,
-            })?;
+        let found = attachments.get(&name).await;
+        // Without updates of the limit, the scheduler would send the pod's replacement here again.
+        if spec.node_allocatable_update_period_seconds.is_some() && found.as_ref().is_ok_and(is_over_limit) {
+            return Err(Error::AttachmentLimit);
+        }
+        attached?;
+        let found = found.map_err(|source| Error::AttachmentUnreadable {
+            volume: id.handle.clone(),
+            name: name.clone(),
+            source,
+        })?;
         let status = found.status.unwrap_or_default();
         match found.metadata.deletion_timestamp {
             None if status.attached => Ok(status.attachment_metadata.into_iter().flatten().collect()),
@@ -411,6 +440,12 @@ impl Csi {
         }
         Ok(request)
     }
+}
+
+fn is_over_limit(attachment: &VolumeAttachment) -> bool {
+    let status = attachment.status.as_ref().filter(|status| !status.attached);
+    let code = status.and_then(|status| status.attach_error.as_ref()?.error_code);
+    code == Some(tonic::Code::ResourceExhausted.into())
 }
 
 /// Volumes that are both attached and reported in use. Others may be detached at any moment.
