@@ -210,6 +210,8 @@ impl Layout {
             .ports
             .get(&id)
             .map(|port| (port.transport, port.listeners.contains_key(&spec.hostname)));
+        // Once the port has a protocol, siblings with another one are refused and conflict with nothing.
+        let siblings = siblings.filter(|(other, _)| earlier.is_none_or(|(taken, _)| taken == *other));
         let mut others = siblings.chain(earlier);
         if others.clone().any(|(other, _)| other != transport) {
             return Err(Problem::new(

@@ -348,3 +348,26 @@ fn expressions_of_unchanged_routes_still_count_against_the_limit() {
     fixture.delete(Kind::HttpRoute, "a/0");
     assert_eq!(fixture.reason("a/15"), "Accepted");
 }
+
+#[test]
+fn listener_that_lost_its_port_does_not_conflict_with_its_siblings() {
+    let raw = json!({"name": "raw", "port": 80, "protocol": "TCP"});
+    let web = listener(80, "b.test", "All");
+    for (listeners, expected) in [
+        ([&web, &raw], [None, Some("ProtocolConflict")]),
+        ([&raw, &web], [Some("ProtocolConflict"), None]),
+    ] {
+        let mut fixture = Fixture::new();
+        fixture
+            .cluster
+            .labels
+            .insert("team".into(), json!({"open": "yes"}));
+        let set = json!({"parentRef": parent("Gateway", "edge/main"), "listeners": listeners});
+        fixture.apply(Kind::ListenerSet, "team/set", &set);
+        let listeners = &fixture.model.gateways[&key("edge/main")].layout.groups[1].listeners;
+        let reasons = listeners
+            .iter()
+            .map(|listener| listener.refusal.as_ref().map(|problem| problem.reason));
+        assert_eq!(Vec::from_iter(reasons), expected);
+    }
+}
