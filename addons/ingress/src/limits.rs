@@ -31,6 +31,8 @@ pub const ATTEMPTS_MAX: usize = 4;
 pub const ENDPOINT_PENALTY: Duration = Duration::from_secs(10);
 /// Per endpoint and worker.
 pub const IDLE_CONNECTIONS_MAX: usize = 256;
+/// What an HTTP/2 backend may send ahead of the client.
+pub const BACKEND_WINDOW_BYTES: u32 = 256 * 1024;
 pub const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// One path expression: its text, its capturing groups, and its size when compiled.

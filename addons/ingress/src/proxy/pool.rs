@@ -1,4 +1,7 @@
 //! One worker's connections to backends: endpoint selection, reuse and retries.
+//!
+//! A connection carries one request at a time, also over HTTP/2. Streams on one connection share its stream limit and
+//! its flow-control windows, one of which the backend chooses, so a client that stops reading would hold up others.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -10,6 +13,7 @@ use std::time::Instant;
 
 use futures::FutureExt;
 use http::{Request, Response};
+use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -26,8 +30,8 @@ use super::driver::Driver;
 use super::spare::Spare;
 use super::upstream::Upstream;
 use crate::limits::{
-    ATTEMPTS_MAX, CONNECT_TIMEOUT, ENDPOINT_PENALTY, HEAD_BYTES_MAX, HEADERS_MAX, IDLE_CONNECTIONS_MAX,
-    POOL_IDLE_TIMEOUT,
+    ATTEMPTS_MAX, BACKEND_WINDOW_BYTES, CONNECT_TIMEOUT, ENDPOINT_PENALTY, HEAD_BYTES_MAX, HEADERS_MAX,
+    IDLE_CONNECTIONS_MAX, POOL_IDLE_TIMEOUT,
 };
 use crate::routing::backend::Protocol;
 
@@ -48,16 +52,39 @@ struct Http1 {
     driver: Arc<Driver>,
 }
 
+struct Http2 {
+    target: Target,
+    sender: http2::SendRequest<Body>,
+    /// Shared with the request's body, which can outlast the response.
+    upload: Arc<()>,
+}
+
+impl Http2 {
+    /// Keeps the connection from being reused while `body` is being sent.
+    fn track(&self, body: Body) -> Body {
+        if matches!(body, Body::Empty) {
+            return body;
+        }
+        let upload = self.upload.clone();
+        Body::Boxed(Box::pin(body.map_err(move |error| {
+            let _held = &upload;
+            error
+        })))
+    }
+}
+
 enum Sender {
     Http1(Box<Http1>),
-    Http2(http2::SendRequest<Body>),
+    Http2(Box<Http2>),
 }
 
 impl Sender {
     fn is_ready(&self) -> bool {
         match self {
             Self::Http1(connection) => connection.sender.is_ready(),
-            Self::Http2(sender) => sender.is_ready(),
+            Self::Http2(connection) => {
+                connection.sender.is_ready() && Arc::strong_count(&connection.upload) == 1
+            }
         }
     }
 }
@@ -77,34 +104,40 @@ pub struct Pool {
     retries: Counter,
 }
 
-/// An HTTP/1 connection that returns to the pool when dropped.
+/// A connection that returns to the pool when dropped.
 pub struct Lease {
     pool: Arc<Pool>,
     /// `None` only while it is dropped.
-    connection: Option<Box<Http1>>,
+    connection: Option<Sender>,
 }
 
 impl Lease {
     /// Lets the connection read on, so that pieces of a body that arrived together also leave together.
     pub fn catch_up(&self) {
-        self.connection
-            .iter()
-            .for_each(|connection| connection.driver.catch_up());
+        if let Some(Sender::Http1(connection)) = &self.connection {
+            connection.driver.catch_up();
+        }
     }
 }
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        let Some(connection) = self.connection.take() else {
+        let Some(sender) = self.connection.take() else {
             return;
         };
-        if connection.sender.is_ready() {
-            // Taking the body has woken it. That is cheapest to settle now.
-            connection.driver.catch_up();
-        }
-        connection.driver.release();
-        if !connection.sender.is_closed() {
-            self.pool.put(connection.target, Sender::Http1(connection));
+        let (target, is_closed) = match &sender {
+            Sender::Http2(connection) => (connection.target, connection.sender.is_closed()),
+            Sender::Http1(connection) => {
+                if connection.sender.is_ready() {
+                    // Taking the body has woken it. That is cheapest to settle now.
+                    connection.driver.catch_up();
+                }
+                connection.driver.release();
+                (connection.target, connection.sender.is_closed())
+            }
+        };
+        if !is_closed {
+            self.pool.put(target, sender);
         }
     }
 }
@@ -162,14 +195,17 @@ impl Pool {
                 },
             };
             let spare = repeatable.then(|| Spare::of(&request));
-            let (sent, lease) = match sender {
-                Sender::Http2(mut sender) => (Box::pin(sender.try_send_request(request)).await, None),
+            let mut lease = Lease {
+                pool: self.clone(),
+                connection: None,
+            };
+            let sent = match lease.connection.insert(sender) {
+                Sender::Http2(connection) => {
+                    let request = request.map(|body| connection.track(body));
+                    Box::pin(connection.sender.try_send_request(request)).await
+                }
                 Sender::Http1(connection) => {
-                    let mut lease = Lease {
-                        pool: self.clone(),
-                        connection: None,
-                    };
-                    let Http1 { sender, driver, .. } = &mut **lease.connection.insert(connection);
+                    let Http1 { sender, driver, .. } = &mut **connection;
                     driver.claim();
                     let sent = {
                         let mut response = pin!(sender.try_send_request(request));
@@ -179,11 +215,11 @@ impl Pool {
                     if !sender.is_ready() {
                         driver.release();
                     }
-                    (sent, Some(lease))
+                    sent
                 }
             };
             let mut error = match sent {
-                Ok(response) => return Ok((response, lease)),
+                Ok(response) => return Ok((response, Some(lease))),
                 Err(error) => error,
             };
             let again = error.take_message().or_else(|| spare?.into_request());
@@ -239,11 +275,7 @@ impl Pool {
         let mut pools = self.idle.lock();
         let idle = pools.get_mut(&target)?;
         let position = idle.iter().rposition(|idle| idle.sender.is_ready())?;
-        idle[position].stale = false;
-        match &idle[position].sender {
-            Sender::Http2(shared) => Some(Sender::Http2(shared.clone())),
-            Sender::Http1(_) => Some(idle.remove(position).sender),
-        }
+        Some(idle.remove(position).sender)
     }
 
     fn put(&self, target: Target, sender: Sender) {
@@ -311,10 +343,17 @@ impl Pool {
     ) -> Result<Sender, Error> {
         let stream = TokioIo::new(stream);
         if target.protocol.http2 {
-            let (sender, connection) = http2::handshake(TokioExecutor::new(), stream).await?;
+            let (sender, connection) = http2::Builder::new(TokioExecutor::new())
+                .initial_stream_window_size(BACKEND_WINDOW_BYTES)
+                .max_send_buf_size(HEAD_BYTES_MAX)
+                .handshake(stream)
+                .await?;
             tokio::spawn(connection);
-            self.put(target, Sender::Http2(sender.clone()));
-            return Ok(Sender::Http2(sender));
+            return Ok(Sender::Http2(Box::new(Http2 {
+                target,
+                sender,
+                upload: Arc::default(),
+            })));
         }
         let (sender, connection) = http1::Builder::new()
             .max_buf_size(HEAD_BYTES_MAX)

@@ -4,6 +4,7 @@ mod balancing;
 mod framing;
 mod login;
 mod responses;
+mod streams;
 mod tls;
 
 use std::convert::Infallible;
