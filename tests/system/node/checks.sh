@@ -1,0 +1,211 @@
+#!/usr/bin/env bash
+# Tests what the kubelet checks itself: pods that bypass the scheduler, forced deletions, and drivers that fail or vanish.
+#   tests/cluster.sh [--upstream kubelet] tests/system/node/checks.sh [STEP...]
+# DRIVERS names the directory of csi-driver and device-driver (default target/debug).
+# shellcheck disable=SC2317
+set -uo pipefail
+here=$(dirname "$(realpath "$0")")
+# shellcheck source=tests/system/machines/assert.sh
+. "$here/../machines/assert.sh"
+# shellcheck source=tests/system/node/steps.sh
+. "$here/steps.sh"
+drivers=${DRIVERS:-$here/../../../target/debug}
+dir=$KEELSON_DIR out=$KEELSON_DIR/out limit=${LIMIT_S:-180} poll=2 host_network=true
+node=$(kubectl get nodes -o 'jsonpath={.items[0].metadata.name}')
+bound="nodeName: $node, automountServiceAccountToken: false"
+in_use='volume uses the ReadWriteOncePod access mode and is already in use by another pod'
+
+create() { { echo ---; cat; } | kubectl create --validate=false -f - > /dev/null; }
+force_delete() { kubectl delete pod --force "$@" > /dev/null 2>&1; }
+becomes() { until_true "$limit" "$1 has $2 = '$3'" equals "$3" kubectl get "$1" -o "jsonpath=$2"; }
+has_event() { until_true "$limit" "$1 has the event '$2'" shows "$2" kubectl get events --field-selector "involvedObject.name=$1"; }
+is_held_back() { has_event "$@" && [ ! -e "$out/$1" ]; }
+diagnose() { tail -n 10 "$dir/log/kubelet.log"; kubectl get pods; }
+signal() { kill "-$1" "$(cat "$dir/run/$2.pid")"; }
+stop_kubelet() { signal STOP supervisor; signal KILL kubelet; }
+start_kubelet() { signal CONT supervisor; }
+
+# volume NAME SOURCE [ACCESS_MODE [HOST]]: a bound claim and its PersistentVolume NAME-pv.
+volume() {
+    local modes="accessModes: [${3:-ReadWriteOnce}]"
+    create << YAML
+{apiVersion: v1, kind: PersistentVolume, metadata: {name: $1-pv}, spec: {$2, $modes, capacity: {storage: 1Gi},
+  nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [${4:-$node}]}]}]}}}}
+---
+{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: $1},
+  spec: {$modes, storageClassName: "", volumeName: $1-pv, resources: {requests: {storage: 1Gi}}}}
+YAML
+    becomes "pvc/$1" '{.status.phase}' Bound
+}
+
+# use CLAIM POD [SCRIPT [SPEC_FIELDS]]
+use() { data_pod "$2" "${3:-true}" "persistentVolumeClaim: {claimName: $1}" "$bound${4:+, $4}" | create; }
+
+csi_driver() { echo "{apiVersion: storage.k8s.io/v1, kind: CSIDriver, metadata: {name: $1}, spec: {$2}}" | create; }
+
+start_csi() {
+    "$drivers/csi-driver" --name "$1" --kubelet "$dir/kubelet" --data "$out/$1" > "$out/$1.log" 2>&1 &
+    until_true "$limit" "$1 is registered" shows "$1" kubectl get csinode -o yaml
+}
+
+start_dra() {
+    # Upstream's kubelet keeps device plugins in /var/lib/kubelet whatever --root-dir is.
+    [ -e "$dir/kubelet/device-plugins" ] || ln -s /var/lib/kubelet/device-plugins "$dir/kubelet/device-plugins"
+    "$drivers/device-driver" --name "$1" --kubelet "$dir/kubelet" > "$out/$1.log" 2>&1 &
+    echo $! > "$out/$1.pid"
+    until_true "$limit" "$1 is registered" grep 'registered true' "$out/$1.log"
+    create << YAML
+{apiVersion: resource.k8s.io/v1, kind: ResourceSlice, metadata: {name: $1},
+  spec: {driver: $1, nodeName: $node, pool: {name: pool, generation: 1, resourceSliceCount: 1}, devices: [{name: a}]}}
+YAML
+}
+
+# Each pod reports whether another one still writes to the volume, and then writes until it is killed.
+one_pod_at_a_time() {
+    local type types=(local host csi)
+    local writer="trap '' TERM; rm -f /data/f; sleep 3; [ -e /data/f ] || echo alone; (while sleep 1; do touch /data/f; done &)"
+    mkdir -p "$out"/{local,host,once.test/volumes/csi-pv}
+    start_csi once.test
+    volume local "local: {path: $out/local}" ReadWriteOncePod
+    volume host "hostPath: {path: $out/host}" ReadWriteOncePod
+    volume csi 'csi: {driver: once.test, volumeHandle: once}' ReadWriteOncePod
+    # Upstream's kubelet treats each pod's hostPath volume as a different one.
+    [[ $KEELSON_UPSTREAM != *kubelet* ]] || types=(local csi)
+    for type in "${types[@]}"; do use "$type" "$type-3" "$writer"; done
+    for type in "${types[@]}"; do
+        reports "$type-3" alone
+        use "$type" "$type-2" "$writer"
+        is_held_back "$type-2" "MountVolume.SetUp failed for volume \"$type-pv\" : $in_use"
+    done
+    kubectl delete pod --wait=false --grace-period=15 "${types[@]/%/-3}" > /dev/null
+    force_delete "${types[@]/%/-3}"
+    for type in "${types[@]}"; do reports "$type-2" alone; done
+    stop_kubelet
+    force_delete "${types[@]/%/-2}"
+    for type in "${types[@]}"; do use "$type" "$type-1" "$writer"; done
+    start_kubelet
+    for type in "${types[@]}"; do reports "$type-1" alone; done
+}
+
+volume_of_another_node() {
+    volume far "local: {path: $out}" ReadWriteOnce elsewhere
+    use far far
+    is_held_back far 'MountVolume.NodeAffinity check failed for volume "far-pv" : no matching NodeSelectorTerms'
+}
+
+local_paths() {
+    mkdir "$out/real"
+    ln -s real "$out/link"
+    volume linked "local: {path: $out/link}"
+    use linked linked 'stat -c group=%g /data' 'securityContext: {fsGroup: 1234}'
+    reports linked group=1234
+    volume missing 'local: {path: /missing}'
+    use missing missing
+    is_held_back missing 'MountVolume.NewMounter initialization failed for volume "missing-pv" : path "/missing" does not exist'
+}
+
+mount_options() {
+    mkdir "$out/options"
+    volume noexec "local: {path: $out/options}, mountOptions: [noexec]"
+    use noexec noexec 'grep /data /proc/mounts'
+    reports noexec noexec
+    volume refused "hostPath: {path: $out/options}, mountOptions: [noexec]"
+    use refused refused
+    is_held_back refused 'MountVolume.MountOptionSupport check failed for volume "refused-pv" : mount options are not supported for this volume type'
+}
+
+apparmor() {
+    pod confined true "$bound, securityContext: {appArmorProfile: {type: RuntimeDefault}}" | create
+    if grep -qs Y /sys/module/apparmor/parameters/enabled; then
+        reports confined
+    else
+        becomes pod/confined '{.status.reason}: {.status.message}' 'AppArmor: Pod was rejected: Cannot enforce AppArmor: AppArmor is not enabled on the host'
+    fi
+}
+
+admission_after_a_restart() {
+    local port='ports: [{containerPort: 8099, hostPort: 8099}]'
+    pod port-z true "$bound" "$port" | create
+    reports port-z
+    stop_kubelet
+    pod port-a true "$bound" "$port" | create
+    start_kubelet
+    becomes pod/port-a '{.status.reason}' NodePorts
+    becomes pod/port-z '{.status.phase}' Running
+}
+
+# Without an attachment the test driver refuses to stage.
+refused_staging() {
+    csi_driver stage.test 'attachRequired: false'
+    start_csi stage.test
+    volume unstaged 'csi: {driver: stage.test, volumeHandle: h}'
+    use unstaged unstaged
+    is_held_back unstaged 'code = InvalidArgument'
+    kubectl delete pod unstaged > /dev/null
+    until_true "$limit" "nothing is staged" equals '' find "$dir/kubelet/plugins" -path '*/stage.test/*' -name vol_data.json
+    ! grep -s unstage "$out/stage.test/calls"
+}
+
+attachment_of() { kubectl get volumeattachments -o "jsonpath={.items[?(@.spec.attacher==\"$1\")].metadata.name}" | grep .; }
+
+attachment_becomes_unnecessary() {
+    volume late 'csi: {driver: late.test, volumeHandle: h}'
+    use late late
+    until_true "$limit" "the volume is in use" shows late.test kubectl get nodes -o 'jsonpath={..volumesInUse}'
+    until_true "$limit" "the attachment exists" attachment_of late.test
+    csi_driver late.test 'attachRequired: false'
+    until_true "$limit" "the attachment is gone" equals '' attachment_of late.test
+}
+
+attachment_limit() {
+    if [[ $KEELSON_UPSTREAM = *kubelet* ]]; then
+        # The gate is off by default in 1.34.
+        echo 'featureGates: {MutableCSINodeAllocatableCount: true}' >> "$dir/kubelet/config.yaml"
+        signal TERM kubelet
+    fi
+    csi_driver full.test 'nodeAllocatableUpdatePeriodSeconds: 10'
+    volume full 'csi: {driver: full.test, volumeHandle: h}'
+    use full full
+    until_true "$limit" "the attachment exists" attachment_of full.test
+    kubectl patch volumeattachment "$(attachment_of full.test)" --subresource status --type merge \
+        -p '{"status": {"attachError": {"errorCode": 8, "message": "full"}}}' > /dev/null
+    becomes pod/full '{.status.phase} {.status.reason}' 'Failed VolumeAttachmentLimitExceeded'
+}
+
+vanished_dra_drivers() {
+    local name
+    for name in staying stopped killed; do start_dra "$name.test"; done
+    kill -TERM "$(cat "$out/stopped.test.pid")"
+    kill -KILL "$(cat "$out/killed.test.pid")"
+    becomes resourceslices '{..metadata.name}' staying.test
+}
+
+# claim_device DRIVER: a pod with the claim "device".
+claim_device() {
+    create << YAML
+{apiVersion: resource.k8s.io/v1, kind: DeviceClass, metadata: {name: $1}, spec: {selectors: [{cel: {expression: "device.driver == '$1'"}}]}}
+---
+{apiVersion: resource.k8s.io/v1, kind: ResourceClaim, metadata: {name: device}, spec: {devices: {requests: [{name: a, exactly: {deviceClassName: $1}}]}}}
+YAML
+    pod "$1" true 'resourceClaims: [{name: c, resourceClaimName: device}]' | create
+}
+
+recreated_claim() {
+    start_dra old.test
+    start_dra new.test
+    claim_device old.test
+    reports old.test
+    kill -STOP "$(cat "$out/old.test.pid")"
+    force_delete old.test
+    kubectl delete resourceclaim device > /dev/null
+    claim_device new.test
+    is_held_back new.test 'old ResourceClaim with same name device and different UID'
+    kill -CONT "$(cat "$out/old.test.pid")"
+    reports new.test
+}
+
+mkdir "$out"
+until_true "$limit" "the service account exists" kubectl get serviceaccount default
+[ $# -gt 0 ] || set -- volume_of_another_node local_paths mount_options apparmor admission_after_a_restart one_pod_at_a_time \
+    refused_staging attachment_becomes_unnecessary vanished_dra_drivers recreated_claim attachment_limit
+run_steps "$@"
