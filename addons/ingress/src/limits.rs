@@ -74,6 +74,9 @@ pub const HOST_HOLD_DEFAULT: Duration = Duration::from_secs(300);
 pub const HOST_HOLD_MAX: Duration = Duration::from_secs(720 * 3600);
 /// The entries of one ConfigMap of the record, which the API limits to 1 MiB.
 pub const RECORD_BYTES_MAX: usize = 1_000_000;
+/// The routes that have their own metrics, and how long one keeps them without requests.
+pub const MEASURED_ROUTES_MAX: usize = 2000;
+pub const ROUTE_METRICS_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Per namespace. The setting `namespace-limit-factors` multiplies all but `HOST_BYTES`, `RATE_LIMITED_CLIENTS` and `MIRROR_BYTES`.
 pub mod namespace {
@@ -96,6 +99,8 @@ pub mod namespace {
     pub const ENDPOINTS: usize = 200_000;
     /// The hosts in use and those that are held.
     pub const RECORDED_HOSTS: usize = 2 * HOSTS;
+    /// Not multiplied.
+    pub const MEASURED_ROUTES: usize = 200;
     pub const RATE_LIMITED_CLIENTS: usize = 16_384;
 
     /// The memory for each kind of the Gateway API, and for ConfigMaps, of which only CAs are kept.

@@ -41,6 +41,7 @@ pub(crate) async fn run_with(
     let client = keelson_client::connect(flags.kubeconfig.as_deref(), user_agent).await?;
     let registry = Registry::default();
     let shared = Arc::new(Shared::new(&flags, &registry)?);
+    shared.clone().register_certificate_metrics(&registry);
     let server = Server::start(&shared, flags.workers)?;
     let [serving, listening, gateway_ports]: [Condition; 3] = Default::default();
     serving.fail("waiting for the API server or for a port that is in use");

@@ -19,7 +19,6 @@ use super::rate::Permit;
 use super::upstream::Upstream;
 use super::{Error, client_certificate, frontend};
 use crate::routing::action::Filters;
-use crate::routing::options::Options;
 use crate::routing::template::Facts;
 use crate::routing::{ACME_CHALLENGES, Route, Table, path};
 
@@ -68,6 +67,8 @@ impl Destination {
 /// What any response to the request gets, also an error.
 #[derive(Default)]
 pub struct Additions {
+    /// The rule that matched, for its metrics.
+    pub route: Option<Arc<Route>>,
     pub cors: Option<Box<HeaderMap>>,
     pub varies_by_origin: bool,
     /// Those of a Gateway route's rule, and then of its backend.
@@ -77,8 +78,10 @@ pub struct Additions {
 }
 
 impl Additions {
-    fn new(options: &Options, request: &HeaderMap) -> Self {
+    fn new(route: &Arc<Route>, request: &HeaderMap) -> Self {
+        let options = &route.options;
         Self {
+            route: Some(route.clone()),
             cors: options.cors.grant(request).map(Box::new),
             varies_by_origin: options.cors.varies(),
             filters: Vec::new(),
@@ -177,9 +180,13 @@ fn admit(
 ) -> Result<Admission, Error> {
     let (shared, head) = (&connection.shared, facts.head);
     let route = find_route(table, facts)?;
+    additions.route = Some(route.clone());
+    if route.blocked || !route.options.admits(facts.client) {
+        return Err(Error::Forbidden);
+    }
     let options = &route.options;
     let certificate = check_connection(connection, table, route, facts)?;
-    *additions = Additions::new(options, &head.headers);
+    *additions = Additions::new(route, &head.headers);
     // Browsers send no credentials with a preflight request.
     if additions.cors.is_some() && head.method == Method::OPTIONS {
         return Ok(Admission::Preflight(StatusCode::NO_CONTENT));
@@ -234,11 +241,7 @@ fn find_route<'a>(table: &'a Table, facts: &Facts) -> Result<&'a Arc<Route>, Err
             location.try_into().map_err(|_| Error::BadRequest)?,
         ));
     }
-    let route = table.route(facts.host, facts.path)?;
-    match !route.blocked && route.options.admits(facts.client) {
-        true => Ok(route),
-        false => Err(Error::Forbidden),
-    }
+    Ok(table.route(facts.host, facts.path)?)
 }
 
 /// Enforces HTTPS and the client's certificate. Returns the headers that describe that certificate.

@@ -226,6 +226,7 @@ pub fn admit(
     let (frontend, shared) = (entry.frontend.borrow().clone(), &connection.shared);
     let listener = listener(connection, entry, &frontend, facts.host)?;
     let route = frontend.route(listener, facts.host, Some(facts), settings)?;
+    additions.route = Some(route.clone());
     let action = route.action.as_ref().ok_or(Error::NoRoute)?;
     let (target, prefix) = (action.next_target(), route.matcher.literal());
     let mut changes = Changes::default();

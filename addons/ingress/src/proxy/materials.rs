@@ -1,6 +1,6 @@
 //! The TLS settings of Gateways, towards clients and towards backends.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use keelson_client::Key;
@@ -36,6 +36,16 @@ impl Materials {
             Material::Certificate { key, version } => Some((key.clone(), *version)),
             Material::Authority(_) => None,
         }
+    }
+
+    pub fn certificates(&self) -> BTreeMap<Key, Arc<CertifiedKey>> {
+        let all = self.0.read();
+        BTreeMap::from_iter(all.iter().filter_map(|entry| match entry {
+            (MaterialId::Certificate(secret), Material::Certificate { key, .. }) => {
+                Some((secret.clone(), key.clone()))
+            }
+            _ => None,
+        }))
     }
 
     /// Those that are usable.

@@ -1,5 +1,8 @@
 //! The proxy's metrics.
 
+pub mod certificates;
+mod routes;
+
 use http::StatusCode;
 use keelson_base::metrics::Registry;
 use prometheus_client::metrics::counter::Counter;
@@ -9,6 +12,7 @@ use prometheus_client::metrics::gauge::Gauge;
 pub struct Metrics {
     /// By status class, looked up once to keep the family's lock off the request path.
     responses: [Counter; 5],
+    pub routes: routes::Routes,
     pub retries: Counter,
     pub connections: Gauge,
     pub in_flight: Gauge,
@@ -18,8 +22,8 @@ impl Metrics {
     pub fn new(registry: &Registry) -> Self {
         let family = Family::<[(&str, &str); 1], Counter>::default();
         let metrics = Self {
-            responses: ["1xx", "2xx", "3xx", "4xx", "5xx"]
-                .map(|class| family.get_or_create(&[("code", class)]).clone()),
+            responses: routes::CLASSES.map(|class| family.get_or_create(&[("code", class)]).clone()),
+            routes: routes::Routes::new(registry),
             retries: Counter::default(),
             connections: Gauge::default(),
             in_flight: Gauge::default(),
@@ -44,6 +48,6 @@ impl Metrics {
     }
 
     pub fn count(&self, status: StatusCode) {
-        self.responses[usize::from(status.as_u16() / 100).min(5) - 1].inc();
+        self.responses[routes::class(status)].inc();
     }
 }

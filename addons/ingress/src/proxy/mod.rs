@@ -111,6 +111,14 @@ impl Shared {
         })
     }
 
+    pub fn register_certificate_metrics(self: Arc<Self>, registry: &Registry) {
+        metrics::certificates::register(registry, move || {
+            let mut all = self.materials.certificates();
+            all.extend(self.certificates.read().clone());
+            all
+        });
+    }
+
     pub fn table(&self) -> Arc<Table> {
         self.table.read().clone()
     }

@@ -28,11 +28,11 @@ pub async fn handle(
 ) -> Result<Response<Body>, Infallible> {
     let (mut head, body) = request.into_parts();
     let (is_head, version) = (head.method == Method::HEAD, head.version);
-    let table = connection.shared.table();
+    let (table, start) = (connection.shared.table(), Instant::now());
     let log = table
         .settings
         .access_log
-        .then(|| (describe(&connection, &table, &head), Instant::now()));
+        .then(|| describe(&connection, &table, &head));
     let mut additions = Additions::default();
     let decision = syntax::check_request(&mut head)
         .and_then(|()| decide(&connection, &table, &mut head, &body, &mut additions));
@@ -48,7 +48,14 @@ pub async fn handle(
     };
     let status = outcome.as_ref().map_or_else(Error::status, Response::status);
     connection.shared.metrics.count(status);
-    if let Some((request, start)) = log {
+    if let Some(route) = &additions.route {
+        connection
+            .shared
+            .metrics
+            .routes
+            .record(route, status, start.elapsed());
+    }
+    if let Some(request) = log {
         let error = outcome
             .as_ref()
             .err()

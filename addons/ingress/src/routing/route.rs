@@ -20,11 +20,20 @@ use crate::limits::MATCH_STEPS_MAX;
 /// The object that a route was compiled from.
 pub trait Source: Send + Sync {
     fn metadata(&self) -> &ObjectMeta;
+
+    /// `None` for the Gateway API, whose kinds share one type.
+    fn kind(&self) -> Option<&'static str> {
+        None
+    }
 }
 
 impl Source for Ingress {
     fn metadata(&self) -> &ObjectMeta {
         &self.metadata
+    }
+
+    fn kind(&self) -> Option<&'static str> {
+        Some("Ingress")
     }
 }
 
@@ -74,6 +83,13 @@ impl Route {
 
     pub fn name(&self) -> &str {
         self.source.metadata().name.as_deref().unwrap_or_default()
+    }
+
+    /// The kind of the object behind a rule that serves HTTP.
+    pub fn kind(&self) -> &'static str {
+        self.source
+            .kind()
+            .unwrap_or(if self.is_grpc() { "GRPCRoute" } else { "HTTPRoute" })
     }
 
     pub fn is_grpc(&self) -> bool {

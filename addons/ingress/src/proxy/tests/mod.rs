@@ -3,6 +3,7 @@
 mod balancing;
 mod framing;
 mod login;
+mod metrics;
 mod responses;
 mod streams;
 mod tls;
@@ -28,6 +29,7 @@ use super::*;
 use crate::routing::tests::{annotated, ingress, table, tls_secret, with_annotations, with_tls};
 
 struct Proxy {
+    registry: Registry,
     shared: Arc<Shared>,
     server: Arc<Server>,
     http: SocketAddr,
@@ -52,7 +54,8 @@ impl Proxy {
     /// `endpoints` has the addresses of each Service.
     async fn with_table(flags: &str, table: Table, endpoints: impl Fn(&Key) -> Vec<SocketAddr>) -> Self {
         let flags = Flags::parse_from(format!("test --workers=1 {flags}").split_whitespace());
-        let shared = Arc::new(Shared::new(&flags, &Registry::default()).unwrap());
+        let registry = Registry::default();
+        let shared = Arc::new(Shared::new(&flags, &registry).unwrap());
         let server = Server::start(&shared, flags.workers).unwrap();
         let ((plain, http), (secure, https)) = (listener().await, listener().await);
         server.listen(plain, false);
@@ -70,6 +73,7 @@ impl Proxy {
         }
         shared.set_table(table);
         Self {
+            registry,
             shared,
             server,
             http,
