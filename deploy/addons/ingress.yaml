@@ -212,7 +212,7 @@ spec:
     - message: keelson-ingress may only create its ACME account and marked TLS Secrets
       expression: >-
         object.type == 'kubernetes.io/tls' && has(object.metadata.annotations) && variables.mark in object.metadata.annotations ||
-        object.type == 'Opaque' && request.namespace == 'kube-system' && object.metadata.name == 'keelson-ingress-acme'
+        object.type == 'Opaque' && request.namespace == 'kube-system' && object.metadata.name.matches('^keelson-ingress-acme(-[0-9a-f]{16})?$')
     - message: keelson-ingress may only change Secrets that it made
       expression: >-
         request.operation == 'CREATE' || has(oldObject.metadata.annotations) && variables.mark in oldObject.metadata.annotations

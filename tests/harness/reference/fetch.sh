@@ -4,6 +4,7 @@
 #   fetch.sh kubectl      kubectl 1.32 or newer from the next suite    -> target/reference/kubectl/usr/bin
 #   fetch.sh kubectl-old  kubectl 1.20 of Debian 12                    -> target/reference/kubectl-old/usr/bin
 #   fetch.sh containerd   containerd 2 from a newer suite              -> target/reference/containerd/usr/bin
+#   fetch.sh pebble       the ACME test CA from a newer suite          -> target/reference/pebble/usr/bin
 #   fetch.sh etcd-old     etcd 3.4 of Debian 12                        -> target/reference/etcd-old/usr/bin
 #   fetch.sh docker-registry  the registry of Debian 12                -> target/reference/docker-registry/usr/bin
 #   fetch.sh prometheus   Prometheus of Debian 13                      -> target/reference/prometheus/usr/bin
@@ -17,7 +18,7 @@
 #   fetch.sh age          age of Debian 12                             -> target/reference/age/usr/bin
 # Prints the directory of the programs.
 set -euo pipefail
-name=${1:?usage: fetch.sh etcd|etcd-old|kubectl|kubectl-old|containerd|docker-registry|prometheus|rsyslog|nginx|kubernetes|opensearch|traefik|seaweedfs|coredns|age}
+name=${1:?usage: fetch.sh etcd|etcd-old|kubectl|kubectl-old|containerd|docker-registry|prometheus|rsyslog|nginx|kubernetes|opensearch|traefik|seaweedfs|coredns|pebble|age}
 root=$(cd "$(dirname "$(realpath "$0")")/../../.." && pwd)
 out=${CARGO_TARGET_DIR:-$root/target}/reference
 case $name in
@@ -29,7 +30,7 @@ case $name in
         ;;
     traefik | seaweedfs | coredns) exec "$root/tests/harness/reference/conda.sh" "$out/$name" "$root/tests/harness/reference/$name.sha256" ;;
     etcd) suite=sid packages="etcd-server etcd-client" ;;
-    containerd) suite=sid packages=containerd ;;
+    containerd | pebble) suite=sid packages=$name ;;
     kubectl) suite=trixie packages=kubectl ;;
     kubectl-old) suite=bookworm packages=kubernetes-client ;;
     etcd-old) suite=bookworm packages="etcd-server etcd-client" ;;

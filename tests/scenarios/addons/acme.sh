@@ -1,12 +1,14 @@
 #!/usr/bin/env bash
-# Tests the ingress's ACME client against pebble: issuance, renewal under load, a failing CA and a leader change.
+# Tests the ingress's ACME client against pebble: issuance, renewal under load, a failing CA, a leader change,
+# external account binding, profiles and renewal information.
 #   tests/scenarios/addons/acme.sh
-# Needs root, a build, and Debian's pebble, wrk and jq. It runs an API server, two controllers and a worker in private namespaces.
+# Needs root, a build, and Debian's wrk and jq. It runs an API server, two controllers and a worker in private namespaces.
 # KEELSON_BIN names the directory of the programs, INGRESS another keelson-ingress, and KUBECTL another kubectl.
 set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../../.."
 if [ "${1:-}" != --inside ]; then
     export KUBECTL=${KUBECTL:-$(tests/harness/reference/fetch.sh kubernetes)/kubectl}
+    PATH=$(tests/harness/reference/fetch.sh pebble):$PATH
     # Every process ends with this shell, which is process 1 there.
     exec unshare --net --mount --pid --kill-child --mount-proc tests/scenarios/addons/acme.sh --inside
 fi
@@ -81,10 +83,11 @@ start_node() { # NAME ADDRESS TOKEN [FLAG]
     await api "/apis/discovery.k8s.io/v1/namespaces/keelson-ingress/endpointslices/$1-ipv4"
 }
 
-# start_ca LIFETIME_S: each pebble has a new root, which goes to root.pem, and knows no account.
+# start_ca LIFETIME_S [SETTINGS]: each pebble has a new root, which goes to root.pem, and knows no account.
 start_ca() {
-    jq -n --argjson lifetime "$1" '{pebble: {listenAddress: "0.0.0.0:14000", managementListenAddress: "127.0.0.1:15000",
-        certificate: "tls.crt", privateKey: "tls.key", httpPort: 80, tlsPort: 443, certificateValidityPeriod: $lifetime}}' > pebble.json
+    jq -n --argjson lifetime "$1" --argjson extra "${2:-null}" '{pebble: ({listenAddress: "0.0.0.0:14000", managementListenAddress: "127.0.0.1:15000",
+        certificate: "tls.crt", privateKey: "tls.key", httpPort: 80, tlsPort: 443,
+        profiles: {default: {description: "", validityPeriod: $lifetime}}} + $extra)}' > pebble.json
     start pebble env PEBBLE_VA_NOSLEEP=1 PEBBLE_WFE_NONCEREJECT=0 PEBBLE_AUTHZREUSE=0 \
         pebble -config pebble.json -dnsserver 127.0.0.1:8053
     await curl -sf --cacert tls.crt -o root.pem https://127.0.0.1:15000/roots/0
@@ -143,7 +146,7 @@ start apiserver "$bin/kube-apiserver" --etcd-servers http://127.0.0.1:2379 --adv
     --token-auth-file tokens.csv --tls-cert-file tls.crt --tls-private-key-file tls.key --service-cluster-ip-range 10.96.0.0/16 \
     --service-account-issuer https://test --service-account-key-file tls.pub --service-account-signing-key-file tls.key
 # It is the backend too. All names lead to the worker, which never orders.
-start dns pebble-challtestsrv -defaultIPv4 $worker -defaultIPv6 '' -dns01 127.0.0.1:8053 -http01 $backend:8080 \
+start dns pebble-challtestsrv -defaultIPv4 $worker -defaultIPv6 '' -doh '' -dnsserver 127.0.0.1:8053 -http01 $backend:8080 \
     -https01 '' -tlsalpn01 '' -management 127.0.0.1:8055
 start_ca 36
 await api /readyz
@@ -182,7 +185,7 @@ kubectl label secret shop kept=yes > /dev/null
 step 'Begin the load, and replace the CA by one with long-lived certificates'
 ip address del $ca/32 dev lo
 stop KILL pebble
-start_ca 86400
+start_ca 7776000
 echo 'function delay() return 20 end' > delay.lua
 start wrk wrk --threads 1 --connections 4 --duration 1h --timeout 20s --script delay.lua https://shop.test/
 start verify verify_until_stopped
@@ -254,8 +257,44 @@ echo "  $(grep -c ok verify.log) handshakes verified"
 ! grep -E 'Socket errors|Non-2xx|^ *0 requests' wrk.log || fail 'requests failed'
 [ "$(sort -u verify.log)" = ok ] || fail 'verified requests failed'
 ! grep 'do not answer' first.log second.log || fail 'the CA was told before all nodes had the answer'
+! grep 'cannot deactivate' second.log || fail 'authorizations stayed valid'
 [ "$(secret default own)" = "$own" ] || fail "another's Secret was changed"
 for name in default/managed default/wild other/thief; do
     absent secret "${name%/*}" "${name#*/}" || fail "Secret $name was made"
 done
+
+step 'External account binding and profiles'
+ip address del $ca/32 dev lo
+stop KILL pebble
+hmac=$(openssl rand -hex 32)
+start_ca 0 '{"externalAccountBindingRequired": true, "externalAccountMACKeys": {"id": "'"$hmac"'"},
+    "profiles": {"month": {"validityPeriod": 2592000}, "quarter": {"validityPeriod": 7776000}}}'
+use_profile() {
+    settings "$(jq -n --arg directory "https://$ca:14000/dir" --rawfile bundle tls.crt --arg profile "$1" \
+        '{$directory, $profile, email: "a@example.com", "ca-bundle": $bundle, "external-account-secret": "binding"}')"
+}
+use_profile unknown
+site default bound bound.test
+await has_event 'bound Warning AcmeFailed .*kube-system/binding must exist'
+kubectl create secret generic -n kube-system binding --from-literal key-id=id --from-literal "hmac-key=$hmac" > /dev/null
+await has_event 'bound Warning AcmeFailed .*no profile "unknown"'
+use_profile month
+await fetch bound.test $worker root.pem
+leaf() { secret default bound | jq -r '.data["tls.crt"] | @base64d' | openssl x509 "$@"; }
+has_metric() { curl -sf "http://$worker:10254/metrics" | grep -xF "keelson_ingress_certificate_$1{namespace=\"default\",secret=\"bound\"} $2"; }
+await has_metric lifetime_seconds 2591999
+await has_metric expiration_timestamp_seconds "$(date +%s -d "$(leaf -noout -enddate | cut -d = -f 2)")"
+
+step 'The CA asks for an early renewal'
+old=$(leaf)
+jq -n --arg Certificate "$old" '{$Certificate,
+    ARIResponse: ({suggestedWindow: {start: "2020-01-01T00:00:00Z", end: "2020-01-02T00:00:00Z"}} | tojson)}' |
+    curl -sf --cacert tls.crt -d @- https://127.0.0.1:15000/set-renewal-info/
+# A new leader asks at once.
+stop TERM second
+kubectl delete node second > /dev/null
+start_node second $net.12 control --controller
+is_renewed() { [ "$(leaf)" != "$old" ]; }
+await is_renewed
+await grep 'marked as replaced' pebble.log
 step 'Passed'

@@ -11,6 +11,10 @@ pub enum OrderError {
     AccountSecret(Box<kube::Error>),
     #[error("the account's Secret has no P-256 key in PKCS #8 PEM")]
     AccountKey,
+    #[error("Secret kube-system/{0} must exist, with key-id and with hmac-key in base64url")]
+    ExternalAccount(String),
+    #[error("the CA offers no profile {0:?}")]
+    NoProfile(String),
     #[error("cannot set up TLS: {0}")]
     Tls(keelson_base::tls::TlsError),
     #[error("cannot use the account: {}", chain(.0))]
@@ -54,7 +58,7 @@ impl OrderError {
     pub fn is_outage(&self) -> bool {
         match self {
             Self::AccountSecret(_) | Self::AccountKey | Self::Tls(_) | Self::Account(_) => true,
-            Self::Publication(_) => true,
+            Self::Publication(_) | Self::ExternalAccount(_) | Self::NoProfile(_) => true,
             Self::Placement(error) | Self::Order(error) => match error.as_ref() {
                 instant_acme::Error::Api(problem) => {
                     let is_bad_nonce = problem.r#type.as_ref().is_some_and(|t| t.ends_with(":badNonce"));
@@ -70,6 +74,17 @@ impl OrderError {
     /// Whether the attempt ended before it could count towards the CA's rate limits.
     pub fn is_free(&self) -> bool {
         self.is_outage() && !matches!(self, Self::Order(_) | Self::Publication(_))
+    }
+
+    /// Whether any other order would fail too. A limit on some hosts must not let one namespace delay the others.
+    pub fn concerns_all(&self) -> bool {
+        let Self::Placement(error) = self else {
+            return matches!(self, Self::Account(_));
+        };
+        // ACME has one error type for all limits. Let's Encrypt ends its message with a link that names the limit.
+        let is_account_limit = |detail: &String| detail.ends_with("#new-orders-per-account");
+        self.is_outage()
+            || matches!(error.as_ref(), instant_acme::Error::Api(problem) if problem.detail.iter().any(is_account_limit))
     }
 
     /// Whether `host` may be the cause.

@@ -28,6 +28,7 @@ pub const PLAN_INTERVAL_MIN: Duration = Duration::from_millis(200);
 pub const ORDER_TIMEOUT: Duration = MINUTE.saturating_mul(5);
 /// For the CA to validate the hosts, and again to sign.
 pub const POLL_TIMEOUT: Duration = Duration::from_secs(90);
+pub const DEACTIVATION_TIMEOUT: Duration = Duration::from_secs(30);
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 pub const RESPONSE_BYTES_MAX: usize = 256 * 1024;
@@ -42,3 +43,14 @@ pub const PROBE_BYTES_MAX: usize = 1024;
 /// Attempts to write an issued certificate, and the pause between them.
 pub const STORE_ATTEMPTS: usize = 5;
 pub const STORE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The longest `Retry-After` that is obeyed: for the hosts of one order, and for all orders.
+pub const RETRY_AFTER_MAX: Duration = HOUR.saturating_mul(7 * 24);
+pub const PAUSE_MAX: Duration = HOUR.saturating_mul(3);
+
+/// How often the CA is asked when to renew a certificate, and the bounds for an interval that it names.
+pub const ADVICE_INTERVAL: Duration = HOUR.saturating_mul(6);
+pub const ADVICE_INTERVAL_BOUNDS: (Duration, Duration) = (MINUTE, HOUR.saturating_mul(24));
+pub const ADVICE_RETRY_INTERVAL: Duration = MINUTE.saturating_mul(15);
+/// The certificates of one inquiry, which asks about one after another.
+pub const INQUIRY_CERTIFICATES_MAX: usize = 100;

@@ -8,6 +8,8 @@ mod account;
 mod answers;
 mod schedule;
 
+mod advice;
+
 mod requests;
 mod transport;
 
@@ -79,7 +81,7 @@ impl Acme {
         if self.orders.watches.has_challenges() {
             self.orders.answers.withdraw_all().await;
         }
-        let mut running = JoinSet::new();
+        let (mut running, mut inquiry) = (JoinSet::new(), JoinSet::new());
         loop {
             let (table, secrets) = (self.orders.shared.table(), self.orders.secrets.clone());
             let settings = table.settings.clone();
@@ -87,6 +89,14 @@ impl Acme {
             let mut plan = Plan::nothing();
             plan.report.notes = notes;
             let now = Timestamp::now();
+            if let Some(issuer) = settings.acme_issuer.as_ref().filter(|_| inquiry.is_empty()) {
+                let id = |request: &Request| secret::identifier(request.current.as_ref()?, &issuer.directory);
+                let in_use = wanted.iter().filter_map(id).map(|id| id.to_string());
+                let due = self.schedule.lock().advised.next_inquiry(in_use, now, &mut plan);
+                if !due.is_empty() {
+                    inquiry.spawn(self.clone().inquire(due, issuer.clone()));
+                }
+            }
             let due = self
                 .schedule
                 .lock()
@@ -104,6 +114,7 @@ impl Acme {
             tokio::select! {
                 () = next => {}
                 () = self.outdated.notified() => {}
+                Some(_) = inquiry.join_next() => {}
                 Some(ended) = running.join_next() => {
                     if let Some(panic) = ended.err().and_then(|error| error.try_into_panic().ok()) {
                         std::panic::resume_unwind(panic);
@@ -114,11 +125,30 @@ impl Acme {
     }
 
     async fn order(self: Arc<Self>, request: Request, issuer: Issuer) {
-        let outcome = self.orders.fulfil(&request, &issuer).await;
-        self.conclude(&request, outcome);
+        let transport = match transport_to(issuer.clone()).await {
+            Ok(transport) => transport,
+            Err(error) => return self.conclude(&request, Err(error), None),
+        };
+        let outcome = self.orders.fulfil(&request, &issuer, &transport).await;
+        self.conclude(&request, outcome, transport.requested_wait());
     }
 
-    fn conclude(&self, request: &Request, outcome: Result<Issued, OrderError>) {
+    async fn inquire(self: Arc<Self>, ids: Vec<String>, issuer: Issuer) {
+        let transport = match transport_to(issuer.clone()).await {
+            Ok(transport) => transport,
+            Err(error) => return tracing::warn!(%error, "cannot ask for renewal information"),
+        };
+        for (id, advice) in advice::inquire(&transport, &issuer.directory, ids).await {
+            self.schedule.lock().advised.insert(id, advice);
+        }
+    }
+
+    fn conclude(
+        &self,
+        request: &Request,
+        outcome: Result<Issued, OrderError>,
+        requested_wait: Option<Duration>,
+    ) {
         let (secret, now) = (&request.secret, Timestamp::now());
         let (type_, reason, mut message) = match outcome {
             Ok(Issued { renewal, replaced }) => {
@@ -131,7 +161,11 @@ impl Acme {
                 (EventType::Normal, "AcmeIssued", message)
             }
             Err(error) => {
-                let wait = self.schedule.lock().fail(request, &error, now);
+                let mut schedule = self.schedule.lock();
+                let deferral = requested_wait.map(|wait| schedule.defer(request, &error, wait, now));
+                let wait = schedule
+                    .fail(request, &error, now)
+                    .max(deferral.unwrap_or_default());
                 tracing::warn!(%secret, ?wait, %error, "an ACME order failed");
                 let message = format!("Secret {} is ordered again in {wait:?}: {error}", secret.name);
                 (EventType::Warning, "AcmeFailed", message)
@@ -141,6 +175,12 @@ impl Acme {
         self.recorder
             .event(request.ingress.as_ref(), type_, reason, message);
     }
+}
+
+async fn transport_to(issuer: Issuer) -> Result<transport::ToDirectory, OrderError> {
+    blocking(move || transport::to_directory(&issuer))
+        .await
+        .map_err(OrderError::Tls)
 }
 
 #[cfg(test)]

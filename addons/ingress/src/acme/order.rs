@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use instant_acme::{AuthorizationStatus, ChallengeStatus, ChallengeType, Identifier};
+use instant_acme::{Account, AuthorizationStatus, ChallengeStatus, ChallengeType, Identifier};
 use instant_acme::{NewOrder, Order, OrderStatus, RetryPolicy};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
@@ -11,12 +11,13 @@ use keelson_client::Key;
 use kube::Api;
 use kube::api::{Patch, PatchParams, PostParams};
 
-use super::account;
+use super::account::Registration;
 use super::answers::{Answers, await_nodes, node_addresses};
 use super::error::OrderError;
-use super::limits::{ORDER_TIMEOUT, POLL_TIMEOUT, STORE_ATTEMPTS, STORE_INTERVAL};
+use super::limits::{DEACTIVATION_TIMEOUT, ORDER_TIMEOUT, POLL_TIMEOUT, STORE_ATTEMPTS, STORE_INTERVAL};
 use super::requests::{Request, requests};
-use super::secret::{render_secret, renewal_time};
+use super::secret::{identifier, render_secret, renewal_time};
+use super::transport::ToDirectory;
 use crate::cache::Cache;
 use crate::certificate;
 use crate::program::COMPONENT;
@@ -34,7 +35,7 @@ pub struct Orders {
     pub secrets: Arc<Cache<Secret>>,
     pub answers: Answers,
     /// Keeps two orders from registering the account at once.
-    pub registration: tokio::sync::Mutex<()>,
+    pub registration: tokio::sync::Mutex<Registration>,
 }
 
 pub struct Issued {
@@ -44,8 +45,13 @@ pub struct Issued {
 }
 
 impl Orders {
-    pub async fn fulfil(&self, request: &Request, issuer: &Issuer) -> Result<Issued, OrderError> {
-        let outcome = tokio::time::timeout(ORDER_TIMEOUT, self.obtain(request, issuer)).await;
+    pub async fn fulfil(
+        &self,
+        request: &Request,
+        issuer: &Issuer,
+        transport: &ToDirectory,
+    ) -> Result<Issued, OrderError> {
+        let outcome = tokio::time::timeout(ORDER_TIMEOUT, self.obtain(request, issuer, transport)).await;
         self.answers.withdraw(&request.secret.namespace).await;
         let secret = outcome.map_err(|_| OrderError::Timeout)??;
         certificate::load(&secret).map_err(OrderError::Unusable)?;
@@ -62,15 +68,37 @@ impl Orders {
         }
     }
 
-    async fn obtain(&self, request: &Request, issuer: &Issuer) -> Result<Secret, OrderError> {
-        let account = {
-            let _turn = self.registration.lock().await;
-            account::open(self.watches.informers.client(), issuer).await?
-        };
-        let identifiers = Vec::from_iter(request.hosts.iter().cloned().map(Identifier::Dns));
-        let order = account.new_order(&NewOrder::new(&identifiers)).await;
-        let mut order = order.map_err(|error| OrderError::Placement(Box::new(error)))?;
-        let answers = pending_answers(&mut order, &request.hosts).await?;
+    async fn obtain(
+        &self,
+        request: &Request,
+        issuer: &Issuer,
+        transport: &ToDirectory,
+    ) -> Result<Secret, OrderError> {
+        let client = self.watches.informers.client();
+        let account = self
+            .registration
+            .lock()
+            .await
+            .open(client, issuer, transport)
+            .await?;
+        let mut order = place(&account, request, issuer, transport).await?;
+        let secret = self.complete(&mut order, request, issuer).await;
+        if !matches!(
+            tokio::time::timeout(DEACTIVATION_TIMEOUT, deactivate(&mut order)).await,
+            Ok(Ok(()))
+        ) {
+            tracing::warn!(secret = %request.secret, "cannot deactivate the authorizations of an ACME order");
+        }
+        secret
+    }
+
+    async fn complete(
+        &self,
+        order: &mut Order,
+        request: &Request,
+        issuer: &Issuer,
+    ) -> Result<Secret, OrderError> {
+        let answers = pending_answers(order, &request.hosts).await?;
         // One write carries all answers, so a node that gives one has them all.
         if let Some(sample) = answers.first().cloned() {
             let published = self.answers.publish(&request.secret.namespace, answers).await;
@@ -80,16 +108,14 @@ impl Orders {
             if let Some(example) = late.first() {
                 tracing::warn!(count = late.len(), %example, "nodes do not answer an ACME challenge; continuing");
             }
-            begin_validation(&mut order).await?;
+            begin_validation(order).await?;
         }
         match order.poll_ready(&POLLING).await {
             Ok(OrderStatus::Ready) => {}
             Ok(_) => {
-                return Err(failed_host(&mut order, request)
-                    .await
-                    .unwrap_or(OrderError::Invalid));
+                return Err(failed_host(order, request).await.unwrap_or(OrderError::Invalid));
             }
-            Err(error) => return Err(failed_host(&mut order, request).await.unwrap_or(error.into())),
+            Err(error) => return Err(failed_host(order, request).await.unwrap_or(error.into())),
         }
         let (key, signing_request) =
             signing_request(&request.hosts).map_err(|_| OrderError::SigningRequest)?;
@@ -119,6 +145,40 @@ impl Orders {
         written.map_err(|error| OrderError::Store(Box::new(error)))?;
         Ok(version)
     }
+}
+
+async fn place(
+    account: &Account,
+    request: &Request,
+    issuer: &Issuer,
+    transport: &ToDirectory,
+) -> Result<Order, OrderError> {
+    if let Some(profile) = &issuer.profile
+        && !account.profiles().any(|offered| offered.name == profile)
+    {
+        return Err(OrderError::NoProfile(profile.clone()));
+    }
+    let identifiers = Vec::from_iter(request.hosts.iter().cloned().map(Identifier::Dns));
+    let order = || match &issuer.profile {
+        Some(profile) => NewOrder::new(&identifiers).profile(profile),
+        None => NewOrder::new(&identifiers),
+    };
+    let failed = |error| OrderError::Placement(Box::new(error));
+    // Naming the old certificate exempts a renewal from rate limits.
+    if let Some(old) = request
+        .current
+        .as_ref()
+        .and_then(|secret| identifier(secret, &issuer.directory))
+    {
+        match account.new_order(&order().replaces(old)).await {
+            // The CA may lack this feature, or the certificate may be another account's or already replaced.
+            Err(error) if transport.requested_wait().is_none() => {
+                tracing::debug!(%error, "cannot order a replacement")
+            }
+            placed => return placed.map_err(failed),
+        }
+    }
+    account.new_order(&order()).await.map_err(failed)
 }
 
 async fn pending_answers(order: &mut Order, hosts: &BTreeSet<String>) -> Result<Vec<Answer>, OrderError> {
@@ -153,6 +213,18 @@ async fn begin_validation(order: &mut Order) -> Result<(), OrderError> {
             && challenge.status == ChallengeStatus::Pending
         {
             challenge.set_ready().await?;
+        }
+    }
+    Ok(())
+}
+
+/// All namespaces share the account, so the CA would let a host's next owner skip its validation.
+async fn deactivate(order: &mut Order) -> Result<(), OrderError> {
+    let mut authorizations = order.authorizations();
+    while let Some(authorization) = authorizations.next().await {
+        let mut authorization = authorization?;
+        if authorization.refresh().await?.status == AuthorizationStatus::Valid {
+            authorization.deactivate().await?;
         }
     }
     Ok(())

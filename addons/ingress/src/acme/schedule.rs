@@ -7,13 +7,14 @@ use jiff::Timestamp;
 use keelson_client::Key;
 use keelson_controller::{Note, Plan};
 
+use super::advice::Advised;
 use super::error::OrderError;
 use super::limits::{
-    CACHE_DELAY_MAX, FAILURE_MEMORY, ORDER_INTERVAL, ORDER_SAVINGS, ORDERS_MAX, OUTAGE_BACKOFF,
-    REFUSAL_BACKOFF,
+    CACHE_DELAY_MAX, FAILURE_MEMORY, ORDER_INTERVAL, ORDER_SAVINGS, ORDERS_MAX, OUTAGE_BACKOFF, PAUSE_MAX,
+    REFUSAL_BACKOFF, RETRY_AFTER_MAX,
 };
 use super::requests::Request;
-use super::secret::renewal_time;
+use super::secret::{identifier, renewal_time};
 use crate::routing::settings::Settings;
 use crate::routing::settings::acme::Issuer;
 
@@ -27,6 +28,9 @@ struct Failures {
 #[derive(Default)]
 pub struct Schedule {
     issuer: Option<Issuer>,
+    pub advised: Advised,
+    /// The CA takes no order before this time.
+    paused_until: Option<Timestamp>,
     /// By namespace and host, so that renaming or recreating an Ingress or a Secret resets nothing.
     failures: HashMap<(String, String), Failures>,
     /// By namespace: the time by which it will have earned the orders that it has placed.
@@ -117,10 +121,32 @@ impl Schedule {
             };
             let wait = max.min(first.saturating_mul(2u32.saturating_pow(*count)));
             *count = count.saturating_add(1);
-            failures.retry_at = now + wait;
+            failures.retry_at = failures.retry_at.max(now + wait);
             longest = longest.max(wait);
         }
         longest
+    }
+
+    /// Obeys the `Retry-After` of a failed order. Returns the wait, which is bounded.
+    pub fn defer(
+        &mut self,
+        request: &Request,
+        error: &OrderError,
+        wait: Duration,
+        now: Timestamp,
+    ) -> Duration {
+        let wait = wait.min(RETRY_AFTER_MAX);
+        for host in &request.hosts {
+            let failures = self
+                .failures
+                .entry((request.secret.namespace.clone(), host.clone()))
+                .or_default();
+            failures.retry_at = failures.retry_at.max(now + wait);
+        }
+        if error.concerns_all() {
+            self.paused_until = self.paused_until.max(Some(now + wait.min(PAUSE_MAX)));
+        }
+        wait
     }
 
     /// The orders in progress ended with the last term as leader.
@@ -133,6 +159,7 @@ impl Schedule {
         if self.issuer != *issuer {
             self.issuer.clone_from(issuer);
             self.failures.clear();
+            self.paused_until = None;
         }
         self.failures
             .retain(|_, failures| now < failures.retry_at + FAILURE_MEMORY);
@@ -158,6 +185,11 @@ impl Schedule {
         }
         let current = request.current.as_ref();
         let renewal = current.and_then(|secret| renewal_time(secret, &issuer.directory, &request.hosts));
-        renewal.max(self.failures_of(request).map(|failures| failures.retry_at).max())
+        let id = current.and_then(|secret| identifier(secret, &issuer.directory));
+        let advised = id.and_then(|id| self.advised.renew_at(&id.to_string()));
+        // The CA can bring a renewal forward, but not put it off.
+        let renewal = renewal.min(advised.or(renewal));
+        let retry = self.failures_of(request).map(|failures| failures.retry_at).max();
+        renewal.max(retry).max(self.paused_until)
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use instant_acme::CertificateIdentifier;
 use jiff::Timestamp;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
@@ -11,15 +12,15 @@ use kube::api::ObjectMeta;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use sha2::{Digest, Sha256};
-use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
+use x509_parser::prelude::{FromDer, GeneralName, ParsedExtension, X509Certificate};
 
 use crate::routing::settings::acme::{DIGEST_ANNOTATION, DIRECTORY_ANNOTATION};
 
-fn field<'a>(secret: &'a Secret, name: &str) -> Option<&'a [u8]> {
+pub fn field<'a>(secret: &'a Secret, name: &str) -> Option<&'a [u8]> {
     Some(&secret.data.as_ref()?.get(name)?.0)
 }
 
-fn digest(chain: &[u8]) -> String {
+pub fn digest(chain: &[u8]) -> String {
     format!("{:x}", Sha256::digest(chain))
 }
 
@@ -69,4 +70,24 @@ pub fn renewal_time(secret: &Secret, directory: &str, hosts: &BTreeSet<String>) 
     Timestamp::from_second(from + (to - from) * 2 / 3)
         .ok()
         .filter(|_| is_suitable)
+}
+
+/// The certificate's name in requests for renewal information. `None` if it is not from `directory`.
+pub fn identifier(secret: &Secret, directory: &str) -> Option<CertificateIdentifier<'static>> {
+    secret
+        .annotations()
+        .get(DIRECTORY_ANNOTATION)
+        .filter(|own| *own == directory)?;
+    let der = CertificateDer::from_pem_slice(field(secret, "tls.crt")?).ok()?;
+    let (_, leaf) = X509Certificate::from_der(&der).ok()?;
+    let authority = leaf
+        .iter_extensions()
+        .find_map(|extension| match extension.parsed_extension() {
+            ParsedExtension::AuthorityKeyIdentifier(authority) => authority.key_identifier.as_ref(),
+            _ => None,
+        })?;
+    Some(CertificateIdentifier::new(
+        authority.0.into(),
+        leaf.raw_serial().into(),
+    ))
 }

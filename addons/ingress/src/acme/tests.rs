@@ -43,6 +43,7 @@ fn issued(directory: &str, host: &str) -> Secret {
     let mut params = rcgen::CertificateParams::new([host.to_owned()]).unwrap();
     (params.not_before, params.not_after) =
         (rcgen::date_time_ymd(2030, 1, 1), rcgen::date_time_ymd(2030, 4, 1));
+    params.use_authority_key_identifier_extension = true;
     let chain = params.self_signed(&key).unwrap().pem();
     let mut secret = secret::render_secret(&Key::new("a", "web"), directory, chain, key.serialize_pem());
     secret.metadata.resource_version = Some("1".to_owned());
@@ -92,6 +93,7 @@ fn invalid_setting_is_reported_and_blocks_nothing() {
         "{directory: 'https://ca.test', emial: a@b.test}",
         "{directory: 'https://ca.test', email: 'a@b.test,c@d.test'}",
         "{directory: 'https://ca.test', ca-bundle: text}",
+        "{directory: 'https://ca.test', external-account-secret: 'a,type=b'}",
     ] {
         let table = table_with(json!({"acme-issuer": value}), &[site("a/web", &["a.test"])]);
         assert_eq!(warnings(&table).len(), 1, "{value}");
@@ -276,4 +278,81 @@ fn probes_go_to_the_http_port_of_each_node() {
         answers::node_addresses(&slices),
         ["[2001:db8::1]:8080".parse().unwrap()]
     );
+}
+
+#[test]
+fn advice_brings_a_renewal_forward_but_never_puts_it_off() {
+    let (table, secret) = (table(&[site("a/web", &["a.test"])]), issued(DIRECTORY, "a.test"));
+    for (advised, due) in [(10, 10), (100, 60)] {
+        let mut schedule = Schedule::default();
+        let advice = advice::Advice {
+            renew_at: Some(day(advised)),
+            ..Default::default()
+        };
+        schedule.advised.insert(
+            secret::identifier(&secret, DIRECTORY).unwrap().to_string(),
+            advice,
+        );
+        let orders =
+            [due - 1, due].map(|number| next(&mut schedule, &table, Some(&secret), day(number)).0.len());
+        assert_eq!(orders, [0, 1]);
+    }
+}
+
+#[test]
+fn retry_after_delays_other_namespaces_only_for_a_limit_on_the_account() {
+    let sites = [site("a/web", &["a.test"]), site("b/web", &["b.test"])];
+    let (one, both) = (table(&sites[..1]), table(&sites));
+    for (limit, expected) in [
+        ("#new-orders-per-account", [0, 1, 1]),
+        ("#new-certificates-per-registered-domain", [1, 0, 1]),
+    ] {
+        let mut schedule = Schedule::default();
+        let request = next(&mut schedule, &one, None, day(0)).0.remove(0);
+        let problem = from_value(json!({"status": 429, "detail": limit})).unwrap();
+        let error = OrderError::Placement(Box::new(instant_acme::Error::Api(problem)));
+        assert_eq!(schedule.defer(&request, &error, Duration::MAX, day(0)), DAY * 7);
+        schedule.fail(&request, &error, day(0));
+        assert_eq!(
+            [0, 6, 7].map(|number| next(&mut schedule, &both, None, day(number)).0.len()),
+            expected
+        );
+    }
+}
+
+#[tokio::test]
+async fn remembers_the_retry_after_of_a_refusal() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let request = http::Request::get(format!("http://{}/", listener.local_addr().unwrap()));
+    tokio::spawn(async move {
+        let stream = hyper_util::rt::TokioIo::new(listener.accept().await.unwrap().0);
+        let refuse = |_| async {
+            http::Response::builder()
+                .status(429)
+                .header("retry-after", "86400")
+                .body(String::new())
+        };
+        hyper::server::conn::http1::Builder::new()
+            .serve_connection(stream, hyper::service::service_fn(refuse))
+            .await
+    });
+    let transport = transport::Transport::new(hyper_util::client::legacy::connect::HttpConnector::new());
+    transport
+        .clone()
+        .send(request.body(Default::default()).unwrap(), 0)
+        .await
+        .unwrap();
+    assert_eq!(transport.requested_wait(), Some(DAY));
+}
+
+#[test]
+fn reads_retry_after_as_a_date() {
+    for (value, expected) in [
+        ("Wed, 02 Jan 2030 00:00:00 GMT", Some(DAY)),
+        ("Mon, 31 Dec 2029 00:00:00 GMT", None),
+        ("-1", None),
+    ] {
+        let headers = http::HeaderMap::from_iter([(http::header::RETRY_AFTER, value.parse().unwrap())]);
+        assert_eq!(transport::retry_after(&headers, day(0)), expected, "{value}");
+    }
 }

@@ -2,45 +2,79 @@
 
 use std::error::Error;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Request, Response};
+use http::{HeaderMap, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::{Connect, HttpConnector};
 use hyper_util::rt::TokioExecutor;
 use instant_acme::{BodyWrapper, BytesResponse, HttpClient};
+use jiff::Timestamp;
 use keelson_base::tls::{TlsError, client_config_trusting};
+use parking_lot::Mutex;
 use rustls::RootCertStore;
 
 use super::limits::{CONNECT_TIMEOUT, REQUEST_TIMEOUT, RESPONSE_BYTES_MAX};
 use crate::routing::settings::acme::Issuer;
 
 type Body = BodyWrapper<Bytes>;
-type BoxError = Box<dyn Error + Send + Sync>;
+pub type ToDirectory = Transport<HttpsConnector<HttpConnector>>;
+pub type BoxError = Box<dyn Error + Send + Sync>;
 
 #[derive(Clone)]
-pub struct Transport<C>(Client<C, Body>);
+pub struct Transport<C> {
+    client: Client<C, Body>,
+    /// Shared by clones, because the ACME library does not pass on the headers of an error.
+    requested_wait: Arc<Mutex<Option<Duration>>>,
+}
 
 impl<C: Connect + Clone + Send + Sync + 'static> Transport<C> {
     /// Requests are few, so each has a connection of its own and none can meet a dead one.
     pub fn new(connector: C) -> Self {
         let mut builder = Client::builder(TokioExecutor::new());
-        Self(builder.pool_max_idle_per_host(0).build(connector))
+        Self {
+            client: builder.pool_max_idle_per_host(0).build(connector),
+            requested_wait: Arc::default(),
+        }
+    }
+
+    /// The `Retry-After` of the last response that reported a rate limit or an overload.
+    pub fn requested_wait(&self) -> Option<Duration> {
+        *self.requested_wait.lock()
     }
 
     pub async fn send(&self, request: Request<Body>, bytes_max: usize) -> Result<Response<Bytes>, BoxError> {
-        let (head, body) = tokio::time::timeout(REQUEST_TIMEOUT, self.0.request(request))
+        let (head, body) = tokio::time::timeout(REQUEST_TIMEOUT, self.client.request(request))
             .await??
             .into_parts();
+        if matches!(
+            head.status,
+            StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE
+        ) {
+            *self.requested_wait.lock() = retry_after(&head.headers, Timestamp::now());
+        }
         let body = tokio::time::timeout(REQUEST_TIMEOUT, Limited::new(body, bytes_max).collect()).await??;
         Ok(Response::from_parts(head, body.to_bytes()))
     }
 }
 
+pub fn retry_after(headers: &HeaderMap, now: Timestamp) -> Option<Duration> {
+    let value = headers.get(http::header::RETRY_AFTER)?.to_str().ok()?;
+    if let Ok(seconds) = value.parse() {
+        return Some(Duration::from_secs(seconds));
+    }
+    let time = jiff::fmt::rfc2822::DateTimeParser::new()
+        .parse_timestamp(value)
+        .ok()?;
+    time.duration_since(now).try_into().ok()
+}
+
 /// Reads the host's roots from disk, unless the setting has its own.
-pub fn to_directory(issuer: &Issuer) -> Result<Transport<HttpsConnector<HttpConnector>>, TlsError> {
+pub fn to_directory(issuer: &Issuer) -> Result<ToDirectory, TlsError> {
     let roots = issuer.roots().unwrap_or_else(|| {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
@@ -55,7 +89,7 @@ pub fn to_directory(issuer: &Issuer) -> Result<Transport<HttpsConnector<HttpConn
     ))
 }
 
-impl HttpClient for Transport<HttpsConnector<HttpConnector>> {
+impl HttpClient for ToDirectory {
     fn request(
         &self,
         request: Request<Body>,

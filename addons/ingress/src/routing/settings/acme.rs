@@ -28,12 +28,19 @@ pub struct Issuer {
     pub email: Option<String>,
     /// Replaces the host's roots for connections to the directory.
     ca_bundle: Option<String>,
+    /// One of the kinds of certificate that the directory offers.
+    pub profile: Option<String>,
+    /// The Secret in `kube-system` that has the credentials for external account binding.
+    pub external_account_secret: Option<String>,
 }
 
 impl Issuer {
     pub fn parse(value: &str) -> Result<Self, OptionError> {
-        let mut issuer: Self = serde_yaml::from_str(value)
-            .map_err(|_| OptionError::Invalid("YAML with directory, and optionally email and ca-bundle"))?;
+        let mut issuer: Self = serde_yaml::from_str(value).map_err(|_| {
+            OptionError::Invalid(
+                "YAML with directory, and optionally email, ca-bundle, profile and external-account-secret",
+            )
+        })?;
         let url = Url::parse(&issuer.directory).ok().filter(|url| {
             url.scheme() == "https"
                 && url.username().is_empty()
@@ -50,6 +57,15 @@ impl Issuer {
         }
         if issuer.roots().is_some_and(|roots| roots.is_empty()) {
             return Err(OptionError::Invalid("given PEM certificates as ca-bundle"));
+        }
+        if issuer
+            .external_account_secret
+            .as_deref()
+            .is_some_and(|name| !keelson_machinery::names::is_dns1123_subdomain(name).is_empty())
+        {
+            return Err(OptionError::Invalid(
+                "given a Secret's name as external-account-secret",
+            ));
         }
         Ok(issuer)
     }
