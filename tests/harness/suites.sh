@@ -68,6 +68,7 @@ run_suite() {
         churn) tests/cluster.sh "$bin/churn" --seed "$seed" mixed 3000 && tests/cluster.sh "$bin/churn" short-lived 1000 ;;
         fuzz) tests/harness/fuzz.sh store 600 && tests/harness/fuzz.sh apiserver 600 ;;
         prometheus | logs | opensearch | acme) tests/scenarios/addons/run.sh "$1" ;;
+        node-checks) DRIVERS=$bin tests/cluster.sh tests/system/node/checks.sh ;;
         node-faults | node-containerd2) "tests/system/node/${1#node-}.sh" ;;
         node-vm) tests/system/node/vm.sh "$optimized" ;;
         power-cuts) tests/system/vm/power-cuts.sh "$optimized" ;;
