@@ -159,8 +159,9 @@ mod tests {
     #[test]
     fn results_from_before_an_order_are_pending() {
         let ticket = crate::io::age::Identity::generate().recipient();
+        let platform = serde_json::json!({"machine": 62, "format": "Deb"});
         let report =
-            serde_json::json!({"orders": {"ticket": ticket, "platform": {"machine": 62}, "accepted": "new"}});
+            serde_json::json!({"orders": {"ticket": ticket, "platform": platform, "accepted": "new"}});
         let (results, mut published) = (Results::default(), serde_json::from_value(report).unwrap());
         for (order, expected) in [
             (None, State::Pending),
