@@ -2,6 +2,7 @@
 //!
 //! `docs/decisions/0015-procedure-engine.md` says which product code runs here and which is replaced.
 
+mod adoption;
 mod command;
 mod engine_tests;
 mod history;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
 
-use crate::commands::adopt::{apply, finish, plan, rollback};
+use crate::commands::adopt::{self, apply, finish, plan, rollback};
 use crate::io::output::say;
 use crate::model::adoption::{self, Adoption};
 use crate::model::layout::Layout;
@@ -73,7 +73,7 @@ pub async fn run(command: AdoptCommand) -> anyhow::Result<()> {
     let _lock = (!matches!(command, AdoptCommand::Plan(_)) || !adoption::is_unfinished(&layout))
         .then(|| layout.lock())
         .transpose()?;
-    match (command, Adoption::load(&layout)?) {
+    match (command, adopt::load(&layout)?) {
         (AdoptCommand::Plan(args), None) => make_plan(args)
             .await
             .map(|_| say("adopt", "Nothing blocks 'kubeadm adopt apply' on this node")),
@@ -88,22 +88,19 @@ pub async fn run(command: AdoptCommand) -> anyhow::Result<()> {
             let mut adoption = make_plan(plan).await?;
             confirm_unless(change.yes)?;
             apply::begin(&mut adoption)?;
-            apply::run(&mut adoption, change.health_timeout).await
+            apply::run(&adoption, change.health_timeout).await
         }
-        (AdoptCommand::Apply { change, .. }, Some(mut adoption)) => {
-            apply::run(&mut adoption, change.health_timeout).await
+        (AdoptCommand::Apply { change, .. }, Some(adoption)) => {
+            apply::run(&adoption, change.health_timeout).await
         }
         (AdoptCommand::Rollback(_), None) => rollback::clean_up(&layout).await,
-        (AdoptCommand::Rollback(change), Some(mut adoption)) => {
+        (AdoptCommand::Rollback(change), Some(adoption)) => {
             confirm_unless(change.yes)?;
-            rollback::run(&mut adoption, change.health_timeout).await
+            rollback::run(&adoption, change.health_timeout).await
         }
         (AdoptCommand::Finish { yes, dry_run }, found) => {
-            let mut adoption = found.context("this node has no unfinished adoption")?;
-            finish::run(&mut adoption, || {
-                confirm_unless(yes || dry_run).map(|()| !dry_run)
-            })
-            .await
+            let adoption = found.context("this node has no unfinished adoption")?;
+            finish::run(&adoption, dry_run, || confirm_unless(yes)).await
         }
     }
 }

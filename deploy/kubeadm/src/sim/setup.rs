@@ -126,7 +126,7 @@ fn create(kind: Kind, control_nodes: u8) -> World {
     world
 }
 
-fn adoption(settings: &Settings) -> Adoption {
+pub(super) fn adoption(settings: &Settings) -> Adoption {
     serde_json::from_value(json!({
         "stage": "Adopted", "settings": settings, "shared": {"cluster": settings.cluster, "controlNodes": []},
         "kubeletServer": "", "manifests": {}, "dropInMasks": [], "replaced": {},

@@ -6,12 +6,13 @@ use anyhow::{Context, ensure};
 use k8s_openapi::api::core::v1::Node;
 use keelson_base::static_pods;
 
-use super::{CONTROL_PLANE, PHASE, call_api, installation, inventory, rollback, shared};
+use super::procedure::Goal;
+use super::{PHASE, call_api, installation, shared};
 use crate::certificates::{kubeconfig, pki};
 use crate::commands::upgrade::gate::Gate;
 use crate::host::{certs, cri, proxy_rules, release};
+use crate::io::files;
 use crate::io::output::say;
-use crate::io::{files, text};
 use crate::model::addons::PROXY;
 use crate::model::adoption::{self, Adoption, DROP_IN_MASK, Stage};
 use crate::model::layout;
@@ -42,79 +43,38 @@ pub(super) fn take_backup(settings: &Settings) -> anyhow::Result<()> {
 }
 
 /// Continues from the recorded stage. `limit` is how long each component has to become healthy.
-pub(crate) async fn run(adoption: &mut Adoption, limit: Duration) -> anyhow::Result<()> {
-    ensure!(
-        matches!(
-            adoption.stage,
-            Stage::Preparing | Stage::Converting | Stage::Adopted
-        ),
-        adoption.stage.advice()
-    );
-    if adoption.stage != Stage::Adopted
-        && let Err(error) = Box::pin(convert(adoption, limit)).await
-    {
-        say(PHASE, format!("Failed: {}", text::describe(&error)));
-        rollback::run(adoption, limit)
-            .await
-            .context("the adoption failed, and so did the rollback; retry with 'kubeadm adopt rollback'")?;
-        return Err(error.context("the adoption failed and was rolled back"));
-    }
+pub(crate) async fn run(adoption: &Adoption, limit: Duration) -> anyhow::Result<()> {
+    super::execute(adoption, Goal::Apply, limit, false, &|| Ok(())).await?;
     say(
         PHASE,
-        format!("{} is {}", adoption.settings.node.name, adoption.stage.advice()),
+        format!("{} is {}", adoption.settings.node.name, Stage::Adopted.advice()),
     );
     Ok(())
 }
 
-async fn convert(adoption: &mut Adoption, limit: Duration) -> anyhow::Result<()> {
-    let settings = &adoption.interim_settings();
-    if adoption.stage == Stage::Preparing {
-        prepare(adoption, settings).await?;
-        adoption.enter(Stage::Converting)?;
-    }
-    settings.save()?;
-    let mut gate = Gate::new(settings, limit).in_phase(PHASE).with_checks().await;
-    if settings.node.control_plane {
-        for name in CONTROL_PLANE {
-            stop_static_pod(adoption, name).await?;
-            start(settings, &mut gate, name).await?;
-            // No controller may act on a partial view.
-            if *name == "kube-apiserver" {
-                inventory::read_everything(&api::admin(settings).await?).await?;
-            }
-        }
-        call_api(settings, async |client| {
-            cluster::register(client, &settings.node.name, settings.api_address()).await
-        })
-        .await?;
-    }
-    start(settings, &mut gate, units::BALANCER).await?;
+pub(super) async fn register(settings: &Settings) -> anyhow::Result<()> {
+    call_api(settings, async |client| {
+        cluster::register(client, &settings.node.name, settings.api_address()).await
+    })
+    .await
+}
+
+pub(super) fn redirect_kubelet(adoption: &Adoption) -> anyhow::Result<()> {
     for mask in &adoption.drop_in_masks {
         files::write_public(mask, DROP_IN_MASK)?;
     }
-    kubeconfig::retarget(settings, "kubelet")?;
-    start(settings, &mut gate, "kubelet").await?;
+    kubeconfig::retarget(&adoption.settings, "kubelet")
+}
+
+pub(super) async fn set_label(settings: &Settings, is_adopted: bool) -> anyhow::Result<()> {
     call_api(settings, async |client| {
-        shared::set_label(client, &settings.node.name, true).await
+        shared::set_label(client, &settings.node.name, is_adopted).await
     })
-    .await?;
-    let has_proxy = adoption.shared.proxy_spec.is_some();
-    if has_proxy {
-        replace_proxy(settings, &mut gate, limit).await?;
-    }
-    start(settings, &mut gate, units::AGENT).await?;
-    wait_for_report(settings, limit).await?;
-    gate.confirm_stable().await?;
-    if has_proxy {
-        say(PHASE, "Removing the rules of upstream's kube-proxy");
-        proxy_rules::remove_from_iptables()?;
-        gate.confirm_checks().await?;
-    }
-    adoption.enter(Stage::Adopted)
+    .await
 }
 
 /// Without a report, the node could not take the orders of `finish`.
-async fn wait_for_report(settings: &Settings, limit: Duration) -> anyhow::Result<()> {
+pub(super) async fn wait_for_report(settings: &Settings, limit: Duration) -> anyhow::Result<()> {
     let reported = api::retry(limit, async || {
         let nodes = kube::Api::all(api::kubelet(settings).await?);
         let has_report = |node: Option<&Node>| node.and_then(Report::of).is_some();
@@ -129,7 +89,7 @@ async fn wait_for_report(settings: &Settings, limit: Duration) -> anyhow::Result
 }
 
 /// The steps that need the API and stop nothing.
-async fn prepare(adoption: &Adoption, settings: &Settings) -> anyhow::Result<()> {
+pub(super) async fn prepare(adoption: &Adoption, settings: &Settings) -> anyhow::Result<()> {
     release::stage_from(&layout::bin_dir()?, &settings.bin_dir)?;
     if settings.node.control_plane {
         call_api(settings, async |client| {
@@ -203,7 +163,11 @@ pub(super) async fn start(
 }
 
 /// Upstream's rules serve from the end of its pod, which holds the ports, until ours are written.
-async fn replace_proxy(settings: &Settings, gate: &mut Gate<'_>, limit: Duration) -> anyhow::Result<()> {
+pub(super) async fn replace_proxy(
+    settings: &Settings,
+    gate: &mut Gate<'_>,
+    limit: Duration,
+) -> anyhow::Result<()> {
     say(PHASE, "Waiting for upstream's kube-proxy to leave");
     api::retry(limit, async || {
         ensure!(

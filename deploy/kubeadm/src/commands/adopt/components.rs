@@ -1,4 +1,4 @@
-//! Tries the units that the node will have after `finish`, as their users and in their sandboxes, without starting them.
+//! Tries the units that the node will have after `finish`, as their users and in their sandboxes.
 
 use std::path::Path;
 

@@ -1,13 +1,12 @@
 //! `kubeadm adopt finish`: moves the data from etcd to kube-store, and ends the adoption on all nodes.
-//!
-//! Invariant: every API server is stopped and disabled before the last snapshot, and none uses etcd afterwards.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 
-use super::{CONTROL_PLANE, ETCD, PHASE, apply, call_api, components, shared};
+use super::procedure::Goal;
+use super::{CONTROL_PLANE, ETCD, PHASE, apply, call_api, shared};
 use crate::certificates::kubeconfig;
 use crate::commands::upgrade::gate::Gate;
 use crate::commands::{init, join, reset, restore};
@@ -15,7 +14,7 @@ use crate::host::services;
 use crate::io::files;
 use crate::io::output::say;
 use crate::model::addons;
-use crate::model::adoption::{Adoption, LABEL, Stage, Step};
+use crate::model::adoption::{Adoption, LABEL, Step};
 use crate::model::settings::Settings;
 use crate::model::store::{self, Store};
 use crate::operations::addons::selection;
@@ -29,48 +28,17 @@ const OLD_DATA: &str = "etcd-member";
 const NODE_LIMIT: Duration = Duration::from_secs(1800);
 const WORKERS_AT_ONCE: usize = 20;
 
-/// `proceed` is asked after the checks, before any node changes.
+/// `confirm` is asked after the checks, before any node changes.
 pub(crate) async fn run(
-    adoption: &mut Adoption,
-    proceed: impl Fn() -> anyhow::Result<bool>,
+    adoption: &Adoption,
+    dry_run: bool,
+    confirm: impl Fn() -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let settings = &adoption.settings.clone();
-    ensure!(
-        settings.node.control_plane,
-        "this command must run on a control node"
-    );
-    ensure!(
-        matches!(
-            adoption.stage,
-            Stage::Adopted | Stage::Coordinating | Stage::Restoring | Stage::Moved
-        ),
-        adoption.stage.advice()
-    );
-    let rollout = Rollout::new(settings.clone(), WORKERS_AT_ONCE, NODE_LIMIT)?;
-    if settings.has_store() && matches!(adoption.stage, Stage::Adopted | Stage::Coordinating) {
-        components::require(settings)?;
-    }
-    if adoption.stage == Stage::Adopted {
-        check(&rollout, settings).await?;
-    }
-    if !proceed()? {
+    let limit = adoption.settings.node.timeouts.control_plane();
+    super::execute(adoption, Goal::Finish, limit, dry_run, &confirm).await?;
+    if dry_run {
         return Ok(());
     }
-    if settings.has_store() {
-        Box::pin(move_store(adoption, &rollout))
-            .await
-            .context("the store's move has not finished; run this command again on this node")?;
-    } else {
-        adoption.enter(Stage::Moved)?;
-    }
-    upload_settings(settings).await?;
-    orders::complete_others(&rollout).await?;
-    call_api(settings, async |client| {
-        shared::conclude(client, &adoption.shared).await
-    })
-    .await?;
-    compression::enable(settings);
-    end_on_this_node(adoption).await?;
     say(
         PHASE,
         "The adoption is finished. On each node, replace upstream's packages with Keelson's and run 'kubeadm upgrade node'",
@@ -78,14 +46,18 @@ pub(crate) async fn run(
     Ok(())
 }
 
-async fn check(rollout: &Rollout, settings: &Settings) -> anyhow::Result<()> {
+pub(super) fn rollout(settings: &Settings) -> anyhow::Result<Rollout> {
+    Rollout::new(settings.clone(), WORKERS_AT_ONCE, NODE_LIMIT)
+}
+
+pub(super) async fn check(settings: &Settings) -> anyhow::Result<()> {
     let left = shared::nodes(&api::admin(settings).await?, &format!("!{LABEL}")).await?;
     ensure!(
         left.is_empty(),
         "these nodes are not adopted yet: {}",
         left.join(", ")
     );
-    orders::require_all_up(rollout).await?;
+    orders::require_all_up(&rollout(settings)?).await?;
     if settings.has_store() {
         let took =
             rehearse(settings).context("a trial conversion of etcd's data failed; nothing was changed")?;
@@ -133,37 +105,23 @@ fn rehearse(settings: &Settings) -> anyhow::Result<Duration> {
     reset::remove_dir(&work_dir(settings)).and(outcome)
 }
 
-async fn move_store(adoption: &mut Adoption, rollout: &Rollout) -> anyhow::Result<()> {
-    let settings = &adoption.settings.clone();
-    let (manager, layout) = (settings.manager, &settings.layout);
-    let mut paused = None;
-    if matches!(adoption.stage, Stage::Adopted | Stage::Coordinating) {
-        // An interrupted run may have stopped them.
-        resume_on_etcd(settings).await?;
-        apply::take_backup(settings)?;
-        orders::pause_others(rollout, || adoption.enter(Stage::Coordinating)).await?;
-        say(PHASE, "Stopping the API");
-        paused = Some(Instant::now());
-        services::stop(manager, layout, CONTROL_PLANE)?;
-        if let Err(error) = save_snapshot(settings).and_then(|()| convert_snapshot(settings)) {
-            return reset::remove_dir(&work_dir(settings))
-                .and(resume_on_etcd(settings).await)
-                .and(Err(error));
-        }
-        adoption.enter(Stage::Restoring)?;
+pub(super) async fn convert_or_resume(settings: &Settings) -> anyhow::Result<()> {
+    let converted = save_snapshot(settings).and_then(|()| convert_snapshot(settings));
+    if converted.is_err() {
+        reset::remove_dir(&work_dir(settings)).and(resume_on_etcd(settings).await)?;
     }
-    if adoption.stage == Stage::Restoring {
-        retire_etcd(adoption).await?;
-        let (converted, member) = (
-            work_dir(settings).join("data/member"),
-            settings.store_dir().join("member"),
-        );
-        if !member.exists() {
-            files::rename(&converted, &member)?;
-        }
-        settings.save()?;
-        adoption.enter(Stage::Moved)?;
+    converted
+}
+
+pub(super) fn install_data(settings: &Settings) -> anyhow::Result<()> {
+    let member = settings.store_dir().join("member");
+    if !member.exists() {
+        files::rename(&work_dir(settings).join("data/member"), &member)?;
     }
+    settings.save()
+}
+
+pub(super) async fn start_control_plane(settings: &Settings, paused: Option<Instant>) -> anyhow::Result<()> {
     start_missing(settings, &units::CONTROL_PLANE[..2]).await?;
     if let Some(began) = paused {
         say(
@@ -175,14 +133,14 @@ async fn move_store(adoption: &mut Adoption, rollout: &Rollout) -> anyhow::Resul
     reset::remove_dir(&work_dir(settings))
 }
 
-async fn resume_on_etcd(settings: &Settings) -> anyhow::Result<()> {
+pub(super) async fn resume_on_etcd(settings: &Settings) -> anyhow::Result<()> {
     services::enable(&settings.layout, CONTROL_PLANE)?;
     services::systemctl(&[&["start", "--no-block"], CONTROL_PLANE].concat())?;
     api::wait_ready(settings).await
 }
 
 /// Stops etcd for good and sets its data aside.
-async fn retire_etcd(adoption: &Adoption) -> anyhow::Result<()> {
+pub(super) async fn retire_etcd(adoption: &Adoption) -> anyhow::Result<()> {
     let dir = adoption.settings.store_dir();
     if dir.join(OLD_DATA).exists() {
         return Ok(());
@@ -203,7 +161,7 @@ async fn start_missing(settings: &Settings, names: &[&'static str]) -> anyhow::R
 }
 
 /// The cluster has its own add-ons, so none of the optional ones is enabled.
-async fn upload_settings(settings: &Settings) -> anyhow::Result<()> {
+pub(super) async fn upload_settings(settings: &Settings) -> anyhow::Result<()> {
     let phases = phases::select(init::PHASES, &["upload-config".to_owned()], &[])?;
     call_api(settings, async |client| {
         selection::record(client, &[], true).await?;
@@ -217,71 +175,59 @@ async fn upload_settings(settings: &Settings) -> anyhow::Result<()> {
     .await
 }
 
-async fn end_on_this_node(adoption: &Adoption) -> anyhow::Result<()> {
-    let settings = &adoption.settings;
-    if settings.node.control_plane {
-        // So that these add-ons can be turned on later.
-        let identities = kubeconfig::identities(settings);
-        for identity in identities
-            .iter()
-            .filter(|identity| addons::ALL.iter().any(|addon| addon.conf == identity.file))
-        {
-            phases::certs::ensure_kubeconfig(settings, identity)?;
-        }
+pub(super) async fn conclude(adoption: &Adoption) -> anyhow::Result<()> {
+    call_api(&adoption.settings, async |client| {
+        shared::conclude(client, &adoption.shared).await
+    })
+    .await?;
+    compression::enable(&adoption.settings);
+    Ok(())
+}
+
+/// So that these add-ons can be turned on later.
+pub(super) fn issue_addon_credentials(settings: &Settings) -> anyhow::Result<()> {
+    let identities = kubeconfig::identities(settings);
+    for identity in identities
+        .iter()
+        .filter(|identity| addons::ALL.iter().any(|addon| addon.conf == identity.file))
+    {
+        phases::certs::ensure_kubeconfig(settings, identity)?;
     }
-    adoption.end()?;
-    Gate::new(settings, settings.node.timeouts.control_plane())
-        .in_phase(PHASE)
-        .restart(units::AGENT)
-        .await
+    Ok(())
 }
 
 /// Carries out an order of the node that runs the command. `recorded` are the node's current settings.
 pub(crate) async fn follow(recorded: &Settings, step: &Step) -> anyhow::Result<()> {
-    let found = Adoption::load(&recorded.layout)?;
-    match (step, found) {
-        (Step::Complete, None) => Ok(()),
-        (Step::Complete, Some(adoption)) if adoption.settings.has_store() => {
-            rejoin(recorded, &adoption).await
-        }
-        (Step::Complete, Some(adoption)) => {
-            ensure!(adoption.stage == Stage::Adopted, adoption.stage.advice());
-            end_on_this_node(&adoption).await
-        }
-        (Step::Pause { coordinator }, found) => {
-            let (mut adoption, paused) = (
-                found.context("this node has no unfinished adoption")?,
-                Stage::Paused(coordinator.clone()),
-            );
-            ensure!(
-                [&Stage::Adopted, &paused].contains(&&adoption.stage),
-                adoption.stage.advice()
-            );
-            components::require(&adoption.settings)?;
-            apply::take_backup(&adoption.settings)?;
-            adoption.enter(paused)?;
-            services::stop(recorded.manager, &recorded.layout, CONTROL_PLANE)
-        }
-    }
-}
-
-async fn rejoin(recorded: &Settings, adoption: &Adoption) -> anyhow::Result<()> {
-    ensure!(
-        matches!(adoption.stage, Stage::Paused(_)),
-        adoption.stage.advice()
-    );
-    retire_etcd(adoption).await?;
-    let mut run = Run::new(adoption.settings.clone(), phases::Options::default());
-    run.settings
+    let found = super::load(&recorded.layout)?;
+    let goal = match step {
+        Step::Complete if found.is_none() => return Ok(()),
+        Step::Complete => Goal::Complete,
+        Step::Pause { coordinator } => Goal::Pause(coordinator.clone()),
+    };
+    let mut adoption = found.context("this node has no unfinished adoption")?;
+    adoption
+        .settings
         .node
         .initial_cluster
         .clone_from(&recorded.node.initial_cluster);
+    super::execute(
+        &adoption,
+        goal,
+        recorded.node.timeouts.control_plane(),
+        false,
+        &|| Ok(()),
+    )
+    .await
+}
+
+pub(super) async fn join_store(settings: &mut Settings) -> anyhow::Result<()> {
+    let mut run = Run::new(settings.clone(), phases::Options::default());
     if run.settings.node.initial_cluster.is_some() {
         // An interrupted order has added the member, and the quorum may depend on it.
         run.install(&["kube-store"])?;
         run.start_queued()?;
     }
     join::control_plane::add_member(&mut run, PHASE).await?;
-    start_missing(&run.settings, CONTROL_PLANE).await?;
-    end_on_this_node(adoption).await
+    *settings = run.settings;
+    Ok(())
 }

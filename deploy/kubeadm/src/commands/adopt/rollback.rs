@@ -1,12 +1,13 @@
 //! `kubeadm adopt rollback`: returns a node to upstream's components. Only kube-proxy's return needs the API.
 
 use std::io::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use serde_json::json;
 
+use super::procedure::Goal;
 use super::{CONTROL_PLANE, PHASE, apply, call_api, shared};
 use crate::certificates::kubeconfig;
 use crate::commands::reset;
@@ -14,36 +15,38 @@ use crate::host::{access, proxy_rules, services};
 use crate::io::files;
 use crate::io::output::{say, warn};
 use crate::model::addons::PROXY;
-use crate::model::adoption::{Adoption, Stage};
+use crate::model::adoption::Adoption;
 use crate::model::layout::Layout;
 use crate::model::settings::Settings;
 use crate::model::store;
 use crate::operations::api;
 use crate::render::units;
 
-pub(crate) async fn run(adoption: &mut Adoption, limit: Duration) -> anyhow::Result<()> {
-    ensure!(
-        adoption.stage.allows_rollback(),
-        "it is too late for a rollback: {}",
-        adoption.stage.advice()
+pub(crate) async fn run(adoption: &Adoption, limit: Duration) -> anyhow::Result<()> {
+    super::execute(adoption, Goal::RollBack, limit, false, &|| Ok(())).await?;
+    say(
+        PHASE,
+        format!("{} runs upstream's components", adoption.settings.node.name),
     );
-    // Read first: without them, stopping our components would leave the node with none.
+    Ok(())
+}
+
+/// The originals of the files that differ from them now.
+pub(super) fn changed_originals(adoption: &Adoption) -> anyhow::Result<Vec<(&PathBuf, Original)>> {
     let mut originals = Vec::new();
     for (path, mode) in &adoption.replaced {
         let original = mode.map(|mode| files::read(&adoption.copy_of(path)).map(|text| (mode, text)));
-        originals.push((path.clone(), original.transpose()?));
+        originals.push((path, original.transpose()?));
     }
-    adoption.enter(Stage::RollingBack)?;
-    let settings = &adoption.interim_settings();
-    let (layout, name) = (&settings.layout, &settings.node.name);
-    say(PHASE, "Returning to upstream's components");
-    let is_replaced = |path: &Path, original: &Original| {
+    originals.retain(|(path, original)| {
         files::read(path).ok().as_ref() != original.as_ref().map(|(_, text)| text)
-    };
-    let (proxy_files, node_files): (Vec<_>, Vec<_>) = originals
-        .into_iter()
-        .filter(|(path, original)| is_replaced(path, original))
-        .partition(|(path, _)| [layout.proxy_config(), layout.conf(PROXY.conf)].contains(path));
+    });
+    Ok(originals)
+}
+
+pub(super) fn remove_units(settings: &Settings) -> anyhow::Result<()> {
+    let layout = &settings.layout;
+    say(PHASE, "Returning to upstream's components");
     // The kubelet goes last, so that its heartbeat pauses only briefly.
     services::remove(
         settings.manager,
@@ -54,15 +57,23 @@ pub(crate) async fn run(adoption: &mut Adoption, limit: Duration) -> anyhow::Res
     {
         services::stop(settings.manager, layout, &["kubelet"])?;
     }
+    Ok(())
+}
+
+pub(super) async fn restore_upstream(adoption: &Adoption, limit: Duration) -> anyhow::Result<()> {
+    let settings = &adoption.interim_settings();
+    let layout = &settings.layout;
     return_keys_to_root(settings)?;
     kubeconfig::update(
         &layout.conf("kubelet"),
         "cluster",
         &json!({"server": adoption.kubelet_server}),
     )?;
-    node_files
-        .iter()
-        .try_for_each(|(path, original)| restore(path, original))?;
+    for (path, original) in changed_originals(adoption)? {
+        if ![layout.proxy_config(), layout.conf(PROXY.conf)].contains(path) {
+            restore(path, &original)?;
+        }
+    }
     services::enable(layout, &["kubelet"])?;
     services::systemctl(&["start", "kubelet"])?;
     if settings.node.control_plane {
@@ -71,19 +82,20 @@ pub(crate) async fn run(adoption: &mut Adoption, limit: Duration) -> anyhow::Res
             .await
             .context("upstream's API server is not ready")?;
     }
-    // Our kube-proxy keeps working for as long as this fails.
-    call_api(settings, async |client| shared::remove_report(client, name).await).await?;
-    restore_proxy(adoption, limit).await?;
-    proxy_files
-        .iter()
-        .try_for_each(|(path, original)| restore(path, original))?;
-    remove_traces(settings)?;
-    if settings.node.control_plane {
-        advise(&call_api(settings, shared::withdraw_if_unused).await?);
-    }
-    adoption.end()?;
-    say(PHASE, format!("{name} runs upstream's components"));
     Ok(())
+}
+
+pub(super) async fn restore_proxy(adoption: &Adoption, limit: Duration) -> anyhow::Result<()> {
+    let settings = &adoption.settings;
+    // Our kube-proxy keeps working for as long as this fails.
+    call_api(settings, async |client| {
+        shared::remove_report(client, &settings.node.name).await
+    })
+    .await?;
+    exchange_proxy(adoption, limit).await?;
+    changed_originals(adoption)?
+        .iter()
+        .try_for_each(|(path, original)| restore(path, original))
 }
 
 /// For a node that is not adopted. On a control node, it removes the objects that the last worker could not.
@@ -131,7 +143,7 @@ fn return_keys_to_root(settings: &Settings) -> anyhow::Result<()> {
 }
 
 /// Upstream's kube-proxy deletes our table when it starts, so a renamed one serves until its own rules are written.
-async fn restore_proxy(adoption: &Adoption, limit: Duration) -> anyhow::Result<()> {
+async fn exchange_proxy(adoption: &Adoption, limit: Duration) -> anyhow::Result<()> {
     let settings = &adoption.settings;
     let (manager, layout) = (settings.manager, &settings.layout);
     if !services::present(layout, &[PROXY.unit]).is_empty() {
@@ -140,10 +152,7 @@ async fn restore_proxy(adoption: &Adoption, limit: Duration) -> anyhow::Result<(
         reset::clean_up_after(PROXY.unit, &settings.bin_dir, layout)?;
         services::remove(manager, layout, &[PROXY.unit])?;
     }
-    call_api(settings, async |client| {
-        shared::set_label(client, &settings.node.name, false).await
-    })
-    .await?;
+    apply::set_label(settings, false).await?;
     if adoption.shared.proxy_spec.is_none() {
         return Ok(());
     }
@@ -164,7 +173,7 @@ async fn restore_proxy(adoption: &Adoption, limit: Duration) -> anyhow::Result<(
     proxy_rules::delete_renamed_tables()
 }
 
-fn remove_traces(settings: &Settings) -> anyhow::Result<()> {
+pub(super) async fn remove_traces(settings: &Settings) -> anyhow::Result<()> {
     let layout = &settings.layout;
     services::remove(settings.manager, layout, &[units::BALANCER])?;
     access::revoke(&units::of(settings)?)?;
@@ -183,5 +192,9 @@ fn remove_traces(settings: &Settings) -> anyhow::Result<()> {
         .try_for_each(reset::remove_dir)?;
     [layout.api_servers(), layout.record()]
         .iter()
-        .try_for_each(|file| files::remove_file(file))
+        .try_for_each(|file| files::remove_file(file))?;
+    if settings.node.control_plane {
+        advise(&call_api(settings, shared::withdraw_if_unused).await?);
+    }
+    Ok(())
 }
