@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use keelson_machinery::{Status, Value};
 
+use super::fields::Fields;
 use super::text::{Interner, Text};
 use crate::cache::message::Message;
 use crate::cache::row::Row;
@@ -22,8 +23,7 @@ pub struct Entry {
     pub text: Text,
     metadata: Range<u32>,
     labels: Range<u32>,
-    /// Selectable fields beyond name and namespace: `name=value\0` each.
-    fields: Box<str>,
+    fields: Fields,
     /// The parsed object, of resources small and often read by the server itself.
     parsed: Option<OnceLock<Arc<Value>>>,
     row: OnceLock<Box<Row>>,
@@ -49,20 +49,13 @@ impl Entry {
         keep_parsed: bool,
         stretches: &Interner,
     ) -> Self {
-        let mut joined = String::new();
-        for (name, value) in fields {
-            let name = name.as_ref();
-            if !value.is_empty() && name != "metadata.name" && name != "metadata.namespace" {
-                joined.extend([name, "=", value, "\0"]);
-            }
-        }
         Self {
             key: key.into(),
             revision,
             text: Text::of(served.json, wide(&served.metadata), stretches),
             metadata: served.metadata,
             labels: served.labels,
-            fields: joined.into(),
+            fields: Fields::new(fields),
             parsed: keep_parsed.then(OnceLock::new),
             row: OnceLock::new(),
             message: OnceLock::new(),
@@ -133,7 +126,7 @@ impl Entry {
             text,
             metadata: self.metadata.start..self.metadata.end - removed,
             labels: self.labels.clone(),
-            fields: Box::default(),
+            fields: Fields::default(),
             parsed: None,
             row: OnceLock::new(),
             message: OnceLock::new(),
@@ -156,11 +149,7 @@ impl Entry {
             "metadata.namespace" => return Some(self.namespace()),
             _ => {}
         }
-        self.fields
-            .split('\0')
-            .filter_map(|pair| pair.split_once('='))
-            .find(|(key, _)| *key == name)
-            .map(|(_, value)| value)
+        self.fields.get(name)
     }
 
     /// The labels as a map, or null.

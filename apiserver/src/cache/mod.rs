@@ -5,6 +5,7 @@
 
 pub mod entry;
 pub mod feed;
+mod fields;
 pub(crate) mod incomplete;
 pub mod message;
 pub mod progress;
