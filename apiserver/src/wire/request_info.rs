@@ -1,6 +1,8 @@
 //! What a request's method and path mean (`k8s.io/apiserver/pkg/endpoints/request.RequestInfo`).
 
 use http::Method;
+use keelson_machinery::fields::Selector;
+use keelson_schema::resources::ResourceInfo;
 
 use super::query::{Query, decode};
 
@@ -101,13 +103,18 @@ impl RequestInfo {
         if self.name.is_empty()
             && matches!(self.verb.as_str(), "list" | "watch" | "deletecollection")
             && let Some(selector) = query.get("fieldSelector")
-            && let Some(name) = selector
-                .split(',')
-                .find_map(|part| part.strip_prefix("metadata.name="))
+            && let Ok(selector) = Selector::parse(selector)
+            && let Some(name) = selector.requires_exact_match("metadata.name")
         {
             // Authorization by name covers `-w name` and single-object informers.
-            name.trim_start_matches('=').clone_into(&mut self.name);
+            name.clone_into(&mut self.name);
         }
+    }
+
+    /// Whether the path names this resource of its API group, or one of its subresources.
+    pub(crate) fn names(&self, resource: &ResourceInfo) -> bool {
+        resource.resource == self.resource
+            && (self.subresource.is_empty() || resource.subresource(&self.subresource).is_some())
     }
 
     /// Requests that stay open: no deadline, and places in flight of their own.

@@ -42,6 +42,7 @@ mod rights;
 #[path = "../../kinds/tests/kinds/samples.rs"]
 mod samples;
 mod security;
+mod separators;
 mod services;
 mod takeover;
 mod unchanged_spec;

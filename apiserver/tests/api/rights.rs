@@ -6,12 +6,19 @@ use serde_json::{Value, json};
 
 use crate::cluster::{Client, Server, Store, next_frame};
 
-const JSON: &str = "application/json";
+pub const JSON: &str = "application/json";
 const APPLY: &str = "application/apply-patch+yaml";
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/a";
 
 /// A request of the user whose token is their name.
-async fn ask(client: &Client, user: &str, method: Method, path: &str, kind: &str, body: Value) -> StatusCode {
+pub async fn ask(
+    client: &Client,
+    user: &str,
+    method: Method,
+    path: &str,
+    kind: &str,
+    body: Value,
+) -> StatusCode {
     let token = format!("Bearer {user}");
     let headers = [("authorization", &*token), ("content-type", kind)];
     let answer = client.send(method, path, &headers, body.to_string()).await;
@@ -25,7 +32,7 @@ fn named(name: &str) -> Value {
 }
 
 /// Grants a user a role in the namespace `a`.
-async fn grant(client: &Client, user: &str, role: &Value, rules: Value) {
+pub async fn grant(client: &Client, user: &str, role: &Value, rules: Value) {
     let (kind, name) = (role["kind"].as_str().unwrap(), role["name"].as_str().unwrap());
     if kind == "Role" {
         let role = json!({"metadata": {"name": name}, "rules": rules});
@@ -43,10 +50,14 @@ async fn grant(client: &Client, user: &str, role: &Value, rules: Value) {
 }
 
 /// A server on which ann has every right in the namespace `a`, and ben few.
-async fn start(store: &Store) -> Server {
+pub async fn start(store: &Store) -> Server {
     let users = tempfile::tempdir().unwrap();
     let file = users.path().join("tokens");
-    std::fs::write(&file, "root,root,1,system:masters\nann,ann,2\nben,ben,3\n").unwrap();
+    std::fs::write(
+        &file,
+        "root,root,1,system:masters\nann,ann,2\nben,ben,3\ncy,cy,4\n",
+    )
+    .unwrap();
     let flags = [
         "--authorization-mode=RBAC".to_owned(),
         format!("--token-auth-file={}", file.display()),

@@ -57,9 +57,15 @@ pub(crate) struct Version {
 
 impl CustomResources {
     pub fn find(&self, group: &str, version: &str, resource: &str) -> Option<Arc<Served>> {
-        let defined = self.0.get(&format!("{resource}.{group}"))?;
+        let defined = self.get(group, resource)?;
         let mut versions = defined.served();
         versions.find(|served| served.info.version == version).cloned()
+    }
+
+    /// A plural has no dot. With one, it would name a resource of another group than the one that was authorized.
+    fn get(&self, group: &str, resource: &str) -> Option<&Arc<Defined>> {
+        let defined = self.0.get(&format!("{resource}.{group}"))?;
+        (!resource.contains('.')).then_some(defined)
     }
 
     /// Every resource in every served version.
@@ -74,8 +80,15 @@ impl CustomResources {
 
     /// Where the objects of a resource are cached, in whichever version.
     pub fn cache(&self, resource: &GroupResource) -> Option<&Arc<ResourceCache>> {
-        let name = format!("{}.{}", resource.resource, resource.group);
-        Some(&self.0.get(&name)?.versions.first()?.served.hub.cache)
+        Some(
+            &self
+                .get(&resource.group, &resource.resource)?
+                .versions
+                .first()?
+                .served
+                .hub
+                .cache,
+        )
     }
 
     /// Upstream's refusal of new objects whose definition is being deleted.
