@@ -47,6 +47,7 @@ pub mod options;
 
 pub mod build_info;
 pub mod limits;
+mod series;
 mod tasks;
 
 #[doc(hidden)]

@@ -17,12 +17,12 @@ use keelson_base::metrics::Registry;
 use keelson_machinery::gvk::Name;
 use keelson_schema::resources::ResourceInfo;
 use prometheus_client::encoding::EncodeLabelSet;
-use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 
 use crate::build_info;
 use crate::cache::ResourceCache;
+use crate::series::Family;
 
 pub use crate::request::Running;
 pub use crate::request::audit::metrics::Audits;
@@ -33,6 +33,7 @@ pub use caches::Caches;
 pub use conversions::{Conversion, Conversions};
 pub use hooks::{Asked, Hooks};
 pub use repairs::{Repaired, Repairs};
+pub(crate) use requests::UnknownResource;
 pub use requests::{Abort, Requests};
 pub use store::StoreCalls;
 pub use watches::{WatchEvents, Watches};

@@ -16,7 +16,6 @@ use keelson_auth::{Attributes, Authorizer, Decision, UserInfo};
 use keelson_machinery::{ObjectReader, Status};
 use parking_lot::{Mutex, RwLock};
 use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::family::Family;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
@@ -25,6 +24,7 @@ use super::limits::BLOCKING_REVIEWS_MAX;
 use super::revoked::{self, RevokedUsers};
 use crate::outbound::kubeconfig::Remote;
 use crate::registry::Backend;
+use crate::series::Family;
 
 /// Why a list of authorizers cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -163,7 +163,7 @@ impl AuthorizerChain {
                 ("name", name.clone()),
                 ("type", kind.clone()),
             ];
-            self.decisions.get_or_create_owned(&labels)
+            self.decisions.get_or_create(&labels)
         });
         Ok(Link {
             kind,

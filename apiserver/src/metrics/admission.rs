@@ -6,8 +6,9 @@ use keelson_admission::{Admission as Plugin, AdmissionAttributes, Effect, Operat
 use keelson_base::metrics::Registry;
 use keelson_machinery::{ObjectReader, Status, Value};
 use prometheus_client::encoding::EncodeLabelSet;
-use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
+
+use crate::series::Family;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Labels {
@@ -30,7 +31,7 @@ pub enum Step {
     Validate,
 }
 
-type Histograms<L> = Family<L, Histogram, fn() -> Histogram>;
+type Histograms<L> = Family<L, Histogram>;
 
 /// Durations of admission.
 pub struct Admission {

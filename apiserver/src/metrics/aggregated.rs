@@ -2,9 +2,10 @@
 
 use keelson_base::metrics::Registry;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeMetric, MetricEncoder};
-use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::{MetricType, TypedMetric};
+
+use crate::series::Family;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct NameLabels {
@@ -24,7 +25,7 @@ pub struct Aggregated {
 }
 
 /// A counter that is registered with its `_total`. Without, it would share the gauge's name, which parsers refuse.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Total(Gauge);
 
 impl TypedMetric for Total {

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use keelson_base::metrics::Registry;
 use prometheus_client::encoding::EncodeLabelSet;
-use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+
+use crate::series::Family;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Labels {
@@ -17,7 +18,7 @@ struct Labels {
 pub struct Authentication {
     /// A counter whose upstream name does not end as counters' names must; only gauges may be called so.
     attempts: Family<Labels, Gauge>,
-    durations: Family<Labels, Histogram, fn() -> Histogram>,
+    durations: Family<Labels, Histogram>,
 }
 
 impl Authentication {

@@ -2,11 +2,11 @@
 
 use keelson_base::metrics::Registry;
 use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 
 use super::GroupResourceLabels;
 use crate::cache::resource::Figures;
+use crate::series::Family;
 
 /// Figures of all caches, by resource.
 #[derive(Default)]

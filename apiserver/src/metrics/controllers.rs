@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use keelson_base::metrics::Registry;
 use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
+use crate::series::Family;
+
 type Labels = [(&'static str, String); 1];
-type Durations = Family<Labels, Histogram, fn() -> Histogram>;
+type Durations = Family<Labels, Histogram>;
 
 pub(crate) struct Controllers {
     adds: Family<Labels, Counter>,

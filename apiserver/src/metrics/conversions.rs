@@ -6,8 +6,9 @@ use keelson_base::metrics::Registry;
 use keelson_machinery::gvk::Name;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+
+use crate::series::Family;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct VersionLabels {
@@ -35,8 +36,8 @@ pub struct Conversion<'a> {
 
 /// Conversions by webhook.
 pub struct Conversions {
-    by_version: Family<VersionLabels, Histogram, fn() -> Histogram>,
-    durations: Family<ResultLabels, Histogram, fn() -> Histogram>,
+    by_version: Family<VersionLabels, Histogram>,
+    durations: Family<ResultLabels, Histogram>,
     requests: Family<ResultLabels, Counter>,
 }
 

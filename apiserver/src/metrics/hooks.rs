@@ -7,11 +7,11 @@ use keelson_admission::dynamic::policy::Check;
 use keelson_base::metrics::Registry;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 
 use super::Step;
+use crate::series::Family;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct DurationLabels {
@@ -67,7 +67,7 @@ pub struct Asked<'a> {
 
 /// Webhooks asked, policies that did not hold.
 pub struct Hooks {
-    durations: Family<DurationLabels, Histogram, fn() -> Histogram>,
+    durations: Family<DurationLabels, Histogram>,
     requests: Family<RequestLabels, Counter>,
     /// These two are counters whose upstream names do not end as counters' names must; only gauges may be called so.
     rejections: Family<RejectionLabels, Gauge>,

@@ -8,12 +8,12 @@ use http::{HeaderMap, StatusCode, header};
 use keelson_base::metrics::Registry;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
 use crate::request::Running;
 use crate::request::context::Context;
+use crate::series::Family;
 use crate::wire::{Body, RequestInfo, Response, Rope};
 
 /// What every metric of requests is labeled by.
@@ -32,7 +32,7 @@ struct Labels {
 struct DurationLabels {
     #[prometheus(flatten)]
     of: Labels,
-    dry_run: String,
+    dry_run: &'static str,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -79,7 +79,11 @@ const DURATIONS: [f64; 23] = [
 /// Answers by which the server defends itself.
 const TERMINATED: [StatusCode; 2] = [StatusCode::TOO_MANY_REQUESTS, StatusCode::GATEWAY_TIMEOUT];
 
-type Histograms<L> = Family<L, Histogram, fn() -> Histogram>;
+type Histograms<L> = Family<L, Histogram>;
+
+/// Marks a request for a resource that is not served. The names in its path must not become labels.
+#[derive(Clone)]
+pub(crate) struct UnknownResource;
 
 /// Counts of requests.
 pub struct Requests {
@@ -164,10 +168,8 @@ impl Requests {
     /// A long-running request runs, from the first call on until the last holder lets go.
     pub fn running(&self, context: &mut Context) -> Arc<Running> {
         let running = context.running.take().unwrap_or_else(|| {
-            let gauge = self
-                .running
-                .get_or_create(&labels(&context.info, &context.parts.headers));
-            Arc::new(Running::new(gauge.clone(), context.permit.take()))
+            let gauge = self.running.get_or_create(&labels_of(context));
+            Arc::new(Running::new(gauge, context.permit.take()))
         });
         context.running.insert(running).clone()
     }
@@ -175,7 +177,6 @@ impl Requests {
     /// One request was answered: it is counted, and its answer followed. Of long-running ones only the start counts.
     pub fn answered(&self, context: &mut Context, response: Response) -> Response {
         let code = response.status();
-        // Paths that a client made up must not become series.
         if !context.info.is_resource || code == StatusCode::NOT_FOUND {
             return response;
         }
@@ -183,11 +184,14 @@ impl Requests {
         if long_running {
             self.running(context);
         }
-        let info = &context.info;
-        let labels = labels(info, &context.parts.headers);
+        let labels = labels_of(context);
         let of = DurationLabels {
             of: labels.clone(),
-            dry_run: context.query.get("dryRun").unwrap_or_default().to_owned(),
+            dry_run: match context.dry_run() {
+                Ok(true) => "All",
+                Ok(false) => "",
+                Err(_) => "invalid",
+            },
         };
         if TERMINATED.contains(&code) {
             let of = labels.clone();
@@ -206,7 +210,7 @@ impl Requests {
             self.sli_durations.get_or_create(&labels).observe(took);
             match code == StatusCode::OK && matches!(labels.verb.as_str(), "GET" | "LIST") {
                 true => {
-                    let sizes = self.sizes.get_or_create(&labels).clone();
+                    let sizes = self.sizes.get_or_create(&labels);
                     response.map(|body| measured(body, sizes))
                 }
                 false => response,
@@ -223,7 +227,7 @@ impl Requests {
 
     /// For an answer that may be cut.
     pub fn abort(&self, context: &Context) -> Abort {
-        let labels = labels(&context.info, &context.parts.headers);
+        let labels = labels_of(context);
         Abort {
             aborts: self.aborts.clone(),
             of: AbortLabels {
@@ -248,6 +252,20 @@ impl Requests {
             removed_release: "",
         };
         self.deprecated.get_or_create(&labels).set(1);
+    }
+}
+
+fn labels_of(context: &Context) -> Labels {
+    let labels = labels(&context.info, &context.parts.headers);
+    if context.parts.extensions.get::<UnknownResource>().is_none() {
+        return labels;
+    }
+    Labels {
+        group: String::new(),
+        version: String::new(),
+        resource: String::new(),
+        subresource: String::new(),
+        ..labels
     }
 }
 
@@ -284,7 +302,10 @@ fn verb(info: &RequestInfo, headers: &HeaderMap) -> String {
         "create" => "POST".to_owned(),
         "update" => "PUT".to_owned(),
         "patch" if applies() => "APPLY".to_owned(),
-        other => other.to_ascii_uppercase(),
+        verb @ ("get" | "list" | "watch" | "patch" | "delete" | "deletecollection") => {
+            verb.to_ascii_uppercase()
+        }
+        _ => "other".to_owned(),
     }
 }
 

@@ -7,10 +7,10 @@ use keelson_machinery::gvk::Name;
 use keelson_schema::resources::ResourceInfo;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 
+use crate::series::Family;
 use crate::storage::StoreError;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -32,7 +32,7 @@ const BUCKETS: [f64; 23] = [
 
 /// Calls of the store.
 pub struct StoreCalls {
-    durations: Family<CallLabels, Histogram, fn() -> Histogram>,
+    durations: Family<CallLabels, Histogram>,
     requests: Family<CallLabels, Counter>,
     errors: Family<CallLabels, Counter>,
     size: Family<SizeLabels, Gauge>,

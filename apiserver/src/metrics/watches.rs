@@ -5,8 +5,9 @@ use keelson_machinery::gvk::Name;
 use keelson_schema::resources::ResourceInfo;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+
+use crate::series::Family;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Labels {
@@ -18,7 +19,7 @@ struct Labels {
 /// Events of all watches.
 pub struct Watches {
     events: Family<Labels, Counter>,
-    sizes: Family<Labels, Histogram, fn() -> Histogram>,
+    sizes: Family<Labels, Histogram>,
 }
 
 /// Events of the watches of one resource; made once for each watch, so that an event costs no look-up.
@@ -54,8 +55,8 @@ impl Watches {
             resource: info.resource.clone(),
         };
         WatchEvents {
-            events: self.events.get_or_create(&labels).clone(),
-            sizes: self.sizes.get_or_create(&labels).clone(),
+            events: self.events.get_or_create(&labels),
+            sizes: self.sizes.get_or_create(&labels),
         }
     }
 }

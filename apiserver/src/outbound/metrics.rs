@@ -8,8 +8,9 @@ use http::{Method, StatusCode, Uri};
 use keelson_base::metrics::Registry;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
+
+use crate::series::Family;
 
 /// Further hosts share the label `other`.
 const HOSTS_MAX: usize = 256;
@@ -20,7 +21,7 @@ type Labels<const N: usize> = [(&'static str, String); N];
 struct Metrics {
     hosts: Mutex<HashSet<String>>,
     requests: Family<Labels<3>, Counter>,
-    durations: Family<Labels<2>, Histogram, fn() -> Histogram>,
+    durations: Family<Labels<2>, Histogram>,
 }
 
 /// One set per process, because clients are made in many places.
@@ -50,13 +51,18 @@ pub(super) fn record(method: &Method, uri: &Uri, status: Option<StatusCode>, too
         .authority()
         .and_then(|authority| authority.as_str().rsplit('@').next());
     let host = bounded(authority.unwrap_or_default());
-    let labels = [("host", host.clone()), ("verb", method.to_string())];
+    // A proxied request may have any method.
+    let method = match method.as_str() {
+        known @ ("GET" | "HEAD" | "POST" | "PUT" | "PATCH" | "DELETE" | "OPTIONS" | "CONNECT") => known,
+        _ => "other",
+    };
+    let labels = [("host", host.clone()), ("verb", method.to_owned())];
     METRICS
         .durations
         .get_or_create(&labels)
         .observe(took.as_secs_f64());
     let code = status.map_or_else(|| "<error>".to_owned(), |status| status.as_u16().to_string());
-    let labels = [("code", code), ("host", host), ("method", method.to_string())];
+    let labels = [("code", code), ("host", host), ("method", method.to_owned())];
     METRICS.requests.get_or_create(&labels).inc();
 }
 

@@ -18,6 +18,7 @@ use crate::handlers::discovery;
 use crate::handlers::encoding::object::respond_status;
 use crate::handlers::verbs;
 use crate::limits::{START_WAIT, STORE_GONE_WAIT};
+use crate::metrics::UnknownResource;
 use crate::request::audit;
 use crate::request::context::{Context, Peer};
 use crate::server::Server;
@@ -25,7 +26,7 @@ use crate::server::connection::Asked;
 use crate::server::health;
 use crate::server::sending::{self, Sending};
 use crate::wire::negotiate::{Form, Shape};
-use crate::wire::{Body, Query, Response, body};
+use crate::wire::{Body, Query, RequestInfo, Response, body};
 
 /// Answers one request; never fails, whatever happens inside.
 pub async fn handle(
@@ -65,6 +66,9 @@ pub async fn handle(
     }
     if context.parts.method == Method::HEAD {
         *response.body_mut() = Body::Empty;
+    }
+    if context.info.is_resource && !is_served(&server, &context.info) {
+        context.parts.extensions.insert(UnknownResource);
     }
     let mut response = server.api.metrics.requests.answered(&mut context, response);
     audit::answered(
@@ -193,6 +197,21 @@ async fn route(server: &Arc<Server>, context: &mut Context) -> Result<Response, 
         return outcome;
     }
     Err(Status::no_such_path())
+}
+
+/// Whether this server or an aggregated one has the resource and subresource of a request.
+fn is_served(server: &Server, info: &RequestInfo) -> bool {
+    let (api, group, version) = (&server.api, &info.group, &info.version);
+    if let Some(served) = api.registry.find(group, version, &info.resource) {
+        return info.names(&served.info);
+    }
+    // Reviews and bindings are not stored, so the registry may lack them.
+    if let Some(resource) = keelson_schema::resources::find(group, version, &info.resource) {
+        return info.names(resource);
+    }
+    let discovered = api.aggregator.told();
+    let mut resources = discovered.values().flat_map(|server| &server.resources);
+    resources.any(|resource| resource.group == *group && resource.version == *version && info.names(resource))
 }
 
 /// Whether the path is below a built-in API group. Only there is an unknown path answered with a Status.

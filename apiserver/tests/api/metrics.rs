@@ -5,6 +5,7 @@ use http_body_util::BodyExt;
 use serde_json::json;
 
 use crate::cluster::{Client, Server, Store};
+use crate::rights;
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -169,5 +170,62 @@ async fn health_says_what_was_looked_at() {
     let indicators = text(&client, "/metrics/slis").await;
     let line = "kubernetes_healthcheck{name=\"etcd\",type=\"readyz\"} 1\n";
     assert!(indicators.contains(line), "{indicators}");
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn text_of_a_request_never_becomes_a_label() {
+    let store = Store::start().await;
+    let server = rights::start(&store).await;
+    let client = server.client().await;
+    let stranger = server.client().await;
+    let refused = rights::ask(
+        &stranger,
+        "unknown",
+        Method::GET,
+        "/api/v1/madeup",
+        rights::JSON,
+        json!({}),
+    );
+    assert_eq!(refused.await, StatusCode::UNAUTHORIZED);
+    for path in [
+        "/madeup",
+        "/readyz/madeup",
+        "/api/v1/madeup",
+        "/api/v1/madeup?watch=1",
+        "/api/madeup/pods",
+        "/apis/madeup/v1/pods",
+        "/apis/authorization.k8s.io/v1/madeup",
+        "/api/v1/pods?dryRun=madeup",
+        "/api/v1/namespaces/a/madeup/x/exec",
+        "/api/v1/namespaces/a/endpoints/x/madeup",
+    ] {
+        for user in ["ben", "root"] {
+            for method in ["GET", "POST", "madeup"] {
+                rights::ask(
+                    &client,
+                    user,
+                    method.parse().unwrap(),
+                    path,
+                    rights::JSON,
+                    json!({}),
+                )
+                .await;
+            }
+        }
+    }
+    let response = client
+        .send(Method::GET, "/metrics", &[("authorization", "Bearer root")], "")
+        .await;
+    let bytes = response.into_body().collect().await.unwrap().to_bytes();
+    let text = String::from_utf8_lossy(&bytes).to_lowercase();
+    assert_eq!(text.lines().find(|line| line.contains("madeup")), None);
+    check(
+        &text,
+        &[
+            r#"dry_run="invalid",code="403""#,
+            r#"verb="list",group="",version="",resource="""#,
+        ],
+    );
     server.stop().await;
 }

@@ -79,7 +79,9 @@ pub async fn serve(api: &Api, context: &mut Context) -> Result<Response, Status>
     let target = target(context, served)?;
     write_options::check(&info_verb, &context.query, &context.parts.headers)?;
     if let Some(text) = target.served.kind.deprecation() {
-        api.metrics.requests.deprecated(&context.info);
+        if context.info.names(&target.served.info) {
+            api.metrics.requests.deprecated(&context.info);
+        }
         context.warn(text);
     }
     if !target.subresource.is_empty() {

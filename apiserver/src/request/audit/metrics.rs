@@ -3,9 +3,9 @@
 use keelson_base::metrics::Registry;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::family::Family;
 
 use crate::request::audit::policy::Level;
+use crate::series::Family;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct LevelLabels {
@@ -64,6 +64,6 @@ impl Audits {
 
     /// Counts events that a backend has lost.
     pub fn lost(&self, plugin: &'static str) -> Counter {
-        self.errors.get_or_create(&PluginLabels { plugin }).clone()
+        self.errors.get_or_create(&PluginLabels { plugin })
     }
 }
