@@ -22,3 +22,4 @@ pub(crate) mod sealed;
 pub mod services;
 pub mod store_client;
 pub(crate) mod trial;
+pub(crate) mod trust;

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::certificates::kubeconfig::Target;
 use crate::certificates::pki::{CAS, Policy, Validity};
-use crate::host::{certs, copies, damage, kubelet_certificate, services};
+use crate::host::{certs, copies, damage, kubelet_certificate, services, trust};
 use crate::io::files;
 use crate::io::output::say;
 use crate::model::settings::Settings;
@@ -33,6 +33,7 @@ pub(crate) async fn repair(settings: &Settings, token: Option<&Token>, dry_run: 
             damage::SHARED_KEY_ADVICE
         );
     }
+    trust::require_current_ca(settings).await?;
     let damaged = damage::credentials(settings);
     let mut invalid = [certs::out_of_date(layout, now), damaged.clone()].concat();
     invalid.extend((!kubelet_certificate::is_valid(layout, now)).then(|| layout.conf("kubelet")));

@@ -117,7 +117,7 @@ pub(crate) async fn from_node(settings: &Settings) -> anyhow::Result<Observation
     }
     if settings.node.control_plane {
         control_nodes.insert(settings.node.name.clone(), settings.api_address());
-    } else if client.is_some() {
+    } else if client.is_some() || add_changed_ca(settings, &mut seen).await {
         return Ok(seen);
     }
     Ok(add_probes(settings, client, &control_nodes, seen).await)
@@ -208,6 +208,17 @@ async fn api_server(settings: &Settings, address: SocketAddr) -> anyhow::Result<
         }
     };
     within(REQUEST_TIMEOUT, verified).await
+}
+
+/// Returns whether the CA has changed. Probes from this node would then blame healthy servers.
+async fn add_changed_ca(settings: &Settings, seen: &mut Observations) -> bool {
+    let outcome = crate::host::trust::require_current_ca(settings).await;
+    if let (Err(changed), Some((_, own))) = (&outcome, &mut seen.own) {
+        own.report
+            .problems
+            .insert("certificates".to_owned(), changed.to_string());
+    }
+    outcome.is_err()
 }
 
 async fn external_members(settings: &Settings) -> Vec<Member> {
