@@ -106,7 +106,8 @@ async fn refuse_taken_name(found: &Found, own: &crate::model::settings::Node) ->
     for (other, address) in &found.control_nodes {
         ensure!(
             other != name && !(own.control_plane && address.ip() == own.address),
-            "control node {other} at {address} has this machine's name or address; if it is gone for good, \
+            "control node {other} at {address} has this machine's name or address; join with another \
+             --node-name or address. Only if {other} is gone for good, \
              run 'kubeadm remove-control-node {other}' and 'kubectl delete node {other}' on another control node"
         );
     }

@@ -56,7 +56,10 @@ fn run_hook(settings: &Settings, script: &str, limit: Duration) -> anyhow::Resul
     let scratch = Scratch::beside(&settings.layout.releases())?;
     let path = scratch.path().join("hook");
     files::replace(&path, 0o700, |file| Ok(file.write_all(script.as_bytes())?))?;
+    // systemd sets no HOME for a unit without a user.
+    let user = nix::unistd::User::from_uid(nix::unistd::geteuid()).ok().flatten();
     let status = process::limited(&path, limit)
+        .env("HOME", user.map_or_else(|| "/root".into(), |user| user.dir))
         .env("NODE_NAME", &settings.node.name)
         .status()
         .context("run the hook")?;
