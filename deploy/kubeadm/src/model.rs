@@ -14,6 +14,7 @@ pub mod layout;
 pub(crate) mod manifests;
 pub(crate) mod merge;
 pub(crate) mod orders;
+pub(crate) mod owned;
 pub mod patches;
 pub(crate) mod permissions;
 pub(crate) mod registries;

@@ -15,6 +15,7 @@ pub(crate) mod image_transfer;
 pub mod legacy;
 pub(crate) mod machine;
 pub(crate) mod manifests;
+pub(crate) mod owned;
 pub(crate) mod registries;
 pub(crate) mod rights;
 pub(crate) mod rollout;

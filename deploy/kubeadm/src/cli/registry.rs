@@ -80,7 +80,7 @@ pub async fn run(command: RegistryCommand) -> anyhow::Result<()> {
             store(&change, Some(&setting)).await
         }
         RegistryCommand::Show(paths) => {
-            match fetch(&paths).await? {
+            match fetch(&paths).await?.and_then(Registries::unless_empty) {
                 Some(setting) => print!("{}", setting.render_public()),
                 None => eprintln!("The cluster has no registry setting."),
             }

@@ -13,6 +13,7 @@ mod findings;
 mod images;
 mod manifests;
 mod orders;
+mod owned;
 mod packages;
 mod registries;
 mod signer;
@@ -129,6 +130,7 @@ pub async fn run(settings: Settings, shutdown: Shutdown) -> anyhow::Result<()> {
     }
     if control_plane {
         tasks.push(control_node_tasks(client, settings, failures).boxed_local());
+        tasks.push(owned::run(settings, findings).boxed_local());
         tasks.push(manifests_task(client, settings, findings).boxed_local());
     }
     keelson_base::notify::ready();

@@ -156,6 +156,19 @@ impl Registry {
 }
 
 impl Registries {
+    /// What `registry clear` stores. A missing Secret changes nothing on the nodes.
+    pub(crate) fn empty() -> Self {
+        Self {
+            api_version: API_VERSION.to_owned(),
+            kind: KIND.to_owned(),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn unless_empty(self) -> Option<Self> {
+        (!self.registries.is_empty() || self.proxy.is_some()).then_some(self)
+    }
+
     /// Reads an administrator's file, and the files that it names. What it omits comes from `stored`.
     pub(crate) fn read_onto(path: &Path, stored: Option<&Self>) -> anyhow::Result<Self> {
         let dir = path

@@ -33,7 +33,7 @@ pub(crate) async fn enable_after_upgrade(settings: &Settings) {
 async fn others_are_upgraded(settings: &Settings) -> anyhow::Result<bool> {
     let client = api::any_admin(settings).await?;
     let nodes = Api::<Node>::all(client.clone());
-    for name in cluster::control_nodes(&client).await?.keys() {
+    for name in cluster::all_control_nodes(&client, settings).await?.keys() {
         if *name != settings.node.name && !is_upgraded(nodes.get_opt(name).await?.as_ref()) {
             return Ok(false);
         }

@@ -226,7 +226,7 @@ const WRITE_DEADLINE: Duration = Duration::from_secs(35);
 
 async fn wait_until_loaded(client: &Client, settings: &Settings, text: &str) -> anyhow::Result<()> {
     let hash = format!("hash=\"sha256:{:x}\"", Sha256::digest(text));
-    let mut nodes = cluster::control_nodes(client).await?;
+    let mut nodes = cluster::all_control_nodes(client, settings).await?;
     nodes.insert(settings.node.name.clone(), settings.api_address());
     for (name, address) in nodes {
         let server = api::admin_at(settings, address).await?;

@@ -18,7 +18,10 @@ use crate::render::rbac;
 pub(crate) async fn expel(settings: &Settings, node: &str) -> anyhow::Result<()> {
     let client = connect(settings, node).await?;
     ensure!(
-        node != settings.node.name && !cluster::control_nodes(&client).await?.contains_key(node),
+        node != settings.node.name
+            && !cluster::all_control_nodes(&client, settings)
+                .await?
+                .contains_key(node),
         "{node} is a control node: it holds the CA keys, so revoking its certificates would not lock it out"
     );
     api::ensure_all(&client, &rbac::expulsion(node)).await?;

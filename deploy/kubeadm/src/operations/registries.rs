@@ -30,19 +30,14 @@ pub(crate) fn parse(secret: &Secret) -> anyhow::Result<Registries> {
         .with_context(|| format!("the Secret kube-system/{SECRET} is invalid"))
 }
 
-/// Stores a setting or removes it. Returns the version that the nodes will report.
+/// Stores a setting or an empty one. Returns the version that the nodes will report.
 pub(crate) async fn store(client: &Client, setting: Option<&Registries>) -> anyhow::Result<Option<String>> {
-    let Some(setting) = setting else {
-        return match secrets(client).delete(SECRET, &Default::default()).await {
-            Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
-            outcome => outcome.map(|_| None).context("delete the registry setting"),
-        };
-    };
+    let text = setting.unwrap_or(&Registries::empty()).render();
     api::ensure_all(client, &rbac::image_rules()).await?;
     let secret = json!({
         "apiVersion": "v1", "kind": "Secret",
         "metadata": {"name": SECRET, "namespace": "kube-system"},
-        "data": {KEY: ByteString(setting.render().into_bytes())},
+        "data": {KEY: ByteString(text.into_bytes())},
     });
     api::ensure(client, &secret).await?;
     Ok(secrets(client).get(SECRET).await?.resource_version())

@@ -101,7 +101,7 @@ impl Rollout {
     /// The nodes that match a label selector: this one, then the other control nodes, then the workers.
     async fn members(&self, selector: &str) -> anyhow::Result<Vec<Member>> {
         let control = self
-            .retry(async |client| cluster::control_nodes(&client).await)
+            .retry(async |client| cluster::all_control_nodes(&client, &self.settings).await)
             .await?;
         let nodes = Api::<Node>::all(self.client().await?)
             .list(&ListParams::default().labels(selector))
@@ -134,7 +134,7 @@ impl Rollout {
     /// Fails unless the whole control plane is healthy. Returns how many control nodes could stop without an outage.
     async fn spare_control_nodes(&self) -> anyhow::Result<usize> {
         let check = async |client: Client| {
-            let nodes = cluster::control_nodes(&client).await?;
+            let nodes = cluster::all_control_nodes(&client, &self.settings).await?;
             for (name, address) in &nodes {
                 let probed = api::probe(&api::admin_at(&self.settings, *address).await?).await;
                 probed.with_context(|| format!("the API server on {name} is not ready"))?;

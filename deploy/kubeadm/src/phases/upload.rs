@@ -13,12 +13,12 @@ use crate::certificates::pki;
 use crate::io::files;
 use crate::io::output::say;
 use crate::model::layout::Layout;
+pub(crate) use crate::model::owned::CONTROL_PLANE_ROLE;
+use crate::model::owned::NO_LOAD_BALANCERS;
 use crate::model::sealing::Key;
 use crate::model::settings::Settings;
 use crate::operations::{api, cluster, tokens};
 use crate::render::{objects, rbac};
-
-pub(crate) const CONTROL_PLANE_ROLE: &str = "node-role.kubernetes.io/control-plane";
 
 /// An administrator's client. Starts the API server first if `wait-control-plane` was skipped.
 pub async fn admin(run: &mut Run) -> anyhow::Result<Client> {
@@ -96,8 +96,7 @@ pub async fn mark(run: &mut Run, phase: &str) -> anyhow::Result<()> {
         ..Taint::default()
     };
     let wanted = node.taints.clone().unwrap_or_else(|| vec![default]);
-    let labels =
-        json!({CONTROL_PLANE_ROLE: "", "node.kubernetes.io/exclude-from-external-load-balancers": ""});
+    let labels = json!({CONTROL_PLANE_ROLE: "", NO_LOAD_BALANCERS: ""});
     let nodes: Api<Node> = Api::all(client);
     let update = async || {
         let current = nodes.get(&node.name).await?;

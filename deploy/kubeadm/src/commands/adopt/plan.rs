@@ -72,7 +72,7 @@ pub(crate) async fn run(request: &Request) -> anyhow::Result<Adoption> {
         check_control_node(&settings, &mut findings);
         inventory::check_cluster(&client, &mut findings).await?;
     } else {
-        let adopted = cluster::control_nodes(&client).await?;
+        let adopted = cluster::listed(&client).await?.unwrap_or_default();
         for other in shared
             .control_nodes
             .iter()

@@ -15,7 +15,7 @@ const LIMIT: Duration = Duration::from_secs(30);
 /// Removes this node, through the other control nodes. The last control node has nothing to leave.
 pub async fn leave(settings: &Settings) -> anyhow::Result<()> {
     // The agent's list may be stale, so prefer the cluster's.
-    let listed = async { cluster::control_nodes(&api::admin(settings).await?).await };
+    let listed = async { cluster::all_control_nodes(&api::admin(settings).await?, settings).await };
     if let Ok(Ok(nodes)) = tokio::time::timeout(Duration::from_secs(5), listed).await {
         Servers::new(settings, &nodes).write(&settings.layout)?;
     }
@@ -50,9 +50,11 @@ pub async fn remove(settings: &Settings, name: &str) -> anyhow::Result<()> {
         "use 'kubeadm reset' to remove this node"
     );
     let client = api::admin(settings).await?;
-    let nodes = api::retry(LIMIT, async || cluster::control_nodes(&client).await)
-        .await
-        .with_context(|| format!("cannot list the control nodes; without quorum, {QUORUM_ADVICE}"))?;
+    let nodes = api::retry(LIMIT, async || {
+        cluster::all_control_nodes(&client, settings).await
+    })
+    .await
+    .with_context(|| format!("cannot list the control nodes; without quorum, {QUORUM_ADVICE}"))?;
     let address = *nodes
         .get(name)
         .with_context(|| format!("{name} is not a control node"))?;

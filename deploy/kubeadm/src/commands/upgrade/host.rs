@@ -17,7 +17,6 @@ use crate::model::addons;
 use crate::model::addons::optional::INGRESS;
 use crate::model::cluster::Cluster;
 use crate::model::layout::Layout;
-use crate::model::servers::Servers;
 use crate::model::settings::Settings;
 use crate::model::store::Store;
 use crate::operations::addons::{credentials, manifest};
@@ -107,7 +106,7 @@ impl UpgradeHost for Machine {
 
     async fn prepare_upgrade(&self, target: &Target, restart: &[Unit]) -> Result<()> {
         let (new, client) = (&target.new, connect(&target.old).await?);
-        Servers::record(new, &cluster::control_nodes(&client).await?)?;
+        cluster::record_control_nodes(&client, new).await?;
         if new.node.control_plane {
             // Without a key, so that the previous version can still read everything.
             encryption::ensure_file(new, false)?;

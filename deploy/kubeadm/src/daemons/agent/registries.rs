@@ -12,7 +12,7 @@ use crate::model::registries::SECRET;
 use crate::model::settings::Settings;
 use crate::operations::registries::{ROW, parse, secrets};
 
-/// An invalid setting leaves the previous one in effect. `refused` is the version that the runtime did not accept.
+/// A missing or invalid setting leaves the previous one in effect. `refused` is the version that the runtime refused.
 pub(super) async fn follow(
     client: &Client,
     settings: &Settings,
@@ -26,8 +26,9 @@ pub(super) async fn follow(
             continue;
         }
         let (outcome, is_final) = match secret.as_ref().map(parse).transpose() {
-            Ok(setting) => {
-                let outcome = apply(settings, setting).await;
+            Ok(None) => (Ok(()), false),
+            Ok(Some(setting)) => {
+                let outcome = apply(settings, setting.unless_empty()).await;
                 let is_undone = outcome.as_ref().is_err_and(|error| error.is::<Undone>());
                 (outcome, is_undone)
             }

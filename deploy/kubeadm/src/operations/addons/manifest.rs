@@ -14,13 +14,13 @@ use crate::model::configuration;
 use crate::model::settings::Settings;
 use crate::operations::api;
 
-const OWNER_LABEL: &str = "keelson.io/addon";
+pub(crate) const OWNER_LABEL: &str = "keelson.io/addon";
 /// Operators may edit objects of these kinds, so they are only created.
 const EDITABLE: [&str; 4] = ["Namespace", "Service", "IngressClass", "StorageClass"];
 /// How long an object that was just disabled may take to be deleted.
 const DELETION_LIMIT: Duration = Duration::from_secs(120);
 
-fn objects_of(addon: &Optional) -> anyhow::Result<Vec<Value>> {
+pub(crate) fn objects_of(addon: &Optional) -> anyhow::Result<Vec<Value>> {
     let mut objects = keelson_machinery::yaml::documents(addon.manifest.as_bytes())?;
     for object in &mut objects {
         object["metadata"]["labels"][OWNER_LABEL] = addon.name.into();

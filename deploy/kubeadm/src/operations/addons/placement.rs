@@ -11,6 +11,7 @@ use kube::runtime::watcher::{self, Event, watch_object};
 use kube::{Client, ResourceExt};
 use serde_json::json;
 
+use crate::host::services;
 use crate::model::addons::optional::{CONFIG_MAP, INGRESS, Optional};
 use crate::model::addons::placement::{NODES_KEY, Placement, SELECTOR_KEY, check_selector};
 use crate::model::settings::Settings;
@@ -30,10 +31,11 @@ pub(crate) async fn fetch(client: &Client) -> anyhow::Result<Placement> {
     Ok(of(found.context("read the list of add-ons")?.as_ref()))
 }
 
-/// The enabled add-ons, without those that this node is not chosen for.
+/// The enabled add-ons, without those that this node is not chosen for. One without an entry stays as it is.
 pub(crate) fn enabled_here(config_map: Option<ConfigMap>, settings: &Settings) -> Vec<Optional> {
     let (placement, node) = (of(config_map.as_ref()), &settings.node);
-    let mut enabled = selection::enabled_in(config_map.unwrap_or_default());
+    let is_installed = |addon: &Optional| !services::present(&settings.layout, &[addon.unit]).is_empty();
+    let mut enabled = selection::enabled_or(config_map.unwrap_or_default(), is_installed);
     enabled.retain(|addon| node.control_plane || placement.admits(addon.unit, &node.name));
     enabled
 }

@@ -11,9 +11,17 @@ use crate::render::objects;
 
 /// The add-ons that a version of the ConfigMap enables. Names of later releases are ignored.
 pub fn enabled_in(config_map: ConfigMap) -> Vec<Optional> {
+    enabled_or(config_map, |_| false)
+}
+
+/// As [`enabled_in`]. `unlisted` decides about an add-on without an entry.
+pub(crate) fn enabled_or(config_map: ConfigMap, unlisted: impl Fn(&Optional) -> bool) -> Vec<Optional> {
     let data = config_map.data.unwrap_or_default();
     ALL.into_iter()
-        .filter(|addon| data.get(addon.name).is_some_and(|state| state == "enabled"))
+        .filter(|addon| {
+            data.get(addon.name)
+                .map_or_else(|| unlisted(addon), |state| state == "enabled")
+        })
         .collect()
 }
 

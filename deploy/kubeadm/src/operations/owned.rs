@@ -1,0 +1,154 @@
+//! Which API objects kubeadm owns, and how a deleted one is created again.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::Context;
+use kube::Client;
+use serde_json::{Value, json};
+
+use crate::certificates::{kubeconfig, pki};
+use crate::model::addons::{self, optional};
+use crate::model::cluster::CONTROL_NODES;
+use crate::model::owned::name;
+use crate::model::registries;
+use crate::model::settings::Settings;
+use crate::operations::addons::{manifest, selection};
+use crate::operations::{api, backup};
+use crate::render::{objects, rbac};
+
+/// Deleting these is the usual way to turn off the approval of new nodes, and anonymous discovery.
+const SWITCHES: [&str; 2] = [
+    "kubeadm:node-autoapprove-bootstrap",
+    "kubeadm:bootstrap-signer-clusterinfo",
+];
+
+/// The owned objects of one kind in one namespace.
+pub(crate) struct Collection {
+    /// One of them, for its kind and namespace.
+    pub sample: Value,
+    pub names: BTreeSet<String>,
+}
+
+/// The collections, by a key that can serve as a file name.
+pub(crate) fn collections(settings: &Settings) -> anyhow::Result<BTreeMap<String, Collection>> {
+    let mut all = BTreeMap::new();
+    for sample in owned(settings)? {
+        let parts = [&sample["kind"], &sample["metadata"]["namespace"]];
+        let key = Vec::from_iter(parts.into_iter().filter_map(Value::as_str)).join(".");
+        let name = name(&sample).to_owned();
+        let collection = all.entry(key).or_insert(Collection {
+            sample,
+            names: BTreeSet::new(),
+        });
+        collection.names.insert(name);
+    }
+    Ok(all)
+}
+
+fn owned(settings: &Settings) -> anyhow::Result<Vec<Value>> {
+    let secret = json!({"name": registries::SECRET, "namespace": "kube-system"});
+    let mut all = vec![
+        rbac::admins(),
+        rbac::kubelet_client(),
+        objects::cluster_info(settings, ""),
+        json!({"apiVersion": "v1", "kind": "Secret", "metadata": secret}),
+    ];
+    let maps = [
+        "kubeadm-config",
+        "kubelet-config",
+        CONTROL_NODES,
+        optional::CONFIG_MAP,
+        backup::target::CONFIG_MAP,
+    ];
+    all.extend(maps.map(|name| objects::config_map(name, &Value::Null)));
+    all.extend(rbac::configuration_rules());
+    all.extend(rbac::bootstrap_rules());
+    for addon in addons::enabled(&settings.cluster) {
+        all.extend(rbac::addon_rules(addon, false));
+        if addon == addons::DNS {
+            all.push(objects::dns_service(settings)?);
+            all.extend([rbac::dns_policy(), rbac::dns_address_policy()].concat());
+        } else if addon == addons::NETWORK {
+            all.extend(rbac::network_policy_rules(true));
+        }
+    }
+    for addon in &optional::ALL {
+        let objects = manifest::objects_of(addon)?.into_iter();
+        all.extend(objects.filter(|object| object["apiVersion"] == "rbac.authorization.k8s.io/v1"));
+    }
+    all.retain(|object| !SWITCHES.contains(&name(object)));
+    Ok(all)
+}
+
+/// False for an object of a disabled add-on. `addon disable` records the choice before it deletes anything.
+pub(crate) async fn is_wanted(client: &Client, copy: &Value) -> anyhow::Result<bool> {
+    let Some(owner) = copy["metadata"]["labels"][manifest::OWNER_LABEL].as_str() else {
+        return Ok(true);
+    };
+    let enabled = selection::fetch(client)
+        .await?
+        .context("the list of add-ons is missing")?;
+    Ok(enabled.iter().any(|addon| addon.name == owner))
+}
+
+pub(crate) fn is_admin_binding(object: &Value) -> bool {
+    name(object) == name(&rbac::admins())
+}
+
+/// Creates an object, unless another control node was faster.
+pub(crate) async fn restore(client: &Client, settings: &Settings, copy: &Value) -> anyhow::Result<()> {
+    let (kind, name) = (copy["kind"].as_str().unwrap_or_default(), name(copy));
+    let create = async {
+        let client = if is_admin_binding(copy) {
+            &super_admin(settings).await?
+        } else {
+            client
+        };
+        let objects = api::api_of(client, copy)?;
+        match objects
+            .create(&Default::default(), &serde_json::from_value(copy.clone())?)
+            .await
+        {
+            Ok(_) => tracing::warn!(kind, name, "restored a deleted object"),
+            Err(error) => drop(objects.get_opt(name).await?.ok_or(error)?),
+        }
+        anyhow::Ok(())
+    };
+    create
+        .await
+        .with_context(|| format!("cannot restore {kind} {name}"))
+}
+
+/// A client that needs no binding. Most control nodes have no `super-admin.conf`, so its key exists only in memory.
+async fn super_admin(settings: &Settings) -> anyhow::Result<Client> {
+    const USER: &str = "keelson-agent";
+    if settings.node.external_ca {
+        return api::admin(settings).await;
+    }
+    let leaf = pki::Leaf::client(USER, "ca", pki::subject(USER, &["system:masters"]));
+    let mut policy = pki::Policy::of(&settings.cluster);
+    policy.leaf = std::time::Duration::from_secs(300);
+    let issued = pki::issue(&settings.layout.pki(), &leaf, policy)?;
+    let target = kubeconfig::Target::new(settings, settings.local_server())?;
+    api::connect_text(&target.with_certificate(USER, &issued)).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn owns_neither_another_dns_nor_the_bindings_that_operators_delete() {
+        let mut settings = crate::model::settings::tests::sample();
+        let all = collections(&settings).unwrap();
+        assert!(all["Service.kube-system"].names.contains("kube-dns"));
+        let bindings = &all["ClusterRoleBinding"].names;
+        assert!(bindings.contains("kubeadm:cluster-admins") && !bindings.contains(SWITCHES[0]));
+        settings.cluster.config.dns.disabled = true;
+        assert!(
+            !collections(&settings)
+                .unwrap()
+                .contains_key("Service.kube-system")
+        );
+    }
+}

@@ -1,0 +1,149 @@
+#!/usr/bin/env bash
+# Two nodes. kubeadm's API objects are deleted, and a worker misses an interrupted CA rotation.
+#   deletions.sh [BIN_DIR [OLD_BIN_DIR]]      programs from BIN_DIR (default target/release); the old kubeadm begins the rotation
+# shellcheck disable=SC2317,SC2016
+set -euo pipefail
+here=$(cd "$(dirname "$0")" && pwd)
+suite=deletions bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
+old=${2:-$bin}
+# shellcheck source=tests/system/machines/cluster.sh
+. "$here/cluster.sh"
+first=10.98.7.1
+
+system() { k -n kube-system "$@"; }
+agent() { machine "$1" systemctl "$2" keelson-agent; }
+rotate() { machine one "$1" certs rotate-ca --yes --grace-period 1s "${@:2}"; }
+owned_rules() { system get clusterroles,clusterrolebindings,roles,rolebindings -o name | grep -E '/(kubeadm|keelson)' | grep -v autoapprove-bootstrap; }
+objects() {
+    owned_rules
+    system get configmap/{kubeadm-config,kubelet-config,keelson-addons,keelson-control-nodes} service/kube-dns \
+        -o jsonpath='{.items[*].data}{.items[*].spec}'
+}
+all_objects_exist() { diff "$work/objects" <(objects); }
+
+create_cluster() {
+    prepare_machines
+    mkdir -p "$programs/old"
+    cp -L --preserve=links "$bin"/{kubeadm,kubelet,cluster-dns,keelson-{network,local-storage},kube-{proxy,store,apiserver,scheduler,controller-manager}} "$programs/"
+    cp -L "$old"/{kubeadm,kube-store} "$programs/old/"
+    new_machine one 1
+    new_machine two 2
+    quietly machine one kubeadm init --token $token --addons local-storage
+    use_admin_of one
+    fails_with --node-name join two $first --node-name one
+    quietly join two $first
+    healthy one
+    rm "$work/one/etc/kubernetes/super-admin.conf"
+    objects > "$work/objects"
+}
+
+delete_objects() {
+    local rules
+    mapfile -t rules < <(owned_rules | grep -v cluster-admins)
+    quietly system delete --wait=false configmaps --all
+    quietly system delete --wait=false service/kube-dns "${rules[@]}" clusterrolebinding/kubeadm:cluster-admins
+}
+
+deleted_objects_return() {
+    local storage=(machine two systemctl show --property InvocationID keelson-local-storage) before
+    until_true 60 "the add-on runs" machine two systemctl is-active keelson-local-storage
+    before=$("${storage[@]}")
+    delete_objects
+    until_true 60 "the objects are restored" all_objects_exist
+    agent one stop
+    delete_objects
+    fails_with Forbidden k get nodes
+    agent one start
+    until_true 60 "the objects are restored from the disk" all_objects_exist
+    quietly system patch configmap keelson-control-nodes -p '{"data": null}'
+    until_true 60 "the store's member is listed again" all_objects_exist
+    healthy one
+    equals "$before" "${storage[@]}"
+}
+
+intended_deletions_last() {
+    quietly k annotate clusterrole kubeadm:get-nodes keelson.io/restore=false
+    k get clusterrole kubeadm:get-nodes -o yaml > "$work/role"
+    quietly k delete clusterrole kubeadm:get-nodes
+    quietly machine one kubeadm addon disable local-storage
+    # The agent handles the deletions of one kind in order.
+    quietly k delete --wait=false clusterrole keelson:network-policy
+    until_true 60 "a later deletion is undone" k get clusterrole keelson:network-policy
+    equals "" k get clusterroles -l keelson.io/addon -o name
+    quietly k create -f "$work/role"
+}
+
+registry_setting_outlives_its_secret() {
+    machine one kubeadm registry apply --no-check - \
+        <<< '{apiVersion: kubeadm.keelson.io/v1alpha1, kind: RegistryConfiguration, registries: {registry.test: {plainHTTP: true}}}'
+    local runtime=(machine two systemctl show --property InvocationID containerd) before
+    before=$("${runtime[@]}")
+    quietly system delete --wait=false secret keelson-registries
+    until_true 60 "the setting is restored" shows registry.test machine one kubeadm registry show
+    equals "$before" "${runtime[@]}"
+    quietly machine one kubeadm registry clear
+    machine two test ! -e /etc/kubernetes/registries
+    shows 'no registry setting' machine one kubeadm registry show
+}
+
+control_node_regains_its_role() {
+    quietly k delete node one
+    machine one systemctl restart kubelet
+    until_true 60 "the Node has its role and taint" shows control-plane \
+        k get nodes -l node-role.kubernetes.io/control-plane -o jsonpath='{.items[*].spec.taints}'
+    healthy one
+}
+
+hook_has_a_home() {
+    printf '#!/bin/sh\necho "$HOME" > /root/home\ntest ! -e /root/fail\n' > "$programs/hook"
+    local maintain=(machine one kubeadm maintain --yes --node two --hook /usr/local/bin/hook)
+    "${maintain[@]}" --dry-run
+    machine two test ! -e /root/home
+    machine two touch /root/fail
+    fails_with 'the node stays cordoned' "${maintain[@]}"
+    machine two rm /root/fail
+    "${maintain[@]}"
+    equals /root machine two cat /root/home
+    equals "" k get node two -o jsonpath='{.spec.unschedulable}'
+}
+
+interrupted_rotation_resumes() {
+    machine_off two
+    quietly k delete node two
+    rotate /usr/local/bin/old/kubeadm --stop-after trust
+    rotate kubeadm --dry-run
+    rotate kubeadm 2>&1 | tee "$work/rotation"
+    grep -q SUCCESS "$work/rotation"
+    machine one test ! -e /etc/kubernetes/pki/rotation.json
+    use_admin_of one
+}
+
+absent_worker_is_told_how_to_return() {
+    machine_boot two
+    fails_with 'CA has changed' machine two kubeadm status
+    fails_with 'CA has changed' machine two kubeadm repair certificates --token $token
+    quietly machine two kubeadm reset --force
+    quietly machine two sh -c "$(machine one kubeadm token create --print-join-command)"
+    healthy one
+}
+
+store_decides_who_is_a_control_node() {
+    quietly machine two kubeadm reset --force
+    quietly k delete node two
+    upload_keys one
+    quietly join_control two $first
+    healthy one
+    quietly system annotate configmap keelson-control-nodes keelson.io/restore=false
+    quietly system delete configmap keelson-control-nodes
+    fails_with 'the API stops without two' machine one kubeadm maintain --node two --reboot --dry-run
+    fails_with 'is a control node' machine one kubeadm expel two
+    quietly machine one kubeadm init phase upload-config all
+    local list=(system get configmap keelson-control-nodes -o 'jsonpath={.data.two}')
+    until_true 60 "both nodes are listed" equals 10.98.7.2:6443 "${list[@]}"
+    quietly machine two kubeadm reset --force
+    equals "" "${list[@]}"
+}
+
+run_steps create_cluster deleted_objects_return intended_deletions_last registry_setting_outlives_its_secret \
+    control_node_regains_its_role hook_has_a_home interrupted_rotation_resumes absent_worker_is_told_how_to_return \
+    store_decides_who_is_a_control_node
