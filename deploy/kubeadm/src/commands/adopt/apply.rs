@@ -109,7 +109,10 @@ pub(super) async fn prepare(adoption: &Adoption, settings: &Settings) -> anyhow:
         }
     }
     credentials::obtain_credentials(settings).await?;
-    Servers::record(settings, &call_api(settings, cluster::control_nodes).await?)?;
+    Servers::record(
+        settings,
+        &call_api(settings, cluster::listed).await?.unwrap_or_default(),
+    )?;
     keep_static_pods(settings).await
 }
 

@@ -13,7 +13,6 @@ use crate::host::{certs, copies, damage, services};
 use crate::io::files;
 use crate::io::output::say;
 use crate::model::cluster::{Cluster, ControlNodes};
-use crate::model::servers::Servers;
 use crate::model::settings::Settings;
 use crate::model::store::{self, Store};
 use crate::operations::machine::Machine;
@@ -102,7 +101,7 @@ impl RepairHost for Machine {
     async fn fetch_keys(&self, settings: &Settings, other: SocketAddr) -> Result<()> {
         let client = api::admin_at(settings, other).await?;
         api::probe(&client).await?;
-        Servers::record(settings, &cluster::control_nodes(&client).await?)?;
+        cluster::record_control_nodes(&client, settings).await?;
         encryption::fetch(&client, settings).await
     }
 
@@ -119,7 +118,9 @@ impl RepairHost for Machine {
     }
 
     async fn control_nodes(&self, settings: &Settings) -> Result<ControlNodes> {
-        cluster::control_nodes(&api::admin(settings).await?).await
+        Ok(cluster::listed(&api::admin(settings).await?)
+            .await?
+            .unwrap_or_default())
     }
 
     async fn register(&self, settings: &Settings) -> Result<()> {
