@@ -60,6 +60,8 @@ pub const BCRYPT_COST_MAX: u32 = 14;
 /// An authenticator's response body is discarded. Beyond these limits its connection is closed instead.
 pub const AUTH_BODY_BYTES_MAX: usize = 64 * 1024;
 pub const AUTH_BODY_TIMEOUT: Duration = Duration::from_millis(100);
+/// Authentication requests that lead to further ones.
+pub const AUTH_DEPTH_MAX: u16 = 3;
 /// The hosts that are tried to find out whether a path of a Service is public.
 pub const PUBLIC_HOSTS_MAX: usize = 4;
 /// The addresses of authenticators outside the cluster.

@@ -13,8 +13,8 @@ use super::problem::Problem;
 use super::spec::{self, HeaderModifier, PathModifier, Reference, UrlChange};
 use crate::routing::action::{Filters, Mirror, PathChange, Redirect, Sampler, ServicePort};
 use crate::routing::cross_origin::CrossOrigin;
-use crate::routing::rewrite::NOT_IN_PATH;
 use crate::routing::snippet::{HeaderChange, header_name};
+use crate::routing::template::NOT_IN_PATH;
 
 /// A replacement may have escapes of its own.
 const ESCAPED: &AsciiSet = &NOT_IN_PATH.remove(b'%');

@@ -4,7 +4,6 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use bytes::Bytes;
 use http_body::{Body as _, Frame, SizeHint};
@@ -14,6 +13,8 @@ use super::activity::Exchange;
 use super::gzip::Gzip;
 use super::pool::Lease;
 use super::{Error, headers};
+use crate::routing::options::Options;
+use crate::routing::options::login::Login;
 
 pub enum Body {
     Empty,
@@ -30,7 +31,8 @@ pub struct Relay {
     bytes_left: u64,
     /// Created when the source first has to be waited for, which small bodies never need.
     timeout: Option<Pin<Box<dyn Future<Output = ()> + Send + Sync>>>,
-    is_upload: bool,
+    /// Set for a request body: the login of its rule.
+    upload: Option<Arc<Login>>,
     is_timed_upload: bool,
     /// hyper discards its unsent output at an error, so it first gets a turn to flush.
     failure: Option<hyper::Error>,
@@ -46,16 +48,14 @@ impl Drop for Relay {
 }
 
 impl Body {
-    /// `timeout` replaces that of the exchange until the body has been sent.
-    pub fn upload(
-        source: Incoming,
-        exchange: &Arc<Exchange>,
-        bytes_max: u64,
-        timeout: Option<Duration>,
-    ) -> Self {
-        let mut body = Self::relay(source, exchange, bytes_max, None);
+    /// The send timeout replaces that of the exchange until the body has been sent.
+    pub fn upload(source: Incoming, exchange: &Arc<Exchange>, options: &Options) -> Self {
+        let (mut body, timeout) = (
+            Self::relay(source, exchange, options.body_bytes_max, None),
+            options.send_timeout,
+        );
         if let Self::Relay(relay) = &mut body {
-            (relay.is_upload, relay.is_timed_upload) = (true, timeout.is_some());
+            (relay.upload, relay.is_timed_upload) = (Some(options.login.clone()), timeout.is_some());
             if relay.is_timed_upload {
                 exchange.set_upload_timeout(timeout);
             }
@@ -77,7 +77,7 @@ impl Body {
             exchange: exchange.clone(),
             bytes_left: bytes_max,
             timeout: None,
-            is_upload: false,
+            upload: None,
             is_timed_upload: false,
             failure: None,
             connection,
@@ -94,7 +94,7 @@ impl Relay {
             connection.catch_up();
         }
         match Pin::new(&mut self.source).poll_frame(context) {
-            Poll::Ready(Some(Err(error))) if self.is_upload => {
+            Poll::Ready(Some(Err(error))) if self.upload.is_some() => {
                 self.exchange.broken.store(true, Ordering::Relaxed);
                 return Poll::Ready(Some(Err(error.into())));
             }
@@ -128,8 +128,8 @@ impl Relay {
             return Err(Error::TooLarge);
         };
         self.bytes_left = left;
-        if let Some(trailers) = frame.trailers_mut().filter(|_| self.is_upload) {
-            headers::clean_trailers(trailers);
+        if let Some((trailers, login)) = frame.trailers_mut().zip(self.upload.as_ref()) {
+            headers::clean_trailers(trailers, login);
         }
         Ok(frame)
     }

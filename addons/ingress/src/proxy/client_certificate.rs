@@ -22,13 +22,6 @@ use crate::gateway::material::Authority;
 use crate::routing::options::tls::{ClientAuth, Verify};
 use crate::routing::template::{Facts, RESERVED};
 
-const HEADERS: [&str; 4] = [
-    "ssl-client-verify",
-    "ssl-client-subject-dn",
-    "ssl-client-issuer-dn",
-    "ssl-client-cert",
-];
-
 /// Asks for a certificate.
 #[derive(Debug)]
 pub struct ClientVerifier {
@@ -201,16 +194,11 @@ pub fn check(
             .filter(|_| options.passes_certificate)
             .map(ClientCertificate::escaped_pem),
     ];
-    let named = HEADERS.map(http::HeaderName::from_static).into_iter().zip(values);
+    let named = headers::CERTIFICATE_HEADERS
+        .map(http::HeaderName::from_static)
+        .into_iter()
+        .zip(values);
     Ok(named.filter_map(|(name, value)| Some((name, value?))).collect())
-}
-
-/// Replaces the client's own statements about its certificate.
-pub fn describe(request: &mut HeaderMap, description: HeaderMap) {
-    for name in HEADERS {
-        headers::remove_every_spelling(request, name);
-    }
-    request.extend(description);
 }
 
 /// In the form of RFC 2253.

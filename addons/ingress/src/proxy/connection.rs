@@ -14,12 +14,13 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::io::InspectReader;
 
-use super::activity::{Activity, Exchange, Requester};
+use super::activity::{Activity, Exchange};
 use super::client_certificate::ClientCertificate;
 use super::escape::Escaping;
 use super::frontend::{self, Entry, Stream};
 use super::headers::Origin;
 use super::linger::{self, Lent};
+use super::pipeline::{Client, Verdict};
 use super::pool::Pool;
 use super::preface::Buffered;
 use super::upstream::Upstream;
@@ -59,6 +60,16 @@ pub struct Connection {
 }
 
 impl Connection {
+    pub(super) fn client(&self) -> Client<'_> {
+        Client {
+            shared: &self.shared,
+            peer: &self.peer,
+            entry: self.entry.as_ref(),
+            asked_for_certificate: self.asked_for_certificate,
+            certificate: self.certificate.as_deref(),
+        }
+    }
+
     /// Once `close` fires, open requests finish and no new ones are read.
     pub async fn serve(
         mut self,
@@ -137,21 +148,13 @@ impl Connection {
     }
 
     async fn pass_through(&self, client: Buffered, route: Arc<Route>) -> Result<(), Failure> {
-        if route.blocked || !route.options.admits(self.peer.ip) {
-            return Err(Error::Forbidden.into());
-        }
-        let requester = Requester {
-            client: self.peer.ip,
-            namespace: route.namespace(),
-            permit: self.shared.limit_rate(&route, self.peer.ip)?,
-        };
-        let exchange = self
-            .activity
-            .begin(route.options.read_timeout.max(TUNNEL_IDLE_TIMEOUT), requester)?;
-        let upstream = Upstream::next(
+        let verdict = Verdict::for_stream(&self.shared, route.clone(), self.peer.ip)?;
+        let timeout = route.options.read_timeout.max(TUNNEL_IDLE_TIMEOUT);
+        let exchange = self.activity.begin(timeout, verdict.requester())?;
+        let upstream = Upstream::of_rule(
             &self.shared,
+            &verdict,
             route.backend.as_ref().ok_or(Error::NoEndpoint)?,
-            &route.options,
         )?;
         relay(client, self.pool.open(&upstream).await?, &exchange).await
     }

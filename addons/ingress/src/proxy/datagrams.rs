@@ -16,6 +16,8 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Shared;
+use super::pipeline::Verdict;
+use super::upstream::Upstream;
 use crate::limits::gateway::{UDP_IDLE_TIMEOUT, UDP_SESSIONS_MAX};
 use crate::routing::Route;
 use crate::routing::backend::Backend;
@@ -95,8 +97,9 @@ impl Relay {
 
     fn open(&mut self, client: SocketAddr, route: &Arc<Route>) -> Option<Session> {
         let backend = route.next_service()?.backend.clone();
-        let addresses = &backend.endpoints().ok()?.addresses;
-        let endpoint = addresses[backend.next_turn() % addresses.len()];
+        let verdict = Verdict::for_stream(&self.shared, route.clone(), client.ip().to_canonical()).ok()?;
+        let Upstream { endpoints, turn, .. } = Upstream::of_rule(&self.shared, &verdict, &backend).ok()?;
+        let endpoint = endpoints.addresses[turn % endpoints.addresses.len()];
         self.make_room();
         let any: IpAddr = if endpoint.is_ipv4() {
             Ipv4Addr::UNSPECIFIED.into()

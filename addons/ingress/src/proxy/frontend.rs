@@ -1,29 +1,24 @@
-//! Serves a connection to a Gateway: chooses its listener, and carries out the rule that each request matches.
+//! Serves a connection to a Gateway: chooses its listener, and relays the streams that carry no HTTP.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
-use http::StatusCode;
 use keelson_base::tls::{self, Offer};
 use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
-use super::activity::Requester;
 use super::client_certificate::{ClientCertificate, ClientVerifier};
 use super::connection::{Connection, Failure, Opened, relay};
-use super::decision::{Additions, Admission, Changes, Destination};
+use super::pipeline::{Client, Verdict};
 use super::preface::Buffered;
 use super::upstream::Upstream;
 use super::{Error, Shared};
 use crate::routing::Route;
 use crate::routing::action::ServicePort;
 use crate::routing::backend::BackendError;
-use crate::routing::cross_origin::is_preflight;
 use crate::routing::frontend::{ClientValidation, Frontend, Listener, ListenerProtocol, Transport};
-use crate::routing::settings::Settings;
-use crate::routing::template::Facts;
 
 /// The port of a Gateway that a connection came to.
 pub struct Entry {
@@ -122,16 +117,14 @@ impl Stream {
         is_terminated: bool,
     ) -> Result<(), Failure> {
         let (Self { frontend, route }, shared) = (self, &connection.shared);
-        let requester = Requester {
-            client: connection.peer.ip,
-            namespace: route.namespace(),
-            permit: None,
-        };
-        let exchange = connection.activity.begin(route.options.read_timeout, requester)?;
+        let verdict = Verdict::for_stream(shared, route.clone(), connection.peer.ip)?;
+        let exchange = connection
+            .activity
+            .begin(route.options.read_timeout, verdict.requester())?;
         let service = route.next_service().ok_or(Error::InvalidBackend)?;
         let upstream = match is_terminated {
-            true => upstream(shared, &frontend, &route, service)?,
-            false => Upstream::next(shared, &service.backend, &route.options)?,
+            true => upstream(shared, &frontend, &verdict, service)?,
+            false => Upstream::of_rule(shared, &verdict, &service.backend)?,
         };
         // A long connection must not keep outdated routes in memory.
         drop(frontend);
@@ -149,19 +142,20 @@ impl Stream {
     }
 }
 
-fn upstream(
+pub(super) fn upstream(
     shared: &Shared,
     frontend: &Frontend,
-    route: &Route,
+    verdict: &Verdict,
     service: &ServicePort,
 ) -> Result<Upstream, Error> {
-    let mut upstream =
-        Upstream::next(shared, &service.backend, &route.options).map_err(|error| {
-            match service.backend.endpoints() {
-                Ok(_) | Err(BackendError::NoEndpoints) => error,
-                Err(_) => invalid_backend(route),
-            }
-        })?;
+    let route = verdict.route();
+    let mut upstream = Upstream::of_rule(shared, verdict, &service.backend).map_err(|error| match service
+        .backend
+        .endpoints()
+    {
+        Ok(_) | Err(BackendError::NoEndpoints) => error,
+        Err(_) => invalid_backend(route),
+    })?;
     upstream.protocol.http2 |= route.is_grpc();
     if let Some(verification) = &*service.verification.read() {
         let tls = shared.materials.backend_tls(
@@ -175,7 +169,7 @@ fn upstream(
 }
 
 /// gRPC clients read 503 as `UNAVAILABLE`.
-fn invalid_backend(route: &Route) -> Error {
+pub(super) fn invalid_backend(route: &Route) -> Error {
     if route.is_grpc() {
         Error::NoEndpoint
     } else {
@@ -184,8 +178,8 @@ fn invalid_backend(route: &Route) -> Error {
 }
 
 /// The listener of a request. It must be the one whose TLS settings the connection has passed.
-fn listener<'a>(
-    connection: &Connection,
+pub(super) fn listener<'a>(
+    client: &Client,
     entry: &Entry,
     frontend: &'a Frontend,
     host: &str,
@@ -205,69 +199,13 @@ fn listener<'a>(
         .as_ref()
         .filter(|validation| validation.is_required)
     {
-        let verifier = client_verifier(&connection.shared, validation);
+        let verifier = client_verifier(client.shared, validation);
         if !verifier
-            .zip(connection.certificate.as_deref())
+            .zip(client.certificate)
             .is_some_and(|(verifier, shown)| verifier.accepts(shown))
         {
             return Err(Error::ClientCertificate);
         }
     }
     Ok(listener)
-}
-
-pub fn admit(
-    connection: &Connection,
-    entry: &Entry,
-    settings: &Settings,
-    facts: &Facts,
-    additions: &mut Additions,
-) -> Result<Admission, Error> {
-    let (frontend, shared) = (entry.frontend.borrow().clone(), &connection.shared);
-    let listener = listener(connection, entry, &frontend, facts.host)?;
-    let route = frontend.route(listener, facts.host, Some(facts), settings)?;
-    additions.route = Some(route.clone());
-    let action = route.action.as_ref().ok_or(Error::NoRoute)?;
-    let (target, prefix) = (action.next_target(), route.matcher.literal());
-    let mut changes = Changes::default();
-    for filters in action
-        .filters
-        .iter()
-        .chain(target.and_then(|target| target.filters.as_ref()))
-    {
-        additions.filters.push(filters.clone());
-        if let Some(cross_origin) = &filters.cross_origin {
-            (additions.cors, additions.varies_by_origin) =
-                (cross_origin.grant(&facts.head.headers).map(Box::new), true);
-            if is_preflight(facts.head) {
-                return Ok(Admission::Preflight(StatusCode::OK));
-            }
-        }
-        if let Some(redirect) = &filters.redirect {
-            let location = redirect
-                .location(facts, frontend.port, prefix)
-                .ok_or(Error::BadRequest)?;
-            return Err(Error::Redirect(redirect.status, location));
-        }
-        if let Some(path) = &filters.path {
-            changes.uri = Some(
-                path.apply(&facts.head.uri, prefix)
-                    .parse()
-                    .map_err(|_| Error::BadRequest)?,
-            );
-        }
-        changes.host = filters.host.clone().or(changes.host);
-        let mirrors = filters.mirrors.iter().filter(|mirror| mirror.takes_next());
-        changes
-            .mirrors
-            .extend(mirrors.filter_map(|mirror| upstream(shared, &frontend, &route, &mirror.service).ok()));
-    }
-    let service = target
-        .and_then(|target| target.service.as_ref())
-        .ok_or_else(|| invalid_backend(&route))?;
-    let upstream = upstream(shared, &frontend, &route, service);
-    Ok(Admission::Forward(
-        Destination::new(route, facts.client, upstream),
-        changes,
-    ))
 }

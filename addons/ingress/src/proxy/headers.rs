@@ -3,12 +3,13 @@
 use std::borrow::Cow;
 use std::net::IpAddr;
 
-use http::header::{CONNECTION, CONTENT_LENGTH, COOKIE, HOST, TE, TRANSFER_ENCODING, UPGRADE};
+use http::header::{AUTHORIZATION, CONNECTION, CONTENT_LENGTH, COOKIE, HOST, TE, TRANSFER_ENCODING, UPGRADE};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Uri, Version};
 use ipnet::IpNet;
 
 use crate::routing::backend::Protocol;
+use crate::routing::options::login::Login;
 use crate::routing::snippet::HeaderChange;
 
 static FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
@@ -16,6 +17,13 @@ static FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 static FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 static FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 static REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
+
+pub(super) const CERTIFICATE_HEADERS: [&str; 4] = [
+    "ssl-client-verify",
+    "ssl-client-subject-dn",
+    "ssl-client-issuer-dn",
+    "ssl-client-cert",
+];
 
 /// Where a request comes from.
 #[derive(Clone)]
@@ -176,16 +184,45 @@ pub fn change(headers: &mut HeaderMap, changes: &[HeaderChange]) {
     }
 }
 
+/// Like `change`, but the client cannot keep a removed header by spelling it differently.
+pub(super) fn change_request(headers: &mut HeaderMap, changes: &[HeaderChange]) {
+    for change in changes {
+        match change {
+            HeaderChange::Add(name, value) => _ = headers.append(name, value.clone()),
+            HeaderChange::Remove(name) => remove_every_spelling(headers, name.as_str()),
+        }
+    }
+}
+
+/// Replaces the client's password and its claims about its identity by the authenticator's `answer`.
+pub(super) fn set_identity(headers: &mut HeaderMap, login: &Login, answer: Option<&HeaderMap>) {
+    if login.passwords().is_some() {
+        headers.remove(AUTHORIZATION);
+    }
+    let names = login.response_headers.iter().filter(|_| login.url.is_some());
+    names
+        .clone()
+        .for_each(|name| remove_every_spelling(headers, name.as_str()));
+    for name in names {
+        for value in answer.into_iter().flat_map(|answer| answer.get_all(name)) {
+            headers.append(name, value.clone());
+        }
+    }
+}
+
 /// Whether backends take this header for a proxy's statement. CGI reads `_` as `-`.
 fn is_forwarding_header(name: &str) -> bool {
     if name.contains('_') {
         return is_forwarding_header(&name.replace('_', "-"));
     }
-    name.starts_with("x-forwarded-") || matches!(name, "forwarded" | "x-real-ip")
+    name.starts_with("x-forwarded-")
+        || matches!(name, "forwarded" | "x-real-ip")
+        || CERTIFICATE_HEADERS.contains(&name)
 }
 
 /// Some backends merge a request's trailers into its headers.
-pub fn clean_trailers(trailers: &mut HeaderMap) {
+pub fn clean_trailers(trailers: &mut HeaderMap, login: &Login) {
+    set_identity(trailers, login, None);
     remove_hop_by_hop(trailers, |name| name == "proxy" || is_forwarding_header(name));
 }
 
@@ -194,7 +231,8 @@ pub fn set_forwarded(headers: &mut HeaderMap, origin: &Origin, authority: &Heade
     let trailers = tokens(headers, &TE).any(|token| token.eq_ignore_ascii_case("trailers"));
     // hyper answers `Expect` itself, and CGI would turn `Proxy` into HTTP_PROXY.
     remove_hop_by_hop(headers, |name| {
-        matches!(name, "expect" | "proxy") || !origin.via_trusted_proxy && is_forwarding_header(name)
+        matches!(name, "expect" | "proxy")
+            || (!origin.via_trusted_proxy || name.contains('_')) && is_forwarding_header(name)
     });
     if trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));

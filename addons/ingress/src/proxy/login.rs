@@ -4,53 +4,50 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use http::header::{AUTHORIZATION, CONTENT_LENGTH, SET_COOKIE, WWW_AUTHENTICATE};
+use http::header::{AUTHORIZATION, CONNECTION, CONTENT_LENGTH, SET_COOKIE, UPGRADE, WWW_AUTHENTICATE};
 use http::request::Parts;
 use http::uri::PathAndQuery;
-use http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
+use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, response};
 use http_body_util::{BodyExt, Limited};
 use keelson_base::error::chain;
 
 use super::body::Body;
-use super::headers::{self, Origin};
+use super::headers;
+use super::pipeline::{Verdict, Vouched};
 use super::pool::Pool;
 use super::upstream::Upstream;
 use super::{Error, Shared};
 use crate::credentials::{Credentials, Passwords};
-use crate::limits::{AUTH_BODY_BYTES_MAX, AUTH_BODY_TIMEOUT, CONNECT_TIMEOUT};
+use crate::limits::{AUTH_BODY_BYTES_MAX, AUTH_BODY_TIMEOUT, AUTH_DEPTH_MAX};
 use crate::routing::authenticators::Destination;
-use crate::routing::backend::Protocol;
 use crate::routing::options::login::{AuthUrl, Login};
 use crate::routing::template::Facts;
 use crate::routing::{Route, Table, path};
 
+/// Counts the authentication requests that led to this one, because an authenticator's name may lead back to the proxy.
+const DEPTH: &str = "x-keelson-auth-depth";
+
 /// What a request must still pass. It holds no reference to the table.
-pub struct Checks {
+pub(super) struct Checks {
     password: Option<(Arc<Passwords>, Vec<u8>, Vec<u8>)>,
     subrequest: Option<Subrequest>,
 }
 
-struct Subrequest {
-    head: Parts,
+pub(super) struct Subrequest {
+    pub head: Parts,
     authority: HeaderValue,
-    server: Server,
+    pub server: Server,
     sign_in: Option<HeaderValue>,
 }
 
-enum Server {
+pub(super) enum Server {
     Known(Upstream),
     Remote(String, u16),
 }
 
 impl Checks {
-    pub fn prepare(
-        shared: &Shared,
-        table: &Table,
-        route: &Route,
-        facts: &Facts,
-        origin: &Origin,
-    ) -> Result<Self, Error> {
-        let login = &route.options.login;
+    pub fn prepare(shared: &Shared, table: &Table, route: &Route, request: &Vouched) -> Result<Self, Error> {
+        let (login, facts) = (&route.options.login, &request.facts());
         let mut password = None;
         if let Some(reference) = login.passwords() {
             let Credentials::Passwords(passwords) = &*shared.credentials(reference)? else {
@@ -63,22 +60,24 @@ impl Checks {
         let subrequest = login
             .url
             .as_ref()
-            .map(|url| Subrequest::new(shared, table, route, url, facts, origin));
+            .map(|url| Subrequest::new(shared, table, route, url, facts));
         Ok(Self {
             password,
             subrequest: subrequest.transpose()?,
         })
     }
 
-    /// Adds the authenticator's headers to `request`, and its cookies to `cookies`.
-    pub async fn pass(
+    /// Returns the headers of the authenticator's answer, and adds its cookies to `cookies`.
+    pub async fn pass<F>(
         self,
         shared: &Shared,
-        pool: &Arc<Pool>,
         route: &Route,
-        request: &mut HeaderMap,
+        ask: impl FnOnce(Subrequest) -> F,
         cookies: &mut Vec<HeaderValue>,
-    ) -> Result<(), Error> {
+    ) -> Result<Option<HeaderMap>, Error>
+    where
+        F: Future<Output = Result<response::Parts, Error>>,
+    {
         let (login, namespace) = (&route.options.login, route.namespace());
         if let Some((passwords, user, given)) = self.password {
             let is_right = match passwords.recall(&user, &given) {
@@ -96,23 +95,20 @@ impl Checks {
             }
         }
         let Some(mut subrequest) = self.subrequest else {
-            return Ok(());
+            return Ok(None);
         };
         let sign_in = subrequest.sign_in.take();
-        let answer = subrequest.send(shared, pool, namespace).await?;
+        let answer = ask(subrequest).await?;
         cookies.extend(answer.headers.get_all(SET_COOKIE).iter().cloned());
         match (answer.status, sign_in) {
-            (status, _) if status.is_success() => copy_headers(login, &answer.headers, request),
-            (StatusCode::UNAUTHORIZED, Some(location)) => {
-                return Err(Error::Redirect(StatusCode::FOUND, location));
-            }
+            (status, _) if status.is_success() => Ok(Some(answer.headers)),
+            (StatusCode::UNAUTHORIZED, Some(location)) => Err(Error::Redirect(StatusCode::FOUND, location)),
             (StatusCode::UNAUTHORIZED, None) => {
-                return Err(Error::Unauthorized(answer.headers.get(WWW_AUTHENTICATE).cloned()));
+                Err(Error::Unauthorized(answer.headers.get(WWW_AUTHENTICATE).cloned()))
             }
-            (StatusCode::FORBIDDEN, _) => return Err(Error::Forbidden),
-            (status, _) => return Err(failure(format!("status {status}"))),
+            (StatusCode::FORBIDDEN, _) => Err(Error::Forbidden),
+            (status, _) => Err(failure(format!("status {status}"))),
         }
-        Ok(())
     }
 }
 
@@ -137,15 +133,14 @@ fn basic(headers: &HeaderMap) -> Option<(Vec<u8>, Vec<u8>)> {
     Some((pair[..colon].to_vec(), pair[colon + 1..].to_vec()))
 }
 
-/// The client's own headers of these names never reach the backend.
-fn copy_headers(login: &Login, answer: &HeaderMap, request: &mut HeaderMap) {
-    for name in &login.response_headers {
-        headers::remove_every_spelling(request, name.as_str());
-    }
-    for name in &login.response_headers {
-        for value in answer.get_all(name) {
-            request.append(name, value.clone());
-        }
+fn next_depth(headers: &HeaderMap) -> Result<u16, Error> {
+    match headers
+        .get(DEPTH)
+        .and_then(|value| value.to_str().ok()?.parse().ok())
+        .unwrap_or(0)
+    {
+        depth @ ..AUTH_DEPTH_MAX => Ok(depth + 1),
+        _ => Err(failure("authentication requests form a loop")),
     }
 }
 
@@ -156,47 +151,41 @@ impl Subrequest {
         route: &Route,
         url: &AuthUrl,
         facts: &Facts,
-        origin: &Origin,
     ) -> Result<Self, Error> {
         let (login, own) = (&route.options.login, route.namespace());
         let target = url
             .target
-            .expand(facts)
+            .url(facts)
             .and_then(|target| PathAndQuery::try_from(target).ok());
         let target = target.ok_or(Error::BadRequest)?;
         let normalized = path::normalize(target.path()).ok_or(Error::BadRequest)?;
         let mut head = Request::new(()).into_parts().0;
         (head.method, head.uri, head.version) =
             (login.method.clone(), target.clone().into(), facts.head.version);
-        head.headers = request_headers(login, facts, origin).ok_or(Error::BadRequest)?;
+        head.headers = request_headers(login, facts).ok_or(Error::BadRequest)?;
+        head.headers
+            .insert(DEPTH, next_depth(&facts.head.headers)?.into());
         let server = match table
             .authenticator(url, own, facts.host, &normalized)
             .map_err(failure)?
         {
             Destination::Remote(host) => Server::Remote(host.to_owned(), url.port),
-            Destination::Service(backend) => Server::Known(Upstream {
-                endpoints: backend.endpoints().map_err(failure)?,
-                turn: backend.next_turn(),
-                protocol: Protocol {
-                    http2: false,
-                    tls: url.https,
-                },
-                connect_timeout: CONNECT_TIMEOUT,
-                tls: None,
-            }),
+            Destination::Service(backend) => Server::Known(Upstream::of_authenticator(
+                backend.endpoints().map_err(failure)?,
+                backend.next_turn(),
+                url.https,
+            )),
             Destination::Routed(host) => {
                 let other = table
                     .authenticating_route(own, host, &normalized)
                     .map_err(failure)?;
-                let backend = other
-                    .backend
-                    .as_ref()
-                    .filter(|_| other.options.admits(facts.client));
+                let verdict = Verdict::by_address(other.clone(), facts.client)?;
                 let rewritten = other
                     .rewritten(&normalized, target.query())
                     .map_err(|_| Error::BadRequest)?;
                 head.uri = rewritten.unwrap_or(head.uri);
-                let upstream = Upstream::next(shared, backend.ok_or(Error::Forbidden)?, &other.options);
+                let upstream =
+                    Upstream::of_rule(shared, &verdict, other.backend.as_ref().ok_or(Error::Forbidden)?);
                 Server::Known(upstream.map_err(failure)?)
             }
         };
@@ -208,12 +197,12 @@ impl Subrequest {
         })
     }
 
-    async fn send(
+    pub async fn send(
         mut self,
         shared: &Shared,
         pool: &Arc<Pool>,
         namespace: &str,
-    ) -> Result<http::response::Parts, Error> {
+    ) -> Result<response::Parts, Error> {
         let upstream = match self.server {
             Server::Known(upstream) => upstream,
             Server::Remote(host, port) => {
@@ -241,11 +230,11 @@ impl Subrequest {
     }
 }
 
-fn request_headers(login: &Login, facts: &Facts, origin: &Origin) -> Option<HeaderMap> {
+fn request_headers(login: &Login, facts: &Facts) -> Option<HeaderMap> {
     let mut headers = facts.head.headers.clone();
-    let port = headers::split_authority(facts.authority)?.1;
-    headers::set_forwarded(&mut headers, origin, facts.authority, port);
-    headers.remove(CONTENT_LENGTH);
+    for name in [CONNECTION, UPGRADE, CONTENT_LENGTH] {
+        headers.remove(name);
+    }
     if [Method::POST, Method::PUT, Method::PATCH].contains(&login.method) {
         headers.insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
     }

@@ -2,14 +2,13 @@
 //!
 //! `server` hands each connection to a worker thread, which has its own runtime and its own `pool` of backend
 //! connections, so a request never changes threads. `connection` speaks to the client and `request` handles one
-//! request. Each request reads the current table, so configuration changes close no connection.
+//! request, as `pipeline` decides. Each request reads the current table, so configuration changes close no connection.
 
 mod activity;
 mod body;
 mod client_certificate;
 mod connection;
 mod datagrams;
-mod decision;
 mod driver;
 mod escape;
 mod frontend;
@@ -21,6 +20,7 @@ mod materials;
 mod metrics;
 mod mirror;
 mod offload;
+mod pipeline;
 mod pool;
 pub mod ports;
 mod preface;

@@ -10,7 +10,7 @@ use rustls::{ClientConfig, RootCertStore};
 
 use super::offload::Offload;
 use super::upstream::{Tls, Upstream};
-use crate::limits::{CONNECT_TIMEOUT, RESOLVED_HOST_TTL, RESOLVED_HOSTS_MAX};
+use crate::limits::{RESOLVED_HOST_TTL, RESOLVED_HOSTS_MAX};
 use crate::routing::backend::{Endpoints, Protocol};
 
 const HTTPS: Protocol = Protocol {
@@ -52,13 +52,9 @@ impl Remotes {
                     .await??
             }
         };
-        Some(Upstream {
-            endpoints,
-            turn: 0,
-            protocol: HTTPS,
-            connect_timeout: CONNECT_TIMEOUT,
-            tls: Some(Tls::new(self.config.get()?.clone()?, (0, true), name, true)),
-        })
+        let mut upstream = Upstream::of_authenticator(endpoints, 0, true);
+        upstream.tls = Some(Tls::new(self.config.get()?.clone()?, (0, true), name, true));
+        Some(upstream)
     }
 
     fn recall(&self, server: &(String, u16)) -> Option<Arc<Endpoints>> {

@@ -12,11 +12,12 @@ use hyper::body::Incoming;
 use keelson_base::error::chain;
 use tokio::time::Instant;
 
-use super::activity::Requester;
+use super::activity::Exchange;
 use super::body::Body;
 use super::connection::{Connection, Tunnel};
-use super::decision::{Additions, Decision, Destination, decide};
 use super::gzip::Gzip;
+use super::login::Subrequest;
+use super::pipeline::{self, Additions, Outgoing, Step};
 use super::{Error, Shared, headers, syntax};
 use crate::limits::TUNNEL_IDLE_TIMEOUT;
 use crate::routing::Table;
@@ -34,16 +35,9 @@ pub async fn handle(
         .access_log
         .then(|| describe(&connection, &table, &head));
     let mut additions = Additions::default();
-    let decision = syntax::check_request(&mut head)
-        .and_then(|()| decide(&connection, &table, &mut head, &body, &mut additions));
-    // A slow request must not keep an outdated table in memory.
-    drop(table);
-    let outcome = match decision {
-        Ok(Decision::Forward(to)) => forward(&connection, to, head, body, &mut additions.login_cookies).await,
-        Ok(Decision::Challenge(answer)) => {
-            Ok(local_response(&connection, StatusCode::OK, Body::Text(answer)))
-        }
-        Ok(Decision::Preflight(status)) => Ok(local_response(&connection, status, Body::Empty)),
+    let outcome = match decide(&connection, table, &mut head, &body, &mut additions).await {
+        Ok(Step::Continue((to, exchange))) => forward(&connection, to, exchange, head, body).await,
+        Ok(Step::Answer(status, text)) => Ok(local_response(&connection, status, Body::Text(text))),
         Err(error) => Err(error),
     };
     let status = outcome.as_ref().map_or_else(Error::status, Response::status);
@@ -148,43 +142,66 @@ fn local_response(connection: &Connection, status: StatusCode, body: Body) -> Re
     response
 }
 
-async fn forward(
+/// Takes the request through the pipeline. It counts as in progress from its login on.
+async fn decide(
     connection: &Connection,
-    to: Destination,
-    mut head: Parts,
-    body: Incoming,
-    login_cookies: &mut Vec<HeaderValue>,
-) -> Result<Response<Body>, Error> {
-    let (options, shared) = (&to.route.options, &connection.shared);
-    let requester = Requester {
-        client: to.client,
-        namespace: to.route.namespace(),
-        permit: to.permit,
+    table: Arc<Table>,
+    head: &mut Parts,
+    body: &Incoming,
+    additions: &mut Additions,
+) -> Result<Step<(Outgoing, Arc<Exchange>)>, Error> {
+    let pending = match pipeline::admit(
+        &connection.client(),
+        &table,
+        head,
+        body.size_hint().lower(),
+        additions,
+    )? {
+        Step::Answer(status, text) => return Ok(Step::Answer(status, text)),
+        Step::Continue(pending) => pending,
     };
+    // A slow request must not keep an outdated table in memory.
+    drop(table);
+    let (shared, route) = (&connection.shared, pending.route().clone());
     let exchange = connection
         .activity
-        .begin(options.read_timeout, requester.clone())?;
-    if let Some(login) = to.login {
-        // Boxed to keep the future small in the common case.
-        tokio::select! {
-            passed = Box::pin(login.pass(shared, &connection.pool, &to.route, &mut head.headers, login_cookies)) => passed?,
-            () = exchange.timed_out() => return Err(Error::Timeout),
-        }
+        .begin(route.options.read_timeout, pending.requester())?;
+    let ask = |subrequest: Subrequest| subrequest.send(shared, &connection.pool, route.namespace());
+    let cleared = tokio::select! {
+        biased;
+        cleared = pending.log_in(shared, ask, additions) => cleared?,
+        () = exchange.timed_out() => return Err(Error::Timeout),
+    };
+    if route.options.login.is_set() {
         exchange.progress();
     }
-    let upstream = to.upstream?;
-    if let Some(timeout) = to.route.action.as_ref().and_then(|action| action.timeout) {
+    Ok(match cleared.forward(shared, !body.is_end_stream(), additions)? {
+        Step::Answer(status, text) => Step::Answer(status, text),
+        Step::Continue(to) => Step::Continue((to, exchange)),
+    })
+}
+
+async fn forward(
+    connection: &Connection,
+    to: Outgoing,
+    exchange: Arc<Exchange>,
+    head: Parts,
+    body: Incoming,
+) -> Result<Response<Body>, Error> {
+    let (route, shared) = (to.verdict.route(), &connection.shared);
+    let options = &route.options;
+    if let Some(timeout) = route.action.as_ref().and_then(|action| action.timeout) {
         _ = exchange.deadline.set(Instant::now() + timeout);
     }
-    let mut body = Body::upload(body, &exchange, options.body_bytes_max, options.send_timeout);
+    let mut body = Body::upload(body, &exchange, options);
     if !to.mirrors.is_empty() {
         body = shared
             .mirrors
-            .send(&connection.pool, to.route.namespace(), to.mirrors, body);
+            .send(&connection.pool, route.namespace(), to.mirrors, body);
     }
     let sent = tokio::select! {
         biased;
-        sent = connection.pool.send(Request::from_parts(head, body), &upstream) => sent,
+        sent = connection.pool.send(Request::from_parts(head, body), &to.upstream) => sent,
         () = exchange.timed_out() => Err(Error::Timeout),
     };
     if exchange.too_large.load(Ordering::Relaxed) {
@@ -202,9 +219,10 @@ async fn forward(
         *connection.tunnel.lock() = Some(Tunnel {
             client: to.upgrade.ok_or(Error::UnexpectedUpgrade)?,
             backend: hyper::upgrade::on(&mut response),
-            exchange: connection
-                .activity
-                .begin(options.read_timeout.max(TUNNEL_IDLE_TIMEOUT), requester)?,
+            exchange: connection.activity.begin(
+                options.read_timeout.max(TUNNEL_IDLE_TIMEOUT),
+                to.verdict.requester(),
+            )?,
         });
         return Ok(response.map(|_| Body::Empty));
     }

@@ -9,13 +9,15 @@ use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use sha2::{Digest, Sha256};
 
+use super::pipeline::Verdict;
 use super::{Error, Shared};
 use crate::credentials::Credentials;
-use crate::routing::Route;
+use crate::limits::CONNECT_TIMEOUT;
 use crate::routing::backend::{Backend, Endpoints, Protocol};
 use crate::routing::options::Options;
 use crate::routing::template::Facts;
 
+/// Where the pool may send a request: to an authenticator, or with a `Verdict` to the backends of a rule.
 pub struct Upstream {
     pub endpoints: Arc<Endpoints>,
     /// Selects the endpoint to try first.
@@ -24,7 +26,11 @@ pub struct Upstream {
     pub connect_timeout: Duration,
     /// Without it, TLS accepts any certificate and sends no name.
     pub tls: Option<Box<Tls>>,
+    _seal: Seal,
 }
+
+/// Keeps other modules from making an `Upstream`.
+struct Seal;
 
 pub struct Tls {
     pub config: Arc<ClientConfig>,
@@ -60,12 +66,32 @@ impl Tls {
 }
 
 impl Upstream {
+    pub(super) fn of_rule(shared: &Shared, verdict: &Verdict, backend: &Backend) -> Result<Self, Error> {
+        Self::next(shared, backend, &verdict.route().options)
+    }
+
+    /// An authenticator that is named directly.
+    pub(super) fn of_authenticator(endpoints: Arc<Endpoints>, turn: usize, https: bool) -> Self {
+        Self {
+            endpoints,
+            turn,
+            protocol: Protocol {
+                http2: false,
+                tls: https,
+            },
+            connect_timeout: CONNECT_TIMEOUT,
+            tls: None,
+            _seal: Seal,
+        }
+    }
+
     /// The next endpoint of `backend`, with the protocol and TLS settings of `options`.
-    pub fn next(shared: &Shared, backend: &Backend, options: &Options) -> Result<Self, Error> {
+    fn next(shared: &Shared, backend: &Backend, options: &Options) -> Result<Self, Error> {
         let endpoints = backend.endpoints().map_err(|_| Error::NoEndpoint)?;
         let mut protocol = options.protocol.unwrap_or(endpoints.protocol);
         protocol.tls |= options.backend_tls.verify;
         Ok(Self {
+            _seal: Seal,
             turn: backend.next_turn(),
             endpoints,
             protocol,
@@ -79,11 +105,12 @@ impl Upstream {
     }
 
     /// Applies the canary and the affinity. Also returns the cookie that a client without a valid one gets.
-    pub fn choose(
+    pub(super) fn choose(
         shared: &Shared,
-        route: &Route,
+        verdict: &Verdict,
         facts: &Facts,
     ) -> Result<(Self, Option<HeaderValue>), Error> {
+        let route = verdict.route();
         let (options, affinity) = (&route.options, &route.options.affinity);
         let canary = route.canary.as_ref();
         if let Some(id) = affinity.requested(facts) {

@@ -31,7 +31,7 @@ pub enum AuthenticatorError {
     Private,
     #[error("must use HTTPS, unless it names a Service or a host of this namespace")]
     Plain,
-    #[error("matches no rule that can answer it")]
+    #[error("must match a rule without a login, of this namespace or of the host's owner")]
     NoRoute,
 }
 
@@ -113,6 +113,8 @@ impl Table {
     }
 
     /// The rule that answers an authentication request. It must have no login of its own.
+    ///
+    /// A guest's rule is refused rather than skipped, because the next one may be a site that answers 200 to everything.
     pub fn authenticating_route(
         &self,
         own: &str,
@@ -120,7 +122,10 @@ impl Table {
         path: &[u8],
     ) -> Result<&Arc<Route>, AuthenticatorError> {
         let is_usable = |route: &&Arc<Route>| {
-            let is_trusted = route.namespace() == own || self.site(host).is_some();
+            let is_trusted = route.namespace() == own
+                || self
+                    .by_host(&self.owners, host)
+                    .is_some_and(|owner| owner.namespace == route.namespace());
             is_trusted
                 && !route.blocked
                 && !route.options.login.is_set()

@@ -41,6 +41,7 @@ use compile::Tenants;
 use hosts::wildcard_for;
 use options::secrets::Reference;
 use options::tls::ClientAuth;
+pub use path::ACME_CHALLENGES;
 use record::Record;
 use report::Report;
 use route::Search;
@@ -48,8 +49,6 @@ pub use route::{Alternative, Miss, Route};
 use settings::Settings;
 use tenant::Admitted;
 use unlisted::Unlisted;
-
-pub const ACME_CHALLENGES: &str = "/.well-known/acme-challenge/";
 
 /// A map by host pattern, whose copies share their entries.
 pub(crate) type ByHost<T> = rpds::HashTrieMapSync<String, T>;

@@ -7,6 +7,17 @@ use percent_encoding::percent_decode_str;
 
 use super::expression::Expression;
 
+pub const ACME_CHALLENGES: &str = "/.well-known/acme-challenge/";
+
+/// Whether the path names one token of an ACME challenge.
+pub(super) fn is_challenge(path: &[u8]) -> bool {
+    let token = path.strip_prefix(ACME_CHALLENGES.as_bytes()).unwrap_or_default();
+    !token.is_empty()
+        && token
+            .iter()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(byte))
+}
+
 /// Decodes escapes and merges slashes, so that no other spelling of a path avoids its rule.
 ///
 /// Returns `None` for a path with a `.` or `..` segment, because backends disagree about what it names.

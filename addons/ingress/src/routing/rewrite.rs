@@ -1,21 +1,12 @@
 //! The targets of rewrites and redirects.
 
 use http::{HeaderValue, StatusCode};
-use percent_encoding::{AsciiSet, CONTROLS, percent_encode, utf8_percent_encode};
+use percent_encoding::{CONTROLS, percent_encode, utf8_percent_encode};
 
 use super::path::is_unambiguous;
-use super::template::split_variable;
+use super::template::{NOT_IN_PARAMETER, NOT_IN_PATH, NOT_IN_QUERY, split_variable};
 use super::values::OptionError;
 use crate::limits::{HEAD_BYTES_MAX, TARGET_BYTES_MAX};
-
-/// The characters that cannot appear in a query.
-const NOT_IN_QUERY: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'#').add(b'<').add(b'>');
-/// The characters that RFC 3986 does not allow in a path.
-#[rustfmt::skip]
-pub const NOT_IN_PATH: &AsciiSet = &NOT_IN_QUERY
-    .add(b'%').add(b'?').add(b'[').add(b'\\').add(b']').add(b'^').add(b'`').add(b'{').add(b'|').add(b'}');
-/// Text from the client must not add parameters.
-const NOT_IN_PARAMETER: &AsciiSet = &NOT_IN_PATH.add(b'&').add(b';').add(b'=').add(b'+');
 
 #[derive(Clone, Debug, PartialEq)]
 enum Part {

@@ -12,7 +12,7 @@ use super::backend::Backend;
 use super::conditions::Conditions;
 use super::options::Options;
 use super::options::canary::Canary;
-use super::path::Matcher;
+use super::path::{ACME_CHALLENGES, Matcher, is_challenge};
 use super::rewrite::Rewrite;
 use super::template::Facts;
 use crate::limits::MATCH_STEPS_MAX;
@@ -94,6 +94,17 @@ impl Route {
 
     pub fn is_grpc(&self) -> bool {
         self.conditions.as_ref().is_some_and(|conditions| conditions.grpc)
+    }
+
+    /// Whether `path` is an ACME challenge, and this rule exists only to answer such.
+    pub(crate) fn solves_challenge(&self, path: &[u8]) -> bool {
+        is_challenge(path)
+            && self.rewrite.is_none()
+            && self.matcher.matches(path)
+            && self
+                .matcher
+                .literal()
+                .starts_with(ACME_CHALLENGES.trim_end_matches('/').as_bytes())
     }
 
     /// The backend for a new connection or UDP session.

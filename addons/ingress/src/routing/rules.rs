@@ -12,7 +12,7 @@ use super::index::Scope;
 use super::options::Options;
 use super::options::tls::Verify;
 use super::ownership::{Conflict, NOBODY, Ownership};
-use super::path::Matcher;
+use super::path::{Matcher, is_challenge};
 use super::protection::{Block, restrictions};
 use super::report::Report;
 use super::tenant::{Admitted, Path};
@@ -219,8 +219,10 @@ impl<'a> Builder<'a> {
                     .options
                     .rewrite
                     .clone()
-                    .filter(|rewrite| rewrite.text != text);
-                if !self.attach_canary(ingress, host, Some(text), &route) {
+                    .filter(|rewrite| rewrite.text != text && !is_challenge(text.as_bytes()));
+                if admitted.options.canary.enabled {
+                    self.attach_canary(ingress, host, Some(text), &route);
+                } else {
                     self.insert(ingress, host, format_args!("Path {text}"), route);
                 }
             }
@@ -232,7 +234,9 @@ impl<'a> Builder<'a> {
                     backend: admitted.default_backend.clone(),
                     ..self.route(admitted, host)
                 };
-                if !self.attach_canary(ingress, host, None, &route) {
+                if admitted.options.canary.enabled {
+                    self.attach_canary(ingress, host, None, &route);
+                } else {
                     self.insert(ingress, host, "The default backend", route);
                 }
             }
@@ -259,11 +263,9 @@ impl<'a> Builder<'a> {
         }
     }
 
-    /// Makes a canary's backend the alternative of its namespace's equal rule. Returns false if there is no such rule.
-    fn attach_canary(&mut self, ingress: &Ingress, host: &str, text: Option<&str>, canary: &Route) -> bool {
-        if !canary.options.canary.enabled {
-            return false;
-        }
+    /// Makes a canary's backend the alternative of its namespace's equal rule. A canary relies on that rule's protections,
+    /// so it never gets a rule of its own.
+    fn attach_canary(&mut self, ingress: &Ingress, host: &str, text: Option<&str>, canary: &Route) {
         let routes = match self.part.sites.get_mut(host) {
             Some(site) if !host.is_empty() => &mut site.routes,
             _ => &mut self.part.hostless,
@@ -285,31 +287,32 @@ impl<'a> Builder<'a> {
                 Some(start + offset?)
             });
         let Some(primary) = position.map(|position| &mut routes[position]) else {
-            return false;
+            let message = format_args!(
+                "The canary for {host}{} is ignored: no other Ingress of the namespace has the same rule",
+                text.unwrap_or_default()
+            );
+            return self.warn(host, ingress, "PathConflict", message);
         };
         // The primary's options apply, so the canary's own restrictions would not.
         let annotations = primary.source.metadata().annotations.as_ref();
         let is_shared = |(key, value)| annotations.and_then(|all| all.get::<String>(key)) == Some(value);
         let problem = match &canary.backend {
-            _ if primary.options.canary.enabled || primary.canary.is_some() => {
-                "the rule already has a canary"
-            }
+            _ if primary.canary.is_some() => "the rule already has a canary",
             _ if canary.options.block.is_some() || !restrictions(ingress).all(is_shared) => {
                 "it restricts access in another way than the primary Ingress"
             }
             Some(backend) => {
                 let (backend, rule) = (backend.clone(), canary.options.canary.clone());
                 Arc::make_mut(primary).canary = Some(Arc::new(Alternative { backend, rule }));
-                return true;
+                return;
             }
-            None => return true,
+            None => return,
         };
         let message = format_args!(
             "The canary for {host}{} is ignored: {problem}",
             text.unwrap_or_default()
         );
         self.warn(host, ingress, "PathConflict", message);
-        true
     }
 
     /// Serves the paths of an ACME solver, whoever owns their hosts.

@@ -5,11 +5,19 @@ use std::net::IpAddr;
 use http::header::COOKIE;
 use http::request::Parts;
 use http::{HeaderName, HeaderValue};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_encode};
 
 use super::values::OptionError;
 use crate::limits::{HEAD_BYTES_MAX, TARGET_BYTES_MAX};
 
+/// The characters that cannot appear in a query.
+pub(super) const NOT_IN_QUERY: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'#').add(b'<').add(b'>');
+/// The characters that RFC 3986 does not allow in a path.
+#[rustfmt::skip]
+pub const NOT_IN_PATH: &AsciiSet = &NOT_IN_QUERY
+    .add(b'%').add(b'?').add(b'[').add(b'\\').add(b']').add(b'^').add(b'`').add(b'{').add(b'|').add(b'}');
+/// Text from the client must not add parameters.
+pub(super) const NOT_IN_PARAMETER: &AsciiSet = &NOT_IN_PATH.add(b'&').add(b';').add(b'=').add(b'+');
 /// All but the unreserved characters of RFC 3986.
 pub const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
@@ -83,6 +91,23 @@ enum Part {
 }
 
 impl Part {
+    /// What must be escaped in a URL. Only the path has been decoded, so the others keep their escapes.
+    fn separators(&self, is_in_query: bool) -> Option<&'static AsciiSet> {
+        const IN_QUERY: &AsciiSet = &NOT_IN_PATH.remove(b'%').add(b'&').add(b';');
+        const IN_PATH: &AsciiSet = &IN_QUERY.add(b'/');
+        match self {
+            Self::Path => Some(if is_in_query {
+                NOT_IN_PARAMETER
+            } else {
+                NOT_IN_PATH
+            }),
+            Self::Method | Self::Header(_) | Self::Cookie(_) | Self::Argument(_) => {
+                Some(if is_in_query { IN_QUERY } else { IN_PATH })
+            }
+            _ => None,
+        }
+    }
+
     fn variable(name: &str) -> Option<Self> {
         Some(match name {
             "scheme" | "pass_access_scheme" => Self::Scheme,
@@ -125,8 +150,18 @@ impl Template {
 
     /// Returns `None` if the result is longer than a request head may be.
     pub fn expand(&self, facts: &Facts) -> Option<Vec<u8>> {
+        self.render(facts, false)
+    }
+
+    /// For a path and query, in which the client's text must not end its segment or parameter.
+    pub(crate) fn url(&self, facts: &Facts) -> Option<Vec<u8>> {
+        self.render(facts, true)
+    }
+
+    fn render(&self, facts: &Facts, is_url: bool) -> Option<Vec<u8>> {
         let mut text = Vec::new();
         for part in &self.0 {
+            let start = text.len();
             match part {
                 Part::Text(literal) => text.extend(literal.bytes()),
                 Part::Scheme => text.extend(facts.scheme().bytes()),
@@ -143,6 +178,10 @@ impl Template {
                 Part::Header(name) => text.extend(facts.header(name).unwrap_or_default()),
                 Part::Cookie(name) => text.extend(facts.cookie(name).unwrap_or_default()),
                 Part::Argument(name) => text.extend(facts.argument(name).unwrap_or_default()),
+            }
+            if is_url && let Some(separators) = part.separators(text[..start].contains(&b'?')) {
+                let value = text.split_off(start);
+                text.extend(percent_encode(&value, separators).flat_map(str::bytes));
             }
             (text.len() <= HEAD_BYTES_MAX).then_some(())?;
         }

@@ -20,7 +20,7 @@ use super::hosts::{has_hostless_part, named_hosts, namespace, rule_hosts, wildca
 use super::options::Options;
 use super::options::login::Authenticator;
 use super::ownership::SHARE_ANNOTATION;
-use super::path::Matcher;
+use super::path::{Matcher, is_challenge};
 use super::protection::restricts_access;
 use super::quota::{self, Exceeded, Held, Overflow};
 use super::settings::Settings;
@@ -350,6 +350,8 @@ impl Builder<'_> {
         let path = rule.path.as_deref().unwrap_or("/");
         let matcher = match rule.path_type.as_str() {
             kind if kind == "Exact" || is_solver => Ok(Matcher::exact(path)),
+            // cert-manager adds such a rule to an Ingress, whatever its annotations.
+            _ if is_challenge(path.as_bytes()) => Ok(Matcher::prefix(path)),
             _ if options.use_regex || options.rewrite.is_some() => {
                 self.expression(ingress, path).map(Matcher::Regex)
             }

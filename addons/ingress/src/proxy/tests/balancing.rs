@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::routing::backend::Endpoints;
-use crate::routing::tests::warnings;
+use crate::routing::tests::{lookup, warnings};
 
 async fn named(name: &'static str) -> SocketAddr {
     scripted(move |_| format!("200 OK\n\n{name}")).await
@@ -181,5 +181,19 @@ async fn canary_gets_nothing_from_another_namespace_or_without_its_restrictions(
         let route = table.route("a.test", b"/").unwrap();
         assert!(route.canary.is_none() && !route.options.canary.enabled);
         assert_eq!(warnings(&table), ["next PathConflict"]);
+    }
+}
+
+#[test]
+fn canary_without_an_equal_primary_is_not_served() {
+    for value in ["true", "yes"] {
+        let canary = annotated(ingress("one/next", "a.test", &["/api"]), "canary", value);
+        for (table, expected) in [
+            (table(&[web(), canary.clone()]), "one /"),
+            (table(&[canary]), "404"),
+        ] {
+            assert_eq!(lookup(&table, "a.test", "/api/x"), expected);
+            assert_eq!(warnings(&table)[0], "next PathConflict");
+        }
     }
 }

@@ -16,9 +16,10 @@ async fn basic_authentication_admits_only_known_users() {
     let right = format!("{RIGHT}\n");
     assert_has(&proxy.ask("GET /", &right).await, &["503 Service"]);
     proxy.provide(&[("auth", "u:{PLAIN}secret")]);
-    assert_has(
-        &proxy.ask("GET /", &right).await,
-        &["200 OK", "seen-authorization: basic"],
+    let response = proxy.ask("GET /", &right).await;
+    assert!(
+        response.contains("200 OK") && !response.contains("seen-authorization"),
+        "{response}"
     );
     let twice = format!("{RIGHT}Authorization: Basic cm9vdDo=\n\n");
     assert_has(&proxy.ask("GET /", &twice).await, &["400 Bad"]);
@@ -164,4 +165,96 @@ async fn authenticator_must_be_the_namespaces_own_or_public() {
     let on_node = format!("http://localhost:{}/", scripted(authenticate).await.port());
     let proxy = protected(&[("auth-url", &on_node)], &[]).await;
     assert_has(&proxy.ask("GET /", "Cookie: status=200\n\n").await, &["500"]);
+}
+
+#[tokio::test]
+async fn guest_cannot_answer_the_owners_check() {
+    let annotations = [
+        ("auth-url", "https://$host/check/auth"),
+        ("ingress.keelson.io/share-hosts-with", "two"),
+    ];
+    let others = [
+        ingress("one/login", "a.test", &["/check"]),
+        ingress("two/guest", "a.test", &["=/check/auth"]),
+    ];
+    let proxy = protected(&annotations, &others).await;
+    assert_has(
+        &proxy.ask("GET /", "Cookie: status=200\n\n").await,
+        &["500 Internal"],
+    );
+    assert_eq!(proxy.shared.table().authenticator_errors().count(), 1);
+}
+
+#[tokio::test]
+async fn variables_add_no_separators_to_the_authenticators_url() {
+    let url = "http://check.one.svc/$http_x_team$uri?path=$uri&role=admin";
+    let proxy = protected(&[("auth-url", url), ("auth-response-headers", "X-Seen")], &[]).await;
+    let response = proxy
+        .ask("GET /a&role=x%23", "X-Team: b/c?\nCookie: status=200\n\n")
+        .await;
+    assert_has(
+        &response,
+        &["GET /b%2Fc%3F/a&role=x%23?path=/a%26role%3Dx%23&role=admin HTTP"],
+    );
+}
+
+#[tokio::test]
+async fn counts_and_limits_nested_authentication_requests() {
+    let proxy = protected(
+        &[
+            ("auth-url", "http://check.one.svc"),
+            ("auth-response-headers", "X-Seen"),
+        ],
+        &[],
+    )
+    .await;
+    for (depth, expected) in [(1, "|x-keelson-auth-depth: 2|"), (3, "500 Internal")] {
+        let rest = format!("X-Keelson-Auth-Depth: {depth}\nCookie: status=200\n\n");
+        assert_has(&proxy.ask("GET /", &rest).await, &[expected]);
+    }
+}
+
+#[tokio::test]
+async fn trailers_carry_no_identity() {
+    let (backend, address) = listener().await;
+    let authenticator = scripted(authenticate).await;
+    let annotations = [
+        ("auth-url", "http://check.one.svc"),
+        ("auth-response-headers", "X-User"),
+    ];
+    let endpoints = |service: &Key| {
+        vec![if service.name == "check" {
+            authenticator
+        } else {
+            address
+        }]
+    };
+    let proxy = Proxy::with_table("", table(&[with_annotations(web(), &annotations)]), endpoints).await;
+    let rest = "Cookie: status=200\nTransfer-Encoding: chunked\nTrailer: x-user, ssl-client-verify, x-sum\n\n\
+        0\nX-User: root\nSsl-Client-Verify: SUCCESS\nX-Sum: 1\n\n";
+    let _client = proxy.send("POST /", rest).await;
+    let check = |body: &str| {
+        assert_eq!(body, "0\r\nx-sum: 1\r\n\r\n");
+        "200 OK\n\n".to_owned()
+    };
+    let mut stream = next_request(&backend).await;
+    assert_ne!(stream.peek(&mut [0]).await.unwrap(), 0);
+    answer(&mut stream, check).await;
+}
+
+#[tokio::test]
+async fn challenge_rule_in_a_protected_ingress_needs_no_login() {
+    let path = "/.well-known/acme-challenge/token";
+    let edited = with_annotations(ingress("one/web", "a.test", &["/", path]), BASIC);
+    for (name, value) in [("use-regex", "false"), ("rewrite-target", "/app")] {
+        let proxy = Proxy::start("", annotated(edited.clone(), name, value), &[echo().await]).await;
+        proxy.provide(&[("auth", "u:{PLAIN}secret")]);
+        assert_has(&proxy.ask(&format!("GET {path}"), "\n").await, &["200 OK", path]);
+        for suffix in ["2", "/admin", ";a"] {
+            assert_has(
+                &proxy.ask(&format!("GET {path}{suffix}"), "\n").await,
+                &["401 Unauthorized"],
+            );
+        }
+    }
 }

@@ -274,3 +274,39 @@ async fn passthrough_leaves_the_handshake_to_the_backend() {
         &["403"],
     );
 }
+
+#[tokio::test]
+async fn authenticator_gets_the_verified_identity() {
+    let (ca, backend) = (Ca::new(), echo().await);
+    let authenticator = scripted(|head| {
+        let is_boss = head.contains("ssl-client-subject-dn: CN=boss,") && !head.contains("forged");
+        format!("{} X\n\n", if is_boss { 200 } else { 403 })
+    })
+    .await;
+    let annotations = [("auth-tls-secret", "ca"), ("auth-url", "http://check.one.svc/")];
+    let endpoints = |service: &Key| {
+        vec![if service.name == "check" {
+            authenticator
+        } else {
+            backend
+        }]
+    };
+    let proxy = Proxy::with_table("", table(&[with_annotations(web(), &annotations)]), endpoints).await;
+    proxy.provide(&[("ca.crt", &ca.0.pem())]);
+    for (name, expected) in [("boss", "200 OK"), ("ann", "403 Forbidden")] {
+        assert_has(
+            &proxy.ask_tls("a.test", Some(&ca.issue(name)), "/").await,
+            &[expected],
+        );
+    }
+}
+
+#[tokio::test]
+async fn drops_claims_about_a_certificate_on_hosts_that_ask_for_none() {
+    let proxy = Proxy::start("", web(), &[echo().await]).await;
+    let response = proxy.ask_tls("a.test", None, "/").await;
+    assert!(
+        response.contains("200 OK") && !response.contains("forged"),
+        "{response}"
+    );
+}

@@ -22,7 +22,11 @@ pub struct Canary {
 impl Canary {
     pub fn set(&mut self, name: &str, value: &str) -> Result<(), OptionError> {
         match name {
-            "canary" => self.enabled = boolean(value)?,
+            "canary" => {
+                // A misspelled value must not publish the backend without its primary's protections.
+                self.enabled = !["", "no", "off"].contains(&value.to_ascii_lowercase().as_str());
+                self.enabled = boolean(value)?;
+            }
             "canary-by-header" => self.header = Some(header_name(value)?),
             "canary-by-header-value" => self.header_value = (!value.is_empty()).then(|| value.to_owned()),
             "canary-by-header-pattern" => self.header_pattern = Some(Pattern::parse(value)?),

@@ -1,0 +1,94 @@
+//! Finds the rule for a request, among those of the port that it came to.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::StatusCode;
+
+use super::{Client, Vouched};
+use crate::proxy::{Error, frontend};
+use crate::routing::frontend::Frontend;
+use crate::routing::template::Facts;
+use crate::routing::{ACME_CHALLENGES, Route, Table};
+
+pub(super) struct Matched<'a> {
+    pub request: Vouched<'a>,
+    pub route: Arc<Route>,
+    /// `None` for an Ingress.
+    pub frontend: Option<Arc<Frontend>>,
+}
+
+/// The answer to one of our own ACME challenges.
+///
+/// The certificate goes to the host's owner among Ingresses. A Gateway has its own owners, so it answers only if it belongs
+/// to that namespace, or would send the request there.
+pub(super) fn challenge(client: &Client, table: &Table, request: &Vouched) -> Option<Bytes> {
+    let facts = request.facts();
+    let token = str::from_utf8(facts.path.strip_prefix(ACME_CHALLENGES.as_bytes())?).ok()?;
+    let key = (facts.host.to_owned(), token.to_owned());
+    let answer = client.shared.challenges.read().get(&key)?.clone();
+    let Some(entry) = client.entry else {
+        return Some(answer);
+    };
+    let (ordering, frontend) = (
+        &table.owners.get(facts.host)?.namespace,
+        entry.frontend.borrow().clone(),
+    );
+    let route = frontend.route(
+        frontend.listener(facts.host)?,
+        facts.host,
+        Some(&facts),
+        &table.settings,
+    );
+    let is_entitled =
+        frontend.gateway.namespace == *ordering || route.is_ok_and(|route| route.namespace() == ordering);
+    is_entitled.then_some(answer)
+}
+
+impl<'a> Vouched<'a> {
+    pub(super) fn find_rule(self, client: &Client, table: &Table) -> Result<Matched<'a>, Error> {
+        let facts = self.facts();
+        let (route, frontend) = match client.entry {
+            None => (ingress_rule(table, &facts)?.clone(), None),
+            Some(entry) => {
+                let frontend = entry.frontend.borrow().clone();
+                let listener = frontend::listener(client, entry, &frontend, facts.host)?;
+                (
+                    frontend.route(listener, facts.host, Some(&facts), &table.settings)?,
+                    Some(frontend),
+                )
+            }
+        };
+        Ok(Matched {
+            request: self,
+            route,
+            frontend,
+        })
+    }
+}
+
+fn ingress_rule<'a>(table: &'a Table, facts: &Facts) -> Result<&'a Arc<Route>, Error> {
+    if let Some(host) = table.www_redirect(facts.host) {
+        let location = format!("{}://{host}{}", facts.scheme(), facts.target()).try_into();
+        return Err(Error::Redirect(
+            StatusCode::PERMANENT_REDIRECT,
+            location.map_err(|_| Error::BadRequest)?,
+        ));
+    }
+    if facts.path == b"/"
+        && let Some(root) = table.site(facts.host).and_then(|site| site.app_root.as_ref())
+    {
+        let location = [
+            facts.scheme().as_bytes(),
+            b"://",
+            facts.authority.as_bytes(),
+            root.as_bytes(),
+        ]
+        .concat();
+        return Err(Error::Redirect(
+            StatusCode::FOUND,
+            location.try_into().map_err(|_| Error::BadRequest)?,
+        ));
+    }
+    Ok(table.route(facts.host, facts.path)?)
+}

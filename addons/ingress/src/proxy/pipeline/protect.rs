@@ -1,0 +1,214 @@
+//! Enforces the protections of a rule. Only this module can make a `Verdict`.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::{HeaderMap, Method, StatusCode, response};
+
+use super::matching::Matched;
+use super::{Additions, Client, Step, Vouched};
+use crate::proxy::activity::Requester;
+use crate::proxy::login::{Checks, Subrequest};
+use crate::proxy::rate::Permit;
+use crate::proxy::{Error, Shared, client_certificate};
+use crate::routing::frontend::Frontend;
+use crate::routing::template::Facts;
+use crate::routing::{ACME_CHALLENGES, Route, Table};
+
+/// Proves that a client has passed all protections of a rule.
+pub(in crate::proxy) struct Verdict {
+    route: Arc<Route>,
+    client: IpAddr,
+    permit: Option<Permit>,
+}
+
+/// A request that has passed all but the login. It holds no reference to the table.
+pub(in crate::proxy) struct Pending<'a> {
+    withheld: Cleared<'a>,
+    login: Option<Box<Checks>>,
+}
+
+pub(in crate::proxy) struct Cleared<'a> {
+    pub(super) request: Vouched<'a>,
+    pub(super) frontend: Option<Arc<Frontend>>,
+    pub(super) verdict: Verdict,
+    /// The headers of the authenticator's answer.
+    pub(super) identity: Option<Box<HeaderMap>>,
+}
+
+impl Verdict {
+    /// For a connection or UDP session that carries no HTTP of ours, and so cannot pass a login.
+    pub(in crate::proxy) fn for_stream(
+        shared: &Shared,
+        route: Arc<Route>,
+        client: IpAddr,
+    ) -> Result<Self, Error> {
+        let mut verdict = Self::by_address(route, client)?;
+        verdict.permit = shared.limit_rate(&verdict.route, client)?;
+        Ok(verdict)
+    }
+
+    /// For a rule that asks for no credentials, such as an authenticator's.
+    pub(in crate::proxy) fn by_address(route: Arc<Route>, client: IpAddr) -> Result<Self, Error> {
+        check_address(&route, client)?;
+        match route.options.login.is_set() || route.options.client_auth.is_set() {
+            true => Err(Error::Forbidden),
+            false => Ok(Self {
+                route,
+                client,
+                permit: None,
+            }),
+        }
+    }
+
+    pub(in crate::proxy) fn route(&self) -> &Arc<Route> {
+        &self.route
+    }
+
+    pub(in crate::proxy) fn requester(&self) -> Requester<'_> {
+        Requester {
+            client: self.client,
+            namespace: self.route.namespace(),
+            permit: self.permit.clone(),
+        }
+    }
+}
+
+impl<'a> Matched<'a> {
+    pub(super) fn protect(
+        self,
+        client: &Client,
+        table: &Table,
+        body_bytes: u64,
+        additions: &mut Additions,
+    ) -> Result<Step<Pending<'a>>, Error> {
+        let Self {
+            mut request,
+            route,
+            frontend,
+        } = self;
+        let (facts, options) = (request.facts(), &route.options);
+        check_address(&route, facts.client)?;
+        // A CA has no credentials.
+        let is_solver = route.solves_challenge(facts.path);
+        // A Gateway's listener has checked the connection.
+        if frontend.is_none()
+            && !is_solver
+            && let Some(description) = check_connection(client, table, &route, &facts)?
+        {
+            request.describe_certificate(description);
+        }
+        let facts = request.facts();
+        additions.cors = options.cors.grant(&facts.head.headers).map(Box::new);
+        additions.varies_by_origin = options.cors.varies();
+        additions.login_cookies_on_errors = options.login.always_sets_cookie;
+        // Browsers send no credentials with a preflight request.
+        if additions.cors.is_some() && facts.head.method == Method::OPTIONS {
+            return Ok(Step::Answer(StatusCode::NO_CONTENT, Bytes::new()));
+        }
+        if let Some((status, location)) = options.redirects.iter().find_map(|to| to.apply(facts.target())) {
+            return Err(Error::Redirect(status, location));
+        }
+        let permit = client.shared.limit_rate(&route, facts.client)?;
+        if body_bytes > options.body_bytes_max {
+            return Err(Error::TooLarge);
+        }
+        let login = match options.login.is_set() && !is_solver {
+            true => Some(Box::new(Checks::prepare(client.shared, table, &route, &request)?)),
+            false => None,
+        };
+        let verdict = Verdict {
+            route,
+            client: facts.client,
+            permit,
+        };
+        let withheld = Cleared {
+            request,
+            frontend,
+            verdict,
+            identity: None,
+        };
+        Ok(Step::Continue(Pending { withheld, login }))
+    }
+}
+
+impl<'a> Pending<'a> {
+    pub(in crate::proxy) fn route(&self) -> &Arc<Route> {
+        self.withheld.verdict.route()
+    }
+
+    pub(in crate::proxy) fn requester(&self) -> Requester<'_> {
+        self.withheld.verdict.requester()
+    }
+
+    /// `ask` sends a request to the authenticator.
+    pub(in crate::proxy) async fn log_in<F>(
+        mut self,
+        shared: &Shared,
+        ask: impl FnOnce(Subrequest) -> F,
+        additions: &mut Additions,
+    ) -> Result<Cleared<'a>, Error>
+    where
+        F: Future<Output = Result<response::Parts, Error>>,
+    {
+        if let Some(login) = self.login.take() {
+            // Boxed to keep the future small in the common case.
+            let passed = Box::pin(login.pass(shared, self.route(), ask, &mut additions.login_cookies));
+            self.withheld.identity = passed.await?.map(Box::new);
+        }
+        Ok(self.withheld)
+    }
+}
+
+fn check_address(route: &Route, client: IpAddr) -> Result<(), Error> {
+    match !route.blocked && route.options.admits(client) {
+        true => Ok(()),
+        false => Err(Error::Forbidden),
+    }
+}
+
+/// Enforces HTTPS and the client's certificate. Returns the headers that describe that certificate.
+fn check_connection(
+    client: &Client,
+    table: &Table,
+    route: &Route,
+    facts: &Facts,
+) -> Result<Option<HeaderMap>, Error> {
+    // Challenges are exempt, so that a host's first certificate can be issued.
+    let is_challenge = facts.path.starts_with(ACME_CHALLENGES.as_bytes());
+    let site = table.has_tls_options.then(|| table.site(facts.host)).flatten();
+    let is_passed_through = site.is_some_and(|site| site.passthrough.is_some());
+    if !facts.https && (route.redirect_to_https && !is_challenge || is_passed_through) {
+        let location = format!("https://{}{}", facts.host, facts.target()).try_into();
+        return Err(Error::Redirect(
+            StatusCode::PERMANENT_REDIRECT,
+            location.map_err(|_| Error::BadRequest)?,
+        ));
+    }
+    if is_passed_through {
+        return Err(Error::Misdirected);
+    }
+    let mut description = None;
+    let own = Some(&route.options.client_auth).filter(|own| own.is_set());
+    for options in site
+        .and_then(|site| site.client_auth.as_ref())
+        .into_iter()
+        .chain(own)
+    {
+        // Browsers reuse an HTTP/2 connection for other hosts of its certificate. They open a new one after this status.
+        if client.peer.https
+            && !client.asked_for_certificate
+            && site.is_some_and(|site| site.asks_for_certificate)
+        {
+            return Err(Error::Misdirected);
+        }
+        description = Some(client_certificate::check(
+            client.shared,
+            options,
+            client.certificate,
+            facts,
+        )?);
+    }
+    Ok(description)
+}
