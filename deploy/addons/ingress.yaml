@@ -213,6 +213,14 @@ spec:
       expression: >-
         object.type == 'kubernetes.io/tls' && has(object.metadata.annotations) && variables.mark in object.metadata.annotations ||
         object.type == 'Opaque' && request.namespace == 'kube-system' && object.metadata.name.matches('^keelson-ingress-acme(-[0-9a-f]{16})?$')
+    - message: keelson-ingress may only write tls.crt and tls.key of a TLS Secret
+      expression: >-
+        object.type != 'kubernetes.io/tls' || object.data.all(key, key in ['tls.crt', 'tls.key'] ||
+        request.operation == 'UPDATE' && key in oldObject.data && oldObject.data[key] == object.data[key])
+    - message: keelson-ingress may not create a TLS Secret with a name that Keelson reserves
+      expression: >-
+        object.type != 'kubernetes.io/tls' || request.operation != 'CREATE' || request.namespace != 'kube-system' ||
+        !object.metadata.name.matches('^(keelson|kubeadm|bootstrap-token)-')
     - message: keelson-ingress may only change Secrets that it made
       expression: >-
         request.operation == 'CREATE' || has(oldObject.metadata.annotations) && variables.mark in oldObject.metadata.annotations

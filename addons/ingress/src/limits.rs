@@ -41,6 +41,10 @@ pub const EXPRESSION_GROUPS_MAX: usize = 32;
 pub const EXPRESSION_BYTES_MAX: usize = 256 * 1024;
 /// NFA states times path bytes, summed over the expressions of one namespace that a request is matched against.
 pub const MATCH_STEPS_MAX: usize = 4_000_000;
+/// The shortest rules of a host that a protected one is compared with, to report that it covers more than its path.
+pub const COMPARED_RULES_MAX: usize = 32;
+/// The certificates that are tried for a host that `spec.tls` omits.
+pub const SPARE_SECRETS_MAX: usize = 8;
 /// The target of a rewrite or redirect.
 pub const TARGET_BYTES_MAX: usize = 4096;
 pub const SNIPPET_BYTES_MAX: usize = 16 * 1024;

@@ -10,7 +10,7 @@ use kube::Resource;
 use serde::de::DeserializeOwned;
 
 use crate::credentials;
-use crate::gateway::objects::{MANAGED_ANNOTATION, Object};
+use crate::gateway::objects::Object;
 use crate::limits::CREDENTIAL_BYTES_MAX;
 use crate::limits::namespace::{
     CONFIG_MAP_BYTES, GATEWAY_KIND_BYTES, INGRESS_BYTES, SECRET_BYTES, SERVICE_BYTES, SLICE_BYTES,
@@ -18,6 +18,7 @@ use crate::limits::namespace::{
 use crate::routing::backend::SERVICE_LABEL;
 use crate::routing::ownership::SHARE_ANNOTATION;
 use crate::routing::protection::{is_controller_annotation, restricts_access};
+use crate::routing::proxy_ports::{self, MANAGED_ANNOTATION};
 use crate::routing::settings::acme::{CERT_MANAGER_ANNOTATIONS, DIGEST_ANNOTATION, DIRECTORY_ANNOTATION};
 
 /// What the allocator adds to a block.
@@ -152,12 +153,14 @@ impl Kind for Service {
             key.ends_with("/ip-allocated-from-pool") || key == MANAGED_ANNOTATION
         });
         self.metadata.labels = None;
+        let is_own = proxy_ports::is_own(self);
         self.spec = self.spec.take().map(|mut spec| {
             _ = shrunk(&mut spec.ports);
             ServiceSpec {
                 type_: spec.type_,
                 ports: spec.ports,
                 ip_families: spec.ip_families,
+                cluster_ips: spec.cluster_ips.filter(|_| is_own),
                 ..ServiceSpec::default()
             }
         });
@@ -169,7 +172,7 @@ impl Kind for Service {
             // A target port's name has at most 15 characters.
             text(&port.name) + text(&port.protocol) + text(&port.app_protocol) + 2 * BLOCK_OVERHEAD
         });
-        ports + text(&spec.type_) + texts(spec.ip_families.as_ref())
+        ports + text(&spec.type_) + texts(spec.ip_families.as_ref()) + texts(spec.cluster_ips.as_ref())
     }
 }
 

@@ -130,7 +130,7 @@ pub fn extract(purpose: Purpose, secret: &Secret) -> Data {
 /// Reads what `extract` returned.
 pub fn load(purpose: Purpose, data: &Data) -> Result<Credentials, CredentialsError> {
     let required = |key| required(data, key);
-    let version = version(data.values().map(|value| &value.0));
+    let version = data_version(data);
     match purpose {
         Purpose::PasswordFile | Purpose::PasswordMap => Ok(Credentials::Passwords(Arc::new(
             Passwords::parse(required(PASSWORD_FILE)?),
@@ -177,7 +177,15 @@ pub fn required<'a>(data: &'a Data, key: &'static str) -> Result<&'a [u8], Crede
         .ok_or(CredentialsError::Key(key))
 }
 
-/// A digest that is the same on every node and in every release.
+/// Identifies the data of a Secret. Values may hold any byte, so each is reduced to a fixed length first.
+pub(crate) fn data_version(data: &Data) -> u128 {
+    version(
+        data.iter()
+            .flat_map(|(key, value)| [Sha256::digest(key), Sha256::digest(&value.0)]),
+    )
+}
+
+/// A digest that is the same on every node and in every release. Parts must have a fixed length, or no NUL.
 pub fn version(parts: impl IntoIterator<Item: AsRef<[u8]>>) -> u128 {
     let digest = parts.into_iter().fold(Sha256::new(), |sum, part| {
         sum.chain_update(part).chain_update([0])
@@ -205,4 +213,20 @@ pub fn client_verifier(
         builder = builder.with_crls(lists.ok_or(CredentialsError::Revocations)?);
     }
     builder.build().map_err(|_| CredentialsError::Revocations)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A connection remembers that its certificate was valid for a version.
+    #[test]
+    fn ca_without_revocations_cannot_imitate_the_version_of_one_with_them() {
+        let entry = |key: &str, value: &str| (key.to_owned(), ByteString(value.into()));
+        let original = Data::from([entry(REVOCATIONS, "list"), entry(CA, "ca")]);
+        assert_ne!(
+            data_version(&original),
+            data_version(&[entry(CA, "list\0ca")].into())
+        );
+    }
 }

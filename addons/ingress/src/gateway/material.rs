@@ -61,7 +61,7 @@ impl MaterialId {
     }
 
     pub fn load(&self, data: &Data) -> Result<Material, CredentialsError> {
-        let version = credentials::version(data.values().map(|value| &value.0));
+        let version = credentials::data_version(data);
         if let Self::Certificate(_) = self {
             let secret = Secret {
                 data: Some(data.clone()),

@@ -17,6 +17,7 @@ pub mod problem;
 pub mod record;
 mod references;
 pub mod route;
+pub mod service;
 pub mod spec;
 pub mod tenant;
 

@@ -92,7 +92,8 @@ impl Model {
             record::read_ports(cluster.record(record::PORTS).as_deref()),
         );
         let is_reconfigured = classes != self.classes || !Arc::ptr_eq(settings, &self.settings);
-        outcome.has_new_frontends = ports != self.ports;
+        outcome.has_new_frontends =
+            ports != self.ports || changes.iter().any(|(_, old, new)| old.exposed != new.exposed);
         (self.classes, self.ports, self.settings) = (classes, ports, settings.clone());
 
         let mut rebuilt = self.update_parents(&changes, is_reconfigured);
@@ -288,12 +289,15 @@ impl Model {
         }))
     }
 
-    /// The ports that the record has assigned.
+    /// The ports that the record has assigned and the Gateways' Services have.
     pub fn frontends(&self) -> Frontends {
         let mut frontends = Frontends::new();
         for (key, Gateway { layout, hosts }) in &self.gateways {
             for (id, port) in &layout.ports {
-                let Some(node_port) = self.ports.get(&layout.record_id(*id)) else {
+                let tenant = self.tenants.get(&key.namespace);
+                let is_exposed =
+                    tenant.is_some_and(|tenant| tenant.exposed.contains(&key.name, id.protocol, id.number));
+                let Some(node_port) = self.ports.get(&layout.record_id(*id)).filter(|_| is_exposed) else {
                     continue;
                 };
                 let frontend = Frontend {

@@ -19,8 +19,6 @@ use crate::routing::quota::Held;
 use crate::routing::route::Source;
 
 pub const GROUP: &str = "gateway.networking.k8s.io";
-/// On the Service and the EndpointSlices of a Gateway: a digest of what the controller last wrote.
-pub const MANAGED_ANNOTATION: &str = "ingress.keelson.io/gateway-digest";
 
 /// Read access to the caches, by namespace.
 pub trait Cluster {

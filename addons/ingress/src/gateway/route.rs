@@ -210,7 +210,7 @@ impl CompiledRoute {
             let reason = match error {
                 BackendError::NoEndpoints => return None,
                 BackendError::NoService | BackendError::NoPort(..) => "BackendNotFound",
-                BackendError::NotPermitted => "RefNotPermitted",
+                BackendError::NotPermitted | BackendError::Loop => "RefNotPermitted",
                 BackendError::ExternalName => "InvalidKind",
                 BackendError::Quota(_) => "LimitExceeded",
             };

@@ -10,10 +10,13 @@ use super::problem::Problem;
 use super::record::{self, HostRecord};
 use super::references::Grants;
 use super::route::{CompiledRoute, Outline, Services};
+use super::service::ExposedPorts;
 use super::spec;
 use crate::limits::namespace::{HOST_BYTES, LISTENERS, ROUTE_BACKENDS, ROUTE_MATCHES};
+use crate::program::COMPONENT;
 use crate::routing::backend::{self, BackendError};
 use crate::routing::expression::Expressions;
+use crate::routing::proxy_ports::ProxyPorts;
 use crate::routing::quota::{self, Exceeded};
 
 /// A Gateway or ListenerSet.
@@ -36,6 +39,7 @@ pub struct Tenant {
     pub grants: Vec<Arc<Object>>,
     pub labels: BTreeMap<String, String>,
     pub record: HostRecord,
+    pub exposed: ExposedPorts,
     pub services: Services,
     /// The namespaces of `services`.
     pub backend_namespaces: BTreeSet<String>,
@@ -98,6 +102,7 @@ impl TenantCompiler {
                 .and_then(|found| found.metadata.labels.clone())
                 .unwrap_or_default(),
             record: record::read_hosts(cluster.record(&record::hosts_name(namespace)).as_deref()),
+            exposed: ExposedPorts::read(&cluster.services(namespace)),
             ..Tenant::default()
         };
         let mut listeners = 0;
@@ -229,7 +234,11 @@ impl Tenant {
                 }
             }
             let backends = ports.iter().map(|port| &port.backend);
-            backend::update_all(backends, &services, &cluster.slices(target), limit_factor);
+            let proxy = ProxyPorts::new(
+                &cluster.slices(COMPONENT),
+                [&cluster.services(COMPONENT), &services],
+            );
+            backend::update_all(backends, &services, &cluster.slices(target), &proxy, limit_factor);
         }
     }
 }

@@ -14,9 +14,11 @@ use serde_json::{Value, from_value, json};
 use super::model::Model;
 use super::objects::{Cluster, GROUP, Kind, Object};
 use super::record;
+use super::service::service_name;
 use super::tenant::TenantCompiler;
 use crate::routing::configuration::CONTROLLER;
 use crate::routing::frontend::VirtualHost;
+use crate::routing::proxy_ports::MANAGED_ANNOTATION;
 use crate::routing::quota::Held;
 use crate::routing::settings::Settings;
 
@@ -24,6 +26,7 @@ use crate::routing::settings::Settings;
 pub struct Objects {
     objects: BTreeMap<(Kind, Key), Arc<Object>>,
     labels: BTreeMap<String, Value>,
+    services: BTreeMap<Key, Arc<Service>>,
     pub records: BTreeMap<String, Arc<ConfigMap>>,
 }
 
@@ -39,8 +42,12 @@ impl Cluster for Objects {
         }
     }
 
-    fn services(&self, _: &str) -> Held<Service> {
-        Held::default()
+    fn services(&self, namespace: &str) -> Held<Service> {
+        let own = self.services.iter().filter(|(key, _)| key.namespace == namespace);
+        Held {
+            objects: own.map(|(_, service)| service.clone()).collect(),
+            overflow: None,
+        }
     }
 
     fn slices(&self, _: &str) -> Held<EndpointSlice> {
@@ -114,6 +121,20 @@ impl Fixture {
             object.metadata.generation = Some(self.created);
         }
         self.cluster.objects.insert((kind, key(name)), Arc::new(object));
+        self.update(&[&namespace]);
+    }
+
+    /// Writes the Service of a Gateway.
+    pub fn expose(&mut self, gateway: &str, service_type: &str, port: u16) {
+        let (namespace, name) = (key(gateway).namespace, service_name(&key(gateway).name));
+        let service = json!({
+            "metadata": {"name": name, "annotations": {MANAGED_ANNOTATION: ""}},
+            "spec": {"type": service_type, "ports": [{"protocol": "TCP", "port": port}]},
+        });
+        self.cluster.services.insert(
+            Key::new(&namespace, &name),
+            Arc::new(from_value(service).unwrap()),
+        );
         self.update(&[&namespace]);
     }
 

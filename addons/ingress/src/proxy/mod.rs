@@ -49,6 +49,7 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use tokio::sync::{Semaphore, watch};
 
+use crate::certificate;
 use crate::credentials::Credentials;
 use crate::flags::Flags;
 use crate::limits::COMPRESSIONS_MAX;
@@ -154,6 +155,17 @@ impl Shared {
             .transpose()
     }
 
+    fn certificate_for(&self, host: &str) -> Option<Arc<CertifiedKey>> {
+        let (table, load) = (self.table(), |key: &Key| {
+            self.certificates.read().get(key).cloned()
+        });
+        let spare = table.site(host).into_iter().flat_map(|site| &site.spare_secrets);
+        let covering = spare
+            .filter_map(load)
+            .find(|key| certificate::check(key, host, jiff::Timestamp::now()).is_ok());
+        covering.or_else(|| table.secrets_for(host).find_map(load))
+    }
+
     pub fn set_table(&self, table: Table) {
         // The old table is freed after the lock is released.
         let _previous = std::mem::replace(&mut *self.table.write(), Arc::new(table));
@@ -162,11 +174,7 @@ impl Shared {
 
 impl ResolvesServerCert for Shared {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let host = hello.server_name().unwrap_or_default();
-        let found = self
-            .table()
-            .secrets_for(host)
-            .find_map(|key| self.certificates.read().get(key).cloned());
+        let found = self.certificate_for(hello.server_name().unwrap_or_default());
         found.or_else(|| self.self_signed.resolve(hello))
     }
 }
@@ -233,6 +241,7 @@ impl From<Miss> for Error {
     fn from(miss: Miss) -> Self {
         match miss {
             Miss::NoRoute => Self::NoRoute,
+            Miss::Ambiguous => Self::Forbidden,
             Miss::TooCostly => Self::PathTooLong,
         }
     }

@@ -12,6 +12,7 @@ use kube::ResourceExt;
 use parking_lot::RwLock;
 use sha2::{Digest, Sha256};
 
+use super::proxy_ports::{ProxyPorts, is_own};
 use super::quota::{self, Exceeded, Held};
 use crate::limits::namespace::ENDPOINTS;
 
@@ -54,6 +55,8 @@ pub enum BackendError {
     /// The proxy runs in the node's network, where a name could lead to the node's private services.
     #[error("has type ExternalName, which is not supported")]
     ExternalName,
+    #[error("leads back to the proxy, which could make requests loop")]
+    Loop,
     #[error("has no ready endpoints")]
     NoEndpoints,
     #[error("is ignored: {0}")]
@@ -212,6 +215,7 @@ pub fn update_all<'a>(
     backends: impl Iterator<Item = &'a Arc<Backend>>,
     services: &Held<Service>,
     slices: &Held<EndpointSlice>,
+    proxy: &ProxyPorts,
     limit_factor: usize,
 ) {
     let mut by_service: HashMap<_, (Vec<_>, usize)> = HashMap::new();
@@ -236,6 +240,15 @@ pub fn update_all<'a>(
             continue;
         }
         total += size;
+        if let Some(port) = service.and_then(|service| backend.port_of(service).ok())
+            && (service.is_some_and(is_own)
+                || own
+                    .iter()
+                    .any(|slice| proxy.is_in(slice, port.name.as_deref().unwrap_or_default())))
+        {
+            backend.fail(BackendError::Loop);
+            continue;
+        }
         backend.update(service, own);
         let omitted = match backend.endpoints() {
             Err(BackendError::NoService) => services.overflow.as_ref().map(|overflow| overflow.exceeded),

@@ -422,7 +422,7 @@ fn endpoints_count_once_for_each_port_in_use() {
     };
     let table = table(&[many]);
     let backends = || table.tenants["b"].backends.values();
-    backend::update_all(backends(), &services, &slices, 1);
+    backend::update_all(backends(), &services, &slices, &Default::default(), 1);
     assert!(backends().next().unwrap().endpoints().is_ok());
     assert!(matches!(
         backends().next_back().unwrap().endpoints(),

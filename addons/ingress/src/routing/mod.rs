@@ -11,11 +11,14 @@ pub mod expression;
 pub mod frontend;
 pub mod hosts;
 mod index;
+mod lookup;
 pub mod options;
 pub mod ownership;
 pub mod path;
 pub mod protection;
+pub mod proxy_ports;
 pub mod quota;
+mod reading;
 pub mod record;
 mod report;
 mod reservations;
@@ -39,6 +42,7 @@ use keelson_controller::Note;
 
 use compile::Tenants;
 use hosts::wildcard_for;
+use lookup::Lookup;
 use options::secrets::Reference;
 use options::tls::ClientAuth;
 pub use path::ACME_CHALLENGES;
@@ -78,6 +82,9 @@ pub struct Table {
 #[derive(Default)]
 pub struct Site {
     routes: Vec<Arc<Route>>,
+    has_protections: bool,
+    /// The TLS Secrets of the owner's Ingresses that omit this host from `spec.tls`. One that covers it may serve it.
+    pub spare_secrets: Vec<Key>,
     /// The namespace whose rules without a host apply if no route matches.
     fallback: Option<String>,
     /// Where `/` redirects to.
@@ -157,17 +164,17 @@ impl Table {
         {
             return Ok(route);
         }
-        let found = match self.site(host) {
-            Some(site) => {
-                let is_own = |route: &&Arc<Route>| site.fallback.as_deref() == Some(route.namespace());
-                let mut routes = site.routes.iter().chain(self.hostless.iter().filter(is_own));
-                routes.find(|route| search.matches(route))
-            }
-            None => self.hostless.iter().find(|route| {
-                search.matches(route) && self.unlisted.may_serve(&self.settings, route.namespace(), host)
-            }),
+        let site = self.site(host);
+        let lookup = Lookup {
+            lists: [site.map_or(&[], |site| &site.routes), &self.hostless],
+            is_listed: site.is_some(),
+            like_nginx: self.settings.defaults.like_nginx,
+            has_protections: site.is_some_and(|site| site.has_protections),
         };
-        found.ok_or_else(|| search.miss())
+        lookup.find(path, |route| match site {
+            Some(site) => site.fallback.as_deref() == Some(route.namespace()),
+            None => self.unlisted.may_serve(&self.settings, route.namespace(), host),
+        })
     }
 
     /// The Secrets that may serve a TLS server name, in order of precedence.
@@ -206,5 +213,7 @@ impl Table {
 mod incremental_tests;
 #[cfg(test)]
 mod isolation_tests;
+#[cfg(test)]
+mod reading_tests;
 #[cfg(test)]
 pub mod tests;

@@ -13,6 +13,7 @@ use super::conditions::Conditions;
 use super::options::Options;
 use super::options::canary::Canary;
 use super::path::{ACME_CHALLENGES, Matcher, is_challenge};
+use super::reading::{ExpressionUse, Reading};
 use super::rewrite::Rewrite;
 use super::template::Facts;
 use crate::limits::MATCH_STEPS_MAX;
@@ -52,6 +53,9 @@ pub struct Route {
     /// A protection cannot be enforced, so every request is denied.
     pub blocked: bool,
     pub canary: Option<Arc<Alternative>>,
+    /// `None` for a default backend.
+    pub reading: Option<Arc<Reading>>,
+    pub expression_use: ExpressionUse,
 }
 
 /// The backend of a canary Ingress, and which requests it takes.
@@ -74,6 +78,8 @@ impl Route {
             redirect_to_https: false,
             blocked: false,
             canary: None,
+            reading: None,
+            expression_use: ExpressionUse::None,
         }
     }
 
@@ -90,6 +96,22 @@ impl Route {
         self.source
             .kind()
             .unwrap_or(if self.is_grpc() { "GRPCRoute" } else { "HTTPRoute" })
+    }
+
+    pub(super) fn is_protected(&self) -> bool {
+        self.blocked || !self.options.is_public()
+    }
+
+    /// Whether it refuses every client that `other` refuses.
+    pub(super) fn has_protections_of(&self, other: &Self) -> bool {
+        self.blocked || !other.blocked && self.options.has_protections_of(&other.options)
+    }
+
+    /// Whether ingress-nginx matches more paths to this rule.
+    pub(super) fn is_wider_in_nginx(&self) -> bool {
+        self.reading
+            .as_ref()
+            .is_some_and(|reading| reading.is_wider(self.expression_use != ExpressionUse::None))
     }
 
     pub fn is_grpc(&self) -> bool {
@@ -133,6 +155,8 @@ pub enum Miss {
     NoRoute,
     /// Matching the path against a namespace's expressions would take too long.
     TooCostly,
+    /// The path can be read as that of two rules with different protections.
+    Ambiguous,
 }
 
 /// The matching of one request's path. A namespace that uses up its steps matches nothing more, so that the request does
@@ -163,7 +187,13 @@ impl<'a> Search<'a> {
                 .is_none_or(|all| all.hold(facts, |cost| self.spend(route, cost)))
     }
 
-    fn spend(&mut self, route: &'a Route, cost: usize) -> bool {
+    pub(super) fn matches_reading(&mut self, route: &'a Route, as_expression: bool) -> bool {
+        let (path, reading) = (self.path, route.reading.as_ref());
+        reading.is_some_and(|reading| reading.matches(path, as_expression, |cost| self.spend(route, cost)))
+    }
+
+    /// Returns false if the route's namespace has used up its steps.
+    pub(super) fn spend(&mut self, route: &'a Route, cost: usize) -> bool {
         if cost == 0 && self.steps.is_empty() {
             return true;
         }

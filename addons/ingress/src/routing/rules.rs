@@ -14,9 +14,11 @@ use super::options::tls::Verify;
 use super::ownership::{Conflict, NOBODY, Ownership};
 use super::path::{Matcher, is_challenge};
 use super::protection::{Block, restrictions};
+use super::reading::ExpressionUse;
 use super::report::Report;
 use super::tenant::{Admitted, Path};
 use super::{Alternative, CertificateUse, Owner, Route, Site, Table};
+use crate::limits::{COMPARED_RULES_MAX, SPARE_SECRETS_MAX};
 
 /// The entries of a table for the hosts of one scope.
 #[derive(Default)]
@@ -46,6 +48,10 @@ pub(super) struct Builder<'a> {
     blocked_hosts: BTreeSet<(&'a str, &'a str)>,
     /// The certificates of wildcards that a namespace does not own, by namespace and wildcard. They serve its own hosts.
     private_wildcards: HashMap<(&'a str, String), CertificateUse>,
+    /// By host: the namespaces whose paths there are expressions.
+    expression_users: HashMap<&'a str, BTreeSet<&'a str>>,
+    /// The protected rules that cover more than their path, each with its host and that path.
+    widened: Vec<(&'a Ingress, &'a str, &'a str, Route)>,
 }
 
 impl<'a> Builder<'a> {
@@ -64,6 +70,8 @@ impl<'a> Builder<'a> {
             ownership,
             secure_hosts: BTreeSet::new(),
             private_wildcards: HashMap::new(),
+            expression_users: HashMap::new(),
+            widened: Vec::new(),
         }
     }
 
@@ -111,6 +119,22 @@ impl<'a> Builder<'a> {
         for host in rule_hosts(ingress) {
             if options.block == Some(Block::Hosts) && self.owns(ingress, host) {
                 self.blocked_hosts.insert((host, namespace));
+            }
+        }
+        for rule in ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten()) {
+            let (host, mut paths) = (
+                rule.host.as_deref().unwrap_or_default(),
+                rule.http.iter().flat_map(|http| &http.paths),
+            );
+            let rewrites = options
+                .rewrite
+                .as_ref()
+                .is_some_and(|to| paths.any(|one| one.path.as_ref() != Some(&to.text)));
+            if (options.use_regex || rewrites)
+                && !options.canary.enabled
+                && self.ownership.conflict(host, namespace).is_none()
+            {
+                self.expression_users.entry(host).or_default().insert(namespace);
             }
         }
         for (host, secret) in tls_hosts(ingress) {
@@ -223,6 +247,9 @@ impl<'a> Builder<'a> {
                 if admitted.options.canary.enabled {
                     self.attach_canary(ingress, host, Some(text), &route);
                 } else {
+                    if route.is_protected() && route.is_wider_in_nginx() && !is_challenge(text.as_bytes()) {
+                        self.widened.push((ingress, host, text, route.clone()));
+                    }
                     self.insert(ingress, host, format_args!("Path {text}"), route);
                 }
             }
@@ -247,6 +274,17 @@ impl<'a> Builder<'a> {
     fn add_site(&mut self, admitted: &Admitted, host: &str) {
         let (options, is_owner) = (&admitted.options, self.owns(&admitted.ingress, host));
         let site = self.part.sites.entry(host.to_owned()).or_default();
+        if is_owner && !self.secure_hosts.contains(host) {
+            let tls = admitted
+                .ingress
+                .spec
+                .iter()
+                .flat_map(|spec| spec.tls.iter().flatten());
+            let secrets =
+                tls.filter_map(|tls| Some(Key::new(namespace(&admitted.ingress), tls.secret_name.as_ref()?)));
+            let room = SPARE_SECRETS_MAX - site.spare_secrets.len();
+            site.spare_secrets.extend(secrets.take(room));
+        }
         if options.block.is_some() {
             return;
         }
@@ -348,6 +386,11 @@ impl<'a> Builder<'a> {
             blocked: options.block.is_some()
                 || self.blocked_hosts.contains(&(host, owner))
                 || options.passthrough && !self.owns(ingress, host),
+            expression_use: match self.expression_users.get(host) {
+                Some(users) if users.contains(namespace(ingress)) => ExpressionUse::OwnNamespace,
+                Some(_) if !host.is_empty() => ExpressionUse::OtherNamespace,
+                _ => ExpressionUse::None,
+            },
             ..Route::new(ingress.clone(), options.clone())
         }
     }
@@ -373,8 +416,37 @@ impl<'a> Builder<'a> {
         }
     }
 
+    /// Reports the protected rules that may take requests from a less protected one.
+    fn report_widened(&mut self) {
+        for (ingress, host, text, route) in std::mem::take(&mut self.widened) {
+            let routes = self
+                .part
+                .sites
+                .get(host)
+                .map_or(&self.part.hostless, |site| &site.routes);
+            let mut shortest = routes.iter().rev().take(COMPARED_RULES_MAX);
+            if !route.blocked
+                && !route.options.like_nginx
+                && shortest
+                    .any(|other| other.namespace() == route.namespace() && !other.has_protections_of(&route))
+            {
+                let reach = match route.expression_use {
+                    ExpressionUse::None => "every path that starts with this text",
+                    _ => "what it matches as a case-insensitive expression",
+                };
+                let message =
+                    format_args!("The protection of {host}{text} covers {reach}, as in ingress-nginx");
+                self.warn(host, ingress, "PathWidened", message);
+            }
+        }
+    }
+
     /// Lets a host fall back to its own namespace's rules without a host, and to no other namespace's.
     pub fn finish(mut self) -> Part {
+        self.report_widened();
+        for site in self.part.sites.values_mut() {
+            site.has_protections = site.routes.iter().any(|route| route.is_protected());
+        }
         for ((host, claimant), awaited) in self.ownership.refused() {
             self.part
                 .report(host)
@@ -412,6 +484,7 @@ impl<'a> Builder<'a> {
 fn with_path(template: &Route, path: &Path) -> Route {
     Route {
         matcher: path.matcher.clone(),
+        reading: Some(path.reading.clone()),
         backend: path.backend.clone(),
         ..template.clone()
     }

@@ -106,6 +106,7 @@ impl Settings {
         match key {
             TRUSTED_PROXIES => self.trusted_proxies = networks(value)?,
             PROXY_PROTOCOL => self.proxy_protocol = boolean(value)?,
+            "compatibility" if value == "ingress-nginx" => self.defaults.like_nginx = true,
             "access-log" => self.access_log = boolean(value)?,
             "default-ssl-certificate" => {
                 let (namespace, name) = value

@@ -22,7 +22,9 @@ use super::options::login::Authenticator;
 use super::ownership::SHARE_ANNOTATION;
 use super::path::{Matcher, is_challenge};
 use super::protection::restricts_access;
+use super::proxy_ports::ProxyPorts;
 use super::quota::{self, Exceeded, Held, Overflow};
+use super::reading::{Reading, needs_compiling};
 use super::settings::Settings;
 use super::warnings::Warnings;
 use crate::limits::{GUESTS_MAX, PUBLIC_HOSTS_MAX};
@@ -71,6 +73,7 @@ struct Trace {
 
 pub struct Path {
     pub matcher: Matcher,
+    pub reading: Arc<Reading>,
     /// `None` if the rule is unusable.
     pub backend: Option<Arc<Backend>>,
 }
@@ -213,8 +216,20 @@ impl TenantCompiler {
         true
     }
 
-    pub fn resolve(&self, services: &Held<Service>, slices: &Held<EndpointSlice>, limit_factor: usize) {
-        backend::update_all(self.tenant.backends.values(), services, slices, limit_factor);
+    pub fn resolve(
+        &self,
+        services: &Held<Service>,
+        slices: &Held<EndpointSlice>,
+        proxy: &ProxyPorts,
+        limit_factor: usize,
+    ) {
+        backend::update_all(
+            self.tenant.backends.values(),
+            services,
+            slices,
+            proxy,
+            limit_factor,
+        );
     }
 }
 
@@ -352,31 +367,37 @@ impl Builder<'_> {
             kind if kind == "Exact" || is_solver => Ok(Matcher::exact(path)),
             // cert-manager adds such a rule to an Ingress, whatever its annotations.
             _ if is_challenge(path.as_bytes()) => Ok(Matcher::prefix(path)),
-            _ if options.use_regex || options.rewrite.is_some() => {
+            _ if (options.use_regex || options.rewrite.is_some()) && !options.canary.enabled => {
                 self.expression(ingress, path).map(Matcher::Regex)
             }
             "Prefix" => Ok(Matcher::prefix(path)),
             _ => Ok(Matcher::prefix(path.strip_suffix("/*").unwrap_or(path))),
         };
-        match matcher {
-            Ok(matcher) => Path {
-                matcher,
-                backend: self.backend(ingress, &rule.backend),
-            },
-            Err(error) => Path {
-                matcher: self.stand_in(ingress, path, &error),
-                backend: None,
-            },
+        let (matcher, backend) = match matcher {
+            Ok(matcher) => (matcher, self.backend(ingress, &rule.backend)),
+            Err(error) => (self.stand_in(ingress, path, &error), None),
+        };
+        let is_widened = options.like_nginx || options.block.is_some() || !options.is_public();
+        let reading = match &matcher {
+            Matcher::Regex(expression) => Reading::of_expression(expression),
+            _ if is_widened && needs_compiling(path) => {
+                let compiled = self.expression(ingress, path).ok();
+                let stand_in =
+                    || restricts_access(ingress).then(|| Expression::literal(path, certain_prefix(path)));
+                Reading::new(path, &rule.path_type, compiled.or_else(stand_in))
+            }
+            _ => Reading::new(path, &rule.path_type, None),
+        };
+        Path {
+            matcher,
+            reading: Arc::new(reading),
+            backend,
         }
     }
 
     /// Keeps the requests meant for an unusable expression from reaching a less restricted rule.
     fn stand_in(&mut self, ingress: &Ingress, path: &str, error: &ExpressionError) -> Matcher {
-        let mut literal = literal_prefix(path);
-        if path[literal.len()..].starts_with(['?', '*', '{']) {
-            // The last character is optional.
-            literal = &literal[..literal.floor_char_boundary(literal.len().saturating_sub(1))];
-        }
+        let literal = certain_prefix(path);
         let warnings = &mut self.trace.warnings;
         match error {
             ExpressionError::Quota(_) => warnings.add(
@@ -419,6 +440,16 @@ impl Builder<'_> {
         });
         backend.clone()
     }
+}
+
+/// What the paths that an expression matches start with.
+fn certain_prefix(path: &str) -> &str {
+    let mut literal = literal_prefix(path);
+    if path[literal.len()..].starts_with(['?', '*', '{']) {
+        // The last character is optional.
+        literal = &literal[..literal.floor_char_boundary(literal.len().saturating_sub(1))];
+    }
+    literal
 }
 
 fn is_solver(ingress: &Ingress, settings: &Settings) -> bool {

@@ -144,7 +144,7 @@ pub fn lookup(table: &Table, host: &str, path: &str) -> String {
     {
         Err(Miss::NoRoute) => "404".into(),
         Err(Miss::TooCostly) => "414".into(),
-        Ok((true, _)) => "403".into(),
+        Err(Miss::Ambiguous) | Ok((true, _)) => "403".into(),
         Ok((_, None)) => "503".into(),
         Ok((_, Some(backend))) => format!("{} {}", backend.service.namespace, backend.service.name),
     }

@@ -219,6 +219,10 @@ impl Work for Gateways {
     async fn changed(&self) -> BTreeSet<String> {
         let mut changed = self.changes.take().await;
         let referrers = self.referrers.lock();
+        if changed.contains(COMPONENT) {
+            // Any backend may have become a port of the proxy.
+            changed.extend(referrers.iter().map(|(_, referrer)| referrer.clone()));
+        }
         for target in changed.clone() {
             let own = referrers
                 .range((target.clone(), String::new())..)

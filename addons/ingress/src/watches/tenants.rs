@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::Watches;
 use super::lanes::Work;
 use crate::program::COMPONENT;
+use crate::routing::proxy_ports::ProxyPorts;
 use crate::routing::tenant::TenantCompiler;
 
 impl Work for Watches {
@@ -19,8 +20,10 @@ impl Work for Watches {
     }
 
     async fn changed(&self) -> BTreeSet<String> {
-        let changed = self.changes.take().await;
+        let mut changed = self.changes.take().await;
         if changed.contains(COMPONENT) {
+            // Any backend may have become a port of the proxy.
+            changed.extend(self.namespaces());
             self.endpoints_updated.send_replace(());
         }
         changed
@@ -31,9 +34,15 @@ impl Work for Watches {
         let held = self.ingresses.namespace(namespace);
         let is_gone = held.objects.is_empty() && held.overflow.is_none();
         let is_changed = compiler.compile(held, &configuration);
+        let services = self.services.namespace(namespace);
+        let proxy = ProxyPorts::new(
+            &self.slices.namespace(COMPONENT),
+            [&self.services.namespace(COMPONENT), &services],
+        );
         compiler.resolve(
-            &self.services.namespace(namespace),
+            &services,
             &self.slices.namespace(namespace),
+            &proxy,
             configuration.settings.limit_factor(namespace),
         );
         if is_changed {

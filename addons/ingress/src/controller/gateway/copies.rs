@@ -125,7 +125,7 @@ pub fn plan(
                 continue;
             }
         };
-        let version = credentials::version(data.iter().flat_map(|(key, value)| [key.as_bytes(), &value.0]));
+        let version = credentials::data_version(&data);
         // Loading an RSA key takes milliseconds, so it needs a turn as a write does.
         let known = previous
             .0

@@ -9,19 +9,21 @@ use std::net::IpAddr;
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use keelson_controller::Action;
-use keelson_machinery::names::{is_dns1035_label, is_valid_label_value};
+use keelson_machinery::names::is_valid_label_value;
 use kube::ResourceExt;
 use serde_json::{Value, json};
 
 use crate::credentials;
 use crate::gateway::layout::{Layout, PortId};
 use crate::gateway::model::Model;
-use crate::gateway::objects::{Cluster, GROUP, Kind, MANAGED_ANNOTATION};
+use crate::gateway::objects::{Cluster, GROUP, Kind};
 use crate::gateway::problem::Problem;
+use crate::gateway::service::service_name;
 use crate::limits::gateway::NODES_MAX;
 use crate::program::COMPONENT;
 use crate::publish::{endpoint, family};
 use crate::routing::backend::{SERVICE_LABEL, service_of};
+use crate::routing::proxy_ports::MANAGED_ANNOTATION;
 use crate::routing::quota::Held;
 
 const GATEWAY_LABEL: &str = "gateway.networking.k8s.io/gateway-name";
@@ -40,14 +42,6 @@ pub struct Exposure {
     pub addresses: Vec<Value>,
     /// Why clients cannot reach the Gateway as it asks.
     pub problem: Option<Problem>,
-}
-
-pub fn service_name(gateway: &str) -> String {
-    let name = format!("{gateway}-keelson");
-    match is_dns1035_label(&name).is_empty() {
-        true => name,
-        false => format!("gateway-{:016x}-keelson", credentials::version([gateway]) as u64),
-    }
 }
 
 fn digest_of(object: &impl ResourceExt) -> Option<&str> {

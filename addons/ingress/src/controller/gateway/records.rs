@@ -164,8 +164,28 @@ mod tests {
     }
 
     #[test]
+    fn port_is_open_only_while_the_gateways_service_has_it() {
+        let mut fixture = Fixture::new();
+        assign_ports(&mut fixture);
+        for (gateway, service_type, port, expected) in [
+            ("edge/other", "LoadBalancer", 80, 0),
+            ("edge/main", "ClusterIP", 80, 0),
+            ("edge/main", "LoadBalancer", 80, 1),
+            ("edge/main", "LoadBalancer", 81, 0),
+        ] {
+            fixture.expose(gateway, service_type, port);
+            assert_eq!(
+                fixture.model.frontends().len(),
+                expected,
+                "{gateway} {service_type} {port}"
+            );
+        }
+    }
+
+    #[test]
     fn damaged_port_record_is_restored() {
         let mut fixture = Fixture::new();
+        fixture.expose("edge/main", "LoadBalancer", 80);
         let before = assign_ports(&mut fixture);
         let damaged = before.keys().map(|id| ("22".to_owned(), id.clone())).collect();
         execute(&mut fixture, write(record::PORTS.to_owned(), None, damaged));

@@ -310,3 +310,21 @@ async fn drops_claims_about_a_certificate_on_hosts_that_ask_for_none() {
         "{response}"
     );
 }
+
+#[tokio::test]
+async fn host_omitted_from_tls_gets_a_certificate_of_its_ingress_that_covers_it() {
+    let proxy = Proxy::start("", with_tls(web(), "b.test"), &[]).await;
+    for (name, expected) in [("a.test", true), ("b.test", false)] {
+        let key = Arc::new(certificate::load(&tls_secret(name)).unwrap());
+        proxy
+            .shared
+            .certificates
+            .write()
+            .insert(Key::new("one", "tls"), key);
+        assert_eq!(
+            proxy.shared.certificate_for("a.test").is_some(),
+            expected,
+            "{name}"
+        );
+    }
+}

@@ -26,7 +26,7 @@ pub struct Login {
     pub sign_in: Option<Template>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct AuthUrl {
     pub https: bool,
     pub server: Authenticator,
@@ -37,7 +37,7 @@ pub struct AuthUrl {
     pub target: Template,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum Authenticator {
     RequestHost,
     Service(Key),

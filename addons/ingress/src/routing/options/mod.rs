@@ -97,6 +97,8 @@ pub struct Options {
     pub upstream_host: Option<Template>,
     pub forwarded_prefix: Option<HeaderValue>,
     pub passthrough: bool,
+    /// The setting `compatibility` selects the behaviour of ingress-nginx.
+    pub like_nginx: bool,
     // Ingresses share these groups with the defaults until they change them.
     pub affinity: Arc<Affinity>,
     pub backend_tls: Arc<BackendTls>,
@@ -151,6 +153,7 @@ impl Default for Options {
             upstream_host: None,
             forwarded_prefix: None,
             passthrough: false,
+            like_nginx: false,
             affinity: Arc::default(),
             backend_tls: Arc::default(),
             canary: Arc::default(),
@@ -384,6 +387,15 @@ impl Options {
             && self.denied.is_empty()
             && !self.login.is_set()
             && !self.client_auth.is_set()
+    }
+
+    /// Whether each protection of `other` is also one of these options.
+    pub(super) fn has_protections_of(&self, other: &Self) -> bool {
+        (other.allowed.is_empty() || self.allowed == other.allowed)
+            && (other.denied.is_empty() || self.denied == other.denied)
+            && (other.login.passwords().is_none() || self.login.passwords() == other.login.passwords())
+            && (other.login.url.is_none() || self.login.url == other.login.url)
+            && (!other.client_auth.is_set() || self.client_auth == other.client_auth)
     }
 
     pub fn admits(&self, client: IpAddr) -> bool {

@@ -13,6 +13,12 @@ pub struct Pattern {
     compiled: Option<Arc<Expression>>,
 }
 
+impl PartialEq for Pattern {
+    fn eq(&self, other: &Self) -> bool {
+        self.text == other.text
+    }
+}
+
 impl Pattern {
     pub fn parse(text: &str) -> Result<Self, OptionError> {
         // An unbalanced parenthesis would otherwise close the group that `compile` adds.

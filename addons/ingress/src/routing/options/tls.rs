@@ -17,7 +17,7 @@ pub enum Verify {
     OptionalWithoutCa,
 }
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct ClientAuth {
     pub ca: Option<Reference>,
     verify: Option<Verify>,
