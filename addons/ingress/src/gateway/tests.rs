@@ -26,7 +26,9 @@ use crate::routing::settings::Settings;
 pub struct Objects {
     objects: BTreeMap<(Kind, Key), Arc<Object>>,
     labels: BTreeMap<String, Value>,
-    services: BTreeMap<Key, Arc<Service>>,
+    pub services: BTreeMap<Key, Arc<Service>>,
+    /// By namespace.
+    pub slices: BTreeMap<String, Vec<Arc<EndpointSlice>>>,
     pub records: BTreeMap<String, Arc<ConfigMap>>,
 }
 
@@ -50,8 +52,11 @@ impl Cluster for Objects {
         }
     }
 
-    fn slices(&self, _: &str) -> Held<EndpointSlice> {
-        Held::default()
+    fn slices(&self, namespace: &str) -> Held<EndpointSlice> {
+        Held {
+            objects: self.slices.get(namespace).cloned().unwrap_or_default(),
+            overflow: None,
+        }
     }
 
     fn namespace(&self, name: &str) -> Option<Arc<Namespace>> {
@@ -78,7 +83,7 @@ fn key(name: &str) -> Key {
     Key::new(namespace, name)
 }
 
-fn parent(kind: &str, name: &str) -> Value {
+pub fn parent(kind: &str, name: &str) -> Value {
     json!({"group": GROUP, "kind": kind, "namespace": key(name).namespace, "name": key(name).name})
 }
 
@@ -145,13 +150,13 @@ impl Fixture {
 
     pub fn update(&mut self, namespaces: &[&str]) {
         let compile = |&name: &&str| {
-            (
-                name.to_owned(),
-                self.compilers
-                    .entry(name.to_owned())
-                    .or_default()
-                    .compile(&self.cluster, name, 1),
-            )
+            let tenant = self
+                .compilers
+                .entry(name.to_owned())
+                .or_default()
+                .compile(&self.cluster, name, 1);
+            tenant.resolve(&self.cluster, name, 1);
+            (name.to_owned(), tenant)
         };
         let (tenants, settings) = (
             namespaces.iter().map(compile).collect(),

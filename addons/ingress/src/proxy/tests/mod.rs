@@ -1,6 +1,7 @@
 //! Sends real traffic through the proxy to backends on loopback.
 
 mod balancing;
+mod combinations;
 mod framing;
 mod login;
 mod metrics;

@@ -8,10 +8,10 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::*;
 
-struct Ca(CertifiedIssuer<'static, KeyPair>);
+pub(super) struct Ca(pub CertifiedIssuer<'static, KeyPair>);
 
-struct Identity {
-    certificate: String,
+pub(super) struct Identity {
+    pub certificate: String,
     key: String,
     resolver: Arc<SingleCertAndKey>,
 }
@@ -27,13 +27,13 @@ fn parameters(name: &str, hosts: Vec<String>) -> CertificateParams {
 }
 
 impl Ca {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let mut parameters = parameters("ca", Vec::new());
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         Self(CertifiedIssuer::self_signed(parameters, KeyPair::generate().unwrap()).unwrap())
     }
 
-    fn issue(&self, name: &str) -> Identity {
+    pub(super) fn issue(&self, name: &str) -> Identity {
         let key = KeyPair::generate().unwrap();
         let certificate = parameters(name, vec![name.to_owned()])
             .signed_by(&key, &self.0)
