@@ -88,7 +88,7 @@ stage_programs() {
             "$tools-strip" -o "$lib/bin/$name" "$bin/$name"
         fi
     done
-    for name in kubeadm kubelet kube-store; do ln -s "../lib/keelson/bin/$name" "$root/usr/bin/"; done
+    for name in kubeadm kubelet kube-store keelson-ingress; do ln -s "../lib/keelson/bin/$name" "$root/usr/bin/"; done
     CC=$tools-gcc ARCH=$arch "$repo/deploy/images/build.sh" "$lib" pause
     install -D -m 644 "$here/sysctl.conf" "$root/usr/lib/sysctl.d/60-keelson.conf"
     install -D -m 644 "$here/modules.conf" "$root/usr/lib/modules-load.d/keelson.conf"

@@ -47,6 +47,10 @@ pub const COMPARED_RULES_MAX: usize = 32;
 pub const SPARE_SECRETS_MAX: usize = 8;
 /// The target of a rewrite or redirect.
 pub const TARGET_BYTES_MAX: usize = 4096;
+/// The default of `proxy-body-size` in ingress-nginx.
+pub const NGINX_BODY_BYTES_MAX: u64 = 1 << 20;
+/// A request body of unknown length that is buffered. A longer one is streamed.
+pub const BUFFERED_BODY_BYTES_MAX: usize = 4 << 20;
 pub const SNIPPET_BYTES_MAX: usize = 16 * 1024;
 pub const BURST_MULTIPLIER_DEFAULT: u32 = 5;
 /// How often clients that are within their rate limits are forgotten.
@@ -84,7 +88,8 @@ pub const RECORD_BYTES_MAX: usize = 1_000_000;
 pub const MEASURED_ROUTES_MAX: usize = 2000;
 pub const ROUTE_METRICS_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// Per namespace. The setting `namespace-limit-factors` multiplies all but `HOST_BYTES`, `RATE_LIMITED_CLIENTS` and `MIRROR_BYTES`.
+/// Per namespace. The setting `namespace-limit-factors` multiplies all but `HOST_BYTES`, `RATE_LIMITED_CLIENTS`,
+/// `MIRROR_BYTES` and `BUFFERED_BYTES`.
 pub mod namespace {
     pub const INGRESSES: usize = 2000;
     pub const HOSTS: usize = 2000;
@@ -120,6 +125,8 @@ pub mod namespace {
     pub const ROUTE_BACKENDS: usize = 20_000;
     /// Mirrored requests in progress, with the data that their backends have not read.
     pub const MIRROR_BYTES: usize = 16 << 20;
+    /// Request bodies that are buffered.
+    pub const BUFFERED_BYTES: usize = 32 << 20;
 }
 
 pub mod gateway {

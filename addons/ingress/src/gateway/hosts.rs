@@ -13,6 +13,7 @@ use super::route::CompiledRoute;
 use crate::limits::gateway::SHARING_ROUTES_MAX;
 use crate::routing::frontend::{HostOwner, Listeners, VirtualHost, VirtualHosts};
 use crate::routing::hosts::wildcard_for;
+use crate::routing::ownership::SHARE_ANNOTATION;
 use crate::routing::settings::Settings;
 
 #[derive(Default)]
@@ -300,7 +301,8 @@ impl Hosts {
                 Refusal::Owned => Problem::new(
                     "HostConflict",
                     format_args!(
-                        "Host {pattern} is ignored: another namespace owns or holds it, or a related name"
+                        "Host {pattern} is ignored: another namespace owns or holds it, or a related name. \
+                         The owner's route or the Gateway can share it with the annotation {SHARE_ANNOTATION}"
                     ),
                 ),
                 Refusal::OtherKind => Problem::new(

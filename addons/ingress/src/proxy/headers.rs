@@ -216,7 +216,7 @@ fn is_forwarding_header(name: &str) -> bool {
         return is_forwarding_header(&name.replace('_', "-"));
     }
     name.starts_with("x-forwarded-")
-        || matches!(name, "forwarded" | "x-real-ip")
+        || matches!(name, "forwarded" | "x-real-ip" | "x-scheme")
         || CERTIFICATE_HEADERS.contains(&name)
 }
 

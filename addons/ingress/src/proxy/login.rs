@@ -264,5 +264,8 @@ fn request_headers(login: &Login, facts: &Facts) -> Option<HeaderMap> {
         headers::remove_every_spelling(&mut headers, name);
         headers.insert(name, value);
     }
+    for (name, text) in &login.request_headers {
+        headers.insert(name, text.header(facts)?);
+    }
     Some(headers)
 }

@@ -1,8 +1,7 @@
 //! Sends copies of a request to other backends. A slow mirror loses its copy and never delays the request.
 
-use std::collections::HashMap;
 use std::pin::Pin;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
@@ -10,11 +9,11 @@ use http::Request;
 use http::request::Parts;
 use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::{BodyExt, StreamBody};
-use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::Error;
 use super::body::Body;
+use super::budget::Budgets;
 use super::pool::Pool;
 use super::upstream::Upstream;
 use crate::limits::READ_TIMEOUT_DEFAULT;
@@ -28,7 +27,7 @@ pub struct MirroredRequest {
 
 /// The memory that each namespace's copies may take.
 #[derive(Default)]
-pub struct Mirrors(Mutex<HashMap<String, Weak<Semaphore>>>);
+pub struct Mirrors(Budgets<MIRROR_BYTES>);
 
 /// A frame with its part of that memory, which bounds the channel. `None` marks the end of a complete body.
 type Message = Option<(Frame<Bytes>, OwnedSemaphorePermit)>;
@@ -40,16 +39,6 @@ struct Tee {
 }
 
 impl Mirrors {
-    fn budget(&self, namespace: &str) -> Arc<Semaphore> {
-        let mut budgets = self.0.lock();
-        budgets.get(namespace).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let budget = Arc::new(Semaphore::new(MIRROR_BYTES));
-            budgets.retain(|_, other| other.strong_count() > 0);
-            budgets.insert(namespace.to_owned(), Arc::downgrade(&budget));
-            budget
-        })
-    }
-
     /// Returns the body for the request itself.
     pub fn send(
         &self,
@@ -58,7 +47,7 @@ impl Mirrors {
         requests: Vec<MirroredRequest>,
         source: Body,
     ) -> Body {
-        let (budget, mut copies) = (self.budget(namespace), Vec::new());
+        let (budget, mut copies) = (self.0.of(namespace), Vec::new());
         for MirroredRequest { head, upstream } in requests {
             let Ok(permit) = budget.clone().try_acquire_many_owned(MIRROR_REQUEST_BYTES) else {
                 break;

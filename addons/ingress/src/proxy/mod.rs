@@ -6,6 +6,8 @@
 
 mod activity;
 mod body;
+mod budget;
+mod buffering;
 mod client_certificate;
 mod connection;
 mod datagrams;
@@ -53,6 +55,7 @@ use crate::certificate;
 use crate::credentials::Credentials;
 use crate::flags::Flags;
 use crate::limits::COMPRESSIONS_MAX;
+use crate::limits::namespace::BUFFERED_BYTES;
 use crate::routing::frontend::Frontends;
 use crate::routing::options::secrets::Reference;
 use crate::routing::{Miss, Route, Table};
@@ -65,6 +68,7 @@ pub struct Shared {
     pub frontends: watch::Sender<Frontends>,
     pub materials: materials::Materials,
     mirrors: mirror::Mirrors,
+    buffers: budget::Budgets<BUFFERED_BYTES>,
     udp_ports: AtomicUsize,
     /// By the key of the original Secret.
     pub certificates: RwLock<HashMap<Key, Arc<CertifiedKey>>>,
@@ -95,6 +99,7 @@ impl Shared {
             frontends: watch::Sender::default(),
             materials: materials::Materials::default(),
             mirrors: mirror::Mirrors::default(),
+            buffers: budget::Budgets::default(),
             udp_ports: AtomicUsize::new(0),
             certificates: RwLock::default(),
             challenges: RwLock::default(),

@@ -4,7 +4,10 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use http::header::{CONNECTION, CONTENT_TYPE, LOCATION, SERVER, SET_COOKIE, VARY, WWW_AUTHENTICATE};
+use http::header::{
+    CONNECTION, CONTENT_TYPE, LOCATION, SERVER, SET_COOKIE, STRICT_TRANSPORT_SECURITY, TRANSFER_ENCODING,
+    VARY, WWW_AUTHENTICATE,
+};
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 use http_body::Body as _;
@@ -18,7 +21,7 @@ use super::connection::{Connection, Tunnel};
 use super::gzip::Gzip;
 use super::login::Subrequest;
 use super::pipeline::{self, Additions, Outgoing, Step};
-use super::{Error, Shared, headers, syntax};
+use super::{Error, Shared, buffering, headers, syntax};
 use crate::limits::TUNNEL_IDLE_TIMEOUT;
 use crate::routing::Table;
 use crate::routing::options::Options;
@@ -103,6 +106,9 @@ fn complete(response: &mut Response<Body>, additions: Additions) {
     headers
         .entry(SERVER)
         .or_insert(HeaderValue::from_static("keelson"));
+    if let Some(hsts) = additions.hsts {
+        headers.entry(STRICT_TRANSPORT_SECURITY).or_insert(hsts);
+    }
     if let Some(cors) = additions.cors {
         headers.extend(*cors);
     }
@@ -185,7 +191,7 @@ async fn forward(
     connection: &Connection,
     to: Outgoing,
     exchange: Arc<Exchange>,
-    head: Parts,
+    mut head: Parts,
     body: Incoming,
 ) -> Result<Response<Body>, Error> {
     let (route, shared) = (to.verdict.route(), &connection.shared);
@@ -194,6 +200,12 @@ async fn forward(
         _ = exchange.deadline.set(Instant::now() + timeout);
     }
     let mut body = Body::upload(body, &exchange, options);
+    if options.buffers_requests && head.headers.contains_key(TRANSFER_ENCODING) {
+        let buffered = buffering::buffer(body, &mut head.headers, shared.buffers.of(route.namespace()));
+        body = Box::pin(buffered)
+            .await
+            .map_err(|error| exchange.cause_of(error))?;
+    }
     if !to.mirrors.is_empty() {
         body = shared
             .mirrors

@@ -12,6 +12,7 @@ pub mod frontend;
 pub mod hosts;
 mod index;
 mod lookup;
+pub mod nginx;
 pub mod options;
 pub mod ownership;
 pub mod path;

@@ -121,9 +121,11 @@ pub fn is_controller_annotation(key: &str) -> bool {
 /// The annotations of `ingress` that may keep some clients out.
 pub fn restrictions(ingress: &Ingress) -> impl Iterator<Item = (&String, &String)> {
     let annotations = ingress.annotations().iter();
-    annotations.filter(|(key, value)| {
-        is_controller_annotation(key) && restriction(&name(key), value.trim()).is_some()
-    })
+    annotations.filter(|(key, value)| is_controller_annotation(key) && is_restriction(key, value))
+}
+
+pub(super) fn is_restriction(key: &str, value: &str) -> bool {
+    restriction(&name(key), value.trim()).is_some()
 }
 
 pub fn restricts_access(ingress: &Ingress) -> bool {
@@ -163,7 +165,7 @@ fn contains(name: &str, parts: &[&str]) -> bool {
     parts.iter().any(|part| name.contains(part))
 }
 
-fn is_off(value: &str) -> bool {
+pub(super) fn is_off(value: &str) -> bool {
     ["", "false", "off", "0"]
         .iter()
         .any(|off| off.eq_ignore_ascii_case(value))

@@ -105,7 +105,7 @@ fn parts(text: &str) -> Option<Vec<Part>> {
 }
 
 /// The value of `permanent-redirect` or `temporal-redirect`, with its status.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Redirect {
     url: Option<String>,
     appends_request: bool,

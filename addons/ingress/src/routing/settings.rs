@@ -18,6 +18,7 @@ use super::reservations::{ANY, Reservations};
 use super::values::{OptionError, boolean, networks};
 use crate::limits::{HOST_HOLD_DEFAULT, HOST_HOLD_MAX, LIMIT_FACTOR_MAX};
 
+const COMPATIBILITY: &str = "compatibility";
 const RESERVED_DOMAINS: &str = "reserved-domains";
 const TRUSTED_PROXIES: &str = "trusted-proxies";
 const PROXY_PROTOCOL: &str = "use-proxy-protocol";
@@ -59,7 +60,10 @@ impl Settings {
             .iter()
             .flatten()
             .map(|(key, value)| (key, value.as_str()));
-        for (key, value) in text.chain(binary) {
+        let mut entries = Vec::from_iter(text.chain(binary));
+        // It selects the defaults that the other keys change.
+        entries.sort_by_key(|(key, _)| *key != COMPATIBILITY);
+        for (key, value) in entries {
             let value = value.trim_start_matches('\u{feff}').trim();
             let (error, effect) = match settings.set(key, value) {
                 Ok(()) => continue,
@@ -106,7 +110,13 @@ impl Settings {
         match key {
             TRUSTED_PROXIES => self.trusted_proxies = networks(value)?,
             PROXY_PROTOCOL => self.proxy_protocol = boolean(value)?,
-            "compatibility" if value == "ingress-nginx" => self.defaults.like_nginx = true,
+            COMPATIBILITY => {
+                self.defaults = match value {
+                    "keelson" => Options::default(),
+                    "ingress-nginx" => Options::of_nginx(),
+                    _ => return Err(OptionError::Invalid("keelson or ingress-nginx")),
+                }
+            }
             "access-log" => self.access_log = boolean(value)?,
             "default-ssl-certificate" => {
                 let (namespace, name) = value

@@ -1,7 +1,9 @@
-//! Reads an nginx `configuration-snippet` that does nothing but set response headers.
+//! Reads nginx snippets that only set headers, or ask for what the proxy does anyway.
 
 use http::{HeaderName, HeaderValue};
 
+use super::nginx::is_redundant;
+use super::template::Template;
 use crate::limits::SNIPPET_BYTES_MAX;
 
 /// The proxy alone decides how a message is delimited.
@@ -43,6 +45,8 @@ impl Snippet {
                         snippet.add(name, value.trim())?;
                     }
                 }
+                ["proxy_set_header", "Host", "$host" | "$http_host"] => {}
+                ref other if is_redundant(other) => {}
                 _ => return None,
             }
         }
@@ -61,6 +65,28 @@ impl Snippet {
         }
         Some(())
     }
+}
+
+/// The headers that an `auth-snippet` adds. An authenticator may be another namespace's, so they must tell the truth.
+pub(super) fn authenticator_headers(text: &str) -> Option<Vec<(HeaderName, Template)>> {
+    let mut headers = Vec::new();
+    for directive in directives(text).filter(|_| text.len() <= SNIPPET_BYTES_MAX)? {
+        match Vec::from_iter(directive.iter().map(String::as_str))[..] {
+            ref words if is_redundant(words) => {}
+            ["proxy_set_header", name, value] => {
+                let name = header_name(name)?;
+                let truth = match name.as_str() {
+                    "x-forwarded-method" | "x-original-method" => "$request_method",
+                    "x-forwarded-uri" | "x-original-uri" => "$request_uri",
+                    "x-original-url" => "$scheme://$http_host$request_uri",
+                    _ => return None,
+                };
+                headers.push((name, Template::parse(value).ok().filter(|_| value == truth)?));
+            }
+            _ => return None,
+        }
+    }
+    Some(headers)
 }
 
 /// `None` for an invalid name, and for a header that delimits messages.

@@ -14,6 +14,8 @@ use crate::limits::{GUESTS_MAX, TARGET_BYTES_MAX};
 pub enum OptionError {
     #[error("is not supported")]
     Unsupported,
+    #[error("has no effect, as in ingress-nginx")]
+    Obsolete,
     #[error("must be {0}")]
     Invalid(&'static str),
     #[error("contradicts another annotation")]

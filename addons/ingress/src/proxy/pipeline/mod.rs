@@ -56,6 +56,7 @@ pub(super) struct Additions {
     pub route: Option<Arc<Route>>,
     pub cors: Option<Box<HeaderMap>>,
     pub varies_by_origin: bool,
+    pub hsts: Option<HeaderValue>,
     /// Those of a Gateway route's rule, and then of its backend.
     pub filters: Vec<Arc<Filters>>,
     pub login_cookies: Vec<HeaderValue>,

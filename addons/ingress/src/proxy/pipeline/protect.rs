@@ -88,7 +88,9 @@ impl<'a> Matched<'a> {
             route,
             frontend,
         } = self;
+        request.apply_options(&route.options);
         let (facts, options) = (request.facts(), &route.options);
+        additions.hsts = options.hsts.header(facts.https);
         check_address(&route, facts.client)?;
         // A CA has no credentials.
         let is_solver = route.solves_challenge(facts.path);

@@ -9,6 +9,7 @@ use http::{HeaderMap, HeaderValue};
 use super::normalize::Normalized;
 use crate::proxy::Error;
 use crate::proxy::headers::{self, CERTIFICATE_HEADERS, Origin};
+use crate::routing::options::Options;
 use crate::routing::settings::Settings;
 use crate::routing::template::Facts;
 
@@ -50,6 +51,28 @@ impl<'a> Vouched<'a> {
             path: self.request.path(),
             client: self.client,
             https: self.https,
+        }
+    }
+
+    /// Adds and drops the headers that depend on the rule.
+    pub(super) fn apply_options(&mut self, options: &Options) {
+        let all = &mut self.request.head.headers;
+        if !options.allows_underscores {
+            for name in Vec::from_iter(all.keys().filter(|name| name.as_str().contains('_')).cloned()) {
+                all.remove(name);
+            }
+        }
+        if options.generates_request_id && all.get("x-request-id").is_none_or(HeaderValue::is_empty) {
+            let id = format!("{:032x}", rand::random::<u128>());
+            all.insert(
+                "x-request-id",
+                id.try_into().expect("digits are a valid header value"),
+            );
+        }
+        if options.like_nginx {
+            let scheme = HeaderValue::from_static(if self.https { "https" } else { "http" });
+            all.insert("x-forwarded-scheme", scheme.clone());
+            all.insert("x-scheme", scheme);
         }
     }
 

@@ -78,6 +78,10 @@ async fn authenticator_decides_and_supplies_headers() {
             "http://check.one.svc.cluster.local/v?m=$request_method",
         ),
         ("auth-response-headers", "X-User, X-Seen,X-Groups"),
+        (
+            "auth-snippet",
+            "proxy_set_header X-Forwarded-Method $request_method;",
+        ),
     ];
     let proxy = protected(&annotations, &[]).await;
     let rest =
@@ -93,6 +97,7 @@ async fn authenticator_decides_and_supplies_headers() {
             "|host: check.one.svc.cluster.local|",
             "|x-original-url: http://A.test:8080/a?b|",
             "|x-original-method: POST|",
+            "|x-forwarded-method: POST|",
             "\r\nbody",
         ],
     );

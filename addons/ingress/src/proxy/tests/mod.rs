@@ -2,6 +2,7 @@
 
 mod balancing;
 mod combinations;
+mod compatibility;
 mod framing;
 mod login;
 mod metrics;

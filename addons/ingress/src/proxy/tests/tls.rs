@@ -87,7 +87,7 @@ impl Ca {
 
 impl Proxy {
     /// Requests `path` of `a.test` on a connection for `name`. The answer is empty if the connection fails.
-    async fn ask_tls(&self, name: &'static str, own: Option<&Identity>, path: &str) -> String {
+    pub(super) async fn ask_tls(&self, name: &'static str, own: Option<&Identity>, path: &str) -> String {
         let mut config = keelson_base::any_server_config(None).unwrap();
         if let Some(own) = own {
             config.client_auth_cert_resolver = own.resolver.clone();

@@ -7,7 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 use crate::routing::template::{Facts, Template};
 use crate::routing::values::{OptionError, boolean, number, token};
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Affinity {
     by_cookie: bool,
     name: Option<String>,

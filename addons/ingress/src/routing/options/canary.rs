@@ -8,7 +8,7 @@ use crate::routing::values::{OptionError, boolean, header_name, number, token};
 
 const WEIGHT_TOTAL_MIN: u32 = 100;
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Canary {
     pub enabled: bool,
     header: Option<HeaderName>,

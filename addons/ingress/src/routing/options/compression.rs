@@ -11,7 +11,7 @@ const TYPES: &str = "application/atom+xml application/javascript application/x-j
     application/xhtml+xml application/xml font/opentype image/svg+xml image/x-icon text/css text/javascript \
     text/plain text/x-component";
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Compression {
     enabled: bool,
     pub level: u32,

@@ -11,7 +11,7 @@ use crate::routing::values::{OptionError, boolean, header_value, number};
 const METHODS: &str = "GET, PUT, POST, DELETE, PATCH, OPTIONS";
 const HEADERS: &str = "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,Content-Type,Range,Authorization";
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Cors {
     pub enabled: bool,
     /// In lower case. `None` admits every origin.

@@ -5,10 +5,11 @@ use keelson_client::Key;
 use keelson_machinery::names::is_dns1123_subdomain;
 
 use super::secrets::{Purpose, Reference};
+use crate::routing::snippet::authenticator_headers;
 use crate::routing::template::Template;
 use crate::routing::values::{OptionError, boolean, header_name, header_value, token};
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Login {
     basic: bool,
     is_map: bool,
@@ -19,6 +20,8 @@ pub struct Login {
     /// Those of the authenticator's response that the backend gets.
     pub response_headers: Vec<HeaderName>,
     pub request_redirect: Option<Template>,
+    /// Those of `auth-snippet`.
+    pub request_headers: Vec<(HeaderName, Template)>,
     pub always_sets_cookie: bool,
     sign_in_text: Option<String>,
     redirect_parameter: Option<String>,
@@ -57,6 +60,10 @@ impl Login {
                 self.realm = value.replace('\\', "\\\\").replace('"', "\\\"");
             }
             ("auth-url", _) => self.url = Some(AuthUrl::parse(value)?),
+            ("auth-snippet", _) => {
+                let invalid = OptionError::Invalid("limited to the usual X-Forwarded and X-Original headers");
+                self.request_headers = authenticator_headers(value).ok_or(invalid)?;
+            }
             ("auth-method", _) => {
                 let method = value.parse().ok().filter(|method| method != Method::CONNECT);
                 self.method = method.ok_or(OptionError::Invalid("an HTTP method"))?;

@@ -6,6 +6,7 @@ pub mod affinity;
 pub mod canary;
 mod compression;
 mod cors;
+mod hsts;
 pub mod login;
 mod pattern;
 pub mod secrets;
@@ -25,17 +26,21 @@ use kube::ResourceExt;
 use super::backend::Protocol;
 use super::expression::{Expression, ExpressionError};
 use super::hosts::namespace;
+use super::nginx;
 use super::ownership::SHARE_ANNOTATION;
-use super::protection::{Block, block_for, is_controller_annotation};
+use super::protection::{Block, block_for, is_controller_annotation, is_restriction};
 use super::rewrite::{Redirect, Rewrite};
 use super::snippet::{HeaderChange, Snippet};
 use super::template::Template;
-use super::values::{OptionError, boolean, header_value, networks, number, seconds, size};
-use crate::limits::{BURST_MULTIPLIER_DEFAULT, CONNECT_TIMEOUT, GUESTS_MAX, READ_TIMEOUT_DEFAULT};
+use super::values::{OptionError, boolean, header_value, networks, number, seconds, size, switch};
+use crate::limits::{
+    BURST_MULTIPLIER_DEFAULT, CONNECT_TIMEOUT, GUESTS_MAX, NGINX_BODY_BYTES_MAX, READ_TIMEOUT_DEFAULT,
+};
 use affinity::Affinity;
 use canary::Canary;
 use compression::Compression;
 use cors::Cors;
+use hsts::Hsts;
 use login::Login;
 use secrets::Reference;
 use tls::{BackendTls, ClientAuth};
@@ -57,12 +62,16 @@ const UNPROTECTIVE: &[&str] = &[
     "canary",
     "cors-",
     "enable-cors",
+    "enable-underscores-in-headers",
     "from-to-www-redirect",
+    "generate-request-id",
     "gzip-",
+    "hsts",
     "limit-allowlist",
     "permanent-redirect-code",
     "proxy-connect-timeout",
     "proxy-read-timeout",
+    "proxy-request-buffering",
     "proxy-send-timeout",
     "proxy-ssl-name",
     "proxy-ssl-server-name",
@@ -73,7 +82,7 @@ const UNPROTECTIVE: &[&str] = &[
     "x-forwarded-prefix",
 ];
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Options {
     pub ssl_redirect: bool,
     pub force_ssl_redirect: bool,
@@ -99,6 +108,13 @@ pub struct Options {
     pub passthrough: bool,
     /// The setting `compatibility` selects the behaviour of ingress-nginx.
     pub like_nginx: bool,
+    pub hsts: Hsts,
+    pub generates_request_id: bool,
+    pub allows_underscores: bool,
+    /// A body of unknown length is read before it is sent on.
+    pub buffers_requests: bool,
+    /// An annotation is ignored that clients or the backend may depend on.
+    pub is_incomplete: bool,
     // Ingresses share these groups with the defaults until they change them.
     pub affinity: Arc<Affinity>,
     pub backend_tls: Arc<BackendTls>,
@@ -113,7 +129,7 @@ pub struct Options {
 }
 
 /// For each client address. 0 means no limit.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct RateLimits {
     pub per_second: u32,
     pub per_minute: u32,
@@ -154,6 +170,11 @@ impl Default for Options {
             forwarded_prefix: None,
             passthrough: false,
             like_nginx: false,
+            hsts: Hsts::default(),
+            generates_request_id: false,
+            allows_underscores: true,
+            buffers_requests: false,
+            is_incomplete: false,
             affinity: Arc::default(),
             backend_tls: Arc::default(),
             canary: Arc::default(),
@@ -169,6 +190,20 @@ impl Default for Options {
 }
 
 impl Options {
+    /// The defaults of ingress-nginx.
+    pub(super) fn of_nginx() -> Self {
+        let mut options = Self {
+            like_nginx: true,
+            generates_request_id: true,
+            allows_underscores: false,
+            buffers_requests: true,
+            body_bytes_max: NGINX_BODY_BYTES_MAX,
+            ..Self::default()
+        };
+        options.hsts.enabled = true;
+        options
+    }
+
     /// Applies the annotations of `ingress`. Warnings never quote a value, which may be a credential.
     pub fn annotated(mut self, ingress: &Ingress, warnings: &mut Vec<Note>) -> Self {
         let (mut ignored, mut blocking) = (Vec::new(), Vec::new());
@@ -185,6 +220,7 @@ impl Options {
                     Err(OptionError::TooManyGuests)
                 }
                 _ if key == SHARE_ANNOTATION || key == "kubernetes.io/ingress.class" => Ok(()),
+                _ if self.is_obsolete(key, value) => Err(OptionError::Obsolete),
                 name if !OWN_PREFIXES.contains(&prefix) || name == "allow-http" => self
                     .translate(name, value)
                     .map(|required| requires_https |= required),
@@ -196,12 +232,18 @@ impl Options {
                 }
                 name => self.set(name, value),
             };
-            if let Err(error) = outcome {
-                let list = match self.fail(key, value, &error) {
-                    true => &mut blocking,
-                    false => &mut ignored,
-                };
-                list.push(format!("{key} {error}"));
+            match outcome {
+                Ok(()) => {}
+                Err(error) if self.fail(key, value, &error) => blocking.push(format!("{key} {error}")),
+                Err(error)
+                    if error != OptionError::Obsolete
+                        && OWN_PREFIXES.contains(&prefix)
+                        && self.needs(name, value) =>
+                {
+                    self.is_incomplete = true;
+                    ignored.push(format!("{key} {error}, so the site may not work as intended"));
+                }
+                Err(error) => ignored.push(format!("{key} {error}")),
             }
         }
         self.force_ssl_redirect |= requires_https;
@@ -220,6 +262,17 @@ impl Options {
             warnings.push(Note::warning(ingress, "AccessBlocked", message));
         }
         self
+    }
+
+    /// Whether ingress-nginx ignores the annotation. A restriction of access is enforced all the same.
+    fn is_obsolete(&self, key: &str, value: &str) -> bool {
+        key == "nginx.ingress.kubernetes.io/secure-backends"
+            || self.like_nginx && key.starts_with("ingress.kubernetes.io/") && !is_restriction(key, value)
+    }
+
+    /// Whether clients or the backend may notice that this annotation is ignored.
+    fn needs(&self, name: &str, value: &str) -> bool {
+        !nginx::is_dispensable(name, value) || name == "enable-global-auth" && self.login.url.is_some()
     }
 
     /// Checks the options against each other, and binds their references to `namespace`. The error names the one at fault.
@@ -277,8 +330,10 @@ impl Options {
     pub fn fail(&mut self, key: &str, value: &str, error: &OptionError) -> bool {
         let name = canonical(key.rsplit('/').next().unwrap_or(key));
         let block = match error {
+            // ingress-nginx applies it only to buffered responses, which are not its default.
+            OptionError::Unsupported if self.like_nginx && name == "limit-rate" => None,
             OptionError::Unsupported => block_for(key, value),
-            OptionError::TooManyGuests | OptionError::HeaderVariables => None,
+            OptionError::TooManyGuests | OptionError::Obsolete | OptionError::HeaderVariables => None,
             // Templates leave empty what is unset.
             _ if value.is_empty() && name != ALLOWLIST => None,
             _ if UNPROTECTIVE.iter().any(|start| name.starts_with(start)) => None,
@@ -360,6 +415,10 @@ impl Options {
                     return Err(OptionError::HeaderVariables);
                 }
             }
+            "generate-request-id" => self.generates_request_id = boolean(value)?,
+            "enable-underscores-in-headers" => self.allows_underscores = boolean(value)?,
+            "proxy-request-buffering" => self.buffers_requests = switch(value)?,
+            name if nginx::is_met(name, value) => {}
             name => return self.set_in_group(name, value),
         }
         Ok(())
@@ -371,6 +430,7 @@ impl Options {
             _ if starts(&["auth-tls-"]) => Arc::make_mut(&mut self.client_auth).set(name, value),
             _ if starts(&["auth-"]) => Arc::make_mut(&mut self.login).set(name, value),
             _ if starts(&["proxy-ssl-"]) => Arc::make_mut(&mut self.backend_tls).set(name, value),
+            _ if starts(&["hsts"]) => self.hsts.set(name, value),
             _ if starts(&["canary"]) => Arc::make_mut(&mut self.canary).set(name, value),
             _ if starts(&["cors-", "enable-cors"]) => Arc::make_mut(&mut self.cors).set(name, value),
             _ if starts(&["gzip-", "use-gzip"]) => Arc::make_mut(&mut self.compression).set(name, value),

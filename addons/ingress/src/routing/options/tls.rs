@@ -68,7 +68,7 @@ impl ClientAuth {
     }
 }
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct BackendTls {
     pub secret: Option<Reference>,
     pub verify: bool,
