@@ -23,7 +23,7 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Reports what would be ignored or blocked in the Ingresses of any cluster. Exits with 1 if a rule would not work.
+    /// Reports what would be ignored or blocked in the Ingresses of any cluster. Exits with 1 if a site may break or open.
     Check(Check),
 }
 

@@ -20,6 +20,7 @@ use crate::routing::ownership::SHARE_ANNOTATION;
 use crate::routing::protection::{is_controller_annotation, restricts_access};
 use crate::routing::proxy_ports::{self, MANAGED_ANNOTATION};
 use crate::routing::settings::acme::{CERT_MANAGER_ANNOTATIONS, DIGEST_ANNOTATION, DIRECTORY_ANNOTATION};
+use crate::routing::tenant::AUTHENTICATOR_ANNOTATION;
 
 /// What the allocator adds to a block.
 const BLOCK_OVERHEAD: usize = 16;
@@ -150,7 +151,9 @@ impl Kind for Service {
     fn trim(&mut self) {
         // MetalLB's mark matters only on the add-on's own Service.
         keep_annotations(self, |key| {
-            key.ends_with("/ip-allocated-from-pool") || key == MANAGED_ANNOTATION
+            key.ends_with("/ip-allocated-from-pool")
+                || key == MANAGED_ANNOTATION
+                || key == AUTHENTICATOR_ANNOTATION
         });
         self.metadata.labels = None;
         let is_own = proxy_ports::is_own(self);

@@ -10,6 +10,7 @@ use keelson_client::Key;
 use super::backend::{Backend, BackendError, Port};
 use super::hosts::{namespace, rule_hosts};
 use super::options::login::{AuthUrl, Authenticator};
+use super::tenant::AUTHENTICATOR_ANNOTATION;
 use super::{Route, Table};
 
 pub enum Destination<'a> {
@@ -26,7 +27,8 @@ pub enum AuthenticatorError {
     #[error("names a Service that {0}")]
     Unavailable(#[from] BackendError),
     #[error(
-        "names a Service in another namespace, and no Ingress there opens that port and path to everyone"
+        "names a Service in another namespace that is neither shared by its annotation {AUTHENTICATOR_ANNOTATION} \
+         nor opened to everyone by an Ingress"
     )]
     Private,
     #[error("must use HTTPS, unless it names a Service or a host of this namespace")]
@@ -103,7 +105,12 @@ impl Table {
                     Some(tenant) => tenant
                         .backends
                         .get(&(service.name.clone(), Port::Number(url.port.into()))),
-                    None => self.public_backend(service, url.port, path),
+                    None => self
+                        .tenants
+                        .get(own)
+                        .and_then(|tenant| tenant.authenticators.get(&(service.clone(), url.port)))
+                        .filter(|backend| backend.is_permitted())
+                        .or_else(|| self.public_backend(service, url.port, path)),
                 };
                 let backend = backend.ok_or(AuthenticatorError::Private)?;
                 backend.endpoints()?;

@@ -44,11 +44,11 @@ impl Configuration {
         read
     }
 
-    /// The default settings, applied to Ingresses of any class.
-    pub fn for_every_class() -> Self {
+    /// The settings, applied to Ingresses of any class.
+    pub fn for_every_class(settings: &ConfigMap) -> Self {
         Self {
             selects_all: true,
-            ..Self::read(&ConfigMap::default(), &[])
+            ..Self::read(settings, &[])
         }
     }
 

@@ -31,7 +31,7 @@ pub mod snippet;
 pub mod template;
 pub mod tenant;
 mod unlisted;
-mod values;
+pub mod values;
 pub mod warnings;
 
 use std::sync::Arc;

@@ -64,6 +64,10 @@ impl Reading {
         }
     }
 
+    pub(super) fn text(&self) -> &[u8] {
+        &self.text
+    }
+
     /// Whether it matches paths that the rule itself does not.
     pub(super) fn is_wider(&self, as_expression: bool) -> bool {
         let is_directory = self.text.ends_with(b"/") || self.text.ends_with(b"/*");

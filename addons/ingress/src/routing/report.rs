@@ -10,6 +10,7 @@ use keelson_controller::Note;
 
 use super::backend::Backend;
 use super::hosts::{age, namespace, rule_hosts};
+use super::path::is_challenge;
 use super::tenant::Admitted;
 use super::warnings::Warnings;
 use super::{CertificateUse, Table};
@@ -75,6 +76,38 @@ impl Table {
             let message = "app-root needs a host that this namespace owns";
             warnings.add(ingress, "AnnotationIgnored", message);
         }
+    }
+
+    /// A note for each rule that matches fewer paths than it does in ingress-nginx.
+    pub(crate) fn narrower_rules(&self) -> Vec<Note> {
+        let sites = self
+            .sites
+            .iter()
+            .map(|(host, site)| (host.as_str(), &site.routes[..]));
+        let mut notes = Vec::new();
+        for (host, routes) in sites.chain([("", &*self.hostless)]) {
+            for route in routes
+                .iter()
+                .filter(|route| !route.options.like_nginx && route.is_wider_in_nginx())
+            {
+                let path = route.reading.as_ref().map(|reading| reading.text());
+                let Some(path) = path
+                    .filter(|path| !is_challenge(path))
+                    .map(String::from_utf8_lossy)
+                else {
+                    continue;
+                };
+                let ingress = Ingress {
+                    metadata: route.source.metadata().clone(),
+                    ..Ingress::default()
+                };
+                let message = format!(
+                    "{host}{path} matches more paths in ingress-nginx; set compatibility: ingress-nginx"
+                );
+                notes.push(Note::warning(&ingress, "PathDiffers", message));
+            }
+        }
+        notes
     }
 
     /// The backends of all rules whose host is accepted.

@@ -3,17 +3,18 @@
 //! Everything costly happens here: limits, annotations, expressions and endpoints. A table only assigns hosts and sorts rules.
 //! An unchanged Ingress is only counted against the limits again.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend, IngressRule};
+use keelson_client::Key;
 use keelson_controller::Note;
 use kube::ResourceExt;
 
 use super::ACME_CHALLENGES;
-use super::backend::{self, Backend, Port};
+use super::backend::{self, Backend, BackendError, Port};
 use super::configuration::Configuration;
 use super::expression::{Expression, ExpressionError, Expressions, literal_prefix};
 use super::hosts::{has_hostless_part, named_hosts, namespace, rule_hosts, wildcards};
@@ -25,9 +26,13 @@ use super::protection::restricts_access;
 use super::proxy_ports::ProxyPorts;
 use super::quota::{self, Exceeded, Held, Overflow};
 use super::reading::{Reading, needs_compiling};
+use super::reservations::ANY;
 use super::settings::Settings;
 use super::warnings::Warnings;
 use crate::limits::{GUESTS_MAX, PUBLIC_HOSTS_MAX};
+
+/// On a Service: the namespaces, or `*`, that may name it in `auth-url`.
+pub const AUTHENTICATOR_ANNOTATION: &str = "ingress.keelson.io/share-authenticator-with";
 
 /// The compiled Ingresses of one namespace.
 #[derive(Default)]
@@ -36,6 +41,8 @@ pub struct Tenant {
     pub admitted: Vec<Arc<Admitted>>,
     /// By Service name.
     pub backends: BTreeMap<(String, Port), Arc<Backend>>,
+    /// The Services of other namespaces that `auth-url` names, with their ports.
+    pub authenticators: BTreeMap<(Key, u16), Arc<Backend>>,
     /// By Service: some hosts under which it is open to every client.
     pub public_hosts: HashMap<String, Vec<String>>,
     /// About the Ingresses that are not admitted.
@@ -120,6 +127,40 @@ impl Tenant {
     /// Requests meant for a restricted Ingress that is not served must not reach its namespace's other rules.
     pub fn closes(&self, host: &str) -> bool {
         self.restricted_hosts.contains(host) || self.overflow.as_ref().is_some_and(|all| all.restricts_access)
+    }
+
+    pub(crate) fn authenticator_namespaces(&self) -> BTreeSet<&str> {
+        self.authenticators
+            .keys()
+            .map(|(service, _)| service.namespace.as_str())
+            .collect()
+    }
+
+    /// Closes the authenticators in `target` that its `services` do not share with `own`, and returns the others.
+    pub(crate) fn admit_authenticators(
+        &self,
+        own: &str,
+        target: &str,
+        services: &Held<Service>,
+    ) -> Vec<&Arc<Backend>> {
+        let named = self
+            .authenticators
+            .values()
+            .filter(|backend| backend.service.namespace == target);
+        let (shared, private): (Vec<_>, Vec<_>) = named.partition(|backend| {
+            let list = services
+                .get(&backend.service.name)
+                .and_then(|service| service.annotations().get(AUTHENTICATOR_ANNOTATION));
+            list.is_some_and(|list| {
+                list.split(',')
+                    .take(GUESTS_MAX)
+                    .any(|name| [own, ANY].contains(&name.trim()))
+            })
+        });
+        private
+            .into_iter()
+            .for_each(|backend| backend.fail(BackendError::NotPermitted));
+        shared
     }
 
     pub fn has_refusals(&self) -> bool {
@@ -260,6 +301,23 @@ impl Builder<'_> {
         };
         if admitted.options.is_public() {
             self.record_public_hosts(&admitted.ingress, &admitted.rules);
+        }
+        if let Some(url) = &admitted.options.login.url
+            && let Authenticator::Service(service) = &url.server
+            && service.namespace != namespace(&admitted.ingress)
+        {
+            let key = (service.clone(), url.port);
+            let backend = self
+                .previous
+                .authenticators
+                .get(&key)
+                .cloned()
+                .unwrap_or_else(|| {
+                    let new = Backend::new(service.clone(), Port::Number(url.port.into()));
+                    new.fail(BackendError::NotPermitted);
+                    Arc::new(new)
+                });
+            self.tenant.authenticators.insert(key, backend);
         }
         self.tenant.admitted.push(admitted);
     }
@@ -434,7 +492,7 @@ impl Builder<'_> {
         self.trace.backends.push((service.to_owned(), port.clone()));
         let entry = self.tenant.backends.entry((service.to_owned(), port));
         let backend = entry.or_insert_with_key(|key| {
-            let service = keelson_client::Key::new(namespace(ingress), &key.0);
+            let service = Key::new(namespace(ingress), &key.0);
             let kept = self.previous.backends.get(key).cloned();
             kept.unwrap_or_else(|| Arc::new(Backend::new(service, key.1.clone())))
         });

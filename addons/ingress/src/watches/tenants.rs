@@ -2,11 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use k8s_openapi::api::core::v1::Service;
+
 use super::Watches;
 use super::lanes::Work;
 use crate::program::COMPONENT;
+use crate::routing::backend;
 use crate::routing::proxy_ports::ProxyPorts;
-use crate::routing::tenant::TenantCompiler;
+use crate::routing::quota::Held;
+use crate::routing::tenant::{Tenant, TenantCompiler};
 
 impl Work for Watches {
     type State = TenantCompiler;
@@ -21,6 +25,20 @@ impl Work for Watches {
 
     async fn changed(&self) -> BTreeSet<String> {
         let mut changed = self.changes.take().await;
+        let is_affected = |tenant: &Tenant| {
+            tenant
+                .authenticators
+                .keys()
+                .any(|(service, _)| changed.contains(&service.namespace))
+        };
+        let referrers = Vec::from_iter(
+            self.tenants
+                .lock()
+                .iter()
+                .filter(|(_, tenant)| is_affected(tenant))
+                .map(|(name, _)| name.clone()),
+        );
+        changed.extend(referrers);
         if changed.contains(COMPONENT) {
             // Any backend may have become a port of the proxy.
             changed.extend(self.namespaces());
@@ -35,14 +53,10 @@ impl Work for Watches {
         let is_gone = held.objects.is_empty() && held.overflow.is_none();
         let is_changed = compiler.compile(held, &configuration);
         let services = self.services.namespace(namespace);
-        let proxy = ProxyPorts::new(
-            &self.slices.namespace(COMPONENT),
-            [&self.services.namespace(COMPONENT), &services],
-        );
         compiler.resolve(
             &services,
             &self.slices.namespace(namespace),
-            &proxy,
+            &self.proxy_ports(&services),
             configuration.settings.limit_factor(namespace),
         );
         if is_changed {
@@ -55,7 +69,38 @@ impl Work for Watches {
             };
             self.table_outdated.notify_one();
         }
+        // After the tenant is published, so that `changed` misses no change to them.
+        self.resolve_authenticators(
+            &compiler.tenant,
+            namespace,
+            configuration.settings.limit_factor(namespace),
+        );
         self.endpoints_updated.send_replace(());
         !is_gone
+    }
+}
+
+impl Watches {
+    fn proxy_ports(&self, services: &Held<Service>) -> ProxyPorts {
+        ProxyPorts::new(
+            &self.slices.namespace(COMPONENT),
+            [&self.services.namespace(COMPONENT), services],
+        )
+    }
+
+    fn resolve_authenticators(&self, tenant: &Tenant, namespace: &str, limit_factor: usize) {
+        for target in tenant.authenticator_namespaces() {
+            let services = self.services.namespace(target);
+            let shared = tenant.admit_authenticators(namespace, target, &services);
+            if !shared.is_empty() {
+                backend::update_all(
+                    shared.into_iter(),
+                    &services,
+                    &self.slices.namespace(target),
+                    &self.proxy_ports(&services),
+                    limit_factor,
+                );
+            }
+        }
     }
 }

@@ -1,0 +1,11 @@
+//! Finds what would be ignored or blocked: in a whole cluster for `keelson-ingress check`, and in one Ingress for the webhook.
+
+mod command;
+mod findings;
+mod old_settings;
+
+pub(crate) use command::Check;
+pub(crate) use findings::annotation_warnings;
+
+#[cfg(test)]
+mod tests;
