@@ -1,0 +1,43 @@
+"""Backends that lead back to the proxy, and Gateways whose Service is refused."""
+
+import pytest
+
+from .harness.api import Json
+from .harness.backends import ADDRESS, Port
+from .harness.cluster import Cluster
+from .harness.objects import config_map, listener, mirror, resource, route, rule, to
+from .harness.traffic import NOT_SERVED, Client
+from .harness.wait import STARTUP_LIMIT_S, until
+
+
+def service_of(gateway: Json, port: int = 80) -> Json:
+    return to(f"{gateway['metadata']['name']}-keelson", port)
+
+
+@pytest.mark.parametrize(("kind", "port"), [("HTTPRoute", 80), ("GRPCRoute", 80), ("TCPRoute", 7), ("UDPRoute", 7)])
+def test_gateway_is_not_its_own_backend(cluster: Cluster, shared: Json, kind: str, port: int) -> None:
+    looping = cluster.create(route("loop", shared, rule(service_of(shared, port)), kind=kind))
+    cluster.expect_parent(looping, ResolvedRefs="False/RefNotPermitted")
+
+
+def test_two_gateways_form_no_cycle(cluster: Cluster, shared: Json, client: Client) -> None:
+    other = cluster.gateway(listener("http"))
+    there = route("there", shared, rule(service_of(other)))
+    back = route("back", other, rule("a", filters=[mirror(service_of(shared))]))
+    for item in (there, back):
+        cluster.expect_parent(cluster.create(item), ResolvedRefs="False/RefNotPermitted")
+    client.expect({"/": 500})
+    cluster.client(other).expect({"/": "a"})
+
+
+def test_port_stays_closed_while_quota_refuses_the_service(cluster: Cluster) -> None:
+    quota = cluster.create(resource("ResourceQuota", "none", "v1", spec={"hard": {"services.loadbalancers": "0"}}))
+    until("the quota is in force", lambda: cluster.status(quota).get("used"), STARTUP_LIMIT_S)
+    gateway = cluster.gateway(listener("tcp", "TCP", 7))
+    cluster.attach(route("raw", gateway, rule(to("a", Port.TCP)), kind="TCPRoute"))
+    cluster.expect(gateway, Programmed=False)
+    record = cluster.api.get(config_map("keelson-ingress/gateway-ports", {}))["data"]
+    (port,) = (port for port, owner in record.items() if owner.startswith(gateway["metadata"]["uid"]))
+    Client(ADDRESS).expect({f"tcp://:{port}": NOT_SERVED})
+    cluster.api.delete(quota)
+    Client(ADDRESS).expect({f"tcp://:{port}": "a"})
