@@ -411,7 +411,12 @@ impl<'a> Builder<'a> {
             let report = self.part.reports.entry(host.to_owned()).or_default();
             report.warnings.add(ingress, "PathConflict", message);
         }
-        if start == end || host.is_empty() {
+        // A protection still guards its namespace's other rules when a guest has taken its path.
+        let is_guard = route.is_protected()
+            && routes[start..end]
+                .iter()
+                .all(|other| other.namespace() != route.namespace());
+        if start == end || host.is_empty() || is_guard {
             routes.insert(end, Arc::new(route));
         }
     }
