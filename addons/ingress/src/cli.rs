@@ -23,7 +23,7 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Reports what would be ignored or blocked in the Ingresses of any cluster. Exits with 1 if a site may break or open.
+    /// Reports what would be ignored or blocked in any cluster's Ingresses. Exits with 1 if a site may break or open.
     Check(Check),
 }
 

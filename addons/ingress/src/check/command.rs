@@ -27,7 +27,7 @@ pub(crate) struct Check {
     /// A ConfigMap of ingress-nginx. May be repeated. Defaults to those with its usual name or label.
     #[arg(long, value_name = "NAMESPACE/NAME", value_parser = parse_key)]
     configmap: Vec<Key>,
-    /// A manifest of the ConfigMap kube-system/keelson-ingress that you plan to use. Defaults to the one in the cluster, if any.
+    /// A manifest of the ConfigMap kube-system/keelson-ingress that you plan to use. Defaults to the cluster's.
     #[arg(long, value_name = "FILE")]
     settings: Option<PathBuf>,
 }

@@ -65,7 +65,8 @@ pub(crate) fn annotation_warnings(mut ingress: Ingress, configuration: &Arc<Conf
     notes.into_iter().map(warning).collect()
 }
 
-/// The events that the Ingresses would get, apart from those about Secrets and endpoints, and the differences from ingress-nginx.
+/// The events that the Ingresses would get, apart from those about Secrets and endpoints, and the differences
+/// from ingress-nginx.
 pub(super) fn findings(cluster: Cluster) -> BTreeSet<Finding> {
     let configuration = Arc::new(Configuration::for_every_class(&cluster.settings));
     let table = compile(cluster.ingresses, &configuration);

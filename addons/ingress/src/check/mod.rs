@@ -1,4 +1,4 @@
-//! Finds what would be ignored or blocked: in a whole cluster for `keelson-ingress check`, and in one Ingress for the webhook.
+//! Finds what would be ignored or blocked: in a cluster for `keelson-ingress check`, or an Ingress for the webhook.
 
 mod command;
 mod findings;

@@ -24,7 +24,7 @@ use crate::routing::options::login::{AuthUrl, Login};
 use crate::routing::template::Facts;
 use crate::routing::{Route, Table, path};
 
-/// Counts the authentication requests that led to this one, because an authenticator's name may lead back to the proxy.
+/// Counts the authentication requests that led to this one. An authenticator's name may lead back to the proxy.
 const DEPTH: &str = "x-keelson-auth-depth";
 
 /// What a request must still pass. It holds no reference to the table.

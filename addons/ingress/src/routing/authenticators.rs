@@ -121,7 +121,7 @@ impl Table {
 
     /// The rule that answers an authentication request. It must have no login of its own.
     ///
-    /// A guest's rule is refused rather than skipped, because the next one may be a site that answers 200 to everything.
+    /// A guest's rule is refused rather than skipped, because the next one may answer 200 to everything.
     pub fn authenticating_route(
         &self,
         own: &str,

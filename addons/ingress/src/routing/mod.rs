@@ -84,7 +84,7 @@ pub struct Table {
 pub struct Site {
     routes: Vec<Arc<Route>>,
     has_protections: bool,
-    /// The TLS Secrets of the owner's Ingresses that omit this host from `spec.tls`. One that covers it may serve it.
+    /// The TLS Secrets of the owner's Ingresses that omit this host from `spec.tls`. One may cover it anyway.
     pub spare_secrets: Vec<Key>,
     /// The namespace whose rules without a host apply if no route matches.
     fallback: Option<String>,

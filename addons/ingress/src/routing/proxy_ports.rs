@@ -43,7 +43,7 @@ fn ports(slice: &EndpointSlice) -> impl Iterator<Item = i32> {
 }
 
 impl ProxyPorts {
-    /// `published` are the slices in the add-on's namespace. `services` are those of that namespace and of the backends'.
+    /// `published` are the slices in the add-on's namespace. `services` are that namespace's and the backends'.
     /// A third namespace's are not believed, because it could close any backend with them.
     pub fn new(published: &Held<EndpointSlice>, services: [&Held<Service>; 2]) -> Self {
         let mut new = Self::default();
@@ -113,7 +113,8 @@ mod tests {
     use super::*;
 
     fn slice(address: &str, port: u16, node: Option<&str>) -> Value {
-        json!({"addressType": "IPv4", "ports": [{"port": port}], "endpoints": [{"addresses": [address], "nodeName": node}]})
+        let endpoint = json!({"addresses": [address], "nodeName": node});
+        json!({"addressType": "IPv4", "ports": [{"port": port}], "endpoints": [endpoint]})
     }
 
     fn held<K: serde::de::DeserializeOwned>(object: Value) -> Held<K> {

@@ -301,7 +301,7 @@ impl<'a> Builder<'a> {
         }
     }
 
-    /// Makes a canary's backend the alternative of its namespace's equal rule. A canary relies on that rule's protections,
+    /// Makes a canary's backend the alternative of its namespace's equal rule. It relies on that rule's protections,
     /// so it never gets a rule of its own.
     fn attach_canary(&mut self, ingress: &Ingress, host: &str, text: Option<&str>, canary: &Route) {
         let routes = match self.part.sites.get_mut(host) {

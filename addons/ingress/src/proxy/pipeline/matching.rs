@@ -20,8 +20,8 @@ pub(super) struct Matched<'a> {
 
 /// The answer to one of our own ACME challenges.
 ///
-/// The certificate goes to the host's owner among Ingresses. A Gateway has its own owners, so it answers only if it belongs
-/// to that namespace, or would send the request there.
+/// The certificate goes to the host's owner among Ingresses. A Gateway has its own owners, so it answers only if
+/// it belongs to that namespace, or would send the request there.
 pub(super) fn challenge(client: &Client, table: &Table, request: &Vouched) -> Option<Bytes> {
     let facts = request.facts();
     let token = str::from_utf8(facts.path.strip_prefix(ACME_CHALLENGES.as_bytes())?).ok()?;

@@ -198,7 +198,7 @@ fn check_connection(
         .into_iter()
         .chain(own)
     {
-        // Browsers reuse an HTTP/2 connection for other hosts of its certificate. They open a new one after this status.
+        // Browsers reuse an HTTP/2 connection for other hosts of its certificate. After 421 they open a new one.
         if client.peer.https
             && !client.asked_for_certificate
             && site.is_some_and(|site| site.asks_for_certificate)

@@ -90,7 +90,8 @@ async fn other_settings_and_annotations_override_those_defaults() {
 
 #[test]
 fn annotations_that_describe_the_proxy_draw_no_warning() {
-    let websocket = "proxy_http_version 1.1; proxy_set_header Upgrade $http_upgrade; proxy_set_header Connection 'upgrade';";
+    let websocket = "proxy_http_version 1.1; proxy_set_header Upgrade $http_upgrade; \
+        proxy_set_header Connection 'upgrade';";
     for (name, value, expected) in [
         ("proxy-buffering", "off", ""),
         ("proxy-request-buffering", "off", ""),

@@ -1,7 +1,7 @@
 //! Checks that protections hold in random combinations of features, objects and namespaces.
 //!
 //! A combination is the cluster after one more change, with new requests. `KEELSON_COMBINATIONS` sets their number and
-//! `KEELSON_SEED` selects them. What is expected comes from the objects as they were written, not from the routing table.
+//! `KEELSON_SEED` selects them. What is expected comes from the objects as written, not from the routing table.
 
 mod probe;
 mod world;
