@@ -84,7 +84,7 @@ impl OrderError {
         // ACME has one error type for all limits. Let's Encrypt ends its message with a link that names the limit.
         let is_account_limit = |detail: &String| detail.ends_with("#new-orders-per-account");
         self.is_outage()
-            || matches!(error.as_ref(), instant_acme::Error::Api(problem) if problem.detail.iter().any(is_account_limit))
+            || matches!(&**error, instant_acme::Error::Api(problem) if problem.detail.iter().any(is_account_limit))
     }
 
     /// Whether `host` may be the cause.
