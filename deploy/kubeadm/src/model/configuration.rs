@@ -184,9 +184,11 @@ fn read_with_repeated_keys(path: &Path) -> anyhow::Result<(Vec<Value>, Vec<Strin
         "{} is too large: at most {FILE_BYTES_MAX} bytes are allowed",
         path.display()
     );
-    let documents = yaml::documents(&bytes).with_context(|| format!("{} is not YAML", path.display()))?;
+    let text = crate::io::text::decode(&bytes).unwrap_or_default();
+    let documents = yaml::documents(&bytes)
+        .with_context(|| format!("{} is not YAML{}", path.display(), pasting_hint(&text)))?;
     let mut repeated = Vec::new();
-    for (first, part) in crate::io::yaml::split(&crate::io::text::decode(&bytes).unwrap_or_default()) {
+    for (first, part) in crate::io::yaml::split(&text) {
         for key in yaml::document_with_duplicates(part.as_bytes())
             .unwrap_or_default()
             .1
@@ -199,6 +201,19 @@ fn read_with_repeated_keys(path: &Path) -> anyhow::Result<(Vec<Value>, Vec<Strin
         }
     }
     Ok((documents, repeated))
+}
+
+/// What copying from a web page or typing in an editor often adds, and the parser does not name.
+fn pasting_hint(text: &str) -> &'static str {
+    let hints = [
+        ("```", " (remove the ``` lines)"),
+        ("\u{a0}", " (replace its non-breaking spaces)"),
+        ("\t", " (indent with spaces, not tabs)"),
+    ];
+    hints
+        .iter()
+        .find(|(mark, _)| text.contains(mark))
+        .map_or("", |(_, hint)| hint)
 }
 
 /// Parses and validates a stream of documents.
@@ -398,6 +413,7 @@ mod tests {
             ("backup: {interval: 1d}", "such as 90s, 30m or 24h"),
             ("backup: {interval: '0 3 * * *'}", "such as 90s, 30m or 24h"),
             ("backup: {keep: '28'}", "backup.keep: must be a whole number"),
+            ("backup:\n\tkeep: 1", "not tabs"),
             ("backup: {keep: 0}", "at least 1"),
         ] {
             let text =

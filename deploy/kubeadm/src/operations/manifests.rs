@@ -179,3 +179,38 @@ impl<'a> Writer<'a> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// How many objects are pruned once all files are gone from the directory `here`.
+    fn pruned(mut record: Record) -> usize {
+        record.settle(&Default::default(), &["here"].into());
+        record.removed.len()
+    }
+
+    #[test]
+    fn record_of_0_3_prunes_only_after_its_file_was_seen_and_with_its_checksum() {
+        let mut secret: Secret =
+            serde_json::from_str(include_str!("../../released/0.3.0/manifests-record.json")).unwrap();
+        let mut record = open_record(secret.clone(), "").unwrap();
+        assert_eq!(pruned(record.clone()), 0);
+
+        let file = crate::model::manifests::parse::objects(
+            b"{apiVersion: v1, kind: Namespace, metadata: {name: shop}}",
+        );
+        record
+            .files
+            .get_mut("shop.prune.yaml")
+            .unwrap()
+            .confirm(Some("here"), &file.unwrap());
+        let bytes = zstd::bulk::compress(&serde_json::to_vec(&record).unwrap(), 1).unwrap();
+        let own = checksum(&bytes);
+        secret.data = Some([(RECORD_KEY.to_owned(), ByteString(bytes))].into());
+        assert_eq!(
+            [own.as_str(), "another"].map(|sum| pruned(open_record(secret.clone(), sum).unwrap())),
+            [1, 0]
+        );
+    }
+}
