@@ -12,6 +12,7 @@ pub(crate) mod kubelet_certificate;
 pub(crate) mod orders;
 pub(crate) mod package;
 pub(crate) mod plugin_link;
+pub(crate) mod precious;
 pub(crate) mod probe;
 pub(crate) mod proxy_rules;
 pub(crate) mod registries;

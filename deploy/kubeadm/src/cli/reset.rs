@@ -7,11 +7,13 @@ use clap::{Args, Subcommand};
 
 use super::node::{LayoutArgs, NodeArgs, warn_without_effect};
 use crate::commands::reset;
+use crate::engine::Engine;
 use crate::io::output::{say, warn};
 use crate::model::configuration::{self, ResetConfiguration};
 use crate::model::layout::{Layout, bin_dir};
 use crate::model::service_manager::ServiceManager;
 use crate::model::settings::Settings;
+use crate::operations::machine::Machine;
 use crate::phases::runtime;
 
 const PHASES: [&str; 3] = ["preflight", "remove-etcd-member", "cleanup-node"];
@@ -131,40 +133,20 @@ pub async fn run(mut args: ResetArgs) -> anyhow::Result<()> {
         },
         keep_data: args.keep_data,
     };
-    if args.dry_run {
-        say(
-            "dryrun",
-            format!(
-                "Would remove this node's store member, units, pods and network rules, and delete {:?}",
-                reset.directories()
-            ),
-        );
-        return Ok(());
-    }
-    if !args.force {
+    if !args.force && !args.dry_run {
         say(
             "reset",
             "WARNING: Changes made to this host by 'kubeadm init' or 'kubeadm join' will be reverted.",
         );
         super::confirm("reset")?;
     }
-    let _lock = layout.lock()?;
     let runs = |phase: &str| !args.skip_phases.iter().any(|skipped| skipped == phase);
-    if let Some(settings) = recorded
-        && settings.node.control_plane
-        && !args.keep_data
-        && runs("remove-etcd-member")
-    {
-        reset::membership::leave(settings).await.context(
-            "cannot remove this node's store member, so nothing was deleted; \
-             to reset anyway, pass --skip-phases=remove-etcd-member",
-        )?;
-    }
-    if runs("cleanup-node") {
-        reset::run(&reset).await
-    } else {
-        Ok(())
-    }
+    let mut procedure = reset::procedure::Resetting::new(&reset, recorded);
+    procedure.leaves_store = runs("remove-etcd-member");
+    procedure.cleans_up = runs("cleanup-node");
+    Engine::lock(&Machine, &layout, args.dry_run)?
+        .run(&mut procedure)
+        .await
 }
 
 #[cfg(test)]

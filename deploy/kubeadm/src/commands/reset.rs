@@ -5,6 +5,9 @@
 pub(crate) mod kept;
 pub mod membership;
 mod mounts;
+mod neighbours;
+pub(crate) mod plan;
+pub(crate) mod procedure;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,7 +16,8 @@ use std::time::{Duration, Instant};
 use anyhow::bail;
 use mounts::unmount_below;
 
-use crate::host::{cri, plugin_link, scratch, services};
+use crate::engine::Engine;
+use crate::host::{cri, plugin_link, precious, scratch, services};
 use crate::io::files::remove_file;
 use crate::io::output::say;
 use crate::io::process;
@@ -21,6 +25,8 @@ use crate::model::addons::optional;
 use crate::model::adoption;
 use crate::model::layout::Layout;
 use crate::model::service_manager::ServiceManager;
+use crate::model::settings::Settings;
+use crate::operations::machine::Machine;
 use crate::render::units::ALL as UNITS;
 
 pub use mounts::remove_dir;
@@ -78,58 +84,11 @@ impl Reset<'_> {
 
 /// Stops the node's services and removes its pods, rules and files; every failure at the end.
 pub async fn run(reset: &Reset<'_>) -> anyhow::Result<()> {
-    let layout = reset.layout;
-    let mut failed = 0;
-    let mut note = |outcome: anyhow::Result<()>| {
-        if let Err(error) = outcome {
-            eprintln!("[reset] {}", crate::io::text::describe(&error));
-            failed += 1;
-        }
-    };
-    say("reset", "Stopping the kubelet service");
-    note(services::stop(reset.manager, layout, UNITS));
-    say("reset", "Removing the pods of this machine");
-    let mut our_pods = Vec::new();
-    note(remove_pods(reset).await.map(|uids| our_pods = uids));
-    note(services::remove(reset.manager, layout, UNITS));
-    say(
-        "reset",
-        format!("Unmounting mounted directories in {:?}", layout.kubelet()),
-    );
-    note(unmount_below(&layout.kubelet()));
-    say(
-        "reset",
-        "Removing nftables rules, routes, bridges and CNI configuration",
-    );
-    for unit in UNITS {
-        note(clean_up_after(unit, reset.bin_dir, layout));
-    }
-    note(plugin_link::remove(layout).map_err(Into::into));
-    note(crate::host::registries::remove(
-        reset.manager,
-        layout,
-        reset.cri_socket,
-    ));
-    if reset.manager == ServiceManager::Systemd && !layout.is_local() {
-        // Fails if the kubelet did not use the systemd cgroup driver.
-        _ = services::systemctl(&["stop", "kubepods.slice"]);
-        for dir in crate::io::files::entries(Path::new("/run/systemd/system.control")) {
-            if crate::io::files::name(&dir).starts_with("kubepods") {
-                note(remove_dir(&dir));
-            }
-        }
-    }
-    note(remove_cgroups(reset.cgroup_root, &our_pods));
-    report_kept_data(layout);
-    note(remove_files(reset));
-    if failed > 0 {
-        bail!("{failed} steps failed, see above");
-    }
-    println!(
-        "\nThe reset process does not clean your kubeconfig files and you must remove them manually.\n\
-         Please, check the contents of the $HOME/.kube/config file."
-    );
-    Ok(())
+    let settings = Settings::load(reset.layout).ok().flatten();
+    let mut procedure = procedure::Resetting::new(reset, settings.as_ref());
+    Engine::without_lock(&Machine, reset.layout, false)
+        .run(&mut procedure)
+        .await
 }
 
 /// Names the directories with users' data, and removes those that are empty.
@@ -169,8 +128,16 @@ pub fn clean_up_after(unit: &str, bin_dir: &Path, layout: &Layout) -> anyhow::Re
     if !matches!(unit, "kube-proxy" | "keelson-network") || !binary.exists() {
         return Ok(());
     }
-    let cni = (unit == "keelson-network").then(|| format!("--cni-conf-dir={}", layout.cni_conf().display()));
-    process::output(Command::new(binary).arg("--cleanup").args(cni)).map(drop)
+    let mut command = Command::new(binary);
+    command.arg("--cleanup");
+    if unit == "keelson-network" {
+        command.arg("--cni-conf-dir").arg(layout.cni_conf());
+        if neighbours::share_cni_state(layout) {
+            // There is nothing to remove at this path.
+            command.arg("--cni-state-dir").arg(layout.run().join("cni"));
+        }
+    }
+    process::output(&mut command).map(drop)
 }
 
 /// Removes the pod cgroups. It waits for this node's pods to exit and leaves those of other nodes on the host.
@@ -217,9 +184,6 @@ fn remove_empty(dir: &Path) {
 fn remove_files(reset: &Reset<'_>) -> anyhow::Result<()> {
     let layout = reset.layout;
     remove_container_logs(&layout.pod_logs())?;
-    let dirs = reset.directories();
-    say("reset", format!("Deleting contents of directories: {dirs:?}"));
-    dirs.iter().try_for_each(|dir| remove_dir(dir))?;
     scratch::remove_abandoned(&layout.store())?;
     if reset.keep_data {
         kept::save(layout)?;
@@ -257,10 +221,7 @@ fn remove_configuration(layout: &Layout, kubeconfigs: &[&str]) -> anyhow::Result
         .map(|name| layout.conf(name))
         .chain(addons)
         .chain(servers)
-        .chain(crate::engine::journal::paths(
-            &crate::operations::machine::Machine,
-            layout,
-        ))
+        .chain(crate::engine::journal::paths(&Machine, layout))
         .chain(others)
         .try_for_each(|file| remove_file(&file))?;
     if !layout.is_local() {
@@ -292,7 +253,7 @@ pub fn remove_node(manager: ServiceManager, layout: &Layout, created: &[PathBuf]
     created
         .iter()
         .chain(&[layout.kubelet(), layout.releases()])
-        .try_for_each(|dir| remove_dir(dir))?;
+        .try_for_each(|dir| mounts::remove_dir_except(dir, &precious::below(dir, layout, None)))?;
     remove_configuration(layout, &CONFS)
 }
 
@@ -362,5 +323,16 @@ mod tests {
         run(&reset(false)).await.unwrap();
         run(&reset(false)).await.unwrap();
         assert!(!there(layout.pki()) && !there(layout.store()) && !there(layout.conf("admin")));
+
+        write(layout.manifests().join("own.yaml"));
+        run(&reset(false)).await.unwrap();
+        assert!(there(layout.manifests()), "the directory holds no node");
+
+        files();
+        let kept = ["a.tar", "old/b.tar.gz.age", "linked/any"].map(|name| layout.store().join(name));
+        kept.iter().cloned().for_each(write);
+        std::os::unix::fs::symlink(layout.store().join("linked"), layout.backups()).unwrap();
+        run(&reset(false)).await.unwrap();
+        assert!(kept.into_iter().all(there) && !there(layout.store().join("member")));
     }
 }

@@ -1,18 +1,23 @@
 //! `kubeadm restore` and `reconnect`: a new control plane from a backup, and workers finding it.
 
+pub(crate) mod plan;
+
 use std::path::Path;
 
 use anyhow::{Context, ensure};
 
+use self::plan::{Facts, Step};
 use crate::commands::init;
+use crate::engine::{Engine, Plan, Procedure, Resume, journal};
 use crate::host::{services, store_client};
 use crate::io::output::{say, warn};
-use crate::io::process;
+use crate::io::{files, process};
 use crate::model::cluster::Cluster;
 use crate::model::servers::Servers;
 use crate::model::settings::{Node, Settings};
 use crate::model::store;
 use crate::operations::backup::Manifest;
+use crate::operations::machine::Machine;
 use crate::operations::{api, cluster, shared_keys};
 use crate::phases::{self, Run};
 use crate::render::units;
@@ -77,29 +82,73 @@ pub(crate) fn warn_about_gaps(manifest: &Manifest) {
 
 /// Makes this blank machine the only control node.
 pub async fn run(run: &mut Run, manifest: &Manifest, snapshot: &Path, command: &str) -> anyhow::Result<()> {
-    let layout = run.settings.layout.clone();
-    let blank = !layout.pki_file("ca.crt").exists() && !run.settings.store_dir().join("member").exists();
-    ensure!(
-        blank || run.options.resuming,
-        "this machine has cluster keys or store data: run 'kubeadm reset' first"
-    );
-    let selected = phases::select(
-        init::PHASES,
-        &[],
-        &["upload-certs", "addon/optional", "show-join-command"].map(str::to_owned),
-    )?;
-    let (checks, steps) = phases::split_preflight(&selected);
-    run.execute(checks).await?;
-    run.record(Some(command))?;
-    shared_keys::write(&run.settings, &manifest.keys)?;
-    if let Some(files) = &manifest.files {
-        files.restore(&manifest.settings.layout, &layout)?;
+    let engine = Engine::without_lock(&Machine, &run.settings.layout, run.options.dry_run);
+    engine
+        .run(&mut Restore {
+            run,
+            manifest,
+            snapshot,
+            mark: command,
+        })
+        .await
+}
+
+struct Restore<'a> {
+    run: &'a mut Run,
+    manifest: &'a Manifest,
+    snapshot: &'a Path,
+    /// Identifies the backup in the node's record until the restore has finished.
+    mark: &'a str,
+}
+
+impl Procedure<Machine> for Restore<'_> {
+    const NAME: &'static str = "restore";
+    const RESUME: Resume = Resume::Replan;
+    const BACK: Option<&'static str> = Some("kubeadm reset");
+
+    type Facts = Facts;
+    type Step = Step;
+
+    fn command(&self) -> String {
+        "kubeadm restore".to_owned()
     }
-    if services::present(&layout, &["kube-store"]).is_empty() {
-        say("restore", "Restoring the store");
-        restore_store(&run.settings, snapshot)?;
+
+    async fn observe(&mut self, host: &Machine) -> anyhow::Result<Facts> {
+        Ok(Facts::observe(
+            host,
+            &self.run.settings,
+            self.run.options.resuming,
+        ))
     }
-    run.execute(steps).await?;
+
+    fn plan(&self, facts: &Facts) -> anyhow::Result<Plan<Step>> {
+        Ok(plan::plan(facts)?)
+    }
+
+    async fn apply(&mut self, _: &Machine, step: &Step) -> anyhow::Result<()> {
+        let (run, manifest) = (&mut *self.run, self.manifest);
+        let skipped = ["upload-certs", "addon/optional", "show-join-command"].map(str::to_owned);
+        let selected = phases::select(init::PHASES, &[], &skipped)?;
+        let (checks, rest) = phases::split_preflight(&selected);
+        match step {
+            Step::Check => run.execute(checks).await,
+            Step::WriteKeys => {
+                run.record(Some(self.mark))?;
+                files::remove_file(&run.settings.layout.manifests_checksum())?;
+                shared_keys::write(&run.settings, &manifest.keys)
+            }
+            Step::RestoreStore => restore_store(&run.settings, self.snapshot),
+            Step::WriteFiles => manifest.files.as_ref().map_or(Ok(()), |files| {
+                files.restore(&manifest.settings.layout, &run.settings.layout)
+            }),
+            Step::StartNode => run.execute(rest).await,
+            Step::ForgetOtherControlNodes => forget_other_control_nodes(run).await,
+            Step::Finish => finish(run, manifest),
+        }
+    }
+}
+
+async fn forget_other_control_nodes(run: &Run) -> anyhow::Result<()> {
     let client = api::admin(&run.settings).await?;
     for name in cluster::control_nodes(&client)
         .await?
@@ -112,8 +161,14 @@ pub async fn run(run: &mut Run, manifest: &Manifest, snapshot: &Path, command: &
             format!("{name} is no longer a control node; remove its Node with 'kubectl delete node {name}'"),
         );
     }
-    run.record(None)?;
+    Ok(())
+}
+
+fn finish(run: &mut Run, manifest: &Manifest) -> anyhow::Result<()> {
     crate::operations::compression::enable(&run.settings);
+    // A finished restore refuses to run again, so it could not remove its journal later.
+    files::remove_file(&journal::path(&run.settings.layout, Restore::NAME))?;
+    run.record(None)?;
     let endpoint = run.settings.endpoint();
     say(
         "restore",

@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, ensure};
+use futures::StreamExt;
 use hyper_util::rt::TokioIo;
 use keelson_proto::cri::v1 as pb;
 use keelson_proto::cri::v1::image_service_client::ImageServiceClient;
@@ -11,8 +12,10 @@ use keelson_proto::cri::v1::runtime_service_client::RuntimeServiceClient;
 use tokio::net::UnixStream;
 use tonic::transport::{Channel, Endpoint};
 
-/// How long one pod may take to stop.
-const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+/// Removing pods is given up when none has gone for this long.
+const STALL_LIMIT: Duration = Duration::from_secs(30);
+/// High, because the runtime stops the containers even if the network plugin then hangs.
+const PARALLEL_REMOVALS_MAX: usize = 256;
 /// How long a runtime may take to start.
 const START_LIMIT: Duration = Duration::from_secs(30);
 /// How long a container may take to exit before it is killed.
@@ -22,6 +25,11 @@ const STATUS_LIMIT: Duration = Duration::from_secs(5);
 const ATTEMPTS: u32 = 5;
 /// The maximum response size.
 const MESSAGE_BYTES_MAX: usize = 16 << 20;
+
+/// All containers have stopped, but their pods remain, usually because a network plugin fails.
+#[derive(Debug, thiserror::Error)]
+#[error("{0} pods are stopped but not removed; a reboot removes their network interfaces: {1:#}")]
+pub(crate) struct SandboxesLeft(usize, anyhow::Error);
 
 /// Removes all pods and returns their UIDs. A missing socket means no pods.
 pub async fn remove_pods(socket: &str) -> anyhow::Result<Vec<String>> {
@@ -36,26 +44,38 @@ pub async fn remove_pods(socket: &str) -> anyhow::Result<Vec<String>> {
         .context("list the runtime's pods")?
         .into_inner()
         .items;
-    let mut left = Vec::new();
-    for sandbox in &listed {
-        if let Err(error) = remove_pod(&mut runtime, &sandbox.id).await {
-            let name = sandbox
-                .metadata
-                .as_ref()
-                .map(|pod| format!("{}/{}", pod.namespace, pod.name));
-            left.push(format!(
-                "{}: {error:#}",
-                name.unwrap_or_else(|| sandbox.id.clone())
-            ));
+    // A network plugin's own pods must outlive the others.
+    let is_system = |pod: &&pb::PodSandbox| {
+        pod.metadata
+            .as_ref()
+            .is_some_and(|pod| pod.namespace.ends_with("-system"))
+    };
+    let (last, first): (Vec<_>, Vec<_>) = listed.iter().partition(is_system);
+    let (mut left, mut cause) = (listed.len(), anyhow::anyhow!("the runtime does not finish"));
+    for group in [first, last] {
+        let removals = Vec::from_iter(group.iter().map(|pod| remove_pod(runtime.clone(), &pod.id)));
+        let mut outcomes = futures::stream::iter(removals).buffer_unordered(PARALLEL_REMOVALS_MAX);
+        while let Ok(Some(outcome)) = tokio::time::timeout(STALL_LIMIT, outcomes.next()).await {
+            match outcome {
+                Ok(()) => left -= 1,
+                Err(error) => cause = error,
+            }
         }
     }
-    if !left.is_empty() {
-        bail!(
-            "failed to remove {} of {} pods: {}",
-            left.len(),
-            listed.len(),
-            left.join("; ")
+    if left > 0 {
+        let containers = runtime.list_containers(pb::ListContainersRequest::default());
+        let containers = tokio::time::timeout(STALL_LIMIT, containers)
+            .await??
+            .into_inner()
+            .containers;
+        ensure!(
+            containers
+                .iter()
+                .all(|one| one.state() != pb::ContainerState::ContainerRunning),
+            "failed to remove {left} of {} pods: {cause:#}",
+            listed.len()
         );
+        return Err(SandboxesLeft(left, cause).into());
     }
     let uids = listed
         .into_iter()
@@ -231,10 +251,10 @@ async fn channel(endpoint: Endpoint, path: PathBuf) -> anyhow::Result<Channel> {
         .context("connect to the container runtime")
 }
 
-async fn remove_pod(runtime: &mut RuntimeServiceClient<Channel>, id: &str) -> anyhow::Result<()> {
+async fn remove_pod(mut runtime: RuntimeServiceClient<Channel>, id: &str) -> anyhow::Result<()> {
     let mut attempt = 1;
     loop {
-        match remove_once(runtime, id).await {
+        match remove_once(&mut runtime, id).await {
             Err(_) if attempt < ATTEMPTS => attempt += 1,
             outcome => return outcome,
         }
@@ -245,10 +265,7 @@ async fn remove_once(runtime: &mut RuntimeServiceClient<Channel>, id: &str) -> a
     let stop = pb::StopPodSandboxRequest {
         pod_sandbox_id: id.to_owned(),
     };
-    tokio::time::timeout(STOP_TIMEOUT, runtime.stop_pod_sandbox(stop))
-        .await
-        .with_context(|| format!("not stopped after {} s", STOP_TIMEOUT.as_secs()))?
-        .context("stop the sandbox")?;
+    runtime.stop_pod_sandbox(stop).await.context("stop the sandbox")?;
     let remove = pb::RemovePodSandboxRequest {
         pod_sandbox_id: id.to_owned(),
     };

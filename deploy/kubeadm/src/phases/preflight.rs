@@ -169,11 +169,12 @@ pub async fn components(run: &Run) -> Vec<Failure> {
         return failures;
     }
     failures.extend(ports(settings));
+    let kept = crate::host::precious::below(&store, &settings.layout, Some(settings));
     if settings.has_store()
         && !settings.layout.is_local()
         && files::entries(&store)
             .iter()
-            .any(|entry| !entry.ends_with("lost+found"))
+            .any(|entry| !entry.ends_with("lost+found") && !kept.iter().any(|path| path.starts_with(entry)))
     {
         failures.push(Failure::new(
             path_name("DirAvailable", &store),

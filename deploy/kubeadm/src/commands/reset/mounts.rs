@@ -22,18 +22,36 @@ pub fn unmount_below(dir: &Path) -> anyhow::Result<()> {
 
 /// Deletes a directory's contents, and the directory unless it is a mount point.
 pub fn remove_dir(dir: &Path) -> anyhow::Result<()> {
-    remove_unless_mounted(dir, &std::fs::read(MOUNT_TABLE)?)
+    remove_dir_except(dir, &[])
 }
 
-fn remove_unless_mounted(dir: &Path, table: &[u8]) -> anyhow::Result<()> {
-    if let Some(mount) = mounts_below(dir, table).first() {
+/// As [`remove_dir`], but leaves the paths in `except`, which begin with `dir`.
+pub(super) fn remove_dir_except(dir: &Path, except: &[PathBuf]) -> anyhow::Result<()> {
+    remove_unless_mounted(dir, except, &std::fs::read(MOUNT_TABLE)?)
+}
+
+fn remove_unless_mounted(dir: &Path, except: &[PathBuf], table: &[u8]) -> anyhow::Result<()> {
+    let is_kept = |mount: &Path| {
+        except
+            .iter()
+            .flat_map(|path| path.canonicalize())
+            .any(|path| mount.starts_with(path))
+    };
+    if let Some(mount) = mounts_below(dir, table).iter().find(|mount| !is_kept(mount)) {
         bail!(
             "not deleting {}: {} is still mounted",
             dir.display(),
             mount.display()
         );
     }
-    for path in files::entries(dir) {
+    for path in files::entries(dir)
+        .into_iter()
+        .filter(|path| !except.contains(path))
+    {
+        if except.iter().any(|kept| kept.starts_with(&path)) {
+            remove_unless_mounted(&path, except, table)?;
+            continue;
+        }
         let removed = if path.is_dir() && !path.is_symlink() {
             std::fs::remove_dir_all(&path)
         } else {
@@ -83,13 +101,13 @@ mod tests {
             root.path().display()
         );
         assert!(
-            remove_unless_mounted(&dir, table.as_bytes())
+            remove_unless_mounted(&dir, &[], table.as_bytes())
                 .unwrap_err()
                 .to_string()
                 .contains("still mounted")
         );
         assert!(data.exists());
-        remove_unless_mounted(&dir, b"").unwrap();
+        remove_unless_mounted(&dir, &[], b"").unwrap();
         assert!(!dir.exists());
     }
 }
