@@ -22,6 +22,12 @@ dir=$(realpath -ms "$dir")
 bin=$(binaries)
 socket=$dir/run/containerd/containerd.sock
 [ -d "$dir" ] || { say "nothing at $dir"; exit 0; }
+[ -e "$dir/keelson-node.json" ] || [ -e "$dir/keelson-kept.json" ] || [ -e "$dir/log/crun.log" ] || [ -e "$dir/log/kubeadm.log" ] ||
+    { say "$dir holds no local cluster; nothing was removed"; exit 0; }
+
+# What up.sh and the node create. The log goes last, because it marks the directory as a cluster's.
+own=(backups cluster-manifests cni containerd hardened image-archives images kubelet local-storage nodes run units
+    bin/{crun,kubeadm,kubectl} log)
 
 # Shims of this runtime that outlived it, known by the socket on their command line.
 end_shims() {
@@ -34,8 +40,10 @@ end_shims() {
 }
 
 remove_mounts() {
-    local at
-    awk -v dir="$(realpath "$dir")/" 'index($2, dir) == 1 {print $2}' /proc/self/mounts | sort -r | while read -r at; do
+    local name at
+    for name in "${own[@]}"; do
+        awk -v dir="$(realpath "$dir")/$name/" 'index($2 "/", dir) == 1 {print $2}' /proc/self/mounts
+    done | sort -r | while read -r at; do
         umount -l "$at" || true
     done
 }
@@ -43,7 +51,12 @@ remove_mounts() {
 [ -x "$bin/kubeadm" ] || bin=$(dirname "$(readlink "$dir/bin/kubeadm" || echo "$bin/kubeadm")")
 [ -x "$bin/kubeadm" ] || fail "$bin/kubeadm is missing: it is needed to take the cluster apart"
 say "stopping the components and removing pods, rules, network and mounts"
-for name in $(workers); do stop_worker "$name"; done
+# The workers' namespaces and network have the same names in every cluster.
+shared=no
+! other_cluster_runs || shared=yes
+for name in $(workers); do
+    if [ $shared = no ] || worker_pid "$name" > /dev/null; then stop_worker "$name"; fi
+done
 keep_data=()
 [ $keep = no ] || keep_data=(--keep-data)
 "$bin/kubeadm" reset --force --state-dir "$dir" --service-manager supervisor "${keep_data[@]}" > /dev/null ||
@@ -51,14 +64,16 @@ keep_data=()
 end_shims
 wait_for 10 "the cluster's processes end" all_ended
 remove_mounts
-! has_lan || lan_down
+! has_lan || [ $shared = yes ] || lan_down
 # up.sh moves the cluster to another address through this script, also while that unit runs it.
 ! can_autostart || [ -n "${KEELSON_MOVING:-}" ] || disable_autostart --now
-rm -rf "$dir/run" "$dir/cni" "$dir/kubelet" "$dir/units" "$dir/log/pods"
+rm -rf --one-file-system "$dir/run" "$dir/cni" "$dir/units"
 [ "$(readlink $current_link)" != "$dir" ] || rm $current_link
 if [ $keep = no ]; then
     "$repo/deploy/kubectl/link.sh" remove "$dir/bin/kubectl"
     [ "$(readlink /usr/local/bin/kubeadm)" != "$dir/bin/kubeadm" ] || rm /usr/local/bin/kubeadm
-    rm -rf "$dir"
+    (cd "$dir" && rm -rf --one-file-system "${own[@]}")
+    rmdir "$dir/bin" "$dir" 2> /dev/null || true
+    [ ! -d "$dir" ] || say "keeping $dir with what the cluster did not create: $(find "$dir/" -mindepth 1 -maxdepth 1 -printf '%f ')"
 fi
 say "the cluster is gone"

@@ -99,7 +99,7 @@ provide_kubectl() {
 # Lets kubeadm find this cluster. A cluster in the default directory also puts kubeadm on the PATH, if there is none.
 provide_kubeadm() {
     mkdir -p "$dir/bin"
-    ln -sfn "$dir" $current_link
+    other_cluster_runs || ln -sfn "$dir" $current_link
     ln -sfn "$(realpath "$bin")/kubeadm" "$dir/bin/kubeadm"
     [ "$dir" != $default_dir ] || PATH=${PATH#"$dir/bin:"} command -v kubeadm > /dev/null ||
         ln -sfn "$dir/bin/kubeadm" /usr/local/bin/kubeadm || echo "warning: kubeadm is not on the PATH; it is $dir/bin/kubeadm" >&2
@@ -266,7 +266,7 @@ start_cluster() {
     import_images "$dir" &
     local importing=$!
     "$bin/kubeadm" init --skip-token-print --state-dir "$dir" --service-manager supervisor --node-name "$node" --skip-phases "$skip" \
-        "${address[@]}" "${addons[@]}" > "$dir/log/kubeadm.log" 2>&1 || { tail -5 "$dir/log/kubeadm.log" >&2; fail "kubeadm init failed"; }
+        "${address[@]}" "${addons[@]}" > "$dir/log/kubeadm.log" 2>&1 || { tail -5 "$dir/log/kubeadm.log" >&2; kill $importing 2> /dev/null || true; fail "kubeadm init failed"; }
     grep '^warning' "$dir/log/kubeadm.log" >&2 || true
     wait $importing || fail "the images could not be imported"
     say "the control plane is up"

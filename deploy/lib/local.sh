@@ -44,4 +44,15 @@ all_ended() {
     done
 }
 
+# Whether another directory's node runs in this network namespace.
+other_cluster_runs() {
+    local proc conf
+    for proc in /proc/[0-9]*; do
+        if [ ! "$proc/ns/net" -ef /proc/self/ns/net ] || ! grep -qsx kubelet "$proc/comm"; then continue; fi
+        conf=$({ tr '\0' '\n' < "$proc/cmdline"; } 2> /dev/null | sed -n 's/^--kubeconfig=//p')
+        [ -z "$conf" ] || [ "${conf%/*}" -ef "$dir" ] || return 0
+    done
+    return 1
+}
+
 as_root() { [ "$(id -u)" = 0 ] || fail "run as root: containers, mounts and nftables need it"; }

@@ -49,6 +49,16 @@ up
 run_pods
 kept=$(kubectl get namespace default -o jsonpath='{.metadata.uid}')
 say "a cluster runs pods"
+mkdir "$work/other"
+touch "$work/other/notes"
+"$deploy/down.sh" --dir "$work/other" > /dev/null
+if "$deploy/up.sh" --dir "$work/other" --no-build --no-sample > /dev/null 2>&1; then echo "two clusters started"; exit 1; fi
+bridge=$(cat /sys/class/net/cni0/ifindex)
+"$deploy/down.sh" --dir "$work/other" > /dev/null
+[ "$(cat /sys/class/net/cni0/ifindex)" = "$bridge" ]
+[ -e "/var/lib/cni/networks/keelson/$(kubectl get pod everything -o jsonpath='{.status.podIP}')" ]
+[ "$(ls -A "$work/other")" = notes ]
+say "removing a second cluster leaves the first one's network, and files that are not its own"
 down --keep-data
 if grep 'did not stop in time' "$dir/log/supervisor.log"; then exit 1; fi
 nothing_is_left "down.sh --keep-data"
@@ -57,7 +67,7 @@ up
 kubectl wait --for=condition=Ready pod/everything --timeout=60s > /dev/null
 say "the same cluster is back"
 down
-[ ! -e "$dir/admin.conf" ] || { echo "down.sh left $dir/admin.conf"; exit 1; }
+[ ! -e "$dir" ] || { cat "$work/down.log"; exit 1; }
 nothing_is_left "down.sh"
 up
 run_pods
