@@ -1,0 +1,139 @@
+#!/usr/bin/env bash
+# No command loses data or settings: a partial configuration, an unmounted manifests directory, restores with and
+# without the operator's files, and a reset under a pod network that needs the API.
+#   data.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
+# OLD_BIN names the programs of 0.3.0, to make the backup without files; otherwise they are cut out of a new one.
+# shellcheck disable=SC2317
+set -euo pipefail
+here=$(dirname "$(realpath "$0")")
+suite=data bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
+# shellcheck source=tests/system/machines/cluster.sh
+. "$here/cluster.sh"
+manifests=/etc/kubernetes/cluster-manifests shared=/usr/local/bin vip=10.98.7.100
+
+namespaces() { printf -- '---\n{apiVersion: v1, kind: Namespace, metadata: {name: %s}}\n' "$@"; }
+events() { k get events --field-selector "reason=$1" -o jsonpath='{.items[*].message}'; }
+volume_has_data() { shows private/file find "$work/worker/var/lib/keelson/local-storage"; }
+
+# Pruning a new namespace shows that the agent has handled everything before it.
+only_requested_pruning() {
+    namespaces "$1" > "$work/one$manifests/marker.prune.yaml"
+    until_true 120 "the agent applies a file" k get namespace "$1"
+    rm "$work/one$manifests/marker.prune.yaml"
+    until_true 120 "and prunes it on request" shows "Namespace $1" events ManifestPruned
+    equals Active k get namespace shop -o jsonpath='{.status.phase}'
+    volume_has_data
+}
+
+start_cluster() {
+    prepare_machines
+    mkdir -p "$programs"
+    cp -a "$bin"/{kube*,keelson-*,cluster-dns} "$programs/"
+    new_machine one 1
+    new_machine worker 2
+    import_image worker pause
+    mkdir -p "$work/one$manifests"
+    namespaces shop > "$work/one$manifests/shop.prune.yaml"
+    quietly machine one kubeadm init --token $token --virtual-ip $vip --addons local-storage --hardened
+    echo '# edited' >> "$work/one/etc/kubernetes/hardened/audit-policy.yaml"
+    use_admin_of one
+    quietly join worker $vip
+    until_true 120 "the namespace exists" k apply -n shop -f "$here/claim.yaml"
+    until_true 180 "a pod has written to its volume" volume_has_data
+}
+
+partial_configuration_keeps_the_rest() {
+    local command
+    cat > "$programs/change.yaml" << END
+apiVersion: kubeadm.keelson.io/v1alpha1
+kind: KeelsonConfiguration
+backup: {interval: 1h, keep: 24, directory: /var/lib/etcd/backups}
+---
+apiVersion: kubeadm.k8s.io/v1beta4
+kind: ClusterConfiguration
+apiServer: {extraArgs: [{name: event-ttl, value: 4h}]}
+END
+    healthy one
+    fails_with "remove virtualIP $vip" machine one kubeadm upgrade cluster --dry-run --replace --config $shared/change.yaml
+    for command in plan 'apply --dry-run' 'cluster --dry-run' 'cluster --yes'; do
+        quietly machine one sh -c "kubeadm upgrade $command --config $shared/change.yaml"
+        shows 'KeelsonConfiguration.backup.keep: (unset) -> 24' cat "$work/output"
+        equals 4 grep -c ' -> ' "$work/output"
+    done
+    until_true 60 "the virtual IP still answers" shows 'keep: 24' k get configmap -n kube-system kubeadm-config -o yaml
+    equals 2 grep -cE -e '--(event-ttl|audit-policy-file)=' "$work/one/etc/systemd/system/kube-apiserver.service"
+    shows 'Settings that change: none' machine worker kubeadm upgrade plan
+}
+
+take_backups() {
+    quietly machine one kubeadm backup /root/new.tar
+    if [ -n "${OLD_BIN:-}" ]; then
+        cp -L "$OLD_BIN"/{kubeadm,kube-store} "$work/one/root/"
+        quietly machine one /root/kubeadm backup /root/old.tar
+        shows Verified machine one /root/kubeadm restore --dry-run /root/new.tar
+    else
+        (
+            cd "$work/one/root"
+            tar -xf new.tar snapshot.db
+            tar -xOf new.tar cluster.json > whole.json
+            jq 'del(.files)' whole.json > cluster.json
+            sha256sum cluster.json snapshot.db > SHA256SUMS
+            tar -cf old.tar SHA256SUMS cluster.json snapshot.db
+        )
+    fi
+    cp "$work/one/root"/{old,new}.tar "$programs/"
+}
+
+unmounted_directory_prunes_nothing() {
+    machine one mount -t tmpfs -o mode=700 tmpfs $manifests
+    namespaces mounted | machine one tee $manifests/mounted.prune.yaml > /dev/null
+    machine one systemctl restart keelson-agent
+    until_true 120 "a mount hides the files" shows 'Namespace shop' events ManifestKept
+    machine one umount $manifests
+    until_true 120 "and is taken away" shows 'Namespace mounted' events ManifestKept
+    only_requested_pruning first
+}
+
+blank_machine_is_restored_without_files() {
+    machine_off one
+    umount "$work/one"
+    rm -rf "$work/one.files"
+    new_machine one 1
+    quietly machine one kubeadm restore $shared/old.tar
+    until_true 120 "the agent starts" test -d "$work/one$manifests"
+    only_requested_pruning second
+    shows 'Namespace shop' events ManifestKept
+}
+
+reset_keeps_backups_and_releases_pods_through_the_api() {
+    local conf=$work/one/etc/cni/net.d/10-keelson.conflist backup
+    install /dev/stdin "$work/one/usr/lib/cni/needs-api" << 'END'
+#!/bin/bash
+case $CNI_COMMAND in
+    DEL) timeout 3 bash -c ': > /dev/tcp/10.96.0.1/443' && touch /root/released ;;
+    *) echo '{"cniVersion": "1.0.0", "supportedVersions": ["0.4.0", "1.0.0"]}' ;;
+esac
+END
+    import_image one pause
+    quietly k run held --image keelson.local/web:1 --overrides '{"spec": {"nodeName": "one"}}'
+    quietly k wait --for=condition=Ready pod/held --timeout=120s
+    jq '.plugins += [{type: "needs-api"}]' "$conf" > "$work/conf"
+    cp "$work/conf" "$conf"
+    backup=$(machine one kubeadm backup)
+    quietly machine one kubeadm reset --force
+    machine one ls /root/released "$backup"
+    equals '' machine one ctr -n k8s.io containers list -q
+}
+
+restore_brings_the_files_back() {
+    rm -r "$work/one/etc/kubernetes"
+    shows "Restored $manifests/shop.prune.yaml" machine one kubeadm restore $shared/new.tar
+    shows '# edited' cat "$work/one/etc/kubernetes/hardened/audit-policy.yaml"
+    only_requested_pruning third
+    healthy one
+    rm "$work/one$manifests/shop.prune.yaml"
+    until_true 120 "a restored file still prunes on request" shows 'Namespace shop' events ManifestPruned
+}
+
+run_steps start_cluster partial_configuration_keeps_the_rest take_backups unmounted_directory_prunes_nothing \
+    blank_machine_is_restored_without_files reset_keeps_backups_and_releases_pods_through_the_api restore_brings_the_files_back
