@@ -99,8 +99,11 @@ impl NodeFiles {
                 if path.starts_with(new.cluster_manifests()) {
                     files::create_private_dir(&new.cluster_manifests())?;
                 }
-                files::replace(&path, file.mode & 0o755, |out| Ok(out.write_all(&bytes)?))?;
-                say("restore", format!("Restored {name}"));
+                // A read-only directory must not make the whole backup useless.
+                match files::replace(&path, file.mode & 0o755, |out| Ok(out.write_all(&bytes)?)) {
+                    Ok(()) => say("restore", format!("Restored {name}")),
+                    Err(error) => warn(format!("a file is not restored: {error:#}")),
+                }
             } else if !path.is_file() || files::read_at_most(&path, FILE_BYTES_MAX).ok() != Some(bytes) {
                 warn(format!(
                     "keeping this machine's {name}, which differs from the backup's"
