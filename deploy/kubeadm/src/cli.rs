@@ -299,4 +299,17 @@ mod tests {
         let error = kubeadm(dir.path(), "certs generate-csr").await.unwrap_err();
         assert!(error.to_string().contains("already exists"));
     }
+
+    #[tokio::test]
+    async fn repeated_init_keeps_the_configuration() {
+        let dir = tempfile::tempdir().unwrap();
+        let all = Vec::from_iter(crate::commands::init::PHASES.iter().map(|phase| phase.name)).join(",");
+        for flag in ["--service-dns-domain=own.example", "--skip-token-print"] {
+            kubeadm(dir.path(), &format!("init {flag} --skip-phases={all}"))
+                .await
+                .unwrap();
+        }
+        let record = std::fs::read_to_string(dir.path().join("keelson-node.json")).unwrap();
+        assert!(record.contains("own.example"));
+    }
 }

@@ -74,7 +74,12 @@ pub async fn run(args: InitArgs) -> anyhow::Result<()> {
         .transpose()?;
     let kept = whole.then(|| kept::load(&paths.layout())).transpose()?.flatten();
     let base = match whole {
-        true => kept.as_ref().map(kept::base).transpose()?,
+        true => {
+            // deploy/up.sh runs init again on its cluster, which must keep what was configured since.
+            let own = Settings::load(&paths.layout())?
+                .filter(|own| own.node.control_plane && own.unfinished.is_none());
+            kept.as_ref().or(own.as_ref()).map(kept::base).transpose()?
+        }
         false => paths.existing()?,
     };
     let is_new = whole || base.is_none();
