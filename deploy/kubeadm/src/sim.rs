@@ -10,6 +10,7 @@ mod host;
 mod invariants;
 mod machine;
 mod manifests;
+mod recovery;
 mod repair_host;
 mod service;
 mod setup;

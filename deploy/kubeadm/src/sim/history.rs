@@ -135,7 +135,8 @@ impl History {
                     .clone()
                     .filter(|_| !self.world.has_external_etcd)
                 {
-                    self.world.restore(&backup);
+                    let fault = self.fault(25);
+                    self.world.restore(&backup, self.random.random(), fault);
                 }
             }
             Event::AddManifest => {
@@ -260,14 +261,9 @@ impl History {
         self.command(node, command);
     }
 
-    fn command(&mut self, node: usize, command: Command) {
-        let at = self.random.random_range(
-            0..if matches!(command, Command::Upgrade(..)) {
-                70
-            } else {
-                35
-            },
-        );
+    /// A fault within this number of changes, or none.
+    fn fault(&mut self, changes: u32) -> Fault {
+        let at = self.random.random_range(0..changes);
         let faults = [
             Fault::None,
             Fault::Kill(at),
@@ -275,7 +271,15 @@ impl History {
             Fault::Error(at),
             Fault::DiskFull(at),
         ];
-        let fault = self.pick(&faults);
+        self.pick(&faults)
+    }
+
+    fn command(&mut self, node: usize, command: Command) {
+        let fault = self.fault(if matches!(command, Command::Upgrade(..)) {
+            70
+        } else {
+            35
+        });
         if self.random.random_bool(0.1) {
             self.world.dry_run(node, command)
         } else {

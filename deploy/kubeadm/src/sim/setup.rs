@@ -10,6 +10,7 @@ use serde_json::json;
 use super::host::{Fault, SimHost};
 use super::invariants::leaves;
 use super::machine::Machine;
+use super::recovery::Restore;
 use super::store::Data;
 use super::world::World;
 use crate::certificates::{kubeconfig, pki};
@@ -43,8 +44,8 @@ pub(super) struct Starts(BTreeMap<(Kind, u8), World>);
 pub(super) struct Backup {
     settings: Settings,
     servers: Servers,
-    data: Rc<Data>,
-    manifests: Vec<(PathBuf, String)>,
+    pub data: Rc<Data>,
+    pub manifests: Vec<(PathBuf, String)>,
 }
 
 impl Starts {
@@ -134,7 +135,7 @@ pub(super) fn adoption(settings: &Settings) -> Adoption {
     .unwrap()
 }
 
-fn write_credentials(machine: &mut Machine, settings: &Settings, public_key_mode: u32) {
+pub(super) fn write_credentials(machine: &mut Machine, settings: &Settings, public_key_mode: u32) {
     let layout = &settings.layout;
     let leaves = pki::leaves(settings).unwrap();
     let names = leaves.iter().map(|leaf| leaf.file);
@@ -187,7 +188,7 @@ impl Data {
 }
 
 impl World {
-    fn install(&mut self, node: usize, settings: &Settings) {
+    pub fn install(&mut self, node: usize, settings: &Settings) {
         let host = SimHost::new(self, node, Fault::None);
         for unit in units::of(settings).unwrap() {
             host.install(settings, &unit).unwrap();
@@ -195,7 +196,7 @@ impl World {
         }
     }
 
-    fn record(&mut self, node: usize, settings: &Settings) {
+    pub fn record(&mut self, node: usize, settings: &Settings) {
         let host = SimHost::new(self, node, Fault::None);
         host.save_settings(settings).unwrap();
         host.save_servers(&settings.layout, &Servers::new(settings, &Default::default()))
@@ -251,9 +252,15 @@ impl World {
         Ok(path)
     }
 
-    /// Loses every control node, and restores the backup on a blank machine with the name of the one that took it.
-    pub fn restore(&mut self, backup: &Backup) {
-        self.lose(&self.control_nodes());
+    /// Restores a backup under the name of the node that took it, and loses the other control nodes. The machine is
+    /// a blank one, or that node after a reset if `reuses` is set and it is still there.
+    pub fn restore(&mut self, backup: &Backup, reuses: bool, fault: Fault) {
+        let is_reusable = |node: &usize| {
+            let machine = &self.machines[*node];
+            reuses && machine.is_on && machine.address == backup.settings.node.address
+        };
+        let (reused, lost): (Vec<_>, Vec<_>) = self.control_nodes().into_iter().partition(is_reusable);
+        self.lose(&lost);
         let mut settings = backup.settings.clone();
         let manifest: Manifest = serde_json::from_value(json!({
             "format": 1, "settings": settings, "servers": backup.servers, "keys": {},
@@ -262,27 +269,21 @@ impl World {
         settings.cluster = restore::cluster_of(&manifest);
         settings.node.initial_cluster = None;
         settings.bin_dir = settings.layout.releases().join("first");
-        let mut machine = Machine::blank(
-            settings.node.name.clone(),
-            settings.node.address,
-            true,
+        let (node, id) = (
+            reused.first().copied().unwrap_or(self.machines.len()),
             self.next_id(),
         );
-        write_credentials(&mut machine, &settings, 0o644);
-        for (path, text) in &backup.manifests {
-            machine.write(path, text, 0o600);
+        if reused.is_empty() {
+            self.machines.push(Machine::blank(
+                settings.node.name.clone(),
+                settings.node.address,
+                true,
+                id,
+            ));
+        } else {
+            self.reset(node, fault);
         }
-        let node = self.machines.len();
-        self.machines.push(machine);
-        self.store_id = self.found_store(node, backup.data.clone());
-        self.expected.objects = backup.data.objects.clone();
-        self.commit(self.store_id, |data| {
-            data.control_nodes.clear();
-            data.upload(&settings);
-        });
-        self.install(node, &settings);
-        self.record(node, &settings);
-        self.outcomes.push("restore: done".to_owned());
+        self.complete(node, &mut Restore { settings, backup }, fault);
     }
 
     pub fn lose(&mut self, nodes: &[usize]) {
