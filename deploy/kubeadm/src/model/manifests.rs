@@ -318,9 +318,16 @@ mod tests {
 
     #[test]
     fn distrusted_record_prunes_only_what_a_file_has_confirmed() {
-        let object = |name| serde_json::json!({"apiVersion": "v1", "kind": "Namespace", "name": name, "uid": name, "seen_in": "here"});
+        let object = |name| {
+            serde_json::json!({
+                "apiVersion": "v1", "kind": "Namespace", "name": name, "uid": name, "seen_in": "here",
+            })
+        };
         let stored = serde_json::json!({
-            "files": {"a.prune.yaml": {"objects": [object("a"), object("b")]}, "c.prune.yaml": {"objects": [object("c")]}},
+            "files": {
+                "a.prune.yaml": {"objects": [object("a"), object("b")]},
+                "c.prune.yaml": {"objects": [object("c")]},
+            },
             "removed": [object("d")],
         });
         let mut record: Record = serde_json::from_value(stored).unwrap();

@@ -357,7 +357,8 @@ proxy: {url: "http://u:hunter2@p.example:3128", noProxy: [z.example]}"#;
 
     #[test]
     fn wildcard_mirrors_serve_registries_without_their_own() {
-        let text = "registries: {'*': {mirrors: [all.example]}, a.example: {plainHTTP: true}, b.example: {mirrors: [c]}}";
+        let text = "registries: {'*': {mirrors: [all.example]}, a.example: {plainHTTP: true}, \
+                    b.example: {mirrors: [c]}}";
         let setting = parse(text).unwrap();
         let found = Containerd {
             command: Vec::new(),
