@@ -5,99 +5,99 @@ upstreamFlags:
   - --feature-gates=SELinuxMount=true
 
 wording:
-  # After an immutability error, upstream prints a diff of its internal Go structs, and Keelson the changed fields.
   - reason: wording
+    why: 'After an immutability error, upstream prints a diff of its internal Go structs, and Keelson the changed fields.'
+    at: ''
     upstream: 'Forbidden: (pod updates may not change|spec(\.persistentvolumesource)? is immutable after creation)'
-    remove: '(?s)(previously negative\)|for bound claims|immutable after creation)\n.*'
-  # Upstream quotes a rejected struct in its internal Go form, Keelson in its API form.
-  - {reason: wording, upstream: 'must be an allocated device in the claim$', remove: 'value: .*: must be'}
-  - {reason: wording, upstream: '^\w+: \S+ (Invalid|Duplicate|Unsupported) value: (\[?\{"[A-Z]|\{.*,"Spec":\{)'}
-  # The order of fields in a quoted selector or patch result.
-  - {reason: wording, upstream: '^\w+: \S+ Invalid value: \{"matchLabels":'}
-  - {reason: wording, upstream: '^\w+: patch: Invalid value: "(\{|map\[)', remove: 'value: "(\{|map\[).*[\]}]"'}
-  # An empty list or map is quoted as null.
-  - {reason: wording, upstream: '^\w+: \S+ (Invalid|Unsupported) value: (\{\}|\[\]|null)', remove: ' value: (\{\}|\[\]|null)'}
-  # In a dry run, upstream names a storage key without its prefix.
-  - {reason: wording, upstream: 'Code: 4, Key: /', remove: 'Code: 4, Key: (/registry)?'}
-  # The random suffix after an invalid generateName.
-  - {reason: wording, upstream: 'Not Valid%[a-z0-9]{5}', remove: 'Not Valid%[a-z0-9]{5}'}
-  # The error names 262144 bytes, although the limit is 1024.
-  - {reason: upstream-bug, upstream: 'tachError.message: Too long: may not be more than 262144', remove: '262144|1024'}
-  # A status cannot hold a 32-bit UID. Fixed after 1.36.
-  - {reason: upstream-bug, upstream: 'user\.linux\.uid: .* between 0 and 2147483647', remove: 'between 0 and \d+'}
+    ignore: '(?s)(previously negative\)|for bound claims|immutable after creation)\n.*'
+  - {reason: wording, why: &why1 'Upstream quotes a rejected struct in its internal Go form, Keelson in its API form.',
+     at: '', upstream: 'must be an allocated device in the claim$', ignore: 'value: .*: must be'}
+  - {reason: wording, why: *why1, at: '', upstream: '^\w+: \S+ (Invalid|Duplicate|Unsupported) value: (\[?\{"[A-Z]|\{.*,"Spec":\{)'}
+  - {reason: wording, why: &why2 'The order of fields in a quoted selector or patch result.',
+     at: '', upstream: '^\w+: \S+ Invalid value: \{"matchLabels":'}
+  - {reason: wording, why: *why2, at: '', upstream: '^\w+: patch: Invalid value: "(\{|map\[)', ignore: 'value: "(\{|map\[).*[\]}]"'}
+  - {reason: wording, why: 'An empty list or map is quoted as null.',
+     at: '', upstream: '^\w+: \S+ (Invalid|Unsupported) value: (\{\}|\[\]|null)', ignore: ' value: (\{\}|\[\]|null)'}
+  - {reason: wording, why: 'In a dry run, upstream names a storage key without its prefix.',
+     at: '', upstream: 'Code: 4, Key: /', ignore: 'Code: 4, Key: (/registry)?'}
+  - {reason: wording, why: 'The random suffix after an invalid generateName.',
+     at: '', upstream: 'Not Valid%[a-z0-9]{5}', ignore: 'Not Valid%[a-z0-9]{5}'}
+  - {reason: upstream-bug, why: 'The error names 262144 bytes, although the limit is 1024.',
+     at: '', upstream: 'tachError.message: Too long: may not be more than 262144', ignore: '262144|1024'}
+  - {reason: upstream-bug, why: 'A status cannot hold a 32-bit UID. Fixed after 1.36.',
+     at: '', upstream: 'user\.linux\.uid: .* between 0 and 2147483647', ignore: 'between 0 and \d+'}
 
 differences:
-  # Both drop the field. Keelson says so.
   - reason: wording
+    why: 'Both drop the field. Keelson says so.'
     at: ^warning$
     keelson: '"(strategy|preferredHolder|dataSourceRef|clusterTrustBundle|podCertificate) was dropped: the \w+ feature is disabled"$'
-  # Both refuse the request. Keelson checks admin access only in an otherwise valid claim.
-  - {reason: wording, case: ^ResourceClaim, at: ^error$, upstream: 'adminAccess: Forbidden: admin access to devices requires'}
-  # Both refuse repeated ports. Upstream has given them one node port, and reports that as repeated too.
-  - {reason: wording, case: '^Service.* Create.*/spec/ports=\[', at: ^error$, upstream: 'spec\.ports\[\d+\]\.nodePort: Duplicate value: \*$'}
-  # Both refuse the addresses. Upstream adds the error of its dual-stack check.
-  - {reason: wording, at: ^error$, upstream: 'failed to check for dual stack'}
-  # If no alternative matches, each server picks the closest one to report in its own way.
-  - {reason: wording, case: '^custom (schemas|versions)', body: '"(anyOf|oneOf)"', at: ^error$, either: '^\w+: \S+\.default\b'}
+  - {reason: wording, why: 'Both refuse the request. Keelson checks admin access only in an otherwise valid claim.',
+     case: ^ResourceClaim, at: ^error$, upstream: 'adminAccess: Forbidden: admin access to devices requires'}
+  - {reason: wording, why: 'Both refuse repeated ports. Upstream has given them one node port, and reports that as repeated too.',
+     case: '^Service.* Create.*/spec/ports=\[', at: ^error$, upstream: 'spec\.ports\[\d+\]\.nodePort: Duplicate value: \*$'}
+  - {reason: wording, why: 'Both refuse the addresses. Upstream adds the error of its dual-stack check.',
+     at: ^error$, upstream: 'failed to check for dual stack'}
+  - {reason: wording, why: 'If no alternative matches, each server picks the closest one to report in its own way.',
+     case: '^custom (schemas|versions)', body: '"(anyOf|oneOf)"', at: ^error$, either: '^\w+: \S+\.default\b'}
 
-  # With these gates on, upstream would also require spec.os for a stop signal, and set a default for maxUnavailable.
-  - {reason: released-feature, case: /stopSignal=, at: '/(f:)?stopSignal$', upstream: ^$}
-  - {reason: released-feature, case: /stopSignal=, at: /lifecycle$, upstream: ^$, keelson: '^\{"stopSignal":"[^"]*"\}$'}
-  - {reason: released-feature, case: /stopSignal=, at: ^(code|error)$, keelson: '\.stopSignal: '}
-  - {reason: released-feature, case: '^StatefulSet.*maxUnavailable', at: '/(f:)?maxUnavailable$', upstream: ^$}
-  - {reason: released-feature, case: '^StatefulSet [^C].*maxUnavailable', at: ^/metadata/generation$, upstream: ^1$, keelson: ^2$}
-  - {reason: released-feature, case: '^StatefulSet.*maxUnavailable', at: '^(code|error)$', keelson: 'rollingUpdate\.maxUnavailable: '}
+  - {reason: released-feature, why: &why3 'With these gates on, upstream would also require spec.os for a stop signal, and set a default for maxUnavailable.',
+     case: /stopSignal=, at: '/(f:)?stopSignal$', upstream: ^$}
+  - {reason: released-feature, why: *why3, case: /stopSignal=, at: /lifecycle$, upstream: ^$, keelson: '^\{"stopSignal":"[^"]*"\}$'}
+  - {reason: released-feature, why: *why3, case: /stopSignal=, at: ^(code|error)$, keelson: '\.stopSignal: '}
+  - {reason: released-feature, why: *why3, case: '^StatefulSet.*maxUnavailable', at: '/(f:)?maxUnavailable$', upstream: ^$}
+  - {reason: released-feature, why: *why3, case: '^StatefulSet [^C].*maxUnavailable', at: ^/metadata/generation$, upstream: ^1$, keelson: ^2$}
+  - {reason: released-feature, why: *why3, case: '^StatefulSet.*maxUnavailable', at: '^(code|error)$', keelson: 'rollingUpdate\.maxUnavailable: '}
 
-  # Upstream tells an empty list, map or byte string from an absent one only until it stores the object, and only in JSON.
-  # A write that changes nothing can therefore move ownership, raise the generation or be refused.
-  # The ownership of one field differs: alone, or as all that a manager owns.
   - reason: upstream-bug
+    why: &why4 'Upstream tells an empty list, map or byte string from an absent one only until it stores the object, and only in JSON. A write that changes nothing can therefore move ownership, raise the generation or be refused. The ownership of one field differs: alone, or as all that a manager owns.'
     case: &empty '[A-Za-z]"?[=:](\[\]|\{\}|\{"[^"]+":null\})|caBundle"?[=:]""'
     at: ^/metadata/managedFields
     either: '(^|"fieldsV1":)(\{("\.":\{\},)?"([^"\\]|\\.)+":)*\{\}+($|,"manager":)'
-  - {reason: upstream-bug, case: *empty, at: ^/metadata/generation$, upstream: ^2$, keelson: ^1$}
+  - {reason: upstream-bug, why: *why4, case: *empty, at: ^/metadata/generation$, upstream: ^2$, keelson: ^1$}
   - reason: upstream-bug
+    why: *why4
     case: *empty
     at: ^(code|error)$
     upstream: 'Forbidden: cannot be set|claims may not be set|Overhead set without|binaryData: Forbidden|at least one Policy'
-  - {reason: upstream-bug, case: '^ResourceSlice.*/spec/devices=null', at: '/f:spec$', upstream: '^\{"f:devices":\{\}\}$'}
-  - {reason: upstream-bug, case: '^PersistentVolumeClaim/bound.*/requests(=\{\}|/storage=null)', at: ^error$, keelson: spec is immutable}
-  # It answers 500 or panics: for a patch that merges two empty lists, and for some invalid input.
-  - {reason: upstream-bug, at: ^code$, upstream: ^500 no elements in any of the given slices, keelson: '^[24]'}
-  - {reason: upstream-bug, at: ^code$, upstream: '^500 (\[target|duplicate nodePort|(invalid )?resource name)', keelson: ^4}
-  - {reason: upstream-bug, body: selectableFields, at: ^code$, upstream: ^599, keelson: ^422}
-  - {reason: upstream-bug, case: ^Job/indexed, at: ^code$, upstream: ^599, keelson: '^422.*spec.completions: Required'}
-  # Its dry run differs from the real request: it does not check the node port range, and echoes selfLink.
+  - {reason: upstream-bug, why: *why4, case: '^ResourceSlice.*/spec/devices=null', at: '/f:spec$', upstream: '^\{"f:devices":\{\}\}$'}
+  - {reason: upstream-bug, why: *why4, case: '^PersistentVolumeClaim/bound.*/requests(=\{\}|/storage=null)', at: ^error$, keelson: spec is immutable}
+  - {reason: upstream-bug, why: &why5 'It answers 500 or panics: for a patch that merges two empty lists, and for some invalid input.',
+     at: ^code$, upstream: ^500 no elements in any of the given slices, keelson: '^[24]'}
+  - {reason: upstream-bug, why: *why5, at: ^code$, upstream: '^500 (\[target|duplicate nodePort|(invalid )?resource name)', keelson: ^4}
+  - {reason: upstream-bug, why: *why5, body: selectableFields, at: ^code$, upstream: ^599, keelson: ^422}
+  - {reason: upstream-bug, why: *why5, case: ^Job/indexed, at: ^code$, upstream: ^599, keelson: '^422.*spec.completions: Required'}
   - reason: upstream-bug
+    why: &why6 'Its dry run differs from the real request: it does not check the node port range, and echoes selfLink.'
     case: '^Service.*[nN]odePort"?[=:](-?1|101|65536|2147483647)\b'
     at: ^(code|error)$
     alongside: 'port is not in the valid range'
     either: 'port is not in the valid range|^FieldValue'
-  - {reason: upstream-bug, case: '^Service.*healthCheckNodePort=(-1|65536|2147483647)\b', at: ^(code|error)$, either: 'healthCheckNodePort: .* must be between'}
-  - {reason: upstream-bug, body: selfLink, at: ^/metadata/selfLink$, keelson: ^$}
-  # It lets a client choose a new pod's QoS class, and empty pod-level resources hide the containers'.
-  - {reason: upstream-bug, case: '^Pod/status Create.*/status/qosClass=', at: ^/status/qosClass$, keelson: BestEffort}
-  - {reason: upstream-bug, case: '^Pod.*/spec/resources', at: ^/status/qosClass$, upstream: ^"BestEffort"$, keelson: Burstable|Guaranteed}
-  # A status cannot hold a 32-bit UID.
-  - {reason: upstream-bug, at: ^(code|error)$, upstream: 'user\.linux\.uid: Invalid value: [2-4]\d{9}: must be between'}
-  # It drops all of managedFields if a list item lacks its key.
-  - {reason: upstream-bug, case: '^(ServiceAccount.*/secrets|(FlowSchema|PriorityLevel).*conditions)', at: ^/metadata/managedFields$, upstream: ^$}
-  # An update of a ReplicationController gets the warnings of the old template instead of the new one.
-  - {reason: upstream-bug, case: '^ReplicationController [^C]', at: ^warning$, upstream: ^$, keelson: '"spec\.template\.'}
-  # Merging into a list of strings that has duplicates reorders it. Only a JSON patch creates duplicates here.
+  - {reason: upstream-bug, why: *why6, case: '^Service.*healthCheckNodePort=(-1|65536|2147483647)\b', at: ^(code|error)$, either: 'healthCheckNodePort: .* must be between'}
+  - {reason: upstream-bug, why: *why6, body: selfLink, at: ^/metadata/selfLink$, keelson: ^$}
+  - {reason: upstream-bug, why: &why7 'It lets a client choose a new pod''s QoS class, and empty pod-level resources hide the containers''.',
+     case: '^Pod/status Create.*/status/qosClass=', at: ^/status/qosClass$, keelson: BestEffort}
+  - {reason: upstream-bug, why: *why7, case: '^Pod.*/spec/resources', at: ^/status/qosClass$, upstream: ^"BestEffort"$, keelson: Burstable|Guaranteed}
+  - {reason: upstream-bug, why: 'A status cannot hold a 32-bit UID.',
+     at: ^(code|error)$, upstream: 'user\.linux\.uid: Invalid value: [2-4]\d{9}: must be between'}
+  - {reason: upstream-bug, why: 'It drops all of managedFields if a list item lacks its key.',
+     case: '^(ServiceAccount.*/secrets|(FlowSchema|PriorityLevel).*conditions)', at: ^/metadata/managedFields$, upstream: ^$}
+  - {reason: upstream-bug, why: 'An update of a ReplicationController gets the warnings of the old template instead of the new one.',
+     case: '^ReplicationController [^C]', at: ^warning$, upstream: ^$, keelson: '"spec\.template\.'}
   - reason: upstream-bug
+    why: 'Merging into a list of strings that has duplicates reorders it. Only a JSON patch creates duplicates here.'
     case: ^patches
     after: '"op":"(add|copy|replace)","path":"/metadata/finalizers/'
     body: 'finalizers":\["'
     at: '^/metadata/finalizers/\d$'
     upstream: '^".+"$'
     keelson: '^".+"$'
-  # It accepts an array as the default of an object that has a format.
-  - {reason: upstream-bug, case: ^custom schemas, body: '"default":\[.*"format":', at: ^code$, upstream: ^$, keelson: 'default: .*must be of type object: "array"'}
-  # It does not count flexVolume as a second source.
-  - {reason: upstream-bug, at: ^(code|error)$, alongside: '[sS]pec.flexVolume: Forbidden', either: '[sS]pec.flexVolume'}
-  # It takes an emptied node affinity key for the renaming of a beta label, and reports only the invalid key.
-  - {reason: upstream-bug, case: '^PersistentVolume/local.*/key=(""|null)', at: ^error$, keelson: 'nodeAffinity: .*field is immutable'}
-  # It cannot print a ResourceClaim's status as a table, and adds a cell without a column to IPAddresses.
-  - {reason: upstream-bug, case: '^ResourceClaim Table.*/status', at: ^code$, upstream: ^406 only the following media types, keelson: ^(200|422)}
-  - {reason: upstream-bug, case: ^IPAddress, at: ^/rows/0/cells$, upstream: ',"\d+[smh]\w*"\]$', keelson: '^\["[^"]*","[^"]*"\]$'}
+  - {reason: upstream-bug, why: 'It accepts an array as the default of an object that has a format.',
+     case: ^custom schemas, body: '"default":\[.*"format":', at: ^code$, upstream: ^$, keelson: 'default: .*must be of type object: "array"'}
+  - {reason: upstream-bug, why: 'It does not count flexVolume as a second source.',
+     at: ^(code|error)$, alongside: '[sS]pec.flexVolume: Forbidden', either: '[sS]pec.flexVolume'}
+  - {reason: upstream-bug, why: 'It takes an emptied node affinity key for the renaming of a beta label, and reports only the invalid key.',
+     case: '^PersistentVolume/local.*/key=(""|null)', at: ^error$, keelson: 'nodeAffinity: .*field is immutable'}
+  - {reason: upstream-bug, why: &why8 'It cannot print a ResourceClaim''s status as a table, and adds a cell without a column to IPAddresses.',
+     case: '^ResourceClaim Table.*/status', at: ^code$, upstream: ^406 only the following media types, keelson: ^(200|422)}
+  - {reason: upstream-bug, why: *why8, case: ^IPAddress, at: ^/rows/0/cells$, upstream: ',"\d+[smh]\w*"\]$', keelson: '^\["[^"]*","[^"]*"\]$'}

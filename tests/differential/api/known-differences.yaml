@@ -8,41 +8,46 @@ upstreamFlags:
   - --feature-gates=DRADeviceTaints=true,DRAPartitionableDevices=true,DRAConsumableCapacity=true,DRAExtendedResource=true,DRADeviceBindingConditions=true
 
 wording:
-  - {reason: version, upstream: 'no more than 63 characters', remove: 'no more than 63 (bytes|characters)'}
-  - {reason: version, upstream: 'will be considered invalid', remove: '(will be considered invalid in a future Kubernetes release|is invalid): use'}
-  - {reason: version, upstream: 'must include a domain$', remove: 'must include a domain|a fully qualified name must be a domain and a name separated by a slash'}
-  - {reason: version, upstream: 'startTime cannot be removed for unsuspended job$', remove: '^FieldValue\w+: status.startTime: .* for unsuspended job.*'}
-  # Device taints gained the effect None.
-  - {reason: version, upstream: 'supported values: "NoExecute", "NoSchedule"$', remove: ', "None"$'}
-  # ServiceAccounts lost their Secrets column.
-  - {reason: version, upstream: '"name":"Secrets","priority":0', remove: '\{[^{}]*"name":"Secrets"[^{}]*\},'}
-  # A device attribute without a value is Invalid instead of Required.
-  - {reason: version, upstream: 'Required value: exactly one value must be specified$', remove: '^FieldValue(Required|Invalid)|Required value|Invalid value: ""'}
-  # A failed CEL rule shows the value's type in 1.34. Later versions show a scalar itself, and nothing for the rest.
-  - {reason: version, upstream: 'Invalid value: "(object|array)"', remove: 'Invalid value(: "(object|array)")?'}
-  - {reason: version, upstream: '"integer": failed rule', remove: '("integer"|\d+): failed rule'}
+  - {reason: version, why: 'Lengths are in bytes instead of characters.',
+     at: '', upstream: 'no more than 63 characters', ignore: 'no more than 63 (bytes|characters)'}
+  - {reason: version, why: 'The warning about a legacy address was reworded.',
+     at: '', upstream: 'will be considered invalid', ignore: '(will be considered invalid in a future Kubernetes release|is invalid): use'}
+  - {reason: version, why: 'The error about a name without a domain was reworded.',
+     at: '', upstream: 'must include a domain$', ignore: 'must include a domain|a fully qualified name must be a domain and a name separated by a slash'}
+  - {reason: version, why: 'The error about the start time of a Job was reworded.',
+     at: '', upstream: 'startTime cannot be removed for unsuspended job$', ignore: '^FieldValue\w+: status.startTime: .* for unsuspended job.*'}
+  - {reason: version, why: 'Device taints gained the effect None.',
+     at: '', upstream: 'supported values: "NoExecute", "NoSchedule"$', ignore: ', "None"$'}
+  - {reason: version, why: 'ServiceAccounts lost their Secrets column.',
+     at: '', upstream: '"name":"Secrets","priority":0', ignore: '\{[^{}]*"name":"Secrets"[^{}]*\},'}
+  - {reason: version, why: 'A device attribute without a value is Invalid instead of Required.',
+     at: '', upstream: 'Required value: exactly one value must be specified$', ignore: '^FieldValue(Required|Invalid)|Required value|Invalid value: ""'}
+  - {reason: version, why: &why1 'A failed CEL rule shows the value''s type in 1.34. Later versions show a scalar itself, and nothing for the rest.',
+     at: '', upstream: 'Invalid value: "(object|array)"', ignore: 'Invalid value(: "(object|array)")?'}
+  - {reason: version, why: *why1, at: '', upstream: '"integer": failed rule', ignore: '("integer"|\d+): failed rule'}
 
 differences:
-  - {reason: version, at: ^warning$, keelson: 'externalIPs is deprecated|PreferClose.. is deprecated|"ResourceQuota .* should be less than limits'}
-  # The cell of a ServiceAccount's Secrets column.
-  - {reason: version, case: ^ServiceAccount, at: ^/rows/0/cells$, upstream: '^\["[^"]*",\d+,null\]$', keelson: '^\["[^"]*",null\]$'}
-  # A ServiceCIDR's spec and status can only be written separately.
-  - {reason: version, case: '^ServiceCIDR .*/status', at: '^/status|managedFields', keelson: ^$}
-  # Init containers and sidecars follow the restart rules of other containers.
-  - {reason: version, case: '^Pod/(init|sidecar)', at: ^(code|error)$, alongside: 'not allowed for init containers with restart policy Always', either: '^\w+: \S+restartPolicyRules'}
-  - {reason: version, at: ^(code|error)$, keelson: 'initContainers\[0\].restartPolicy: Required value: must specify restartPolicy'}
-  # StorageClasses report immutable fields as other kinds do, and an empty driver name is only reported as missing.
-  - {reason: version, case: ^StorageClass, at: ^error$, alongside: 'updates to \w+ are forbidden', either: 'are forbidden\.$|field is immutable$'}
-  - {reason: version, at: ^error$, upstream: '(driver|attacher|drivers\[\d+\]\.name): Invalid value: "": a lowercase'}
-  # DRA: a changed spec, and a request with both forms, are refused without validating their content.
-  - {reason: version, case: '^ResourceClaim\w* [^C].*/spec', at: ^error$, upstream: '^\w+: spec\.', alongside: '^\w+: spec: Invalid value: .*field is immutable$'}
-  - {reason: version, case: '^ResourceClaim\w* Create.*/requests/0/(firstAvailable=\[[^\]]|exactly=\{)', at: ^error$, upstream: '\.(firstAvailable\[|exactly\.)'}
-  # DRA: duplicates are reported at the item, and the items of an overlong list not at all. An empty attribute name is reported differently.
-  - {reason: version, case: '^Resource(Claim|Slice)', at: ^error$, keelson: '^FieldValueDuplicate: \S+\]: ', alongside: '\]\.\w+: Duplicate value'}
-  - {reason: version, case: '^Resource(Claim|Slice)', at: ^error$, upstream: ^FieldValueDuplicate, alongside: '(\]|\[\d\d+\]\.\w+): Duplicate value'}
-  - {reason: version, case: '^DeviceClass.*/spec/selectors=\[', at: ^error$, upstream: 'selectors\[\d+\].*compilation failed', keelson: ^$}
-  - {reason: version, case: '^ResourceClaim.*Attribute=""', at: ^error$, either: 'Attribute: '}
-  # DRA: counters moved to slices of their own, and an empty device list is omitted.
-  - {reason: version, case: ^ResourceSlice, at: ^(code|error)$, either: 'only one of `sharedCounters` or `devices`|\.counterSet: Invalid value'}
-  - {reason: version, case: ^ResourceSlice, at: ^/metadata/managedFields/, upstream: '"fieldsV1":\{"f:spec":\{"f:devices":\{\}\}\}', keelson: ^$}
-  - {reason: version, case: ^ResourceSlice, at: 'spec/(f:)?devices$', upstream: '^(null|\{\})$', keelson: ^$}
+  - {reason: version, why: 'These warnings are new.',
+     at: ^warning$, keelson: 'externalIPs is deprecated|PreferClose.. is deprecated|"ResourceQuota .* should be less than limits'}
+  - {reason: version, why: 'The cell of a ServiceAccount''s Secrets column.',
+     case: ^ServiceAccount, at: ^/rows/0/cells$, upstream: '^\["[^"]*",\d+,null\]$', keelson: '^\["[^"]*",null\]$'}
+  - {reason: version, why: 'A ServiceCIDR''s spec and status can only be written separately.',
+     case: '^ServiceCIDR .*/status', at: '^/status|managedFields', keelson: ^$}
+  - {reason: version, why: &why2 'Init containers and sidecars follow the restart rules of other containers.',
+     case: '^Pod/(init|sidecar)', at: ^(code|error)$, alongside: 'not allowed for init containers with restart policy Always', either: '^\w+: \S+restartPolicyRules'}
+  - {reason: version, why: *why2, at: ^(code|error)$, keelson: 'initContainers\[0\].restartPolicy: Required value: must specify restartPolicy'}
+  - {reason: version, why: &why3 'StorageClasses report immutable fields as other kinds do, and an empty driver name is only reported as missing.',
+     case: ^StorageClass, at: ^error$, alongside: 'updates to \w+ are forbidden', either: 'are forbidden\.$|field is immutable$'}
+  - {reason: version, why: *why3, at: ^error$, upstream: '(driver|attacher|drivers\[\d+\]\.name): Invalid value: "": a lowercase'}
+  - {reason: version, why: &why4 'DRA: a changed spec, and a request with both forms, are refused without validating their content.',
+     case: '^ResourceClaim\w* [^C].*/spec', at: ^error$, upstream: '^\w+: spec\.', alongside: '^\w+: spec: Invalid value: .*field is immutable$'}
+  - {reason: version, why: *why4, case: '^ResourceClaim\w* Create.*/requests/0/(firstAvailable=\[[^\]]|exactly=\{)', at: ^error$, upstream: '\.(firstAvailable\[|exactly\.)'}
+  - {reason: version, why: &why5 'DRA: duplicates are reported at the item, and the items of an overlong list not at all. An empty attribute name is reported differently.',
+     case: '^Resource(Claim|Slice)', at: ^error$, keelson: '^FieldValueDuplicate: \S+\]: ', alongside: '\]\.\w+: Duplicate value'}
+  - {reason: version, why: *why5, case: '^Resource(Claim|Slice)', at: ^error$, upstream: ^FieldValueDuplicate, alongside: '(\]|\[\d\d+\]\.\w+): Duplicate value'}
+  - {reason: version, why: *why5, case: '^DeviceClass.*/spec/selectors=\[', at: ^error$, upstream: 'selectors\[\d+\].*compilation failed', keelson: ^$}
+  - {reason: version, why: *why5, case: '^ResourceClaim.*Attribute=""', at: ^error$, either: 'Attribute: '}
+  - {reason: version, why: &why6 'DRA: counters moved to slices of their own, and an empty device list is omitted.',
+     case: ^ResourceSlice, at: ^(code|error)$, either: 'only one of `sharedCounters` or `devices`|\.counterSet: Invalid value'}
+  - {reason: version, why: *why6, case: ^ResourceSlice, at: ^/metadata/managedFields/, upstream: '"fieldsV1":\{"f:spec":\{"f:devices":\{\}\}\}', keelson: ^$}
+  - {reason: version, why: *why6, case: ^ResourceSlice, at: 'spec/(f:)?devices$', upstream: '^(null|\{\})$', keelson: ^$}

@@ -8,6 +8,7 @@ repo=$(cd "$(dirname "$(realpath "$0")")/../../.." && pwd)
 KEELSON_BIN=$(realpath "${KEELSON_BIN:-${CARGO_TARGET_DIR:-$repo/target}/debug}")
 export KEELSON_BIN
 if [ "${1:-}" != --inside ]; then
+    PATH=$("$repo/tests/differential/edge/install.sh"):$PATH
     PATH=$(dirname "$("$repo/tests/harness/reference/fetch.sh" nginx)")/sbin:$PATH
     PATH=$("$repo/tests/harness/reference/fetch.sh" kubernetes):$PATH exec "$repo/tests/harness/isolated.sh" "$0" --inside "$@"
 fi

@@ -5,25 +5,13 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use regex::Regex;
+pub use keelson_deviations::Reason;
+use keelson_deviations::{Deviation, Pattern, allows};
 use serde::Deserialize;
 use serde_json::Value;
 
 use crate::case::Request;
 use crate::compare::Difference;
-
-/// Why a difference is not fixed, from the most harmless to the least.
-#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, PartialOrd, Ord)]
-#[serde(rename_all = "kebab-case")]
-pub enum Reason {
-    /// Kubernetes changed after the reference version.
-    Version,
-    /// The status code and the object are the same.
-    Wording,
-    UpstreamBug,
-    /// A release of Keelson accepted a field whose gate is off upstream.
-    ReleasedFeature,
-}
 
 /// Both lists.
 #[derive(Default, Deserialize)]
@@ -31,60 +19,22 @@ pub enum Reason {
 pub struct Known {
     #[serde(default)]
     pub upstream_flags: Vec<String>,
-    wording: Vec<Rewording>,
+    /// Messages that both sides have in different words. Without `ignore`, the quoted values are compared.
+    wording: Vec<Entry>,
     differences: Vec<Entry>,
 }
 
-/// Explains a message that both sides have in different words.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Rewording {
-    reason: Reason,
-    /// Selects upstream's messages.
-    upstream: Pattern,
-    /// The part that is removed from both sides. Without it, the quoted value is compared without its field names.
-    remove: Option<Pattern>,
-    #[serde(skip)]
-    requests: Cell<usize>,
-}
+type Entry = Deviation<Conditions>;
 
-/// Explains the differences that match all of its patterns.
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Entry {
-    reason: Reason,
-    /// The suite's name, a space and the case's name.
-    case: Option<Pattern>,
+struct Conditions {
     body: Option<Pattern>,
     /// The body of an earlier request of the case.
     after: Option<Pattern>,
-    at: Pattern,
-    upstream: Option<Pattern>,
-    keelson: Option<Pattern>,
-    /// The text of at least one side.
-    either: Option<Pattern>,
     /// Either side of any difference of the same request: the cause of this one.
     alongside: Option<Pattern>,
     #[serde(skip)]
     requests: Cell<usize>,
-}
-
-#[derive(Clone, Deserialize)]
-#[serde(try_from = "String")]
-struct Pattern(Regex);
-
-impl Pattern {
-    fn matches_a_side(&self, difference: &Difference) -> bool {
-        self.0.is_match(&difference.upstream) || self.0.is_match(&difference.keelson)
-    }
-}
-
-impl TryFrom<String> for Pattern {
-    type Error = regex::Error;
-
-    fn try_from(text: String) -> Result<Self, regex::Error> {
-        Regex::new(&text).map(Self)
-    }
 }
 
 impl Known {
@@ -103,19 +53,20 @@ impl Known {
 
     fn parse(text: &[u8], is_versions: bool) -> Result<Self> {
         let list: Self = keelson_machinery::yaml::from_slice(text)?;
-        for (_, reason, label) in list.usage() {
+        for entry in list.entries() {
+            entry.validate()?;
+            let (reason, label) = (entry.reason, &entry.why);
+            ensure!(
+                reason != Reason::Decision,
+                "entry {label}: the API may not differ by decision"
+            );
             ensure!(
                 (reason == Reason::Version) == is_versions,
                 "entry {label}: known-differences.yaml holds the reason `version`, and deviations.yaml the others"
             );
         }
         for entry in &list.differences {
-            let sides = [&entry.upstream, &entry.keelson, &entry.either];
-            let label = entry.label();
-            ensure!(
-                sides.into_iter().any(Option::is_some),
-                "entry {label} accepts any text"
-            );
+            let label = &entry.why;
             let is_message = matches!(entry.at.0.as_str(), "^error$" | "^warning$");
             ensure!(
                 is_message || entry.reason != Reason::Wording,
@@ -125,17 +76,20 @@ impl Known {
         Ok(list)
     }
 
-    /// For each entry, the number of requests that needed it, its reason and its patterns.
+    fn entries(&self) -> impl Iterator<Item = &Entry> {
+        self.wording.iter().chain(&self.differences)
+    }
+
+    /// For each entry, the number of requests that needed it, its reason and its explanation.
     pub fn usage(&self) -> Vec<(usize, Reason, String)> {
-        let wording = self
-            .wording
-            .iter()
-            .map(|one| (one.requests.get(), one.reason, one.upstream.0.to_string()));
-        let entries = self
-            .differences
-            .iter()
-            .map(|one| (one.requests.get(), one.reason, one.label()));
-        wording.chain(entries).collect()
+        let usage = |one: &Entry| {
+            (
+                one.conditions.requests.get(),
+                one.reason,
+                format!("{} {}", one.why, one.at.0),
+            )
+        };
+        self.entries().map(usage).collect()
     }
 
     /// Removes the explained differences of the last of a case's requests so far. Returns the least harmless reason.
@@ -146,20 +100,24 @@ impl Known {
         requests: &[Request],
     ) -> Option<Reason> {
         let (request, earlier) = requests.split_last()?;
-        let entries = self.differences.iter();
-        let entries =
-            Vec::from_iter(entries.filter(|entry| entry.has_cause_in(differences) && entry.follows(earlier)));
-        let mut used = Vec::from_iter(
-            self.remove_reworded(differences)
-                .map(|one| (one.reason, &one.requests)),
-        );
-        differences.retain(|difference| {
+        let [wording, entries] = [&self.wording, &self.differences].map(|list| {
+            Vec::from_iter(
+                list.iter()
+                    .filter(|entry| entry.conditions.hold(differences, request, earlier)),
+            )
+        });
+        let mut used = Self::remove_reworded(&wording, differences, case);
+        differences.retain(|one| {
             let found = entries
                 .iter()
-                .find(|entry| entry.explains(difference, case, request));
-            used.extend(found.map(|entry| (entry.reason, &entry.requests)));
+                .find(|entry| entry.explains(case, &one.at, [&one.upstream, &one.keelson]));
+            used.extend(found);
             found.is_none()
         });
+        let mut used = Vec::from_iter(
+            used.iter()
+                .map(|entry| (entry.reason, &entry.conditions.requests)),
+        );
         used.sort_by_key(|(reason, count)| (*reason, count.as_ptr()));
         used.dedup_by_key(|(_, count)| count.as_ptr());
         used.iter().for_each(|(_, count)| count.set(count.get() + 1));
@@ -167,21 +125,23 @@ impl Known {
     }
 
     /// A reworded error shows as one that only upstream has and one that only Keelson has. Returns the entries used.
-    fn remove_reworded(
-        &self,
+    fn remove_reworded<'a>(
+        wording: &[&'a Entry],
         differences: &mut Vec<Difference>,
-    ) -> impl Iterator<Item = &Rewording> + use<'_> {
+        case: &str,
+    ) -> Vec<&'a Entry> {
         let (mut explained, mut used) = (BTreeSet::new(), Vec::new());
         for (index, one) in differences.iter().enumerate() {
-            let rules = Vec::from_iter(
-                self.wording
-                    .iter()
-                    .filter(|rule| rule.upstream.0.is_match(&one.upstream)),
-            );
+            let selects = |rule: &&Entry| rule.selects(case, &one.at, [&one.upstream, &one.keelson]);
+            let rules = Vec::from_iter(wording.iter().copied().filter(selects));
             if rules.is_empty() {
                 continue;
             }
-            let reword = |text: &String| rules.iter().fold(text.clone(), |text, rule| rule.apply(&text));
+            let reword = |text: &String| {
+                rules
+                    .iter()
+                    .fold(text.clone(), |text, rule| reworded(rule, &text))
+            };
             let expected = reword(&one.upstream);
             for (other_index, other) in differences.iter().enumerate() {
                 let is_pair = index == other_index || one.keelson.is_empty() && other.upstream.is_empty();
@@ -197,16 +157,14 @@ impl Known {
         }
         let mut indexes = 0..;
         differences.retain(|_| indexes.next().is_none_or(|index| !explained.contains(&index)));
-        used.into_iter()
+        used
     }
 }
 
-impl Rewording {
-    fn apply(&self, text: &str) -> String {
-        match &self.remove {
-            Some(pattern) => pattern.0.replace_all(text, "").into_owned(),
-            None => without_field_names(text).unwrap_or_else(|| text.to_owned()),
-        }
+fn reworded(rule: &Entry, text: &str) -> String {
+    match &rule.ignore {
+        Some(pattern) => pattern.0.replace_all(text, "").into_owned(),
+        None => without_field_names(text).unwrap_or_else(|| text.to_owned()),
     }
 }
 
@@ -229,38 +187,12 @@ fn without_field_names(text: &str) -> Option<String> {
     Some(format!("{head} {scalars:?}{}", &rest[values.byte_offset()..]))
 }
 
-impl Entry {
-    fn label(&self) -> String {
-        let patterns = [&self.case, &self.upstream, &self.keelson, &self.either];
-        Vec::from_iter(patterns.into_iter().flatten().map(|pattern| pattern.0.as_str())).join("  ")
-    }
-
-    fn has_cause_in(&self, differences: &[Difference]) -> bool {
-        self.alongside
-            .as_ref()
-            .is_none_or(|cause| differences.iter().any(|one| cause.matches_a_side(one)))
-    }
-
-    fn follows(&self, earlier: &[Request]) -> bool {
-        self.after
-            .as_ref()
-            .is_none_or(|pattern| earlier.iter().any(|request| pattern.0.is_match(&request.body)))
-    }
-
-    fn explains(&self, difference: &Difference, case: &str, request: &Request) -> bool {
-        [
-            (&self.case, case),
-            (&self.upstream, &difference.upstream),
-            (&self.keelson, &difference.keelson),
-            (&self.body, &request.body),
-        ]
-        .iter()
-        .all(|(pattern, text)| pattern.as_ref().is_none_or(|pattern| pattern.0.is_match(text)))
-            && self.at.0.is_match(&difference.at)
-            && self
-                .either
-                .as_ref()
-                .is_none_or(|pattern| pattern.matches_a_side(difference))
+impl Conditions {
+    fn hold(&self, differences: &[Difference], request: &Request, earlier: &[Request]) -> bool {
+        let mut sides = differences.iter().flat_map(|one| [&one.upstream, &one.keelson]);
+        sides.any(|text| allows(&self.alongside, text))
+            && allows(&self.body, &request.body)
+            && (self.after.is_none() || earlier.iter().any(|request| allows(&self.after, &request.body)))
     }
 }
 
@@ -271,15 +203,18 @@ mod tests {
     #[test]
     fn refuses_entries_without_a_fitting_reason_or_a_text() {
         for (entry, expected) in [
-            ("{at: a, keelson: b}", "missing field `reason`"),
-            ("{reason: deliberate, at: a, keelson: b}", "unknown variant"),
+            ("{why: w, at: a, keelson: b}", "missing field `reason`"),
             (
-                "{reason: version, at: a, keelson: b}",
+                "{reason: deliberate, why: w, at: a, keelson: b}",
+                "unknown variant",
+            ),
+            (
+                "{reason: version, why: w, at: a, keelson: b}",
                 "known-differences.yaml holds",
             ),
-            ("{reason: upstream-bug, at: a}", "accepts any text"),
+            ("{reason: upstream-bug, why: w, at: a}", "accepts any text"),
             (
-                "{reason: wording, at: ^code$, keelson: b}",
+                "{reason: wording, why: w, at: ^code$, keelson: b}",
                 "only an error or a warning",
             ),
         ] {
@@ -295,7 +230,7 @@ mod tests {
     #[test]
     fn quoted_structs_may_differ_only_in_field_names_and_empty_fields() {
         let known = Known::parse(
-            b"{wording: [{reason: wording, upstream: Port}], differences: []}",
+            b"{wording: [{reason: wording, why: w, at: error, upstream: Port}], differences: []}",
             false,
         )
         .unwrap();

@@ -6,7 +6,6 @@ mod case;
 mod cluster;
 mod compare;
 mod control_plane;
-mod deviations;
 mod generators;
 mod kubelet;
 mod metrics;
@@ -22,8 +21,7 @@ use clap::{Parser, ValueEnum};
 
 use crate::case::Case;
 use crate::control_plane::Programs;
-use crate::deviations::Deviation;
-use crate::run::{Outcome, Recording};
+use crate::run::{Deviation, Outcome, Recording};
 
 /// Compare Keelson's controller manager and scheduler with upstream's on generated workloads.
 #[derive(Parser)]
@@ -104,7 +102,8 @@ async fn main() -> Result<()> {
 }
 
 async fn run_seeds(options: &Options) -> Result<()> {
-    let deviations = deviations::load(&Path::new(env!("CARGO_MANIFEST_DIR")).join("deviations.yaml"))?;
+    let deviations =
+        keelson_deviations::load(&Path::new(env!("CARGO_MANIFEST_DIR")).join("deviations.yaml"))?;
     let mut failed = 0;
     for &seed in &options.seed {
         let mut cases = generators::cases(seed, options.cases.into());
@@ -177,7 +176,7 @@ fn report(seed: u64, cases: &[Case], outcomes: &[Outcome], deviations: &[Deviati
         if count > 0 {
             println!(
                 "deviation in {count} cases ({:?}): {}",
-                deviation.cause,
+                deviation.reason,
                 deviation.why.trim()
             );
         }

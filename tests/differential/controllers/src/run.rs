@@ -12,7 +12,8 @@ use crate::case::Case;
 use crate::cluster::Cluster;
 use crate::compare::{Difference, Observation, differences};
 use crate::control_plane::Programs;
-use crate::deviations::Deviation;
+
+pub type Deviation = keelson_deviations::Deviation<keelson_deviations::NoConditions>;
 
 /// Longer than the one second for which upstream batches pod updates, backs off, and waits between resyncs.
 const QUIET: Duration = Duration::from_millis(1500);
@@ -177,7 +178,11 @@ async fn compare_sides(
 ) -> Result<(Vec<Outcome>, Vec<Vec<Observation>>)> {
     let mut observations = vec![Vec::new(); step_count(cases)];
     let mut outcomes: Vec<Outcome> = cases.iter().map(|_| Outcome::default()).collect();
-    let explanation = |difference: &Difference| deviations.iter().position(|one| one.explains(difference));
+    let explanation = |found: &Difference| {
+        deviations
+            .iter()
+            .position(|one| one.explains(&found.object, &found.at, [&found.upstream, &found.keelson]))
+    };
     for (step, observed) in observations.iter_mut().enumerate() {
         tokio::try_join!(
             upstream.perform_step(cases, step),

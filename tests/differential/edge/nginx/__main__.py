@@ -71,7 +71,7 @@ def main() -> int:
             if failed[form] <= REPORTS_PER_FORM_MAX:
                 report(case, unexplained)
     for entry in ACCEPTED:
-        print(f"{accepted[entry]:6} {entry.form}: {entry.reason}")
+        print(f"{accepted[entry]:6} {entry.case}: {entry.why}")
     cases = arguments.rounds * len(forms)
     print(
         f"seed {arguments.seed}: {cases} cases of {len(forms)} forms, {equal} equal,",

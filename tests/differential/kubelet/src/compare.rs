@@ -5,8 +5,8 @@ use std::fmt::Write;
 use std::rc::Rc;
 
 use anyhow::{Context, Result};
-use regex::Regex;
-use serde::{Deserialize, Deserializer};
+use keelson_deviations::Pattern;
+use serde::Deserialize;
 
 use crate::life::{CONTAINERS, Life};
 use crate::observe::{Recording, Snapshot, THROTTLED};
@@ -14,40 +14,10 @@ use crate::observe::{Recording, Snapshot, THROTTLED};
 /// Stands for the value of a path that one side lacks.
 const ABSENT: &str = "<absent>";
 
-#[derive(Clone, Copy, Debug, Deserialize)]
-#[serde(rename_all = "camelCase")]
-enum Kind {
-    /// Upstream's behaviour is a bug.
-    Bug,
-    Wording,
-    /// Upstream changed between the reference binary and 1.36.
-    Version,
-    /// Keelson differs on purpose, in what describes a kubelet's own construction.
-    Decision,
-}
-
-struct Pattern(Regex);
-
-impl<'de> Deserialize<'de> for Pattern {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Regex::new(&String::deserialize(deserializer)?)
-            .map(Self)
-            .map_err(serde::de::Error::custom)
-    }
-}
+type Deviation = keelson_deviations::Deviation<Conditions>;
 
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Deviation {
-    kind: Kind,
-    why: String,
-    at: Pattern,
-    upstream: Option<Pattern>,
-    keelson: Option<Pattern>,
-    /// Matches the life's features and replies, the rounds so far, and its phase.
-    life: Option<Pattern>,
-    /// Removed from both values, which must then be equal.
-    ignore: Option<Pattern>,
+struct Conditions {
     /// The entry applies only once the life has shown this difference.
     after: Option<Cause>,
 }
@@ -102,8 +72,7 @@ pub struct Report {
 impl Report {
     pub fn new() -> Result<Self> {
         let path = keelson_testkit::repository().join("tests/differential/kubelet/deviations.yaml");
-        let deviations: Vec<_> = serde_yaml::from_slice(&std::fs::read(path)?).context("deviations.yaml")?;
-        Ok(Self::with(deviations.into()))
+        Ok(Self::with(keelson_deviations::load(&path)?.into()))
     }
 
     fn with(deviations: Rc<[Deviation]>) -> Self {
@@ -172,7 +141,12 @@ impl Report {
             let is_stuck = sides[0].get("stuck").is_some_and(|stuck| stuck == "true");
             known.description = format!("{}{history}; {phase}", if is_stuck { "stuck, " } else { "" });
             for (index, entry) in self.deviations.iter().enumerate() {
-                if entry.after.as_ref().is_some_and(|cause| cause.is_in(sides)) {
+                if entry
+                    .conditions
+                    .after
+                    .as_ref()
+                    .is_some_and(|cause| cause.is_in(sides))
+                {
                     known.caused.insert(index);
                 }
             }
@@ -236,8 +210,8 @@ impl Report {
             );
         }
         for (index, lives) in &self.explained {
-            let Deviation { kind, why, .. } = &self.deviations[*index];
-            let _ = writeln!(out, "{kind:?} in {} lives: {why}", lives.len());
+            let Deviation { reason, why, .. } = &self.deviations[*index];
+            let _ = writeln!(out, "{reason:?} in {} lives: {why}", lives.len());
         }
         if !self.varying.is_empty() {
             let _ = writeln!(
@@ -299,15 +273,12 @@ fn is_dropped_event(deviations: &[Deviation], life: &History, path: &str, sides:
 
 /// The entries that together account for a difference.
 fn explain(deviations: &[Deviation], difference: &Difference) -> Option<Vec<usize>> {
-    let allows = |pattern: &Option<Pattern>, text| pattern.as_ref().is_none_or(|it| it.0.is_match(text));
-    let mut values = [difference.upstream, difference.keelson].map(str::to_owned);
+    let sides = [difference.upstream, difference.keelson];
+    let mut values = sides.map(str::to_owned);
     let mut used = Vec::new();
     for (index, entry) in deviations.iter().enumerate() {
-        if !entry.at.0.is_match(difference.path)
-            || !allows(&entry.upstream, difference.upstream)
-            || !allows(&entry.keelson, difference.keelson)
-            || !allows(&entry.life, &difference.life.description)
-            || (entry.after.is_some() && !difference.life.caused.contains(&index))
+        if !entry.selects(&difference.life.description, difference.path, sides)
+            || (entry.conditions.after.is_some() && !difference.life.caused.contains(&index))
         {
             continue;
         }
@@ -349,7 +320,7 @@ mod tests {
     #[test]
     fn an_entry_explains_only_its_own_difference() {
         let entries: Vec<Deviation> =
-            serde_yaml::from_str("[{kind: version, why: '', at: ^handlers/, ignore: 'probe/1\\.3[46]'}]")
+            serde_yaml::from_str("[{reason: version, why: '', at: ^handlers/, ignore: 'probe/1\\.3[46]'}]")
                 .unwrap();
         let explained = |path, keelson| {
             let difference = Difference {
@@ -367,7 +338,7 @@ mod tests {
 
     #[test]
     fn an_effect_is_explained_only_after_its_cause() {
-        let entry = "[{kind: bug, why: '', at: '', after: {at: ^order/, upstream: Start, keelson: absent}}]";
+        let entry = "[{reason: upstream-bug, why: '', at: '', after: {at: ^order/, upstream: Start, keelson: absent}}]";
         let entries: Vec<Deviation> = serde_yaml::from_str(entry).unwrap();
         let life = Life::default();
         let recording = |paths: &[&str], value: &str| {
@@ -384,14 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn every_deviation_has_a_reason_and_constrains_a_value() {
-        for entry in &*Report::new().unwrap().deviations {
-            let conditions = [&entry.upstream, &entry.keelson, &entry.ignore];
-            assert!(
-                !entry.why.is_empty() && conditions.iter().any(|it| it.is_some()),
-                "{}",
-                entry.at.0
-            );
-        }
+    fn the_committed_deviations_are_valid() {
+        assert!(!Report::new().unwrap().deviations.is_empty());
     }
 }
