@@ -50,5 +50,7 @@ pub mod limits;
 mod series;
 mod tasks;
 
+mod hostname;
+
 #[doc(hidden)]
 pub use compat::*;

@@ -4,6 +4,7 @@
 //! acknowledged write. Readers share the cached bytes, so memory does not grow with their number.
 
 pub mod entry;
+pub(crate) mod epoch;
 pub mod feed;
 mod fields;
 pub(crate) mod incomplete;

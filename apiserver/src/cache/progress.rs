@@ -13,6 +13,8 @@ use parking_lot::Mutex;
 use pb::watch_request::RequestUnion;
 use tokio::sync::{mpsc, oneshot, watch};
 
+use super::epoch::Epoch;
+use crate::hostname::hostname;
 use crate::limits::CACHE_WAIT;
 use crate::storage::Etcd;
 
@@ -34,6 +36,7 @@ pub struct Progress {
     /// The watch stream's request side, while there is one.
     stream: Arc<Mutex<Option<mpsc::Sender<pb::WatchRequest>>>>,
     poke_key: Arc<str>,
+    epoch: Arc<Mutex<Epoch>>,
 }
 
 impl Progress {
@@ -47,6 +50,7 @@ impl Progress {
             readers,
             stream: Arc::default(),
             poke_key: poke_key.into(),
+            epoch: Arc::default(),
         }
     }
 
@@ -75,6 +79,27 @@ impl Progress {
         self.reached.send_replace(revision);
     }
 
+    /// Call after each list of the store, with the store's revision before that list.
+    pub(super) fn begin_epoch(&self, revision: i64) {
+        *self.epoch.lock() = Epoch::new(&hostname(), rand::random(), revision);
+    }
+
+    pub(crate) fn epoch(&self) -> Epoch {
+        *self.epoch.lock()
+    }
+
+    /// Whether the store itself has not reached this revision.
+    pub(crate) async fn is_in_future(&self, revision: i64) -> Result<bool, Status> {
+        Ok(revision > self.revision() && revision > self.store_revision().await?)
+    }
+
+    async fn store_revision(&self) -> Result<i64, Status> {
+        let (answer, revision) = oneshot::channel();
+        let gone = || Status::service_unavailable("the API server is shutting down");
+        self.readers.send(answer).await.map_err(|_| gone())?;
+        revision.await.map_err(|_| gone())?
+    }
+
     /// Where requests to the watch stream go from now on.
     pub fn set_stream(&self, stream: Option<mpsc::Sender<pb::WatchRequest>>) {
         *self.stream.lock() = stream;
@@ -82,10 +107,7 @@ impl Progress {
 
     /// Returns once the cache holds every write acknowledged before the call.
     pub async fn wait_current(&self) -> Result<(), Status> {
-        let (answer, revision) = oneshot::channel();
-        let gone = || Status::service_unavailable("the API server is shutting down");
-        self.readers.send(answer).await.map_err(|_| gone())?;
-        let target = revision.await.map_err(|_| gone())??;
+        let target = self.store_revision().await?;
         if self.revision() >= target {
             return Ok(());
         }

@@ -26,6 +26,7 @@ mod history;
 mod hook;
 mod hostile;
 mod kms_plugin;
+mod lost_history;
 mod metrics;
 mod operations;
 mod parity;

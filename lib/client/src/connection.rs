@@ -25,6 +25,7 @@ use tower::{Service, ServiceBuilder};
 use crate::config::{certificate_files, with_current_certificate};
 pub use crate::config::{load_config, load_config_at};
 use crate::token_file::TokenFile;
+use crate::watch_epochs::Epochs;
 use crate::watch_spreading::Watches;
 use crate::{limits, metrics};
 
@@ -161,6 +162,7 @@ struct Shared {
     files: Vec<PathBuf>,
     /// Guards the choice of the pool; held for a clone, or while the files are read again.
     current: Mutex<Current>,
+    epochs: Mutex<Epochs>,
 }
 
 struct Current {
@@ -185,6 +187,7 @@ impl Transport {
                 config,
                 files,
                 current: Mutex::new(current),
+                epochs: Mutex::default(),
             }),
         })
     }
@@ -241,12 +244,17 @@ impl Service<Request<Body>> for Transport {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        let shared = self.shared.clone();
+        let watch = shared.epochs.lock().prepare(&mut request);
         let (pool, start) = (self.pool(&request), Instant::now());
         let method = request.method().clone();
         let host = request.uri().authority().map(|host| host.as_str().to_owned());
         Box::pin(async move {
             let answer = pool.request(request).await;
+            if let (Some(watch), Ok(answer)) = (watch, &answer) {
+                shared.epochs.lock().record(watch, answer.headers());
+            }
             let code = answer.as_ref().ok().map(|answer| answer.status().as_u16());
             metrics::answered(&method, &host.unwrap_or_default(), code, start.elapsed());
             answer

@@ -6,6 +6,7 @@ use http::header::ACCEPT;
 use http::{HeaderValue, Request};
 
 use crate::limits::{WATCHED_PATHS_MAX, WATCHES_PER_CONNECTION};
+use crate::selection;
 
 /// The connection of each watch, by its path, selectors and `Accept` header.
 #[derive(Default)]
@@ -18,16 +19,11 @@ pub struct Watches {
 impl Watches {
     /// The index of the connection for `request`. Other requests share the first one.
     pub fn connection_for<B>(&mut self, request: &Request<B>) -> usize {
-        let parameters = request.uri().query().unwrap_or_default().split('&');
-        if !parameters
-            .clone()
-            .any(|part| matches!(part, "watch=true" | "watch=1"))
-        {
+        if !selection::is_watch(request.uri()) {
             return 0;
         }
-        let selectors = parameters.filter(|part| part.contains("Selector="));
         let key = (
-            selectors.chain([request.uri().path()]).collect(),
+            selection::key(request.uri()),
             request.headers().get(ACCEPT).cloned(),
         );
         if let Some(known) = self.connections.get(&key) {

@@ -8,6 +8,7 @@ use keelson_machinery::{GroupResource, ObjectReader, Status, Value, meta, time};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
+pub use crate::hostname::hostname;
 use crate::registry::Backend;
 
 const LEASES: GroupResource = GroupResource::new("coordination.k8s.io", "leases");
@@ -63,11 +64,6 @@ async fn renew(backend: &Backend, name: &str, hostname: &str, id: &str) -> Resul
             Some(lease)
         })
         .await
-}
-
-pub fn hostname() -> String {
-    let text = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    text.trim().to_owned()
 }
 
 /// Deletes the Leases of servers that are gone.

@@ -15,7 +15,7 @@ use tokio::time::{Instant, Sleep};
 use super::list_options::ListOptions;
 use super::{Target, pod_summary};
 use crate::cache::entry::Event;
-use crate::cache::{Entry, Selection, Subscription};
+use crate::cache::{Entry, Selection, Subscription, epoch};
 use crate::handlers::Api;
 use crate::handlers::encoding::watch::{Framer, content_type, unframe};
 use crate::handlers::streams;
@@ -52,10 +52,17 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
         .is_some()
         .then(|| Converting::new(api, &options.selection));
     let selection = converting.as_ref().map_or(&options.selection, |own| &own.place);
-    let subscription = hub.cache.watch(from, selection).map_err(|beyond| {
-        let asked = from.unwrap_or(0);
-        Status::expired(format!("too old resource version: {asked} ({})", beyond.floor))
-    });
+    let epoch = hub.progress().epoch();
+    let seen_in = context.parts.headers.get(epoch::HEADER);
+    let subscription = match from.filter(|_| from == options.revision) {
+        Some(asked) if epoch.has_lost(asked, seen_in) || hub.progress().is_in_future(asked).await? => Err(
+            Status::expired(format!("resource version {asked} is not in the store's history")),
+        ),
+        _ => hub.cache.watch(from, selection).map_err(|beyond| {
+            let asked = from.unwrap_or(0);
+            Status::expired(format!("too old resource version: {asked} ({})", beyond.floor))
+        }),
+    };
     let mut framer = Framer::new(target.form, target.view);
     framer.drops_managed_fields = target.form.drops_managed_fields(&context.parts.headers, true);
     let stream = match subscription {
@@ -87,11 +94,9 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
         )?;
         return Ok(response.map(Body::wrap));
     }
-    Ok(body::response(
-        StatusCode::OK,
-        content_type(target.form),
-        Body::stream(stream),
-    ))
+    let mut response = body::response(StatusCode::OK, content_type(target.form), Body::stream(stream));
+    response.headers_mut().insert(epoch::HEADER, epoch.header());
+    Ok(response)
 }
 
 /// The revision to watch from; `None`: from the state now.
