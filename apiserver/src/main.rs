@@ -10,7 +10,8 @@ use kube_apiserver::options::{Options, normalized};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    let options = Options::parse_from(normalized(std::env::args_os()));
+    let options =
+        keelson_base::fatal::require_flags(Options::try_parse_from(normalized(std::env::args_os())));
     keelson_base::logging::init(&options.logging);
     let workers = std::thread::available_parallelism().map_or(2, |count| count.get().clamp(2, 16));
     keelson_base::runtime::main("kube-apiserver", workers, |shutdown| {

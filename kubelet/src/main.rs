@@ -1,6 +1,7 @@
 //! kubelet: the binary.
 
 use clap::Parser;
+use keelson_base::fatal::{Cause, Code};
 use kubelet::{
     run,
     settings::{Config, flags::Flags},
@@ -8,13 +9,14 @@ use kubelet::{
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    let flags = Flags::parse();
+    let flags = keelson_base::fatal::require_flags(Flags::try_parse());
     keelson_base::logging::init(&flags.logging);
     flags.unimplemented.warn();
     let config = match Config::try_from(&flags) {
         Ok(config) => config,
         Err(error) => {
             tracing::error!(%error, "invalid configuration");
+            Cause::new(Code::InvalidSettings, &error.to_string()).report();
             return ExitCode::FAILURE;
         }
     };

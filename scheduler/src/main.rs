@@ -7,7 +7,7 @@ use keelson_base::logging;
 use kube_scheduler::flags::Flags;
 
 fn main() -> ExitCode {
-    let flags = Flags::parse();
+    let flags = keelson_base::fatal::require_flags(Flags::try_parse());
     logging::init(&flags.logging);
     kube_scheduler::run::main(flags)
 }

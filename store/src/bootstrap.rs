@@ -7,7 +7,7 @@ use anyhow::bail;
 use futures::future::join_all;
 use keelson_proto::etcd::etcdserverpb as pb;
 
-use crate::advice::REPLACE_MEMBER;
+use crate::advice::{REPLACE_MEMBER, unusable_data};
 use crate::config::Config;
 use crate::config::initial::{Members, are_same, look_up};
 use crate::member::genesis::cluster_id;
@@ -39,13 +39,13 @@ pub async fn check_neighbours(
     });
     for (urls, welcome) in join_all(others).await.into_iter().flatten() {
         if welcome.cluster_id != own.cluster_id {
-            bail!(
+            bail!(unusable_data(&format!(
                 "{} belongs to cluster {:x}, but the member at {urls:?} to cluster {:x}: give this member its own data \
                  directory, or correct --initial-cluster. {REPLACE_MEMBER}",
                 config.data_dir.display(),
                 own.cluster_id,
                 welcome.cluster_id
-            );
+            )));
         }
         if welcome.acknowledged > last {
             let acknowledged = welcome.acknowledged;
@@ -145,10 +145,10 @@ pub async fn genesis(config: &Config, dialer: &Dialer) -> anyhow::Result<Genesis
         }
         let me = welcome.members.iter().find(|member| member.id == own);
         if me.is_some_and(|me| !me.name.is_empty()) {
-            bail!(
+            bail!(unusable_data(&format!(
                 "member {own:x} has already been bootstrapped, but {} is empty. {REPLACE_MEMBER}",
                 config.data_dir.display()
-            );
+            )));
         }
     }
     Ok(genesis)
@@ -178,11 +178,11 @@ async fn join(config: &Config, dialer: &Dialer, initial: &Members) -> anyhow::Re
                         restored: false,
                     });
                 }
-                Some(me) => bail!(
+                Some(me) => bail!(unusable_data(&format!(
                     "member {:x} has started before, but {} is empty. {REPLACE_MEMBER}",
                     me.id,
                     config.data_dir.display()
-                ),
+                ))),
                 None => {
                     last = format!(
                         "the cluster has no member with the peer URLs {my_urls:?}: add it first with `kube-store member \

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use keelson_base::error::chain;
+use keelson_base::fatal::{self, Cause};
 use serde_json::Value;
 
 use crate::config::Config;
@@ -20,11 +21,12 @@ const WORKERS: usize = 2;
 pub fn main() -> ExitCode {
     let outcome = match parse_command_line(std::env::args()) {
         Ok((line, passed_over)) => dispatch(line, &passed_over),
-        Err(FlagError::Clap(error)) => error.exit(),
+        Err(FlagError::Clap(error)) => fatal::require_flags(Err(error)),
         Err(error) => Err(error.into()),
     };
     outcome.unwrap_or_else(|error| {
         eprintln!("kube-store: {}", chain(error.as_ref()));
+        Cause::of(error.as_ref()).report();
         ExitCode::FAILURE
     })
 }

@@ -25,13 +25,13 @@ pub async fn check_at_start(shared: &Arc<Shared>, dialer: &Dialer, own: Identity
         return Ok(());
     }
     let (id, revision) = (own.member_id, hash.hash_revision);
-    bail!(
+    bail!(crate::advice::unusable_data(&format!(
         "member {id:x} found data inconsistency with peers: at revision {revision} its hash differs from {}. \
          Find the member that differs from the majority with `kube-store hash --endpoints=URLS \
          --revision={revision}`, and replace it. {}",
         different.join(", "),
         crate::advice::REPLACE_MEMBER
-    )
+    )))
 }
 
 /// Compares now and then, and raises the CORRUPT alarm for a member that differs.

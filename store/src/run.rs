@@ -75,7 +75,7 @@ fn with_advice(error: OpenError, config: &Config) -> anyhow::Error {
 
 fn advise(error: &dyn std::error::Error, config: &Config) -> anyhow::Error {
     let repair = advice::replace_or_recover(&config.data_dir);
-    anyhow::anyhow!("{}. {repair}", keelson_base::error::chain(error))
+    advice::unusable_data(&format!("{}. {repair}", keelson_base::error::chain(error)))
 }
 
 /// Adds the repair to a contradiction between the data directory and the ID file.
@@ -83,7 +83,7 @@ fn refuse(mismatch: Mismatch, config: &Config) -> anyhow::Error {
     match mismatch {
         Mismatch::Disk(error) => error.into(),
         Mismatch::OldCopy { .. } => advise(&mismatch, config),
-        _ => anyhow::anyhow!("{mismatch}. {}", advice::REPLACE_MEMBER),
+        _ => advice::unusable_data(&format!("{mismatch}. {}", advice::REPLACE_MEMBER)),
     }
 }
 
@@ -130,7 +130,11 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     keelson_base::notify::ready();
     let outcome = running.wait(&config, &shutdown).await;
     record(&id_file, &Progress::of(&running.shared));
-    running.end(outcome, &shutdown).await
+    let ended = running.end(outcome, &shutdown).await;
+    ended.map_err(|error| match error.downcast_ref() {
+        Some(Fatal::OldDisk { .. }) => advice::unusable_data(&keelson_base::error::chain(error.as_ref())),
+        _ => error,
+    })
 }
 
 /// Opens the data directory, which a new member has made first, and asks the other members whether it may take part.

@@ -29,7 +29,7 @@ enum Command {
 
 /// The whole program, with the arguments of the process.
 pub fn run_command_line() -> ExitCode {
-    let arguments = Arguments::parse();
+    let arguments = keelson_base::fatal::require_flags(Arguments::try_parse());
     match arguments.command {
         Some(Command::Check(check)) => check.run(),
         None => {

@@ -7,7 +7,7 @@ use keelson_base::{logging, runtime};
 use keelson_logs::flags::Flags;
 
 pub(crate) fn main() -> ExitCode {
-    let flags = Flags::parse();
+    let flags = keelson_base::fatal::require_flags(Flags::try_parse());
     logging::init(&flags.logging);
     runtime::main("keelson-logs", runtime::WORKERS_FEW, |shutdown| {
         keelson_logs::run::run(flags, shutdown)

@@ -27,6 +27,7 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::{CommandFactory, Parser, Subcommand};
+use keelson_base::fatal::Cause;
 use keelson_base::runtime;
 
 use self::node::LayoutArgs;
@@ -156,7 +157,10 @@ pub fn run(cli: Cli) -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("error: {}", crate::io::text::describe(&error));
+            let message = crate::io::text::describe(&error);
+            // Release 0.3 looks for this prefix when it supervises an upgrade.
+            eprintln!("error: {message}");
+            Cause::new(Cause::of(error.as_ref()).code, &message).report();
             ExitCode::from(exit_code(&error))
         }
     }

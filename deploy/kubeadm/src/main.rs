@@ -3,5 +3,5 @@
 use clap::Parser;
 
 pub(crate) fn main() -> std::process::ExitCode {
-    kubeadm::cli::run(kubeadm::cli::Cli::parse())
+    kubeadm::cli::run(keelson_base::fatal::require_flags(kubeadm::cli::Cli::try_parse()))
 }

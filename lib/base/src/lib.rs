@@ -7,6 +7,7 @@ mod any_client;
 mod any_server;
 pub mod clock;
 pub mod error;
+pub mod fatal;
 pub mod files;
 mod footprint;
 pub mod health;

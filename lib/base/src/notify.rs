@@ -4,6 +4,7 @@ use sd_notify::NotifyState;
 
 /// The service is up: its listeners are open and it can do its work.
 pub fn ready() {
+    crate::fatal::clear();
     send(&[NotifyState::Ready]);
 }
 

@@ -4,6 +4,7 @@ use std::future::Future;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use crate::fatal::{self, Cause};
 use crate::{Shutdown, footprint};
 
 /// Worker threads of a component that mostly waits (scheduler, controllers, node agents).
@@ -13,7 +14,7 @@ pub const WORKERS_FEW: usize = 1;
 /// be complete the component awaits itself; the rest survives being cut off, as it survives `kill -9`.
 const BLOCKING_GRACE: Duration = Duration::from_millis(100);
 
-/// Runs a component until it returns: 0 after a clean end, 1 with the error's chain logged otherwise.
+/// Runs a component until it returns: 0 after a clean end, 1 with the error's chain logged and reported otherwise.
 ///
 /// `workers` threads run tasks beside the main one; idle threads cost memory, so components that mostly wait
 /// take `WORKERS_FEW`. SIGTERM and SIGINT set the `Shutdown` given to `run`.
@@ -26,6 +27,7 @@ where
         footprint::share_heaps();
     }
     refuse_huge_pages();
+    fatal::report_panics();
     crate::tls::install_provider();
     let built = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(workers)
@@ -38,6 +40,7 @@ where
         Ok(runtime) => runtime,
         Err(error) => {
             tracing::error!(component, %error, "cannot start the async runtime");
+            Cause::of(&error).report();
             return ExitCode::FAILURE;
         }
     };
@@ -55,6 +58,7 @@ where
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             tracing::error!(component, "{}", crate::error::chain(error.as_ref()));
+            Cause::of(error.as_ref()).report();
             ExitCode::FAILURE
         }
     }

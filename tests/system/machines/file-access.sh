@@ -104,5 +104,18 @@ running_units_keep_their_access() {
     is_healthy own
 }
 
+status_quotes_fatal_errors() {
+    machine own sh -c "mv $pki/sa.pub /root/ && systemctl restart --no-block kube-apiserver"
+    until_true 60 "the status quotes the API server" fails_with "does not start: cannot read $pki/sa.pub" machine own $ours status
+    machine own mv /root/sa.pub $pki/
+    is_healthy own
+    machine own sh -c "sed -i 's/--cluster-domain/--typo/' /etc/systemd/system/cluster-dns.service &&
+        systemctl daemon-reload && systemctl restart --no-block cluster-dns"
+    until_true 60 "the status quotes a refused flag" fails_with "does not start: unexpected argument '--typo'" machine own $ours status
+    machine own sh -c 'systemctl stop cluster-dns kube-store && rm -r /var/lib/etcd/member && systemctl start --no-block kube-store'
+    until_true 60 "the store's code selects the repair" fails_with "run 'kubeadm repair member' on that node" machine own $ours status
+    machine own test ! -e /run/keelson-fatal-cluster-dns
+}
+
 run_steps prepare_machines copy_programs make_upstream_cluster strict_modes_survive_plan_and_rollback plain_cluster_is_adopted \
-    make_own_cluster strict_modes_survive_a_reboot running_units_keep_their_access
+    make_own_cluster strict_modes_survive_a_reboot running_units_keep_their_access status_quotes_fatal_errors

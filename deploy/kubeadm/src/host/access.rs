@@ -12,13 +12,12 @@ use nix::unistd::{Gid, User};
 
 use super::services;
 use crate::io::inode::{self, Inode};
-use crate::model::addons::optional;
 use crate::model::layout::Layout;
 use crate::model::permissions::{Account, EXECUTE, Permissions, READ, WRITE};
 use crate::model::service_manager::ServiceManager;
 use crate::model::settings::Settings;
+use crate::render::units::Unit;
 use crate::render::units::access::{self, Need, Use};
-use crate::render::units::{self, Unit};
 
 const LOCK_DIR: &str = "/run/kubeadm";
 
@@ -97,12 +96,7 @@ pub(crate) fn installed_units(settings: &Settings) -> anyhow::Result<Vec<Unit>> 
     if settings.manager != ServiceManager::Systemd {
         return Ok(Vec::new());
     }
-    let present = services::present(&settings.layout, units::ALL);
-    let mut all = units::of(settings)?;
-    all.retain(|unit| present.contains(&unit.name));
-    let addons = optional::ALL.iter().filter(|addon| present.contains(&addon.unit));
-    all.extend(addons.map(|addon| units::optional::unit(settings, addon)));
-    Ok(all)
+    services::installed_units(settings)
 }
 
 /// Lets units read files that were replaced or restricted. Writable directories change hands only at a start.

@@ -63,15 +63,21 @@ fn is_intact(path: &Path) -> bool {
 /// The damaged certificates and kubeconfigs. A missing one counts only if a unit needs it.
 pub(crate) fn credentials(settings: &Settings) -> Vec<PathBuf> {
     let layout = &settings.layout;
-    let unit_files = units::ALL.iter().map(|name| services::unit_file(layout, name));
-    let named: String = unit_files.filter_map(|path| files::read(&path).ok()).collect();
+    // Settings whose units cannot be derived are reported when they are applied.
+    let installed = services::installed_units(settings).unwrap_or_default();
+    let named = Vec::from_iter(
+        installed
+            .iter()
+            .flat_map(units::access::needs)
+            .map(|need| need.path),
+    );
     // The agent of a control node uses admin.conf.
     let admin = (settings.node.control_plane && !named.is_empty()).then(|| layout.conf("admin"));
     let foreign = certs::from_another_ca(layout);
     let mut paths = certs::paths(layout);
     paths.retain(|path| match path.exists() {
         true => !is_intact(path) || foreign.contains(path),
-        false => named.contains(&*path.to_string_lossy()) || admin.as_ref() == Some(path),
+        false => named.contains(path) || admin.as_ref() == Some(path),
     });
     paths
 }

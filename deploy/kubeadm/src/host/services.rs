@@ -5,20 +5,26 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use keelson_base::fatal::Cause;
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::io::{files, process};
+use crate::model::addons::optional;
 use crate::model::layout::Layout;
 use crate::model::service_manager::ServiceManager;
-use crate::render::units::Unit;
+use crate::model::settings::Settings;
+use crate::render::units::{self, Unit};
 
 /// How long to wait for services to stop.
 const END_LIMIT: Duration = Duration::from_secs(120);
 
 /// How long a process without supervisor may take to end.
 const ORPHAN_LIMIT: Duration = Duration::from_secs(10);
+
+/// A unit that has not failed again for this long is waiting for something else.
+const CAUSE_LIFETIME: Duration = Duration::from_secs(120);
 
 pub fn unit_file(layout: &Layout, name: &str) -> PathBuf {
     layout.units().join(format!("{name}.service"))
@@ -161,6 +167,19 @@ pub fn running(
     Ok(shown.split("\n\n").filter_map(active).collect())
 }
 
+/// Why a unit has just failed, if its program said so.
+pub(crate) fn fatal_cause(layout: &Layout, unit: &str) -> Option<Cause> {
+    let file = layout.fatal_file(unit);
+    let age = file
+        .symlink_metadata()
+        .ok()?
+        .modified()
+        .ok()?
+        .elapsed()
+        .unwrap_or_default();
+    Cause::read(&file).filter(|_| age < CAUSE_LIFETIME)
+}
+
 /// The given units that have a unit file. An operator's own unit with an add-on's name does not count.
 pub fn present<'a>(layout: &Layout, names: &[&'a str]) -> Vec<&'a str> {
     let exists = |name: &&str| {
@@ -172,6 +191,16 @@ pub fn present<'a>(layout: &Layout, names: &[&'a str]) -> Vec<&'a str> {
         }
     };
     names.iter().copied().filter(exists).collect()
+}
+
+/// The units that have a unit file, as the settings define them.
+pub(crate) fn installed_units(settings: &Settings) -> anyhow::Result<Vec<Unit>> {
+    let present = present(&settings.layout, units::ALL);
+    let mut all = units::of(settings)?;
+    all.retain(|unit| present.contains(&unit.name));
+    let addons = optional::ALL.iter().filter(|addon| present.contains(&addon.unit));
+    all.extend(addons.map(|addon| units::optional::unit(settings, addon)));
+    Ok(all)
 }
 
 /// Stops and disables units. The runtime keeps running, as it is needed to remove pods.

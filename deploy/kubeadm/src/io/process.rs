@@ -10,6 +10,7 @@ pub fn output(command: &mut Command) -> anyhow::Result<String> {
     let program = command.get_program().display().to_string();
     let output = command
         .env_remove("NOTIFY_SOCKET")
+        .env_remove(keelson_base::fatal::FILE_VARIABLE)
         .output()
         .with_context(|| format!("run {program}"))?;
     ensure!(

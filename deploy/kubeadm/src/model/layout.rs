@@ -189,6 +189,12 @@ impl Layout {
         self.pick("run", "/run/keelson")
     }
 
+    /// Where a unit's program says why it failed.
+    pub(crate) fn fatal_file(&self, unit: &str) -> PathBuf {
+        self.pick("run", "/run")
+            .join(format!("keelson-fatal-{unit}/cause.json"))
+    }
+
     /// Component logs under the supervisor.
     pub fn log(&self) -> PathBuf {
         self.pick("log", "/var/log/keelson")

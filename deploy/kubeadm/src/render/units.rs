@@ -110,7 +110,19 @@ pub fn of(settings: &Settings) -> anyhow::Result<Vec<Unit>> {
             unit.sandbox = None;
         }
     }
-    Ok(units)
+    Ok(units
+        .into_iter()
+        .map(|unit| with_fatal_file(settings, unit))
+        .collect())
+}
+
+/// The variable is an extension that upstream's binaries and releases before 0.4 ignore.
+fn with_fatal_file(settings: &Settings, mut unit: Unit) -> Unit {
+    unit.environment.extend(ALL.contains(&unit.name).then(|| Arg {
+        name: keelson_base::fatal::FILE_VARIABLE.to_owned(),
+        value: text(&settings.layout.fatal_file(unit.name)),
+    }));
+    unit
 }
 
 /// Fails on patches that do not apply, and warns about settings that the units cannot honour.

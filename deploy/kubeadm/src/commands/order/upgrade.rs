@@ -2,10 +2,11 @@
 
 use std::fs::File;
 use std::path::Path;
-use std::process::Stdio;
+use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, ensure};
+use keelson_base::fatal::{self, Cause};
 
 use crate::commands::upgrade::gate::Gate;
 use crate::commands::upgrade::snapshot::Snapshot;
@@ -121,20 +122,54 @@ async fn switch(settings: &Settings, action: &Upgrade, release: &Path, scratch: 
         files::write_secret(&config, &yaml::render_all(documents))?;
         command.arg("--config").arg(config);
     }
-    let output = command
-        .stdout(Stdio::inherit())
-        .output()
-        .context("run the new kubeadm")?;
-    let errors = String::from_utf8_lossy(&output.stderr);
-    eprint!("{errors}");
-    if !output.status.success() {
-        return Err(
-            match errors.lines().rev().find_map(|line| line.strip_prefix("error: ")) {
-                Some(error) => anyhow!("{error}"),
-                None => anyhow!("the new kubeadm crashed or timed out ({})", output.status),
-            },
-        );
-    }
+    run_kubeadm(&mut command, &scratch.join("cause.json"))?;
     // A node without a working agent could take no further order.
     Gate::confirm_running(settings, units::AGENT).await
+}
+
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error(transparent)]
+    Reported(Cause),
+    /// Releases before 0.4 only print their error.
+    #[error("the new kubeadm failed")]
+    Unreported,
+    #[error("the new kubeadm crashed or timed out ({0})")]
+    Crashed(ExitStatus),
+}
+
+fn run_kubeadm(command: &mut Command, cause: &Path) -> anyhow::Result<()> {
+    command.env(fatal::FILE_VARIABLE, cause).stdin(Stdio::null());
+    let status = command.status().context("run the new kubeadm")?;
+    let failure = match (status.code(), Cause::read(cause)) {
+        (Some(0), _) => return Ok(()),
+        (_, Some(cause)) => Failure::Reported(cause),
+        (Some(1 | 2), None) => Failure::Unreported,
+        (_, None) => Failure::Crashed(status),
+    };
+    Err(failure.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn takes_the_cause_of_a_failure_from_its_file() {
+        for (script, expected) in [
+            (
+                r#"echo '{"code": "Other", "message": "a"}' > $KEELSON_FATAL_FILE; exit 1"#,
+                "a",
+            ),
+            ("exit 1", "the new kubeadm failed"),
+            (
+                "exit 124",
+                "the new kubeadm crashed or timed out (exit status: 124)",
+            ),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            let outcome = run_kubeadm(Command::new("sh").args(["-c", script]), &dir.path().join("cause"));
+            assert_eq!(outcome.unwrap_err().to_string(), expected);
+        }
+    }
 }

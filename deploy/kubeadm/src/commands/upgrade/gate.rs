@@ -90,10 +90,13 @@ impl<'a> Gate<'a> {
             if let Err(error) = require_address(self.settings) {
                 return Ok(Err(error));
             }
-            let pid = self
-                .pid(unit)?
-                .filter(|pid| Some(*pid) != old)
-                .context("the unit is not running")?;
+            let pid =
+                self.pid(unit)?.filter(|pid| Some(*pid) != old).with_context(
+                    || match services::fatal_cause(&self.settings.layout, unit) {
+                        Some(cause) => format!("the unit is not running: {cause}"),
+                        None => "the unit is not running".to_owned(),
+                    },
+                )?;
             self.check(unit, pid, since).await.map(|()| Ok(pid))
         };
         let pid = api::retry(self.limit, healthy)

@@ -1,5 +1,7 @@
 //! The next step for each kind of failure.
 
+use keelson_base::fatal::Code;
+
 pub(super) use crate::model::store::QUORUM_ADVICE as QUORUM;
 
 pub(super) const MEMBER: &str = "run 'kubeadm repair member' on that node";
@@ -16,13 +18,22 @@ pub(super) fn log(unit: &str) -> String {
     format!("see 'journalctl -u {unit}' on that node")
 }
 
-/// The step for an error of the store, if it is a known one.
+/// The step for the error with which a program ended.
+pub(super) fn for_code(code: Code) -> Option<&'static str> {
+    match code {
+        Code::DiskFull => Some(DISK),
+        Code::AddressInUse => Some("find the process that has the port with 'ss -tulpn' on that node"),
+        Code::AddressMissing => Some(ADDRESS),
+        Code::StoreDataUnusable => Some(MEMBER),
+        _ => None,
+    }
+}
+
+/// The step for an answer of a running store. etcd's protocol gives alarms and health only as text.
 pub(super) fn for_store(error: &str) -> Option<&'static str> {
     let error = error.to_lowercase();
     let known = [
         ("alarm:corrupt", OUTLIER),
-        ("cannot assign requested address", ADDRESS),
-        ("kubeadm repair member", MEMBER),
         ("corrupt", MEMBER),
         ("disk full", DISK),
         ("disk is full", DISK),

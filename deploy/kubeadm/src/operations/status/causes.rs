@@ -1,10 +1,7 @@
-//! Why a unit of this machine does not work, as far as its files, its process and its log tell.
-
-use std::process::Command;
+//! Why a unit of this machine does not work, as far as its files, its process and its fatal error tell.
 
 use super::advice;
 use crate::host::services;
-use crate::io::process;
 use crate::model::service_manager::ServiceManager;
 use crate::model::settings::Settings;
 use crate::render::units;
@@ -14,7 +11,7 @@ pub(super) const NOT_RUNNING: &str = "not running";
 pub(super) const LOST_UNIT: &str = "its unit file is missing or damaged";
 const STORE: &str = "kube-store";
 /// Leaves room in a report for the next step.
-const LOGGED_BYTES_MAX: usize = 240;
+const QUOTED_BYTES_MAX: usize = 240;
 
 /// The units that start at boot but whose file is missing or empty, with the next step.
 pub(super) fn lost_units(settings: &Settings) -> impl Iterator<Item = (&'static str, String)> {
@@ -49,11 +46,11 @@ pub(super) fn not_running(settings: &Settings, unit: &str) -> String {
         );
     }
     let log = format!("see {}", settings.log_of(unit));
-    match (is_systemd && unit == STORE).then(last_store_error).flatten() {
-        Some(error) => format!(
+    match services::fatal_cause(&settings.layout, unit) {
+        Some(cause) => format!(
             "does not start: {}; {}",
-            crate::io::text::printable(first_sentence(&error), LOGGED_BYTES_MAX),
-            advice::for_store(&error).unwrap_or(&log)
+            crate::io::text::printable(first_sentence(&cause.message), QUOTED_BYTES_MAX),
+            advice::for_code(cause.code).unwrap_or(&log)
         ),
         None => format!("{NOT_RUNNING}; {log}"),
     }
@@ -62,17 +59,6 @@ pub(super) fn not_running(settings: &Settings, unit: &str) -> String {
 /// The rest of a store's error is advice, partly for nodes without kubeadm.
 fn first_sentence(error: &str) -> &str {
     error.split_once(". ").map_or(error, |(cause, _)| cause)
-}
-
-fn last_store_error() -> Option<String> {
-    let arguments = ["--unit", STORE, "--since=-30s", "--lines=40", "--output=cat"];
-    fatal_error(&process::output(Command::new("journalctl").args(arguments)).ok()?).map(str::to_owned)
-}
-
-/// The last error with which a program exited, without the time stamp and the fields.
-fn fatal_error(log: &str) -> Option<&str> {
-    let (_, rest) = log.rsplit_once("ERROR keelson_base::runtime: ")?;
-    rest.lines().next()?.split(" component=").next()
 }
 
 /// Whether a signal has stopped the process. Not every unit has a health endpoint that would show it.
@@ -87,12 +73,30 @@ mod tests {
     use crate::model::layout::Layout;
 
     #[test]
-    fn takes_the_last_fatal_error_from_a_log() {
-        let line =
-            |text| format!("2030-01-01T00:00:00Z ERROR keelson_base::runtime: {text} component=\"a\"\n");
-        let log = line("first") + &line("the log is missing") + "Failed to start.\n";
-        assert_eq!(fatal_error(&log), Some("the log is missing"));
-        assert_eq!(fatal_error("Stopped."), None);
+    fn quotes_a_recent_fatal_error_and_advises_by_its_code() {
+        let dir = tempfile::tempdir().unwrap();
+        let settings = Settings {
+            layout: Layout::new(Some(dir.path().into()), None),
+            manager: ServiceManager::Supervisor,
+            ..crate::model::settings::tests::sample()
+        };
+        for unit in units::ALL {
+            let path = settings.layout.fatal_file(unit);
+            files::write_secret(
+                &path,
+                r#"{"code": "DiskFull", "message": "cannot write /corrupt"}"#,
+            )
+            .unwrap();
+            assert_eq!(
+                not_running(&settings, unit),
+                "does not start: cannot write /corrupt; free disk space"
+            );
+            std::fs::File::open(path)
+                .unwrap()
+                .set_modified(std::time::UNIX_EPOCH)
+                .unwrap();
+            assert!(not_running(&settings, unit).starts_with(NOT_RUNNING));
+        }
     }
 
     #[test]

@@ -56,6 +56,7 @@ pub(crate) fn needs(unit: &Unit) -> Vec<Need> {
     let variables = unit
         .environment
         .iter()
+        .filter(|variable| variable.name != keelson_base::fatal::FILE_VARIABLE)
         .map(|variable| ("", variable.value.as_str()));
     for (flag, value) in arguments.chain(variables) {
         paths.insert(

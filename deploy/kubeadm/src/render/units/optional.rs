@@ -63,14 +63,15 @@ pub fn unit(settings: &Settings, addon: &Optional) -> Unit {
             .extend((flag == "--state-dir").then(|| dir.to_owned()));
     }
     hide_backups(settings, addon, &flags, &mut sandbox);
-    Unit {
+    let unit = Unit {
         after: vec![super::BALANCER],
         environment: Vec::from_iter((*addon == optional::INGRESS).then(super::no_huge_pages)),
         // Killed after ordinary pods, but before the components that the node needs.
         oom_score: -500,
         sandbox: (!layout.is_local()).then_some(sandbox),
         ..super::unit(settings, addon.unit, addon.description, flags)
-    }
+    };
+    super::with_fatal_file(settings, unit)
 }
 
 /// Backups hold the CA keys. A directory that also holds the add-on's own files cannot be hidden from it.

@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use keelson_base::fatal;
+
 use super::{Sandbox, Unit, access};
 use crate::model::store;
 
@@ -45,6 +47,7 @@ pub fn render(unit: &Unit) -> String {
     lines.push(format!("ExecStart={}", command.join(" \\\n    ")));
     lines.push("Restart=always\nRestartSec=200ms\nTimeoutStartSec=infinity\nTimeoutStopSec=30s".to_owned());
     lines.push(format!("LimitNOFILE=1048576\nOOMScoreAdjust={}", unit.oom_score));
+    lines.extend(fatal_directory(unit));
     if unit.watchdog {
         // Long enough for a starved host, where a restart only adds load. Failover does not wait for it.
         // SIGABRT, the default, does not end a stopped process and would dump keys to disk.
@@ -76,6 +79,7 @@ pub fn render(unit: &Unit) -> String {
 /// Renders a unit file that runs `commands` once, with the user, environment and sandbox of `unit`.
 pub(crate) fn render_trial(unit: &Unit, commands: &[Vec<String>], log: &Path) -> String {
     let mut lines = environment(unit);
+    lines.push(format!("UnsetEnvironment={}", fatal::FILE_VARIABLE));
     for command in commands {
         let words = Vec::from_iter(command.iter().map(|word| argument(word)));
         lines.push(format!("ExecStart={}", words.join(" ")));
@@ -92,6 +96,19 @@ pub(crate) fn render_trial(unit: &Unit, commands: &[Vec<String>], log: &Path) ->
         log.display(),
         lines.join("\n"),
     )
+}
+
+/// The directory of the fatal error lasts through restarts, and goes when the unit is stopped.
+fn fatal_directory(unit: &Unit) -> Option<String> {
+    let file = unit
+        .environment
+        .iter()
+        .rfind(|variable| variable.name == fatal::FILE_VARIABLE)?;
+    let (dir, _) = file.value.strip_prefix("/run/")?.rsplit_once('/')?;
+    Some(format!(
+        "RuntimeDirectory={}\nRuntimeDirectoryMode=0700\nRuntimeDirectoryPreserve=restart",
+        quote(dir)
+    ))
 }
 
 fn environment(unit: &Unit) -> Vec<String> {
