@@ -196,6 +196,10 @@ impl World {
         if let (Some(mut before), Some(next)) = (before, next) {
             // On a copy, so that the history goes on from the unfinished state.
             let mut copy = self.clone();
+            // The journal may name an earlier upgrade, which no broken release can finish.
+            if copy.release.starts_with("broken-") {
+                copy.release = "first".into();
+            }
             if let Err(error) = copy.attempt(node, next, Fault::None, false).0
                 && was_finished
                 && before.attempt(node, command, Fault::None, false).0.is_ok()

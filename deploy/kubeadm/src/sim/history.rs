@@ -313,10 +313,15 @@ impl World {
         if machine.read(&settings.layout.rollback()).is_some() {
             return Some(Command::Rollback);
         }
+        let unfinished = self.unfinished(node).pop().map(|command| match command {
+            // The node that it copied from may have moved since.
+            Command::Repair(Goal::Member { force, .. }) => {
+                Command::Repair(Goal::Member { from: None, force })
+            }
+            other => other,
+        });
         // This repair starts every unit that an earlier one has stopped.
-        self.problem(node)
-            .map(|_| address)
-            .or(self.unfinished(node).pop())
+        self.problem(node).map(|_| address).or(unfinished)
     }
 
     fn finish(&mut self) {
