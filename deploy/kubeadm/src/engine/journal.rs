@@ -104,6 +104,6 @@ pub(crate) fn paths(host: &impl Host, layout: &Layout) -> Vec<PathBuf> {
     paths
 }
 
-pub(super) fn remove(host: &impl Host, layout: &Layout, name: &str) -> anyhow::Result<()> {
+pub(crate) fn remove(host: &impl Host, layout: &Layout, name: &str) -> anyhow::Result<()> {
     host.remove(&path(layout, name))
 }

@@ -39,16 +39,34 @@ pub(crate) fn ca_keys(layout: &Layout) -> anyhow::Result<Vec<KeyPair>> {
         .collect()
 }
 
+fn replaced_cas(settings: &Settings) -> impl Iterator<Item = (&'static str, &'static str)> {
+    CAS.into_iter()
+        .filter(|(ca, _)| *ca != "etcd/ca" || settings.has_store())
+}
+
+/// Fails if a rotation would lose an entry of a bundle.
+pub(crate) fn require_replaceable(settings: &Settings) -> anyhow::Result<()> {
+    for name in replaced_cas(settings)
+        .map(|(ca, _)| format!("{ca}.crt"))
+        .chain(["sa.pub".to_owned()])
+    {
+        let entries = pem::parse_many(files::read(&settings.layout.pki_file(&name))?)?;
+        ensure!(
+            entries.len() == 1,
+            "{name} must have one entry: a rotation would drop the others"
+        );
+    }
+    Ok(())
+}
+
 /// Generates the new keys without installing them.
 pub(crate) fn generate(settings: &Settings, id: i64) -> anyhow::Result<Rotation> {
     let (layout, policy) = (&settings.layout, Policy::of(&settings.cluster));
+    require_replaceable(settings)?;
     let scratch = Scratch::beside(&layout.pki_file(FILE))?;
     pki::ensure_service_account_key(scratch.path(), policy)?;
     let mut names = vec!["sa.key".to_owned(), "sa.pub".to_owned()];
-    for (ca, name) in CAS
-        .into_iter()
-        .filter(|(ca, _)| *ca != "etcd/ca" || settings.has_store())
-    {
+    for (ca, name) in replaced_cas(settings) {
         // Some clients try only the first CA that has the issuer's name.
         pki::ensure_ca(scratch.path(), ca, &format!("{name}-{id}"), policy)?;
         names.extend([format!("{ca}.crt"), format!("{ca}.key")]);
@@ -57,10 +75,6 @@ pub(crate) fn generate(settings: &Settings, id: i64) -> anyhow::Result<Rotation>
         let (old, new) = (
             files::read(&layout.pki_file(&name))?,
             files::read(&scratch.path().join(&name))?,
-        );
-        ensure!(
-            is_private(&name) || pem::parse_many(&old)?.len() == 1,
-            "{name} must have one entry: a rotation would drop the others"
         );
         Ok((name, [old, new]))
     };

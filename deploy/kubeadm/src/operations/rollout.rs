@@ -20,12 +20,14 @@ use serde_json::{Value, json};
 
 use self::members::Member;
 use crate::certificates::signed_order;
+use crate::engine::{Engine, Procedure};
 use crate::host::orders::{self, UNIT};
 use crate::io::output::{say, warn};
 use crate::io::text::describe;
 use crate::model::orders::{ANNOTATION, Action, Order, Package};
 use crate::model::settings::Settings;
 use crate::model::store::Store;
+use crate::operations::machine::Machine;
 use crate::operations::{api, cluster};
 
 /// How long the API may be unavailable, as while its only server restarts.
@@ -151,13 +153,37 @@ impl Rollout {
             .context("all control nodes must be healthy before one is changed")
     }
 
+    /// Shows a procedure's plan. If `proceed` agrees, it plans again and runs while it holds the Lease.
+    async fn run(
+        &self,
+        procedure: &mut impl Procedure<Machine>,
+        proceed: impl Fn() -> anyhow::Result<bool>,
+    ) -> anyhow::Result<()> {
+        let engine = |dry_run| Engine::without_lock(&Machine, &self.settings.layout, dry_run);
+        Box::pin(engine(true).run(procedure)).await?;
+        if proceed()? {
+            self.exclusively(Box::pin(engine(false).run(procedure))).await?;
+        }
+        Ok(())
+    }
+
     /// Runs a step on each control node alone and on workers in batches, until one fails. A step returns what it did.
     async fn for_each(
         &self,
         members: &[Member],
         step: impl AsyncFn(&Member) -> anyhow::Result<&'static str>,
     ) -> anyhow::Result<()> {
-        let (finished, total) = (std::cell::Cell::new(0), members.len());
+        self.for_part(members, 0..members.len(), step).await
+    }
+
+    /// As [`Self::for_each`] for a part of the members. Progress and errors refer to all of them.
+    async fn for_part(
+        &self,
+        members: &[Member],
+        part: std::ops::Range<usize>,
+        step: impl AsyncFn(&Member) -> anyhow::Result<&'static str>,
+    ) -> anyhow::Result<()> {
+        let (finished, total) = (std::cell::Cell::new(part.start), members.len());
         let succeeds = async |member: &Member| {
             let began = Instant::now();
             let outcome = step(member).await;
@@ -172,7 +198,7 @@ impl Rollout {
             }
             outcome.is_ok()
         };
-        for batch in members::batches(members, self.batch_size) {
+        for batch in members::batches(&members[part], self.batch_size) {
             say("rollout", format!("Starting on {}", members::names(batch)));
             if batch[0].is_control {
                 self.spare_control_nodes().await?;

@@ -3,6 +3,7 @@
 use anyhow::Context;
 
 use crate::commands::upgrade::gate::Gate;
+use crate::engine::journal;
 use crate::host::{kubelet_certificate, orders, rotation, sealed, services};
 use crate::io::files;
 use crate::model::configuration::or_seconds;
@@ -10,7 +11,8 @@ use crate::model::orders::RotationStep;
 use crate::model::rotation::{FILE, Phase, Rotation};
 use crate::model::settings::Settings;
 use crate::operations::addons::credentials;
-use crate::operations::api;
+use crate::operations::machine::Machine;
+use crate::operations::{api, rollout};
 use crate::render::units;
 
 pub(super) async fn run(settings: &Settings, step: &RotationStep) -> anyhow::Result<()> {
@@ -49,6 +51,8 @@ pub(super) async fn run(settings: &Settings, step: &RotationStep) -> anyhow::Res
     gate.confirm_stable().await?;
     if progress.phase == Phase::Distrust && !step.is_coordinator {
         files::remove_file(&layout.pki_file(FILE))?;
+        // The rotation may have begun on this node.
+        journal::remove(&Machine, layout, rollout::rotation::NAME)?;
     }
     orders::update(layout, |state| state.history.rotation = Some(progress))
 }

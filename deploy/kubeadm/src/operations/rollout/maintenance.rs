@@ -1,12 +1,20 @@
 //! `kubeadm maintain`: drains nodes in turn, has each run a hook or reboot, and uncordons it.
 
+use std::fmt;
+use std::ops::Range;
+
 use anyhow::{Context, ensure};
+use serde::{Deserialize, Serialize};
 
 use super::Rollout;
 use super::members::{self, Member};
+use crate::engine::{Plan, Procedure, Resume, journal};
 use crate::io::output::say;
 use crate::model::orders::{Action, Maintenance};
 use crate::operations::drain;
+use crate::operations::machine::Machine;
+
+const NAME: &str = "maintenance";
 
 pub(crate) struct Request {
     /// Empty: all that match the selector.
@@ -29,27 +37,86 @@ pub(crate) async fn run(
     ensure!(!members.is_empty(), "no node matches the selector");
     // This node comes last, because its reboot ends the command.
     members.sort_by_key(|member| member.name == rollout.settings.node.name);
-    let client = rollout.client().await?;
-    for member in &members {
-        member.require_up()?;
-        drain::pods_to_evict(&client, &member.name, request.drain).await?;
-        require_quorum_without(rollout, request, member).await?;
-    }
-    say(
-        "rollout",
-        format!("Nodes to maintain: {}", members::names(&members)),
-    );
-    if !proceed()? {
-        return Ok(());
-    }
     rollout
-        .exclusively(rollout.for_each(&members, async |member| maintain(rollout, request, member).await))
+        .run(
+            &mut Maintain {
+                rollout,
+                request,
+                members,
+            },
+            proceed,
+        )
         .await
 }
 
-async fn require_quorum_without(rollout: &Rollout, request: &Request, member: &Member) -> anyhow::Result<()> {
+struct Maintain<'a> {
+    rollout: &'a Rollout,
+    request: &'a Request,
+    /// Chosen once, so that no node is added after the confirmation.
+    members: Vec<Member>,
+}
+
+/// Nodes that are maintained at the same time.
+#[derive(Clone, PartialEq, Deserialize, Serialize)]
+struct Batch {
+    names: String,
+    positions: Range<usize>,
+}
+
+impl fmt::Display for Batch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "drain and maintain {}", self.names)
+    }
+}
+
+impl Procedure<Machine> for Maintain<'_> {
+    const NAME: &'static str = NAME;
+    const RESUME: Resume = Resume::Replan;
+
+    /// How many control nodes could stop.
+    type Facts = usize;
+    type Step = Batch;
+
+    fn command(&self) -> String {
+        "kubeadm maintain".to_owned()
+    }
+
+    async fn observe(&mut self, _: &Machine) -> anyhow::Result<usize> {
+        let client = self.rollout.client().await?;
+        for member in &self.members {
+            member.require_up()?;
+            drain::pods_to_evict(&client, &member.name, self.request.drain).await?;
+        }
+        if self.members.iter().any(|member| member.is_control) {
+            return self.rollout.spare_control_nodes().await;
+        }
+        Ok(0)
+    }
+
+    fn plan(&self, spare: &usize) -> anyhow::Result<Plan<Batch>> {
+        let (mut plan, mut positions) = (Plan::new(), 0..0);
+        for batch in members::batches(&self.members, self.rollout.batch_size) {
+            require_quorum_without(self.request, &batch[0], *spare)?;
+            positions = positions.end..positions.end + batch.len();
+            plan.then(Batch {
+                names: members::names(batch),
+                positions: positions.clone(),
+            });
+        }
+        Ok(plan)
+    }
+
+    async fn apply(&mut self, _: &Machine, batch: &Batch) -> anyhow::Result<()> {
+        let step = async |member: &Member| maintain(self.rollout, self.request, member).await;
+        self.rollout
+            .for_part(&self.members, batch.positions.clone(), step)
+            .await
+    }
+}
+
+fn require_quorum_without(request: &Request, member: &Member, spare: usize) -> anyhow::Result<()> {
     ensure!(
-        !member.is_control || rollout.spare_control_nodes().await? > 0 || request.allow_api_outage,
+        !member.is_control || spare > 0 || request.allow_api_outage,
         "the API stops without {}: add control nodes, or pass --allow-api-outage",
         member.name
     );
@@ -66,7 +133,10 @@ async fn maintain(rollout: &Rollout, request: &Request, member: &Member) -> anyh
     let prepare = async {
         drain::drain(&rollout.client().await?, &member.name, request.drain).await?;
         // Another control node may have failed during the drain.
-        require_quorum_without(rollout, request, member).await
+        if member.is_control {
+            require_quorum_without(request, member, rollout.spare_control_nodes().await?)?;
+        }
+        anyhow::Ok(())
     };
     if let Err(error) = prepare.await {
         if !member.is_cordoned {
@@ -79,6 +149,8 @@ async fn maintain(rollout: &Rollout, request: &Request, member: &Member) -> anyh
     say("rollout", format!("Drained {}", member.name));
     let uncordon = request.work.reboot && member.name == rollout.settings.node.name;
     if uncordon {
+        // The engine will not get to remove it.
+        journal::remove(&Machine, &rollout.settings.layout, NAME)?;
         say(
             "rollout",
             "This node is the last. Its reboot ends this command, and it uncordons itself",

@@ -1,6 +1,7 @@
 //! `kubeadm certs rotate-ca`: takes all nodes through the phases of a rotation. Their receipts say where to resume.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
@@ -8,10 +9,12 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::{ListParams, Patch};
 use kube::{Api, Client, ResourceExt};
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::Rollout;
 use super::members::{self, Member};
+use crate::engine::{Plan, Procedure, Resume};
 use crate::host::{damage, rotation, sealed};
 use crate::io::files;
 use crate::io::output::{say, warn};
@@ -20,8 +23,11 @@ use crate::model::orders::{Action, RotationStep};
 use crate::model::rotation::{FILE, Phase, Progress, Rotation};
 use crate::model::settings::Settings;
 use crate::operations::addons::{manifest, selection};
+use crate::operations::machine::Machine;
 use crate::operations::{api, backup, cluster, encryption, shared_keys};
 use crate::render::objects;
+
+pub(crate) const NAME: &str = "rotation";
 
 /// On a token Secret, the ID of the rotation that last replaced its token.
 const ROTATION_ANNOTATION: &str = "keelson.io/rotation";
@@ -51,26 +57,127 @@ pub(crate) async fn run(
     proceed: impl Fn() -> anyhow::Result<bool>,
 ) -> anyhow::Result<()> {
     require_managed_keys(&rollout.settings.cluster)?;
-    let members = rollout.members("").await?;
-    let phase = current_rotation(&rollout.settings, &members)?.progress.phase;
-    ensure!(
-        phase <= request.stop_after,
-        "the rotation has already reached the phase {phase}"
-    );
-    say(
-        "rotation",
-        format!("Starting at the phase {phase} on {}", members::names(&members)),
-    );
-    warn(
-        "kubeconfigs and tokens outside the nodes stop working, and pods must load the new CA: see key-rotation.md",
-    );
-    if proceed()? {
-        rollout
-            .exclusively(rotate(rollout, request))
-            .await
-            .context("run the command again to resume the rotation")?;
+    let proceed = || {
+        warn(
+            "kubeconfigs and tokens outside the nodes stop working, and pods must load the new CA: see key-rotation.md",
+        );
+        proceed()
+    };
+    rollout.run(&mut Rotate { rollout, request }, proceed).await
+}
+
+struct Rotate<'a> {
+    rollout: &'a Rollout,
+    request: &'a Request,
+}
+
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+enum Step {
+    Backup,
+    GenerateKeys,
+    Wait(Duration),
+    Complete(Phase),
+    DeleteOldKeys,
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Backup => f.write_str("take a backup"),
+            Self::GenerateKeys => f.write_str("generate the new keys"),
+            Self::Wait(grace) => write!(f, "wait {grace:?} for pods to load their new credentials"),
+            Self::Complete(phase) => write!(f, "take all nodes through the phase {phase}"),
+            Self::DeleteOldKeys => f.write_str("delete this node's copy of the old keys"),
+        }
     }
-    Ok(())
+}
+
+impl Procedure<Machine> for Rotate<'_> {
+    const NAME: &'static str = NAME;
+    const RESUME: Resume = Resume::Replan;
+
+    /// The phase that an unfinished rotation has reached.
+    type Facts = Option<Phase>;
+    type Step = Step;
+
+    fn command(&self) -> String {
+        match self.request.stop_after {
+            Phase::Distrust => "kubeadm certs rotate-ca".to_owned(),
+            phase => format!("kubeadm certs rotate-ca --stop-after {phase}"),
+        }
+    }
+
+    async fn observe(&mut self, _: &Machine) -> anyhow::Result<Option<Phase>> {
+        current_phase(&self.rollout.settings, &self.rollout.members("").await?)
+    }
+
+    fn plan(&self, reached: &Option<Phase>) -> anyhow::Result<Plan<Step>> {
+        plan(self.request, *reached, self.rollout.settings.has_store())
+    }
+
+    async fn apply(&mut self, _: &Machine, step: &Step) -> anyhow::Result<()> {
+        let (settings, layout) = (&self.rollout.settings, &self.rollout.settings.layout);
+        let load = || rotation::load(layout)?.with_context(|| format!("pki/{FILE} is missing"));
+        match *step {
+            Step::Backup => {
+                let path = backup::take_and_prune(settings, "rotation")?;
+                say(NAME, format!("Saved a backup to {}", path.display()));
+            }
+            Step::GenerateKeys => {
+                let id = jiff::Timestamp::now().as_second();
+                rotation::save(layout, &rotation::generate(settings, id)?)?;
+            }
+            Step::Wait(grace) => tokio::time::sleep(grace).await,
+            Step::Complete(phase) => {
+                let mut rotation = load()?;
+                rotation.progress.phase = phase;
+                complete_phase(self.rollout, &rotation).await?;
+                if phase == self.request.stop_after && phase != Phase::Distrust {
+                    say(NAME, "Stopped; run the command again to continue");
+                }
+            }
+            Step::DeleteOldKeys => {
+                files::remove_file(&layout.pki_file(FILE))?;
+                say(
+                    NAME,
+                    "SUCCESS! The old keys are no longer trusted. Copy the new admin.conf",
+                );
+            }
+        }
+        Ok(())
+    }
+}
+
+fn plan(request: &Request, reached: Option<Phase>, has_store: bool) -> anyhow::Result<Plan<Step>> {
+    let (first, Request { stop_after, grace }) = (reached.unwrap_or(Phase::Trust), request);
+    ensure!(
+        first <= *stop_after,
+        "the rotation has already reached the phase {first}"
+    );
+    let mut plan = Plan::new();
+    plan.point_of_no_return();
+    if reached.is_none() {
+        if has_store {
+            plan.prepare(Step::Backup);
+        }
+        plan.then(Step::GenerateKeys);
+    }
+    for phase in Phase::ALL
+        .into_iter()
+        .filter(|phase| (first..=*stop_after).contains(phase))
+    {
+        if phase > first && matches!(phase, Phase::Switch | Phase::Distrust) {
+            plan.then(Step::Wait(*grace)).progress(format!(
+                "Waiting {grace:?} for pods to load their new credentials"
+            ));
+        }
+        plan.then(Step::Complete(phase))
+            .progress(format!("Phase {phase}"));
+    }
+    if *stop_after == Phase::Distrust {
+        plan.then(Step::DeleteOldKeys);
+    }
+    Ok(plan)
 }
 
 fn require_managed_keys(cluster: &Cluster) -> anyhow::Result<()> {
@@ -97,16 +204,15 @@ fn require_managed_keys(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The unfinished rotation in the phase that it has reached, or a new one.
-fn current_rotation(settings: &Settings, members: &[Member]) -> anyhow::Result<Rotation> {
+/// The phase that the unfinished rotation has reached; `None` if a new one can begin.
+fn current_phase(settings: &Settings, members: &[Member]) -> anyhow::Result<Option<Phase>> {
     members::require_known(members, std::slice::from_ref(&settings.node.name))?;
     members
         .iter()
         .try_for_each(Member::require_up)
         .context("every node must take part")?;
-    if let Some(mut found) = rotation::load(&settings.layout)? {
-        found.progress.phase = phase_reached(found.progress, members);
-        return Ok(found);
+    if let Some(found) = rotation::load(&settings.layout)? {
+        return Ok(Some(phase_reached(found.progress, members)));
     }
     let is_midway = |member: &&Member| {
         member
@@ -127,7 +233,7 @@ fn current_rotation(settings: &Settings, members: &[Member]) -> anyhow::Result<R
             damage::SHARED_KEY_ADVICE
         );
     }
-    rotation::generate(settings, jiff::Timestamp::now().as_second())
+    rotation::require_replaceable(settings).map(|()| None)
 }
 
 fn completed_phase(member: &Member, id: i64) -> Option<Phase> {
@@ -150,52 +256,6 @@ fn phase_reached(own: Progress, members: &[Member]) -> Phase {
 fn is_due(member: &Member, progress: Progress) -> bool {
     (member.is_control || progress.phase != Phase::Switch)
         && completed_phase(member, progress.id) < Some(progress.phase)
-}
-
-async fn rotate(rollout: &Rollout, request: &Request) -> anyhow::Result<()> {
-    let (settings, layout) = (&rollout.settings, &rollout.settings.layout);
-    let mut rotation = current_rotation(settings, &rollout.members("").await?)?;
-    if !layout.pki_file(FILE).exists() {
-        if settings.has_store() {
-            say(
-                "rotation",
-                format!(
-                    "Saved a backup to {}",
-                    backup::take_and_prune(settings, "rotation")?.display()
-                ),
-            );
-        }
-        rotation::save(layout, &rotation)?;
-    }
-    let first = rotation.progress.phase;
-    for phase in Phase::ALL
-        .into_iter()
-        .filter(|phase| (first..=request.stop_after).contains(phase))
-    {
-        if phase > first && matches!(phase, Phase::Switch | Phase::Distrust) {
-            say(
-                "rotation",
-                format!(
-                    "Waiting {:?} for pods to load their new credentials",
-                    request.grace
-                ),
-            );
-            tokio::time::sleep(request.grace).await;
-        }
-        say("rotation", format!("Phase {phase}"));
-        rotation.progress.phase = phase;
-        complete_phase(rollout, &rotation).await?;
-    }
-    if request.stop_after == Phase::Distrust {
-        files::remove_file(&layout.pki_file(FILE))?;
-        say(
-            "rotation",
-            "SUCCESS! The old keys are no longer trusted. Copy the new admin.conf",
-        );
-    } else {
-        say("rotation", "Stopped; run the command again to continue");
-    }
-    Ok(())
 }
 
 /// Repeats for nodes that join meanwhile. No node gets a second turn, whatever it reports.
@@ -314,7 +374,26 @@ mod tests {
     #[test]
     fn begins_no_rotation_while_another_is_unfinished() {
         let (_dir, settings) = sealed::tests::control_node();
-        assert!(current_rotation(&settings, &[member(true, 1, Phase::Distrust)]).is_ok());
-        assert!(current_rotation(&settings, &[member(true, 1, Phase::Renew)]).is_err());
+        assert!(current_phase(&settings, &[member(true, 1, Phase::Distrust)]).is_ok());
+        assert!(current_phase(&settings, &[member(true, 1, Phase::Renew)]).is_err());
+    }
+
+    #[test]
+    fn resumed_rotation_keeps_its_keys() {
+        let grace = Duration::from_secs(1);
+        let steps = |reached, stop_after| {
+            let planned = plan(&Request { stop_after, grace }, reached, true);
+            planned.map(|plan| Vec::from_iter(plan.steps().cloned()))
+        };
+        let [trust, _, renew, distrust] = Phase::ALL.map(Step::Complete);
+        assert_eq!(
+            steps(None, Phase::Trust).unwrap(),
+            [Step::Backup, Step::GenerateKeys, trust]
+        );
+        assert_eq!(
+            steps(Some(Phase::Renew), Phase::Distrust).unwrap(),
+            [renew, Step::Wait(grace), distrust, Step::DeleteOldKeys]
+        );
+        assert!(steps(Some(Phase::Renew), Phase::Switch).is_err());
     }
 }
