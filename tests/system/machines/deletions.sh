@@ -107,12 +107,28 @@ hook_has_a_home() {
     equals "" k get node two -o jsonpath='{.spec.unschedulable}'
 }
 
+request_certificate() {
+    local request
+    request=$(openssl req -new -newkey rsa:2048 -nodes -keyout "$work/$1.key" -subj "/CN=$1" 2> /dev/null | base64 -w0)
+    quietly k create -f - <<< "apiVersion: certificates.k8s.io/v1
+kind: CertificateSigningRequest
+metadata: {name: $1}
+spec: {request: $request, signerName: kubernetes.io/kube-apiserver-client, usages: [client auth]}"
+    quietly k certificate approve "$1"
+    until_true 60 "the certificate is issued" shows Issued k get csr "$1"
+}
+
 interrupted_rotation_resumes() {
     machine_off two
     quietly k delete node two
     rotate /usr/local/bin/old/kubeadm --stop-after trust
     rotate kubeadm --dry-run
+    rotate kubeadm --stop-after renew
+    use_admin_of one
+    request_certificate visitor
     rotate kubeadm 2>&1 | tee "$work/rotation"
+    grep -q 'bootstrap tokens still work' "$work/rotation"
+    grep -q 'certificates to visitor' "$work/rotation"
     grep -q SUCCESS "$work/rotation"
     machine one test ! -e /etc/kubernetes/pki/rotation.json
     use_admin_of one

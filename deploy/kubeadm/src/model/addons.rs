@@ -32,6 +32,15 @@ pub(crate) fn optional_on_workers() -> impl Iterator<Item = Addon> {
         .filter_map(|addon| addon.identity)
 }
 
+/// Every user that a worker can act as.
+pub(crate) fn worker_users(node: &str) -> Vec<String> {
+    let addons = ALL.into_iter().chain(optional_on_workers());
+    addons
+        .map(|addon| addon.worker_user(node))
+        .chain([format!("system:node:{node}")])
+        .collect()
+}
+
 /// The API server's environment variable that hides pod environments from the add-ons that watch all pods. Upstream's
 /// server ignores it.
 pub(crate) fn pod_summary_groups() -> Arg {

@@ -1,7 +1,7 @@
 //! Expelling a worker, and allowing its name again.
 
 use anyhow::{Context, ensure};
-use k8s_openapi::api::core::v1::{Node, Pod, Secret};
+use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::rbac::v1::ClusterRoleBinding;
 use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams};
@@ -11,7 +11,7 @@ use serde_json::json;
 
 use crate::io::output::{say, warn};
 use crate::model::settings::Settings;
-use crate::operations::{api, cluster};
+use crate::operations::{api, cluster, tokens};
 use crate::render::rbac;
 
 /// Revokes a worker's identities and deletes its Node, endpoints and pods. Safe to run again after an interruption.
@@ -50,13 +50,7 @@ pub(crate) async fn expel(settings: &Settings, node: &str) -> anyhow::Result<()>
         "expel",
         format!("Deleted {count} pods. Replace the Secrets that this node could read"),
     );
-    let tokens = ListParams::default()
-        .fields("type=bootstrap.kubernetes.io/token")
-        .limit(1);
-    let tokens = Api::<Secret>::namespaced(client, "kube-system")
-        .list_metadata(&tokens)
-        .await;
-    if !tokens.context("list the bootstrap tokens")?.items.is_empty() {
+    if tokens::any_exist(&client).await? {
         warn("a machine that knows a bootstrap token can join under another name: see 'kubeadm token list'");
     }
     Ok(())

@@ -5,6 +5,7 @@ mod lease;
 pub(crate) mod maintenance;
 mod members;
 pub(crate) mod rotation;
+mod survivors;
 pub(crate) mod upgrade;
 
 use std::time::{Duration, Instant};

@@ -161,6 +161,17 @@ pub fn described(token: &Stored) -> Value {
     value
 }
 
+/// Whether the cluster has a bootstrap token.
+pub(crate) async fn any_exist(client: &kube::Client) -> anyhow::Result<bool> {
+    let first = ListParams::default()
+        .fields("type=bootstrap.kubernetes.io/token")
+        .limit(1);
+    let tokens = Api::<Secret>::namespaced(client.clone(), "kube-system")
+        .list_metadata(&first)
+        .await;
+    Ok(!tokens.context("list the bootstrap tokens")?.items.is_empty())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

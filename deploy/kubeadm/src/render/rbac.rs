@@ -258,11 +258,7 @@ pub(crate) fn expulsion_name(node: &str) -> String {
 /// Revokes all identities of a worker. Upstream's API server ignores the binding, so a policy also keeps the node from
 /// registering and from getting certificates.
 pub(crate) fn expulsion(node: &str) -> Vec<Value> {
-    let addons = addons::ALL.into_iter().chain(addons::optional_on_workers());
-    let users: Vec<String> = addons
-        .map(|addon| addon.worker_user(node))
-        .chain([format!("system:node:{node}")])
-        .collect();
+    let users = addons::worker_users(node);
     let subjects = Vec::from_iter(users.iter().map(|user| ("User", user.as_str())));
     let mut revocation = binding(None, &expulsion_name(node), REVOKED, &subjects);
     revocation["metadata"]["labels"] = json!({EXPELLED_LABEL: "true"});

@@ -61,6 +61,12 @@ fn keys(settings: &Settings, step: &RotationStep) -> anyhow::Result<Rotation> {
     if !settings.node.control_plane {
         return Ok(step.public.clone());
     }
+    let progress = step.public.progress;
+    if step.is_coordinator && step.sealed.is_none() {
+        let own = rotation::load(&settings.layout)?.filter(|own| own.progress.id == progress.id);
+        let own = own.with_context(|| format!("pki/{FILE} does not have this rotation's keys"))?;
+        return Ok(Rotation { progress, ..own });
+    }
     let bytes = step
         .sealed
         .as_ref()

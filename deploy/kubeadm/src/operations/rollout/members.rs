@@ -17,6 +17,7 @@ use crate::operations::status::{Health, Published};
 #[derive(Clone, Default)]
 pub(super) struct Member {
     pub name: String,
+    pub version: String,
     pub is_control: bool,
     pub is_down: bool,
     pub is_cordoned: bool,
@@ -34,6 +35,7 @@ impl Member {
         report.components.retain(|_, health| *health != Health::Healthy);
         Self {
             name: node.name_any(),
+            version: report.version,
             is_control,
             is_down: api::is_silent(node),
             is_cordoned: api::is_cordoned(node),

@@ -137,6 +137,9 @@ impl Procedure<Machine> for Rotate<'_> {
                 }
             }
             Step::DeleteOldKeys => {
+                if let Err(error) = super::survivors::report(self.rollout, load()?.progress.id).await {
+                    warn(format!("cannot check which credentials remain valid: {error:#}"));
+                }
                 files::remove_file(&layout.pki_file(FILE))?;
                 say(
                     NAME,
@@ -263,10 +266,13 @@ async fn complete_phase(rollout: &Rollout, rotation: &Rotation) -> anyhow::Resul
     let (settings, mut visited) = (&rollout.settings, BTreeSet::new());
     let step = async |member: &Member| {
         let keys = sealed::seal(&settings.layout, FILE, &serde_json::to_string(rotation)?)?;
+        let is_coordinator = member.name == settings.node.name;
+        // A holder of the old keys could read the new ones in the API. Earlier releases take them only from there.
+        let has_keys = is_coordinator && member.version == keelson_base::version::FULL;
         let action = Action::Rotate(RotationStep {
             public: rotation.public(),
-            sealed: member.is_control.then_some(ByteString(keys)),
-            is_coordinator: member.name == settings.node.name,
+            sealed: (member.is_control && !has_keys).then_some(ByteString(keys)),
+            is_coordinator,
         });
         rollout.execute(member, &action, None).await.map(|()| "done")
     };

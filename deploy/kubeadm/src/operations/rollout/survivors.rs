@@ -1,0 +1,74 @@
+//! Warns about credentials that outlive a CA rotation, and that a holder of leaked ones could have.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
+use kube::Api;
+
+use super::Rollout;
+use super::members::Member;
+use crate::io::output::warn;
+use crate::io::text::printable;
+use crate::model::addons;
+use crate::operations::tokens;
+
+const NAME_BYTES_MAX: usize = 300;
+
+/// `id` is the rotation's, with which the new CA's name ends.
+pub(super) async fn report(rollout: &Rollout, id: i64) -> anyhow::Result<()> {
+    let client = rollout.client().await?;
+    if tokens::any_exist(&client).await? {
+        warn("earlier bootstrap tokens still work: see 'kubeadm token list'");
+    }
+    let requests = Api::<CertificateSigningRequest>::all(client)
+        .list(&Default::default())
+        .await?;
+    let users = requests.iter().filter_map(|request| user_of(request, id));
+    for (user, count) in unexpected(users, &rollout.members("").await?) {
+        let user = printable(&user, NAME_BYTES_MAX);
+        warn(format!(
+            "the new CA has issued {count} more certificates to {user} than the rotation needs: see 'kubectl get csr'"
+        ));
+    }
+    Ok(())
+}
+
+/// The user in a request's certificate, if that is from the new CA.
+fn user_of(request: &CertificateSigningRequest, id: i64) -> Option<String> {
+    let pem = pem::parse(&request.status.as_ref()?.certificate.as_ref()?.0).ok()?;
+    let (_, certificate) = x509_parser::parse_x509_certificate(pem.contents()).ok()?;
+    let [issuer, subject] = [certificate.issuer(), certificate.subject()]
+        .map(|name| name.iter_common_name().next()?.as_str().ok());
+    issuer?
+        .ends_with(&format!("-{id}"))
+        .then(|| subject.unwrap_or("no name").to_owned())
+}
+
+/// Counts the certificates beyond one for each identity of each worker. Control nodes request none.
+fn unexpected(users: impl Iterator<Item = String>, members: &[Member]) -> BTreeMap<String, usize> {
+    let workers = members.iter().filter(|member| !member.is_control);
+    let mut expected = BTreeSet::from_iter(workers.flat_map(|worker| addons::worker_users(&worker.name)));
+    let mut counts = BTreeMap::new();
+    for user in users.filter(|user| !expected.remove(user)) {
+        *counts.entry(user).or_default() += 1;
+    }
+    counts
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn expects_one_certificate_for_each_identity_of_a_worker() {
+        let worker = super::super::members::tests::member(&json!({}), "Healthy");
+        let others = ["system:node:one", "system:node:gone"].map(str::to_owned);
+        let counts = unexpected(addons::worker_users("one").into_iter().chain(others), &[worker]);
+        assert_eq!(
+            json!(counts),
+            json!({"system:node:one": 1, "system:node:gone": 1})
+        );
+    }
+}
