@@ -246,8 +246,11 @@ impl Worker {
             let collection = resource.path(Some(namespace));
             if !resource.can(&["deletecollection"]) || !self.delete(&collection).await? {
                 for object in undeleted {
-                    self.delete(&format!("{collection}/{}", object.metadata.name))
-                        .await?;
+                    self.delete(&format!(
+                        "{collection}/{}",
+                        discovery::segment(&object.metadata.name)
+                    ))
+                    .await?;
                 }
             }
             self.list(resource, namespace).await

@@ -154,6 +154,12 @@ where
     }
 }
 
+/// A pod may refer to any text. Without escapes, `db,` would select the object `db`.
+fn name_selector(name: &str) -> String {
+    let escaped = name.replace('\\', r"\\").replace(',', r"\,").replace('=', r"\=");
+    format!("metadata.name={escaped}")
+}
+
 async fn feed<K>(
     api: Api<K>,
     key: (String, String),
@@ -163,7 +169,7 @@ async fn feed<K>(
 ) where
     K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + 'static,
 {
-    let config = watcher::Config::default().fields(&format!("metadata.name={}", key.1));
+    let config = watcher::Config::default().fields(&name_selector(&key.1));
     let mut stream = std::pin::pin!(watcher::watcher(api, config));
     let mut listed = None;
     let mut pause = Duration::from_millis(200);
@@ -202,6 +208,19 @@ async fn feed<K>(
                 .map(|e| e.users.clone())
                 .unwrap_or_default();
             changed(&users);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn selects_exactly_the_referenced_name() {
+        for name in ["db", "db,", "=db", r"db\,type=a"] {
+            let selector = keelson_machinery::fields::Selector::parse(&name_selector(name)).unwrap();
+            assert_eq!(selector.requires_exact_match("metadata.name"), Some(name));
         }
     }
 }

@@ -164,8 +164,9 @@ impl Budgets {
         else {
             return Ok(None);
         };
-        let request = http::Request::get(format!("{}/{}/scale", resource.path(Some(namespace)), owner.name))
-            .body(Vec::new());
+        let name = discovery::segment(&owner.name);
+        let request =
+            http::Request::get(format!("{}/{name}/scale", resource.path(Some(namespace)))).body(Vec::new());
         let scale: Scale = self
             .client
             .request(request.map_err(kube::Error::HttpError)?)

@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use self::graph::{FOREGROUND, Graph, ORPHAN, Place, Uid, Work};
 use self::verdict::{Fate, OwnerState};
 use crate::context::Context;
-use crate::discovery::Resource;
+use crate::discovery::{Resource, segment};
 
 const NAME: &str = "garbage-collector-controller";
 
@@ -408,12 +408,10 @@ fn resource_of<'a>(resources: &'a [Arc<Resource>], place: &Place) -> Option<&'a 
 /// The URL path of an object, if it can have one. It uses the version served now: in a removed version every object is missing.
 fn path(resources: &[Arc<Resource>], place: &Place) -> Option<String> {
     let resource = resource_of(resources, place).filter(|r| !r.namespaced || !place.namespace.is_empty())?;
-    // RBAC names and owner references may contain any character.
-    let name: String = form_urlencoded::byte_serialize(place.name.as_bytes()).collect();
     Some(format!(
         "{}/{}",
         resource.path(Some(&place.namespace)),
-        name.replace('+', "%20")
+        segment(&place.name)
     ))
 }
 

@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 
 use super::api_message;
 use super::usage::{Sample, Subject};
-use crate::discovery;
+use crate::discovery::{self, segment};
 
 const CUSTOM: &str = "custom.metrics.k8s.io";
 const EXTERNAL: &str = "/apis/external.metrics.k8s.io/v1beta1";
@@ -271,10 +271,4 @@ fn selector_text(selector: Option<&LabelSelector>) -> Result<String, String> {
     };
     let selector = serde_json::to_value(selector).map_err(|error| error.to_string())?;
     Selector::from_label_selector(&selector).map(|selector| selector.to_string())
-}
-
-/// Escapes a path segment.
-fn segment(name: &str) -> String {
-    let escaped: String = form_urlencoded::byte_serialize(name.as_bytes()).collect();
-    escaped.replace('+', "%20")
 }

@@ -124,7 +124,7 @@ impl Autoscaler {
         namespace: &str,
     ) -> Result<(Scale, String), String> {
         let collection = self.collection(target, namespace).await?;
-        let path = format!("{collection}/{}/scale", target.name);
+        let path = format!("{collection}/{}/scale", discovery::segment(&target.name));
         let request = http::Request::get(&path).body(Vec::new());
         let request = request.map_err(|error| error.to_string())?;
         let scale: Result<Scale, kube::Error> = self.client.request(request).await;
@@ -144,6 +144,7 @@ impl Autoscaler {
             .find(|(g, kind, _)| *g == group && *kind == target.kind)
         {
             let root = if group.is_empty() { "/api" } else { "/apis" };
+            let version = Vec::from_iter(version.splitn(2, '/').map(discovery::segment)).join("/");
             return Ok(format!("{root}/{version}/namespaces/{namespace}/{plural}"));
         }
         let is_target = |resource: &discovery::Resource| {
