@@ -63,7 +63,8 @@ run_suite() {
         dashboard-long) addons/dashboard/tests/browser.sh --long ;;
         campaign-long) "$bin/keelson-campaign" --seed "$seed" --bin-dir "$optimized" ;;
         store-simulation) isolated cargo run --frozen --release -p keelson-store-sim --example seeds "$seed" 10000 ;;
-        kubeadm-simulation) KEELSON_SIM_SEEDS=1..=10000 isolated cargo test --frozen -p kubeadm --lib sim::histories ;;
+        kubeadm-simulation) KEELSON_SIM_SEEDS=$seed..=$((seed + 9999)) isolated cargo test --frozen -p kubeadm --lib sim::histories ;;
+        combinations) KEELSON_COMBINATIONS=100000 isolated cargo test --frozen -p keelson-ingress --lib combinations ;;
         policies) KEELSON_POLICY_SEEDS=$seed..$((seed + 300)) isolated "${nextest[@]}" 'test(random_policies)' ;;
         churn) tests/cluster.sh "$bin/churn" --seed "$seed" mixed 3000 && tests/cluster.sh "$bin/churn" short-lived 1000 ;;
         fuzz) tests/harness/fuzz.sh store 600 && tests/harness/fuzz.sh apiserver 600 ;;
