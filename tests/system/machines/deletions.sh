@@ -3,7 +3,7 @@
 #   deletions.sh [BIN_DIR [OLD_BIN_DIR]]      programs from BIN_DIR (default target/release); the old kubeadm begins the rotation
 # shellcheck disable=SC2317,SC2016
 set -euo pipefail
-here=$(cd "$(dirname "$0")" && pwd)
+here=$(dirname "$(realpath "$0")")
 suite=deletions bin=${1:-${CARGO_TARGET_DIR:-$here/../../../target}/release}
 old=${2:-$bin}
 # shellcheck source=tests/system/machines/cluster.sh
