@@ -1,8 +1,8 @@
 //! Fills the caches with one list and one watch of the store.
 //!
 //! The list is taken some revisions in the past and the watch replays the rest, so clients can resume their watches on a
-//! server that has just started. A broken watch resumes; only compaction or a store that went back forces a relist. Large
-//! caches are left out of the first list and loaded once the feed is ready.
+//! server that has just started. A broken watch resumes; only compaction forces a relist. Large caches are left out of the
+//! first list and loaded once the feed is ready.
 
 mod decode;
 mod deferred;
@@ -243,15 +243,6 @@ impl Feed {
         // The queue is empty and its receiver at hand.
         let _ = requests.try_send(create);
         let (endpoint, mut stream) = self.store.watch(receiver).await?;
-        let current = self.store.revision().await?;
-        if current < *revision {
-            tracing::warn!(
-                current,
-                cached = *revision,
-                "the store has returned to an earlier revision"
-            );
-            return Err(StoreError::Compacted);
-        }
         self.store.probe().await;
         self.progress.set_stream(Some(requests));
         self.connected.store(true, Ordering::Relaxed);

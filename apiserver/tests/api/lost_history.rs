@@ -67,15 +67,3 @@ async fn resumes_after_a_restart_but_not_from_a_reused_revision() {
     let (status, _) = resume(&client, seen, &epoch).await;
     assert_eq!(status["code"], 410, "{status}");
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn reloads_the_cache_when_the_store_goes_back_under_a_running_server() {
-    let mut store = Store::start().await;
-    let server = Server::start(&store).await;
-    let client = server.client().await;
-    advance(&store, 1_000).await;
-    create(&client, "ghost").await;
-    store.replace("").await;
-    let is_gone = async || client.get(MAPS).await.1["items"] == json!([]);
-    crate::wait::until("the lost ConfigMap is no longer listed", is_gone).await;
-}
