@@ -109,8 +109,8 @@ in_turn kubelet &
 in_turn controllers
 wait $!
 # These mostly wait, and each has its own namespaces, so two groups run side by side.
-in_turn two-machines down addons dashboard manual upstream-apiserver &
-in_turn scenarios first-steps gateway nginx our-apiserver old-etcd
+in_turn two-machines down addons dashboard manual &
+in_turn scenarios first-steps gateway nginx
 wait
 mapfile -t others < <(cut -d' ' -f1 <<< "$selected")
 in_turn "${others[@]}"

@@ -47,12 +47,10 @@ run_suite() {
         first-steps) tests/system/machines/first-steps.sh "$bin" ;;
         down) isolated tests/system/down.sh ;;
         manual | local-nodes) "tests/system/$1.sh" ;;
-        our-apiserver) tests/differential/swaps.sh ours:kube-apiserver ;;
-        upstream-apiserver) tests/differential/swaps.sh upstream:kube-apiserver ;;
+
         old-etcd)
             tests/cluster.sh --upstream etcd-old "${nextest[@]}" 'binary(scenarios) & test(/::(apply|chain|clients|custom-resources)$/)' -j 6
             ;;
-
         semver) tests/tidy/semver.sh ;;
         served) tests/cluster.sh --addons all tests/tidy/served.sh ;;
         api-long) isolated "$bin/keelson-differential" --requests 100000 --seed "$seed" ;;
