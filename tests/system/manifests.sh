@@ -9,7 +9,7 @@ dir=${KEELSON_DIR:?run this through tests/cluster.sh}/cluster-manifests poll=0.5
 mkdir -p "$dir"
 cd "$dir"
 
-status() { "$KEELSON_DIR/bin/kubeadm" status || true; }
+status() { "$KEELSON_DIR/bin/kubeadm" status --all || true; }
 no_failure() { [[ $(status) = *keelson-agent* && $(status) != *manifests/* ]]; }
 widgets() { kubectl get widgets -n shop -o jsonpath='{range .items[*]}{.metadata.name}={.spec.size} {end}'; }
 widget() { printf -- '---\napiVersion: shop.example/v1\nkind: Widget\nmetadata: {name: %s, namespace: shop}\nspec: {size: %s}\n' "$@"; }
