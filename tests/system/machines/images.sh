@@ -14,7 +14,7 @@ mirror=10.98.7.254:5000 password=correct-horse archives=/var/lib/keelson/image-a
 password_hash='$2b$04$mbR7peVCzy3DHarGh04/sO5ZIkI89746cZGZX2J4unUx.Qlev.GZm'
 
 on_one() { machine one kubeadm "$@"; }
-status_of() { machine "$1" kubeadm status || true; }
+status_of() { machine "$1" kubeadm status --all || true; }
 archive() { own_image "$work/images/web.tar" "$1"; }
 ctr_on() { machine "$1" ctr -n k8s.io images "${@:2}"; }
 has_image() { shows "$2" ctr_on "$1" list -q; }
