@@ -68,3 +68,4 @@ until_true 60 "a replaced directory prunes nothing" shows 'Widget shop/f' events
 rm -r "$dir"
 until_true 60 "nor does a deleted one" shows 'Widget shop/e' events ManifestKept
 equals 'b=2 d=1 e=1 f=1 ' widgets
+rm -r "$dir.old"
