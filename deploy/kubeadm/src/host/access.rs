@@ -99,13 +99,17 @@ pub(crate) fn installed_units(settings: &Settings) -> anyhow::Result<Vec<Unit>> 
     services::installed_units(settings)
 }
 
-/// Lets units read files that were replaced or restricted. Writable directories change hands only at a start.
+/// What is granted again while a unit runs. Writable directories go to a user other than root only at a start.
+pub(crate) fn refreshed_needs(unit: &Unit) -> Vec<Need> {
+    let mut needs = access::grants(unit);
+    needs.retain(|need| need.usage != Use::Write || access::user(unit) == "root");
+    needs
+}
+
+/// Lets running units use files that were replaced or restricted.
 pub(crate) fn refresh(units: &[Unit]) -> Result<(), Error> {
-    first_error(units.iter().map(|unit| {
-        let mut needs = access::grants(unit);
-        needs.retain(|need| need.usage != Use::Write);
-        Grants::default().add(access::user(unit), &needs)
-    }))
+    let grant = |unit| Grants::default().add(access::user(unit), &refreshed_needs(unit));
+    first_error(units.iter().map(grant))
 }
 
 /// Removes the units' users from the access control lists.

@@ -1,4 +1,4 @@
-//! Keeps the files of running units readable when someone replaces them or changes their owners or modes.
+//! Keeps the files of running units usable when someone replaces them or changes their owners or modes.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use super::{Failures, RETRY_DELAY, repeat};
 use crate::host::access;
 use crate::io::watch::Listing;
 use crate::model::settings::Settings;
-use crate::render::units::access::{Need, Use, grants};
+use crate::render::units::access::{Need, Use};
 
 pub(super) async fn run(settings: &Settings, failures: &Failures) {
     repeat("grant access to files", RETRY_DELAY, async || {
@@ -18,16 +18,16 @@ pub(super) async fn run(settings: &Settings, failures: &Failures) {
 /// Grants what is missing, and returns after the next change.
 async fn keep(settings: &Settings, failures: &Failures) -> anyhow::Result<()> {
     let units = access::installed_units(settings)?;
-    let read: Vec<Need> = units
+    let needs: Vec<Need> = units
         .iter()
-        .flat_map(grants)
-        .filter(|need| need.usage == Use::Read)
+        .flat_map(access::refreshed_needs)
+        .filter(|need| need.usage != Use::Run)
         .collect();
-    if read.is_empty() {
+    if needs.is_empty() {
         return std::future::pending().await;
     }
     let unit_dir = settings.layout.units();
-    let paths = read
+    let paths = needs
         .iter()
         .flat_map(|need| need.path.ancestors())
         .chain([unit_dir.as_path()]);
