@@ -106,7 +106,8 @@ running_units_keep_their_access() {
 
 status_quotes_fatal_errors() {
     machine own sh -c "mv $pki/sa.pub /root/ && systemctl restart --no-block kube-apiserver"
-    until_true 60 "the status quotes the API server" fails_with "does not start: cannot read $pki/sa.pub" machine own $ours status
+    until_true 60 "the status quotes the API server" fails_with "does not start: --service-account-key-file: cannot read $pki/sa.pub" \
+        machine own $ours status
     machine own mv /root/sa.pub $pki/
     is_healthy own
     machine own sh -c "sed -i 's/--cluster-domain/--typo/' /etc/systemd/system/cluster-dns.service &&
