@@ -7,8 +7,16 @@ use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::{Metadata, Resource};
 use keelson_client::{EventType, Key};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
 use serde_json::{Value, json};
+
+/// What is escaped in a path segment. Names of roles may hold `?` and `#`, and references may hold anything.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b':');
 
 /// Any built-in kind.
 pub trait Kind: Resource + Metadata<Ty = ObjectMeta> + Serialize {}
@@ -55,20 +63,22 @@ impl Target {
 
     /// The URL path of the object (`named`) or of its collection.
     pub fn path(&self, named: bool) -> String {
-        let mut path = if self.group.is_empty() {
-            format!("/api/{}", self.version)
-        } else {
-            format!("/apis/{}/{}", self.group, self.version)
+        let mut segments = match self.group.as_str() {
+            "" => vec!["api", &self.version],
+            group => vec!["apis", group, &self.version],
         };
         if !self.namespace.is_empty() {
-            path += &format!("/namespaces/{}", self.namespace);
+            segments.extend(["namespaces", &self.namespace]);
         }
-        path += &format!("/{}", self.resource);
+        segments.push(&self.resource);
         if named {
-            path += &format!("/{}", self.name);
-            if let Some(subresource) = self.subresource {
-                path += &format!("/{subresource}");
-            }
+            segments.push(&self.name);
+            segments.extend(self.subresource);
+        }
+        let mut path = String::new();
+        for segment in segments {
+            path.push('/');
+            path.extend(utf8_percent_encode(segment, ESCAPED));
         }
         path
     }
@@ -288,6 +298,19 @@ mod tests {
     use super::*;
     use k8s_openapi::api::apps::v1::ReplicaSet;
     use k8s_openapi::api::core::v1::Node;
+
+    #[test]
+    fn names_stay_in_their_path_segment() {
+        let mut role = k8s_openapi::api::rbac::v1::ClusterRole::default();
+        for (name, escaped) in [
+            ("system:a.b-c", "system:a.b-c"),
+            ("a?b#c/d %", "a%3Fb%23c%2Fd%20%25"),
+        ] {
+            role.metadata.name = Some(name.to_owned());
+            let expected = format!("/apis/rbac.authorization.k8s.io/v1/clusterroles/{escaped}");
+            assert_eq!(Target::of(&role).path(true), expected);
+        }
+    }
 
     #[test]
     fn paths_are_the_apis() {
