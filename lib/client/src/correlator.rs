@@ -76,7 +76,7 @@ impl Correlator {
             ));
         } else {
             let message = event.message.as_deref().unwrap_or_default();
-            return self.count(format!("{alike_key}\u{0}{message}"), event, now);
+            return self.count(key_of(&[&alike_key, message]), event, now);
         }
         self.count(alike_key, event, now)
     }
@@ -85,7 +85,7 @@ impl Correlator {
     pub fn written(&mut self, event: &Event, name: &str) {
         let alike = key_without_message(event);
         let message = event.message.as_deref().unwrap_or_default();
-        for key in [format!("{alike}\u{0}{message}"), alike] {
+        for key in [key_of(&[&alike, message]), alike] {
             if let Some(counted) = self.equal.get(&key)
                 && counted.name == event.metadata.name.as_deref().unwrap_or_default()
             {
@@ -162,9 +162,16 @@ impl Default for Bucket {
     }
 }
 
+/// Each part follows its length, so different parts never give the same key.
+fn key_of(parts: &[&str]) -> String {
+    parts.iter().fold(String::new(), |key, part| {
+        key + &part.len().to_string() + ":" + part
+    })
+}
+
 fn spam_key(event: &Event) -> String {
     let (source, object) = (event.source.as_ref(), &event.involved_object);
-    [
+    let parts = [
         source.and_then(|s| s.component.as_deref()),
         source.and_then(|s| s.host.as_deref()),
         object.kind.as_deref(),
@@ -173,20 +180,18 @@ fn spam_key(event: &Event) -> String {
         object.uid.as_deref(),
         object.api_version.as_deref(),
         event.type_.as_deref(),
-    ]
-    .map(Option::unwrap_or_default)
-    .join("\u{0}")
+    ];
+    key_of(&parts.map(Option::unwrap_or_default))
 }
 
 fn key_without_message(event: &Event) -> String {
-    [
+    key_of(&[
         spam_key(event).as_str(),
         event.involved_object.field_path.as_deref().unwrap_or_default(),
         event.reason.as_deref().unwrap_or_default(),
         event.reporting_component.as_deref().unwrap_or_default(),
         event.reporting_instance.as_deref().unwrap_or_default(),
-    ]
-    .join("\u{0}")
+    ])
 }
 
 /// A map that forgets the least recently used beyond its bound.
@@ -244,6 +249,16 @@ mod tests {
 
     fn at(second: i64) -> Timestamp {
         Timestamp::from_second(second).unwrap()
+    }
+
+    #[test]
+    fn separators_in_fields_do_not_merge_events() {
+        let mut correlator = Correlator::default();
+        for (instance, message) in [("a\0b", "c"), ("a", "b\0c")] {
+            let mut event = event(message, 1);
+            event.reporting_instance = Some(instance.into());
+            assert!(matches!(correlator.decide(event, at(1)), Verdict::Create(_)));
+        }
     }
 
     #[test]
