@@ -47,7 +47,6 @@ pub mod options;
 
 pub mod build_info;
 pub mod limits;
-mod series;
 mod tasks;
 
 mod hostname;

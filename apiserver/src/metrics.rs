@@ -14,6 +14,7 @@ mod watches;
 
 use jiff::Timestamp;
 use keelson_base::metrics::Registry;
+use keelson_base::series::Family;
 use keelson_machinery::gvk::Name;
 use keelson_schema::resources::ResourceInfo;
 use prometheus_client::encoding::EncodeLabelSet;
@@ -22,7 +23,6 @@ use prometheus_client::metrics::histogram::Histogram;
 
 use crate::build_info;
 use crate::cache::ResourceCache;
-use crate::series::Family;
 
 pub use crate::request::Running;
 pub use crate::request::audit::metrics::Audits;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use keelson_base::metrics::Registry;
+use keelson_base::series::Family;
 use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Metric;
@@ -100,17 +100,15 @@ impl Metrics {
     pub fn flow(&self, schema: &str, level: &str) -> FlowMetrics {
         let labels = vec![label("flow_schema", schema), label("priority_level", level)];
         let load = |requests: &Gauges, seats: &Gauges| Load {
-            requests: requests.get_or_create_owned(&labels),
-            seats: seats.get_or_create_owned(&labels),
+            requests: requests.get_or_create(&labels),
+            seats: seats.get_or_create(&labels),
         };
         FlowMetrics {
-            dispatched: self.dispatched.get_or_create_owned(&labels),
+            dispatched: self.dispatched.get_or_create(&labels),
             waiting: load(&self.waiting_requests, &self.waiting_seats),
             executing: load(&self.executing_requests, &self.executing_seats),
-            wait: self.wait.get_or_create_owned(&with(&labels, "execute", "true")),
-            execution: self
-                .execution
-                .get_or_create_owned(&with(&labels, "type", "regular")),
+            wait: self.wait.get_or_create(&with(&labels, "execute", "true")),
+            execution: self.execution.get_or_create(&with(&labels, "type", "regular")),
             labels,
         }
     }

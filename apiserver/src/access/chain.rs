@@ -13,6 +13,7 @@ use keelson_auth::authz::rbac::Rbac;
 use keelson_auth::review::{RuleResolver, Rules};
 use keelson_auth::user::MASTERS;
 use keelson_auth::{Attributes, Authorizer, Decision, UserInfo};
+use keelson_base::series::Family;
 use keelson_machinery::{ObjectReader, Status};
 use parking_lot::{Mutex, RwLock};
 use prometheus_client::metrics::counter::Counter;
@@ -24,7 +25,6 @@ use super::limits::BLOCKING_REVIEWS_MAX;
 use super::revoked::{self, RevokedUsers};
 use crate::outbound::kubeconfig::Remote;
 use crate::registry::Backend;
-use crate::series::Family;
 
 /// Why a list of authorizers cannot be used.
 #[derive(Debug, thiserror::Error)]

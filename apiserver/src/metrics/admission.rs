@@ -4,11 +4,10 @@ use std::time::{Duration, Instant};
 
 use keelson_admission::{Admission as Plugin, AdmissionAttributes, Effect, Operation};
 use keelson_base::metrics::Registry;
+use keelson_base::series::Family;
 use keelson_machinery::{ObjectReader, Status, Value};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::histogram::Histogram;
-
-use crate::series::Family;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Labels {

@@ -1,11 +1,10 @@
 //! Which aggregated API servers are not available, by upstream's names.
 
 use keelson_base::metrics::Registry;
+use keelson_base::series::Family;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeMetric, MetricEncoder};
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::{MetricType, TypedMetric};
-
-use crate::series::Family;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct NameLabels {

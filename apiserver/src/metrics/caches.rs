@@ -1,12 +1,12 @@
 //! Watch cache metrics.
 
 use keelson_base::metrics::Registry;
+use keelson_base::series::Family;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 
 use super::GroupResourceLabels;
 use crate::cache::resource::Figures;
-use crate::series::Family;
 
 /// Figures of all caches, by resource.
 #[derive(Default)]

@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use keelson_base::metrics::Registry;
+use keelson_base::series::Family;
 use keelson_machinery::gvk::Name;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
-
-use crate::series::Family;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct VersionLabels {

@@ -5,13 +5,13 @@ use std::time::Duration;
 use keelson_admission::Operation;
 use keelson_admission::dynamic::policy::Check;
 use keelson_base::metrics::Registry;
+use keelson_base::series::Family;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 
 use super::Step;
-use crate::series::Family;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct DurationLabels {

@@ -1,10 +1,9 @@
 //! Metrics of the cluster IP and node port repair loops.
 
 use keelson_base::metrics::Registry;
+use keelson_base::series::Family;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
-
-use crate::series::Family;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ErrorLabels {

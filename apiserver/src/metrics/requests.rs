@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use http::{HeaderMap, StatusCode, header};
 use keelson_base::metrics::Registry;
+use keelson_base::series::Family;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
@@ -13,7 +14,6 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
 use crate::request::Running;
 use crate::request::context::Context;
-use crate::series::Family;
 use crate::wire::{Body, RequestInfo, Response, Rope};
 
 /// What every metric of requests is labeled by.

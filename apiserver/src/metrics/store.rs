@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use keelson_base::metrics::Registry;
+use keelson_base::series::Family;
 use keelson_machinery::gvk::Name;
 use keelson_schema::resources::ResourceInfo;
 use prometheus_client::encoding::EncodeLabelSet;
@@ -10,7 +11,6 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 
-use crate::series::Family;
 use crate::storage::StoreError;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]

@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use http::{Method, StatusCode, Uri};
 use keelson_base::metrics::Registry;
+use keelson_base::series::Family;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::histogram::Histogram;
-
-use crate::series::Family;
 
 /// Further hosts share the label `other`.
 const HOSTS_MAX: usize = 256;

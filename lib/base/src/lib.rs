@@ -20,6 +20,7 @@ pub mod metrics;
 pub mod notify;
 pub mod runtime;
 pub mod self_signed;
+pub mod series;
 pub mod settings;
 pub mod shutdown;
 pub mod socket;

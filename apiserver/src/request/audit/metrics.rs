@@ -1,11 +1,11 @@
 //! Counters of generated and lost audit events.
 
 use keelson_base::metrics::Registry;
+use keelson_base::series::Family;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 
 use crate::request::audit::policy::Level;
-use crate::series::Family;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct LevelLabels {

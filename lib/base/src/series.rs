@@ -13,7 +13,7 @@ const SERIES_MAX: usize = 10_000;
 
 /// Metrics by label set; clones share them. Once it is full, new label sets share the series `{overflow="true"}`.
 #[derive(Clone, Debug)]
-pub(crate) struct Family<S, M> {
+pub struct Family<S, M> {
     series: Arc<RwLock<Series<S, M>>>,
     constructor: fn() -> M,
 }
@@ -26,7 +26,7 @@ struct Series<S, M> {
 
 impl<S: Clone + Hash + Eq, M: Clone> Family<S, M> {
     /// An empty family whose metrics come from `constructor`.
-    pub(crate) fn new_with_constructor(constructor: fn() -> M) -> Self {
+    pub fn new_with_constructor(constructor: fn() -> M) -> Self {
         let series = Series {
             labeled: HashMap::new(),
             overflow: None,
@@ -38,7 +38,7 @@ impl<S: Clone + Hash + Eq, M: Clone> Family<S, M> {
     }
 
     /// A handle to the metric of a label set.
-    pub(crate) fn get_or_create(&self, labels: &S) -> M {
+    pub fn get_or_create(&self, labels: &S) -> M {
         if let Some(metric) = self.series.read().labeled.get(labels) {
             return metric.clone();
         }
@@ -54,7 +54,7 @@ impl<S: Clone + Hash + Eq, M: Clone> Family<S, M> {
     }
 
     /// Removes one series.
-    pub(crate) fn remove(&self, labels: &S) {
+    pub fn remove(&self, labels: &S) {
         self.series.write().labeled.remove(labels);
     }
 }
@@ -89,10 +89,10 @@ impl<S: EncodeLabelSet, M: EncodeMetric + TypedMetric> EncodeMetric for Family<S
 
 #[cfg(test)]
 mod tests {
-    use keelson_base::metrics::Registry;
     use prometheus_client::metrics::counter::Counter;
 
     use super::*;
+    use crate::metrics::Registry;
 
     #[test]
     fn full_family_counts_new_label_sets_together() {
