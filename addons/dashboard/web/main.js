@@ -48,7 +48,8 @@ async function signIn(token) {
  * @param {string} user
  */
 function homeOf(user) {
-  const match = /^system:serviceaccount:(?:kube-system:dashboard-[^.]+\.(.+)|([^:]+))/.exec(user);
+  const account = /^system:serviceaccount:(?:(?:keelson-sign-in|kube-system):dashboard-[^.]+\.(.+)|([^:]+))/;
+  const match = account.exec(user);
   return match?.[1] ?? match?.[2] ?? "default";
 }
 

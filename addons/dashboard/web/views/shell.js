@@ -78,7 +78,8 @@ export function shell(context, { user, home, signOut }) {
  */
 function shortName(user) {
   const account = user.replace(/^system:serviceaccount:/, "");
-  return /^kube-system:dashboard-([^.]+)-[0-9a-f]{8}(?:\.|$)/.exec(account)?.[1] ?? account;
+  const signIn = /^(?:keelson-sign-in|kube-system):dashboard-([^.]+)-[0-9a-f]{8}(?:\.|$)/;
+  return signIn.exec(account)?.[1] ?? account;
 }
 
 /**

@@ -1,10 +1,12 @@
 //! Short-lived tokens for the dashboard. Each role and scope has one service account, which is bound to nothing else.
 //!
-//! The accounts live in kube-system: in a tenant's namespace, whoever may create pods could use their role.
+//! The accounts have their own namespace. In a tenant's, whoever may create pods could use their role; in kube-system,
+//! they would get whatever is granted to its accounts.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use jiff::Timestamp;
 use k8s_openapi::api::authentication::v1::TokenRequest;
 use k8s_openapi::api::core::v1::{Namespace, ServiceAccount};
@@ -16,7 +18,9 @@ use sha2::{Digest, Sha256};
 
 use super::api;
 
-const HOME: &str = "kube-system";
+const HOME: &str = "keelson-sign-in";
+/// Where 0.3 kept the accounts. Their bindings have other names, so that both kinds of token work.
+const FORMER_HOME: &str = "kube-system";
 const LABEL: &str = "keelson.io/dashboard-sign-in";
 /// How much of a role's name appears in its account's name.
 const ROLE_NAME_CHARS_MAX: usize = 40;
@@ -61,7 +65,7 @@ impl Grant {
         });
         let mut binding = json!({
             "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding",
-            "metadata": {"name": format!("keelson:{name}"), "labels": labels},
+            "metadata": {"name": format!("keelson:sign-in:{name}"), "labels": labels},
             "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": self.role},
             "subjects": [{"kind": "ServiceAccount", "name": name, "namespace": HOME}],
         });
@@ -84,6 +88,7 @@ pub(crate) async fn create(client: &Client, grant: &Grant, lifetime: Duration) -
         let found = Api::<Namespace>::all(client.clone()).get_opt(name).await?;
         found.with_context(|| format!("there is no namespace {name:?}"))?;
     }
+    ensure_home(client).await?;
     api::ensure_all(client, &grant.render_objects()).await?;
     let account = grant.account();
     let request = serde_json::from_value(json!({"spec": {"expirationSeconds": lifetime.as_secs()}}))?;
@@ -100,17 +105,35 @@ pub(crate) async fn create(client: &Client, grant: &Grant, lifetime: Duration) -
     })
 }
 
+async fn ensure_home(client: &Client) -> anyhow::Result<()> {
+    let found = Api::<Namespace>::all(client.clone()).get_opt(HOME).await?;
+    ensure!(
+        found.is_none_or(|namespace| namespace.labels().contains_key(LABEL)),
+        "kubeadm did not create the namespace {HOME}, and its users could take over sign-ins: delete it"
+    );
+    let metadata = json!({"name": HOME, "labels": {LABEL: "true"}});
+    api::ensure(
+        client,
+        &json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata}),
+    )
+    .await
+}
+
 /// Deletes all accounts, which invalidates their tokens, and then their bindings. Returns the number of accounts.
 pub(crate) async fn revoke(client: &Client) -> anyhow::Result<usize> {
     let (ours, delete) = (ListParams::default().labels(LABEL), DeleteParams::default());
-    let accounts = Api::<ServiceAccount>::namespaced(client.clone(), HOME);
-    let count = accounts.list(&ours).await?.items.len();
-    accounts.delete_collection(&delete, &ours).await?;
+    let mut count = 0;
+    for home in [HOME, FORMER_HOME] {
+        let accounts = Api::<ServiceAccount>::namespaced(client.clone(), home);
+        count += accounts.list(&ours).await?.items.len();
+        accounts.delete_collection(&delete, &ours).await?;
+    }
     let cluster_wide = Api::<ClusterRoleBinding>::all(client.clone());
     cluster_wide.delete_collection(&delete, &ours).await?;
-    for binding in Api::<RoleBinding>::all(client.clone()).list(&ours).await? {
-        let api = Api::<RoleBinding>::namespaced(client.clone(), &binding.namespace().unwrap_or_default());
-        api.delete(&binding.name_any(), &delete).await?;
+    let bindings = Api::<RoleBinding>::all(client.clone()).list(&ours).await?;
+    for namespace in BTreeSet::from_iter(bindings.iter().filter_map(ResourceExt::namespace)) {
+        let api = Api::<RoleBinding>::namespaced(client.clone(), &namespace);
+        api.delete_collection(&delete, &ours).await?;
     }
     Ok(count)
 }
@@ -138,7 +161,7 @@ mod tests {
             grant(&long, None),
             grant(&long[1..], None),
         ];
-        let names: std::collections::BTreeSet<_> = grants.iter().map(Grant::account).collect();
+        let names: BTreeSet<_> = grants.iter().map(Grant::account).collect();
         assert_eq!(names.len(), grants.len());
         for name in names {
             assert!(
@@ -151,7 +174,7 @@ mod tests {
     #[test]
     fn namespace_limits_the_binding_but_does_not_hold_the_account() {
         let [account, binding] = grant("admin", Some("shop")).render_objects();
-        assert_eq!(account["metadata"]["namespace"], "kube-system");
+        assert_eq!(account["metadata"]["namespace"], "keelson-sign-in");
         assert_eq!(binding["kind"], "RoleBinding");
         assert_eq!(binding["metadata"]["namespace"], "shop");
     }
