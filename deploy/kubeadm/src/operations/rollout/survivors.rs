@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
-use kube::Api;
+use kube::{Api, ResourceExt};
 
 use super::Rollout;
 use super::members::Member;
@@ -13,6 +13,8 @@ use crate::model::addons;
 use crate::operations::tokens;
 
 const NAME_BYTES_MAX: usize = 300;
+/// How many requests of one user are named.
+const REQUESTS_MAX: usize = 10;
 
 /// `id` is the rotation's, with which the new CA's name ends.
 pub(super) async fn report(rollout: &Rollout, id: i64) -> anyhow::Result<()> {
@@ -23,14 +25,34 @@ pub(super) async fn report(rollout: &Rollout, id: i64) -> anyhow::Result<()> {
     let requests = Api::<CertificateSigningRequest>::all(client)
         .list(&Default::default())
         .await?;
-    let users = requests.iter().filter_map(|request| user_of(request, id));
-    for (user, count) in unexpected(users, &rollout.members("").await?) {
-        let user = printable(&user, NAME_BYTES_MAX);
-        warn(format!(
-            "the new CA has issued {count} more certificates to {user} than the rotation needs: see 'kubectl get csr'"
-        ));
-    }
+    warnings(&requests.items, id, &rollout.members("").await?)
+        .into_iter()
+        .for_each(warn);
     Ok(())
+}
+
+/// Names all requests of a user who has too many, since the API does not say which of them a node uses.
+fn warnings(requests: &[CertificateSigningRequest], id: i64, members: &[Member]) -> Vec<String> {
+    let issued = Vec::from_iter(
+        requests
+            .iter()
+            .filter_map(|request| Some((user_of(request, id)?, request))),
+    );
+    let describe = |(user, count): (String, usize)| {
+        let own = issued
+            .iter()
+            .filter(|(other, _)| *other == user)
+            .take(REQUESTS_MAX);
+        let names = Vec::from_iter(own.map(|(_, request)| printable(&request.name_any(), NAME_BYTES_MAX)));
+        format!(
+            "the new CA has issued {count} more certificates to {} than the rotation needs: \
+             see 'kubectl get csr' for {}",
+            printable(&user, NAME_BYTES_MAX),
+            names.join(", ")
+        )
+    };
+    let counts = unexpected(issued.iter().map(|(user, _)| user.clone()), members);
+    counts.into_iter().map(describe).collect()
 }
 
 /// The user in a request's certificate, if that is from the new CA.
@@ -60,6 +82,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::certificates::pki::{self, Leaf, Policy};
 
     #[test]
     fn expects_one_certificate_for_each_identity_of_a_worker() {
@@ -70,5 +93,20 @@ mod tests {
             json!(counts),
             json!({"system:node:one": 1, "system:node:gone": 1})
         );
+    }
+
+    #[test]
+    fn names_the_requests_of_a_second_renewal_by_the_new_ca() {
+        let dir = tempfile::tempdir().unwrap();
+        let requests = [("old", "ca-1"), ("own", "ca-2"), ("copy", "ca-2")].map(|(name, ca)| {
+            pki::ensure_ca(dir.path(), ca, ca, Policy::default()).unwrap();
+            let leaf = Leaf::client(name, ca, pki::subject("system:node:one", &[]));
+            let issued = pki::issue(dir.path(), &leaf, Policy::default()).unwrap();
+            let status = json!({"certificate": k8s_openapi::ByteString(issued.cert.into_bytes())});
+            serde_json::from_value(json!({"metadata": {"name": name}, "status": status})).unwrap()
+        });
+        let workers = [super::super::members::tests::member(&json!({}), "Healthy")];
+        assert!(warnings(&requests[..2], 2, &workers).is_empty());
+        assert!(warnings(&requests, 2, &workers)[0].ends_with("for own, copy"));
     }
 }
