@@ -3,4 +3,5 @@
 pub(crate) mod chain;
 pub mod kubeconfig;
 pub mod pki;
+pub(crate) mod signatures;
 pub(crate) mod signed_order;

@@ -21,6 +21,7 @@ pub(crate) mod rotation;
 pub mod scratch;
 pub(crate) mod sealed;
 pub mod services;
+pub(crate) mod signed;
 pub mod store_client;
 pub(crate) mod trial;
 pub(crate) mod trust;

@@ -1,5 +1,9 @@
 //! Checks who signed a certificate.
 
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use rustls::pki_types::{CertificateDer, UnixTime};
 use x509_parser::prelude::{FromDer, X509Certificate, X509Error};
 
 /// Whether a CA of the bundle signed a certificate of the chain; `None` if either cannot be parsed.
@@ -21,4 +25,38 @@ pub(crate) fn is_signed_by(chain: &str, bundle: &str) -> Option<bool> {
             .iter()
             .any(|cert| bundle.iter().any(|ca| may_have_signed(ca, cert))),
     )
+}
+
+/// Fails unless the bundle's first CA has issued the chain to an API server. It may have expired since.
+pub(crate) fn require_api_server(chain: &str, bundle: &str) -> anyhow::Result<()> {
+    let der = |block: pem::Pem| CertificateDer::from(block.into_contents());
+    let chain = Vec::from_iter(pem::parse_many(chain)?.into_iter().map(der));
+    let (leaf, intermediates) = chain.split_first().context("there is no certificate")?;
+    let mut issued_s = 0;
+    for certificate in &chain {
+        let (_, certificate) = X509Certificate::from_der(certificate)?;
+        issued_s = certificate.validity().not_before.timestamp().max(issued_s);
+        // These are the only serving certificates that the CSR API issues.
+        let mut names = certificate.subject().iter_common_name();
+        ensure!(
+            names.all(|name| name.as_str().is_ok_and(|name| !name.starts_with("system:node:"))),
+            "it is a kubelet's certificate"
+        );
+    }
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(der(pem::parse(bundle)?))?;
+    let leaf = rustls::server::ParsedCertificate::try_from(leaf)?;
+    let time = UnixTime::since_unix_epoch(Duration::from_secs(issued_s.unsigned_abs()));
+    let algorithms = rustls::crypto::aws_lc_rs::default_provider().signature_verification_algorithms;
+    rustls::client::verify_server_cert_signed_by_trust_anchor(
+        &leaf,
+        &roots,
+        intermediates,
+        time,
+        algorithms.all,
+    )?;
+    Ok(rustls::client::verify_server_name(
+        &leaf,
+        &"kubernetes".try_into()?,
+    )?)
 }

@@ -3,27 +3,18 @@
 //! The CA's key signs them directly. No certificate confers that right, so the CSR API is no way to obtain it, and
 //! the signed text has a prefix with which no certificate begins.
 
-use aws_lc_rs::signature::{self, UnparsedPublicKey, VerificationAlgorithm};
 use k8s_openapi::ByteString;
-use rcgen::{KeyPair, SigningKey};
+use rcgen::KeyPair;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use super::signatures;
 use crate::io::age::{self, Identity};
 use crate::model::orders::{Action, Order};
 
 const PREFIX: &str = "keelson.io/order/v1\n";
 /// Half of what a Node's annotations may hold.
 const BYTES_MAX: usize = 128 << 10;
-/// During a rotation, both CAs sign.
-const SIGNATURES_MAX: usize = 2;
-const ALGORITHMS: [&dyn VerificationAlgorithm; 5] = [
-    &signature::ECDSA_P256_SHA256_ASN1,
-    &signature::ECDSA_P384_SHA384_ASN1,
-    &signature::ECDSA_P521_SHA512_ASN1,
-    &signature::RSA_PKCS1_2048_8192_SHA256,
-    &signature::ED25519,
-];
 
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub(crate) enum Refusal {
@@ -58,11 +49,7 @@ pub(crate) fn encrypt(action: &Action, ticket: age::Recipient) -> anyhow::Result
 
 pub(crate) fn sign(order: &Order, keys: &[KeyPair]) -> anyhow::Result<String> {
     let order = serde_json::to_string(order)?;
-    let message = format!("{PREFIX}{order}");
-    let signatures = keys
-        .iter()
-        .map(|key| key.sign(message.as_bytes()).map(ByteString))
-        .collect::<Result<_, _>>()?;
+    let signatures = signatures::sign(&format!("{PREFIX}{order}"), keys)?;
     let text = serde_json::to_string(&Envelope { order, signatures })?;
     anyhow::ensure!(text.len() <= BYTES_MAX, Refusal::TooLarge);
     Ok(text)
@@ -74,16 +61,7 @@ pub(crate) fn verify(text: &str, ca_bundle: &str) -> Result<Order, Refusal> {
         return Err(Refusal::TooLarge);
     }
     let Envelope { order, signatures } = serde_json::from_str(text).map_err(|_| Refusal::NotSigned)?;
-    let der = pem::parse(ca_bundle).map_err(|_| Refusal::NotSigned)?;
-    let (_, ca) = x509_parser::parse_x509_certificate(der.contents()).map_err(|_| Refusal::NotSigned)?;
-    let keys = ALGORITHMS
-        .map(|algorithm| UnparsedPublicKey::new(algorithm, &ca.public_key().subject_public_key.data));
-    let message = format!("{PREFIX}{order}");
-    let is_valid = |signature: &ByteString| {
-        keys.iter()
-            .any(|key| key.verify(message.as_bytes(), &signature.0).is_ok())
-    };
-    if !signatures.iter().take(SIGNATURES_MAX).any(is_valid) {
+    if !signatures::verify(&format!("{PREFIX}{order}"), &signatures, ca_bundle) {
         return Err(Refusal::NotSigned);
     }
     serde_json::from_str(&order).map_err(|_| Refusal::Unknown)

@@ -3,13 +3,14 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use clap::{Args, Subcommand};
 
 use super::node::LayoutArgs;
 use crate::io::output::{say, warn};
-use crate::model::registries::{Registries, SECRET};
+use crate::model::registries::Registries;
 use crate::operations::registries::login::{self, Failure};
+use crate::operations::registries::signature::Verifier;
 use crate::operations::{api, registries};
 
 #[derive(Debug, Subcommand)]
@@ -96,13 +97,14 @@ pub async fn run(command: RegistryCommand) -> anyhow::Result<()> {
     }
 }
 
+/// Fails for a forged setting, so that `apply` does not sign parts of it.
 async fn fetch(paths: &LayoutArgs) -> anyhow::Result<Option<Registries>> {
-    let client = api::any_admin(&paths.control_node()?).await?;
-    let found = registries::secrets(&client)
-        .get_opt(SECRET)
-        .await
-        .context("read the registry setting")?;
-    found.as_ref().map(registries::parse).transpose()
+    let settings = paths.control_node()?;
+    let Some(secret) = registries::fetch(&api::any_admin(&settings).await?).await? else {
+        return Ok(None);
+    };
+    Verifier::load(&settings.layout)?.check(&secret)?;
+    registries::parse(&secret).map(Some)
 }
 
 async fn check(setting: &Registries) -> anyhow::Result<()> {
@@ -125,8 +127,9 @@ async fn check(setting: &Registries) -> anyhow::Result<()> {
 }
 
 async fn store(args: &ChangeArgs, setting: Option<&Registries>) -> anyhow::Result<()> {
-    let client = api::any_admin(&args.paths.control_node()?).await?;
-    let version = registries::store(&client, setting).await?;
+    let settings = args.paths.control_node()?;
+    let client = api::any_admin(&settings).await?;
+    let version = registries::store(&client, &settings, setting).await?;
     let done = if setting.is_some() { "Stored" } else { "Removed" };
     say(
         "registry",

@@ -143,7 +143,10 @@ impl Procedure<Machine> for Restore<'_> {
             }),
             Step::StartNode => run.execute(rest).await,
             Step::ForgetOtherControlNodes => forget_other_control_nodes(run).await,
-            Step::Finish => finish(run, manifest),
+            Step::Finish => {
+                reinstate_registries(run, manifest).await;
+                finish(run, manifest)
+            }
         }
     }
 }
@@ -162,6 +165,16 @@ async fn forget_other_control_nodes(run: &Run) -> anyhow::Result<()> {
         );
     }
     Ok(())
+}
+
+/// A failure does not stop the restore. Nodes report a setting that they refuse.
+async fn reinstate_registries(run: &Run, manifest: &Manifest) {
+    let predates_signatures = manifest.files.is_none();
+    let is_vouched_for =
+        |digest: &str| predates_signatures || manifest.registries_digest.as_deref() == Some(digest);
+    if let Err(error) = crate::operations::registries::reinstate(&run.settings, is_vouched_for).await {
+        crate::io::output::warn(format!("cannot sign the restored registry setting: {error:#}"));
+    }
 }
 
 fn finish(run: &mut Run, manifest: &Manifest) -> anyhow::Result<()> {

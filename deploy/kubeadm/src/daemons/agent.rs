@@ -42,7 +42,7 @@ use crate::model::addons::optional;
 use crate::model::servers::Servers;
 use crate::model::settings::Settings;
 use crate::operations::addons::{credentials, placement};
-use crate::operations::status::{self, Health, Problems, Published, REPORT_LIFETIME};
+use crate::operations::status::{self, Health, Problems, Published, REPORT_LIFETIME, expiring};
 use crate::operations::{api, cluster, encryption, legacy};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(15);
@@ -170,6 +170,15 @@ async fn check_tasks(settings: &Arc<Settings>, findings: &Findings) {
             findings.checks.endpoint_failed.notified().await;
             tokio::time::timeout(REPORT_INTERVAL, endpoint::follow(settings)).await?
         }),
+        repeat(
+            "read the ingress's certificates",
+            expiring::INTERVAL,
+            async || {
+                let found = expiring::measure(settings).await?;
+                findings.advise(|advisories| advisories.expiring_certificates = found);
+                Ok(())
+            }
+        ),
         repeat("serve metrics", RETRY_DELAY * 5, async || {
             findings.checks.serve_metrics(settings).await
         }),
@@ -179,8 +188,7 @@ async fn check_tasks(settings: &Arc<Settings>, findings: &Findings) {
 async fn image_tasks(client: &Client, settings: &Settings, findings: &Findings) {
     let (handled, refused) = (&RefCell::default(), &RefCell::default());
     let accept = async |found: Option<ConfigMap>| {
-        images::accept_offers(settings, found.unwrap_or_default(), handled).await;
-        Ok(())
+        images::accept_offers(settings, found.unwrap_or_default(), findings, handled).await
     };
     tokio::join!(
         repeat("import the archive directory", RETRY_DELAY * 5, async || {

@@ -145,19 +145,29 @@ impl Endpoint {
 
     /// Sends one request, and returns whatever the server responds.
     pub(crate) async fn get(self, path: &str) -> anyhow::Result<(StatusCode, String)> {
+        self.get_at_most(path, BODY_BYTES_MAX).await
+    }
+
+    /// As [`Self::get`], with another limit for the body.
+    pub(crate) async fn get_at_most(
+        self,
+        path: &str,
+        bytes_max: usize,
+    ) -> anyhow::Result<(StatusCode, String)> {
         let request = http::Request::get(path)
             .header("host", self.address.to_string())
             .body(Empty::new())?;
         let call = async {
             let stream = tokio::net::TcpStream::connect(self.address).await?;
             if !self.tls {
-                return exchange(stream, request).await;
+                return exchange(stream, request, bytes_max).await;
             }
             let connector =
                 tokio_rustls::TlsConnector::from(Arc::new(keelson_base::any_server_config(None)?));
             exchange(
                 connector.connect(self.address.ip().into(), stream).await?,
                 request,
+                bytes_max,
             )
             .await
         };
@@ -171,12 +181,13 @@ impl Endpoint {
 async fn exchange(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     request: http::Request<Empty<bytes::Bytes>>,
+    bytes_max: usize,
 ) -> anyhow::Result<(StatusCode, String)> {
     let io = hyper_util::rt::TokioIo::new(stream);
     let (mut sender, connection) = hyper::client::conn::http1::handshake(io).await?;
     let response = async move {
         let (head, body) = sender.send_request(request).await?.into_parts();
-        let body = Limited::new(body, BODY_BYTES_MAX).collect().await;
+        let body = Limited::new(body, bytes_max).collect().await;
         let body = body.map_err(anyhow::Error::from_boxed)?.to_bytes();
         Ok((head.status, String::from_utf8_lossy(&body).into_owned()))
     };

@@ -29,6 +29,9 @@ pub(crate) struct Offer {
     pub id: u32,
     pub server: SocketAddr,
     pub bytes: u64,
+    /// Empty in offers of 0.3.
+    #[serde(default)]
+    pub sha256: String,
     pub nodes: Vec<String>,
     #[serde(flatten)]
     pub import: Import,

@@ -175,6 +175,11 @@ impl Layout {
         self.kubelet().join("keelson-manifests.sha256")
     }
 
+    /// The last signed version of the registry setting that this node has seen. Every release's `reset` removes it.
+    pub(crate) fn registries_version(&self) -> PathBuf {
+        self.kubelet().join("keelson-registries.json")
+    }
+
     /// Unit files.
     pub fn units(&self) -> PathBuf {
         self.pick("units", "/etc/systemd/system")

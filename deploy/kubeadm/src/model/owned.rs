@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 /// With the value `false`, an object is not restored.
-const ANNOTATION: &str = "keelson.io/restore";
+pub(crate) const ANNOTATION: &str = "keelson.io/restore";
 pub(crate) const CONTROL_PLANE_ROLE: &str = "node-role.kubernetes.io/control-plane";
 pub(crate) const NO_LOAD_BALANCERS: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 

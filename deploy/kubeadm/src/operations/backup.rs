@@ -48,6 +48,8 @@ pub struct Manifest {
     pub keys: SharedKeys,
     /// `None` in the backups of releases before 0.4.
     pub(crate) files: Option<NodeFiles>,
+    /// Of the registry setting that the node used. Before an upgrade from 0.3, the stored one is not signed yet.
+    pub(crate) registries_digest: Option<String>,
 }
 
 /// The start of this node's file names. With the CA's hash in it, a new cluster never prunes an old one's backups.
@@ -152,6 +154,7 @@ pub fn take(settings: &Settings, path: &Path) -> anyhow::Result<()> {
     pack(
         &Manifest {
             format: FORMAT,
+            registries_digest: super::registries::signature::installed_digest(&settings.layout),
             settings: settings.clone(),
             servers,
             keys,
@@ -243,6 +246,7 @@ mod tests {
         std::fs::write(dir.path().join(SNAPSHOT), "OBJECTS").unwrap();
         let keys = [("ca.key".to_owned(), "PRIVATE".to_owned())].into();
         let manifest = Manifest {
+            registries_digest: None,
             format: FORMAT,
             settings: crate::model::settings::tests::sample(),
             servers: Servers::default(),

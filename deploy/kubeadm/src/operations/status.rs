@@ -3,6 +3,7 @@
 mod advice;
 mod causes;
 pub(crate) mod checks;
+pub(crate) mod expiring;
 pub(crate) mod local;
 pub(crate) mod observe;
 mod summary;
@@ -141,6 +142,23 @@ pub(crate) struct Facts {
     /// Where other nodes try this node's pod network. keelson-network reads this field.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub probe_addresses: Vec<std::net::IpAddr>,
+    #[serde(skip_serializing_if = "Advisories::is_empty")]
+    pub advisories: Advisories,
+}
+
+/// What only the agent knows, and what does not make its node unhealthy.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Advisories {
+    /// An interrupted import can leave one behind, from an earlier release or CA.
+    pub unsigned_image_offer: bool,
+    pub expiring_certificates: expiring::Expiring,
+}
+
+impl Advisories {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// The content of a Node's annotation.
@@ -188,6 +206,10 @@ impl Published {
                 orders: facts.orders.map(Receipt::sanitized),
                 checks: crate::model::checks::sanitized(facts.checks),
                 probe_addresses: facts.probe_addresses.into_iter().take(2).collect(),
+                advisories: Advisories {
+                    expiring_certificates: facts.advisories.expiring_certificates.sanitized(),
+                    ..facts.advisories
+                },
                 ..facts
             },
         }

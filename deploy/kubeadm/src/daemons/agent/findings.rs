@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use tokio::sync::watch;
 
 use crate::io::text::describe;
-use crate::operations::status::{Problems, Published};
+use crate::operations::status::{Advisories, Problems, Published};
 
 /// Rows of one task. A report holds few, and the components must fit too.
 const ROWS_MAX: usize = 6;
@@ -14,6 +14,7 @@ const ROWS_MAX: usize = 6;
 pub(super) struct Entries {
     problems: BTreeMap<&'static str, Problems>,
     registries_version: Option<String>,
+    advisories: Advisories,
 }
 
 #[derive(Default)]
@@ -60,6 +61,14 @@ impl Findings {
             .send_modify(|entries| entries.registries_version = version);
     }
 
+    pub(super) fn advise(&self, change: impl FnOnce(&mut Advisories)) {
+        self.entries.send_if_modified(|entries| {
+            let before = entries.advisories.clone();
+            change(&mut entries.advisories);
+            entries.advisories != before
+        });
+    }
+
     /// Has the node measured again now.
     pub(super) fn request_report(&self) {
         self.entries.send_modify(|_| {});
@@ -72,6 +81,7 @@ impl Findings {
     pub(super) fn add_to(&self, published: &mut Published) {
         self.checks.add_to(published);
         let entries = self.entries.borrow();
+        published.facts.advisories = entries.advisories.clone();
         published.report.problems.extend(
             entries
                 .problems

@@ -18,9 +18,8 @@ use crate::io::files;
 use crate::io::progress::Progress;
 use crate::io::text::describe;
 use crate::io::watch::Listing;
-use crate::model::images::Offer;
 use crate::model::settings::Settings;
-use crate::operations::image_transfer;
+use crate::operations::image_transfer::{self, Offers};
 
 const TASK: &str = "images";
 const EXTENSIONS: [&str; 9] = ["tar", "oci", "gz", "tgz", "zst", "tzst", "xz", "txz", "bz2"];
@@ -121,19 +120,25 @@ async fn import_if_changed(
     Ok(Imported { stamp, images: names })
 }
 
-/// Accepts each offer to this node once. `handled` holds the IDs of the previous version of the ConfigMap.
-pub(super) async fn accept_offers(settings: &Settings, found: ConfigMap, handled: &RefCell<Vec<u32>>) {
-    let entries = found.data.unwrap_or_default().into_values();
-    let offers: Vec<Offer> = entries
-        .filter_map(|text| serde_json::from_str(&text).ok())
-        .collect();
-    let earlier = handled.replace(offers.iter().map(|offer| offer.id).collect());
-    for offer in offers {
-        if offer.nodes.contains(&settings.node.name)
-            && !earlier.contains(&offer.id)
-            && let Err(error) = image_transfer::accept(settings, &offer).await
-        {
+/// Accepts each signed offer to this node once. `handled` holds the IDs of the previous version of the ConfigMap.
+pub(super) async fn accept_offers(
+    settings: &Settings,
+    found: ConfigMap,
+    findings: &Findings,
+    handled: &RefCell<Vec<u32>>,
+) -> anyhow::Result<()> {
+    let ca = files::read(&settings.layout.pki_file("ca.crt"))?;
+    let offers = Offers::to(
+        &settings.node.name,
+        found.data.unwrap_or_default().into_values(),
+        &ca,
+    );
+    findings.advise(|advisories| advisories.unsigned_image_offer = offers.has_unsigned);
+    let earlier = handled.replace(offers.signed.iter().map(|offer| offer.id).collect());
+    for offer in offers.signed.iter().filter(|offer| !earlier.contains(&offer.id)) {
+        if let Err(error) = image_transfer::accept(settings, offer).await {
             tracing::warn!(error = describe(&error), "failed to import an offered archive");
         }
     }
+    Ok(())
 }

@@ -59,6 +59,10 @@ pub(crate) async fn distribute(
         .with_context(|| format!("listen on {address}; another import may be running"))?;
     let acceptor = transfer::acceptor(layout)?;
     let bytes = archive.file().metadata()?.len();
+    let file = Arc::new(archive.file().try_clone()?);
+    progress.begin("Signing", Some(bytes));
+    let content = stream::body_of(file.clone(), bytes, progress.clone());
+    let sha256 = stream::receive(content, bytes, tokio::io::sink()).await?;
     progress.begin("Sending", Some(bytes * nodes.len() as u64));
     let server = Arc::new(Server {
         states: watch::Sender::new(nodes.iter().map(|node| (node.clone(), State::Waiting)).collect()),
@@ -66,15 +70,16 @@ pub(crate) async fn distribute(
             id: rand::random(),
             server: address,
             bytes,
+            sha256,
             nodes,
             import,
         },
-        file: Arc::new(archive.file().try_clone()?),
+        file,
         progress: progress.clone(),
     });
 
     api::ensure_all(client, &rbac::image_rules()).await?;
-    let entry = json!({&settings.node.name: serde_json::to_string(&server.offer)?});
+    let entry = json!({&settings.node.name: super::render_entry(settings, &server.offer)?});
     api::ensure(client, &objects::config_map(CONFIG_MAP, &entry)).await?;
     let serve = |stream, connection| server.clone().serve(acceptor.clone(), stream, connection);
     tokio::select! {

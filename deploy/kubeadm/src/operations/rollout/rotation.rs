@@ -24,7 +24,7 @@ use crate::model::rotation::{FILE, Phase, Progress, Rotation};
 use crate::model::settings::Settings;
 use crate::operations::addons::{manifest, selection};
 use crate::operations::machine::Machine;
-use crate::operations::{api, backup, cluster, encryption, shared_keys};
+use crate::operations::{api, backup, cluster, encryption, registries, shared_keys};
 use crate::render::objects;
 
 pub(crate) const NAME: &str = "rotation";
@@ -261,19 +261,23 @@ fn is_due(member: &Member, progress: Progress) -> bool {
         && completed_phase(member, progress.id) < Some(progress.phase)
 }
 
+fn step_for(settings: &Settings, rotation: &Rotation, member: &Member) -> anyhow::Result<RotationStep> {
+    let keys = sealed::seal(&settings.layout, FILE, &serde_json::to_string(rotation)?)?;
+    let is_coordinator = member.name == settings.node.name;
+    // A holder of the old keys could read the new ones in the API. Earlier releases take them only from there.
+    let has_keys = is_coordinator && member.version == keelson_base::version::FULL;
+    Ok(RotationStep {
+        public: rotation.public(),
+        sealed: (member.is_control && !has_keys).then_some(ByteString(keys)),
+        is_coordinator,
+    })
+}
+
 /// Repeats for nodes that join meanwhile. No node gets a second turn, whatever it reports.
 async fn complete_phase(rollout: &Rollout, rotation: &Rotation) -> anyhow::Result<()> {
     let (settings, mut visited) = (&rollout.settings, BTreeSet::new());
     let step = async |member: &Member| {
-        let keys = sealed::seal(&settings.layout, FILE, &serde_json::to_string(rotation)?)?;
-        let is_coordinator = member.name == settings.node.name;
-        // A holder of the old keys could read the new ones in the API. Earlier releases take them only from there.
-        let has_keys = is_coordinator && member.version == keelson_base::version::FULL;
-        let action = Action::Rotate(RotationStep {
-            public: rotation.public(),
-            sealed: (member.is_control && !has_keys).then_some(ByteString(keys)),
-            is_coordinator,
-        });
+        let action = Action::Rotate(step_for(settings, rotation, member)?);
         rollout.execute(member, &action, None).await.map(|()| "done")
     };
     for round in 0_u32.. {
@@ -293,7 +297,7 @@ async fn complete_phase(rollout: &Rollout, rotation: &Rotation) -> anyhow::Resul
     Ok(())
 }
 
-/// Updates the API objects that hold the CA, or that are sealed with the service account key.
+/// Updates the API objects that hold the CA, or that are signed or sealed with a replaced key.
 async fn publish(client: &Client, settings: &Settings) -> anyhow::Result<()> {
     let (layout, config_maps) = (&settings.layout, cluster::config_maps(client));
     api::ensure(
@@ -314,6 +318,9 @@ async fn publish(client: &Client, settings: &Settings) -> anyhow::Result<()> {
             bytes.0 = sealed::seal(layout, name, &text)?;
         }
         config_maps.replace(name, &Default::default(), &found).await?;
+    }
+    if let Some(secret) = registries::fetch(client).await? {
+        registries::renew_signature(client, settings, secret).await?;
     }
     shared_keys::withdraw(client).await
 }
@@ -401,5 +408,21 @@ mod tests {
             [renew, Step::Wait(grace), distrust, Step::DeleteOldKeys]
         );
         assert!(steps(Some(Phase::Renew), Phase::Switch).is_err());
+    }
+
+    #[test]
+    fn sends_private_keys_only_to_control_nodes_that_need_them() {
+        let (_dir, settings) = sealed::tests::control_node();
+        let rotation = rotation::generate(&settings, 1).unwrap();
+        let gets_keys = |name: &str, is_control, version: &str| {
+            let mut member = member(is_control, 1, Phase::Trust);
+            (member.name, member.version) = (name.into(), version.into());
+            let step = step_for(&settings, &rotation, &member).unwrap();
+            assert!(!json!(step).to_string().contains("PRIVATE"));
+            step.sealed.is_some()
+        };
+        let (own, current) = (&settings.node.name, keelson_base::version::FULL);
+        assert!(!gets_keys(own, true, current) && !gets_keys("worker", false, current));
+        assert!(gets_keys(own, true, "earlier") && gets_keys("other", true, current));
     }
 }

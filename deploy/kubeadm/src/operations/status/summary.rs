@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 
 use super::verdict::{Details, Verdict};
-use super::{Health, NodeStatus, tables};
+use super::{Health, NodeStatus, expiring, tables};
 use crate::model::checks::{self, State};
+use crate::model::images;
 use crate::render::units;
 
 /// In a larger cluster, healthy workers are only counted.
@@ -41,7 +42,7 @@ impl Verdict {
             components().filter(|health| **health == Health::Healthy).count(),
             components().count()
         );
-        text + &self.check_lines()
+        text + &self.check_lines() + &advisory_lines(&self.details, now)
     }
 
     /// How many nodes pass each check, and what was not measured.
@@ -100,6 +101,20 @@ impl Verdict {
             .values()
             .any(|node| !node.report.components.contains_key("kube-apiserver"))
     }
+}
+
+/// Nodes report the same advisories, so they are shown once.
+pub(super) fn advisory_lines(details: &BTreeMap<String, Details>, now: Timestamp) -> String {
+    let all = || details.values().map(|details| &details.facts.advisories);
+    let mut text = expiring::render(all().map(|one| &one.expiring_certificates), now);
+    if all().any(|one| one.unsigned_image_offer) {
+        text += &format!(
+            "Ignored: an unsigned offer of images; run 'kubectl delete configmap -n kube-system {}', \
+             and import from an up-to-date control node\n",
+            images::CONFIG_MAP
+        );
+    }
+    text
 }
 
 /// The rows with a problem or a notice.

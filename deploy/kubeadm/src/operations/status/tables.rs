@@ -58,7 +58,9 @@ pub(super) fn render(
             .into_iter()
             .chain(check_rows(name, details))
     });
-    nodes_and_members(status.iter(), details, partial, now) + &components(rows.collect())
+    nodes_and_members(status.iter(), details, partial, now)
+        + &components(rows.collect())
+        + &super::summary::advisory_lines(details, now)
 }
 
 pub(super) fn components(mut rows: Vec<[String; 5]>) -> String {

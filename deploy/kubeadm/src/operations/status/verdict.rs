@@ -236,6 +236,7 @@ impl Verdict {
         let reported = self.details.remove(name).unwrap_or_default().facts;
         facts.checks = reported.checks.into_iter().chain(facts.checks).collect();
         facts.probe_addresses = reported.probe_addresses;
+        facts.advisories = reported.advisories;
         let registered = self.nodes.contains_key(name);
         let node = self.nodes.entry(name.to_owned()).or_default();
         for (task, problem) in std::mem::take(&mut node.report.problems) {

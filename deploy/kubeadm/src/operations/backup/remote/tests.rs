@@ -116,6 +116,7 @@ impl Fixture {
         let path = self.settings.backup_dir().join(name);
         std::fs::write(self.dir.path().join(backup::SNAPSHOT), year.to_string()).unwrap();
         let manifest = Manifest {
+            registries_digest: None,
             format: backup::FORMAT,
             settings: self.settings.clone(),
             servers: Default::default(),

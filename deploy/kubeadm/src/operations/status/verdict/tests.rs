@@ -381,3 +381,17 @@ fn dead_control_node_takes_one_row() {
     member(&mut seen, "c2").cluster_id = Some("bb".into());
     assert!(rows(&seen).concat().contains("belongs to cluster bb"));
 }
+
+#[test]
+fn advisories_are_shown_and_leave_the_cluster_healthy() {
+    let (mut seen, mut report) = (cluster(), report());
+    let expiring = json!({"count": 1, "earliest": [{"secret": "shop/site\u{1b}", "expiresS": i64::MIN}]});
+    report["advisories"] = json!({"unsignedImageOffer": true, "expiringCertificates": expiring});
+    seen.nodes[0] = ready("c1", &report);
+    let verdict = Verdict::of(&seen);
+    assert!(verdict.is_healthy());
+    for text in [verdict.summarize(seen.now), verdict.render(seen.now)] {
+        assert!(text.contains("Secret shop/site") && text.contains("unsigned offer"));
+        assert!(!text.contains('\u{1b}'));
+    }
+}
