@@ -3,6 +3,7 @@
 //! Kubelets may not watch claims, so the claims of mounted volumes are read every `syncFrequency`.
 
 use crate::pods::RefreshVolumes;
+use crate::resources::objects::path_segment;
 use crate::resources::volumes::claims;
 use crate::resources::volumes::csi::Csi;
 use crate::rules::pod;
@@ -29,7 +30,10 @@ pub(crate) async fn run(inputs: Inputs, pods: Arc<dyn RefreshVolumes>) {
                 Api::namespaced(inputs.client.clone(), pod::namespace(&pod));
             for volume in pod::spec(&pod).volumes.as_deref().unwrap_or_default() {
                 if let Some(name) = claims::name(&pod, volume)
-                    && api.get(&name).await.is_ok_and(|claim| awaits_node(&claim))
+                    && api
+                        .get(&path_segment(&name))
+                        .await
+                        .is_ok_and(|claim| awaits_node(&claim))
                 {
                     pods.volumes_changed(&[pod::uid(&pod).to_owned()].into());
                 }

@@ -120,12 +120,7 @@ impl Pods {
         let (preempted, rejected) = match self.admit(pod, workers) {
             Ok(preempted) => (preempted, None),
             Err(Refusal { reason, message }) => {
-                // Any extended resource can be named in a reason.
-                let label = if reason.contains('/') {
-                    "OutOfExtendedResources"
-                } else {
-                    &reason
-                };
+                let label = activity::rejection_label(&reason);
                 activity::count(&ACTIVITY.rejections, &[("reason", label)]);
                 self.host
                     .pod_event(pod, EventType::Warning, &reason, message.clone());

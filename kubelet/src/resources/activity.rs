@@ -2,8 +2,8 @@
 
 use super::metrics::POD_START_BUCKETS;
 use keelson_base::metrics::Registry;
+use keelson_base::series::Family;
 use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use std::sync::LazyLock;
@@ -14,7 +14,7 @@ pub(crate) type Labels = Vec<(&'static str, String)>;
 type Level = Gauge<f64, AtomicU64>;
 type Counters = Family<Labels, Counter>;
 type Levels = Family<Labels, Gauge>;
-type Timings = Family<Labels, Histogram, fn() -> Histogram>;
+type Timings = Family<Labels, Histogram>;
 
 const FAST: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 const SLOW: [f64; 13] = [
@@ -186,6 +186,14 @@ pub(crate) async fn claim_operation<E>(
     result
 }
 
+/// A pod chooses the names of its extended resources and the sizes of its huge pages, so those share one label.
+pub(crate) fn rejection_label(reason: &str) -> &str {
+    match reason.strip_prefix("OutOf") {
+        None | Some("cpu" | "memory" | "ephemeral-storage" | "pods") => reason,
+        Some(_) => "OutOfExtendedResources",
+    }
+}
+
 pub(crate) fn image_pull(bytes: u64, started: Instant) {
     time(
         &ACTIVITY.image_pulls,
@@ -234,5 +242,12 @@ mod tests {
     fn classifies_image_sizes() {
         let classes = [1000, 200 << 20, 200 << 30].map(image_size_class);
         assert_eq!(classes, ["0-10MB", "100MB-500MB", "GT100GB"]);
+    }
+
+    #[test]
+    fn rejections_name_no_resource_that_a_pod_makes_up() {
+        let labels = ["NodePorts", "OutOfcpu", "OutOfhugepages-7", "OutOfa.test/b"].map(rejection_label);
+        assert_eq!(labels[..2], ["NodePorts", "OutOfcpu"]);
+        assert_eq!(labels[2..], ["OutOfExtendedResources"; 2]);
     }
 }

@@ -57,7 +57,7 @@ impl Volume {
         }
         let rbd = volume.rbd.as_ref()?;
         let pool = rbd.pool.as_deref().unwrap_or("rbd");
-        let id = format!("rbd/{}/{pool}/{}", rbd.monitors.join(","), rbd.image).into();
+        let id = format!("rbd/{:?}", (&rbd.monitors, pool, &rbd.image)).into();
         Some(Self::Disk {
             id,
             read_only: rbd.read_only.unwrap_or(false),
@@ -207,4 +207,18 @@ pub fn volume_limits(node: &CSINode) -> VolumeLimits {
         Some((driver.name.as_str().into(), usize::try_from(most).ok()?))
     };
     node.spec.drivers.iter().filter_map(limit).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rbd_pool_and_image_stay_apart() {
+        let [one, two] = [("a/b", "c"), ("a", "b/c")].map(|(pool, image)| {
+            let volume = serde_json::json!({"rbd": {"monitors": ["m"], "pool": pool, "image": image}});
+            Volume::new(&serde_json::from_value(volume).unwrap(), "pod")
+        });
+        assert_ne!(one, two);
+    }
 }

@@ -70,8 +70,11 @@ impl LimitSettings {
     }
 }
 
+/// The fields that select a bucket. Joined, those of different events could be equal.
+type Key = Vec<String>;
+
 /// Tokens left, and when they were counted.
-type Buckets = HashMap<String, (f64, Timestamp)>;
+type Buckets = HashMap<Key, (f64, Timestamp)>;
 
 /// Token buckets per limit; the time is the request's.
 pub struct EventRateLimit {
@@ -109,11 +112,11 @@ impl EventRateLimit {
     }
 }
 
-fn key(limit: &Limit, a: &AdmissionAttributes<'_>, event: &Value) -> String {
-    match limit.kind {
-        LimitType::Server => String::new(),
-        LimitType::Namespace => a.namespace.to_owned(),
-        LimitType::User => a.user.name.clone(),
+fn key(kind: LimitType, namespace: &str, user: &str, event: &Value) -> Key {
+    match kind {
+        LimitType::Server => Key::new(),
+        LimitType::Namespace => vec![namespace.to_owned()],
+        LimitType::User => vec![user.to_owned()],
         LimitType::SourceAndObject => {
             let object = match event["involvedObject"].is_object() {
                 true => &event["involvedObject"],
@@ -132,13 +135,16 @@ fn key(limit: &Limit, a: &AdmissionAttributes<'_>, event: &Value) -> String {
                 &object["uid"],
                 &object["apiVersion"],
             ];
-            let parts: Vec<&str> = parts.into_iter().chain(more).map(str_of).collect();
-            parts.concat()
+            parts
+                .into_iter()
+                .chain(more)
+                .map(|part| str_of(part).to_owned())
+                .collect()
         }
     }
 }
 
-fn make_room(buckets: &mut Buckets, cache_size: usize, key: &str) {
+fn make_room(buckets: &mut Buckets, cache_size: usize, key: &Key) {
     if buckets.len() >= cache_size && !buckets.contains_key(key) {
         let oldest = buckets
             .iter()
@@ -148,7 +154,7 @@ fn make_room(buckets: &mut Buckets, cache_size: usize, key: &str) {
     }
 }
 
-fn take(limit: &Limit, buckets: &mut Buckets, key: String, now: Timestamp) -> bool {
+fn take(limit: &Limit, buckets: &mut Buckets, key: Key, now: Timestamp) -> bool {
     let (tokens, since) = buckets.entry(key).or_insert((limit.burst, now));
     let elapsed_s = now.duration_since(*since).as_secs_f64().max(0.0);
     *tokens = (*tokens + elapsed_s * limit.qps).min(limit.burst);
@@ -178,9 +184,10 @@ impl Admission for EventRateLimit {
     ) -> Result<(), Status> {
         let mut reached = Vec::new();
         for (limit, cache_size, buckets) in &self.limits {
-            let (key, mut buckets) = (key(limit, a, event), buckets.lock());
+            let (key, mut buckets) = (key(limit.kind, a.namespace, &a.user.name, event), buckets.lock());
             make_room(&mut buckets, *cache_size, &key);
             if !take(limit, &mut buckets, key.clone(), a.now) {
+                let key = key.concat();
                 reached.push(format!("limit reached on type {:?} for key {key}", limit.kind));
             }
         }
@@ -206,11 +213,11 @@ mod tests {
     #[test]
     fn a_full_cache_drops_only_the_oldest_bucket() {
         let mut buckets = Buckets::from([
-            ("old".to_owned(), (0.0, Timestamp::MIN)),
-            ("recent".to_owned(), (0.0, Timestamp::MAX)),
+            (vec!["old".to_owned()], (0.0, Timestamp::MIN)),
+            (vec!["recent".to_owned()], (0.0, Timestamp::MAX)),
         ]);
-        make_room(&mut buckets, 2, "new");
-        assert_eq!(Vec::from_iter(buckets.keys()), ["recent"]);
+        make_room(&mut buckets, 2, &Key::new());
+        assert_eq!(Vec::from_iter(buckets.keys().flatten()), ["recent"]);
     }
 
     #[test]
@@ -223,7 +230,16 @@ mod tests {
         let mut buckets = Buckets::new();
         let at = |second| Timestamp::from_second(second).unwrap();
         let answers =
-            [0, 0, 0, 1, 1, 9, 9, 9].map(|second| take(&limit, &mut buckets, String::new(), at(second)));
+            [0, 0, 0, 1, 1, 9, 9, 9].map(|second| take(&limit, &mut buckets, Key::new(), at(second)));
         assert_eq!(answers, [true, true, false, true, false, true, true, false]);
+    }
+
+    #[test]
+    fn objects_with_the_same_joined_name_have_their_own_buckets() {
+        let [one, two] = [("a", "bc"), ("ab", "c")].map(|(namespace, name)| {
+            let event = serde_json::json!({"involvedObject": {"namespace": namespace, "name": name}});
+            key(LimitType::SourceAndObject, namespace, "", &event)
+        });
+        assert_ne!(one, two);
     }
 }

@@ -15,7 +15,7 @@ use kube::runtime::watcher;
 use serde_json::json;
 
 use crate::context::Context;
-use crate::triggers;
+use crate::{discovery, triggers};
 
 const NAME: &str = "serviceaccount-token-controller";
 const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
@@ -57,7 +57,8 @@ pub fn start(context: &Context) {
             };
             // Read live: the account is usually created together with the Secret.
             let api: Api<ServiceAccount> = Api::namespaced(client, &key.namespace);
-            let account = api.get_opt(annotation(&secret, ACCOUNT_NAME)).await?;
+            let name = discovery::segment(annotation(&secret, ACCOUNT_NAME));
+            let account = api.get_opt(&name).await?;
             let plan = reconcile(
                 &secret,
                 account.as_ref(),

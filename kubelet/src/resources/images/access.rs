@@ -35,10 +35,12 @@ pub struct Access {
 
 /// Identifies a registry login without storing it.
 pub fn proof(auth: &AuthConfig) -> String {
-    format!(
-        "{:x}",
-        Sha256::digest(format!("{}\0{}", auth.username, auth.password))
-    )
+    let hash = Sha256::digest(format!("{}\0{}", auth.username, auth.password));
+    // Only a name with the separator needs its length, so stored proofs of other logins stay valid.
+    match auth.username.contains('\0') {
+        true => format!("{hash:x}-{}", auth.username.len()),
+        false => format!("{hash:x}"),
+    }
 }
 
 impl Access {
@@ -153,5 +155,21 @@ mod tests {
         assert!(restarted().allows(&image, &[]));
         std::fs::write(&path, "{").unwrap();
         assert!(!restarted().allows(&image, &[]));
+    }
+
+    #[test]
+    fn proofs_keep_name_and_password_apart() {
+        let of = |username: &str, password: &str| {
+            proof(&AuthConfig {
+                username: username.into(),
+                password: password.into(),
+                ..AuthConfig::default()
+            })
+        };
+        assert_ne!(of("a\0b", "c"), of("a", "b\0c"));
+        assert_eq!(
+            of("a", "b"),
+            "59b271ae1bbcb1d31d41929817f4b16fb439eb4f31520b5ad1d5ce98920a7138"
+        );
     }
 }

@@ -6,6 +6,7 @@ use super::csi::names;
 use super::setup::{check_host_path_off_thread, group};
 use super::users::Request;
 use super::{Error, MountError, Volumes, iscsi, mount, nfs, ownership};
+use crate::resources::objects::path_segment;
 use crate::rules::pod;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Volume, VolumeMount};
@@ -157,14 +158,14 @@ impl Volumes {
     async fn resolve<'a>(&self, pod: &Pod, users: Vec<&'a Volume>, name: &str) -> Result<Claim<'a>, Error> {
         let namespace = pod::namespace(pod);
         let api: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), namespace);
-        let claim = (api.get(name).await)
+        let claim = (api.get(&path_segment(name)).await)
             .map_err(|error| Error::ClaimUnreadable(format!("{namespace}/{name}"), error))?;
         let mut bound = "";
         for user in &users {
             bound = claims::bound_to(pod, user, &claim)?;
         }
         let volume = Api::<PersistentVolume>::all(self.client.clone())
-            .get(bound)
+            .get(&path_segment(bound))
             .await?;
         let mismatch = |user: &&Volume| claims::mode_mismatch(pod, &user.name, claims::is_block(&volume));
         if let Some(mismatch) = users.iter().find_map(mismatch) {

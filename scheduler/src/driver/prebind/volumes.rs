@@ -88,5 +88,7 @@ async fn bound_volume(
     let claim = waiter.settled_claim(api, &name, is_settled).await?;
     claim
         .and_then(|claim| Claim::new(&claim).volume_name)
+        // The claim's author can write any text here, and it becomes part of a URL.
+        .filter(|volume| !volume.contains(['/', '%', '?', '#']))
         .ok_or(PrebindError::ProvisioningFailed(name))
 }

@@ -8,6 +8,7 @@ use super::held::{Held, Id};
 use super::saved::{self, Saved};
 use super::source::Source;
 use super::{Drivers, names};
+use crate::resources::objects::path_segment;
 use crate::resources::volumes::tokens::Tokens;
 use crate::resources::volumes::{MountError, mount, ownership, pod_dir};
 use crate::rules::pod;
@@ -401,9 +402,9 @@ impl Csi {
             secret: format!("{namespace}/{name}"),
             source: Box::new(error),
         };
-        let secrets: Api<Secret> = Api::namespaced(self.client.clone(), namespace);
+        let secrets: Api<Secret> = Api::namespaced(self.client.clone(), &path_segment(namespace));
         let secret = secrets
-            .get(name)
+            .get(&path_segment(name))
             .await
             .map_err(|error| failed(Error::Api(error)))?;
         let data = secret.data.into_iter().flatten();
