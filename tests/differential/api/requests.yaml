@@ -349,3 +349,10 @@ order-of-errors:
             served: true
             storage: true
             schema: {openAPIV3Schema: {type: object, id: a, x-kubernetes-validations: [{rule: "true", fieldPath: .absent}]}}
+control-characters:
+  - - POST /api/v1/~/events
+    - {metadata: {name: separated}, involvedObject: {namespace: default}, reason: "a\0type=Forged", type: "b\0reason=Forged"}
+  - ['GET /api/v1/~/events?dryRun=All&fieldSelector=type%3DForged', '']
+  - ['GET /api/v1/~/events?dryRun=All&fieldSelector=reason%3DForged', '']
+  - ['GET /api/v1/~/events?dryRun=All&fieldSelector=reason%3Da', '']
+  - ['GET /api/v1/~/events?dryRun=All&fieldSelector=reason%3Da%00type%5C%3DForged', '']

@@ -3,6 +3,9 @@
 use keelson_schema::types::Shape;
 use serde_json::{Value, json};
 
+/// Those that Go, JSON and Rust escape alike. `requests.yaml` has NUL, followed by selectors.
+const CONTROL_CHARACTERS: &str = "\t\r\nNot Valid%";
+
 /// More strings for fields whose lower-case name ends with one of the suffixes.
 const BY_SUFFIX: &[(&[&str], &[&str])] = &[
     (
@@ -104,7 +107,7 @@ fn strings(name: &str) -> Value {
     let special = BY_SUFFIX
         .iter()
         .filter(|(suffixes, _)| suffixes.iter().any(|suffix| name.ends_with(suffix)));
-    let plain = ["", "other", "1.b", "Not Valid%"]
+    let plain = ["", "other", "1.b", "Not Valid%", CONTROL_CHARACTERS]
         .iter()
         .chain(special.flat_map(|(_, texts)| *texts));
     let lengths: &[usize] = if name == "name" { &[63, 64, 254] } else { &[1025] };
