@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
 
 use super::host::UpgradeHost;
@@ -11,6 +11,7 @@ use super::snapshot::Snapshot;
 use super::target::{OutdatedUnits, Scope, Target};
 use crate::engine::{Journal, Plan, Procedure, Resume};
 use crate::model::layout::Layout;
+use crate::model::settings::AddressLost;
 use crate::render::units;
 
 pub(crate) struct Upgrade<'a, H: UpgradeHost> {
@@ -124,12 +125,14 @@ impl<H: UpgradeHost> Procedure<H> for Upgrade<'_, H> {
         match self.target.map(|target| target.scope) {
             Some(Scope::Cluster | Scope::Quota) => "kubeadm upgrade apply",
             Some(Scope::Node) => "kubeadm upgrade node",
-            None => "kubeadm upgrade",
+            None => "kubeadm upgrade rollback",
         }
         .to_owned()
     }
 
     async fn observe(&mut self, host: &H) -> Result<OutdatedUnits> {
+        let address = self.target()?.old.node.address;
+        ensure!(host.has_address(address), AddressLost(address));
         self.outdated = self.target()?.outdated_units(host)?;
         Ok(self.outdated.clone())
     }
