@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context, bail, ensure};
 
-use super::{Facts, Step};
+use super::{Facts, Membership, Step};
 use crate::engine::{Host, Plan};
 use crate::model::servers::Servers;
 use crate::model::settings::{Settings, default_address, is_assigned};
@@ -23,17 +23,20 @@ pub(super) fn plan(settings: &Settings, facts: &Facts, new: IpAddr) -> anyhow::R
         bail!("{file} sets --node-ip: remove it there first");
     }
     // One or two voters lose their quorum in any restart.
-    if let Some(membership) = facts.membership.filter(|membership| membership.voters > 2) {
-        membership.require_quorum_without_own()?;
-    }
+    let membership = facts.membership.filter(|membership| membership.voters > 2);
+    let stop = match membership.map(Membership::require_quorum_without_own) {
+        // The member already works at this address.
+        Some(Err(_)) if old == new => Step::StopOtherUnits,
+        Some(Err(risk)) => bail!(risk),
+        _ => Step::StopUnits,
+    };
     let mut others = facts.others.clone();
     // An interrupted run may have listed the new address already.
     others.retain(|other| other.ip() != new);
     let mut plan = Plan::new();
     plan.prepare(Step::CopyConfiguration("address".to_owned()));
     plan.then(Step::SetAddress { old, new });
-    plan.then(Step::StopUnits)
-        .progress("Stopping the node's components");
+    plan.then(stop).progress("Stopping the node's components");
     plan.then(Step::SaveAddress(others.clone()));
     plan.then(Step::StartUnits);
     if settings.has_store() {

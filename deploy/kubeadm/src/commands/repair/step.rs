@@ -34,6 +34,7 @@ pub(crate) enum Step {
     ForgetServers(Vec<IpAddr>),
     SetAddress { old: IpAddr, new: IpAddr },
     StopUnits,
+    StopOtherUnits,
     SaveAddress(Vec<SocketAddr>),
     StartUnits,
     MoveMember(Vec<SocketAddr>),
@@ -72,6 +73,7 @@ impl fmt::Display for Step {
                 write!(f, "move this control node's certificates from {old} to {new}")
             }
             Self::StopUnits => write!(f, "stop the node's components; containers keep running"),
+            Self::StopOtherUnits => write!(f, "stop the node's components, except its store member"),
             Self::SaveAddress(_) => write!(f, "write the address to its settings and kubeconfigs"),
             Self::StartUnits => write!(f, "rewrite and start its units"),
             Self::MoveMember(_) => write!(f, "update the address of its store member"),
@@ -122,7 +124,8 @@ impl Step {
                 address::set_address(settings, *new);
                 host.add_address_to_certificates(settings)?;
             }
-            Self::StopUnits => stop_units(host, settings)?,
+            Self::StopUnits => stop_units(host, settings, &[])?,
+            Self::StopOtherUnits => stop_units(host, settings, &[STORE])?,
             Self::SaveAddress(others) => {
                 let mut servers = Servers::new(settings, &Default::default());
                 servers.control_nodes.extend(others);
@@ -151,8 +154,9 @@ fn components(settings: &Settings) -> Result<Vec<&'static str>> {
     Ok(names.filter(|name| *name != "containerd").collect())
 }
 
-fn stop_units(host: &impl RepairHost, settings: &Settings) -> Result<()> {
-    let names = components(settings)?;
+fn stop_units(host: &impl RepairHost, settings: &Settings, except: &[&str]) -> Result<()> {
+    let mut names = components(settings)?;
+    names.retain(|name| !except.contains(name));
     // A unit whose file is lost would not be stopped.
     write_lost_units(host, settings, &names)?;
     // The agent goes first, or it would write the old list of servers again.
