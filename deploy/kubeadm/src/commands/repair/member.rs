@@ -77,6 +77,10 @@ fn choose(own: &Probe, others: &[Probe], force: bool, chosen: bool) -> anyhow::R
         return match (works && !chosen, others.is_empty()) {
             (true, _) => Ok(Repair::Nothing),
             (false, true) => Ok(Repair::Recover),
+            (false, false) if chosen => bail!(
+                "no other store member has quorum at the address of --from. Start that node, name another one, or \
+                 run 'kubeadm repair member' to ask all known control nodes"
+            ),
             (false, false) => bail!(
                 "no other store member has quorum. Start the other control nodes, or name one with --from. If a \
                  majority is lost for good, run 'kubeadm repair quorum' on the node with the best data, then this \
