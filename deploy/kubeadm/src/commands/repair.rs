@@ -172,6 +172,7 @@ impl Repair {
 
 /// Stops the store for one step, and starts it again if that step fails.
 fn with_stopped_store(plan: &mut Plan<Step>, step: Step, progress: &str) {
+    plan.prepare(Step::TryUnits);
     plan.then(Step::StopStore)
         .progress("Stopping kube-apiserver and kube-store")
         .undo(Step::StartStore);

@@ -26,6 +26,16 @@ impl RepairHost for SimHost<'_> {
 
     fn keep_configuration(&self, _: &Settings, _: &str) {}
 
+    fn try_units(&self, _: &Settings, names: &[&str]) -> Result<()> {
+        let machine = self.machine();
+        let mut services = names.iter().filter_map(|name| machine.service(name));
+        ensure!(
+            services.all(|service| machine.unreadable(&service).is_none()),
+            "permission denied"
+        );
+        Ok(())
+    }
+
     fn recover(&self, _: &Settings, flags: &[&str]) -> Result<()> {
         if flags.contains(&"--dry-run") {
             return Ok(());

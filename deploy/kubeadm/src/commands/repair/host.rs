@@ -9,7 +9,7 @@ use kube::api::{Api, Patch, PatchParams};
 use super::{STORE, store_dirs};
 use crate::certificates::{kubeconfig, pki};
 use crate::engine::Host;
-use crate::host::{certs, copies, damage, services};
+use crate::host::{certs, copies, damage, services, trial};
 use crate::io::files;
 use crate::io::output::say;
 use crate::model::cluster::{Cluster, ControlNodes};
@@ -24,6 +24,8 @@ pub(crate) trait RepairHost: Host {
     fn require_store_credentials(&self, settings: &Settings) -> Result<()>;
     /// Copies the configuration that a repair may replace.
     fn keep_configuration(&self, settings: &Settings, repair: &str);
+    /// Fails if one of the units could not use its files, as its user and in its sandbox.
+    fn try_units(&self, settings: &Settings, names: &[&str]) -> Result<()>;
     /// Runs `kube-store recover` on the stopped member, and prints its report.
     fn recover(&self, settings: &Settings, flags: &[&str]) -> Result<()>;
     fn add_address_to_certificates(&self, settings: &Settings) -> Result<()>;
@@ -77,6 +79,10 @@ impl RepairHost for Machine {
         );
         paths.extend(["apiserver.crt", "etcd/server.crt", "etcd/peer.crt"].map(|name| layout.pki_file(name)));
         copies::keep_or_warn(layout, repair, &paths);
+    }
+
+    fn try_units(&self, settings: &Settings, names: &[&str]) -> Result<()> {
+        trial::require_access(settings, names)
     }
 
     fn recover(&self, settings: &Settings, flags: &[&str]) -> Result<()> {

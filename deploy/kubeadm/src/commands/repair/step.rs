@@ -21,6 +21,7 @@ use crate::render::units;
 pub(crate) enum Step {
     CopyConfiguration(String),
     CheckDiskSpace,
+    TryUnits,
     KeepMember,
     StopStore,
     StartStore,
@@ -47,6 +48,7 @@ impl fmt::Display for Step {
         match self {
             Self::CopyConfiguration(_) => write!(f, "keep a copy of the node's configuration"),
             Self::CheckDiskSpace => write!(f, "check that the node's settings can be written"),
+            Self::TryUnits => write!(f, "check that the store and the API server can use their files"),
             Self::KeepMember => write!(f, "leave the store member as it is, because it works"),
             Self::StopStore => write!(f, "stop the API server and the store member"),
             Self::StartStore => write!(f, "start the store member and the API server, unless they run"),
@@ -92,6 +94,9 @@ impl Step {
             Self::CheckDiskSpace => host
                 .save_settings(settings)
                 .context("cannot write the node's settings, so nothing was changed; free disk space")?,
+            Self::TryUnits => host
+                .try_units(settings, &[STORE, API_SERVER])
+                .context("nothing was changed")?,
             Self::KeepMember => {}
             Self::StopStore => {
                 // The API server must not outlive a change of the cluster ID.
