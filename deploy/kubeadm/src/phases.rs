@@ -8,7 +8,6 @@ pub mod runtime;
 pub mod services;
 pub(crate) mod step;
 pub mod upload;
-pub(crate) mod worker_address;
 
 use anyhow::{Context, ensure};
 use futures::future::LocalBoxFuture;

@@ -152,7 +152,7 @@ worker_changes_its_address() {
     machine two sh -ec 'sed -i s/10.98.7.2/10.98.7.12/ /etc/systemd/network/10-host0.network; networkctl reload'
     status_shows two '^two +address +Unhealthy .*kubeadm repair address'
     status_shows one '^two +kubelet +Un'
-    shows 'Would move' machine two kubeadm repair address --dry-run
+    shows 'move this node from' machine two kubeadm repair address --dry-run
     kill_at two 'Kept the old files' kubeadm repair address
     machine two kubeadm repair address
     equals 10.98.7.12 address_of_two

@@ -1,4 +1,4 @@
-//! `kubeadm repair` on a control node: the facts that its subcommands plan from.
+//! `kubeadm repair`: the facts that its subcommands plan from.
 //!
 //! No repair needs the API until its last steps. Each plans from what it finds, so any repair can follow an
 //! interrupted one.
@@ -139,7 +139,7 @@ impl<H: RepairHost> Procedure<H> for Repair {
             host.warn(format!("cannot preview the recovery: {error:#}"));
         }
         ensure!(
-            dry_run || self.settings.manager != ServiceManager::None,
+            dry_run || self.settings.manager != ServiceManager::None || !self.settings.node.control_plane,
             "this node has no service manager, so kubeadm cannot stop and start its components"
         );
         Ok(())
@@ -153,6 +153,13 @@ impl<H: RepairHost> Procedure<H> for Repair {
 impl Repair {
     /// Prints the result of a finished repair.
     pub(crate) fn report(&self, host: &impl RepairHost) {
+        let node = &self.settings.node;
+        if !node.control_plane {
+            return host.say(
+                PHASE,
+                format!("Node {} has the address {}", node.name, node.address),
+            );
+        }
         let (endpoint, address) = (self.settings.endpoint(), self.settings.api_address());
         let result = match self.goal {
             Goal::Member { .. } => "This node's store member and API server are healthy".to_owned(),

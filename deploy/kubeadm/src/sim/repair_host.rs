@@ -69,6 +69,10 @@ impl RepairHost for SimHost<'_> {
         self.change(|world| world.any_api().map(drop))
     }
 
+    async fn wait_for_node_address(&self, _: &Settings) -> Result<()> {
+        self.world.borrow().any_api().map(drop)
+    }
+
     async fn stored_cluster(&self, _: &Settings) -> Result<Cluster> {
         let world = self.world.borrow();
         world.stores[&world.api(self.node)?].cluster()

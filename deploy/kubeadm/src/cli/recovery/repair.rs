@@ -11,7 +11,7 @@ use crate::commands::{repair, upgrade};
 use crate::model::token::Token;
 use crate::operations::expiry;
 use crate::operations::machine::Machine;
-use crate::phases::{ranges, worker_address};
+use crate::phases::ranges;
 
 #[derive(Debug, Subcommand)]
 pub enum RepairCommand {
@@ -76,16 +76,18 @@ pub async fn run(command: RepairCommand) -> anyhow::Result<()> {
         }
         RepairCommand::Address { address, .. } => {
             let settings = paths.node()?;
-            if !settings.node.control_plane {
-                return worker_address::change(settings, address, dry_run).await;
+            if settings.node.control_plane {
+                ranges::warn_about_overlaps(&settings);
             }
-            ranges::warn_about_overlaps(&settings);
             let detect = || repair::address::current(&settings).context("pass --address");
             Goal::Address(address.map_or_else(detect, Ok)?)
         }
     };
     let mut repair = Repair {
-        settings: paths.control_node()?,
+        settings: match goal {
+            Goal::Address(_) => paths.node()?,
+            _ => paths.control_node()?,
+        },
         goal,
     };
     engine.run(&mut repair).await?;

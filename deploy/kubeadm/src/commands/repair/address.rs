@@ -1,4 +1,4 @@
-//! `kubeadm repair address` on a control node: moves its certificates, units and store member to a new address.
+//! `kubeadm repair address`: moves a node's certificates, units and store member to a new address.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -7,7 +7,8 @@ use anyhow::{Context, bail, ensure};
 use super::{Facts, Membership, Step};
 use crate::engine::{Host, Plan};
 use crate::model::servers::Servers;
-use crate::model::settings::{Settings, default_address, is_assigned};
+use crate::model::service_manager::ServiceManager;
+use crate::model::settings::{Settings, default_address, is_assigned, source_towards_endpoint};
 use crate::model::store::Store;
 use crate::operations::machine::Machine;
 use crate::render::units;
@@ -22,6 +23,16 @@ pub(super) fn plan(settings: &Settings, facts: &Facts, new: IpAddr) -> anyhow::R
     if let Some(file) = facts.address_override {
         bail!("{file} sets --node-ip: remove it there first");
     }
+    let mut plan = Plan::new();
+    plan.prepare(Step::CopyConfiguration("address".to_owned()));
+    if !settings.node.control_plane {
+        ensure!(!settings.cluster.agentless, "run 'kubeadm upgrade node' first");
+        plan.then(Step::MoveWorker { old, new });
+        if settings.manager != ServiceManager::None {
+            plan.then(Step::WaitForNode);
+        }
+        return Ok(plan);
+    }
     // One or two voters lose their quorum in any restart.
     let membership = facts.membership.filter(|membership| membership.voters > 2);
     let stop = match membership.map(Membership::require_quorum_without_own) {
@@ -33,8 +44,6 @@ pub(super) fn plan(settings: &Settings, facts: &Facts, new: IpAddr) -> anyhow::R
     let mut others = facts.others.clone();
     // An interrupted run may have listed the new address already.
     others.retain(|other| other.ip() != new);
-    let mut plan = Plan::new();
-    plan.prepare(Step::CopyConfiguration("address".to_owned()));
     plan.then(Step::SetAddress { old, new });
     plan.then(stop).progress("Stopping the node's components");
     plan.then(Step::SaveAddress(others.clone()));
@@ -59,8 +68,13 @@ pub(super) fn find_override(host: &impl Host, settings: &Settings) -> anyhow::Re
 }
 
 /// The recorded address while the machine has it, otherwise the one from which it reaches the other control nodes, or
-/// else that of the default route.
+/// else that of the default route. A worker always takes the one from which it reaches the API.
 pub(crate) fn current(settings: &Settings) -> anyhow::Result<IpAddr> {
+    if !settings.node.control_plane {
+        return Servers::source_address(settings)
+            .or_else(|| source_towards_endpoint(&settings.endpoint()))
+            .context("this machine has no route to the API server");
+    }
     if is_assigned(settings.node.address) {
         return Ok(settings.node.address);
     }
@@ -70,10 +84,15 @@ pub(crate) fn current(settings: &Settings) -> anyhow::Result<IpAddr> {
 /// Replaces the node's address wherever its settings name it.
 pub(in crate::commands) fn set_address(settings: &mut Settings, new: IpAddr) {
     let old = std::mem::replace(&mut settings.node.address, new);
-    if old == new {
-        return;
+    let is_worker = !settings.node.control_plane;
+    if !is_worker {
+        if old == new {
+            return;
+        }
+        super::forget_endpoint(settings, &[old]);
     }
-    super::forget_endpoint(settings, &[old]);
+    // A control node's kubelet may use another address than its API server.
+    let is_replaced = |ip: IpAddr| ip == old || (is_worker && ip.is_ipv4() == new.is_ipv4());
     let node = &mut settings.node;
     for argument in node
         .kubelet_extra_args
@@ -81,7 +100,7 @@ pub(in crate::commands) fn set_address(settings: &mut Settings, new: IpAddr) {
         .filter(|argument| argument.name == "node-ip")
     {
         let replace = |part: &str| {
-            if part.parse() == Ok(old) {
+            if part.parse().is_ok_and(is_replaced) {
                 new.to_string()
             } else {
                 part.to_owned()
@@ -129,7 +148,12 @@ pub(super) async fn move_member(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::commands::repair::{Goal, Repair};
+    use crate::engine::Engine;
+    use crate::host::services;
+    use crate::io::files;
     use crate::model::configuration::Arg;
+    use crate::model::layout::Layout;
 
     #[test]
     fn no_unit_keeps_the_old_address() {
@@ -146,5 +170,47 @@ mod tests {
             "{text}"
         );
         assert_eq!(settings.endpoint(), "192.0.2.8:6443");
+    }
+
+    #[tokio::test]
+    async fn moves_the_record_and_every_unit_of_a_worker() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout::new(Some(dir.path().into()), None);
+        let mut old = Settings {
+            layout: layout.clone(),
+            ..crate::model::settings::tests::sample()
+        };
+        old.node.control_plane = false;
+        old.cluster.config.control_plane_endpoint = Some("api.example".into());
+        old.node.kubelet_extra_args = vec![Arg {
+            name: "node-ip".into(),
+            value: "192.0.2.7,fd00::7".into(),
+        }];
+        old.save().unwrap();
+        let recorded = || Settings::load(&layout).unwrap().unwrap();
+        let change = async |address, dry_run| {
+            let mut repair = Repair {
+                settings: recorded(),
+                goal: Goal::Address(address),
+            };
+            Engine::without_lock(&Machine, &layout, dry_run)
+                .run(&mut repair)
+                .await
+        };
+        let address = "127.0.0.1".parse().unwrap();
+
+        change(address, true).await.unwrap();
+        change("0.0.0.0".parse().unwrap(), false).await.unwrap_err();
+        assert_eq!(recorded().node.address, old.node.address);
+
+        for _ in 0..2 {
+            change(address, false).await.unwrap();
+            let unit = |name| files::read(&services::unit_file(&layout, name)).unwrap();
+            assert!(unit("kubelet").contains("--node-ip=127.0.0.1,fd00::7"));
+            assert!(unit("cluster-dns").contains("--node-ip=127.0.0.1"));
+            assert_eq!(recorded().node.address, address);
+        }
+        let copy = files::entries(&layout.backups())[0].join("keelson-node.json");
+        assert!(files::read(&copy).unwrap().contains("192.0.2.7"));
     }
 }

@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
-use anyhow::{Result, bail};
-use k8s_openapi::api::core::v1::ConfigMap;
+use anyhow::{Context, Result, bail, ensure};
+use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use kube::api::{Api, Patch, PatchParams};
 
 use super::{STORE, store_dirs};
@@ -31,6 +31,7 @@ pub(crate) trait RepairHost: Host {
     fn add_address_to_certificates(&self, settings: &Settings) -> Result<()>;
     /// Copies the encryption keys and the list of control nodes through another node's API server.
     async fn fetch_keys(&self, settings: &Settings, other: SocketAddr) -> Result<()>;
+    async fn wait_for_node_address(&self, settings: &Settings) -> Result<()>;
     async fn stored_cluster(&self, settings: &Settings) -> Result<Cluster>;
     /// Makes this node's endpoint the cluster's.
     async fn publish_endpoint(&self, settings: &Settings, stored: &Cluster) -> Result<()>;
@@ -109,6 +110,21 @@ impl RepairHost for Machine {
         api::probe(&client).await?;
         cluster::record_control_nodes(&client, settings).await?;
         encryption::fetch(&client, settings).await
+    }
+
+    async fn wait_for_node_address(&self, settings: &Settings) -> Result<()> {
+        let nodes = Api::<Node>::all(api::kubelet(settings).await?);
+        let wanted = settings.node.address.to_string();
+        api::retry(settings.node.timeouts.kubelet(), async || {
+            let status = nodes.get(&settings.node.name).await?.status.unwrap_or_default();
+            ensure!(
+                status.addresses.iter().flatten().any(|one| one.address == wanted),
+                "it has the old address"
+            );
+            Ok(())
+        })
+        .await
+        .with_context(|| format!("the Node was not updated; see {}", settings.log_of("kubelet")))
     }
 
     async fn stored_cluster(&self, settings: &Settings) -> Result<Cluster> {

@@ -39,6 +39,8 @@ pub(crate) enum Step {
     SaveAddress(Vec<SocketAddr>),
     StartUnits,
     MoveMember(Vec<SocketAddr>),
+    MoveWorker { old: IpAddr, new: IpAddr },
+    WaitForNode,
     Register,
     RegisterAlone(Vec<IpAddr>),
 }
@@ -79,6 +81,11 @@ impl fmt::Display for Step {
             Self::SaveAddress(_) => write!(f, "write the address to its settings and kubeconfigs"),
             Self::StartUnits => write!(f, "rewrite and start its units"),
             Self::MoveMember(_) => write!(f, "update the address of its store member"),
+            Self::MoveWorker { old, new } => write!(
+                f,
+                "move this node from {old} to {new} and restart its units; containers keep running"
+            ),
+            Self::WaitForNode => write!(f, "wait until its Node has the address"),
             Self::Register => write!(f, "list this node as a control node"),
             Self::RegisterAlone(lost) => {
                 write!(f, "take all other control nodes off the cluster's list: {lost:?}")
@@ -140,6 +147,8 @@ impl Step {
             }
             Self::StartUnits => start(host, settings, &components(settings)?)?,
             Self::MoveMember(others) => address::move_member(host, settings, others).await?,
+            Self::MoveWorker { new, .. } => move_worker(host, settings, *new)?,
+            Self::WaitForNode => host.wait_for_node_address(settings).await?,
             Self::Register => register(host, settings, false).await?,
             Self::RegisterAlone(_) => register(host, settings, true).await?,
         }
@@ -167,6 +176,14 @@ fn stop_units(host: &impl RepairHost, settings: &Settings, except: &[&str]) -> R
     // The agent goes first, or it would write the old list of servers again.
     host.control(settings, UnitAction::Stop, &[units::AGENT])?;
     host.control(settings, UnitAction::Stop, &names)
+}
+
+/// The agent moves the optional add-ons when it starts.
+fn move_worker(host: &impl RepairHost, settings: &mut Settings, new: IpAddr) -> Result<()> {
+    address::set_address(settings, new);
+    host.save_settings(settings)?;
+    let written = write_units(host, settings, &components(settings)?)?;
+    host.control(settings, UnitAction::Restart, &written)
 }
 
 fn write_lost_units(host: &impl RepairHost, settings: &Settings, names: &[&str]) -> Result<()> {
