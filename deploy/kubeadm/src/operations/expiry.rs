@@ -1,15 +1,18 @@
 //! `kubeadm repair certificates`: brings back a node whose certificates are damaged or no longer valid.
 
+use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Node;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::certificates::kubeconfig::Target;
 use crate::certificates::pki::{CAS, Policy, Validity};
+use crate::engine::{Engine, Plan, Procedure, Resume, journal};
 use crate::host::{certs, copies, damage, kubelet_certificate, services, trust};
 use crate::io::files;
 use crate::io::output::say;
@@ -17,67 +20,174 @@ use crate::model::settings::Settings;
 use crate::model::token::Token;
 use crate::operations::addons::credentials;
 use crate::operations::api;
+use crate::operations::machine::Machine;
 use crate::render::units;
 
 const TOKEN_CHECK_LIMIT: Duration = Duration::from_secs(15);
 /// At this distance, every certificate is due for renewal.
 const FAR_FUTURE: SignedDuration = SignedDuration::from_hours(24 * 365 * 1000);
 
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the cluster does not trust the CA of this node's certificates, as after a restore from before a rotation; run \
+     'kubeadm reset' here, then the command that 'kubeadm token create --print-join-command' prints on a control node"
+)]
+struct NotTrusted;
+
 /// Replaces this node's invalid certificates, and restarts its units. A worker needs a bootstrap token.
+/// The caller holds the node's lock.
 pub(crate) async fn repair(settings: &Settings, token: Option<&Token>, dry_run: bool) -> anyhow::Result<()> {
-    let (layout, now) = (&settings.layout, Timestamp::now());
-    if let Some(path) = damage::shared_keys(settings).first() {
-        bail!(
-            "{} is missing or damaged, and cannot be issued again: {}",
-            path.display(),
-            damage::SHARED_KEY_ADVICE
-        );
-    }
-    trust::require_current_ca(settings).await?;
-    let damaged = damage::credentials(settings);
-    let mut invalid = [certs::out_of_date(layout, now), damaged.clone()].concat();
-    invalid.extend((!kubelet_certificate::is_valid(layout, now)).then(|| layout.conf("kubelet")));
-    invalid.sort();
-    invalid.dedup();
-    let kubelet = invalid.contains(&layout.conf("kubelet"));
-    // The mark of a repair that was interrupted after it had replaced the files.
-    let pending = layout.kubelet().join("keelson-repair-certificates");
-    if invalid.is_empty() && !pending.exists() {
-        say("repair", "All certificates of this node are valid");
-        return Ok(());
-    }
-    check(settings, kubelet, token, now)?;
-    let verb = if dry_run { "Would replace" } else { "Replacing" };
-    for path in &invalid {
-        say("repair", format!("{verb} the certificate in {}", path.display()));
-    }
-    say(
-        "repair",
-        "The node's units restart afterwards; containers keep running",
-    );
-    if dry_run {
-        return Ok(());
-    }
-    let bootstrap = match token.filter(|_| kubelet) {
-        Some(token) => Some(bootstrap_kubeconfig(settings, token).await?),
-        None => None,
+    let mut renewal = Renewal {
+        settings,
+        token,
+        bootstrap: None,
     };
-    let current = layout.kubelet().join("pki/kubelet-client-current.pem");
-    // Those that are merely due are renewed too.
-    let mut replaced = certs::paths(layout);
-    replaced.extend(damaged.iter().map(|path| path.with_extension("key")));
-    replaced.extend(kubelet.then_some(current));
-    copies::keep_or_warn(layout, "certificates", &replaced);
-    files::write_public(&pending, "")?;
-    if settings.node.control_plane {
-        renew_control_node(settings, &damaged, kubelet, now)?;
-    } else {
-        renew_worker(settings, bootstrap, &invalid).await?;
+    Engine::without_lock(&Machine, &settings.layout, dry_run)
+        .run(&mut renewal)
+        .await
+}
+
+struct Renewal<'a> {
+    settings: &'a Settings,
+    token: Option<&'a Token>,
+    /// The kubeconfig with the token, once the cluster has accepted that.
+    bootstrap: Option<String>,
+}
+
+#[derive(Clone, Deserialize, PartialEq, Serialize)]
+struct Invalid {
+    all: Vec<PathBuf>,
+    damaged: Vec<PathBuf>,
+    has_kubelet: bool,
+}
+
+#[derive(Clone, Deserialize, PartialEq, Serialize)]
+enum Step {
+    TryToken,
+    KeepCopies(Invalid),
+    Replace(Invalid),
+    Restart,
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::TryToken => write!(f, "check that the cluster accepts the token"),
+            Self::KeepCopies(_) => write!(f, "keep a copy of the node's certificates"),
+            Self::Replace(invalid) => write!(f, "replace the certificates in {:?}", invalid.all),
+            Self::Restart => write!(f, "restart the node's units; containers keep running"),
+        }
     }
-    restart_and_wait(settings).await?;
-    files::remove_file(&pending)?;
-    say("repair", "The node's certificates are valid again");
-    Ok(())
+}
+
+impl Procedure<Machine> for Renewal<'_> {
+    const NAME: &'static str = "renewal";
+    const RESUME: Resume = Resume::Replan;
+
+    /// `None` if there is nothing to replace or to finish.
+    type Facts = Option<Invalid>;
+    type Step = Step;
+
+    fn command(&self) -> String {
+        "kubeadm repair certificates".to_owned()
+    }
+
+    async fn observe(&mut self, _: &Machine) -> anyhow::Result<Option<Invalid>> {
+        let (settings, layout, now) = (self.settings, &self.settings.layout, Timestamp::now());
+        if let Some(path) = damage::shared_keys(settings).first() {
+            bail!(
+                "{} is missing or damaged, and cannot be issued again: {}",
+                path.display(),
+                damage::SHARED_KEY_ADVICE
+            );
+        }
+        trust::require_current_ca(settings).await?;
+        let damaged = damage::credentials(settings);
+        let mut all = [certs::out_of_date(layout, now), damaged.clone()].concat();
+        all.extend((!kubelet_certificate::is_valid(layout, now)).then(|| layout.conf("kubelet")));
+        all.sort();
+        all.dedup();
+        if all.is_empty() && !journal::path(layout, Self::NAME).exists() && !old_mark(settings).exists() {
+            ensure!(
+                settings.node.control_plane || !is_refused(settings).await,
+                NotTrusted
+            );
+            return Ok(None);
+        }
+        let has_kubelet = all.contains(&layout.conf("kubelet"));
+        check(settings, has_kubelet, self.token, now)?;
+        Ok(Some(Invalid {
+            all,
+            damaged,
+            has_kubelet,
+        }))
+    }
+
+    fn plan(&self, invalid: &Option<Invalid>) -> anyhow::Result<Plan<Step>> {
+        let mut plan = Plan::new();
+        let Some(invalid) = invalid else { return Ok(plan) };
+        if invalid.has_kubelet && self.token.is_some() {
+            plan.prepare(Step::TryToken);
+        }
+        plan.prepare(Step::KeepCopies(invalid.clone()));
+        plan.then(Step::Replace(invalid.clone()));
+        plan.then(Step::Restart);
+        Ok(plan)
+    }
+
+    fn present(&self, host: &Machine, plan: &Plan<Step>, dry_run: bool) -> anyhow::Result<()> {
+        match plan.steps().next() {
+            Some(_) => plan.print(host, "repair", dry_run),
+            None => say("repair", "All certificates of this node are valid"),
+        }
+        Ok(())
+    }
+
+    async fn apply(&mut self, _: &Machine, step: &Step) -> anyhow::Result<()> {
+        let (settings, layout) = (self.settings, &self.settings.layout);
+        match step {
+            Step::TryToken => {
+                let token = self.token.context("pass --token")?;
+                self.bootstrap = Some(bootstrap_kubeconfig(settings, token).await?);
+            }
+            Step::KeepCopies(invalid) => {
+                // Those that are merely due are renewed too.
+                let mut replaced = certs::paths(layout);
+                replaced.extend(invalid.damaged.iter().map(|path| path.with_extension("key")));
+                replaced.extend(
+                    invalid
+                        .has_kubelet
+                        .then(|| layout.kubelet().join("pki/kubelet-client-current.pem")),
+                );
+                copies::keep_or_warn(layout, "certificates", &replaced);
+            }
+            Step::Replace(invalid) if settings.node.control_plane => {
+                renew_control_node(settings, &invalid.damaged, invalid.has_kubelet, Timestamp::now())?;
+            }
+            Step::Replace(invalid) => renew_worker(settings, self.bootstrap.take(), &invalid.all).await?,
+            Step::Restart => {
+                restart_and_wait(settings).await?;
+                files::remove_file(&old_mark(settings))?;
+                say("repair", "The node's certificates are valid again");
+            }
+        }
+        Ok(())
+    }
+}
+
+/// How 0.3.0 marks a repair that was interrupted after it had replaced the files.
+fn old_mark(settings: &Settings) -> PathBuf {
+    settings.layout.kubelet().join("keelson-repair-certificates")
+}
+
+/// Whether the API answers, but does not accept the kubelet's certificate.
+async fn is_refused(settings: &Settings) -> bool {
+    let Ok(client) = api::kubelet(settings).await else {
+        return false;
+    };
+    let nodes = kube::Api::<Node>::all(client);
+    let answer = tokio::time::timeout(TOKEN_CHECK_LIMIT, nodes.get(&settings.node.name)).await;
+    matches!(answer, Ok(Err(kube::Error::Api(status))) if status.code == 401)
 }
 
 /// Fails if the repair cannot succeed.
@@ -240,6 +350,16 @@ mod tests {
             };
             assert_eq!(files::read(&copies.join("admin.conf")).unwrap(), old);
         }
+    }
+
+    #[tokio::test]
+    async fn finishes_a_repair_that_an_earlier_release_began() {
+        let dir = tempfile::tempdir().unwrap();
+        let settings = expired_node(dir.path());
+        repair(&settings, None, false).await.unwrap();
+        files::write_public(&old_mark(&settings), "").unwrap();
+        repair(&settings, None, false).await.unwrap();
+        assert!(!old_mark(&settings).exists());
     }
 
     #[tokio::test]
