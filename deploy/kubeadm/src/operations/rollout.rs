@@ -1,9 +1,10 @@
 //! The administrator's side of a rollout: signs an order for each node in turn, and watches the receipts.
 
 pub(crate) mod adoption;
+pub(crate) mod batch;
 mod lease;
 pub(crate) mod maintenance;
-mod members;
+pub(crate) mod members;
 pub(crate) mod rotation;
 mod survivors;
 pub(crate) mod upgrade;

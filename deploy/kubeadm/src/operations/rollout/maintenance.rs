@@ -1,12 +1,9 @@
 //! `kubeadm maintain`: drains nodes in turn, has each run a hook or reboot, and uncordons it.
 
-use std::fmt;
-use std::ops::Range;
-
 use anyhow::{Context, ensure};
-use serde::{Deserialize, Serialize};
 
 use super::Rollout;
+use super::batch::{self, Batch};
 use super::members::{self, Member};
 use crate::engine::{Plan, Procedure, Resume, journal};
 use crate::io::output::say;
@@ -56,19 +53,6 @@ struct Maintain<'a> {
     members: Vec<Member>,
 }
 
-/// Nodes that are maintained at the same time.
-#[derive(Clone, PartialEq, Deserialize, Serialize)]
-struct Batch {
-    names: String,
-    positions: Range<usize>,
-}
-
-impl fmt::Display for Batch {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "drain and maintain {}", self.names)
-    }
-}
-
 impl Procedure<Machine> for Maintain<'_> {
     const NAME: &'static str = NAME;
     const RESUME: Resume = Resume::Replan;
@@ -94,16 +78,11 @@ impl Procedure<Machine> for Maintain<'_> {
     }
 
     fn plan(&self, spare: &usize) -> anyhow::Result<Plan<Batch>> {
-        let (mut plan, mut positions) = (Plan::new(), 0..0);
-        for batch in members::batches(&self.members, self.rollout.batch_size) {
-            require_quorum_without(self.request, &batch[0], *spare)?;
-            positions = positions.end..positions.end + batch.len();
-            plan.then(Batch {
-                names: members::names(batch),
-                positions: positions.clone(),
-            });
-        }
-        Ok(plan)
+        plan(
+            &self.members,
+            self.rollout.batch_size,
+            *spare > 0 || self.request.allow_api_outage,
+        )
     }
 
     async fn apply(&mut self, _: &Machine, batch: &Batch) -> anyhow::Result<()> {
@@ -114,9 +93,17 @@ impl Procedure<Machine> for Maintain<'_> {
     }
 }
 
-fn require_quorum_without(request: &Request, member: &Member, spare: usize) -> anyhow::Result<()> {
+/// `has_spare` says whether a control node may stop.
+pub(crate) fn plan(members: &[Member], batch_size: usize, has_spare: bool) -> anyhow::Result<Plan<Batch>> {
+    members
+        .iter()
+        .try_for_each(|member| require_quorum_without(member, has_spare))?;
+    Ok(batch::plan("drain and maintain", members, batch_size))
+}
+
+fn require_quorum_without(member: &Member, has_spare: bool) -> anyhow::Result<()> {
     ensure!(
-        !member.is_control || spare > 0 || request.allow_api_outage,
+        !member.is_control || has_spare,
         "the API stops without {}: add control nodes, or pass --allow-api-outage",
         member.name
     );
@@ -134,7 +121,10 @@ async fn maintain(rollout: &Rollout, request: &Request, member: &Member) -> anyh
         drain::drain(&rollout.client().await?, &member.name, request.drain).await?;
         // Another control node may have failed during the drain.
         if member.is_control {
-            require_quorum_without(request, member, rollout.spare_control_nodes().await?)?;
+            require_quorum_without(
+                member,
+                rollout.spare_control_nodes().await? > 0 || request.allow_api_outage,
+            )?;
         }
         anyhow::Ok(())
     };

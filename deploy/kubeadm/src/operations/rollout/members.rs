@@ -15,7 +15,7 @@ use crate::operations::api;
 use crate::operations::status::{Health, Published};
 
 #[derive(Clone, Default)]
-pub(super) struct Member {
+pub(crate) struct Member {
     pub name: String,
     pub version: String,
     pub is_control: bool,
@@ -93,7 +93,7 @@ impl Member {
 }
 
 /// `own` comes first, then the other control nodes, then the workers.
-pub(super) fn in_order(nodes: &[Node], control: &ControlNodes, own: &str) -> Vec<Member> {
+pub(crate) fn in_order(nodes: &[Node], control: &ControlNodes, own: &str) -> Vec<Member> {
     let is_control = |name: String| name == own || control.contains_key(&name);
     let mut members = Vec::from_iter(
         nodes

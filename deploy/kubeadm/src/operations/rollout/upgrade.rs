@@ -8,9 +8,11 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
+use super::batch::{self, Batch};
 use super::members::{self, Member};
 use super::{Error, Rollout};
 use crate::certificates::signed_order;
+use crate::engine::{Plan, Procedure, Resume};
 use crate::host::package::{self, Unpacked};
 use crate::host::scratch::Scratch;
 use crate::io::output::{say, warn};
@@ -19,6 +21,7 @@ use crate::model::cluster::Cluster;
 use crate::model::configuration::{Configuration, Period};
 use crate::model::orders::{Action, CATCH_UP_LIFETIME, PORT, Package, Upgrade};
 use crate::model::settings::Settings;
+use crate::operations::machine::Machine;
 use crate::operations::status::{local, observe};
 use crate::render::changes;
 
@@ -61,18 +64,15 @@ async fn check_and_upgrade(
         );
         packages.push(package);
     }
-    say(
-        "rollout",
-        format!(
-            "Nodes to upgrade: {}",
-            members::names(&select(rollout, request, &packages).await?)
-        ),
-    );
     print_changes(rollout, request).await?;
-    if proceed()? {
-        rollout.exclusively(upgrade(rollout, request, &packages)).await?;
-    }
-    Ok(())
+    let mut upgrade = ClusterUpgrade {
+        rollout,
+        request,
+        packages,
+        members: Vec::new(),
+        down: RefCell::default(),
+    };
+    rollout.run(&mut upgrade, proceed).await
 }
 
 async fn print_changes(rollout: &Rollout, request: &Request) -> anyhow::Result<()> {
@@ -163,40 +163,79 @@ fn package_for<'a>(member: &Member, packages: &'a [Package]) -> anyhow::Result<O
     Ok(found)
 }
 
-async fn upgrade(rollout: &Rollout, request: &Request, packages: &[Package]) -> anyhow::Result<()> {
-    let settings = &rollout.settings;
-    let (ca, down) = (
-        files::read(&settings.layout.pki_file("ca.crt"))?,
-        RefCell::new(Vec::new()),
-    );
-    let step = async |member: &Member| {
-        let package = package_for(member, packages)?;
-        let action = action_for(settings, request, member)?;
-        match rollout.execute(member, &action, package).await {
+struct ClusterUpgrade<'a> {
+    rollout: &'a Rollout,
+    request: &'a Request,
+    packages: Vec<Package>,
+    members: Vec<Member>,
+    /// The workers that were down at their turn.
+    down: RefCell<Vec<(Member, Action)>>,
+}
+
+impl Procedure<Machine> for ClusterUpgrade<'_> {
+    const NAME: &'static str = "rollout";
+    const RESUME: Resume = Resume::Replan;
+
+    type Facts = Vec<Member>;
+    type Step = Batch;
+
+    fn command(&self) -> String {
+        "kubeadm upgrade cluster".to_owned()
+    }
+
+    async fn observe(&mut self, _: &Machine) -> anyhow::Result<Vec<Member>> {
+        self.members = select(self.rollout, self.request, &self.packages).await?;
+        Ok(self.members.clone())
+    }
+
+    fn plan(&self, members: &Vec<Member>) -> anyhow::Result<Plan<Batch>> {
+        Ok(batch::plan("upgrade", members, self.rollout.batch_size))
+    }
+
+    async fn apply(&mut self, _: &Machine, batch: &Batch) -> anyhow::Result<()> {
+        let step = async |member: &Member| self.upgrade(member).await;
+        self.rollout
+            .for_part(&self.members, batch.positions.clone(), step)
+            .await?;
+        if batch.positions.end == self.members.len() {
+            // Only what has worked on all other nodes is left to run unattended.
+            self.post_catch_up_orders().await?;
+            say("rollout", "SUCCESS! The rollout is complete");
+        }
+        Ok(())
+    }
+}
+
+impl ClusterUpgrade<'_> {
+    async fn upgrade(&self, member: &Member) -> anyhow::Result<&'static str> {
+        let package = package_for(member, &self.packages)?;
+        let action = action_for(&self.rollout.settings, self.request, member)?;
+        match self.rollout.execute(member, &action, package).await {
             Err(error) if !member.is_control && matches!(error.downcast_ref(), Some(Error::Down(_))) => {
-                down.borrow_mut().push((member.clone(), action, package));
+                self.down.borrow_mut().push((member.clone(), action));
                 Ok("is down")
             }
             outcome => outcome.map(|()| "upgraded"),
         }
-    };
-    rollout
-        .for_each(&select(rollout, request, packages).await?, step)
-        .await?;
-    // Only what has worked on all other nodes is left to run unattended.
-    for (member, action, package) in down.take() {
-        // A false ticket cannot revive an old package, because the new order names the same ticket.
-        let package = package.cloned().or_else(|| pending_package(&member, &ca));
-        rollout
-            .post(&member, &action, package.as_ref(), CATCH_UP_LIFETIME)
-            .await?;
-        say(
-            "rollout",
-            format!("{} will catch up when it is back", member.name),
-        );
     }
-    say("rollout", "SUCCESS! The rollout is complete");
-    Ok(())
+
+    async fn post_catch_up_orders(&self) -> anyhow::Result<()> {
+        let ca = files::read(&self.rollout.settings.layout.pki_file("ca.crt"))?;
+        for (member, action) in self.down.take() {
+            // A false ticket cannot revive an old package, because the new order names the same ticket.
+            let package = package_for(&member, &self.packages)?
+                .cloned()
+                .or_else(|| pending_package(&member, &ca));
+            self.rollout
+                .post(&member, &action, package.as_ref(), CATCH_UP_LIFETIME)
+                .await?;
+            say(
+                "rollout",
+                format!("{} will catch up when it is back", member.name),
+            );
+        }
+        Ok(())
+    }
 }
 
 /// This node goes first, so the others get the settings that have passed its health gate.
