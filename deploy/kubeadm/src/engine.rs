@@ -73,6 +73,7 @@ pub(crate) struct Engine<'a, H: Host> {
     host: &'a H,
     layout: Layout,
     dry_run: bool,
+    follows_preview: bool,
     _lock: Option<H::Lock>,
 }
 
@@ -90,7 +91,17 @@ impl<'a, H: Host> Engine<'a, H> {
             host,
             layout: layout.clone(),
             dry_run,
+            follows_preview: false,
             _lock: None,
+        }
+    }
+
+    /// For the real run after a dry run, which has already told of an unfinished one.
+    pub(crate) fn after_preview(self) -> Self {
+        Self {
+            dry_run: false,
+            follows_preview: true,
+            ..self
         }
     }
 
@@ -104,7 +115,7 @@ impl<'a, H: Host> Engine<'a, H> {
             self.roll_back(procedure).await?;
         }
         let mut earlier = self.load(procedure)?;
-        if let Some(earlier) = &earlier {
+        if let Some(earlier) = earlier.as_ref().filter(|_| !self.follows_preview) {
             self.host.say(P::NAME, earlier.position.to_string());
         }
         // The steps of a half-undone run are neither done nor undone.

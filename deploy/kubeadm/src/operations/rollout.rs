@@ -161,10 +161,11 @@ impl Rollout {
         procedure: &mut impl Procedure<Machine>,
         proceed: impl Fn() -> anyhow::Result<bool>,
     ) -> anyhow::Result<()> {
-        let engine = |dry_run| Engine::without_lock(&Machine, &self.settings.layout, dry_run);
-        Box::pin(engine(true).run(procedure)).await?;
+        let engine = Engine::without_lock(&Machine, &self.settings.layout, true);
+        Box::pin(engine.run(procedure)).await?;
         if proceed()? {
-            self.exclusively(Box::pin(engine(false).run(procedure))).await?;
+            self.exclusively(Box::pin(engine.after_preview().run(procedure)))
+                .await?;
         }
         Ok(())
     }
