@@ -6,11 +6,14 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 
 use crate::host::orders::{self, Job};
+use crate::host::probe::Owner;
 use crate::host::scratch::Scratch;
 use crate::host::services;
 use crate::io::{files, process};
+use crate::model::checks::State;
 use crate::model::orders::Maintenance;
 use crate::model::settings::Settings;
+use crate::operations::status::checks::Checker;
 use crate::operations::status::{Health, local};
 use crate::operations::{api, drain};
 
@@ -74,6 +77,15 @@ fn run_hook(settings: &Settings, script: &str, limit: Duration) -> anyhow::Resul
 async fn uncordon_if_healthy(settings: &Settings) -> anyhow::Result<()> {
     for (unit, health) in local::measure(settings).await?.report.components {
         ensure!(health == Health::Healthy, "{unit} is not healthy");
+    }
+    let mut checker = Checker::new(settings.clone().into(), Owner::Gate);
+    for (name, check) in Box::pin(checker.round()).await {
+        // The pods of a replaced add-on may be waiting for this very node.
+        ensure!(
+            check.external || check.state != State::Failed,
+            "the {name} check fails: {}",
+            check.detail
+        );
     }
     drain::set_cordon(&api::admin(settings).await?, &settings.node.name, false).await
 }
