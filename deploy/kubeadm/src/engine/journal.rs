@@ -5,7 +5,7 @@
 use std::fmt::{self, Display};
 use std::path::PathBuf;
 
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 
 use super::Host;
@@ -102,6 +102,16 @@ pub(crate) fn paths(host: &impl Host, layout: &Layout) -> Vec<PathBuf> {
     let mut paths = host.entries(&layout.conf_dir());
     paths.retain(|path| files::name(path).starts_with(PREFIX));
     paths
+}
+
+/// Where each unfinished procedure stands. A damaged journal is left out.
+pub(crate) fn positions(host: &impl Host, layout: &Layout) -> Vec<Position> {
+    let read = |path: &PathBuf| serde_json::from_str::<Journal<IgnoredAny>>(&host.read(path).ok()?).ok();
+    paths(host, layout)
+        .iter()
+        .filter_map(read)
+        .map(|journal| journal.position)
+        .collect()
 }
 
 pub(crate) fn remove(host: &impl Host, layout: &Layout, name: &str) -> anyhow::Result<()> {

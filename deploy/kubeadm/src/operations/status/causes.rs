@@ -1,9 +1,11 @@
 //! Why a unit of this machine does not work, as far as its files, its process and its fatal error tell.
 
 use super::advice;
+use crate::engine::journal;
 use crate::host::services;
 use crate::model::service_manager::ServiceManager;
 use crate::model::settings::Settings;
+use crate::operations::machine::Machine;
 use crate::render::units;
 
 /// The beginnings of two causes, which the verdict tells apart.
@@ -54,6 +56,15 @@ pub(super) fn not_running(settings: &Settings, unit: &str) -> String {
         ),
         None => format!("{NOT_RUNNING}; {log}"),
     }
+}
+
+/// The notice about a command that runs, has failed or was interrupted.
+pub(super) fn unfinished(settings: &Settings) -> Option<String> {
+    let position = journal::positions(&Machine, &settings.layout).pop()?;
+    Some(format!(
+        "'{}' has not finished; unless it is running, run it again on that node",
+        position.command
+    ))
 }
 
 /// The rest of a store's error is advice, partly for nodes without kubeadm.

@@ -64,6 +64,9 @@ pub(crate) async fn measure(settings: &Settings) -> anyhow::Result<Published> {
         let problem = format!("no interface has {address}; {}", advice::ADDRESS);
         report.problems.insert("address".to_owned(), problem);
     }
+    facts
+        .notices
+        .extend(causes::unfinished(settings).map(|notice| (units::AGENT.to_owned(), notice)));
     facts.notices.extend(
         crate::model::adoption::notice(&settings.layout).map(|notice| (units::AGENT.to_owned(), notice)),
     );
