@@ -9,6 +9,8 @@ pub(super) const QUOTA: &str = "delete objects and run 'kube-store compact', or 
     quota-backend-bytes with 'kubeadm upgrade apply --config FILE --force'";
 const OUTLIER: &str = "find the outlier with 'kube-store hash', run 'kubeadm repair member --force' there, then \
     'kube-store alarm disarm'";
+pub(super) const RECONNECT: &str =
+    "if the control plane has moved, run 'kubeadm reconnect ENDPOINT' on that node";
 pub(super) const DISK: &str = "free disk space";
 pub(super) const ADDRESS: &str = "restore the address, or run 'kubeadm repair address' on that node";
 pub(super) const CERTIFICATES: &str = "run 'kubeadm repair certificates' on that node";

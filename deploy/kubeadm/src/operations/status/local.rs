@@ -53,9 +53,11 @@ pub(crate) async fn measure(settings: &Settings) -> anyhow::Result<Published> {
             facts.notices.insert(unit, cause);
             continue;
         }
-        let known = (unit == "kube-store")
-            .then(|| advice::for_store(&cause))
-            .flatten();
+        let known = match unit.as_str() {
+            "kube-store" => advice::for_store(&cause),
+            units::BALANCER if !settings.node.control_plane => Some(advice::RECONNECT),
+            _ => None,
+        };
         let step = known.map_or_else(|| format!("see {}", settings.log_of(&unit)), str::to_owned);
         report.fail(&unit, Health::Unhealthy, format!("{cause}; {step}"));
     }
