@@ -115,7 +115,8 @@ status_quotes_fatal_errors() {
     until_true 60 "the status quotes a refused flag" fails_with "does not start: unexpected argument '--typo'" machine own $ours status
     machine own sh -c 'systemctl stop cluster-dns kube-store && rm -r /var/lib/etcd/member && systemctl start --no-block kube-store'
     until_true 60 "the store's code selects the repair" fails_with "run 'kubeadm repair member' on that node" machine own $ours status
-    machine own test ! -e /run/keelson-fatal-cluster-dns
+    quietly machine own $ours reset --force
+    equals "" machine own find /run -maxdepth 1 -name 'keelson-fatal-*'
 }
 
 run_steps prepare_machines copy_programs make_upstream_cluster strict_modes_survive_plan_and_rollback plain_cluster_is_adopted \

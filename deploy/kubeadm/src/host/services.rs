@@ -215,6 +215,10 @@ pub fn stop(manager: ServiceManager, layout: &Layout, names: &[&str]) -> anyhow:
             let mut arguments = vec!["disable", "--now"];
             arguments.extend(&present);
             systemctl(&arguments)?;
+            // systemd keeps the directory of a unit that is stopped between two restarts.
+            for name in present.iter().filter(|_| !layout.is_local()) {
+                _ = layout.fatal_file(name).parent().map(std::fs::remove_dir_all);
+            }
             sync_boot_links(layout)
         }
         ServiceManager::Supervisor => {
