@@ -6,11 +6,13 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::Context;
+use keelson_base::fatal::{Cause, FILE_VARIABLE};
 
 use super::access::{self, Grants};
 use super::services;
 use crate::io::output::warn;
 use crate::io::{files, process, text};
+use crate::model::configuration::Arg;
 use crate::model::layout;
 use crate::model::settings::Settings;
 use crate::render::units::access::{COMMAND, Need, Use, grants, needs, user};
@@ -19,7 +21,8 @@ use crate::render::units::{self, Unit};
 const OUTPUT_BYTES_MAX: u64 = 1 << 20;
 
 pub(crate) struct Outcome {
-    pub has_passed: bool,
+    /// Why the unit would not start.
+    pub failure: Option<String>,
     /// Standard error.
     pub log: String,
 }
@@ -37,11 +40,10 @@ pub(crate) fn require_access(settings: &Settings, names: &[&str]) -> anyhow::Res
         if unit.sandbox.is_none() || !names.contains(&unit.name) {
             continue;
         }
-        let outcome = run(&unit, None)?;
-        if !outcome.has_passed {
+        if let Some(cause) = run(&unit, None)?.failure {
             return Err(Failed {
                 unit: unit.name,
-                cause: outcome.log.trim().to_owned(),
+                cause,
             }
             .into());
         }
@@ -92,17 +94,20 @@ fn lend_and_run(unit: &Unit, checker: Option<&Unit>, lent: &mut Grants) -> anyho
 fn run_once(unit: &Unit, commands: &[Vec<String>]) -> anyhow::Result<Outcome> {
     let mut names = tempfile::Builder::new();
     let log = names.prefix("keelson-trial-").tempfile_in("/run")?;
+    let dir = names.tempdir_in("/run")?;
     let file = names.suffix(".service").tempfile_in("/run/systemd/system")?;
-    std::fs::write(&file, units::render_trial(unit, commands, log.path()))?;
+    let (mut unit, cause) = (unit.clone(), dir.path().join("cause.json"));
+    unit.environment.push(Arg {
+        name: FILE_VARIABLE.to_owned(),
+        value: cause.display().to_string(),
+    });
+    std::fs::write(&file, units::render_trial(&unit, commands, log.path()))?;
     let started = services::systemctl(&["start", files::name(file.path())]);
-    let mut log = String::from_utf8_lossy(&files::read_at_most(log.path(), OUTPUT_BYTES_MAX)?).into_owned();
-    if let Err(error) = &started
-        && log.is_empty()
-    {
-        log = text::describe(error).replace('\n', " ");
-    }
     Ok(Outcome {
-        has_passed: started.is_ok(),
-        log,
+        failure: started.err().map(|error| match Cause::read(&cause) {
+            Some(cause) => cause.message,
+            None => text::describe(&error).replace('\n', " "),
+        }),
+        log: String::from_utf8_lossy(&files::read_at_most(log.path(), OUTPUT_BYTES_MAX)?).into_owned(),
     })
 }

@@ -52,12 +52,10 @@ pub(super) fn check(
             .starts_with("kube")
             .then(|| checker(settings, &unit, extra, scratch.path()));
         let outcome = trial::run(&unit, checker.transpose()?.as_ref())?;
-        let (warnings, error) = parse_log(&outcome.log);
-        for warning in warnings {
+        for warning in outcome.log.lines().filter_map(warning) {
             findings.change(format!("{}: {warning}", unit.name));
         }
-        if !outcome.has_passed {
-            let error = error.as_deref().unwrap_or("it crashed or timed out");
+        if let Some(error) = outcome.failure {
             findings.block("ComponentSettings", format!("{}: {error}", unit.name));
         }
     }
@@ -104,22 +102,14 @@ fn checker(settings: &Settings, unit: &Unit, extra: &[Arg], scratch: &Path) -> a
     Ok(checker)
 }
 
-/// The warnings and the first error. An invalid command line is reported as plain text.
-fn parse_log(log: &str) -> (Vec<String>, Option<String>) {
-    let (mut warnings, mut error) = (Vec::new(), None);
-    for line in log.lines() {
-        let record: Value = serde_json::from_str(line).unwrap_or_default();
-        let mut text = record["fields"]["message"].as_str().unwrap_or(line).to_owned();
-        for (key, value) in record["fields"].as_object().into_iter().flatten() {
-            if key != "message" && key != "component" {
-                text += &format!(" {key}={value}");
-            }
-        }
-        if record["level"] == "WARN" {
-            warnings.push(text);
-        } else {
-            error.get_or_insert(text);
+/// The text of a log record, if that is a warning. It is shown to the operator and decides nothing.
+fn warning(line: &str) -> Option<String> {
+    let record: Value = serde_json::from_str(line).ok()?;
+    let mut text = record["fields"]["message"].as_str()?.to_owned();
+    for (key, value) in record["fields"].as_object()? {
+        if key != "message" && key != "component" {
+            text += &format!(" {key}={value}");
         }
     }
-    (warnings, error)
+    (record["level"] == "WARN").then_some(text)
 }

@@ -79,7 +79,9 @@ pub fn render(unit: &Unit) -> String {
 /// Renders a unit file that runs `commands` once, with the user, environment and sandbox of `unit`.
 pub(crate) fn render_trial(unit: &Unit, commands: &[Vec<String>], log: &Path) -> String {
     let mut lines = environment(unit);
-    lines.push(format!("UnsetEnvironment={}", fatal::FILE_VARIABLE));
+    lines.extend(fatal_directory(unit));
+    // The caller reads the fatal error after the unit has ended.
+    lines.push("RuntimeDirectoryPreserve=yes".to_owned());
     for command in commands {
         let words = Vec::from_iter(command.iter().map(|word| argument(word)));
         lines.push(format!("ExecStart={}", words.join(" ")));
