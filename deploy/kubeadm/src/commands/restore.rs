@@ -138,9 +138,10 @@ impl Procedure<Machine> for Restore<'_> {
                 shared_keys::write(&run.settings, &manifest.keys)
             }
             Step::RestoreStore => restore_store(&run.settings, self.snapshot),
-            Step::WriteFiles => manifest.files.as_ref().map_or(Ok(()), |files| {
-                files.restore(&manifest.settings.layout, &run.settings.layout)
-            }),
+            Step::WriteFiles => manifest
+                .files
+                .as_ref()
+                .map_or(Ok(()), |files| files.restore(&manifest.settings, &run.settings)),
             Step::StartNode => run.execute(rest).await,
             Step::ForgetOtherControlNodes => forget_other_control_nodes(run).await,
             Step::Finish => {

@@ -17,6 +17,7 @@ use crate::model::settings::Settings;
 
 /// After compression. With base64, this stays below the limit of `cluster.json`.
 const TOTAL_BYTES_MAX: usize = 10 << 20;
+const INACTIVE_SUFFIX: &str = ".from-backup";
 
 #[derive(Default, Deserialize, Serialize)]
 pub(crate) struct NodeFiles {
@@ -26,16 +27,24 @@ pub(crate) struct NodeFiles {
 }
 
 #[derive(Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
 struct SavedFile {
     path: String,
     mode: u32,
     zstd: ByteString,
+    /// It changes a unit, and may name the machine.
+    #[serde(default)]
+    is_override: bool,
 }
 
 impl NodeFiles {
     /// A file that cannot be saved must not cost the cluster its backup, so it is only reported.
     pub(super) fn collect(settings: &Settings) -> Self {
         let (mut all, layout) = (Self::default(), &settings.layout);
+        for path in sources::overrides(settings) {
+            all.add(&path, files::read_at_most(&path, FILE_BYTES_MAX));
+        }
+        all.saved.iter_mut().for_each(|file| file.is_override = true);
         let named = sources::named(settings).inspect_err(|error| all.omit(&layout.conf_dir(), error));
         for path in named.unwrap_or_default() {
             all.add(&path, files::read_at_most(&path, FILE_BYTES_MAX));
@@ -51,8 +60,6 @@ impl NodeFiles {
                 all.add(path, manifests::read(path, layout));
             }
         }
-        all.omitted
-            .extend(sources::drop_ins(settings).map(|path| format!("{}: it is a drop-in", path.display())));
         all
     }
 
@@ -72,6 +79,7 @@ impl NodeFiles {
                 path: path.to_str().context("its name is not UTF-8")?.to_owned(),
                 mode: mode_of(path)?,
                 zstd,
+                is_override: false,
             })
         });
         match file {
@@ -86,13 +94,22 @@ impl NodeFiles {
         self.omitted.push(why);
     }
 
-    /// Writes the files that this machine lacks. `old` is the layout of the node that they come from.
-    pub(crate) fn restore(&self, old: &Layout, new: &Layout) -> anyhow::Result<()> {
+    /// Writes the files that this machine lacks. `old` is the node that they come from.
+    pub(crate) fn restore(&self, old: &Settings, new: &Settings) -> anyhow::Result<()> {
+        let is_same = (&old.node.name, old.node.address) == (&new.node.name, new.node.address);
+        let (old, new) = (&old.layout, &new.layout);
         for file in &self.saved {
-            let moved = [Layout::cluster_manifests, Layout::manifests]
+            let moved = [Layout::cluster_manifests, Layout::manifests, Layout::units]
                 .iter()
                 .find_map(|dir| Some(dir(new).join(Path::new(&file.path).strip_prefix(dir(old)).ok()?)));
-            let path = moved.unwrap_or_else(|| PathBuf::from(&file.path));
+            let mut path = moved.unwrap_or_else(|| PathBuf::from(&file.path));
+            if file.is_override && !is_same {
+                path.as_mut_os_string().push(INACTIVE_SUFFIX);
+                warn(format!(
+                    "{} is from a machine with another name or address: check it, and remove the suffix to use it",
+                    text::message(&path.to_string_lossy())
+                ));
+            }
             let name = text::message(&path.to_string_lossy());
             let bytes = zstd::bulk::decompress(&file.zstd.0, FILE_BYTES_MAX as usize)?;
             if path.symlink_metadata().is_err() {
@@ -132,6 +149,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn drop_ins_take_effect_only_on_a_machine_of_the_same_name() {
+        let (_dir, settings) = crate::host::sealed::tests::control_node();
+        let dir = settings.layout.units().join("kube-apiserver.service.d");
+        files::write_public(&dir.join("proxy.conf"), "[Service]").unwrap();
+        let saved = NodeFiles::collect(&settings);
+        for (name, expected) in [("one", "proxy.conf"), ("other", "proxy.conf.from-backup")] {
+            std::fs::remove_dir_all(&dir).unwrap();
+            let mut new = settings.clone();
+            new.node.name = name.to_owned();
+            saved.restore(&settings, &new).unwrap();
+            assert_eq!(files::entries(&dir), [dir.join(expected)]);
+        }
+    }
+
+    #[test]
     fn restores_manifests_and_named_files_but_no_logs_or_credentials() {
         let (dir, mut settings) = crate::host::sealed::tests::control_node();
         let at = |name: &str| dir.path().join(name);
@@ -169,7 +201,7 @@ mod tests {
         let saved: NodeFiles = serde_json::from_value(json!(NodeFiles::collect(&settings))).unwrap();
         std::fs::remove_dir_all(dir.path()).unwrap();
         files::write_public(&at("manifests/vip.yaml"), "newer").unwrap();
-        saved.restore(&settings.layout, &settings.layout).unwrap();
+        saved.restore(&settings, &settings).unwrap();
 
         assert_eq!(
             Vec::from_iter(all.into_iter().filter(|name| at(name).exists())),

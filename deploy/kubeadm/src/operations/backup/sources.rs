@@ -72,12 +72,16 @@ pub(super) fn named(settings: &Settings) -> anyhow::Result<BTreeSet<PathBuf>> {
     Ok(found)
 }
 
-/// The operator's changes to units. They often depend on the machine, so a backup only names them.
-pub(super) fn drop_ins(settings: &Settings) -> impl Iterator<Item = PathBuf> {
-    let all = units::ALL
+/// The operator's changes to units: drop-ins and environment files.
+pub(super) fn overrides(settings: &Settings) -> Vec<PathBuf> {
+    let drop_ins = units::ALL
         .iter()
         .flat_map(|unit| files::entries(&registries::drop_in_dir(&settings.layout, unit)));
-    all.filter(|path| files::read(path).is_ok_and(|text| text != crate::model::adoption::DROP_IN_MASK))
+    let all = units::of(settings).unwrap_or_default().into_iter();
+    drop_ins
+        .chain(all.filter_map(|unit| Some(unit.extra_args_from?.0.into())))
+        .filter(|path| files::read(path).is_ok_and(|text| text != crate::model::adoption::DROP_IN_MASK))
+        .collect()
 }
 
 fn credentials(settings: &Settings) -> anyhow::Result<Vec<PathBuf>> {
