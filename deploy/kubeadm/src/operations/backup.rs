@@ -2,7 +2,7 @@
 
 mod bucket;
 pub(crate) mod encrypted;
-mod node_files;
+pub(crate) mod node_files;
 #[cfg(test)]
 mod released;
 pub(crate) mod remote;
@@ -151,6 +151,9 @@ pub fn take(settings: &Settings, path: &Path) -> anyhow::Result<()> {
     );
     let servers = Servers::read(&settings.layout.api_servers())
         .unwrap_or_else(|_| Servers::new(settings, &Default::default()));
+    let node_files = NodeFiles::collect(settings);
+    // A full system disk must not prevent a backup to another one.
+    _ = node_files.record_omissions(&settings.layout);
     pack(
         &Manifest {
             format: FORMAT,
@@ -158,7 +161,7 @@ pub fn take(settings: &Settings, path: &Path) -> anyhow::Result<()> {
             settings: settings.clone(),
             servers,
             keys,
-            files: Some(NodeFiles::collect(settings)),
+            files: Some(node_files),
         },
         &dir.path,
         path,

@@ -63,6 +63,18 @@ impl NodeFiles {
         all
     }
 
+    /// Records for the status what the newest backup lacks.
+    pub(super) fn record_omissions(&self, layout: &Layout) -> anyhow::Result<()> {
+        let Some(first) = self.omitted.first() else {
+            return files::remove_file(&omissions_file(layout));
+        };
+        let notice = format!(
+            "the newest backup lacks {} of this node's files, such as {first}",
+            self.omitted.len()
+        );
+        files::write_secret(&omissions_file(layout), &notice)
+    }
+
     fn add(&mut self, path: &Path, content: anyhow::Result<Vec<u8>>) {
         let used: usize = self
             .saved
@@ -129,6 +141,15 @@ impl NodeFiles {
         }
         Ok(())
     }
+}
+
+fn omissions_file(layout: &Layout) -> PathBuf {
+    layout.kubelet().join("keelson-backup-omissions")
+}
+
+/// What the status says if the newest backup is incomplete.
+pub(crate) fn notice(layout: &Layout) -> Option<String> {
+    files::read(&omissions_file(layout)).ok()
 }
 
 /// A file that only its directory kept private stays private.
@@ -211,5 +232,9 @@ mod tests {
         assert_eq!(files::read(&at("own/nested")).unwrap(), "path: nested");
         assert_eq!(at("own/nested").metadata().unwrap().mode() & 0o777, 0o600);
         assert!(matches!(&saved.omitted[..], [one] if one.contains("broken.yaml")));
+        saved.record_omissions(&settings.layout).unwrap();
+        assert!(notice(&settings.layout).unwrap().contains("broken.yaml"));
+        NodeFiles::default().record_omissions(&settings.layout).unwrap();
+        assert_eq!(notice(&settings.layout), None);
     }
 }

@@ -13,7 +13,7 @@ use crate::io::text::describe;
 use crate::model::layout::Layout;
 use crate::model::settings::{Settings, is_assigned};
 use crate::model::{addons, configuration};
-use crate::operations::backup::remote;
+use crate::operations::backup::{node_files, remote};
 use crate::render::{objects, units};
 
 /// How keelson-network says that it has made way for another pod network.
@@ -66,12 +66,12 @@ pub(crate) async fn measure(settings: &Settings) -> anyhow::Result<Published> {
         let problem = format!("no interface has {address}; {}", advice::ADDRESS);
         report.problems.insert("address".to_owned(), problem);
     }
+    let notice = crate::model::adoption::notice(&settings.layout)
+        .or_else(|| causes::unfinished(settings))
+        .or_else(|| node_files::notice(&settings.layout));
     facts
         .notices
-        .extend(causes::unfinished(settings).map(|notice| (units::AGENT.to_owned(), notice)));
-    facts.notices.extend(
-        crate::model::adoption::notice(&settings.layout).map(|notice| (units::AGENT.to_owned(), notice)),
-    );
+        .extend(notice.map(|notice| (units::AGENT.to_owned(), notice)));
     if settings.layout.rollback().exists() {
         let notice = "an upgrade has not finished; if it was interrupted, run it again on that node";
         facts.notices.insert(units::AGENT.to_owned(), notice.to_owned());
