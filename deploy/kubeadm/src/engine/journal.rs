@@ -3,7 +3,7 @@
 //! Each procedure has its own file, because a rollout's coordinator also takes orders on its own node.
 
 use std::fmt::{self, Display};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
@@ -104,14 +104,10 @@ pub(crate) fn paths(host: &impl Host, layout: &Layout) -> Vec<PathBuf> {
     paths
 }
 
-/// Where each unfinished procedure stands. A damaged journal is left out.
-pub(crate) fn positions(host: &impl Host, layout: &Layout) -> Vec<Position> {
-    let read = |path: &PathBuf| serde_json::from_str::<Journal<IgnoredAny>>(&host.read(path).ok()?).ok();
-    paths(host, layout)
-        .iter()
-        .filter_map(read)
-        .map(|journal| journal.position)
-        .collect()
+/// Where the procedure of a journal stands, unless the file is damaged.
+pub(crate) fn position(host: &impl Host, path: &Path) -> Option<Position> {
+    let journal: Journal<IgnoredAny> = serde_json::from_str(&host.read(path).ok()?).ok()?;
+    Some(journal.position)
 }
 
 pub(crate) fn remove(host: &impl Host, layout: &Layout, name: &str) -> anyhow::Result<()> {

@@ -1,5 +1,7 @@
 //! Why a unit of this machine does not work, as far as its files, its process and its fatal error tell.
 
+use std::time::Duration;
+
 use super::advice;
 use crate::engine::journal;
 use crate::host::services;
@@ -14,6 +16,8 @@ pub(super) const LOST_UNIT: &str = "its unit file is missing or damaged";
 const STORE: &str = "kube-store";
 /// Leaves room in a report for the next step.
 const QUOTED_BYTES_MAX: usize = 240;
+/// A command that has begun a step more recently is taken to be running.
+const STALLED_AFTER: Duration = Duration::from_secs(30);
 
 /// The units that start at boot but whose file is missing or empty, with the next step.
 pub(super) fn lost_units(settings: &Settings) -> impl Iterator<Item = (&'static str, String)> {
@@ -58,9 +62,14 @@ pub(super) fn not_running(settings: &Settings, unit: &str) -> String {
     }
 }
 
-/// The notice about a command that runs, has failed or was interrupted.
+/// The notice about a command that has failed or was interrupted.
 pub(super) fn unfinished(settings: &Settings) -> Option<String> {
-    let position = journal::positions(&Machine, &settings.layout).pop()?;
+    let position = journal::paths(&Machine, &settings.layout)
+        .iter()
+        .find_map(|path| {
+            let age = path.metadata().ok()?.modified().ok()?.elapsed().ok()?;
+            journal::position(&Machine, path).filter(|_| age > STALLED_AFTER)
+        })?;
     Some(format!(
         "'{}' has not finished; unless it is running, run it again on that node",
         position.command
@@ -82,6 +91,23 @@ mod tests {
     use super::*;
     use crate::io::files;
     use crate::model::layout::Layout;
+
+    #[test]
+    fn names_the_command_of_an_old_journal() {
+        let (_dir, settings) = crate::host::sealed::tests::control_node();
+        let path = journal::path(&settings.layout, "repair");
+        let journal = journal::Journal::<u8>::new("kubeadm repair quorum".to_owned());
+        files::write_secret(&path, &serde_json::to_string(&journal).unwrap()).unwrap();
+        std::fs::File::open(path)
+            .unwrap()
+            .set_modified(std::time::UNIX_EPOCH)
+            .unwrap();
+        assert!(
+            unfinished(&settings)
+                .unwrap()
+                .starts_with("'kubeadm repair quorum' has not finished")
+        );
+    }
 
     #[test]
     fn quotes_a_recent_fatal_error_and_advises_by_its_code() {
