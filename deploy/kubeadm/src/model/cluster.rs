@@ -28,6 +28,13 @@ pub struct Cluster {
     pub agentless: bool,
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the cluster's ConfigMaps lack its {0}: start keelson-agent on a control node, which restores it, or run \
+     'kubeadm init phase upload-config all' there"
+)]
+pub(crate) struct LostDocument(&'static str);
+
 impl Cluster {
     /// Replaces each part for which the file has a document.
     pub fn update(&mut self, file: &Configuration) {
@@ -98,6 +105,22 @@ impl Cluster {
         }
         self.kubelet = self.kubelet.take().or_else(|| own.kubelet.clone());
         self.proxy = self.proxy.take().or_else(|| own.proxy.clone());
+    }
+
+    /// A new node has no copy of a lost document, and must not take the defaults for the cluster's choice.
+    /// `has_agents` tells a lost KeelsonConfiguration from a cluster that never had one.
+    pub(crate) fn require_all_documents(&self, has_agents: bool) -> Result<(), LostDocument> {
+        let lost = [
+            (
+                "ClusterConfiguration",
+                self.config == ClusterConfiguration::default(),
+            ),
+            ("KubeletConfiguration", self.kubelet.is_none()),
+            ("KeelsonConfiguration", self.agentless && has_agents),
+        ];
+        lost.iter()
+            .find(|(_, is_lost)| *is_lost)
+            .map_or(Ok(()), |(kind, _)| Err(LostDocument(kind)))
     }
 
     pub fn name(&self) -> &str {

@@ -64,6 +64,8 @@ pub async fn discover(run: &mut Run) -> anyhow::Result<()> {
         "Reading configuration from the \"kubeadm-config\" ConfigMap in namespace \"kube-system\"...",
     );
     let mut cluster = Cluster::fetch(&client).await?;
+    // A cluster without agents does not let joining nodes read the list.
+    cluster.require_all_documents(matches!(cluster::listed(&client).await, Ok(Some(_))))?;
     let endpoint = target.server.trim_start_matches("https://").trim_end_matches('/');
     cluster
         .config
