@@ -9,6 +9,12 @@ use serde_json::{Value, json};
 
 /// With the value `false`, an object is not restored.
 pub(crate) const ANNOTATION: &str = "keelson.io/restore";
+/// The keys of `kubeadm-config` and `kubelet-config` that no command removes.
+const DOCUMENTS: [(&str, &str); 3] = [
+    ("kubeadm-config", "ClusterConfiguration"),
+    ("kubeadm-config", "KeelsonConfiguration"),
+    ("kubelet-config", "kubelet"),
+];
 pub(crate) const CONTROL_PLANE_ROLE: &str = "node-role.kubernetes.io/control-plane";
 pub(crate) const NO_LOAD_BALANCERS: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
@@ -29,6 +35,20 @@ impl Copies {
         }
         super::configuration::take(&mut object, "/status");
         self.0.insert(name, object);
+    }
+
+    /// The patch that gives a ConfigMap the documents back that it has lost since it was last seen.
+    pub(crate) fn lost_documents(&self, object: &Value) -> Option<Value> {
+        let copy = self.0.get(name(object)).filter(|_| !is_exempt(object))?;
+        let lost: BTreeMap<_, _> = DOCUMENTS
+            .into_iter()
+            .filter(|(map, key)| {
+                *map == name(object) && object["data"][key].as_str().is_none_or(str::is_empty)
+            })
+            .filter_map(|(_, key)| Some((key, copy["data"][key].as_str().filter(|text| !text.is_empty())?)))
+            .collect();
+        let version = &object["metadata"]["resourceVersion"];
+        (!lost.is_empty()).then(|| json!({"metadata": {"resourceVersion": version}, "data": lost}))
     }
 
     pub(crate) fn forget(&mut self, name: &str) {
@@ -104,6 +124,17 @@ fn taints(node: &Value) -> impl Iterator<Item = &Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn restores_lost_documents_but_not_edited_ones() {
+        let map = |data| json!({"metadata": {"name": "kubeadm-config"}, "data": data});
+        let mut copies = Copies::default();
+        copies.remember(map(
+            json!({"ClusterConfiguration": "a", "KeelsonConfiguration": "b", "own": "c"}),
+        ));
+        let patch = copies.lost_documents(&map(json!({"ClusterConfiguration": "edited"})));
+        assert_eq!(patch.unwrap()["data"], json!({"KeelsonConfiguration": "b"}));
+    }
 
     #[test]
     fn restores_only_the_last_version_of_what_has_existed() {

@@ -13,7 +13,7 @@ use kube::runtime::watcher::{self, Event, watch_object};
 use kube::{Api, Client, ResourceExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::findings::Findings;
 use super::{RETRY_DELAY, on_change, repeat};
@@ -114,7 +114,11 @@ impl Keeper<'_> {
                 Event::InitDone => {}
                 Event::InitApply(object) | Event::Apply(object) if names.contains(&object.name_any()) => {
                     missing.remove(&object.name_any());
-                    copies.remember(typed(object));
+                    let object = typed(object);
+                    match copies.lost_documents(&object) {
+                        Some(patch) => self.report(key, self.restore_documents(&object, patch).await)?,
+                        None => copies.remember(object),
+                    }
                 }
                 Event::Delete(object) if names.contains(&object.name_any()) => {
                     missing.insert(object.name_any());
@@ -128,6 +132,20 @@ impl Keeper<'_> {
                 self.report(key, outcome)?;
             }
         }
+    }
+
+    async fn restore_documents(&self, config_map: &Value, patch: Value) -> anyhow::Result<()> {
+        let name = crate::model::owned::name(config_map);
+        match cluster::config_maps(&self.client)
+            .patch(name, &Default::default(), &Patch::Merge(patch))
+            .await
+        {
+            Ok(_) => tracing::warn!(name, "restored lost documents of a ConfigMap"),
+            // The watch delivers the newer version.
+            Err(kube::Error::Api(status)) if status.code == 409 => {}
+            Err(error) => return Err(error.into()),
+        }
+        Ok(())
     }
 
     /// Without the administrators' binding, the agent cannot even see that it is missing.
