@@ -67,6 +67,19 @@ pub async fn run(run: &mut Run, selected: &[&'static Phase], whole: bool) -> any
     engine.run(&mut Init { run, phases: steps }).await
 }
 
+pub(crate) fn plan(phases: &[&Phase]) -> Plan<Step> {
+    let mut plan = Plan::new();
+    plan.then(Step::Begin(Init::NAME.to_owned()));
+    for step in Step::of(phases) {
+        plan.then(step);
+    }
+    if phases.iter().any(|phase| phase.name == "etcd/local") {
+        plan.then(Step::EnableCompression);
+    }
+    plan.then(Step::Finish);
+    plan
+}
+
 struct Init<'a> {
     run: &'a mut Run,
     phases: &'a [&'static Phase],
@@ -89,16 +102,7 @@ impl Procedure<Machine> for Init<'_> {
     }
 
     fn plan(&self, (): &()) -> anyhow::Result<Plan<Step>> {
-        let mut plan = Plan::new();
-        plan.then(Step::Begin(Self::NAME.to_owned()));
-        for step in Step::of(self.phases) {
-            plan.then(step);
-        }
-        if self.phases.iter().any(|phase| phase.name == "etcd/local") {
-            plan.then(Step::EnableCompression);
-        }
-        plan.then(Step::Finish);
-        Ok(plan)
+        Ok(plan(self.phases))
     }
 
     async fn apply(&mut self, _: &Machine, step: &Step) -> anyhow::Result<()> {

@@ -2,7 +2,7 @@
 
 mod checks;
 pub(super) mod control_plane;
-mod procedure;
+pub(crate) mod procedure;
 
 use anyhow::{Context, bail, ensure};
 

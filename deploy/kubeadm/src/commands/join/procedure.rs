@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::commands::reset;
 use crate::engine::{Host, Journal, Plan, Procedure, Resume};
+use crate::model::settings::Settings;
 use crate::operations::machine::Machine;
 use crate::phases::step::Step as Setup;
 use crate::phases::{Phase, Run};
@@ -17,13 +18,14 @@ pub(super) struct Join<'a> {
 }
 
 /// What the machine had before the join, and keeps if that fails.
-pub(super) struct Facts {
+pub(crate) struct Facts {
     has_keys: bool,
     has_data: bool,
+    is_resuming: bool,
 }
 
 #[derive(Clone, Deserialize, PartialEq, Serialize)]
-pub(super) enum Step {
+pub(crate) enum Step {
     Setup(Setup),
     /// Also deletes these directories.
     Leave(Vec<PathBuf>),
@@ -36,6 +38,34 @@ impl fmt::Display for Step {
             Self::Leave(_) => write!(f, "leave the cluster and remove the node's files"),
         }
     }
+}
+
+impl Facts {
+    pub(crate) fn observe(host: &impl Host, settings: &Settings, is_resuming: bool) -> Self {
+        Self {
+            has_keys: host.exists(&settings.layout.pki_file("ca.crt")),
+            has_data: !host.entries(&settings.store_dir()).is_empty(),
+            is_resuming,
+        }
+    }
+}
+
+pub(crate) fn plan(settings: &Settings, phases: &[&Phase], facts: &Facts) -> Plan<Step> {
+    let mut plan = Plan::new();
+    let begin = plan.then(Step::Setup(Setup::Begin(Join::NAME.to_owned())));
+    // The quorum may depend on the member of an interrupted join.
+    if !facts.is_resuming {
+        let mut dirs = Vec::from_iter((!facts.has_keys).then(|| settings.layout.pki()));
+        dirs.extend((settings.has_store() && !facts.has_data).then(|| settings.store_dir()));
+        begin.undo(Step::Leave(dirs));
+    }
+    for step in Setup::of(phases) {
+        plan.then(Step::Setup(step));
+    }
+    plan.point_of_no_return();
+    plan.then(Step::Setup(Setup::CreateManifestDirectory));
+    plan.then(Step::Setup(Setup::Finish));
+    plan
 }
 
 impl Procedure<Machine> for Join<'_> {
@@ -51,29 +81,15 @@ impl Procedure<Machine> for Join<'_> {
     }
 
     async fn observe(&mut self, host: &Machine) -> anyhow::Result<Facts> {
-        let settings = &self.run.settings;
-        Ok(Facts {
-            has_keys: host.exists(&settings.layout.pki_file("ca.crt")),
-            has_data: !host.entries(&settings.store_dir()).is_empty(),
-        })
+        Ok(Facts::observe(
+            host,
+            &self.run.settings,
+            self.run.options.resuming,
+        ))
     }
 
     fn plan(&self, facts: &Facts) -> anyhow::Result<Plan<Step>> {
-        let (settings, mut plan) = (&self.run.settings, Plan::new());
-        let begin = plan.then(Step::Setup(Setup::Begin(Self::NAME.to_owned())));
-        // The quorum may depend on the member of an interrupted join.
-        if !self.run.options.resuming {
-            let mut dirs = Vec::from_iter((!facts.has_keys).then(|| settings.layout.pki()));
-            dirs.extend((settings.has_store() && !facts.has_data).then(|| settings.store_dir()));
-            begin.undo(Step::Leave(dirs));
-        }
-        for step in Setup::of(self.phases) {
-            plan.then(Step::Setup(step));
-        }
-        plan.point_of_no_return();
-        plan.then(Step::Setup(Setup::CreateManifestDirectory));
-        plan.then(Step::Setup(Setup::Finish));
-        Ok(plan)
+        Ok(plan(&self.run.settings, self.phases, facts))
     }
 
     async fn apply(&mut self, host: &Machine, step: &Step) -> anyhow::Result<()> {

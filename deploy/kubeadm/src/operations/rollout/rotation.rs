@@ -72,7 +72,7 @@ struct Rotate<'a> {
 }
 
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
-enum Step {
+pub(crate) enum Step {
     Backup,
     GenerateKeys,
     Wait(Duration),
@@ -151,7 +151,7 @@ impl Procedure<Machine> for Rotate<'_> {
     }
 }
 
-fn plan(request: &Request, reached: Option<Phase>, has_store: bool) -> anyhow::Result<Plan<Step>> {
+pub(crate) fn plan(request: &Request, reached: Option<Phase>, has_store: bool) -> anyhow::Result<Plan<Step>> {
     let (first, Request { stop_after, grace }) = (reached.unwrap_or(Phase::Trust), request);
     ensure!(
         first <= *stop_after,
@@ -248,7 +248,7 @@ fn completed_phase(member: &Member, id: i64) -> Option<Phase> {
 }
 
 /// Control nodes begin each phase, so workers' claims are not needed.
-fn phase_reached(own: Progress, members: &[Member]) -> Phase {
+pub(crate) fn phase_reached(own: Progress, members: &[Member]) -> Phase {
     members
         .iter()
         .filter(|member| member.is_control)
@@ -256,7 +256,7 @@ fn phase_reached(own: Progress, members: &[Member]) -> Phase {
         .fold(own.phase, Phase::max)
 }
 
-fn is_due(member: &Member, progress: Progress) -> bool {
+pub(crate) fn is_due(member: &Member, progress: Progress) -> bool {
     (member.is_control || progress.phase != Phase::Switch)
         && completed_phase(member, progress.id) < Some(progress.phase)
 }
