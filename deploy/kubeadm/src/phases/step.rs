@@ -8,6 +8,9 @@ use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
 use super::{Phase, Run, services};
+use crate::engine::{Host, journal};
+use crate::model::settings::Settings;
+use crate::operations::machine::Machine;
 
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub(crate) enum Step {
@@ -41,9 +44,17 @@ impl Step {
                 Ok(())
             }
             Self::CreateManifestDirectory => services::create_manifest_directory(&run.settings),
-            Self::Finish => run.record(None),
+            Self::Finish => finish(&Machine, &mut run.settings),
         }
     }
+}
+
+/// A finished command refuses to run again, so it could not remove its journal later.
+pub(crate) fn finish(host: &impl Host, settings: &mut Settings) -> anyhow::Result<()> {
+    if let Some(command) = settings.unfinished.take() {
+        journal::remove(host, &settings.layout, &command)?;
+    }
+    host.save_settings(settings)
 }
 
 impl fmt::Display for Step {
