@@ -10,8 +10,13 @@ mod host;
 mod invariants;
 mod machine;
 mod manifests;
+mod membership;
+mod operator;
 mod recovery;
 mod repair_host;
+mod rollout;
+mod rotation;
+mod script;
 mod service;
 mod setup;
 mod store;
@@ -21,6 +26,7 @@ mod world;
 use std::collections::BTreeMap;
 
 /// `KEELSON_SIM_SEEDS=1..=10000` selects other seeds. The first history with a violation is printed.
+/// `KEELSON_SIM_SCRIPTS` names a directory that gets each history as a script for real machines.
 #[test]
 fn histories_keep_the_invariants() {
     let seeds = std::env::var("KEELSON_SIM_SEEDS").unwrap_or("1..=40".to_owned());
@@ -35,6 +41,10 @@ fn histories_keep_the_invariants() {
             }
             println!("seed {seed}: {violation}");
             failed.push(seed);
+        }
+        if let Some(dir) = std::env::var_os("KEELSON_SIM_SCRIPTS") {
+            let path = std::path::Path::new(&dir).join(format!("{seed}.history"));
+            std::fs::write(path, world.script.text()).unwrap();
         }
         for outcome in world.outcomes {
             *counts.entry(outcome).or_default() += 1;

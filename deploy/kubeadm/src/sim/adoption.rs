@@ -164,8 +164,7 @@ fn adoption_can_be_completed_after_any_fault() {
         (&adopted, Goal::Finish),
     ] {
         let changes = attempt(&mut before.clone(), &goal, Fault::None).unwrap();
-        let kinds = [Fault::Kill, Fault::PowerCut, Fault::Error, Fault::DiskFull];
-        for fault in (0..changes).flat_map(|at| kinds.map(|kind| kind(at))) {
+        for fault in (0..changes).flat_map(|at| Fault::KINDS.map(|kind| kind(at))) {
             let mut world = before.clone();
             if attempt(&mut world, &goal, fault).is_err() && record(&world).is_some() {
                 attempt(&mut world, &goal, Fault::None).unwrap();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use futures::FutureExt;
 
 use super::host::{Fault, SimHost};
@@ -22,6 +22,10 @@ pub(super) enum Command {
     Rollback,
     Repair(Goal),
 }
+
+#[derive(Debug, thiserror::Error)]
+#[error("no upgrade is in progress on this node")]
+struct NoUpgrade;
 
 /// A file for `--config`: its kind, its fields, and the one setting that it changes.
 pub(super) type Edit = [&'static str; 3];
@@ -49,19 +53,44 @@ pub(super) const EDITS: [Edit; 6] = [
     ],
     [
         "ClusterConfiguration",
-        "proxy: {disabled: true}",
-        "/config/proxy/disabled",
+        "controllerManager: {extraArgs: [{name: v, value: '2'}]}",
+        "/config/controllerManager/extraArgs",
     ],
     ["KubeletConfiguration", "maxPods: 50", "/kubelet/maxPods"],
 ];
 
+fn document([kind, fields, _]: Edit) -> serde_json::Value {
+    let fields: serde_json::Value = crate::io::yaml::parse(fields).unwrap();
+    configuration::document(kind, &fields)
+}
+
+pub(super) fn file(edit: Option<Edit>) -> Configuration {
+    edit.map_or_else(Configuration::default, |edit| {
+        configuration::from_documents(vec![document(edit)]).unwrap()
+    })
+}
+
 impl Command {
+    fn arguments(self) -> String {
+        match self {
+            Self::Upgrade(Scope::Node, _) => "upgrade node".to_owned(),
+            Self::Upgrade(_, None) => "upgrade apply --yes".to_owned(),
+            Self::Upgrade(_, Some(_)) => "upgrade apply --yes --config /root/edit.yaml".to_owned(),
+            Self::Repair(Goal::Member { from, force }) => {
+                let from = from.map(|from| format!(" --from {from}")).unwrap_or_default();
+                format!("repair member{from}{}", if force { " --force" } else { "" })
+            }
+            Self::Repair(Goal::Address(address)) => format!("repair address --address {address}"),
+            Self::Rollback | Self::Repair(Goal::Quorum { .. }) => self.name().to_owned(),
+        }
+    }
+
     /// Reads a command as an error or a journal names it.
     fn parse(line: &str) -> Option<Self> {
         Some(
             match Vec::from_iter(line.strip_prefix("kubeadm ")?.split(' '))[..] {
                 ["upgrade", "apply"] => Self::Upgrade(Scope::Cluster, None),
-                ["upgrade", "node"] | ["upgrade"] => Self::Upgrade(Scope::Node, None),
+                ["upgrade", "node"] => Self::Upgrade(Scope::Node, None),
                 ["upgrade", "rollback"] => Self::Rollback,
                 ["repair", "quorum"] => Self::Repair(Goal::Quorum { force: false }),
                 ["repair", "member"] => Self::Repair(Goal::Member {
@@ -104,15 +133,12 @@ impl Command {
                 .await;
         }
         let engine = Engine::lock(host, &layout, dry_run)?;
-        engine.roll_back(&mut Upgrade::unfinished(&layout, true)).await?;
+        let has_undone = engine.roll_back(&mut Upgrade::unfinished(&layout, true)).await?;
         let Self::Upgrade(scope, edit) = self else {
+            ensure!(has_undone, NoUpgrade);
             return Ok(());
         };
-        let file = edit.map_or_else(Configuration::default, |[kind, fields, _]| {
-            let fields: serde_json::Value = crate::io::yaml::parse(fields).unwrap();
-            configuration::from_documents(vec![configuration::document(kind, &fields)]).unwrap()
-        });
-        let target = Target::observe(host, settings(), None, &file, None, scope).await?;
+        let target = Target::observe(host, settings(), None, &file(edit), None, scope).await?;
         let result = engine.run(&mut Upgrade::to(&target, Duration::ZERO, false)).await;
         if let Err(Some(Failure::RolledBack { .. })) = result.as_ref().map_err(|error| error.downcast_ref())
             && serde_json::to_string(&settings())? != serde_json::to_string(&target.old)?
@@ -137,9 +163,6 @@ impl World {
         self.log.push(format!(
             "machine {node}: {command:?}, fault {fault:?}, dry run {dry_run}"
         ));
-        if let (Command::Upgrade(_, Some([.., pointer])), false) = (command, dry_run) {
-            self.expected.changed.insert(pointer);
-        }
         let host = SimHost::new(self, node, fault);
         let (result, changes) = (
             command.run(&host, dry_run).now_or_never().unwrap(),
@@ -155,7 +178,16 @@ impl World {
         (result, changes)
     }
 
+    /// The operator writes a file for `--config`.
+    pub fn write_edit(&mut self, node: usize, edit: Edit) {
+        self.note("write_edit", node, document(edit));
+        self.allow_change(edit[2]);
+    }
+
     pub fn dry_run(&mut self, node: usize, command: Command) {
+        if !matches!(command, Command::Rollback) {
+            self.note("dry_run", node, command.arguments());
+        }
         self.outcomes.push(format!("{}: dry run", command.name()));
         if self.attempt(node, command, Fault::None, true).1 > 0 {
             self.violate(format!("a dry run of {} has changed something", command.name()));
@@ -166,6 +198,15 @@ impl World {
         let before = (fault != Fault::None).then(|| self.clone());
         let was_finished = self.unfinished(node).is_empty();
         let (result, changes) = self.attempt(node, command, fault, false);
+        if matches!(command, Command::Repair(Goal::Quorum { .. }))
+            && !self.script.is_predictable
+            && self.control_nodes().len() > 1
+        {
+            // Real machines may lack the quorum that makes it refuse, and it would then split the cluster.
+            self.script.struck_at = None;
+        } else {
+            self.note_command("run", node, fault, result.is_ok(), &command.arguments());
+        }
         let unfinished = self.unfinished(node);
         let (outcome, next) = match result {
             _ if fault.has_killed(changes) => ("interrupted", unfinished.first().copied()),
@@ -228,6 +269,36 @@ impl World {
             let journal: serde_json::Value = serde_json::from_str(text).unwrap();
             Some(Command::parse(journal["position"]["command"].as_str().unwrap()).unwrap())
         };
-        ["repair", "upgrade"].into_iter().filter_map(named).collect()
+        // An earlier release leaves only the snapshot.
+        let snapshot = || {
+            self.machines[node]
+                .read(&Layout::default().rollback())
+                .map(|_| Command::Rollback)
+        };
+        named("repair")
+            .into_iter()
+            .chain(named("upgrade").or_else(snapshot))
+            .collect()
+    }
+}
+
+/// Histories keep kube-proxy, because their application needs it on real machines.
+#[test]
+fn upgrade_removes_a_unit_after_any_fault() {
+    let edit = [
+        "ClusterConfiguration",
+        "proxy: {disabled: true}",
+        "/config/proxy/disabled",
+    ];
+    let command = Command::Upgrade(Scope::Cluster, Some(edit));
+    let mut before = super::setup::Starts::default().get(super::setup::Kind::Plain, 1);
+    before.write_edit(0, edit);
+    let (_, changes) = before.clone().attempt(0, command, Fault::None, false);
+    for fault in (0..changes).flat_map(|at| Fault::KINDS.map(|kind| kind(at))) {
+        let mut world = before.clone();
+        world.run(0, command, fault);
+        world.run(0, command, Fault::None);
+        assert_eq!((world.problem(0), &world.violation), (None, &None), "{fault:?}");
+        assert!(!world.machines[0].running.contains_key("kube-proxy"), "{fault:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! Draws a history from a seed, and ends it with the manual's repairs and a reboot of every node.
+//! Draws a history from a seed: a starting cluster, and commands, accidents and mistakes.
 
 use std::rc::Rc;
 
@@ -9,6 +9,7 @@ use rand::{Rng, SeedableRng};
 use super::command::{Command, EDITS};
 use super::host::Fault;
 use super::machine::key;
+use super::rollout::Work;
 use super::setup::{Kind, Starts, address};
 use super::world::World;
 use crate::commands::repair::Goal;
@@ -16,6 +17,7 @@ use crate::commands::upgrade::target::Scope;
 use crate::engine::journal;
 use crate::io::files;
 use crate::model::layout::Layout;
+use crate::model::rotation::Phase;
 
 #[derive(Clone, Copy, Debug)]
 enum Event {
@@ -36,9 +38,18 @@ enum Event {
     EmptyStoreDirectory,
     ChangeAddress,
     LoseMajority,
+    /// Before this and the following events, the operator mends the cluster.
+    Rejoin,
+    AddControlNodes,
+    UpgradeCluster,
+    Maintain,
+    Rotate,
 }
 
-const EVENTS: [(Event, u32); 15] = [
+/// A history goes on until it has this many commands.
+const COMMANDS_MIN: u8 = 5;
+
+const EVENTS: [(Event, u32); 20] = [
     (Event::Upgrade, 5),
     (Event::AnyCommand, 5),
     (Event::Backup, 3),
@@ -54,6 +65,11 @@ const EVENTS: [(Event, u32); 15] = [
     (Event::EmptyStoreDirectory, 2),
     (Event::ChangeAddress, 1),
     (Event::LoseMajority, 1),
+    (Event::Rejoin, 2),
+    (Event::AddControlNodes, 1),
+    (Event::UpgradeCluster, 1),
+    (Event::Maintain, 1),
+    (Event::Rotate, 1),
 ];
 const KINDS: [(Kind, u32); 6] = [
     (Kind::Plain, 3),
@@ -72,7 +88,7 @@ struct History {
 pub(super) fn run(seed: u64, starts: &mut Starts) -> World {
     let mut random = StdRng::seed_from_u64(seed);
     let kind = KINDS.choose_weighted(&mut random, |row| row.1).unwrap().0;
-    let control_nodes = if random.random_bool(0.4) { 1 } else { 3 };
+    let control_nodes = if random.random_bool(0.6) { 1 } else { 3 };
     let mut history = History {
         world: starts.get(kind, control_nodes),
         random,
@@ -80,7 +96,17 @@ pub(super) fn run(seed: u64, starts: &mut Starts) -> World {
     history.world.log.push(format!(
         "seed {seed}: {kind:?} with {control_nodes} control nodes"
     ));
-    for number in 0..history.random.random_range(6..=14) {
+    history
+        .world
+        .script
+        .push(format_args!("start {kind:?} {control_nodes}"));
+    history.world.check_whole();
+    history.back_up(0);
+    let events = history.random.random_range(6..=14);
+    for number in 0.. {
+        if number >= events && history.world.script.commands >= COMMANDS_MIN {
+            break;
+        }
         history.step(number);
         if history.world.violation.is_some() {
             return history.world;
@@ -98,7 +124,9 @@ impl History {
     fn step(&mut self, number: u8) {
         let event = EVENTS.choose_weighted(&mut self.random, |row| row.1).unwrap().0;
         let node = match event {
-            Event::Upgrade | Event::TightenModes | Event::Boot => self.pick(&self.world.nodes()),
+            Event::Upgrade | Event::TightenModes | Event::Boot | Event::ChangeAddress | Event::Rejoin => {
+                self.pick(&self.world.nodes())
+            }
             Event::Backup | Event::AddManifest | Event::DeleteManifest | Event::ReplaceManifestsDirectory => {
                 self.world.control_nodes()[0]
             }
@@ -114,20 +142,24 @@ impl History {
         let world = &mut self.world;
         world.settle();
         world.run_agents();
+        if !matches!(event, Event::DeleteStoredDocument) {
+            world.restore_document();
+        }
         if let Ok(store) = world.any_api() {
             world.commit(store, |data| _ = data.objects.insert(format!("write-{number}")));
             world.expected.objects.insert(format!("write-{number}"));
         }
         world.check_data();
+        if world.violation.is_none() {
+            world.check_whole();
+        }
     }
 
     fn apply(&mut self, event: Event, node: usize, number: u8) {
-        let (layout, id) = (Layout::default(), self.world.next_id());
-        let (machine, manifests) = (&mut self.world.machines[node], layout.cluster_manifests());
         match event {
             Event::Upgrade => self.upgrade(node),
             Event::AnyCommand => self.any_command(node),
-            Event::Backup => _ = self.world.back_up(node, self.random.random()),
+            Event::Backup => self.back_up(node),
             Event::Restore => {
                 if let Some(backup) = self
                     .world
@@ -139,46 +171,118 @@ impl History {
                     self.world.restore(&backup, self.random.random(), fault);
                 }
             }
-            Event::AddManifest => {
-                let text = format!("{{apiVersion: v1, kind: Namespace, metadata: {{name: shop-{number}}}}}");
-                machine.write(&manifests.join(format!("shop-{number}.prune.yaml")), &text, 0o600);
-            }
-            Event::DeleteManifest => {
-                if let Some(path) = machine.below(&manifests).pop() {
-                    machine.files.remove(key(&path));
-                    self.world
-                        .expected
-                        .released
-                        .insert(files::name(&path).replace(".prune.yaml", ""));
-                }
-            }
-            Event::ReplaceManifestsDirectory => {
-                machine.remove_dir(&manifests);
-                machine.manifests_id = id;
+            Event::AddManifest | Event::DeleteManifest | Event::ReplaceManifestsDirectory => {
+                self.change_manifests(event, node, number)
             }
             Event::TightenModes => self.tighten_modes(node),
-            Event::DeleteStoredDocument => {
-                let name = self.pick(&["ClusterConfiguration", "KeelsonConfiguration", "kubelet"]);
-                if let Ok(store) = self.world.any_api() {
-                    self.world
-                        .commit(store, |data| _ = Rc::make_mut(&mut data.documents).remove(name));
-                }
-            }
+            Event::DeleteStoredDocument => self.delete_document(),
             Event::DeleteJournals => {
+                self.world.note("delete_journals", node, "");
                 for name in ["repair", "upgrade"] {
-                    machine.files.remove(key(&journal::path(&layout, name)));
+                    self.world.machines[node]
+                        .files
+                        .remove(key(&journal::path(&Layout::default(), name)));
                 }
             }
-            Event::SwitchOff => machine.switch_off(),
-            Event::Boot => machine.boot(),
+            Event::SwitchOff => {
+                self.world.note("switch_off", node, "");
+                self.world.machines[node].switch_off();
+            }
+            Event::Boot => self.world.boot(node),
             Event::EmptyStoreDirectory | Event::ChangeAddress | Event::LoseMajority => {
                 self.accident(event, node, number)
+            }
+            Event::Rejoin
+            | Event::AddControlNodes
+            | Event::UpgradeCluster
+            | Event::Maintain
+            | Event::Rotate => {
+                self.world.mend();
+                if self.world.violation.is_none() {
+                    self.planned_work(event, node);
+                }
             }
         }
     }
 
+    fn planned_work(&mut self, event: Event, node: usize) {
+        let is_alone = self.world.control_nodes() == [node];
+        let [early, middle, late] = [8, 20, 60].map(|changes| self.fault(changes));
+        let (edit, phase) = (self.pick(&EDITS), self.pick(&Phase::ALL));
+        let world = &mut self.world;
+        match event {
+            Event::Rejoin if !is_alone => world.rejoin(node, middle, late),
+            Event::AddControlNodes if is_alone => {
+                for fault in [middle, late] {
+                    let added = world.add_machine(true);
+                    world.join(added, fault);
+                }
+            }
+            Event::UpgradeCluster => world.roll_out(node, Work::Upgrade(edit), early),
+            Event::Maintain => world.roll_out(node, Work::Reboot, early),
+            Event::Rotate => world.rotate(node, phase, middle),
+            _ => {}
+        }
+    }
+
+    /// The operator copies the backup off the machine if the cluster is whole.
+    fn back_up(&mut self, node: usize) {
+        let (with_files, world) = (self.random.random(), &mut self.world);
+        if let Ok((_, backup)) = world.back_up(node, with_files)
+            && world.script.is_predictable
+        {
+            world.backup = Some(Rc::new(backup));
+            world.note(
+                "back_up",
+                node,
+                if with_files { "whole" } else { "without-files" },
+            );
+        }
+    }
+
+    fn change_manifests(&mut self, event: Event, node: usize, number: u8) {
+        let (dir, id) = (Layout::default().cluster_manifests(), self.world.next_id());
+        let machine = &mut self.world.machines[node];
+        match event {
+            Event::AddManifest => {
+                let name = format!("shop-{number}");
+                let text = format!("{{apiVersion: v1, kind: Namespace, metadata: {{name: {name}}}}}");
+                machine.write(&dir.join(format!("{name}.prune.yaml")), &text, 0o600);
+                self.world.note("add_manifest", node, name);
+            }
+            Event::DeleteManifest => {
+                let Some(path) = machine.below(&dir).pop() else {
+                    return;
+                };
+                machine.files.remove(key(&path));
+                let name = files::name(&path).replace(".prune.yaml", "");
+                self.world.note("delete_manifest", node, &name);
+                self.world.expected.released.insert(name);
+            }
+            _ => {
+                machine.remove_dir(&dir);
+                machine.manifests_id = id;
+                self.world.note("replace_manifests_directory", node, "");
+            }
+        }
+    }
+
+    fn delete_document(&mut self) {
+        let name = self.pick(&["ClusterConfiguration", "KeelsonConfiguration", "kubelet"]);
+        let (world, mut lost) = (&mut self.world, None);
+        world.restore_document();
+        if let Ok(store) = world.any_api() {
+            world.commit(store, |data| {
+                lost = Rc::make_mut(&mut data.documents).remove_entry(name)
+            });
+            world.lost_document = lost;
+            world.script.push(format_args!("delete_document {name}"));
+        }
+    }
+
     fn tighten_modes(&mut self, node: usize) {
-        let (owner, layout) = (self.pick(&["root", "kube"]), Layout::default());
+        let (owner, layout) = (self.pick(&["root", "daemon"]), Layout::default());
+        self.world.note("tighten_modes", node, owner);
         let machine = &mut self.world.machines[node];
         for path in machine.below(&layout.conf_dir()) {
             let file = machine.files.get_mut(key(&path)).unwrap();
@@ -199,17 +303,26 @@ impl History {
             return;
         }
         others.retain(|other| *other != node);
+        let has_peers = !others.is_empty() && !world.has_external_etcd;
+        if !has_peers && !matches!(event, Event::ChangeAddress) {
+            return;
+        }
+        if !world.script.is_predictable && !world.has_external_etcd {
+            world.script.push("mend_store");
+        }
         match event {
             Event::ChangeAddress => {
                 world.machines[node].address = address(100 + number);
+                world.note("change_address", node, address(100 + number));
                 world.allow_new_endpoint();
             }
-            _ if others.is_empty() || world.has_external_etcd => return,
             Event::LoseMajority => world.lose(&others),
-            _ => world.machines[node].remove_dir(&Layout::default().store()),
+            _ => {
+                world.machines[node].remove_dir(&Layout::default().store());
+                world.note("empty_store_directory", node, "");
+            }
         }
-        world.machines[node].boot();
-        world.settle();
+        world.boot(node);
         if let Some(remedy) = world.remedy(node).filter(|_| self.random.random_bool(0.8)) {
             self.command(node, remedy);
         }
@@ -228,6 +341,11 @@ impl History {
             .into();
         let is_cluster_wide = self.world.machines[node].is_control && self.random.random_bool(0.7);
         let edit = Some(self.pick(&EDITS)).filter(|_| is_cluster_wide && self.random.random_bool(0.8));
+        self.world
+            .note("install_release", node, self.world.release.clone());
+        if let Some(edit) = edit {
+            self.world.write_edit(node, edit);
+        }
         self.command(
             node,
             Command::Upgrade(
@@ -285,76 +403,5 @@ impl History {
         } else {
             self.world.run(node, command, fault)
         }
-    }
-}
-
-impl World {
-    /// What the manual tells the operator to run on a node.
-    fn remedy(&self, node: usize) -> Option<Command> {
-        let (machine, settings) = (&self.machines[node], self.machines[node].settings());
-        let (survivors, listed) = (
-            self.control_nodes().len(),
-            &self.stores[&self.store_id].control_nodes,
-        );
-        let address = Command::Repair(Goal::Address(machine.address));
-        if settings.node.address != machine.address {
-            return Some(address);
-        }
-        if machine.is_control && survivors == 1 && listed.len() > 1 {
-            return Some(Command::Repair(Goal::Quorum { force: false }));
-        }
-        let member = self.member_on_disk(node).map(|id| &self.members[&id]);
-        if settings.has_store() && member.is_none_or(|member| member.is_removed || member.is_learner) {
-            return Some(Command::Repair(Goal::Member {
-                from: None,
-                force: false,
-            }));
-        }
-        if machine.read(&settings.layout.rollback()).is_some() {
-            return Some(Command::Rollback);
-        }
-        let unfinished = self.unfinished(node).pop().map(|command| match command {
-            // The node that it copied from may have moved since.
-            Command::Repair(Goal::Member { force, .. }) => {
-                Command::Repair(Goal::Member { from: None, force })
-            }
-            other => other,
-        });
-        // This repair starts every unit that an earlier one has stopped.
-        self.problem(node).map(|_| address).or(unfinished)
-    }
-
-    fn finish(&mut self) {
-        self.log.push("The operator repairs the cluster".to_owned());
-        self.release = "first".into();
-        self.reboot();
-        for _ in 0..4 {
-            let mut is_repaired = true;
-            for node in self.nodes() {
-                if let Some(remedy) = self.remedy(node) {
-                    is_repaired = false;
-                    _ = self.attempt(node, remedy, Fault::None, false);
-                    self.machines[node].boot();
-                    self.settle();
-                }
-            }
-            if is_repaired {
-                return self.check_data();
-            }
-        }
-        for node in self.nodes() {
-            if let Some(remedy) = self.remedy(node) {
-                self.violate(format!(
-                    "machine {node} is stranded: {:?} after {remedy:?}",
-                    self.problem(node)
-                ));
-            }
-        }
-    }
-
-    fn reboot(&mut self) {
-        self.machines.iter_mut().for_each(|machine| machine.boot());
-        self.settle();
-        self.run_agents();
     }
 }

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::machine::{Machine, key};
 use super::world::World;
-use crate::engine::{Host, UnitAction};
+use crate::engine::{Host, UnitAction, journal};
 use crate::host::services::unit_file;
 use crate::host::store_client::{Added, Member, Probe};
 use crate::model::hardening;
@@ -33,6 +33,8 @@ pub(super) enum Fault {
 }
 
 impl Fault {
+    pub const KINDS: [fn(u32) -> Self; 4] = [Self::Kill, Self::PowerCut, Self::Error, Self::DiskFull];
+
     pub fn has_killed(self, changes: u32) -> bool {
         matches!(self, Self::Kill(at) | Self::PowerCut(at) if changes > at)
     }
@@ -61,6 +63,11 @@ impl<'a> SimHost<'a> {
 
     fn count_change(&self) -> Result<()> {
         let done = self.changes.replace(self.changes.get() + 1);
+        if Fault::KINDS.iter().any(|kind| kind(done) == self.fault) {
+            let journals = journal::paths(self, &Layout::default());
+            let position = journals.iter().find_map(|path| journal::position(self, path));
+            self.world.borrow_mut().script.struck_at = Some(position.unwrap_or_default());
+        }
         ensure!(!self.fault.has_killed(done + 1), "killed");
         ensure!(self.fault != Fault::Error(done), "input/output error");
         Ok(())

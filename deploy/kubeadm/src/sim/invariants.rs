@@ -44,6 +44,12 @@ pub(super) fn leaves(cluster: &Cluster) -> Leaves {
 }
 
 impl World {
+    pub fn allow_change(&mut self, pointer: &'static str) {
+        if self.expected.changed.insert(pointer) {
+            self.script.push(format_args!("allow_change {pointer}"));
+        }
+    }
+
     pub fn check_data(&mut self) {
         let (expected, stored) = (&self.expected, &self.stores[&self.store_id].objects);
         let object = expected

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
+use super::rotation::Keys;
 use super::service::Service;
 use crate::model::layout::Layout;
 use crate::model::settings::Settings;
@@ -34,6 +35,7 @@ pub(super) struct Machine {
     pub member: Option<u32>,
     /// The identity of the manifests directory.
     pub manifests_id: u32,
+    pub keys: Keys,
 }
 
 pub(super) fn key(path: &Path) -> &str {
@@ -54,6 +56,7 @@ impl Machine {
             running: BTreeMap::new(),
             member: None,
             manifests_id,
+            keys: Keys::default(),
         }
     }
 
@@ -91,6 +94,12 @@ impl Machine {
 
     pub fn settings(&self) -> Settings {
         serde_json::from_str(self.read(&Layout::default().record()).unwrap()).unwrap()
+    }
+
+    /// Gives settings this machine's name, address and role.
+    pub fn identify(&self, settings: &mut Settings) {
+        let node = &mut settings.node;
+        (node.name, node.address, node.control_plane) = (self.name.clone(), self.address, self.is_control);
     }
 
     pub fn service(&self, unit: &str) -> Option<Rc<Service>> {

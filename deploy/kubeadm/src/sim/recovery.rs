@@ -18,8 +18,8 @@ use crate::model::layout::Layout;
 use crate::model::settings::Settings;
 use crate::render::units;
 
-/// The reset of the last control node, which has no store to leave.
-struct Reset(Settings);
+/// The node, and whether it has a store to leave.
+struct Reset(Settings, bool);
 
 pub(super) struct Restore<'a> {
     pub settings: Settings,
@@ -32,7 +32,13 @@ impl World {
         let backup = "/var/lib/etcd/backups/manual.tar";
         self.machines[node].write(backup.as_ref(), "", 0o600);
         self.expected.backups.push((node, backup.to_owned()));
-        self.complete(node, &mut Reset(self.machines[node].settings()), fault);
+        let leaves_store = self.machines[node].is_control && self.control_nodes().len() > 1;
+        self.complete(
+            node,
+            &mut Reset(self.machines[node].settings(), leaves_store),
+            fault,
+        );
+        self.note_command("reset", node, fault, true, "");
         self.expected.backups.pop();
         self.machines[node].files.remove(backup);
     }
@@ -51,8 +57,17 @@ impl World {
                 .run(procedure)
                 .now_or_never()
                 .unwrap();
-            let is_restored = name == "restore" && host.exists(&layout.record()) && !is_unfinished(&host);
-            let is_finished = (result.is_ok() || is_restored) && !host.exists(&journal::path(&layout, name));
+            // These commands refuse a machine whose record says that it is set up.
+            let is_set_up = ["init", "join", "restore"].contains(&name)
+                && host.exists(&layout.record())
+                && !is_unfinished(&host);
+            let has_journal = host.exists(&journal::path(&layout, name));
+            let is_finished = (result.is_ok() || is_set_up) && !has_journal;
+            if is_set_up && has_journal {
+                self.violate(format!(
+                    "the {name} is done, but its journal says to run it again"
+                ));
+            }
             self.log.push(format!(
                 "machine {node}: {name}, fault {fault:?}: {:?}",
                 result.map_err(|error| format!("{error:#}"))
@@ -69,7 +84,7 @@ impl World {
     }
 }
 
-fn is_unfinished(host: &SimHost<'_>) -> bool {
+pub(super) fn is_unfinished(host: &SimHost<'_>) -> bool {
     host.exists(&Layout::default().record()) && host.machine().settings().unfinished.is_some()
 }
 
@@ -97,6 +112,7 @@ impl Procedure<SimHost<'_>> for Reset {
         let mut precious = host.machine().below(Path::new(""));
         precious.retain(|path| precious::is_named_like_backup(path));
         Ok(resetting::Facts {
+            leaves_store: self.1,
             cleans_up: true,
             has_started: true,
             directories: inputs.directories(),
@@ -127,12 +143,9 @@ impl Procedure<SimHost<'_>> for Reset {
                 .entries(&layout.conf_dir())
                 .iter()
                 .try_for_each(|file| host.remove(file)),
+            Step::LeaveStore => super::membership::leave(host, settings),
             // A simulated machine has no pods or kernel state.
-            Step::LeaveStore
-            | Step::RemovePods
-            | Step::Unmount
-            | Step::RemoveNetwork
-            | Step::RemoveCgroups => Ok(()),
+            Step::RemovePods | Step::Unmount | Step::RemoveNetwork | Step::RemoveCgroups => Ok(()),
         }
     }
 }
@@ -176,6 +189,7 @@ impl Procedure<SimHost<'_>> for Restore<'_> {
                     unfinished: Some("restore".to_owned()),
                     ..settings.clone()
                 })?;
+                change(&|world| world.machines[node].keys = backup.keys.shared(true))?;
                 host.write(&settings.layout.pki_file("ca.crt"), "", 0o644)
             }
             Step::RestoreStore => change(&|world| {
@@ -183,6 +197,7 @@ impl Procedure<SimHost<'_>> for Restore<'_> {
                     world.violate(format!("the restore replaces {DATA_FILE} under a running store"));
                 }
                 world.store_id = world.found_store(node, backup.data.clone());
+                world.lost_document = None;
                 world.expected.objects = backup.data.objects.clone();
             }),
             Step::WriteFiles => backup

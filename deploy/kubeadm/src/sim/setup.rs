@@ -11,6 +11,7 @@ use super::host::{Fault, SimHost};
 use super::invariants::leaves;
 use super::machine::Machine;
 use super::recovery::Restore;
+use super::rotation::Keys;
 use super::store::Data;
 use super::world::World;
 use crate::certificates::{kubeconfig, pki};
@@ -44,6 +45,7 @@ pub(super) struct Starts(BTreeMap<(Kind, u8), World>);
 pub(super) struct Backup {
     settings: Settings,
     servers: Servers,
+    pub keys: Keys,
     pub data: Rc<Data>,
     pub manifests: Vec<(PathBuf, String)>,
 }
@@ -52,7 +54,7 @@ impl Starts {
     pub fn get(&mut self, kind: Kind, control_nodes: u8) -> World {
         self.0
             .entry((kind, control_nodes))
-            .or_insert_with(|| create(kind, control_nodes))
+            .or_insert_with(|| create(kind, control_nodes, Fault::None))
             .clone()
     }
 }
@@ -61,7 +63,7 @@ pub(super) fn address(number: u8) -> IpAddr {
     [192, 0, 2, number].into()
 }
 
-fn founder(kind: Kind) -> Settings {
+pub(super) fn founder(kind: Kind) -> Settings {
     let mut settings = settings::tests::sample();
     (settings.layout, settings.manager) = (Layout::default(), ServiceManager::Systemd);
     settings.bin_dir = settings.layout.releases().join("first");
@@ -83,47 +85,33 @@ fn founder(kind: Kind) -> Settings {
     settings
 }
 
-/// The control nodes and one worker.
-fn create(kind: Kind, control_nodes: u8) -> World {
+/// The control nodes and one worker. The fault strikes each `init` and `join`.
+pub(super) fn create(kind: Kind, control_nodes: u8, fault: Fault) -> World {
     let mut world = World {
         has_external_etcd: kind == Kind::ExternalEtcd,
         release: "first".into(),
         ..World::default()
     };
-    let mut settings = founder(kind);
-    world.commit(0, |data| data.upload(&settings));
-    let stored = world.stores[&0].cluster().unwrap();
+    let (mut settings, mut uploaded) = (founder(kind), Data::default());
+    uploaded.upload(&settings);
+    let stored = uploaded.cluster().unwrap();
     world.expected.settings = Rc::new([&settings.cluster, &stored].map(leaves));
-    for node in 0..=control_nodes {
-        let machine = Machine::blank(
-            format!("n{node}"),
-            address(node + 1),
-            node < control_nodes,
-            world.next_id(),
-        );
-        (settings.node.name, settings.node.address) = (machine.name.clone(), machine.address);
-        settings.node.control_plane = machine.is_control;
-        world.machines.push(machine);
-        let node = usize::from(node);
-        if settings.has_store() {
-            let id = world.add_member(0, node, false);
-            world.write_data(node, id);
-        }
-        // Upstream's kubeadm keeps sa.pub private.
-        write_credentials(
-            &mut world.machines[node],
-            &settings,
-            if kind == Kind::Adopted { 0o600 } else { 0o644 },
-        );
+    world.commit(0, |_| ());
+    for number in 0..=control_nodes {
+        let node = world.add_machine(number < control_nodes);
+        world.machines[node].identify(&mut settings);
         if kind == Kind::Adopted {
-            world.install(node, &adoption(&settings).interim_settings());
+            world.adopt(node, &settings);
+            settings.cluster = stored.clone();
+            settings.node.initial_cluster = Some("peers".to_owned());
+        } else if node == 0 {
+            world.init(settings.clone(), fault);
+        } else {
+            world.join(node, fault);
         }
-        world.install(node, &settings);
-        world.record(node, &settings);
-        settings.cluster = stored.clone();
-        settings.node.initial_cluster = Some("peers".to_owned());
     }
     world.run_agents();
+    (world.script, world.outcomes, world.log) = Default::default();
     world
 }
 
@@ -188,6 +176,42 @@ impl Data {
 }
 
 impl World {
+    /// Machine N is named cN or wN after its role, and has the address N.
+    pub fn add_machine(&mut self, is_control: bool) -> usize {
+        let (node, id) = (self.machines.len(), self.next_id());
+        let number = u8::try_from(node + 1).unwrap();
+        let name = format!("{}{number}", if is_control { 'c' } else { 'w' });
+        self.machines
+            .push(Machine::blank(name, address(number), is_control, id));
+        self.note("blank_machine", node, address(number));
+        node
+    }
+
+    /// The result of an adoption: upstream's files, then the interim units, then the final ones.
+    fn adopt(&mut self, node: usize, settings: &Settings) {
+        self.commit(0, |data| data.upload(settings));
+        if settings.has_store() {
+            let id = self.add_member(0, node, false);
+            self.write_data(node, id);
+        }
+        // Upstream's kubeadm keeps sa.pub private.
+        write_credentials(&mut self.machines[node], settings, 0o600);
+        self.install(node, &adoption(settings).interim_settings());
+        self.install(node, settings);
+        self.record(node, settings);
+    }
+
+    /// What an agent does about a lost document. It is slow here, so that commands meet the gap.
+    pub fn restore_document(&mut self) {
+        if let Ok(store) = self.any_api()
+            && let Some((name, text)) = self.lost_document.take()
+        {
+            self.commit(store, |data| {
+                _ = Rc::make_mut(&mut data.documents).entry(name).or_insert(text)
+            });
+        }
+    }
+
     pub fn install(&mut self, node: usize, settings: &Settings) {
         let host = SimHost::new(self, node, Fault::None);
         for unit in units::of(settings).unwrap() {
@@ -229,8 +253,8 @@ impl World {
         self.apply_manifests(self.control_nodes()[0]);
     }
 
-    /// Takes a backup, which the operator copies off the machine. Those of 0.3.0 hold no manifests.
-    pub fn back_up(&mut self, node: usize, with_manifests: bool) -> anyhow::Result<PathBuf> {
+    /// Takes a backup. Those of 0.3.0 hold no manifests.
+    pub fn back_up(&mut self, node: usize, with_manifests: bool) -> anyhow::Result<(PathBuf, Backup)> {
         let (data, id) = (self.stores[&self.api(node)?].clone(), self.next_id());
         let machine = &mut self.machines[node];
         let settings = machine.settings();
@@ -241,15 +265,16 @@ impl World {
             .below(&settings.layout.cluster_manifests())
             .into_iter()
             .filter(|_| with_manifests);
-        self.backup = Some(Rc::new(Backup {
+        let backup = Backup {
+            keys: machine.keys.clone(),
             manifests: files
                 .map(|path| (path.clone(), machine.read(&path).unwrap().to_owned()))
                 .collect(),
             servers: serde_json::from_str(machine.read(&settings.layout.api_servers()).unwrap())?,
             settings,
             data,
-        }));
-        Ok(path)
+        };
+        Ok((path, backup))
     }
 
     /// Restores a backup under the name of the node that took it, and loses the other control nodes. The machine is
@@ -261,6 +286,8 @@ impl World {
         };
         let (reused, lost): (Vec<_>, Vec<_>) = self.control_nodes().into_iter().partition(is_reusable);
         self.lose(&lost);
+        // Nothing is left of the state before.
+        self.script.is_predictable = true;
         let mut settings = backup.settings.clone();
         let manifest: Manifest = serde_json::from_value(json!({
             "format": 1, "settings": settings, "servers": backup.servers, "keys": {},
@@ -280,15 +307,23 @@ impl World {
                 true,
                 id,
             ));
+            self.note("blank_machine", node, settings.node.address);
         } else {
             self.reset(node, fault);
         }
         self.complete(node, &mut Restore { settings, backup }, fault);
+        self.note_command("restore", node, fault, true, "");
+        for worker in self.nodes() {
+            if !self.machines[worker].keys.works_with(&self.machines[node].keys) {
+                self.rejoin(worker, Fault::None, Fault::None);
+            }
+        }
     }
 
     pub fn lose(&mut self, nodes: &[usize]) {
         self.allow_new_endpoint();
         for node in nodes {
+            self.note("lose", *node, "");
             self.machines[*node].switch_off();
             self.machines[*node].is_lost = true;
         }
@@ -297,7 +332,7 @@ impl World {
     /// An endpoint that is a node's address has to follow the nodes.
     pub fn allow_new_endpoint(&mut self) {
         if !self.expected.settings[0].contains_key("/keelson/virtualIP") {
-            self.expected.changed.insert("/config/controlPlaneEndpoint");
+            self.allow_change("/config/controlPlaneEndpoint");
         }
     }
 }

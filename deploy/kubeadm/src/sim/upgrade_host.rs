@@ -80,7 +80,7 @@ impl UpgradeHost for SimHost<'_> {
     }
 
     fn back_up(&self, _: &Settings) -> Result<PathBuf> {
-        self.change(|world| world.back_up(self.node, true))
+        self.change(|world| Ok(world.back_up(self.node, true)?.0))
     }
 
     async fn prepare_upgrade(&self, _: &Target, _: &[Unit]) -> Result<()> {

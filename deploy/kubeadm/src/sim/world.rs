@@ -7,6 +7,7 @@ use anyhow::{Context, Result};
 
 use super::invariants::Expected;
 use super::machine::Machine;
+use super::script::Script;
 use super::setup::Backup;
 use super::store::{Data, Member};
 
@@ -28,6 +29,9 @@ pub(super) struct World {
     pub log: Vec<String>,
     /// How each command ended, to show what a run has covered.
     pub outcomes: Vec<String>,
+    pub script: Script,
+    /// A deleted document of the stored settings, until an agent puts it back.
+    pub lost_document: Option<(String, String)>,
     pub last_id: u32,
 }
 
