@@ -91,6 +91,15 @@ voters() {
         --cert $pki/healthcheck-client.crt --key $pki/healthcheck-client.key | grep -o '"isLearner": *false' | wc -l
 }
 
+# without_files BACKUP COPY: the backup as 0.3.0 would have written it.
+without_files() (
+    cd "$(mktemp -d -p "$work")" || return
+    tar -xf "$1" snapshot.db
+    tar -xOf "$1" cluster.json | jq 'del(.files)' > cluster.json
+    sha256sum cluster.json snapshot.db > SHA256SUMS
+    tar -cf "$2" SHA256SUMS cluster.json snapshot.db
+)
+
 deploy_application() {
     quietly k apply -f "$repo/deploy/sample/web.yaml"
     quietly k rollout status deployment/web --timeout=180s

@@ -72,14 +72,7 @@ take_backups() {
         quietly machine one /root/kubeadm backup /root/old.tar
         shows Verified machine one /root/kubeadm restore --dry-run /root/new.tar
     else
-        (
-            cd "$work/one/root"
-            tar -xf new.tar snapshot.db
-            tar -xOf new.tar cluster.json > whole.json
-            jq 'del(.files)' whole.json > cluster.json
-            sha256sum cluster.json snapshot.db > SHA256SUMS
-            tar -cf old.tar SHA256SUMS cluster.json snapshot.db
-        )
+        without_files "$work/one/root"/{new,old}.tar
     fi
     cp "$work/one/root"/{old,new}.tar "$programs/"
 }

@@ -40,18 +40,23 @@ build_upstream_package() {
     quietly dpkg-deb --build "$root" "$programs/upstream/kubelet.deb"
 }
 
-# upstream_machine NAME N: a name that starts with c gets the control plane's images too.
-upstream_machine() {
+# install_upstream_images NAME node|control
+install_upstream_images() {
     local version name
     version=$("$reference/kubeadm" version -o short)
-    new_machine "$1" "$2"
     for name in pause node; do import_image "$1" $name; done
     quietly machine "$1" ctr -n k8s.io images tag keelson.local/{node:1,coredns:1,"kube-proxy:$version"}
-    if [[ $1 = c* ]]; then
+    if [ "$2" = control ]; then
         import_image "$1" control
         quietly machine "$1" ctr -n k8s.io images tag keelson.local/{control:1,etcd:3.5.0} keelson.local/kube-{apiserver,controller-manager,scheduler}:"$version"
     fi
     echo 'nameserver 10.98.7.254' | install -m 644 /dev/stdin "$work/$1/etc/resolv.conf"
+}
+
+# upstream_machine NAME N: a name that starts with c gets the control plane's images too.
+upstream_machine() {
+    new_machine "$1" "$2"
+    if [[ $1 = c* ]]; then install_upstream_images "$1" control; else install_upstream_images "$1" node; fi
     # Upstream's kubelet insists on the kernel's log and on some of its settings. It gets files in their place.
     machine "$1" sh -ec 'for name in vm/overcommit_memory vm/panic_on_oom kernel/panic kernel/panic_on_oops; do
         file=$(mktemp -p /run); echo 0 > $file; mount --bind $file /proc/sys/$name; done'
@@ -65,12 +70,17 @@ use_systemd_cgroups() {
     machine "$1" sh -c 'systemctl daemon-reexec && systemctl restart containerd'
 }
 
-# bridge_network NAME N: a pod network that is not Keelson's, in which machine N has 10.244.N.0/24.
-bridge_network() {
-    local other
+# bridge_configuration NAME N: a pod network that is not Keelson's, in which machine N has 10.244.N.0/24.
+bridge_configuration() {
     mkdir -p "$work/$1/etc/cni/net.d"
     echo '{"cniVersion": "0.4.0", "name": "other", "plugins": [{"type": "bridge", "isDefaultGateway": true, "hairpinMode": true,
         "ipam": {"type": "host-local", "subnet": "10.244.'"$2"'.0/24"}}]}' > "$work/$1/etc/cni/net.d/20-other.conflist"
+}
+
+# bridge_network NAME N: that network, with routes between the machines 1 to 4.
+bridge_network() {
+    local other
+    bridge_configuration "$@"
     for other in 1 2 3 4; do
         [ "$other" != "$2" ] || continue
         machine "$1" ip route add "10.244.$other.0/24" via "10.98.7.$other"

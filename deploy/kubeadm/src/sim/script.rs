@@ -1,4 +1,4 @@
-//! A history as a script, which `tests/system/campaign/replay.sh` runs on real machines.
+//! A history as a script, which `tests/system/campaign/histories/replay.sh` runs on real machines.
 
 use std::fmt::Display;
 

@@ -1,0 +1,47 @@
+#!/usr/bin/env bash
+# Runs one history of kubeadm's simulation on real machines. Each of its lines calls a function of the files below.
+#   replay.sh LAYER HISTORY      LAYER is from layer.sh. With KEEP=1, the machines of a failed run stay.
+# shellcheck disable=SC2034,SC2317
+set -euo pipefail
+shopt -s nullglob
+own=$(dirname "$(realpath "$0")")
+here=$own/../../machines layer=$(realpath "$1") history=${2:?usage: replay.sh LAYER HISTORY}
+suite=history-$(basename "$history" .history) installed=/usr/lib/keelson/bin conf=etc/kubernetes
+# The address of each node that is not lost, and the nodes that are switched off.
+declare -A address=() off=()
+# Lost nodes whose Node still exists.
+lost=()
+# Set while the operator may have to follow the product's advice. Otherwise the cluster must heal by itself.
+needs_operator=''
+# shellcheck source=tests/system/machines/cluster.sh
+. "$here/cluster.sh"
+# shellcheck source=tests/system/machines/upstream.sh
+. "$here/upstream.sh"
+for part in nodes start commands accidents checks operator; do
+    # shellcheck source=/dev/null
+    . "$own/$part.sh"
+done
+
+clean_up() {
+    local code=$? name
+    rm -f "$work/load"
+    if [ $code != 0 ]; then
+        for name in $(nodes); do
+            chroot "$work/$name" journalctl --directory /var/log/journal --no-pager -o short-precise > "${history%.*}.$name.log" || true
+        done
+        [ -z "${KEEP:-}" ] || exit $code
+    fi
+    machines_down
+    wait
+    exit $code
+}
+
+trap clean_up EXIT
+mapfile -t lines < <(sed 's/192\.0\.2\./10.98.7./g' "$history" | uniq)
+for line in "${lines[@]}"; do
+    say "== $line"
+    read -ra words <<< "$line"
+    "${words[@]}" < /dev/null
+done
+new_pod_reads_the_volume
+say "$suite passed: $(grep -cE '^\S+ \S+ (succeeds|fails|any) ' "$history") commands, $(wc -l < "$work/answered") requests answered"
