@@ -35,6 +35,7 @@ create_cluster() {
             options=(--config /root/edit.yaml)
             ;;
     esac
+    [ "$kind" = Plain ] || options+=(--addons local-storage)
     quietly kubeadm c1 init --token "$token" "${options[@]}"
     for name in $(nodes | tail -n +2); do join_cluster "$name" succeeds none; done
 }
