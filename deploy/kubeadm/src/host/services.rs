@@ -138,6 +138,15 @@ pub fn running(
     manager: ServiceManager,
     layout: &Layout,
 ) -> anyhow::Result<std::collections::BTreeMap<String, u32>> {
+    running_among(manager, layout, units::ALL)
+}
+
+/// As [`running`]. systemd computes every property of each unit that it is asked about, which is costly in a loop.
+pub(crate) fn running_among(
+    manager: ServiceManager,
+    layout: &Layout,
+    names: &[&str],
+) -> anyhow::Result<std::collections::BTreeMap<String, u32>> {
     if manager != ServiceManager::Systemd {
         let alive = |name: &&str| {
             let pid: u32 = files::read(&layout.run().join(format!("{name}.pid")))
@@ -149,12 +158,12 @@ pub fn running(
                 .ok()
                 .map(|_| ((*name).to_owned(), pid))
         };
-        return Ok(crate::render::units::ALL.iter().filter_map(alive).collect());
+        return Ok(names.iter().filter_map(alive).collect());
     }
     let shown = process::output(
         Command::new("systemctl")
             .args(["show", "--property=Id,ActiveState,MainPID"])
-            .args(crate::render::units::ALL),
+            .args(names),
     )?;
     let active = |block: &str| {
         let value = |key| block.lines().find_map(|line| line.strip_prefix(key));

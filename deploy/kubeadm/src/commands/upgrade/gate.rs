@@ -75,9 +75,11 @@ impl<'a> Gate<'a> {
     }
 
     fn pid(&self, unit: &str) -> anyhow::Result<Option<u32>> {
-        Ok(services::running(self.settings.manager, &self.settings.layout)?
-            .get(unit)
-            .copied())
+        Ok(
+            services::running_among(self.settings.manager, &self.settings.layout, &[unit])?
+                .get(unit)
+                .copied(),
+        )
     }
 
     /// Restarts a unit and waits until the new process is healthy.
