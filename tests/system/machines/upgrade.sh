@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# A cluster made by 0.1.0 or 0.2.0: a failed upgrade rolls back; a good one, and growing to three control nodes,
+# A cluster made by an earlier release: a failed upgrade rolls back; a good one, and growing to three control nodes,
 # restart no container. The upgraded cluster passes the isolation tests and benchmarks, for which OpenSearch is installed as in
 # tests/bench/tenants.sh. Then certificates that last minutes are renewed under load, and backups are pruned.
 #   upgrade.sh OLD_BIN_DIR [BIN_DIR]      new programs, bench and false-worker from BIN_DIR (default target/release)
@@ -18,6 +18,8 @@ kubelet_client=$pki/apiserver-kubelet-client.crt
 
 # 0.1.0 had no agents and no optional add-ons.
 is_from_first_release() { ! "$old/kubeadm" addon --help > /dev/null 2>&1; }
+# 0.3.0 brought the repairs, and replaced the weak certificates.
+has_weak_certificates() { ! "$old/kubeadm" repair --help > /dev/null 2>&1; }
 
 dashboard_is_signed_by() { openssl verify -CAfile "$pki/$1.crt" "$pki/keelson-dashboard.crt"; }
 
@@ -40,7 +42,8 @@ make_old_cluster() {
     use_admin_of u1
     if ! is_from_first_release; then
         quietly machine u1 /usr/local/bin/old/kubeadm addon enable dashboard
-        until_true 60 "the cluster's CA vouches for the old dashboard" dashboard_is_signed_by ca
+        if has_weak_certificates; then name=ca; else name=dashboard-ca; fi
+        until_true 60 "the old dashboard has its certificate" dashboard_is_signed_by $name
         cp "$pki/keelson-dashboard.key" "$work/old-dashboard.key"
         cp "$work/worker/etc/kubernetes/kube-proxy.conf" "$work/old-kube-proxy.conf"
     fi
@@ -89,7 +92,8 @@ old_weaknesses_are_repaired() {
     id=$({ machine u1 kubeadm status -o json || true; } | jq -er .u1.store.clusterId)
     equals "$id" cat "$pki/store/cluster-id"
     equals subject=CN=kube-apiserver-kubelet-client openssl x509 -in "$kubelet_client" -noout -subject -nameopt RFC2253
-    fails_with differ cmp "$work/old-kubelet-client.pub" <(openssl x509 -in "$kubelet_client" -noout -pubkey)
+    ! has_weak_certificates ||
+        fails_with differ cmp "$work/old-kubelet-client.pub" <(openssl x509 -in "$kubelet_client" -noout -pubkey)
     is_from_first_release || names+=(keelson-ingress keelson-local-storage cloud-controller-manager)
     for name in "${names[@]}"; do quietly is_short_lived "$name"; done
     say "the cluster ID is recorded, the kubelet client has a new key and no group, and add-on certificates are short"
@@ -98,6 +102,7 @@ old_weaknesses_are_repaired() {
     quietly k delete pod private --force
     ! is_from_first_release || return 0
     quietly dashboard_is_signed_by dashboard-ca
+    has_weak_certificates || return 0
     fails_with differ cmp "$work/old-dashboard.key" "$pki/keelson-dashboard.key"
     # As if no control node had signed during the worker's upgrade.
     cp "$work/old-kube-proxy.conf" "$work/worker/etc/kubernetes/kube-proxy.conf"
