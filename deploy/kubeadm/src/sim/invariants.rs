@@ -8,7 +8,6 @@ use serde_json::Value;
 use super::service::Service;
 use super::world::World;
 use crate::model::cluster::Cluster;
-use crate::render::units;
 
 /// Values by JSON pointer.
 pub(super) type Leaves = BTreeMap<String, Value>;
@@ -100,13 +99,13 @@ impl World {
 
     /// Why a node does not work, if it does not.
     pub fn problem(&self, node: usize) -> Option<String> {
-        let (machine, settings) = (&self.machines[node], self.machines[node].settings());
-        let wanted = units::of(&settings).unwrap();
-        if let Some(unit) = wanted
-            .iter()
-            .find(|unit| !machine.running.contains_key(unit.name))
+        let machine = &self.machines[node];
+        if let Some(unit) = machine
+            .units()
+            .into_iter()
+            .find(|unit| !machine.running.contains_key(*unit))
         {
-            return Some(format!("{} does not run", unit.name));
+            return Some(format!("{unit} does not run"));
         }
         let listed = self.stores[&self.store_id].control_nodes.get(&machine.name);
         let is_voter = machine.member.is_none_or(|id| !self.members[&id].is_learner);

@@ -1,5 +1,6 @@
 //! One simulated machine: files with owners and modes, and units.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -9,6 +10,9 @@ use super::rotation::Keys;
 use super::service::Service;
 use crate::model::layout::Layout;
 use crate::model::settings::Settings;
+use crate::render::units;
+
+type Record = (Settings, Vec<&'static str>);
 
 #[derive(Clone)]
 pub(super) struct File {
@@ -93,7 +97,27 @@ impl Machine {
     }
 
     pub fn settings(&self) -> Settings {
-        serde_json::from_str(self.read(&Layout::default().record()).unwrap()).unwrap()
+        self.record().0.clone()
+    }
+
+    /// The units that its settings call for.
+    pub fn units(&self) -> Vec<&'static str> {
+        self.record().1.clone()
+    }
+
+    fn record(&self) -> Rc<Record> {
+        thread_local!(static PARSED: RefCell<BTreeMap<Rc<str>, Rc<Record>>> = RefCell::default());
+        let text = &self.files[key(&Layout::default().record())].text;
+        let parse = || {
+            let settings = serde_json::from_str(text).unwrap();
+            let names = units::of(&settings)
+                .unwrap()
+                .iter()
+                .map(|unit| unit.name)
+                .collect();
+            Rc::new((settings, names))
+        };
+        PARSED.with_borrow_mut(|parsed| parsed.entry(text.clone()).or_insert_with(parse).clone())
     }
 
     /// Gives settings this machine's name, address and role.
