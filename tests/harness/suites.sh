@@ -60,6 +60,7 @@ run_suite() {
         nginx-long) $edge/nginx.sh --rounds 100 ;;
         dashboard-long) addons/dashboard/tests/browser.sh --long ;;
         campaign-long) "$bin/keelson-campaign" --seed "$seed" --bin-dir "$optimized" ;;
+        histories) tests/system/campaign/histories.sh "$optimized" "$seed" $((seed + 19)) ;;
         store-simulation) isolated cargo run --frozen --release -p keelson-store-sim --example seeds "$seed" 10000 ;;
         kubeadm-simulation) KEELSON_SIM_SEEDS=$seed..=$((seed + 9999)) isolated cargo test --frozen -p kubeadm --lib sim::histories ;;
         combinations) KEELSON_COMBINATIONS=100000 isolated cargo test --frozen -p keelson-ingress --lib combinations ;;
