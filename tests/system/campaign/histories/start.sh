@@ -54,6 +54,9 @@ adopt_cluster() {
     sed "/^apiServer:/,/extraVolumes/d; /^nodeRegistration/d; s/@TOKEN@/$token/; s/@KEY@/$key/; s/@DRIVER@/cgroupfs/
         s/@VERSION@/$("$reference/kubeadm" version -o short)/" "$here/adopt/kubeadm.yaml" > "$programs/kubeadm.yaml"
     quietly machine c1 kubeadm init --config /usr/local/bin/kubeadm.yaml --upload-certs
+    # The reference CoreDNS does not start with kubeadm's Corefile.
+    api patch configmap -n kube-system coredns -p '{"data": {"Corefile": ".:53 {\n health\n ready\n kubernetes cluster.local\n}\n"}}'
+    api delete pods -n kube-system -l k8s-app=kube-dns --wait=false
     for name in $(nodes | grep ^c | tail -n +2); do quietly join_control "$name" 10.98.7.1 --skip-phases preflight; done
     quietly join "$worker" 10.98.7.1 --skip-phases preflight
     until_true 300 "upstream's cluster is ready" api wait --for=condition=Ready nodes,pods --all -n kube-system --timeout=15s
