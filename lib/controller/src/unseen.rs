@@ -114,7 +114,13 @@ impl Written {
                 Some(ListParams::default().labels(labels))
             }
             Sign::MaybeCreated { .. } | Sign::MaybeDeleted => {
-                Some(ListParams::default().fields(&format!("metadata.name={}", self.target.name)))
+                let name = self
+                    .target
+                    .name
+                    .replace('\\', r"\\")
+                    .replace(',', r"\,")
+                    .replace('=', r"\=");
+                Some(ListParams::default().fields(&format!("metadata.name={name}")))
             }
         }
     }
@@ -265,5 +271,14 @@ mod tests {
         remember(&mut writes, lost(&Action::delete(&pod("b"))));
         let questions = writes.iter().filter(|write| write.question().is_some());
         assert_eq!((writes.len(), questions.count()), (6, 3));
+    }
+
+    #[test]
+    fn escapes_the_name_in_the_selector() {
+        let lost = Written::unanswered(&Action::delete(&pod("a,b=c")), at(5, 1, 1), Instant::now()).unwrap();
+        assert_eq!(
+            lost.question().unwrap().field_selector.unwrap(),
+            r"metadata.name=a\,b\=c"
+        );
     }
 }
