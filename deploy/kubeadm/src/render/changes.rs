@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::objects;
 use crate::model::changes::{self, Change};
-use crate::model::configuration::overlay;
+use crate::model::configuration::{drop_unset, overlay};
 use crate::model::patches;
 use crate::model::settings::Settings;
 
@@ -23,10 +23,31 @@ fn documents(settings: &Settings) -> Value {
     overlay(&mut config, &cluster.resolved(&settings.endpoint()));
     node["patches"] = patches::by_target(&settings.node.patches);
     json!({
-        "ClusterConfiguration": config,
-        "KeelsonConfiguration": cluster.keelson,
-        "KubeletConfiguration": objects::kubelet_configuration(settings).ok(),
-        "KubeProxyConfiguration": cluster.proxy,
-        "node": node,
-    })
+           "ClusterConfiguration": config,
+           "KeelsonConfiguration": cluster.keelson,
+           "KubeletConfiguration": objects::kubelet_configuration(settings).ok(),
+           "KubeProxyConfiguration": cluster.proxy.clone().map(|mut proxy| {
+    drop_unset(&mut proxy);
+    proxy }),
+           "node": node,
+       })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn empty_proxy_setting_equals_an_unset_one() {
+        let [adopted, stored] = [
+            json!({"mode": "nftables", "portRange": ""}),
+            json!({"mode": "nftables"}),
+        ]
+        .map(|proxy| {
+            let mut settings = crate::model::settings::tests::sample();
+            settings.cluster.proxy = Some(proxy);
+            settings
+        });
+        assert!(between(&adopted, &stored).is_empty());
+    }
 }

@@ -80,6 +80,7 @@ pub(super) async fn from_upstream(client: &Client) -> anyhow::Result<Shared> {
         .and_then(|found| found.spec);
     if proxy.is_some() {
         let mut config = document(client, PROXY, "config.conf").await?;
+        configuration::drop_unset(&mut config);
         // Upstream's default, which also decides the addresses of node ports.
         if config["mode"].as_str().is_none_or(str::is_empty) {
             config["mode"] = "iptables".into();
