@@ -95,7 +95,8 @@ voters() {
 without_files() (
     cd "$(mktemp -d -p "$work")" || return
     tar -xf "$1" snapshot.db
-    tar -xOf "$1" cluster.json | jq 'del(.files)' > cluster.json
+    tar -xOf "$1" cluster.json > whole.json
+    jq 'del(.files)' whole.json > cluster.json
     sha256sum cluster.json snapshot.db > SHA256SUMS
     tar -cf "$2" SHA256SUMS cluster.json snapshot.db
 )
