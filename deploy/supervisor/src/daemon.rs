@@ -2,15 +2,18 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;
+use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use nix::sys::signal::{SigSet, SigmaskHow, Signal, kill, sigprocmask};
 use nix::unistd::Pid;
 
+use crate::descriptors::{self, Store};
 use crate::events::{Event, Events};
 use crate::flags::Start;
 use crate::unit_file::{Service, ordered, parse};
@@ -110,6 +113,7 @@ fn write_pid(run_dir: &Path, name: &str, pid: u32) -> anyhow::Result<()> {
 struct Supervisor {
     options: Start,
     events: Events,
+    store: Arc<Store>,
     socket: PathBuf,
     running: Vec<Running>,
 }
@@ -119,16 +123,20 @@ struct Running {
     child: Option<Child>,
     /// When to start it again.
     due: Option<Instant>,
+    /// What the last process left for the next one.
+    descriptors: Vec<OwnedFd>,
 }
 
 impl Supervisor {
     fn new(options: Start) -> anyhow::Result<Self> {
         let socket = options.run_dir.join("notify.sock");
-        let events = Events::new(&socket)?;
+        let events = Events::new()?;
+        let store = Store::open(&socket).with_context(|| format!("bind {}", socket.display()))?;
         write_pid(&options.run_dir, "supervisor", std::process::id())?;
         Ok(Self {
             options,
             events,
+            store,
             socket,
             running: Vec::new(),
         })
@@ -158,11 +166,19 @@ impl Supervisor {
         self.running = kept;
         // Clients stop before the API server, so that they can release their leases and endpoints.
         for one in outdated.iter_mut().rev() {
-            end(one, &self.options.run_dir);
+            let next = services.iter().find(|next| next.name == one.service.name);
+            let signal = next.map_or(Signal::SIGTERM, |next| next.restart_signal);
+            end(one, signal, &self.store, &self.options.run_dir);
         }
         for service in services {
             if !self.running.iter().any(|one| one.service == service) {
+                let previous = outdated.iter_mut().find(|one| one.service.name == service.name);
+                let mut descriptors = previous
+                    .map(|one| std::mem::take(&mut one.descriptors))
+                    .unwrap_or_default();
+                descriptors.truncate(service.descriptors_max);
                 self.running.push(Running {
+                    descriptors,
                     service,
                     child: None,
                     due: Some(Instant::now()),
@@ -180,8 +196,10 @@ impl Supervisor {
                 continue;
             }
             one.due = None;
-            match spawn(&one.service, &self.options, &self.socket) {
+            let descriptors = std::mem::take(&mut one.descriptors);
+            match spawn(&one.service, &self.options, &self.socket, descriptors) {
                 Ok(child) => {
+                    self.store.admit(child.id(), one.service.descriptors_max);
                     if let Err(error) = write_pid(&self.options.run_dir, &one.service.name, child.id()) {
                         log(&format!("{}: {error:#}", one.service.name));
                     }
@@ -204,6 +222,7 @@ impl Supervisor {
                     one.service.name,
                     child.id()
                 ));
+                one.descriptors = self.store.take(child.id());
                 one.child = None;
                 one.due = one
                     .service
@@ -215,7 +234,7 @@ impl Supervisor {
 
     fn stop_all(mut self) -> anyhow::Result<()> {
         for one in self.running.iter_mut().rev() {
-            end(one, &self.options.run_dir);
+            end(one, Signal::SIGTERM, &self.store, &self.options.run_dir);
         }
         for name in ["supervisor.pid", "notify.sock"] {
             let path = self.options.run_dir.join(name);
@@ -262,12 +281,17 @@ fn drop_ins(dir: &Path) -> impl Iterator<Item = String> {
     texts.map(|text| format!("\n{text}"))
 }
 
-fn spawn(service: &Service, options: &Start, socket: &Path) -> anyhow::Result<Child> {
+fn spawn(
+    service: &Service,
+    options: &Start,
+    socket: &Path,
+    descriptors: Vec<OwnedFd>,
+) -> anyhow::Result<Child> {
     let log = append(&options.log_dir.join(format!("{}.log", service.name)))?;
     let Some((program, arguments)) = service.command.split_first() else {
         bail!("no command")
     };
-    let mut command = Command::new(program);
+    let mut command = descriptors::command(program, descriptors);
     command
         .args(arguments)
         .envs(service.environment.iter().cloned())
@@ -295,10 +319,12 @@ fn unblock_signals(command: &mut Command) {
 }
 
 /// Stops a service, then removes its PID file, which kubeadm waits for.
-fn end(one: &mut Running, run_dir: &Path) {
+fn end(one: &mut Running, signal: Signal, store: &Store, run_dir: &Path) {
     one.due = None;
     if let Some(child) = one.child.take() {
-        end_process(child, &one.service);
+        let pid = child.id();
+        end_process(child, &one.service, signal);
+        one.descriptors = store.take(pid);
     }
     let pid_file = run_dir.join(format!("{}.pid", one.service.name));
     match std::fs::remove_file(&pid_file) {
@@ -309,10 +335,10 @@ fn end(one: &mut Running, run_dir: &Path) {
     }
 }
 
-/// SIGTERM, then SIGKILL after the service's own limit.
-fn end_process(mut child: Child, service: &Service) {
+/// The signal, then SIGKILL after the service's own limit.
+fn end_process(mut child: Child, service: &Service, signal: Signal) {
     let pid = Pid::from_raw(i32::try_from(child.id()).unwrap_or(i32::MAX));
-    if let Err(error) = kill(pid, Signal::SIGTERM) {
+    if let Err(error) = kill(pid, signal) {
         log(&format!("{}: cannot signal pid {pid}: {error}", service.name));
     }
     let began = Instant::now();

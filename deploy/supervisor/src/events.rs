@@ -1,8 +1,6 @@
 //! The supervisor's events: signals and restart timers.
 
 use std::os::fd::AsFd;
-use std::os::unix::net::UnixDatagram;
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -26,23 +24,15 @@ pub enum Event {
 }
 
 impl Events {
-    /// Blocks the signals and opens the readiness socket at `socket`.
-    pub fn new(socket: &Path) -> anyhow::Result<Self> {
+    /// Blocks the signals, also in threads that start later.
+    pub fn new() -> anyhow::Result<Self> {
         let mask: SigSet = [Signal::SIGCHLD, Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP]
             .into_iter()
             .collect();
         mask.thread_block().context("block signals")?;
         let signals = SignalFd::with_flags(&mask, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)
             .context("create a signal descriptor")?;
-        if socket.exists() {
-            std::fs::remove_file(socket).with_context(|| format!("remove {}", socket.display()))?;
-        }
-        let notify = UnixDatagram::bind(socket).with_context(|| format!("bind {}", socket.display()))?;
-        // Senders block once the socket's queue is full, so it is drained even while the supervisor waits for a service to stop.
-        let discard = move || while notify.recv(&mut [0; 1024]).is_ok() {};
-        std::thread::Builder::new()
-            .spawn(discard)
-            .context("start a thread")?;
+
         Ok(Self { signals })
     }
 
@@ -66,22 +56,5 @@ impl Events {
             Ok(Signal::SIGTERM | Signal::SIGINT) => Event::Stop,
             _ => Event::Nothing,
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn notifications_do_not_block_while_the_supervisor_is_busy() {
-        let dir = tempfile::tempdir().unwrap();
-        let socket = dir.path().join("notify.sock");
-        let _events = Events::new(&socket).unwrap();
-        let service = UnixDatagram::unbound().unwrap();
-        service.set_write_timeout(Some(Duration::from_secs(30))).unwrap();
-        for _ in 0..10_000 {
-            assert_eq!(service.send_to(b"STOPPING=1", &socket).unwrap(), 10);
-        }
     }
 }

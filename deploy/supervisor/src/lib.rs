@@ -2,11 +2,13 @@
 //!
 //! `start` puts itself in the background, starts every unit of a directory, restarts those that exit, and writes
 //! `NAME.pid` and `NAME.log`; `stop` ends them all in reverse order. It supports ExecStart, Environment,
-//! EnvironmentFile, After, Restart, RestartSec and TimeoutStopSec. Users, sandboxes and watchdogs need systemd.
+//! EnvironmentFile, After, Restart, RestartSec, RestartKillSignal, FileDescriptorStoreMax and TimeoutStopSec.
+//! Users, sandboxes and watchdogs need systemd.
 //!
 //! One thread, no timers while nothing happens: it sleeps in `poll` on signals and readiness messages.
 
 mod daemon;
+mod descriptors;
 mod events;
 mod flags;
 mod unit_file;

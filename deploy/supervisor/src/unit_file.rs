@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use nix::sys::signal::Signal;
+
 /// A service to run.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Service {
@@ -13,6 +15,8 @@ pub struct Service {
     pub restart: bool,
     pub restart_delay: Duration,
     pub stop_timeout: Duration,
+    pub restart_signal: Signal,
+    pub descriptors_max: usize,
 }
 
 /// Parses one file; `Err` says what is missing.
@@ -73,6 +77,12 @@ pub fn parse(name: &str, text: &str) -> Result<Service, String> {
         notify: value("Type") == Some("notify"),
         restart: value("Restart") == Some("always"),
         restart_delay: duration(value("RestartSec"), Duration::from_millis(100)),
+        restart_signal: value("RestartKillSignal")
+            .and_then(|name| name.parse().ok())
+            .unwrap_or(Signal::SIGTERM),
+        descriptors_max: value("FileDescriptorStoreMax")
+            .and_then(|count| count.parse().ok())
+            .unwrap_or(0),
         stop_timeout: duration(value("TimeoutStopSec"), Duration::from_secs(90)),
     })
 }
